@@ -55,6 +55,10 @@ pub const MEMTABLES_FROZEN_MAX: usize = 4;
 /// number, at some 70 bytes and less than half a microsecond each.
 pub const RUN_VERSIONS: usize = 512_000;
 
+/// A delete of this part of a run's versions, or more, goes straight into the database. A smaller one
+/// takes about a kilobyte of memory for each key: up to 125 MiB.
+pub(crate) const LARGE_DELETES_PER_RUN: usize = 4;
+
 /// Bytes of their keys, which stay in memory: long ones end a run early.
 pub const RUN_KEY_BYTES: usize = 32 * 1024 * 1024;
 

@@ -155,7 +155,7 @@ impl ApplyObservers {
     }
 }
 
-/// What happens on the Raft thread beside applying.
+/// What happens on the applying thread after each entry.
 struct Applying {
     observers: ApplyObservers,
     checkpoints: CountedCheckpoints,
@@ -168,6 +168,14 @@ impl raft::Observer for Applying {
             self.observers.gate.caught_up(self.checkpoints.reader.view().auth());
         }
         self.checkpoints.applied(applied.index);
+    }
+
+    fn reads_large_deletes(&self) -> bool {
+        true
+    }
+
+    fn read_large_delete(&mut self) -> Result<(), Fault> {
+        self.observers.watching.publish_large_delete(&self.checkpoints.reader.view())
     }
 
     fn installed(&mut self) {
@@ -443,7 +451,7 @@ async fn serve(
         "abandoned waiters",
         rpc::queue::remove_abandoned(abandoned, raft.clone(), stop.clone()),
     );
-    tasks.spawn("lease clock", leases.run_expiry(raft.clone(), drained.clone()));
+    tasks.spawn("lease clock", leases.run_expiry(raft.clone(), reader.clone(), drained.clone()));
     tasks.spawn("compaction log", log_compactions(reader.clone(), stop.clone()));
     let compactor = Compactor::new(config.compaction);
     tasks.spawn("compaction", compact(compactor, Arc::clone(member), stop.clone()));
@@ -469,6 +477,9 @@ fn start_cluster_tasks(
     spawn("probes", cluster::probe(own()).boxed());
     spawn("links", rpc::link::maintain(own()).boxed());
     spawn("fence", cluster::fence::run(own()).boxed());
+    if let Some(delay) = config.cluster.auto_defrag_delay {
+        spawn("automatic defragmentation", cluster::auto_defrag::run(own(), delay).boxed());
+    }
     if let Some(every) = config.cluster.checks.corruption {
         spawn("corruption check", corruption::periodic_check(own(), every).boxed());
     }

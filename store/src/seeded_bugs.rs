@@ -29,6 +29,10 @@ pub enum Bug {
     SoleVoterReadsAtOnce,
     /// A new member gets its vote because the log is short, although it has nothing.
     PromoteWithoutData,
+    /// A learner serves linearizable reads from whatever it has.
+    LearnerReadsWithoutIndex,
+    /// A leader takes a learner's request for a read index for a voter's.
+    LearnerCountsForQuorum,
 }
 
 #[cfg(feature = "seeded-bugs")]

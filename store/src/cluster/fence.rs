@@ -129,7 +129,7 @@ async fn answer_challenges(member: &Member) -> String {
             return format!("{}. {}", fenced(), both_revisions(own, theirs));
         }
         let confirmed = async {
-            while member.raft.confirm_read_index().await.is_err() {
+            while member.raft.confirm_read_index(member.deadline).await.is_err() {
                 sleep(member.election_timeout).await;
             }
         };

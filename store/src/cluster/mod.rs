@@ -1,8 +1,9 @@
 //! A member's cluster duties outside Raft: discovery ([`discovery`]), bootstrap ([`join`],
 //! [`replace`]), publishing its attributes, probing peers, corruption checks ([`corruption`]),
-//! leadership transfer before shutdown, and exiting after its removal or for a foreign history
-//! ([`fence`]).
+//! defragmenting in turns ([`auto_defrag`]), leadership transfer before shutdown, and exiting after
+//! its removal or for a foreign history ([`fence`]).
 
+pub(crate) mod auto_defrag;
 pub(crate) mod corruption;
 pub(crate) mod discovery;
 pub(crate) mod fence;
@@ -55,7 +56,7 @@ pub(crate) async fn publish_with_retry(member: &Member) {
 /// learner, which makes no other calls, finds out about its removal.
 ///
 /// A leader whose peer port is blocked keeps its followers with heartbeats, and they cannot forward
-/// anything to it. It steps down when most of them have reported that for a few rounds.
+/// anything to it. It steps down when most voters have reported that for a few rounds.
 pub(crate) async fn probe(member: Arc<Member>) {
     const BLOCKED_ROUNDS_MAX: u32 = 3;
     let mut logged = member.cluster.versions;
@@ -63,9 +64,12 @@ pub(crate) async fn probe(member: Arc<Member>) {
     loop {
         let others = member.others();
         let responses = join_all(others.iter().map(|other| member.peers.probe(other))).await;
-        let blocked =
-            responses.iter().flatten().filter(|response| response.cannot_call_back).count();
-        let is_blocked = 2 * blocked > others.len() && member.raft.status().is_leader;
+        let voters = member.other_voters();
+        let blocked = others.iter().zip(&responses).filter(|(other, response)| {
+            response.as_ref().is_ok_and(|response| response.cannot_call_back)
+                && voters.iter().any(|voter| voter.id == other.id)
+        });
+        let is_blocked = 2 * blocked.count() > voters.len() && member.raft.status().is_leader;
         blocked_rounds = if is_blocked { blocked_rounds + 1 } else { 0 };
         if blocked_rounds >= BLOCKED_ROUNDS_MAX {
             tracing::warn!("the other members cannot connect to this one; stepping down");

@@ -286,6 +286,7 @@ fn cluster(options: &RawOptions, peer_urls: &[Url]) -> Result<ClusterConfig, Con
         tls,
         catch_up_entries: options.number("snapshot-catchup-entries")?,
         checks: checks(options)?,
+        auto_defrag_delay: Some(options.time("auto-defrag-delay")).filter(|time| !time.is_zero()),
         backup: super::backup::read(options)?,
     })
 }

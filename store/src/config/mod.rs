@@ -135,6 +135,9 @@ pub struct ClusterConfig {
     pub catch_up_entries: u64,
     /// How often members are compared.
     pub checks: CheckConfig,
+    /// How long half of the database's file must be unused before the member defragments it, in turn
+    /// with the others; `None` is never.
+    pub auto_defrag_delay: Option<Duration>,
     /// The continuous backup, which the leader writes. A single member leads, too.
     pub backup: Option<BackupConfig>,
 }

@@ -122,6 +122,12 @@ const MEMBER: &[Flag] = &[
     ),
     works("snapshot-count", "10000", Count, "Log entries between two checkpoints, at most."),
     works("quota-backend-bytes", "0", Integer, "Space quota in bytes. 0: 2 GiB; negative: none."),
+    works(
+        "auto-defrag-delay",
+        "10m0s",
+        Time,
+        "Defragment once half of the database's file has been unused for so long; 0: never.",
+    ),
     works("memory-mlock", "false", Switch, "Lock the process's memory against paging."),
     works("unsafe-no-fsync", "false", Switch, "Do not wait for the disk: a crash loses data."),
     works("config-file", "", Text, "A YAML file; all other flags and variables are then ignored."),

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use super::{
     meta::{self, FORMAT, Identity},
+    steps::step,
     written_pages::WrittenPages,
 };
 use crate::{
@@ -82,6 +83,7 @@ impl Storage {
 /// A database that is open, with the file it is in.
 pub(super) struct Store {
     pub(super) database: Database,
+    pub(super) file: Arc<dyn File>,
     /// The length of the file.
     bytes: Arc<AtomicU64>,
     pub(super) pace: Arc<Pace>,
@@ -197,6 +199,11 @@ impl DbDirectory {
         Ok(store)
     }
 
+    /// Bytes that are free on the disk.
+    pub(super) fn free_bytes(&self) -> io::Result<u64> {
+        self.disk.free_bytes()
+    }
+
     /// Removes a draft that is not to be used.
     pub(super) fn discard(&self, draft: Draft) -> Result<(), Fault> {
         self.remove(draft.name())
@@ -254,18 +261,18 @@ impl DbDirectory {
         let bytes = Arc::new(AtomicU64::new(0));
         let pace = Arc::new(Pace::new(&self.syncs));
         let written = Arc::default();
-        let file = DatabaseFile {
-            file,
+        let backend = DatabaseFile {
+            file: Arc::clone(&file),
             written: Arc::clone(&written),
             bytes: Arc::clone(&bytes),
             pace: Arc::clone(&pace),
             disk: Arc::clone(&self.disk),
         };
-        file.len().map_err(|error| self.fault("read", name, error))?;
+        backend.len().map_err(|error| self.fault("read", name, error))?;
         let mut builder = redb::Builder::new();
         builder.set_cache_size(self.cache_bytes).set_check_integrity_on_open(check);
         // redb checks what it opens by assertions, in parts.
-        let open = AssertUnwindSafe(|| builder.create_with_backend(file));
+        let open = AssertUnwindSafe(|| builder.create_with_backend(backend));
         let opened = std::panic::catch_unwind(open).map_err(|_| {
             let name = self.disk.describe(name);
             Fault::Damaged(format!("{name} makes no sense; {}", crate::remedy::remedies().verify))
@@ -282,7 +289,7 @@ impl DbDirectory {
                 error => Fault::io(format!("cannot open {name}"), io::Error::other(error)),
             }
         })?;
-        Ok(Arc::new(Store { database, bytes, pace, written }))
+        Ok(Arc::new(Store { database, file, bytes, pace, written }))
     }
 }
 
@@ -431,6 +438,7 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        step();
         if self.file.read_at(offset, out)? < out.len() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -444,10 +452,12 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        step();
         self.pace.sync(&*self.file)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        step();
         if self.written.is_repeat(&*self.file, offset, data)? {
             return Ok(());
         }

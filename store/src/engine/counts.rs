@@ -178,7 +178,8 @@ impl Counts {
         Ok(())
     }
 
-    fn remove(&mut self, key: &[u8]) {
+    /// Notes that a live key is deleted.
+    pub(super) fn remove(&mut self, key: &[u8]) {
         let bucket = self.bucket(key);
         self.total -= 1;
         let live = Arc::make_mut(&mut self.live);

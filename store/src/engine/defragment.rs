@@ -39,6 +39,7 @@ use super::{
     meta,
     record::{hist_key, read_hist, read_hist_key},
     shared::Shared,
+    view::Reader,
 };
 use crate::{
     command::Revision,
@@ -53,6 +54,42 @@ use crate::{
 /// Bytes of rows in one transaction of the first copy. Their pages take up to twice as much, which a
 /// sync of the log may have to wait for.
 const TRANSACTION_BYTES: usize = 1024 * 1024;
+
+/// The space that the database takes, at a moment when it holds no compacted versions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usage {
+    /// Bytes of its file on the disk.
+    pub(crate) file: u64,
+    /// Its versions, as the quota counts them.
+    pub(crate) retained: u64,
+    /// Bytes that are free on the disk.
+    pub(crate) free: u64,
+}
+
+impl Reader {
+    /// `None` while the database is being written or holds compacted versions, or if the disk does
+    /// not say.
+    pub(crate) fn usage(&self) -> Option<Usage> {
+        let queue = self.shared.queue();
+        let retained = queue.stored_bytes.filter(|_| !queue.busy && !queue.deleting)?;
+        drop(queue);
+        let file = self.shared.current().tables.base.store().ok()?.file.allocated_bytes().ok()?;
+        Some(Usage { file, retained, free: self.db_dir.free_bytes().ok()? })
+    }
+
+    /// The turn for [`Self::defragment_in_turn`], unless somebody has it.
+    pub(crate) fn try_defragment_turn(&self) -> Option<OwnedMutexGuard<()>> {
+        Arc::clone(&self.shared.defragmenting).try_lock_owned().ok()
+    }
+
+    /// Defragments on a blocking thread, to the end.
+    pub(crate) async fn defragment_in_turn(&self, turn: OwnedMutexGuard<()>) -> Result<(), Fault> {
+        let turn = DefragmentGuard::new(Arc::clone(&self.shared), turn);
+        let db_dir = self.db_dir.clone();
+        let done = tokio::task::spawn_blocking(move || run(&turn, &db_dir));
+        done.await.map_err(|error| Fault::io("copy the database", error.into()))?
+    }
+}
 
 /// The exclusive right to defragment. Dropping it resumes the work that defragmentation paused,
 /// however it ended.
@@ -280,10 +317,11 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// How many revisions the copy is behind.
+    /// How many versions the copy is behind. One revision may have millions.
     fn behind(&self) -> Result<i64, Fault> {
-        let now = meta::revision(&self.from.database.begin_read()?)?;
-        Ok(now.0 - self.upto.0)
+        let from = self.from.database.begin_read()?.open_table(HIST)?.len()?;
+        let to = self.to.database.begin_read()?.open_table(HIST)?.len()?;
+        Ok(from.cast_signed() - to.cast_signed())
     }
 
     /// The copy must be as long as the original.

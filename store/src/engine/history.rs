@@ -12,7 +12,9 @@ use super::{memtable::Logged, tables::Tables};
 use crate::{
     command::{Event, EventKind, KeyValue, Revision, RevisionEvents},
     fault::Fault,
+    limits::REPLACED_BYTES_MAX,
     machine::{
+        auth::spans::Spans,
         rows::{Rows as _, Version},
         size::ChangeMeta,
     },
@@ -77,6 +79,34 @@ pub(super) fn read(
         }
     }
     Ok(history)
+}
+
+/// The events that a large delete has for the `watched` keys.
+pub(super) fn read_deleted(
+    tables: &Tables,
+    revision: Revision,
+    watched: &Spans,
+) -> Result<RevisionEvents, Fault> {
+    let mut events = Vec::new();
+    let mut replaced_bytes = 0;
+    tables.versions(revision, revision, &mut |row| {
+        if watched.contains(row.key) {
+            let key = Bytes::copy_from_slice(row.key);
+            let prev = match replaced_bytes <= REPLACED_BYTES_MAX {
+                true => replaced(tables, &key, row.meta.links.prev)?,
+                false => None,
+            };
+            replaced_bytes += prev.as_ref().map_or(0, |prev| prev.value.len());
+            let kv = KeyValue { key, modified: revision, ..KeyValue::default() };
+            events.push(Event { kind: EventKind::Delete, kv, prev });
+        }
+        Ok(true)
+    })?;
+    let bare = replaced_bytes > REPLACED_BYTES_MAX;
+    if bare {
+        events.iter_mut().for_each(|event| event.prev = None);
+    }
+    Ok(RevisionEvents { revision, events, bare })
 }
 
 fn lacks(revision: Revision) -> Fault {

@@ -109,6 +109,19 @@ pub(super) fn write(
     spill_state: &SpillState,
     progress: Progress,
 ) -> Result<(), Fault> {
+    let next = progress.next;
+    let progress = [progress.done, progress.target, next.main].map(|at| at.0.cast_unsigned());
+    let [done, target, main] = progress;
+    let progress = numbers([done, target, main, next.sub.into()]);
+    transaction.open_table(META)?.insert("compaction", &progress[..])?;
+    write_state(transaction, spill_state)
+}
+
+/// Writes all metadata but the counts and the progress of compaction.
+pub(super) fn write_state(
+    transaction: &WriteTransaction,
+    spill_state: &SpillState,
+) -> Result<(), Fault> {
     let mut meta = transaction.open_table(META)?;
     if let Some(applied) = spill_state.applied {
         meta.insert("applied", &applied.to_le_bytes()[..])?;
@@ -119,10 +132,6 @@ pub(super) fn write(
     let Sizes { written, dead, tombstones, freed } = spill_state.sizes;
     meta.insert("sizes", &numbers([written, dead, tombstones, freed])[..])?;
     meta.insert("quota", &numbers([spill_state.quota.bytes, spill_state.quota.member.0])[..])?;
-    let next = progress.next;
-    let progress = [progress.done, progress.target, next.main].map(|at| at.0.cast_unsigned());
-    let [done, target, main] = progress;
-    meta.insert("compaction", &numbers([done, target, main, next.sub.into()])[..])?;
     drop(meta);
     write_small(transaction, spill_state)
 }

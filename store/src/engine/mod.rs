@@ -9,8 +9,8 @@
 //!
 //! - [`Engine`] applies; there is one, on one thread.
 //! - [`Reader`] gives consistent [`View`]s to anyone, without waiting for the applier.
-//! - `spill` and `worker` are the two threads; `checkpoint` and `compact` run on the second, and are
-//!   the only writers of the database. `docs/format.md` says what they write.
+//! - `spill` and `worker` are the two threads; `checkpoint` and `compact` run on the second. They and
+//!   `large_delete` are the only writers of the database. `docs/format.md` says what they write.
 //! - [`transfer`] brings all of it to another member, where [`Engine::install`] puts it in place of
 //!   what was there.
 //!
@@ -33,6 +33,7 @@ mod heads;
 mod history;
 mod inspect;
 mod install;
+mod large_delete;
 mod load;
 mod memtable;
 mod meta;
@@ -46,6 +47,7 @@ mod schedule;
 mod shared;
 mod snapshot;
 mod spill;
+mod steps;
 mod tables;
 pub mod transfer;
 pub mod maintenance;
@@ -82,6 +84,7 @@ pub use self::{
     view::{Reader, StoreSizes, View},
 };
 
+pub(crate) use self::defragment::Usage;
 pub use crate::released::engine::*;
 use crate::{
     command::{Command, Outcome, RevisionEvents},
@@ -203,9 +206,15 @@ impl Engine {
         let next = backlog.next_run;
         let last = backlog.spilled;
         let spiller = Spiller::new(shared, db_dir, age, next, last);
-        self.threads.push(start("checkpoint", move || worker.run())?);
-        self.threads.push(start("spill", move || spiller.run())?);
+        let steps = &self.reader.shared.steps;
+        self.threads.push(start("checkpoint", steps.clone(), move || worker.run())?);
+        self.threads.push(start("spill", steps.clone(), move || spiller.run())?);
         Ok(())
+    }
+
+    /// Counts this thread's work in [`Reader::steps`].
+    pub(crate) fn count_steps(&self) -> steps::Counting {
+        self.reader.shared.steps.count_this_thread()
     }
 
     /// Stops the background threads without finishing their work.
@@ -341,6 +350,7 @@ const TOUCHED_BYTES: usize = 128;
 /// Starts a thread. A panic on it is a broken invariant of the data, so it ends the process.
 fn start(
     name: &'static str,
+    steps: steps::Steps,
     work: impl FnOnce() + Send + 'static,
 ) -> Result<JoinHandle<()>, Fault> {
     struct AbortOnPanic;
@@ -355,6 +365,7 @@ fn start(
         .name(name.into())
         .spawn(move || {
             let _guard = AbortOnPanic;
+            let _counting = steps.count_this_thread();
             work();
         })
         .map_err(|error| Fault::io("start a thread of the engine", error))

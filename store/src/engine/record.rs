@@ -86,6 +86,19 @@ pub(super) fn read_cur(row: &[u8]) -> Result<(Meta, ValueLocation<'_>), Fault> {
     Ok((meta, ValueLocation::History))
 }
 
+/// Reads a row of `cur`, with the length of its value in place of the value.
+pub(super) fn read_cur_size(row: &[u8]) -> Result<(Meta, usize), Fault> {
+    let (meta, place) = read_cur(row)?;
+    let bytes = match place {
+        ValueLocation::Inline(value) => value.len(),
+        ValueLocation::History => {
+            let length = u32::from_le_bytes(*row.last_chunk().ok_or_else(damaged)?);
+            usize::try_from(length).expect("32 bits fit")
+        }
+    };
+    Ok((meta, bytes))
+}
+
 /// A row of `hist`, read.
 pub(super) struct HistRow<'a> {
     pub(super) meta: Meta,

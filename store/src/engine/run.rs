@@ -320,6 +320,7 @@ impl Run {
 
     fn fill(&self, start: u64, end: u64, buffer: &mut Vec<u8>) -> Result<(), Fault> {
         let length = usize::try_from(end - start).expect("it was in memory before");
+        super::steps::step();
         buffer.resize(length, 0);
         let read = self.file.read_at(start, buffer);
         if read.map_err(|error| Fault::io("read a run", error))? < length {

@@ -41,6 +41,7 @@ use super::{
     run::{Run, RunLimits},
     schedule::Phase,
     snapshot::Snapshot,
+    steps::Steps,
     tables::Tables,
 };
 use crate::{
@@ -138,6 +139,14 @@ pub(super) struct Queue {
     pub(super) keep: bool,
     /// A defragmentation is in its last step: nothing is written into the database.
     pub(super) hold: bool,
+    /// A large delete writes into the database, or waits to: the checkpoint thread leaves it alone.
+    pub(super) deleting: bool,
+    /// The state that such a delete has left, until the checkpoint thread has taken it.
+    pub(super) written: Option<SpillState>,
+    /// The same for the spill thread.
+    pub(super) spilled: Option<SpillState>,
+    /// What the database retains, unless it holds compacted versions too.
+    pub(super) stored_bytes: Option<u64>,
     /// The database to write to from now on.
     pub(super) moved: Option<Arc<Store>>,
     /// Sets this member's checkpoints apart from those of the others.
@@ -161,6 +170,7 @@ pub(super) struct Shared {
     /// A copy of the flag in `current`, readable without the lock.
     auth_enabled: AtomicBool,
     pub(super) counters: Arc<Counters>,
+    pub(super) steps: Steps,
     memtable_bytes: usize,
     pub(super) run_limits: RunLimits,
     pub(super) pressure: Backpressure,
@@ -229,6 +239,7 @@ impl Shared {
             durable: watch::Sender::new(durable),
             fault: watch::Sender::new(None),
             counters: Arc::default(),
+            steps: Steps::default(),
             memtable_bytes,
             run_limits,
             pressure: Backpressure::new(run_limits, memtable_bytes),
@@ -538,29 +549,61 @@ impl Shared {
         Ok(())
     }
 
+    /// Waits until the log has all that is applied: see
+    /// [`Engine::stay_behind`](super::Engine::stay_behind).
+    pub(super) fn wait_for_log(&self) -> Result<(), Fault> {
+        let Some(barrier) = self.log_barrier.get() else { return Ok(()) };
+        barrier().map_err(|fault| Fault::io("write the log", std::io::Error::other(fault)))
+    }
+
+    /// Makes the caller the database's only writer, until [`Self::return_database`] or a fault.
+    pub(super) fn take_database(&self) -> Result<(), Fault> {
+        let mut queue = self.queue();
+        queue.deleting = true;
+        self.wait_while(queue, |queue| queue.busy || queue.hold).map(drop)
+    }
+
+    /// Lets the background threads go on from the state that the caller has written.
+    pub(super) fn return_database(&self, state: SpillState) {
+        self.durable.send_modify(|durable| {
+            (durable.index, durable.written) = (state.applied, state.applied);
+            durable.revision = state.revision;
+        });
+        let mut queue = self.queue();
+        (queue.written, queue.spilled) = (Some(state.clone()), Some(state));
+        queue.deleting = false;
+        self.set_pace();
+        self.queue_changed.notify_all();
+    }
+
     /// Begins a defragmentation: from the return on nothing is removed from the database, which is
     /// given.
     pub(super) fn keep(&self) -> Result<Arc<Store>, Fault> {
         let mut queue = self.queue();
         queue.keep = true;
-        self.wait_until_idle(queue)?;
+        drop(self.wait_while(queue, |queue| queue.busy)?);
         self.current().tables.base.store().cloned()
     }
 
     /// Begins the last step of a defragmentation: after the return nothing is written either.
     pub(super) fn hold(&self) -> Result<(), Fault> {
-        let mut queue = self.queue();
+        let mut queue = self.wait_while(self.queue(), |queue| queue.deleting)?;
         queue.hold = true;
-        self.wait_until_idle(queue)?;
+        drop(self.wait_while(queue, |queue| queue.busy)?);
         // What is applied meanwhile is slowed down as by a checkpoint, of which little is left.
         self.checkpoint_begins(1);
         Ok(())
     }
 
-    fn wait_until_idle(&self, queue: MutexGuard<'_, Queue>) -> Result<(), Fault> {
-        let busy = |queue: &mut Queue| queue.busy && queue.failed.is_none() && !queue.stop;
-        let queue = self.queue_changed.wait_while(queue, busy).expect(HELD);
-        Self::alive(&queue)
+    /// Waits while a condition holds, and fails if the engine stops.
+    fn wait_while<'a>(
+        &self,
+        queue: MutexGuard<'a, Queue>,
+        holds: fn(&Queue) -> bool,
+    ) -> Result<MutexGuard<'a, Queue>, Fault> {
+        let waits = |queue: &mut Queue| holds(queue) && queue.failed.is_none() && !queue.stop;
+        let queue = self.queue_changed.wait_while(queue, waits).expect(HELD);
+        Self::alive(&queue).map(|()| queue)
     }
 
     fn alive(queue: &Queue) -> Result<(), Fault> {

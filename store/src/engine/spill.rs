@@ -87,6 +87,9 @@ impl Spiller {
             if queue.stop || queue.failed.is_some() {
                 return Job::Stop;
             }
+            if let Some(spilled) = queue.spilled.take() {
+                self.last = spilled;
+            }
             if self.retired.has_unused() {
                 return Job::Free;
             }
@@ -113,9 +116,7 @@ impl Spiller {
     }
 
     fn spill(&mut self, frozen: &Frozen, into: Option<Box<Open>>) -> Result<(), Fault> {
-        if let Some(barrier) = self.shared.log_barrier.get() {
-            barrier().map_err(|fault| Fault::io("write the log", std::io::Error::other(fault)))?;
-        }
+        self.shared.wait_for_log()?;
         let mut spill_state = frozen.spill_state.clone();
         let encoded = spill_state::encode(&frozen.spill_state, &self.last);
         let before = into.map(|open| {

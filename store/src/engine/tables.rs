@@ -309,6 +309,7 @@ impl Rows for Tables {
 
 impl RowsMut for Tables {
     fn insert(&self, key: Bytes, meta: Meta, value: Bytes) {
+        super::steps::step();
         self.active.insert(key, meta, value);
     }
 

@@ -19,13 +19,13 @@ use super::{
 };
 use crate::{
     command::{
-        Alarm, KeyRange, LeaseId, Member, RangeQuery, RangeResult, Refusal, Revision, Txn,
-        TxnResult,
+        Alarm, KeyRange, LeaseId, Member, RangeQuery, RangeResult, Refusal, Revision,
+        RevisionEvents, Txn, TxnResult,
     },
     fault::{Error, Fault},
     machine::{
         self, Quota,
-        auth::Auth,
+        auth::{Auth, spans::Spans},
         digest::{Digest, Hasher},
         lease::{Lease, Leases},
         range::{self, RowSink, Summary},
@@ -62,6 +62,11 @@ impl Reader {
     /// What was counted since the start.
     pub(crate) fn counters(&self) -> &super::counters::Counters {
         &self.shared.counters
+    }
+
+    /// Grows while applying, spilling or checkpointing makes progress.
+    pub(crate) fn steps(&self) -> u64 {
+        self.shared.steps.total()
     }
 
     /// Names the members of the cluster, which take turns with their checkpoints.
@@ -137,10 +142,7 @@ impl Reader {
     /// wait for their turn. Once begun it goes on to its end, whether or not anybody still waits.
     pub async fn defragment(&self) -> Result<(), Fault> {
         let turn = Arc::clone(&self.shared.defragmenting).lock_owned().await;
-        let turn = DefragmentGuard::new(Arc::clone(&self.shared), turn);
-        let db_dir = self.db_dir.clone();
-        let done = tokio::task::spawn_blocking(move || defragment::run(&turn, &db_dir));
-        done.await.map_err(|error| Fault::io("copy the database", error.into()))?
+        self.defragment_in_turn(turn).await
     }
 
     /// As [`Self::defragment`], on this thread, which must not be one that runs tasks.
@@ -201,6 +203,11 @@ impl View {
     /// large.
     pub fn bare_history(&self, from: Revision, budget: Budget) -> Result<History, Error> {
         self.read_history(from, budget, false)
+    }
+
+    /// The events of the newest revision, which is a large delete, for the `watched` keys.
+    pub(crate) fn deleted(&self, watched: &Spans) -> Result<RevisionEvents, Fault> {
+        history::read_deleted(&self.current.tables, self.revision(), watched)
     }
 
     fn read_history(

@@ -122,10 +122,16 @@ impl Worker {
             if let Some(store) = queue.moved.take() {
                 self.writer.move_to(store);
             }
+            if let Some(written) = queue.written.take() {
+                self.writer.last = written;
+            }
+            let is_swept = !self.writer.compaction_is_due();
+            queue.stored_bytes = is_swept.then(|| self.writer.last.sizes.retained());
             if self.writer.retired.has_unused() {
                 return Job::Free;
             }
             if !queue.hold
+                && !queue.deleting
                 && let Some(job) = self.job(&mut queue)
             {
                 return job;
@@ -134,7 +140,8 @@ impl Worker {
                 shared.queue_changed.wait_timeout(queue, self.schedule.idle).expect(HELD);
             queue = waited;
             // While memtables wait to be spilled, an apply that stands still is held up, not idle.
-            if timed_out.timed_out() && !queue.hold && !self.seal && queue.frozen.is_empty() {
+            let is_held = queue.hold || queue.deleting;
+            if timed_out.timed_out() && !is_held && !self.seal && queue.frozen.is_empty() {
                 let phase = queue.phase;
                 drop(queue);
                 self.after_idle_interval(phase);

@@ -129,12 +129,7 @@ async fn run(member: &Member, check: Check) -> Result<(), String> {
 /// Reads one row, as a client would.
 async fn read(member: &Member, local: bool) -> Result<(), String> {
     if !local {
-        // A learner refuses linearizable reads to clients, but is healthy if it could serve one.
-        let confirmed = match member.raft.is_learner() {
-            true => member.raft.confirm_read_index().await,
-            false => member.linearize().await,
-        };
-        confirmed.map_err(|error| error.to_string())?;
+        member.linearize().await.map_err(|error| error.to_string())?;
     }
     let mut query = RangeQuery::new(KeyRange::all());
     query.limit = 1;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::{
-    command::{LeaseId, Refusal},
+    command::{KeyRange, LeaseId, Refusal},
     limits::LEASE_TTL_SECONDS_MAX,
 };
 
@@ -155,6 +155,18 @@ impl Leases {
             let lease = self.by_id.get_mut(&to).expect("a put checks that its lease exists");
             lease.keys.insert(key.clone());
             self.touched.keys.insert((to, key), true);
+        }
+    }
+
+    /// Drops a lease with its keys. Records no change: the caller has stored it.
+    pub(super) fn forget(&mut self, id: LeaseId) {
+        self.by_id.remove(&id);
+    }
+
+    /// Drops a lease's keys in a range. Records no change either.
+    pub(super) fn forget_keys(&mut self, id: LeaseId, range: &KeyRange) {
+        if let Some(lease) = self.by_id.get_mut(&id) {
+            lease.keys.retain(|key| !range.contains(key));
         }
     }
 

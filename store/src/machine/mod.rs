@@ -19,6 +19,7 @@
 pub mod auth;
 pub mod digest;
 mod draft;
+pub(crate) mod large;
 pub mod lease;
 pub mod links;
 pub mod range;

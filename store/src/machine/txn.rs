@@ -63,12 +63,22 @@ fn branch<'a>(txn: &'a Txn, path: &Path) -> &'a [Op] {
     if path.success { &txn.success } else { &txn.failure }
 }
 
-fn choose(rows: &impl super::rows::Rows, at: Revision, txn: &Txn) -> Result<Path, Fault> {
-    let mut success = true;
+/// Whether all of a transaction's own compares hold.
+pub(super) fn succeeds(
+    rows: &impl super::rows::Rows,
+    at: Revision,
+    txn: &Txn,
+) -> Result<bool, Fault> {
     for compare in &txn.compares {
-        success = success && holds(rows, at, compare)?;
+        if !holds(rows, at, compare)? {
+            return Ok(false);
+        }
     }
-    let mut path = Path { success, nested: Vec::new() };
+    Ok(true)
+}
+
+fn choose(rows: &impl super::rows::Rows, at: Revision, txn: &Txn) -> Result<Path, Fault> {
+    let mut path = Path { success: succeeds(rows, at, txn)?, nested: Vec::new() };
     for op in branch(txn, &path) {
         if let Op::Txn(nested) = op {
             path.nested.push(choose(rows, at, nested)?);

@@ -23,6 +23,18 @@ pub trait Observer: Send + 'static {
     /// callers.
     fn applied(&mut self, commands: &[Command], applied: &mut Applied, took: Duration);
 
+    /// Whether the observer can do without the events of a large delete, which then takes bounded
+    /// memory.
+    fn reads_large_deletes(&self) -> bool {
+        false
+    }
+
+    /// The newest revision is a large delete, whose events are only in the history.
+    /// [`Self::applied`] follows, without them.
+    fn read_large_delete(&mut self) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// A snapshot from another member has replaced the store.
     fn installed(&mut self);
 }
@@ -68,9 +80,18 @@ impl<O: Observer> StateMachine for Applier<O> {
         commands: &[Command],
     ) -> Result<Vec<Outcome>, Failure> {
         let begun = Instant::now();
-        let mut applied = self.engine.apply(index, raft_state, commands)?;
-        let took = begun.elapsed();
+        let _counting = self.engine.count_steps();
         let observer = self.observer.get_mut();
+        let mut applied = if let ([command], None) = (commands, &raft_state)
+            && observer.reads_large_deletes()
+            && let Some(applied) = self.engine.apply_large_delete(index, command)?
+        {
+            observer.read_large_delete()?;
+            applied
+        } else {
+            self.engine.apply(index, raft_state, commands)?
+        };
+        let took = begun.elapsed();
         observer.applied(commands, &mut applied, took);
         Ok(applied.outcomes)
     }
@@ -189,6 +210,10 @@ impl Checkpoints for EngineCheckpoints {
     fn durable(&self) -> Option<Checkpoint> {
         let durable = self.durable.borrow();
         durable.index.map(|index| Checkpoint { index, raft_state: durable.raft.clone() })
+    }
+
+    fn steps(&self) -> u64 {
+        self.reader.steps()
     }
 
     async fn next(&mut self) -> Result<(), Failure> {

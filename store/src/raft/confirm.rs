@@ -7,7 +7,8 @@
 //! - a follower that asks for a read index names its term, which counts for that request alone;
 //! - any follower acknowledges a message that was sent after the request came ([`super::acks`]).
 //!
-//! With three members the first two are a quorum, so a follower's read takes one round trip.
+//! With three members the first two are a quorum, so a follower's read takes one round trip. A learner
+//! asks in the same way, but has no vote: its read waits for the acknowledgements of voters.
 
 use super::leadership::Progress;
 use super::network::RETRY;

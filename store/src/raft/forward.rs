@@ -20,6 +20,7 @@
 //! Each attempt leaves out the commands of callers that have given up. Such a client may have written
 //! newer values through another member since.
 
+use super::handle::BACKLOG_MAX;
 use super::leadership::Progress;
 use super::machine::{Machine, StateMachine};
 use super::peers::{PeerAddress, Peers};
@@ -131,7 +132,7 @@ pub(super) async fn propose_locally<S: StateMachine>(
     term: u64,
     batch: Batch,
 ) -> ProposeResult {
-    if progress.watchdog.sidelined().is_some() {
+    if progress.watchdog.sidelined().is_some() || progress.backlog() > BACKLOG_MAX {
         return ProposeResult::Refused;
     }
     let (done, outcome) = oneshot::channel();

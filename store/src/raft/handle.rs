@@ -11,6 +11,7 @@ use super::types::Batch;
 use super::watchdog::Watchdog;
 use crate::command::{Command, LeaseId, Outcome};
 use crate::limits::PROPOSAL_BYTES_WAITING_MAX;
+use crate::seeded_bugs::Bug;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Committed entries that may wait to be applied before proposals are refused; as in etcd.
-const BACKLOG_MAX: u64 = 5_000;
+pub(super) const BACKLOG_MAX: u64 = 5_000;
 
 /// A running member. Clones share it.
 #[derive(Clone)]
@@ -66,14 +67,31 @@ pub struct Status {
 impl Handle {
     /// Proposes one command and waits until it is applied.
     pub async fn propose(&self, command: Command) -> Result<Outcome, Unavailable> {
-        let mut outcomes = self.propose_many(vec![command]).await?;
+        self.propose_one(command, false).await
+    }
+
+    /// Like [`Self::propose`]. If `is_alone`, the command shares its log entry with no other.
+    pub(crate) async fn propose_one(
+        &self,
+        command: Command,
+        is_alone: bool,
+    ) -> Result<Outcome, Unavailable> {
+        let mut outcomes = self.propose_counted(vec![command], is_alone).await?;
         Ok(outcomes.pop().expect("one outcome for each command"))
     }
 
     /// Proposes commands that stay together, in order, in one entry, and waits until they are
     /// applied. Each has its own revision and may be refused on its own.
     pub async fn propose_many(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Unavailable> {
-        let proposed = self.try_propose(commands).await;
+        self.propose_counted(commands, false).await
+    }
+
+    async fn propose_counted(
+        &self,
+        commands: Vec<Command>,
+        is_alone: bool,
+    ) -> Result<Vec<Outcome>, Unavailable> {
+        let proposed = self.try_propose(commands, is_alone).await;
         if proposed.is_err() {
             self.progress.counts.proposals_failed.fetch_add(1, Ordering::Relaxed);
         }
@@ -83,16 +101,20 @@ impl Handle {
     /// Proposes a command that this member decided on as the leader of `term`, and waits up to the
     /// request timeout for it to be applied. It is never forwarded: a later leader may decide
     /// otherwise.
-    pub(crate) async fn propose_as_leader(&self, term: u64, command: Command) {
+    pub(crate) async fn propose_as_leader(&self, term: u64, command: Command, is_alone: bool) {
         if self.progress.is_ready_sole_voter() {
-            drop(self.propose(command).await);
+            drop(self.propose_one(command, is_alone).await);
         } else if let Ok(member) = self.peer_handler() {
             let batch = Batch::new(vec![command], Some(self.progress.pending_proposals.origin()));
             drop(timeout(self.request_timeout, member.propose(term, batch.body().clone())).await);
         }
     }
 
-    async fn try_propose(&self, commands: Vec<Command>) -> Result<Vec<Outcome>, Unavailable> {
+    async fn try_propose(
+        &self,
+        commands: Vec<Command>,
+        is_alone: bool,
+    ) -> Result<Vec<Outcome>, Unavailable> {
         if self.progress.backlog() > BACKLOG_MAX {
             return Err(Unavailable::Overloaded);
         }
@@ -101,7 +123,7 @@ impl Handle {
         let before = self.waiting.fetch_add(bytes, Ordering::Relaxed);
         let sent = match before > PROPOSAL_BYTES_WAITING_MAX {
             true => Err(Unavailable::Overloaded),
-            false => send(&self.proposals, Proposal { commands, bytes, caller }),
+            false => send(&self.proposals, Proposal { commands, bytes, is_alone, caller }),
         };
         if sent.is_err() {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
@@ -127,13 +149,16 @@ impl Handle {
 
     /// ReadIndex: returns once local state includes every write acknowledged before the call.
     pub async fn read_index(&self) -> Result<(), Unavailable> {
-        if self.may_skip_read_index() {
+        self.read_index_within(self.request_timeout).await
+    }
+
+    /// [`Self::read_index`] with another time limit than the request timeout.
+    pub(crate) async fn read_index_within(&self, time_limit: Duration) -> Result<(), Unavailable> {
+        let is_skipped = Bug::LearnerReadsWithoutIndex.is_seeded() && self.is_learner();
+        if self.may_skip_read_index() || is_skipped {
             return Ok(());
         }
-        if self.progress.is_learner() {
-            return Err(Unavailable::Learner);
-        }
-        let result = self.confirm_read_index().await;
+        let result = self.confirm_read_index(time_limit).await;
         if let Err(unavailable) = result {
             let counts = &self.progress.counts;
             counts.reads_failed.fetch_add(1, Ordering::Relaxed);
@@ -148,11 +173,11 @@ impl Handle {
         self.progress.may_skip_read_index()
     }
 
-    /// One ReadIndex round, which a learner can run too.
-    pub(crate) async fn confirm_read_index(&self) -> Result<(), Unavailable> {
+    /// One ReadIndex round.
+    pub(crate) async fn confirm_read_index(&self, time_limit: Duration) -> Result<(), Unavailable> {
         let (caller, confirmed) = Caller::channel();
         send(&self.reads, caller)?;
-        match timeout(self.request_timeout, confirmed).await {
+        match timeout(time_limit, confirmed).await {
             Ok(Ok(reply)) => reply.map(drop),
             Ok(Err(_)) => Err(Unavailable::Stopped),
             Err(_) => Err(Unavailable::Timeout),

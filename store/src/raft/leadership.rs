@@ -269,10 +269,20 @@ impl Progress {
     }
 
     /// The newest stamp that a majority has acknowledged to this member as the leader of a term.
-    /// This member counts without an acknowledgement, and so does the `requester` of a read index.
+    /// This member counts without an acknowledgement, and so does the `requester` of a read index if
+    /// it is a voter.
     pub(super) fn quorum_acked(&self, term: u64, requester: Option<u64>) -> Option<Stamp> {
         let members = self.newest();
         let voters = members.iter().filter(|member| member.has_vote()).map(|voter| voter.id);
+        let requester = match requester {
+            Some(id)
+                if Bug::LearnerCountsForQuorum.is_seeded()
+                    && !voters.clone().any(|it| it == id) =>
+            {
+                voters.clone().find(|voter| *voter != self.me)
+            }
+            requester => requester,
+        };
         let is_in_term = |voter| voter == self.me || Some(voter) == requester;
         // In a later term the voters may be those of another leader's log.
         self.acks.of_quorum(voters, is_in_term, term).filter(|_| self.leadership().term == term)

@@ -2,7 +2,8 @@
 //!
 //! [`StateMachine`] is what Raft needs of the engine; tests put a recorder in its place. Applying
 //! happens on the Raft thread, one whole entry at a time, and the callers of that entry are
-//! answered right after it.
+//! answered right after it. An entry that may take long is applied on a blocking thread instead, so
+//! that heartbeats, votes and replication go on meanwhile.
 //!
 //! **Snapshots.** The engine writes checkpoints by itself and reports each one that has become
 //! durable. To "build" a snapshot in openraft's sense is to name the newest of them: nothing is
@@ -17,6 +18,7 @@ use super::log_store::LogStore;
 use super::snapshots::{Incoming, Outgoing};
 use super::types::{AppliedState, Batch, Entry, LogId, StoredMembership, Types, log_id};
 use crate::command::{Command, Outcome};
+use crate::machine::large::may_take_long;
 use crate::seeded_bugs::Bug;
 use crate::wal;
 use crate::wal::writer::AbortOnPanic;
@@ -25,6 +27,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::io;
@@ -101,6 +104,11 @@ pub trait Checkpoints: Clone + Send + Sync + 'static {
     /// The newest durable checkpoint.
     fn durable(&self) -> Option<Checkpoint>;
 
+    /// A number that grows while the state machine makes progress, also within one entry.
+    fn steps(&self) -> u64 {
+        0
+    }
+
     /// Waits for the next checkpoint that becomes durable, or for the failure after which none will.
     fn next(&mut self) -> impl Future<Output = Result<(), Failure>> + Send;
 
@@ -110,7 +118,8 @@ pub trait Checkpoints: Clone + Send + Sync + 'static {
 
 /// openraft's `RaftStateMachine`, implemented on a [`StateMachine`].
 pub(crate) struct Machine<S: StateMachine> {
-    inner: S,
+    /// Shared only with the thread that applies a long entry, which is waited for.
+    inner: Arc<Mutex<S>>,
     applied: Option<LogId>,
     state: AppliedState,
     progress: Arc<Progress>,
@@ -160,6 +169,7 @@ impl<S: StateMachine> Machine<S> {
             progress.commit(applied.index);
             progress.apply_membership(&state, applied.index);
         }
+        let inner = Arc::new(Mutex::new(inner));
         Ok(Self { inner, applied, state, progress, log: None, busy: Duration::ZERO })
     }
 
@@ -195,16 +205,20 @@ impl<S: StateMachine> Machine<S> {
 
     /// The last entry, if nothing was applied since a snapshot was installed.
     pub(super) fn installed(&self) -> Option<LogId> {
-        self.applied.filter(|_| self.inner.is_as_installed())
+        self.applied.filter(|_| self.inner.lock().is_as_installed())
     }
 
     #[cfg(test)]
     pub(super) fn checkpoints(&self) -> S::Checkpoints {
-        self.inner.checkpoints()
+        self.inner.lock().checkpoints()
     }
 
     pub(super) fn into_inner(self) -> S {
-        self.inner
+        Arc::into_inner(self.inner).expect("no entry is being applied").into_inner()
+    }
+
+    fn backpressure(&self) -> Option<Duration> {
+        self.inner.lock().backpressure()
     }
 
     /// Whether `id` is the only voter of the applied membership. Also true before the first entry,
@@ -216,11 +230,35 @@ impl<S: StateMachine> Machine<S> {
     /// Nothing is applied beyond the last checkpoint, and no leader is known yet.
     fn is_first_replayed(&self) -> bool {
         self.progress.leadership().leader.is_none()
-            && self.inner.checkpoints().durable().map(|durable| durable.index) == self.applied()
+            && self.inner.lock().checkpoints().durable().map(|durable| durable.index)
+                == self.applied()
     }
 
     /// Applies one entry and returns what became of its commands.
     pub(super) fn apply_one(&mut self, entry: &Entry) -> io::Result<Vec<Outcome>> {
+        let outcomes = self.begin(entry)?.apply(&self.inner)?;
+        self.finish(entry);
+        Ok(outcomes)
+    }
+
+    /// Like [`Self::apply_one`], but leaves this thread free if the entry may take long.
+    async fn apply_without_blocking(&mut self, entry: &Entry) -> io::Result<Vec<Outcome>> {
+        let work = self.begin(entry)?;
+        let outcomes = if work.commands.iter().any(may_take_long) {
+            let inner = Arc::clone(&self.inner);
+            self.progress.watchdog.set_applying_long(true);
+            let applied = tokio::task::spawn_blocking(move || work.apply(&inner)).await;
+            self.progress.watchdog.set_applying_long(false);
+            applied??
+        } else {
+            work.apply(&self.inner)?
+        };
+        self.finish(entry);
+        Ok(outcomes)
+    }
+
+    /// Applies Raft's part of an entry, and returns the state machine's.
+    fn begin(&mut self, entry: &Entry) -> io::Result<Work> {
         let _guard = AbortOnPanic("applying an entry");
         let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
         assert!(
@@ -244,14 +282,33 @@ impl<S: StateMachine> Machine<S> {
                 Arc::default()
             }
         };
-        let raft_state = changed.then(|| self.state.encode());
-        let outcomes = self.inner.apply(index, raft_state, &commands).map_err(io::Error::other)?;
-        assert_eq!(outcomes.len(), commands.len(), "one outcome for each command");
+        Ok(Work { index, raft_state: changed.then(|| self.state.encode()), commands })
+    }
+
+    /// Records that an entry is applied.
+    fn finish(&mut self, entry: &Entry) {
         self.applied = Some(entry.log_id);
-        self.progress.apply(term, index);
+        self.progress.apply(entry.log_id.leader_id.term, entry.log_id.index);
         if matches!(entry.payload, EntryPayload::Membership(_)) {
             self.progress.notify_membership_applied();
         }
+    }
+}
+
+/// The arguments of [`StateMachine::apply`].
+struct Work {
+    index: u64,
+    raft_state: Option<Bytes>,
+    commands: Arc<Vec<Command>>,
+}
+
+impl Work {
+    fn apply(self, machine: &Mutex<impl StateMachine>) -> io::Result<Vec<Outcome>> {
+        let _guard = AbortOnPanic("applying an entry");
+        let Self { index, raft_state, commands } = self;
+        let outcomes = machine.lock().apply(index, raft_state, &commands);
+        let outcomes = outcomes.map_err(io::Error::other)?;
+        assert_eq!(outcomes.len(), commands.len(), "one outcome for each command");
         Ok(outcomes)
     }
 }
@@ -273,12 +330,12 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
             let (entry, responder) = item?;
             self.progress.watchdog.wait_for_log().await;
             // This thread also sends and answers heartbeats.
-            while let Some(wait) = self.inner.backpressure() {
+            while let Some(wait) = self.backpressure() {
                 tokio::time::sleep(wait).await;
             }
             let began = Instant::now();
             let entry = self.load(entry, entries.size_hint().0, &mut ahead)?;
-            let mut outcomes = self.apply_one(&entry)?;
+            let mut outcomes = self.apply_without_blocking(&entry).await?;
             if let EntryPayload::Normal(Batch { origin: Some(origin), .. }) = &entry.payload {
                 self.progress.pending_proposals.applied(*origin, std::mem::take(&mut outcomes));
             }
@@ -295,13 +352,13 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
     }
 
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self::SnapshotBuilder> {
-        let checkpoints = self.inner.checkpoints();
+        let checkpoints = self.inner.lock().checkpoints();
         // Without `force` openraft follows a checkpoint that was just reported.
         (force || checkpoints.durable().is_some()).then_some(Builder { checkpoints, force })
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        Builder { checkpoints: self.inner.checkpoints(), force: true }
+        Builder { checkpoints: self.inner.lock().checkpoints(), force: true }
     }
 
     async fn install_snapshot(
@@ -313,8 +370,8 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
         let (Contents::Whole(whole), Some(last)) = (snapshot, meta.last_log_id) else {
             return Err(io::Error::other(NoContents));
         };
-        self.inner.install(*whole).map_err(io::Error::other)?;
-        (self.applied, self.state) = read(self.inner.applied().as_ref())?;
+        self.inner.lock().install(*whole).map_err(io::Error::other)?;
+        (self.applied, self.state) = read(self.inner.lock().applied().as_ref())?;
         assert_eq!(self.applied, Some(last), "the snapshot is what it was taken for");
         self.progress.apply_membership(&self.state, last.index);
         // Fail pending proposals first: the snapshot's later term would mark them as lost and have
@@ -330,7 +387,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<Types, Contents<S::Checkpoints>>>, io::Error> {
-        let current = self.inner.checkpoints().snapshot();
+        let current = self.inner.lock().checkpoints().snapshot();
         let current =
             current.map(|(at, contents)| snapshot(&at, Contents::Outgoing(Box::new(contents))));
         current.transpose()

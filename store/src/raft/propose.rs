@@ -55,7 +55,7 @@ pub enum Unavailable {
     /// The outcome is unknown, and the leader has changed since.
     #[error("the outcome is unknown: the leader has changed")]
     LeaderFailed,
-    /// This member is a learner, and serves only its local state.
+    /// This member is a learner, and takes no writes.
     #[error("this member is a learner")]
     Learner,
     /// The node is stopping. Not carried out.
@@ -68,6 +68,8 @@ pub(crate) struct Proposal {
     pub(crate) commands: Vec<Command>,
     /// An upper bound of their size in the log.
     pub(crate) bytes: usize,
+    /// They need an entry of their own.
+    pub(crate) is_alone: bool,
     pub(crate) caller: Caller,
 }
 
@@ -122,10 +124,11 @@ pub(crate) async fn batch(
             hold.as_mut().reset(Instant::now() + HOLD_MAX);
         }
         let mut pending = PendingEntry { bytes_max, ..PendingEntry::default() };
+        let is_alone = first.is_alone;
         pending.take(first);
-        while pending.has_room() {
+        while !is_alone && pending.has_room() {
             let Ok(next) = proposals.try_recv() else { break };
-            if !pending.fits(&next) {
+            if next.is_alone || !pending.fits(&next) {
                 held = Some(next);
                 break;
             }

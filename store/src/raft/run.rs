@@ -7,7 +7,7 @@
 //! process, because shared state may be half changed.
 
 use super::forward::Forwarder;
-use super::handle::{Handle, Stop};
+use super::handle::{BACKLOG_MAX, Handle, Stop};
 use super::heartbeats::Heartbeats;
 use super::inbound::Inbound;
 use super::leadership::Progress;
@@ -221,7 +221,12 @@ impl Member {
             request_timeout,
         };
         // Ends only with the runtime: apply may wait for it, and openraft's shutdown for apply.
-        spawn(watchdog::run(progress.clone(), self.wal.clone(), election_timeout));
+        spawn(watchdog::run(
+            progress.clone(),
+            self.wal.clone(),
+            checkpoints.clone(),
+            election_timeout,
+        ));
         let helpers = [
             spawn(propose::batch(self.proposed, self.waiting, forwarder, segment_bytes)),
             spawn(reads.run(self.reading)),
@@ -351,6 +356,9 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> 
         max_in_snapshot_log_to_keep: u64::MAX,
         // Our state machine is durable only as far as its last checkpoint.
         enable_leader_restore: Some(false),
+        // The core sends no heartbeats while this queue is full. So a leader that applies a long
+        // entry refuses proposals sooner than that.
+        state_machine_channel_size: Some(BACKLOG_MAX + BACKLOG_MAX / 2),
         ..openraft::Config::default()
     };
     config.validate().map_err(|error| StartError::Config(error.to_string()))

@@ -227,17 +227,20 @@ impl Member {
         }
     }
 
-    /// Replicates a new simple token to a majority, so that it outlives this member.
+    /// Replicates a new simple token to a majority of the voters, so that it outlives this member.
     pub(super) async fn share_token(&self, token: &str, login: Login) {
         if self.raft.is_sole_voter() || self.gate.entry_of(token).is_none() {
             return;
         }
-        let others = self.others();
+        let others = self.other_voters();
         let mut responses: FuturesUnordered<_> = others
             .iter()
             .map(|other| self.peers.share_token(other, token, login.clone()))
             .collect();
-        let mut missing = others.len().div_ceil(2);
+        let mut missing = match self.raft.is_learner() {
+            true => others.len() / 2 + 1,
+            false => others.len().div_ceil(2),
+        };
         while missing > 0
             && let Some(response) = responses.next().await
         {

@@ -118,6 +118,13 @@ impl Member {
         others.map(|member| self.raft.peer_address(member.id)).collect()
     }
 
+    /// The other members that have a vote.
+    pub(crate) fn other_voters(&self) -> Vec<PeerAddress> {
+        let members = self.raft.members();
+        let others = members.iter().filter(|it| it.has_vote() && it.id != self.ids.member.0);
+        others.map(|member| self.raft.peer_address(member.id)).collect()
+    }
+
     /// The versions that all members support.
     pub(crate) fn cluster_versions(&self) -> Versions {
         let others = self.others();

@@ -161,7 +161,12 @@ impl Leases {
 
     /// Proposes revocations of expired leases and checkpoints of long ones, rate-limited, until
     /// stopped.
-    pub(crate) async fn run_expiry(self: Arc<Self>, raft: raft::Handle, stop: CancellationToken) {
+    pub(crate) async fn run_expiry(
+        self: Arc<Self>,
+        raft: raft::Handle,
+        reader: Reader,
+        stop: CancellationToken,
+    ) {
         const ROUND: Duration = Duration::from_millis(100);
         const PER_ROUND: usize = LEASE_REVOKES_PER_SECOND / 10;
         while !stop.is_cancelled() {
@@ -176,8 +181,11 @@ impl Leases {
             };
             if !expired.is_empty() && raft.read_index().await.is_ok() && leads() {
                 self.expired.fetch_add(expired.len() as u64, Ordering::Relaxed);
-                let revoke =
-                    |id| raft.propose_as_leader(term, Command::LeaseRevoke(id).by(Sender::Store));
+                let revoke = |id| {
+                    let revoke = Command::LeaseRevoke(id).by(Sender::Store);
+                    let is_alone = reader.may_be_large_delete(&revoke);
+                    raft.propose_as_leader(term, revoke, is_alone)
+                };
                 // A leader that lost and regained its quorum meanwhile has restarted all deadlines.
                 let expired =
                     expired.into_iter().filter(|id| self.lock().is_expired(*id, self.now()));
@@ -188,11 +196,8 @@ impl Leases {
             }
             let checkpoint_list = self.lock().due_checkpoints(self.now(), PER_ROUND);
             if !checkpoint_list.is_empty() {
-                raft.propose_as_leader(
-                    term,
-                    Command::LeaseCheckpoint(checkpoint_list).by(Sender::Store),
-                )
-                .await;
+                let checkpoint = Command::LeaseCheckpoint(checkpoint_list).by(Sender::Store);
+                raft.propose_as_leader(term, checkpoint, false).await;
             }
             let changed = self.changed.notified();
             let due = {

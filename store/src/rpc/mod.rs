@@ -144,6 +144,9 @@ impl Member {
         command: Command,
         bytes: usize,
     ) -> Result<(Revision, Response), Status> {
+        if self.raft.is_learner() {
+            return Err(status::learner());
+        }
         if bytes > self.requests.max_bytes {
             return Err(status::invalid(convert::Invalid::TooLarge));
         }
@@ -156,7 +159,8 @@ impl Member {
             Some(sender) => command.by(sender),
             None => command,
         };
-        let proposed = self.raft.propose(command).await;
+        let is_alone = self.reader.may_be_large_delete(&command);
+        let proposed = self.raft.propose_one(command, is_alone).await;
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;
         let response = result.map_err(status::refusal)?;
         Ok((revision, response))
@@ -164,8 +168,13 @@ impl Member {
 
     /// Waits for ReadIndex: afterwards local state includes every write acknowledged before the
     /// call.
+    ///
+    /// A learner waits only as long as an election may take. Nothing keeps it from falling far
+    /// behind, and its clients should go on to another endpoint before their own deadlines.
     pub(crate) async fn linearize(&self) -> Result<(), Unavailable> {
-        self.raft.read_index().await
+        let is_learner = self.raft.is_learner();
+        let time_limit = if is_learner { 2 * self.election_timeout } else { self.deadline };
+        self.raft.read_index_within(time_limit).await
     }
 
     /// Waits until a log entry is applied here, for an election timeout at most.

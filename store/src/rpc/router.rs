@@ -594,9 +594,16 @@ fn framed<A: prost::Message>(
     Framed::of(responded?.get_ref())
 }
 
-/// The methods that a learner serves; of ranges, only serializable ones.
-const LEARNERS: [&str; 3] = [
+/// The methods that a learner serves. [`Member::propose`] refuses the transactions and alarm requests
+/// that would write.
+const LEARNERS: [&str; 9] = [
+    "/etcdserverpb.Auth/AuthStatus",
+    "/etcdserverpb.Auth/Authenticate",
     "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Maintenance/Alarm",
     "/etcdserverpb.Maintenance/Snapshot",
     "/etcdserverpb.Maintenance/Status",
 ];

@@ -74,9 +74,12 @@ fn frames(session: Session) -> Frames {
         }
     });
     // After a crash a member may be behind the writes it has acknowledged, if other members
-    // formed the quorum. A watch "from now" would receive those writes again.
+    // formed the quorum. A watch "from now" would receive those writes again. A learner sees to
+    // that itself, within a time limit: see `Session::await_learner`.
     let frames = futures_util::stream::once(async move {
-        member.stopping.run_until_cancelled(member.ready.cancelled()).await;
+        if !member.raft.is_learner() {
+            member.stopping.run_until_cancelled(member.ready.cancelled()).await;
+        }
         frames
     });
     frames.flatten().boxed()
@@ -108,6 +111,8 @@ struct Session {
     sent_since_poll: usize,
     /// The outbox was found empty and nobody lagging, and nothing has happened since.
     idle: bool,
+    /// The member is a learner, and has not caught up since this stream began.
+    may_be_behind: bool,
     progress: tokio::time::Interval,
 }
 
@@ -130,6 +135,7 @@ impl Session {
         let mut progress = tokio::time::interval_at(start, period);
         progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         Self {
+            may_be_behind: member.raft.is_learner(),
             member,
             stream,
             wake,
@@ -196,6 +202,9 @@ impl Session {
             return Ok(());
         };
         self.idle = false;
+        if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
+            self.await_learner(create.start_revision).await?;
+        }
         // The client may have read a revision that the hub has not received yet. A watch "from now"
         // must start after it, and no response may name an earlier revision.
         self.member.watching.wait_for_revision(self.member.reader.view().revision()).await;
@@ -218,6 +227,17 @@ impl Session {
             Some(RequestUnion::ProgressRequest(_)) => lock().hub.request_progress(self.stream),
             // A request of a later version: etcd ignores it, and so the stream lives on.
             None => {}
+        }
+        Ok(())
+    }
+
+    /// A learner's clients write through other members. So it runs ReadIndex before a watch "from
+    /// now", and before a stream's first watch. If it cannot catch up the stream ends, and the client
+    /// resumes elsewhere.
+    async fn await_learner(&mut self, start_revision: i64) -> Result<(), Status> {
+        if self.may_be_behind || start_revision == 0 && self.member.raft.is_learner() {
+            self.member.linearize().await.map_err(status::unavailable)?;
+            self.may_be_behind = false;
         }
         Ok(())
     }

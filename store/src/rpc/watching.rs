@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::command::{Revision, RevisionEvents};
+use crate::engine::View;
+use crate::fault::Fault;
 use crate::watch::{Group, Hub, StreamId};
 
 /// The hub and its streams' wakers. Locked only briefly, never across an await.
@@ -57,25 +59,36 @@ impl SharedHub {
     fn distribute(&self, changes: Vec<Arc<RevisionEvents>>) {
         let groups: Vec<_> =
             changes.into_iter().map(|revised| Arc::new(Group::new(revised))).collect();
-        let mut streams = Vec::new();
-        let wake: Vec<Arc<Notify>> = {
-            let mut inner = self.lock();
-            inner.hub.publish(&groups, &mut streams);
-            streams.iter().filter_map(|stream| inner.wake.get(stream.0)?.clone()).collect()
-        };
-        wake.iter().for_each(|notify| notify.notify_one());
+        self.change(|hub, wake| hub.publish(&groups, wake));
+    }
+
+    /// Hands the view's newest revision, a large delete, to the watchers. Only the events that they
+    /// want are read.
+    pub(crate) fn publish_large_delete(&self, view: &View) -> Result<(), Fault> {
+        if !self.advance(view.revision()) {
+            let watched = self.lock().hub.watched();
+            let group = Arc::new(Group::new(Arc::new(view.deleted(&watched)?)));
+            self.change(|hub, wake| hub.publish_part(group, &watched, wake));
+        }
+        self.published.notify_waiters();
+        Ok(())
     }
 
     /// Skips the revisions that an installed snapshot has brought.
     pub(crate) fn jump(&self, revision: Revision) {
+        self.change(|hub, wake| hub.jump(revision, wake));
+        self.published.notify_waiters();
+    }
+
+    /// Changes the hub, and then wakes the streams that the change names.
+    fn change(&self, change: impl FnOnce(&mut Hub, &mut Vec<StreamId>)) {
         let mut streams = Vec::new();
         let wake: Vec<Arc<Notify>> = {
             let mut inner = self.lock();
-            inner.hub.jump(revision, &mut streams);
+            change(&mut inner.hub, &mut streams);
             streams.iter().filter_map(|stream| inner.wake.get(stream.0)?.clone()).collect()
         };
         wake.iter().for_each(|notify| notify.notify_one());
-        self.published.notify_waiters();
     }
 
     /// Waits until the hub has reached a revision that readers already see, which takes a moment.

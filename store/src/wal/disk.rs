@@ -44,6 +44,10 @@ pub trait Disk: Send + Sync + 'static {
 pub trait File: Send + Sync + 'static {
     /// Length in bytes.
     fn size(&self) -> io::Result<u64>;
+    /// Bytes that it takes on the disk: fewer than its length if it has holes.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.size()
+    }
     /// Fills `into` from `offset`; fewer bytes only at the end of the file.
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`.
@@ -178,6 +182,10 @@ struct RealFile {
 impl File for RealFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(std::os::unix::fs::MetadataExt::blocks(&self.file.metadata()?) * 512)
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {

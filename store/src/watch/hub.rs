@@ -35,6 +35,7 @@ use super::ranges::{End, Ranges};
 use super::stream::{Stream, Watcher};
 use crate::command::{KeyRange, Revision};
 use crate::limits::CATCH_UP_CHECKS_MAX;
+use crate::machine::auth::spans::{self, Spans};
 use crate::seeded_bugs::Bug;
 
 /// Capacity kept for [`Hub::find_matches`]: some thousand watchers of one event.
@@ -272,10 +273,39 @@ impl Hub {
     /// Skips revisions whose events are not available here, as after a snapshot is installed:
     /// watchers that may need them become lagging. Adds the streams to wake to `wake`, each once.
     pub fn jump(&mut self, revision: Revision, wake: &mut Vec<StreamId>) {
-        let first = self.revision.next();
+        self.unsync(revision, wake, |_| true);
         self.revision = self.revision.max(revision);
+    }
+
+    /// The keys that watchers are watching.
+    pub(crate) fn watched(&self) -> Spans {
+        self.slots.iter().flatten().map(|watcher| &watcher.range).collect()
+    }
+
+    /// Publishes the next revision, of which the group has only the events of the `watched` keys.
+    /// Watchers of other keys become lagging.
+    pub(crate) fn publish_part(
+        &mut self,
+        group: Arc<Group>,
+        watched: &Spans,
+        wake: &mut Vec<StreamId>,
+    ) {
+        let is_missing = |range: &KeyRange| !spans::cover([watched].into_iter(), range);
+        self.unsync(group.revision(), wake, is_missing);
+        self.publish(&[group], wake);
+    }
+
+    /// Has the synced watchers of some ranges read the revisions up to `revision` from history.
+    fn unsync(
+        &mut self,
+        revision: Revision,
+        wake: &mut Vec<StreamId>,
+        is_meant: impl Fn(&KeyRange) -> bool,
+    ) {
+        let first = self.revision.next();
         for (slot, watcher) in (0u32..).map(Slot).zip(&mut self.slots) {
-            let Some(watcher) = watcher.as_mut().filter(|watcher| watcher.synced) else { continue };
+            let watcher = watcher.as_mut().filter(|it| it.synced && is_meant(&it.range));
+            let Some(watcher) = watcher else { continue };
             // A watcher that starts at a later revision has missed nothing.
             let next = watcher.next.max(first);
             if next > revision {

@@ -2,7 +2,9 @@
 //! all, whichever member is queried and whichever is down.
 
 mod continuity;
+mod learners;
 mod planned_stop;
+mod space;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -375,7 +377,7 @@ async fn a_join_that_was_killed_early_is_repeated() {
     }
 }
 
-/// Goal: a learner holds everything, answers little, counts for nothing, and gets a vote when it is
+/// Goal: a learner holds everything, takes no write, counts for nothing, and gets a vote when it is
 /// promoted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_learns_and_is_promoted() {
@@ -391,7 +393,6 @@ async fn a_learner_learns_and_is_promoted() {
     assert!(cluster.status(learner).await.is_learner);
     let not_for_learners = says(Code::FailedPrecondition, "rpc not supported for learner");
     assert_eq!(refused(cluster.kv(learner).put(put("k", "2")).await), not_for_learners);
-    assert_eq!(refused(cluster.kv(learner).range(range("k", "")).await), not_for_learners);
     let another = pb::MemberAddRequest {
         peer_ur_ls: vec!["http://127.0.0.1:9".to_owned()],
         is_learner: true,

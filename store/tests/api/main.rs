@@ -70,21 +70,30 @@ impl World {
 
     /// Enables auth with `root` as the only user, and returns a token of that user.
     async fn enable_auth(&self) -> String {
-        let mut auth = pb::auth_client::AuthClient::new(self.channel.clone());
-        let root = || "root".to_owned();
-        let user = pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() };
-        auth.user_add(user).await.expect("a user");
-        let grant = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
-        auth.user_grant_role(grant).await.expect("a role");
-        auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is enabled");
-        let login = pb::AuthenticateRequest { name: root(), password: root() };
-        auth.authenticate(login).await.expect("a token").into_inner().token
+        enable_auth(self.channel.clone()).await
     }
 
     async fn stop(self) {
         drop(self.channel);
         self.node.shutdown().await;
     }
+}
+
+async fn enable_auth(channel: Channel) -> String {
+    let mut auth = pb::auth_client::AuthClient::new(channel.clone());
+    let root = || "root".to_owned();
+    let user = pb::AuthUserAddRequest { name: root(), password: root(), ..Default::default() };
+    auth.user_add(user).await.expect("a user");
+    let grant = pb::AuthUserGrantRoleRequest { user: root(), role: root() };
+    auth.user_grant_role(grant).await.expect("a role");
+    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("auth is enabled");
+    log_in_as_root(channel).await
+}
+
+async fn log_in_as_root(channel: Channel) -> String {
+    let login = pb::AuthenticateRequest { name: "root".into(), password: "root".into() };
+    let response = pb::auth_client::AuthClient::new(channel).authenticate(login).await;
+    response.expect("a token").into_inner().token
 }
 
 fn put(key: &str, value: &str) -> pb::PutRequest {

@@ -13,7 +13,7 @@ use store::config::TlsConfig;
 use store::config::urls::Url;
 
 /// Sends bytes and reads until the server closes or has nothing more to say.
-async fn exchange(address: std::net::SocketAddr, bytes: &[u8]) -> String {
+pub(super) async fn exchange(address: std::net::SocketAddr, bytes: &[u8]) -> String {
     let mut socket = TcpStream::connect(address).await.expect("a connection");
     socket.write_all(bytes).await.expect("sent");
     let mut answer = Vec::new();

@@ -191,6 +191,7 @@ impl<'a> Writer<'a> {
     }
 
     fn flush(&mut self) -> Result<(), Fault> {
+        crate::engine::steps::step();
         self.checksum.update(&self.buffer);
         let written = self.file.write_at(self.at, &self.buffer);
         written.map_err(|error| Fault::io("write a run", error))?;

@@ -7,6 +7,7 @@ use crate::{
     command::KeyRange,
     engine::{
         ConsistentSnapshot,
+        base::Walk,
         counts::Counts,
         meta::SpillState,
         record::{self, hist_key},
@@ -82,11 +83,13 @@ impl ConsistentSnapshot {
         let mut stopped = None;
         let tables = &self.view.current.tables;
         let compacted = self.view.compacted();
-        tables.scan_all(&KeyRange::From(from), self.view.revision(), &mut |row| {
+        let range = KeyRange::From(from);
+        let mut stored = tables.base.walk(&range)?;
+        tables.scan_all(&range, self.view.revision(), &mut |row| {
             if row.meta.is_tombstone() && row.meta.at.main < compacted {
                 return Ok(true);
             }
-            self.write_newest(&mut buffer, row)?;
+            Self::write_newest(&mut buffer, row, &mut stored)?;
             let key = row.key.as_slice();
             // The first key after this one.
             let next = || Position::Newest([key, &[0]].concat().into());
@@ -96,17 +99,20 @@ impl ConsistentSnapshot {
         stopped.map_or(Ok(Position::Facts(0)), Err)
     }
 
-    fn write_newest(&self, out: &mut Vec<u8>, row: &Row<'_>) -> Result<(), Fault> {
+    /// `stored` is a cursor over `cur` that has not passed the row.
+    fn write_newest(out: &mut Vec<u8>, row: &Row<'_>, stored: &mut Walk) -> Result<(), Fault> {
         if let Some(value) = row.value {
             record::write_cur(out, &row.meta, value.as_slice());
             return Ok(());
         }
         // Only rows of `cur` come without their value. Copying the row spares a random read of `hist`
         // for the value's length.
-        let key = KeyRange::Key(Bytes::copy_from_slice(row.key.as_slice()));
-        let stored = self.view.current.tables.base.walk(&key)?;
+        let key = row.key.as_slice();
+        while stored.key().is_some_and(|stored| stored < key) {
+            stored.advance()?;
+        }
         let missing = || Fault::Damaged("the keys are out of order".into());
-        stored.row().ok_or_else(missing)?.clone_into(out);
+        stored.row().filter(|_| stored.key() == Some(key)).ok_or_else(missing)?.clone_into(out);
         Ok(())
     }
 

@@ -55,6 +55,8 @@ pub(super) struct Sample {
     pub(super) last: u64,
     pub(super) committed: u64,
     pub(super) applied: u64,
+    /// While a long entry is applied: a number that grows with its progress.
+    pub(super) steps: Option<u64>,
     /// The followers that acknowledge this member's heartbeats, and whether its entries too.
     pub(super) followers: BTreeMap<u64, bool>,
 }
@@ -151,6 +153,11 @@ impl Detector {
         });
         let has_synced = now.synced != self.previous.synced;
         self.log = streak(if has_synced { 0 } else { self.log }, now.submitted > now.synced);
+        // All members have the same work with a long entry, so another leader would be no help.
+        let steps = self.previous.steps.zip(now.steps);
+        if now.applied == self.previous.applied && steps.is_some_and(|(then, now)| then < now) {
+            self.apply = Lag::default();
+        }
         let apply = self.apply.tick(now.committed, now.applied);
         let is_stuck = now.last > now.committed && now.committed == self.previous.committed;
         self.commit = streak(self.commit, is_stuck && self.log < SLOW && apply < SLOW);
@@ -313,6 +320,18 @@ mod tests {
         ] {
             assert_eq!(after(LOST, now, [missing(second), missing(third)]), expected);
         }
+    }
+
+    #[test]
+    fn a_long_entry_is_a_stall_only_while_it_makes_no_progress() {
+        let mut detector = Detector::default();
+        let mut stall_at = |steps| {
+            detector.tick(Sample { committed: 1, steps: Some(steps), ..leader() });
+            detector.verdict.stall
+        };
+        assert_eq!((1..100).find_map(&mut stall_at), None);
+        assert_eq!([99; STALLED].map(&mut stall_at).last(), Some(&Some(Stall::Apply)));
+        assert_eq!(stall_at(100), None);
     }
 
     #[test]

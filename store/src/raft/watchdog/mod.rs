@@ -26,6 +26,7 @@ pub(crate) use self::detector::Stall;
 use self::detector::{Detector, ELECTION, FAILED, Sample};
 use self::vitals::Vitals;
 use super::leadership::Progress;
+use super::machine::Checkpoints;
 use super::peers::{PeerAddress, Peers, TransferLeader};
 use crate::wal::{Vote, Wal};
 
@@ -41,9 +42,15 @@ pub(crate) struct Watchdog {
     blocked_at: Mutex<Option<Instant>>,
     /// Somebody has asked for this member's health since the last tick.
     is_checked: AtomicBool,
+    /// An entry is being applied on another thread.
+    is_applying_long: AtomicBool,
 }
 
 impl Watchdog {
+    pub(super) fn set_applying_long(&self, is_applying: bool) {
+        self.is_applying_long.store(is_applying, Relaxed);
+    }
+
     /// This member's vitals, for a keepalive.
     pub(crate) fn vitals(&self) -> String {
         self.detector.lock().verdict.vitals.encode()
@@ -130,20 +137,31 @@ impl Watchdog {
 }
 
 /// Ticks until dropped.
-pub(super) async fn run(progress: Arc<Progress>, wal: Wal, election_timeout: Duration) {
+pub(super) async fn run(
+    progress: Arc<Progress>,
+    wal: Wal,
+    machine: impl Checkpoints,
+    election_timeout: Duration,
+) {
     let ticks = |count: usize| election_timeout.mul_f64(count as f64 / ELECTION as f64);
     loop {
         // A sole voter syncs its log on this thread.
         let patience = ticks(if progress.is_sole_voter() { FAILED } else { BLOCKED });
         *progress.watchdog.blocked_at.lock() = Some(Instant::now() + patience);
         sleep(ticks(1)).await;
-        if progress.watchdog.tick(sample(&progress, &wal, election_timeout)) {
+        let steps = progress.watchdog.is_applying_long.load(Relaxed).then(|| machine.steps());
+        if progress.watchdog.tick(sample(&progress, &wal, steps, election_timeout)) {
             wal.probe();
         }
     }
 }
 
-fn sample(progress: &Progress, wal: &Wal, election_timeout: Duration) -> Sample {
+fn sample(
+    progress: &Progress,
+    wal: &Wal,
+    steps: Option<u64>,
+    election_timeout: Duration,
+) -> Sample {
     let now = progress.leadership();
     let members = progress.newest();
     let voters: Vec<_> =
@@ -162,6 +180,7 @@ fn sample(progress: &Progress, wal: &Wal, election_timeout: Duration) -> Sample 
         last: progress.last(),
         committed: progress.committed(),
         applied: progress.applied(),
+        steps,
     }
 }
 

@@ -79,12 +79,17 @@ struct Remote {
     last_error: Option<String>,
 }
 
+/// Metadata of a `Status` response: the member defragments, or is about to.
+pub(super) const DEFRAGMENTING: &str = "store-defragmenting";
+
 /// The result of a probe, beside the peer's versions.
 pub(crate) struct ProbeResult {
     /// The entry at which it has taken over from etcd, if it has nothing newer.
     pub(crate) taken_over: Option<u64>,
     /// Its last call to this member has failed.
     pub(crate) cannot_call_back: bool,
+    /// It defragments, or is about to.
+    pub(crate) is_defragmenting: bool,
 }
 
 impl Remote {
@@ -355,14 +360,18 @@ impl PeerClient {
     /// Records a peer's versions and round-trip time.
     pub(crate) async fn probe(&self, to: &PeerAddress) -> Result<ProbeResult, CallError> {
         let began = Instant::now();
-        let call =
-            async |mut client: Client| if_implemented(client.status(pb::StatusRequest {}).await);
-        let reported = self.try_call(to, self.0.time_limit, call, Ok).await?;
+        let call = async |mut client: Client| {
+            let response = client.status(pb::StatusRequest {}).await;
+            let is_set =
+                response.as_ref().is_ok_and(|it| it.metadata().contains_key(DEFRAGMENTING));
+            Ok((if_implemented(response)?, is_set))
+        };
+        let (reported, is_defragmenting) = self.try_call(to, self.0.time_limit, call, Ok).await?;
         let stats = self.stats(to);
         stats.round_trips.observe_time(began.elapsed());
         stats.set_versions(reported.map_or(Versions::FIRST, convert::read_versions));
         let pb::StatusResponse { taken_over, cannot_call_back, .. } = reported.unwrap_or_default();
-        Ok(ProbeResult { taken_over, cannot_call_back })
+        Ok(ProbeResult { taken_over, cannot_call_back, is_defragmenting })
     }
 
     /// A member's fingerprint for a revision; none if its release makes none.

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use proto::peer as pb;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::super::{Fingerprint, Member, status};
+use super::client::DEFRAGMENTING;
 use super::convert;
 use crate::command::{LeaseId, Login, Revision};
 use crate::raft::{SnapshotSession, Unavailable};
@@ -190,7 +192,12 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let is_lost = self.0.peers.stats_of_sender(request.metadata().as_ref()).is_lost();
-        Ok(Response::new(convert::status(self.0.cluster.versions, self.0.as_taken_over(), is_lost)))
+        let status = convert::status(self.0.cluster.versions, self.0.as_taken_over(), is_lost);
+        let mut response = Response::new(status);
+        if self.0.reader.try_defragment_turn().is_none() {
+            response.metadata_mut().insert(DEFRAGMENTING, MetadataValue::from_static("true"));
+        }
+        Ok(response)
     }
 
     async fn hash_kv(

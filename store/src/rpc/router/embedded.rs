@@ -71,9 +71,7 @@ impl EmbeddedClient {
         let began = Instant::now();
         let kv = Kv::new(Arc::clone(&router.member));
         let bytes = request.encoded_len();
-        let result = if router.member.raft.is_learner() {
-            Err(status::learner())
-        } else if bytes > router.message_bytes_max {
+        let result = if bytes > router.message_bytes_max {
             Err(status::message_too_large(bytes, router.message_bytes_max))
         } else {
             let response = AssertUnwindSafe(kv.txn(Request::new(request))).catch_unwind();
@@ -95,7 +93,8 @@ impl EmbeddedClient {
         let client = self.clients.token();
         let router = self.start(method)?;
         let began = Instant::now();
-        if let Some(refusal) = watch_refusal(&router) {
+        if router.member.raft.status().leader.is_none() {
+            let refusal = status::unavailable(Unavailable::NoLeader { leader: None });
             router.metrics.handled(method, refusal.code(), began.elapsed());
             return Err(refusal);
         }
@@ -128,13 +127,6 @@ impl EmbeddedClient {
         });
         Ok(responses.boxed())
     }
-}
-
-fn watch_refusal(router: &Router) -> Option<Status> {
-    if router.member.raft.status().leader.is_none() {
-        return Some(status::unavailable(Unavailable::NoLeader { leader: None }));
-    }
-    router.member.raft.is_learner().then(status::learner)
 }
 
 fn leaderless_or_stopped(router: &Router) -> BoxFuture<'static, Status> {

@@ -1,0 +1,196 @@
+//! Goal: a large delete leaves the same store as the same command by way of a memtable, also through
+//! later writes, compaction, defragmentation and a power cut. Method: two engines, one for each way.
+
+use bytes::Bytes;
+
+use super::super::{EngineConfig, Identity, Storage};
+use super::*;
+use crate::command::{
+    Alarm, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRange, MemberId, Op, Put,
+    Revision, Txn,
+};
+use crate::machine::auth::spans::Spans;
+use crate::wal::memory::{Fault as DiskFault, MemoryDisk};
+
+fn open(disk: &MemoryDisk) -> Engine {
+    let mut config = EngineConfig::new(Storage::Disk(Arc::new(disk.clone())), Identity::default());
+    (config.run.versions, config.bucket_keys) = (20 * LARGE_DELETES_PER_RUN, 8);
+    Engine::open(config).unwrap()
+}
+
+fn key(number: usize) -> Bytes {
+    format!("k{number:03}").into()
+}
+
+fn span(from: usize, until: usize) -> KeyRange {
+    KeyRange::Span(key(from), key(until))
+}
+
+fn delete(from: usize, until: usize) -> DeleteRange {
+    DeleteRange { range: span(from, until), prev_kv: false }
+}
+
+/// Values on both sides of the length up to which `cur` holds them, and every other key with a lease.
+fn puts(keys: std::ops::Range<usize>) -> Vec<Command> {
+    let put = |number: usize| {
+        let lease = [LeaseId::NONE, LeaseId(1), LeaseId::NONE, LeaseId(2)][number % 4];
+        Put { key: key(number), value: vec![7; number * 5].into(), lease, ..Put::default() }
+    };
+    keys.map(put).map(Command::Put).collect()
+}
+
+fn grants() -> Vec<Command> {
+    [1, 2].map(|id| Command::LeaseGrant { id: LeaseId(id), ttl: 60 }).into()
+}
+
+/// Everything that an engine holds, as text.
+fn contents(engine: &Engine) -> Vec<String> {
+    let reader = engine.reader();
+    let snapshot = reader.consistent_snapshot();
+    let view = &snapshot.view;
+    let leases: Vec<_> = snapshot.leases.iter().map(|(id, ..)| reader.lease(*id)).collect();
+    let sizes = view.current.sizes;
+    let mut lines = vec![format!("{:?} {sizes:?} {leases:?}", (snapshot.applied, view.revision()))];
+    for until in [50, 120, 999] {
+        let query = crate::command::RangeQuery::new(span(10, until));
+        lines.push(format!("{:?}", view.range(&query).unwrap()));
+    }
+    let mut list = |row: &super::super::Retained<'_>| {
+        lines.push(format!("{:?} {} {:?} {}", row.meta, row.dead, row.key, row.value.len()));
+        Ok::<_, Fault>(())
+    };
+    view.retained(Default::default(), &mut list).unwrap();
+    lines
+}
+
+struct Pair {
+    disk: MemoryDisk,
+    direct: Engine,
+    plain: Engine,
+    next: u64,
+}
+
+impl Pair {
+    fn filled() -> Self {
+        let disk = MemoryDisk::new(1);
+        let (direct, plain) = (open(&disk), open(&MemoryDisk::new(2)));
+        let mut pair = Self { disk, direct, plain, next: 0 };
+        pair.apply(&grants());
+        pair.apply(&puts(0..200));
+        // Chains that are long enough for jumps.
+        (0..20).for_each(|_| pair.apply(&puts(30..33)));
+        pair.apply(&[Command::Delete(delete(20, 23))]);
+        pair
+    }
+
+    fn apply(&mut self, commands: &[Command]) {
+        self.plain.apply(self.next, None, commands).unwrap();
+        self.direct.apply(self.next, None, commands).unwrap();
+        self.next += 1;
+    }
+
+    #[track_caller]
+    fn delete(&mut self, command: Command) {
+        let direct = self.direct.apply_large_delete(self.next, &command).unwrap().unwrap();
+        let plain = self.plain.apply(self.next, None, &[command]).unwrap();
+        self.next += 1;
+        assert_eq!(direct.outcomes, plain.outcomes);
+        assert_eq!(contents(&self.direct), contents(&self.plain));
+        let watched = span(28, 110);
+        let mut expected = plain.events[0].events.clone();
+        expected.retain(|event| watched.contains(&event.kv.key));
+        let read = self.direct.reader().view().deleted(&Spans::from_iter([&watched])).unwrap();
+        assert_eq!(read.events, expected);
+    }
+
+    /// Checks what is on the disk once all is spilled.
+    #[track_caller]
+    fn restart(self) -> Self {
+        let Self { disk, direct, plain, next } = self;
+        let (wanted, durable) = (direct.reader().request_spill(), direct.reader().durable());
+        while durable.borrow().index < wanted {
+            std::thread::yield_now();
+        }
+        drop(direct);
+        let disk = disk.power_cut();
+        let direct = open(&disk);
+        assert_eq!(contents(&direct), contents(&plain));
+        Self { disk, direct, plain, next }
+    }
+}
+
+#[test]
+fn ranges_leases_and_transactions_leave_what_a_draft_leaves() {
+    let mut pair = Pair::filled();
+    pair.delete(Command::Delete(delete(10, 60)));
+    pair = pair.restart();
+    pair.delete(Command::LeaseRevoke(LeaseId(1)));
+    pair.apply(&puts(30..33));
+    pair = pair.restart();
+    pair.apply(&[Command::Compact(Revision(100))]);
+    let (target, result) = (CompareTarget::Version(9), CompareResult::Equal);
+    pair.delete(Command::Txn(Txn {
+        compares: vec![Compare { range: KeyRange::Key(key(0)), target, result }],
+        success: vec![Op::Delete(delete(0, 999))],
+        failure: vec![Op::Delete(delete(25, 150))],
+    }));
+    pair.apply(&puts(0..1));
+    let revision = pair.plain.reader().view().revision();
+    pair.apply(&[Command::Compact(revision)]);
+    pair.direct.checkpoint().unwrap();
+    pair.restart();
+}
+
+#[test]
+fn what_is_small_refused_or_more_than_a_delete_is_left_to_the_draft() {
+    let mut pair = Pair::filled();
+    let all = || Op::Delete(delete(0, 999));
+    let txn = |success, failure| Command::Txn(Txn { success, failure, ..Txn::default() });
+    let others = [
+        Command::Delete(delete(0, 19)),
+        Command::Delete(DeleteRange { prev_kv: true, ..delete(0, 999) }),
+        Command::LeaseRevoke(LeaseId(3)),
+        txn(vec![all(), all()], vec![]),
+        txn(vec![], vec![all()]),
+    ];
+    for command in others {
+        assert!(pair.direct.apply_large_delete(pair.next, &command).unwrap().is_none());
+    }
+    pair.apply(&[Command::RaiseAlarm(Alarm { member: MemberId(1), kind: AlarmKind::Corrupt })]);
+    let refused = pair.direct.apply_large_delete(pair.next, &txn(vec![all()], vec![]));
+    assert!(refused.unwrap().is_none());
+}
+
+#[test]
+fn a_defragmentation_misses_no_large_delete() {
+    let mut pair = Pair::filled();
+    let reader = pair.direct.reader();
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..20).for_each(|_| reader.defragment_now().unwrap()));
+        for _ in 0..5 {
+            pair.delete(Command::Delete(delete(40, 90)));
+            pair.apply(&puts(40..90));
+        }
+    });
+    drop(reader);
+    pair.restart();
+}
+
+#[test]
+fn a_power_cut_leaves_all_of_a_large_delete_or_nothing() {
+    let command = Command::Delete(delete(10, 60));
+    for operations in 0.. {
+        let Pair { disk, mut direct, mut plain, next } = Pair::filled();
+        direct.checkpoint().unwrap();
+        let before = contents(&plain);
+        plain.apply(next, None, std::slice::from_ref(&command)).unwrap();
+        disk.fail_after(operations * 3, DiskFault::PowerCut);
+        let is_done = direct.apply_large_delete(next, &command).is_ok();
+        drop(direct);
+        let found = contents(&open(&disk.power_cut()));
+        assert!(found == contents(&plain) || !is_done && found == before, "after {operations}");
+        if is_done {
+            return assert!(operations > 0);
+        }
+    }
+}
