@@ -97,11 +97,14 @@ struct Run {
     /// Start nothing and use a cluster that runs, which must be empty: one http:// client URL for each
     /// member. Of the faults there are then leader, compact, defragment and snapshot
     #[arg(long, value_name = "URLS", value_delimiter = ',', value_parser = endpoint)]
-    #[arg(conflicts_with_all = ["server", "members", "flags", "overlap"])]
+    #[arg(conflicts_with_all = ["server", "members", "learner", "flags", "overlap"])]
     endpoints: Vec<String>,
     /// How many members
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     members: u8,
+    /// Add a learner to them, which must serve reads and watches. Leaves out replace and resize
+    #[arg(long)]
+    learner: bool,
     /// What clients do; all of it by default
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     workload: Vec<Workload>,
@@ -351,7 +354,11 @@ fn options(args: Run) -> Result<Options, String> {
     Ok(Options {
         server,
         flags: args.flags,
-        members: if is_own { args.members.into() } else { args.endpoints.len() },
+        members: match is_own {
+            true => usize::from(args.members) + usize::from(args.learner),
+            false => args.endpoints.len(),
+        },
+        learner: args.learner,
         endpoints: args.endpoints,
         overlap: args.overlap,
         workloads: all_unless_named(args.workload, Workload::value_variants()),

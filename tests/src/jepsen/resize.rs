@@ -2,6 +2,8 @@
 //!
 //! Between one member and two, each decides the quorum alone. So that is where a database hangs: the
 //! survivor's while the last other member is removed, and the first newcomer's while it joins.
+//!
+//! The same steps make a member a learner for the length of a run.
 
 use std::time::Duration;
 
@@ -54,17 +56,48 @@ impl Resize<'_> {
         for member in self.others() {
             listed.push(member);
             self.supervisor.cluster.set_listed(&listed);
-            self.add(member).await?;
+            self.add(member, false).await?;
             if listed.len() == 2 && self.lose_without_data(member).await {
                 was_lost = true;
                 let cost = |_| format!("n{member} had no data, and its loss has cost the quorum");
                 self.remove(member).await.map_err(cost)?;
-                self.add(member).await?;
+                self.add(member, false).await?;
             }
             self.wait_for_vote(member).await?;
             self.supervisor.excuse(member, Duration::ZERO);
         }
         Ok(was_lost)
+    }
+
+    /// Replaces a member by a learner, and waits until that serves linearizable reads.
+    pub(super) async fn demote(&self, member: usize) -> Result<(), String> {
+        self.supervisor.excuse(member, 2 * CHANGE);
+        self.remove(member).await?;
+        self.destroy(member);
+        self.add(member, true).await?;
+        let (mut client, deadline) = (self.client(member), Instant::now() + CHANGE);
+        while !matches!(client.get("kept", "").await, Outcome::Txn { .. }) {
+            if Instant::now() > deadline {
+                return Err(format!("the learner n{member} serves no read"));
+            }
+            sleep(PAUSE).await;
+        }
+        self.supervisor.excuse(member, Duration::ZERO);
+        Ok(())
+    }
+
+    /// Gives a learner its vote.
+    pub(super) async fn promote(&self, member: usize) -> Result<(), String> {
+        let deadline = Instant::now() + CHANGE;
+        while Instant::now() < deadline {
+            match self.find(member).await {
+                Ok(Some(found)) if !found.is_learner => return Ok(()),
+                Ok(Some(found)) => drop(operator::promote(self.url(self.survivor), found.id).await),
+                Ok(None) | Err(_) => {}
+            }
+            sleep(PAUSE).await;
+        }
+        Err(format!("n{member} cannot be promoted"))
     }
 
     /// Has `member` acknowledge writes that the survivor leads and cannot apply, asks for its removal,
@@ -137,7 +170,7 @@ impl Resize<'_> {
         Err(format!("n{member} cannot be removed"))
     }
 
-    async fn add(&self, member: usize) -> Result<(), String> {
+    async fn add(&self, member: usize, is_learner: bool) -> Result<(), String> {
         let (cluster, url) = (&self.supervisor.cluster, self.url(self.survivor));
         let deadline = Instant::now() + CHANGE;
         while Instant::now() < deadline {
@@ -148,7 +181,7 @@ impl Resize<'_> {
                     cluster.launch(member);
                     return Ok(());
                 }
-                Ok(None) => drop(operator::add(url, cluster.peer_url(member), false).await),
+                Ok(None) => drop(operator::add(url, cluster.peer_url(member), is_learner).await),
                 Err(_) => {}
             }
             sleep(PAUSE).await;

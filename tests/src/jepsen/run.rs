@@ -20,6 +20,7 @@ use super::members::Members;
 use super::nemesis::Nemesis;
 use super::plan::{self, Kind};
 use super::recorder::Recorder;
+use super::resize::Resize;
 use super::supervisor::Supervisor;
 use super::work::Workload;
 use super::{operator, progress};
@@ -45,6 +46,9 @@ pub struct Options {
     pub endpoints: Vec<String>,
     /// How many members.
     pub members: usize,
+    /// Whether the last of them is a learner, whose clients get only reads and watches. The faults that
+    /// change the members are then left out.
+    pub learner: bool,
     /// What clients do.
     pub workloads: Vec<Workload>,
     /// What is done to the cluster.
@@ -182,19 +186,17 @@ async fn play(
     let mut supervising: JoinSet<()> =
         supervisor.iter().map(|one| Arc::clone(one).run(observing.clone())).collect();
     let kept = keep(&observing).await;
+    let learner = supervisor.as_deref().filter(|_| options.learner);
+    let learner = learner.map(|supervisor| Resize { supervisor, setting: &observing, survivor: 1 });
+    if let Some(resize) = &learner {
+        resize.demote(options.members).await?;
+    }
 
     let mut clients = JoinSet::new();
     start_clients(options, &setting, &mut clients);
     let mut faults = JoinSet::new();
-    let plan = plan::draw(
-        options.seed,
-        &options.faults,
-        options.overlap,
-        options.members,
-        options.time.saturating_sub(RECOVERY),
-    );
     let start = Instant::now();
-    for lane in plan {
+    for lane in draw_plan(options) {
         let (supervisor, setting) = (supervisor.clone(), setting.clone());
         let operator = operator_client(&setting);
         faults.spawn(Nemesis { supervisor, setting, start }.run(lane, operator));
@@ -213,10 +215,17 @@ async fn play(
     setting.recorder.write(&Record::End(setting.recorder.now()));
     join(&mut faults).await?;
 
-    conclude(&observing, &observers, kept).await;
+    conclude(&observing, &observers, kept, learner).await;
     let _ = end.send(true);
     join(&mut observers.tasks).await?;
     join(&mut supervising).await
+}
+
+fn draw_plan(options: &Options) -> [Vec<plan::Step>; 3] {
+    let Options { seed, overlap, members, learner, time, .. } = *options;
+    let mut faults = options.faults.clone();
+    faults.retain(|kind| !learner || !matches!(kind, Kind::Replace | Kind::Resize));
+    plan::draw(seed, &faults, overlap, members, time.saturating_sub(RECOVERY))
 }
 
 fn header(options: &Options) -> Run {
@@ -341,10 +350,15 @@ fn start_clients(options: &Options, setting: &Setting, clients: &mut JoinSet<()>
     }
 }
 
-/// Demands a last write of every member, waits until all has been heard, and asks what they hold.
-async fn conclude(setting: &Setting, observers: &Observers, kept: Option<i64>) {
+/// Demands a last write of every voter, waits until all has been heard, and asks what they hold.
+async fn conclude(
+    setting: &Setting,
+    observers: &Observers,
+    kept: Option<i64>,
+    learner: Option<Resize<'_>>,
+) {
     let (urls, recorder) = (&setting.urls, &setting.recorder);
-    for member in 1..=urls.len() {
+    for member in 1..=urls.len() - usize::from(learner.is_some()) {
         let mut client = single(0, setting, vec![member]);
         // Every call must come to its end, or the history lacks it.
         let deadline = Instant::now() + PATIENCE;
@@ -390,8 +404,17 @@ async fn conclude(setting: &Setting, observers: &Observers, kept: Option<i64>) {
         let member = observers.behind(newest).unwrap_or_default();
         recorder.failure(format!("a watch on n{member} is never told of revision {newest}"));
     }
-    for (member, url) in (1..).zip(urls.iter()) {
-        match replica(member, url, newest).await {
+    // A learner does not say what it holds.
+    if let Some(resize) = learner {
+        resize.promote(urls.len()).await.unwrap_or_else(|failure| recorder.failure(failure));
+    }
+    record_replicas(setting, newest).await;
+}
+
+async fn record_replicas(setting: &Setting, revision: i64) {
+    let recorder = &setting.recorder;
+    for (member, url) in (1..).zip(setting.urls.iter()) {
+        match replica(member, url, revision).await {
             Ok(mut replica) => {
                 replica.at = recorder.now();
                 recorder.write(&Record::Replica(replica));

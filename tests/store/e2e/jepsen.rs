@@ -42,6 +42,13 @@ fn five_members_survive_overlapping_faults() {
 }
 
 #[test]
+fn three_members_survive_their_faults_with_a_learner() {
+    if tests::root("jepsen::three_members_survive_their_faults_with_a_learner") {
+        judge(&["--members=3", "--learner", "--time=25", "--overlap"]);
+    }
+}
+
+#[test]
 fn three_members_survive_their_disks_and_clocks() {
     const NAME: &str = "jepsen::three_members_survive_their_disks_and_clocks";
     if !Path::new("/dev/loop-control").exists() {

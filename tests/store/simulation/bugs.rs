@@ -8,6 +8,7 @@ use tests::jepsen::plan::Kind;
 use tests::jepsen::run::Options;
 use tests::jepsen::work::Workload;
 
+use crate::scripted::learners::read_beside_a_deposed_leader;
 use crate::scripted::reads::read_after_late_answers;
 use crate::scripted::{SEEDS, findings};
 use crate::{is_child, scenario, spawn};
@@ -23,8 +24,9 @@ fn is_found(bug: Bug, faults: &[Kind], workload: Workload, finding: &str) {
             vec![workload],
             Duration::from_secs(if faults.is_empty() { 8 } else { 20 }),
         );
-        let members = if bug == Bug::AcknowledgeBeforeFsync { 1 } else { 3 };
-        Options { members, faults, workloads, time, ..scenario::draw(seed) }
+        let learner = bug == Bug::LearnerReadsWithoutIndex;
+        let members = if bug == Bug::AcknowledgeBeforeFsync { 1 } else { 3 } + usize::from(learner);
+        Options { members, learner, faults, workloads, time, ..scenario::draw(seed) }
     };
     if is_child(scenario) {
         return;
@@ -58,6 +60,24 @@ fn confirm_by_late_answer() {
 fn sole_voter_reads_at_once() {
     let finding = "later requests see what earlier answers told";
     is_found(Bug::SoleVoterReadsAtOnce, &[Kind::Resize], Workload::Register, finding);
+}
+
+#[test]
+fn learner_reads_without_index() {
+    let finding = "later requests see what earlier answers told";
+    is_found(Bug::LearnerReadsWithoutIndex, &[Kind::Partition], Workload::Register, finding);
+}
+
+#[test]
+fn learner_counts_for_quorum() {
+    let seeded = async || {
+        Bug::LearnerCountsForQuorum.seed();
+        read_beside_a_deposed_leader().await;
+    };
+    if let Some(findings) = findings(seeded) {
+        let found = findings.iter().filter(|finding| finding.contains("without a quorum"));
+        assert_eq!(found.count() as u64, SEEDS, "{findings:#?}");
+    }
 }
 
 #[test]

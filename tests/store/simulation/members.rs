@@ -112,6 +112,11 @@ impl Members {
         members
     }
 
+    /// Makes each sync of a member's database take so much longer.
+    pub(crate) fn slow_database(&self, member: usize, millis: u64) {
+        self.machine(member).disks[1].slow_down(millis);
+    }
+
     fn machine(&self, member: usize) -> MutexGuard<'_, Machine> {
         self.machines[member - 1].lock().unwrap()
     }

@@ -24,11 +24,13 @@ pub(crate) fn draw(seed: u64) -> Options {
     let random = &mut StdRng::seed_from_u64(seed);
     // Late answers matter in a cluster that is well otherwise, and other faults seldom leave it so.
     let only_delays = seed % 7 == 2;
+    let learner = seed % 4 == 3;
     Options {
         server: "simulation".into(),
         flags: Vec::new(),
         endpoints: Vec::new(),
-        members: [3, 1, 3, 5, 2, 3, 4, 3, 5, 3][(seed % 10) as usize],
+        members: [3, 1, 3, 5, 2, 3, 4, 3, 5, 3][(seed % 10) as usize] + usize::from(learner),
+        learner,
         workloads: some(random, 3),
         faults: if only_delays { vec![Kind::Delay] } else { some(random, 4) },
         overlap: random.random_bool(0.7),

@@ -3,10 +3,12 @@
 mod cluster;
 mod transport;
 pub(crate) mod reads;
+pub(crate) mod learners;
 mod snapshots;
 mod disks;
 mod writes;
 mod stalls;
+mod large_deletes;
 
 use std::time::Duration;
 

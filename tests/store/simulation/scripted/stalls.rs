@@ -16,19 +16,19 @@ use tonic::transport::Channel;
 use super::passes;
 use crate::members::Members;
 
-const SECOND: Duration = Duration::from_secs(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// From a fault until writes go on under another leader.
 const HANDOVER: Duration = Duration::from_millis(4500);
 const MTU: Loss = Loss::LargerThan(1000);
 
 /// A client of one member.
-struct Client {
-    number: usize,
-    channel: Channel,
+pub(super) struct Client {
+    pub(super) number: usize,
+    pub(super) channel: Channel,
 }
 
 /// Starts a cluster, and returns a client of each member, the leader's first.
-async fn start<const N: usize>() -> (Members, [Client; N]) {
+pub(super) async fn start<const N: usize>() -> (Members, [Client; N]) {
     let members = Members::start(N, false);
     sleep(5 * SECOND).await;
     let client = |number| Client { number, channel: connect(&members.url(number)) };
@@ -40,36 +40,54 @@ async fn start<const N: usize>() -> (Members, [Client; N]) {
 }
 
 impl Client {
-    async fn status(&self) -> pb::StatusResponse {
+    pub(super) async fn status(&self) -> pb::StatusResponse {
         let mut client = pb::maintenance_client::MaintenanceClient::new(self.channel.clone());
         client.status(pb::StatusRequest {}).await.unwrap().into_inner()
     }
 
-    async fn leads(&self) -> bool {
+    pub(super) async fn leads(&self) -> bool {
         let status = self.status().await;
         status.leader == status.header.unwrap().member_id
     }
 
-    async fn term(&self) -> u64 {
+    pub(super) async fn term(&self) -> u64 {
         self.status().await.raft_term
     }
 
-    async fn put(&self, bytes: usize) -> Result<(), tonic::Status> {
+    pub(super) async fn put(&self, bytes: usize) -> Result<(), tonic::Status> {
         let value = vec![0; bytes].into();
         let put = pb::PutRequest { key: "key".into(), value, ..Default::default() };
-        pb::kv_client::KvClient::new(self.channel.clone()).put(put).await.map(drop)
+        self.kv().put(put).await.map(drop)
+    }
+
+    pub(super) fn kv(&self) -> pb::kv_client::KvClient<Channel> {
+        pb::kv_client::KvClient::new(self.channel.clone())
+    }
+
+    /// Opens a watch. Its first message says whether it was created.
+    pub(super) async fn watch(
+        &self,
+        create: pb::WatchCreateRequest,
+        requires_leader: bool,
+    ) -> tonic::Streaming<pb::WatchResponse> {
+        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+        let mut request =
+            tonic::Request::new(tokio_stream::once(pb::WatchRequest { request_union }));
+        request.metadata_mut().insert("hasleader", requires_leader.to_string().parse().unwrap());
+        let mut client = pb::watch_client::WatchClient::new(self.channel.clone());
+        client.watch(request).await.unwrap().into_inner()
     }
 
     async fn get(&self) {
         let range = pb::RangeRequest { key: "key".into(), ..Default::default() };
-        pb::kv_client::KvClient::new(self.channel.clone()).range(range).await.unwrap();
+        self.kv().range(range).await.unwrap();
     }
 
-    fn leases(&self) -> pb::lease_client::LeaseClient<Channel> {
+    pub(super) fn leases(&self) -> pb::lease_client::LeaseClient<Channel> {
         pb::lease_client::LeaseClient::new(self.channel.clone())
     }
 
-    async fn grant(&self, id: i64, ttl: i64) {
+    pub(super) async fn grant(&self, id: i64, ttl: i64) {
         self.leases().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
     }
 
@@ -113,7 +131,7 @@ impl Client {
     }
 
     /// Waits until this member has written and read in a later term.
-    async fn assert_handover(&self, term: u64) {
+    pub(super) async fn assert_handover(&self, term: u64) {
         let began = Instant::now();
         while self.term().await == term {
             assert!(began.elapsed() < HANDOVER, "the leader stays");

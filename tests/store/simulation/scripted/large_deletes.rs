@@ -1,0 +1,77 @@
+//! Goal: a delete that takes seconds costs no election while it makes progress, and watchers get its
+//! events. Method: more keys than a simulated memtable takes in one delete, and a slow disk.
+
+use proto::etcdserverpb as pb;
+use tests::jepsen::cluster::Cluster as _;
+use tokio::time::{Instant, sleep};
+
+use super::passes;
+use super::stalls::{Client, SECOND, start};
+
+async fn fill(client: &Client, lease: i64) {
+    for number in 0..100 {
+        let key = format!("k{number:02}").into();
+        client
+            .kv()
+            .put(pb::PutRequest { key, value: "v".into(), lease, ..Default::default() })
+            .await
+            .unwrap();
+    }
+}
+
+async fn delete_all(client: &Client) {
+    let all = pb::DeleteRangeRequest { key: "k0".into(), range_end: "k:".into(), prev_kv: false };
+    assert_eq!(client.kv().delete_range(all).await.unwrap().get_ref().deleted, 100);
+}
+
+/// Method: only the leader is slow, so the others could take over; they go on writing.
+#[test]
+fn a_long_delete_by_range_or_lease_costs_no_election() {
+    passes(async || {
+        let (members, [leader, a, b]) = start().await;
+        let term = a.term().await;
+        a.grant(7, 600).await;
+        for is_revocation in [false, true] {
+            fill(&a, 7).await;
+            let (key, range_end) = ("k20".into(), "k30".into());
+            let create =
+                pb::WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+            leader
+                .kv()
+                .range(pb::RangeRequest { key: "k".into(), ..Default::default() })
+                .await
+                .unwrap();
+            let mut watch = leader.watch(create, true).await;
+            assert!(watch.message().await.unwrap().unwrap().created);
+            b.put(1).await.unwrap();
+            members.slow_database(leader.number, 1200);
+            let began = Instant::now();
+            if is_revocation {
+                a.leases().lease_revoke(pb::LeaseRevokeRequest { id: 7 }).await.unwrap();
+            } else {
+                delete_all(&a).await;
+            }
+            b.put(1).await.unwrap();
+            assert!(began.elapsed() < 2 * SECOND, "the followers wait for the leader's apply");
+            let events = watch.message().await.unwrap().unwrap().events;
+            assert!(began.elapsed() > 2 * SECOND, "the delete is too short to prove anything");
+            members.slow_database(leader.number, 0);
+            let deleted = events.into_iter().map(|event| event.prev_kv.unwrap().key);
+            assert!(deleted.eq((20..30).map(|number| format!("k{number}"))));
+            sleep(2 * SECOND).await;
+        }
+        assert_eq!(a.term().await, term);
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_in_a_long_delete_hands_over() {
+    passes(async || {
+        let (members, [leader, a, _]) = start().await;
+        let term = a.term().await;
+        fill(&a, 0).await;
+        members.stall_database(leader.number, true);
+        delete_all(&a).await;
+        a.assert_handover(term).await;
+    });
+}
