@@ -27,7 +27,7 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 18] = [
+const SECTIONS: [(&str, &str); 19] = [
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
     ("Hub of a federation", "member-grace-period"),
@@ -55,6 +55,7 @@ const SECTIONS: [(&str, &str); 18] = [
     ("Store", "store-* compaction-interval history-retention secrets-encryption"),
     ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),
     ("Snapshots in S3", "etcd-s3 etcd-s3-*"),
+    ("Continuous backup, and restoring from it", "continuous-backup* restore-*"),
     ("Sign-in by OpenID Connect", "oidc-*"),
     ("Audit log", "audit-*"),
 ];

@@ -114,6 +114,7 @@ pub fn shim(args: Vec<OsString>) -> ExitCode {
 
 fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
     let done = match command {
+        Command::Up { args, .. } if up::restore(&args)? => Err(start_again()),
         Command::Up { args, .. } => up::run(*args),
         Command::Down(args) => up::down::run(&args),
         Command::Status(args) => return watchdog::run(&args.data_dir),
@@ -147,6 +148,18 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Version => print_version(version),
     };
     done.map(|()| ExitCode::SUCCESS)
+}
+
+/// Replaces this process by one that reads the settings anew. Returns only if that fails.
+fn start_again() -> anyhow::Error {
+    use std::os::unix::process::CommandExt as _;
+    let mut words = std::env::args_os();
+    let name = words.next().unwrap_or_default();
+    let error = match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).arg0(name).args(words).exec(),
+        Err(error) => error,
+    };
+    anyhow::Error::new(error).context("the cluster is restored, but `up` must be started again")
 }
 
 fn print_version(version: &str) -> anyhow::Result<()> {

@@ -29,8 +29,10 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     // The names of formats.
     ("host/src/discovery.rs", "master{kind} {store_id:016x}"),
     ("help", "etcdctl snapshot"),
-    ("snapshot/src/restore.rs", "etcdctl snapshot"),
+    ("snapshot/src/source.rs", "etcdctl snapshot"),
     ("host/src/data_dir.rs", "data"),
+    // Of the `store` binary, which the text names.
+    ("flags/src/snapshots/continuous.rs", "--backup-url"),
     // The `store` binary parses them itself.
     ("manual.rs", "completion SHELL, man DIR"),
     // Errors that the orchestrator rules out before it calls the store.

@@ -7,6 +7,7 @@
 pub mod archive;
 pub mod folder;
 pub mod schedule;
+pub mod restored;
 
 pub mod encryption;
 

@@ -93,6 +93,7 @@ async fn stored(
         within(LIST_TIMEOUT, webhooks(registry))
     );
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
+    let changes = within(PROBE_TIMEOUT, crate::backup::changes(registry.store(), clocks)).await;
     [
         ("settings", settings),
         ("security", security),
@@ -100,6 +101,7 @@ async fn stored(
         ("node", nodes),
         ("pods", pods),
         ("webhooks", webhooks),
+        ("backup", changes),
     ]
     .into_iter()
     .flat_map(|(subject, found)| found.unwrap_or_else(|error| vec![problem(subject, error)]))

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
+use crate::continuous::Backup;
 use flags::MetricsFlags;
 use flags::config::{StoreConfig, StoreListen};
 use host::record::StoreAccess;
@@ -66,6 +67,7 @@ impl Backend {
         data_dir: &Path,
         peering: &Peering,
         metrics: MetricsFlags,
+        backup: Option<&Backup>,
     ) -> anyhow::Result<Self> {
         let server = pki.identity(Role::StoreServer)?;
         let [cacert, cert, key] = pki.store_client_files();
@@ -92,6 +94,7 @@ impl Backend {
         config.disk.cache_bytes = CACHE_BYTES;
         config.disk.quota_bytes = Some(QUOTA_BYTES);
         config.cluster.catch_up_entries = CATCH_UP_ENTRIES;
+        config.cluster.backup = backup.map(Backup::config);
         let node = store::Node::start(config).await.map_err(|error| match error {
             // The other members cannot be reached, or have changed meanwhile.
             store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
@@ -140,6 +143,11 @@ impl Backend {
             },
             None => std::future::pending().await,
         }
+    }
+
+    /// How far the embedded store's continuous backup goes, if it has one.
+    pub fn backup_status(&self) -> Option<store::backup::Status> {
+        self.embedded.as_ref()?.backup_status()
     }
 
     /// Has the embedded store look for members that have moved, also at these peer URLs.

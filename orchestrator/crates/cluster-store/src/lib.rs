@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `backend` | starts the embedded store, or connects to one that runs elsewhere |
 //! | `maintenance` | the same for a command, whether `up` runs or not |
+//! | `continuous` | the embedded store's continuous backup, and the masters' reports on it |
 //! | `member_file` | whether this master's store is alone, or one of several |
 //! | `secrets_encrypt`, `shared_keys` | the encryption of Secrets at rest |
 //! | `reserve` | room on the disk that is held back for the store |
@@ -12,6 +13,7 @@
 
 pub mod backend;
 pub mod maintenance;
+pub mod continuous;
 pub mod member_file;
 pub mod peer_probe;
 pub mod secrets_encrypt;

@@ -50,6 +50,7 @@ use std::process::ExitCode;
 use futures_util::future::LocalBoxFuture;
 
 pub use self::certificate::Approval;
+pub use self::get::moment::Moment;
 
 /// The sub-commands.
 #[derive(Debug, clap::Subcommand)]

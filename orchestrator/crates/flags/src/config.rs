@@ -53,7 +53,8 @@ impl Config {
     }
 
     /// Validates the flags. Without `--node-name` the node is named after `host_name`.
-    pub fn new(flags: Up, host_name: &str) -> anyhow::Result<Self> {
+    pub fn new(mut flags: Up, host_name: &str) -> anyhow::Result<Self> {
+        flags.snapshots.resolve(!flags.store.remote.store_endpoints.is_empty())?;
         let config = Self {
             ranges: RequestedRanges::parse(&flags.cidrs)?,
             store: store_config(&flags.store)?,

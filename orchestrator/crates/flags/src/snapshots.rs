@@ -1,6 +1,8 @@
 //! The flags of snapshots. Those that k3s has have its names, and `up` and `snapshot` share them,
 //! so one configuration file serves both.
 
+mod continuous;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -98,6 +100,9 @@ pub struct SnapshotFlags {
     #[command(flatten)]
     #[doc(hidden)]
     pub config: ConfigFile,
+    #[command(flatten)]
+    #[doc(hidden)]
+    pub continuous: continuous::ContinuousFlags,
 }
 
 #[doc(hidden)]

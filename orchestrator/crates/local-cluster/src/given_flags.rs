@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 /// Flags that are about the local cluster itself. A pattern may end in `*`.
 const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeconfig"];
 /// Flags whose value would have to differ from machine to machine.
-const OF_ONE_MACHINE: [&str; 6] =
-    ["node-name", "node-ip", "api-address", "join", "token", "token-file"];
+const OF_ONE_MACHINE: [&str; 7] =
+    ["node-name", "node-ip", "api-address", "join", "token", "token-file", "restore-*"];
 /// Each machine needs a runtime of its own, so this flag's value must hold [`MACHINE`].
 const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 29] = [
+const OF_MASTERS: [&str; 30] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -27,6 +27,7 @@ const OF_MASTERS: [&str; 29] = [
     "deny-service-external-ips",
     "store-*",
     "etcd-*",
+    "continuous-backup*",
     "compaction-interval",
     "history-retention",
     "secrets-encryption",

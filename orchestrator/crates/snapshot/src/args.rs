@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use cluster_store::maintenance::Target;
+use ctl::Moment;
 use flags::Data;
 use flags::snapshots::{Places, Settings, base_name};
 
@@ -13,11 +14,14 @@ pub enum Command {
     /// Save the store, the keys and the settings in one file, whether `up` runs or not; volumes and
     /// images are not included
     Save(Save),
-    /// List the snapshots in the folder, and in S3
+    /// List the snapshots in the folder and in S3, and the moments that can be restored
     #[command(visible_alias = "list")]
     Ls(Ls),
-    /// Put a snapshot into the data directory, also on a new machine; `up` must be stopped
+    /// Put a snapshot, or any moment of a continuous backup, into the data directory, also on a new
+    /// machine; `up` must be stopped
     Restore(Restore),
+    /// Prove that a backup can be restored, by a restore into $TMPDIR or /var/tmp; `up` may run
+    Verify(Verify),
 }
 
 /// Flags of `snapshot save`.
@@ -49,9 +53,19 @@ pub struct Ls {
 /// Flags of `snapshot restore`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Restore {
-    /// A file, a name that `snapshot ls` shows, or s3://BUCKET/KEY. A file of `etcdctl snapshot
-    /// save` replaces the store of an existing cluster
+    /// A folder or s3://BUCKET/FOLDER, for its newest moment; or one snapshot: a file, a name that
+    /// `snapshot ls` shows, or s3://BUCKET/KEY. A file of `etcdctl snapshot save` replaces the
+    /// store of an existing cluster
     pub(crate) snapshot: PathBuf,
+    /// Restore this revision of the store, which is an object's resourceVersion
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
+    pub(crate) revision: Option<i64>,
+    /// Restore the cluster as it was then, such as 10m, 15:04 or 2026-01-02T15:04:05Z
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "revision")]
+    pub(crate) time: Option<Moment>,
+    /// The timeline, as `snapshot ls` names it, if several clusters have written to the folder
+    #[arg(long, value_name = "NAME")]
+    pub(crate) timeline: Option<String>,
     /// Replace the cluster in the data directory; its store and keys are kept in a folder there
     #[arg(long)]
     pub(crate) force: bool,
@@ -62,6 +76,21 @@ pub struct Restore {
     pub(crate) data: Data,
     #[command(flatten)]
     pub(crate) settings: Settings,
+    #[command(flatten)]
+    pub(crate) places: Places,
+}
+
+/// Flags of `snapshot verify`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Verify {
+    /// A folder or one snapshot, as for `snapshot restore` [default: the bucket, or without S3 the
+    /// folder of snapshots]
+    pub(crate) snapshot: Option<PathBuf>,
+    /// The timeline, as `snapshot ls` names it, if several clusters have written to the folder
+    #[arg(long, value_name = "NAME")]
+    pub(crate) timeline: Option<String>,
+    #[command(flatten)]
+    pub(crate) data: Data,
     #[command(flatten)]
     pub(crate) places: Places,
 }

@@ -1,13 +1,27 @@
 //! `orchestrator snapshot`, and the scheduled snapshots of `up`.
 //!
-//! This file saves and lists. `contents` says what a snapshot holds, `restore` checks one and
-//! prepares a data directory from it, [`host::swap`] puts that in place, and `settings` restores the files
-//! outside it. `reset` restores from the master's own store. `scheduled` runs inside `up`.
+//! | module | job |
+//! |---|---|
+//! | this file, `contents` | saves and lists; what a snapshot holds |
+//! | `restore`, `verify` | the commands, and `up --restore-from` |
+//! | `source`, `changes` | find and check what a moment is restored from |
+//! | `stage` | prepares a data directory from it, which [`host::swap`] puts in place |
+//! | `lost`, `restored_volumes`, `settings` | what becomes of machines, volumes and the files outside it |
+//! | `reset` | restores from the master's own store |
+//! | `scheduled`, `continuous`, `keys` | run inside `up` |
 
 mod args;
 mod contents;
 mod restore;
+mod verify;
+mod source;
+mod changes;
+mod stage;
+mod lost;
+mod restored_volumes;
 mod reset;
+pub mod continuous;
+mod keys;
 mod settings;
 mod scheduled;
 
@@ -20,11 +34,12 @@ use jiff::Timestamp;
 use backup::archive::{self, Manifest};
 use backup::folder;
 use base::size;
-use bucket::Listed;
+use bucket::{Listed, Location};
 use host::{absolute, node_name};
 
-pub use self::args::{Command, Ls, Restore, Save};
+pub use self::args::{Command, Ls, Restore, Save, Verify};
 pub use self::reset::Reset;
+pub use self::restore::restore_from;
 pub use self::scheduled::start;
 
 /// Runs one command.
@@ -34,6 +49,7 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
         Command::Save(args) => runtime.block_on(Box::pin(save(args))),
         Command::Ls(args) => runtime.block_on(Box::pin(list(args))),
         Command::Restore(args) => runtime.block_on(Box::pin(restore::run(args))),
+        Command::Verify(args) => runtime.block_on(Box::pin(verify::run(args))),
     }
 }
 
@@ -94,16 +110,22 @@ fn destination(args: &Save, data_dir: &Path, manifest: &Manifest) -> anyhow::Res
 }
 
 async fn list(args: &Ls) -> anyhow::Result<()> {
-    let mut all = folder::list(&args.places.folder(&args.data.data_dir)?)?;
-    let in_s3 = match args.places.bucket()? {
-        Some(bucket) => bucket.list().await.map(|listed| {
-            all.extend(listed.into_iter().filter(|file| file.name.ends_with(archive::EXTENSION)));
-        }),
-        None => Ok(()),
+    let dir = args.places.folder(&args.data.data_dir)?;
+    let mut all = folder::list(&dir)?;
+    let local = Location::folder(dir);
+    let mut timelines = vec![(local.clone(), changes::timelines(&local).await?)];
+    let in_s3 = async {
+        if let Some(bucket) = args.places.bucket()?.map(Location::from) {
+            all.extend(source::snapshots(&bucket).await?);
+            timelines.push((bucket.clone(), changes::timelines(&bucket).await?));
+        }
+        anyhow::Ok(())
     };
+    let in_s3 = in_s3.await;
     all.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
     // The local ones are shown also when S3 fails.
-    std::io::stdout().write_all(table(&all).as_bytes())?;
+    let text = table(&all) + &changes::table(&timelines);
+    std::io::stdout().write_all(base::text::printable_lines(&text).as_bytes())?;
     in_s3
 }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 
-use crate::{contents, restore};
+use crate::{contents, stage};
 use cluster_store::maintenance;
 use cluster_store::member_file::MemberFile;
 use host::absolute;
@@ -54,7 +54,7 @@ impl Reset {
             "This is now the only master, with all data that had reached it; its former store is \
              kept in {}.\nStart it with `orchestrator up`, or with its service.\n{}",
             aside.display(),
-            restore::OTHER_MASTERS
+            stage::OTHER_MASTERS
         )?)
     }
 
@@ -77,7 +77,7 @@ impl Reset {
             fs::copy(&from, to).with_context(|| format!("cannot copy {}", from.display()))?;
         }
         maintenance::with_store_alone(copy, async |store| save(store, &image).await).await?;
-        restore::import(&image, &staging.dir(), dir)
+        stage::import(&image, &staging.dir(), dir, 0)
     }
 }
 

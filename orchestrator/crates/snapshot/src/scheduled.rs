@@ -90,7 +90,7 @@ pub fn start(
     Ok(())
 }
 
-fn disk_thresholds(policy: &Policy) -> Vec<Amount> {
+pub(crate) fn disk_thresholds(policy: &Policy) -> Vec<Amount> {
     let soft = policy.soft.iter().map(|(signal, (amount, _))| (signal, amount));
     let all = policy.hard.iter().chain(soft);
     let of_disks = all.filter(|(signal, _)| matches!(signal, Signal::NodeFs | Signal::ImageFs));
@@ -98,7 +98,7 @@ fn disk_thresholds(policy: &Policy) -> Vec<Amount> {
 }
 
 /// The bytes that a snapshot in `folder` must leave free: none, unless it is on the cluster's disk.
-fn spare_bytes(folder: &Path, data_dir: &Path, thresholds: &[Amount]) -> u64 {
+pub(crate) fn spare_bytes(folder: &Path, data_dir: &Path, thresholds: &[Amount]) -> u64 {
     let size = |path: &Path| {
         let disk = path.ancestors().find_map(|path| statvfs(path).ok())?;
         Some(disk.fragment_size().saturating_mul(disk.blocks()))

@@ -13,6 +13,10 @@ use backup::folder::Included;
 use flags::snapshots::Settings;
 use host::{absolute, swap};
 
+/// The keys of the configuration that hold for one machine only.
+const OF_ONE_MACHINE: [&str; 7] =
+    ["data-dir", "node-name", "node-ip", "api-address", "join", "token", "token-file"];
+
 /// A file from the snapshot that this machine lacks, or has with other content.
 pub(crate) struct Setting {
     text: Vec<u8>,
@@ -60,7 +64,25 @@ fn is_in_use(path: &Path) -> bool {
     found.is_ok_and(|found| !(found.is_file() && fs::read(path).is_ok_and(sets_nothing)))
 }
 
+/// Makes comments of the settings that hold for one machine only.
+fn without_own_settings(text: &str) -> String {
+    let line = |line: &str| match line.split_once(':') {
+        Some((key, _)) if OF_ONE_MACHINE.contains(&key.trim_end()) => {
+            format!("# Of the machine that was lost: {line}")
+        }
+        _ => line.to_owned(),
+    };
+    text.split_inclusive('\n').map(line).collect()
+}
+
 impl Setting {
+    /// The file for a machine that starts with it before anybody could edit it; `None` if that is
+    /// in place already.
+    pub(crate) fn for_another_machine(mut self) -> Option<Self> {
+        self.text = without_own_settings(&base::text::decode_lossy(&self.text)).into_bytes();
+        Some(self).filter(|own| !fs::read(&own.path).is_ok_and(|here| here == own.text))
+    }
+
     /// Writes the file, into the data directory if its place is not writable. Returns what it did.
     pub(crate) fn place(&self, data_dir: &Path) -> String {
         let write = |path: &Path| {
@@ -83,5 +105,18 @@ impl Setting {
         let place = write(&instead)
             .map_or_else(|_| "the snapshot".to_owned(), |()| instead.display().to_string());
         format!("warning: cannot restore {shown} ({error}); take it from {place}.")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_machine_takes_all_settings_but_those_of_one_machine() {
+        let text = "node-ip: 192.0.2.1\r\nnode-label: [a=b]\njoin : https://a\n";
+        let expected = "# Of the machine that was lost: node-ip: 192.0.2.1\r\nnode-label: [a=b]\n\
+                        # Of the machine that was lost: join : https://a\n";
+        assert_eq!(without_own_settings(text), expected);
     }
 }

@@ -46,6 +46,7 @@ use host::{node_name, root, runtime, swap};
 
 /// How long a restart waits for the threads of the run before.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(10);
+const NODE_NEEDS_ROOT: &str = "a node (leave it out with --no-node)";
 
 /// How one run of the components ended.
 enum Outcome {
@@ -54,14 +55,29 @@ enum Outcome {
     Restart(String),
 }
 
+/// The first step of [`run`], for a caller that reads the settings anew after a restore. Returns
+/// whether `--restore-from` has restored a cluster.
+pub fn restore(flags: &flags::Up) -> anyhow::Result<bool> {
+    if flags.snapshots.continuous.restore_from.is_none() {
+        return Ok(false);
+    }
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    let config = Config::of_this_machine(flags.clone())?;
+    if config.has_node() {
+        root::require(NODE_NEEDS_ROOT)?;
+    }
+    snapshot::restore_from(&config)
+}
+
 /// Runs a cluster until it is asked to stop.
 pub fn run(flags: flags::Up) -> anyhow::Result<()> {
+    restore(&flags)?;
     // Pods must be able to read the files that are made for them.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     let mut config = Config::of_this_machine(flags)?;
     logging::filter(&config.flags.log.log_level)?;
     if config.has_node() {
-        root::require("a node (leave it out with --no-node)")?;
+        root::require(NODE_NEEDS_ROOT)?;
     }
     let mut progress = Progress::new();
     let data = DataDir::open(&config.data_dir)?;

@@ -196,6 +196,15 @@ impl Keys {
         Ok(())
     }
 
+    /// Appends those of `other` that are missing, to decrypt with.
+    pub(super) fn add_missing(&mut self, other: &Self) {
+        for key in &other.keys {
+            if self.names().all(|name| name != key.name) {
+                self.keys.push(key.clone());
+            }
+        }
+    }
+
     /// Has values written in plain text.
     pub fn disable(&mut self) {
         self.enabled = false;

@@ -151,6 +151,14 @@ impl KeyFile {
         }
     }
 
+    /// Adds the keys of `other` that it lacks, as for a restore of values from before they were
+    /// retired. The active key stays.
+    pub fn add_missing(&self, other: &Keys) -> anyhow::Result<()> {
+        let mut keys = Keys::clone(&*self.load()?);
+        keys.add_missing(other);
+        self.write(&keys)
+    }
+
     fn marker(&self) -> PathBuf {
         self.path.with_file_name(MARKER)
     }

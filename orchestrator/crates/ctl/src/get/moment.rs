@@ -9,7 +9,7 @@ use crate::print::text;
 
 /// A time as users write it. Those without an offset are in the user's time zone.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Moment {
+pub enum Moment {
     /// `10m`
     Ago(SignedDuration),
     /// `2026-01-02T15:04:05Z`
@@ -21,7 +21,7 @@ pub(crate) enum Moment {
 }
 
 impl Moment {
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
         let ago = base::duration::parse(text).and_then(|ago| ago.try_into().ok());
         ago.map(Self::Ago)
             .or_else(|| text.parse().ok().map(Self::Instant))
@@ -48,11 +48,7 @@ impl Moment {
         self.seen_from(now, TimeZone::system()).context("--at is out of range")
     }
 
-    pub(crate) fn seen_from(
-        self,
-        now: Timestamp,
-        zone: TimeZone,
-    ) -> Result<Timestamp, jiff::Error> {
+    pub fn seen_from(self, now: Timestamp, zone: TimeZone) -> Result<Timestamp, jiff::Error> {
         match self {
             Self::Ago(duration) => now.checked_sub(duration),
             Self::Instant(instant) => Ok(instant),

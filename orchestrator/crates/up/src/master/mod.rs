@@ -375,6 +375,7 @@ impl<'a> Master<'a> {
             change = Box::pin(turn) => Ok(Outcome::Restart(change)),
             never = rotation::follow(&setup, backend, &kubeconfig) => match never {},
             never = shared_keys::follow(&backend.store, data_dir) => match never {},
+            failure = snapshot::continuous::run(config, backend) => failure.map(|it| match it {}),
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {
                 notify::stopping();
@@ -541,10 +542,14 @@ async fn start_store(
     match &config.store {
         StoreConfig::Embedded(listen) => {
             let peering = member.peering().await?;
+            let (dir, metrics) = (&config.data_dir, config.flags.metrics);
+            let backup = snapshot::continuous::of(config)?;
             let backend =
-                Backend::embed(listen, pki, &config.data_dir, &peering, config.flags.metrics)
-                    .await?;
+                Backend::embed(listen, pki, dir, &peering, metrics, backup.as_ref()).await?;
             progress.done("store", &listen.url);
+            if let Some(backup) = backup {
+                progress.done("backup", &format!("continuous, to {}", backup.place.url("")));
+            }
             if !listen.tls {
                 progress.warn("the store listens without TLS: every local user can read and change everything");
             }

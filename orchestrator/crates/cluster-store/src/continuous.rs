@@ -1,0 +1,82 @@
+//! The embedded store's continuous backup: where it goes, and what each master reports of it.
+//!
+//! Only the store's leader knows how far the backup goes. The reports are keys of the store, so that
+//! `status` on any master shows them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use bucket::Location;
+use store::config::BackupConfig;
+use store_client::{Range, Store, Txn};
+
+/// The changes are in this folder below that of the snapshots.
+pub const FOLDER: &str = "store";
+/// A backup that is no further behind is not reported as behind.
+pub const LAG_NORMAL: Duration = Duration::from_secs(5);
+const REPORTS: &str = "/orchestrator/continuous-backup/";
+
+/// What `--continuous-backup` asks for.
+#[derive(Debug, Clone)]
+pub struct Backup {
+    /// The folder or bucket of the snapshots.
+    pub place: Location,
+    pub retention: Duration,
+}
+
+impl Backup {
+    pub(crate) fn config(&self) -> BackupConfig {
+        let mut config = BackupConfig::new(self.place.below(FOLDER));
+        config.retention = self.retention;
+        config
+    }
+}
+
+/// How the backup goes on a master that has the flag.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Report {
+    /// The path or URL of [`Backup::place`].
+    pub place: String,
+    /// Whether its member leads, and so saves the changes.
+    pub is_writer: bool,
+    /// The time of the oldest change that cannot be restored, in seconds since 1970.
+    pub behind_since: Option<i64>,
+    /// Why the last attempt has failed.
+    pub error: Option<String>,
+    /// Whether a snapshot in the place has this master's present keys.
+    pub has_keys: bool,
+    /// Why none can be saved.
+    pub keys_error: Option<String>,
+}
+
+impl Report {
+    #[tasks::boxed]
+    pub async fn publish(&self, store: &Store, master: &str) -> anyhow::Result<()> {
+        store.txn(Txn::new().put(format!("{REPORTS}{master}"), serde_json::to_vec(self)?)).await?;
+        Ok(())
+    }
+
+    /// Deletes the report of a master, if there is one.
+    #[tasks::boxed]
+    pub async fn withdraw(store: &Store, master: &str) -> anyhow::Result<()> {
+        let key = format!("{REPORTS}{master}");
+        if store.get(key.clone()).await?.is_some() {
+            store.txn(Txn::new().delete(key)).await?;
+        }
+        Ok(())
+    }
+
+    /// All reports by the names of their masters, also of those that have left.
+    #[tasks::boxed]
+    pub async fn read_all(store: &Store) -> anyhow::Result<BTreeMap<String, Self>> {
+        let mut reports = BTreeMap::new();
+        for entry in store.range(&Range::prefix(REPORTS)).await?.entries {
+            let master = String::from_utf8_lossy(&entry.key[REPORTS.len()..]).into_owned();
+            reports.insert(master, serde_json::from_slice(&entry.value)?);
+        }
+        Ok(reports)
+    }
+}
