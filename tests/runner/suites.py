@@ -115,6 +115,27 @@ ALL = (
         minutes=1,
     ),
     Suite(
+        "store-backup",
+        "100 restores of the store's continuous backup; S3, leader changes, kills and a full disk",
+        own="binary(=store-e2e) & test(/^backup::.*::long_/)",
+        shared="test(=backup::points::random_revisions_come_back_as_they_were)",
+        environment={"BACKUP_RESTORES": "100"},
+        paths=(
+            *(f"store/src/{name}/" for name in ("backup", "offline", "engine", "machine")),
+            "store/bucket/",
+            "tests/store/e2e/backup/",
+        ),
+        minutes=1.5,
+    ),
+    Suite(
+        "disaster",
+        "all machines are destroyed under load; restores to a moment, also killed at each step",
+        own="binary(=machines) & test(/^disaster::/)",
+        packages="postgresql strace",
+        paths=("tests/cluster/machines/disaster/", f"{CRATES}snapshot/", "store/src/backup/"),
+        minutes=4,
+    ),
+    Suite(
         "damaged-files",
         "a start for each file of a master and a node, emptied and truncated",
         own="test(/^files::each_file_in_turn/)",
@@ -299,4 +320,4 @@ DEFAULT = Suite(
     "skopeo systemd util-linux",
 )
 # What the default sets in place of a suite's `environment`.
-SHORT = {"DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20"}
+SHORT = {"BACKUP_RESTORES": "5", "DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20"}

@@ -1,6 +1,7 @@
 //! A cluster of many machines.
 
 mod certificates;
+mod disaster;
 mod failover;
 mod federation;
 mod files;
