@@ -116,7 +116,7 @@ impl Replay<'_> {
             Ok(engine)
         });
         let engine = installed.await.map_err(|error| receive_error(&url, error))?;
-        let store = Rebuilt { engine, at: name.base, index: name.base.entry };
+        let store = Rebuilt::new(engine, name.base);
         if self.checks_digest && store.digest().await? != self.recorded_digest(&name, parts).await?
         {
             return Err(Error::damaged(&url, "the snapshot has another digest than was recorded"));
@@ -171,7 +171,17 @@ impl Replay<'_> {
 }
 
 impl Rebuilt {
-    fn apply(&mut self, changes: &[Change], target: Target, url: &str) -> Result<(), Error> {
+    pub(super) fn new(engine: Engine, at: Point) -> Self {
+        Self { engine, at, index: at.entry }
+    }
+
+    /// Applies the changes of the file at `url` that are not after the target.
+    pub(super) fn apply(
+        &mut self,
+        changes: &[Change],
+        target: Target,
+        url: &str,
+    ) -> Result<(), Error> {
         for Change { at, commands } in changes {
             let is_cut = matches!(target, Target::Revision(revision) if revision <= at.revision);
             if target.is_reached(self.at) || !is_cut && !target.includes(*at) {

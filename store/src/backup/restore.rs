@@ -94,7 +94,8 @@ pub(super) async fn existing_timelines(
 }
 
 impl Bump {
-    fn revision(self, restored: i64, highest: i64) -> Result<i64, Error> {
+    /// The new revision, for a point at `restored` in a backup that goes up to `highest`.
+    pub(crate) fn revision(self, restored: i64, highest: i64) -> Result<i64, Error> {
         let revision = match self {
             Self::PastBackup => (highest / BUMP_STEP + 2).saturating_mul(BUMP_STEP),
             Self::AtLeast(least) => least.max(highest.saturating_add(1)),

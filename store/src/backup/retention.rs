@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use base::backoff::Backoff;
 use bucket::Location;
 use jiff::Timestamp;
 use tokio::time::timeout;
@@ -21,28 +22,37 @@ use super::{Error, blocking, now};
 
 /// The longest time between two passes. Each lists the whole timeline.
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
+const RETRY_FIRST: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
     let config = &writer.service.config;
     let interval = (config.retention / 4).max(config.interval).min(INTERVAL_MAX);
+    let mut backoff = Backoff::new(RETRY_FIRST.min(interval), interval);
     loop {
-        writer.service.monitor.attempted(Activity::Retention, pass(writer).await);
+        let passed = writer.service.monitor.attempted(Activity::Retention, pass(writer).await);
+        let pause = passed.map_or_else(|| backoff.next_exact(), |()| interval);
+        if passed.is_some() {
+            backoff.reset();
+        }
         // The timeout and a new snapshot both start the next pass.
-        let _ = timeout(interval, writer.expire.notified()).await;
+        let _ = timeout(pause, writer.expire.notified()).await;
     }
 }
 
 async fn pass(writer: &Writer<'_>) -> Result<(), Error> {
     // Before the listing, which so has all that these name.
-    let (written, saved) = (writer.written.load(Relaxed), writer.service.monitor.status().saved);
+    let monitor = &writer.service.monitor;
+    let (written, before) = (writer.written.load(Relaxed), monitor.status());
     let catalog = listing::catalog(&writer.timeline, Extent::All).await?;
-    let newest = catalog.newest_restorable().map(|(_, newest)| newest);
-    if saved.is_some_and(|saved| newest.is_none_or(|newest| newest.entry < saved.entry)) {
-        let problems = catalog.problems().join("; ");
-        tracing::warn!(problems, "the backup has lost files, and starts again from a snapshot");
-        writer.service.monitor.update(|status| status.saved = newest);
-        writer.is_broken.store(true, Relaxed);
-        writer.service.monitor.wake.notify_one();
+    let newest = catalog.newest_restorable().map(|(_, newest)| newest.entry);
+    if before.saved.map(|saved| saved.entry) > newest {
+        // Unless the writer has started again meanwhile.
+        if monitor.status().gaps == before.gaps {
+            let problems = catalog.problems().join("; ");
+            tracing::warn!(problems, "the backup has lost files, and starts again from a snapshot");
+            writer.is_broken.store(true, Relaxed);
+            monitor.wake.notify_one();
+        }
         return Ok(());
     }
     let cutoff = now().checked_sub(writer.service.config.retention).unwrap_or(Timestamp::MIN);
@@ -58,14 +68,19 @@ async fn pass(writer: &Writer<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-/// Which segments are kept: those that end at `cutoff` or at the entry `written` or later, the
-/// newest one that can be restored, and all that a restore of these reads.
+/// Which segments are kept: those that end at `cutoff` or later, those that a writer at the entry
+/// `written` may continue, the newest that can be restored, and all that a restore of these reads.
 pub(super) fn needed(catalog: &Catalog, cutoff: Timestamp, written: u64) -> Vec<bool> {
     let segments = catalog.segments();
     let mut needed = vec![false; segments.len()];
     let last_good = catalog.newest_restorable().map(|(nth, _)| nth);
+    let snapshots = segments.iter().filter(|segment| segment.has_snapshot());
+    let superseded = snapshots.filter(|segment| segment.name.base.entry == written);
+    let superseded: Vec<u64> = superseded.filter_map(|segment| segment.name.parent).collect();
     for (nth, segment) in segments.iter().enumerate().rev() {
-        let is_current = segment.end.entry >= written || last_good == Some(nth);
+        let is_current = segment.end.entry > written
+            || segment.end.entry == written && !superseded.contains(&segment.name.id)
+            || last_good == Some(nth);
         needed[nth] |= is_current || segment.end.time >= cutoff;
         if let Some(parent) = catalog.parent(nth).filter(|_| !segment.has_snapshot()) {
             needed[parent] |= needed[nth];

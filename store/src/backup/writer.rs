@@ -117,9 +117,10 @@ impl Writer<'_> {
         let (mut owner, mut upload) = (None, None);
         loop {
             let next_round = sleep(config.interval);
-            if self.is_broken.swap(false, Relaxed) && cursor.take().is_some() {
+            if self.is_broken.swap(false, Relaxed) {
+                monitor.update(|status| status.saved = None);
                 monitor.gap();
-                owner = None;
+                (cursor, owner) = (None, None);
             }
             let known = (self.service.owner)();
             if owner.as_ref() != Some(&known) {

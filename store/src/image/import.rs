@@ -9,6 +9,7 @@
 //! relies on before it is loaded.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -27,6 +28,10 @@ use crate::{
     raft,
     wal::LogId,
 };
+
+/// A file has no history of leases. One that had ended when the file was saved gets this time, or
+/// the keys that it had at an earlier revision would stay for ever.
+const ENDED_LEASE_SECONDS: i64 = 60;
 
 /// What to do with a file beside reading it.
 #[derive(Clone, Debug, Default)]
@@ -194,10 +199,28 @@ pub fn import(
     options: Options,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, ImportError> {
-    let small = SmallBuckets::read(image)?;
+    import_until(image, storage, identity, options, None, progress)
+}
+
+/// The revisions whose keys a file can give.
+pub(crate) fn revisions(image: &Image<impl Source>) -> Result<RangeInclusive<i64>, ImportError> {
+    let oldest = compaction(image)?.at.0.max(Revision::FIRST.0);
+    Ok(oldest..=newest(image)?.max(oldest))
+}
+
+/// [`import`] without the versions after `until`, which must be one of the file's [`revisions`].
+pub(crate) fn import_until(
+    image: &Image<impl Source>,
+    storage: Storage,
+    identity: Identity,
+    options: Options,
+    until: Option<i64>,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Imported, ImportError> {
+    let mut small = SmallBuckets::read(image)?;
     let bump = i64::try_from(options.bump_revision).unwrap_or(i64::MAX);
     let Compaction { at: mut compacted, is_finished: mut is_swept } = compaction(image)?;
-    let mut revision = Revision(newest(image)?.max(compacted.0).max(Revision::FIRST.0));
+    let mut revision = Revision(until.map_or_else(|| revisions(image).map(|all| *all.end()), Ok)?);
     if bump > 0 {
         let sum = revision.0.checked_add(bump).filter(|sum| *sum <= REVISION_MAX);
         let what = "it cannot be increased by so much";
@@ -212,12 +235,15 @@ pub fn import(
         let (Some(value), [_]) = (entry.value, entry.path) else { return Ok(()) };
         let (at, is_tombstone, stored) = version(entry.key, value, last)?;
         last = at;
-        if is_revision_mark(&stored) {
+        if is_revision_mark(&stored) || until.is_some_and(|until| at.main.0 > until) {
             return Ok(());
         }
         let mut kv = stored.owned();
         if is_tombstone {
             (kv.version, kv.create, kv.lease) = (0, Revision(0), LeaseId::NONE);
+        }
+        if until.is_some() && kv.lease != LeaseId::NONE {
+            small.leases.entry(kv.lease).or_insert((ENDED_LEASE_SECONDS, 0));
         }
         loader.push(at, kv)?;
         versions += 1;

@@ -36,6 +36,7 @@ mod tests;
 pub use etcd_log::{LogError, LogSummary, read as read_etcd_log};
 pub use export::Export;
 pub use import::{ImportError, Imported, NewCluster, Options, SmallBuckets, check_digest, import};
+pub(crate) use import::{import_until, revisions};
 pub use read::{Entry, Image, ReadError, Source};
 pub(crate) use schema::REVISION_MAX;
 pub use schema::{Bucket, STORAGE_VERSION};

@@ -117,9 +117,9 @@ fn print_table(timelines: &[Timeline]) -> Result<(), Failure> {
 pub(super) struct Source {
     #[command(flatten)]
     pub(super) place: BackupPlace,
-    /// Restore this revision
-    #[arg(long, value_name = "N", group = "point", requires = "backup_url")]
-    revision: Option<i64>,
+    /// Restore this revision. A file gives the keys of any revision that it has not compacted
+    #[arg(long, value_name = "N", group = "point")]
+    pub(super) revision: Option<i64>,
     /// Restore this moment, like 2030-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", group = "point", requires = "backup_url")]
     time: Option<Timestamp>,

@@ -16,6 +16,7 @@ use clap::Args;
 
 use super::{Context, Failure, continuous, print, unfinished::Unfinished};
 use crate::{
+    backup::Bump,
     config::{Url, same_urls, urls},
     engine::{Identity, Storage},
     ids,
@@ -50,6 +51,29 @@ pub(super) struct NewStore {
 pub(super) struct Founder {
     pub(super) identity: Identity,
     pub(super) cluster: NewCluster,
+}
+
+/// What becomes of a file's revisions. By default they all stay as they are.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Revisions {
+    /// The last one that is loaded.
+    until: Option<i64>,
+    bump: u64,
+}
+
+impl Revisions {
+    /// Goes back to a revision of the file. Unless told otherwise, the new store goes on beyond all
+    /// of them.
+    fn until(image: &Image<File>, revision: i64, bump: Option<u64>) -> Result<Self, Failure> {
+        let all = image::revisions(image)?;
+        if !all.contains(&revision) {
+            let (oldest, newest) = all.into_inner();
+            let text = format!("the file holds the revisions {oldest} to {newest}, not {revision}");
+            return Err(Failure::new(text));
+        }
+        let raised = bump.map_or(Bump::PastBackup, Bump::By).revision(revision, *all.end())?;
+        Ok(Self { until: Some(revision), bump: raised.abs_diff(revision) })
+    }
 }
 
 /// A database of a member that is still being filled.
@@ -111,11 +135,11 @@ impl NewStore {
         &self,
         image: &Image<File>,
         founder: Founder,
-        bump_revision: u64,
+        revisions: Revisions,
     ) -> Result<(), Failure> {
         let unfinished = self.begin()?;
         let member = unfinished.member();
-        let imported = load(image, founder, bump_revision, &member, &mut report_progress)?;
+        let imported = load(image, founder, revisions, &member, &mut report_progress)?;
         unfinished.finish()?;
         report(&imported, &self.data_dir());
         Ok(())
@@ -126,7 +150,7 @@ impl NewStore {
 pub(super) fn load(
     image: &Image<File>,
     founder: Founder,
-    bump_revision: u64,
+    revisions: Revisions,
     member: &Path,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Imported, Failure> {
@@ -136,8 +160,9 @@ pub(super) fn load(
         fs::remove_dir_all(&part).map_err(|error| failed("remove", &part, &error))?;
     }
     let storage = Storage::Directory(part.clone());
-    let options = image::Options { bump_revision, cluster: Some(founder.cluster) };
-    let imported = image::import(image, storage, founder.identity, options, progress);
+    let options = image::Options { bump_revision: revisions.bump, cluster: Some(founder.cluster) };
+    let imported =
+        image::import_until(image, storage, founder.identity, options, revisions.until, progress);
     Ok(imported.inspect_err(|_| {
         let _ = fs::remove_dir_all(&part);
     })?)
@@ -205,12 +230,12 @@ pub(super) struct Restore {
     /// Ignore the digest that follows a backup (required for a file copied from a data directory)
     #[arg(long, conflicts_with = "backup_url")]
     skip_hash_check: bool,
-    /// How much to increase the latest revision after the restore [default: 0 for a file; for a
-    /// continuous backup, far beyond all of its revisions]
+    /// How much to increase the latest revision after the restore [default: 0; with
+    /// --backup-url or --revision, far beyond all revisions of the backup]
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
     /// Mark everything up to the latest revision after the restore as compacted (required with
-    /// --bump-revision, and only then allowed; implied for a continuous backup)
+    /// --bump-revision, and only then allowed; implied with --backup-url or --revision)
     #[arg(long)]
     mark_compacted: bool,
     /// Accepted for etcd's scripts; the database is not mapped into memory
@@ -222,17 +247,19 @@ pub(super) struct Restore {
 
 impl Restore {
     pub(super) fn run(self, _: &Context) -> Result<(), Failure> {
-        if let Some(location) = self.source.place.open().map_err(Failure::arguments)? {
-            if self.mark_compacted && self.bump_revision == Some(0) {
-                return Err(Failure::arguments("--mark-compacted needs a --bump-revision above 0"));
-            }
+        let location = self.source.place.open().map_err(Failure::arguments)?;
+        let bumps_by_default = location.is_some() || self.source.revision.is_some();
+        if bumps_by_default && self.mark_compacted && self.bump_revision == Some(0) {
+            return Err(Failure::arguments("--mark-compacted needs a --bump-revision above 0"));
+        }
+        if let Some(location) = location {
             return self.source.restore(&location, &self.target, self.bump_revision);
         }
         let Some(file) = &self.file else {
             return Err(Failure::arguments("snapshot restore requires exactly one argument"));
         };
-        let bump_revision = self.bump_revision.unwrap_or(0);
-        if (bump_revision > 0) != self.mark_compacted {
+        let bump = self.bump_revision.unwrap_or(0);
+        if !bumps_by_default && (bump > 0) != self.mark_compacted {
             return Err(Failure::arguments("--mark-compacted required if --bump-revision > 0"));
         }
         if self.initial_memory_map_size.is_some() {
@@ -246,7 +273,11 @@ impl Restore {
         if !self.skip_hash_check {
             image::check_digest(&image)?;
         }
-        self.target.fill(&image, founder, bump_revision)
+        let revisions = match self.source.revision {
+            Some(revision) => Revisions::until(&image, revision, self.bump_revision)?,
+            None => Revisions { until: None, bump },
+        };
+        self.target.fill(&image, founder, revisions)
     }
 }
 
@@ -273,7 +304,7 @@ impl Import {
         if image.digest().is_some() {
             image::check_digest(&image)?;
         }
-        self.target.fill(&image, founder, 0)
+        self.target.fill(&image, founder, Revisions::default())
     }
 
     fn directory(mut self, context: &Context) -> Result<(), Failure> {
@@ -294,7 +325,7 @@ impl Import {
             }
             _ => self.target.founder()?,
         };
-        self.target.fill(image, founder, 0)
+        self.target.fill(image, founder, Revisions::default())
     }
 }
 

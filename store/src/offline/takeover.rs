@@ -128,7 +128,7 @@ pub fn take_over(data_dir: &Path, wal_dir: &Path) -> Result<(), TakeoverError> {
             tracing::info!(versions, "taking over etcd's data");
         }
     };
-    let imported = restore::load(&data.image, founder, 0, &member, &mut progress);
+    let imported = restore::load(&data.image, founder, Default::default(), &member, &mut progress);
     let imported = imported.map_err(failed)?;
     put_aside(&live, &aside).and_then(|()| restore::publish(&member)).map_err(failed)?;
     tracing::info!(

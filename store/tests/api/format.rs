@@ -4,24 +4,53 @@
 //! release 0.1.0 (05a6969), with a compacted history, a lease, users and a role; a run on top of it; and a
 //! log that holds more than both. Whoever changes a format keeps this test as it is and adds a directory
 //! of the new one.
+//!
+//! `backup1.tar.gz` is a continuous backup in format 1 of that store, over three starts. It has two
+//! snapshots, and changes of keys, leases and users, with a transaction and a compaction.
 
 use std::process::Command;
+
+use store::backup::{self, Bump, Location, Restore, Target};
 
 use super::*;
 
 /// Goal: keys, history, leases and users of format 3 are all there, and can be built on.
 #[tokio::test]
 async fn format_3_opens_whole() {
-    let dir = tempfile::tempdir().expect("a temporary folder can be made");
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/api/format3.tar.gz");
-    let unpacked = Command::new("tar").args(["-xzf", archive, "-C"]).arg(dir.path()).status();
-    assert!(unpacked.expect("tar starts").success());
+    let dir = unpack("format3.tar.gz");
     for start in ["first", "second"] {
         let node = Node::start(Config::new("golden", dir.path().to_owned())).await;
         let node = node.expect("the data open");
         holds_all(node.connect(), start).await;
         node.shutdown().await;
     }
+}
+
+/// Goal: a backup in format 1 replays to the hash that its store had, and its first point is the
+/// store that it began with.
+#[tokio::test]
+async fn backup_format_1_is_restored() {
+    let dir = unpack("backup1.tar.gz");
+    let (location, data) = (Location::folder(dir.path()), dir.path().join("data"));
+    let quiet = &mut |_: &str| {};
+    let verified = backup::verify(&location, None, dir.path(), quiet).await.expect("it is sound");
+    assert_eq!((verified.snapshots, verified.newest.revision, verified.hash), (2, 20, 908_335_334));
+
+    let mut request = Restore::default();
+    (request.target, request.bump) = (Target::Revision(16), Bump::By(0));
+    let restored = store::offline::restore_backup(&location, &request, &data, "token", quiet);
+    assert_eq!(restored.await.expect("it is restored").revision, 16);
+    let node = Node::start(Config::new("golden", data)).await.expect("the data open");
+    holds_all(node.connect(), "restored").await;
+    node.shutdown().await;
+}
+
+fn unpack(name: &str) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let archive = format!("{}/tests/api/{name}", env!("CARGO_MANIFEST_DIR"));
+    let unpacked = Command::new("tar").args(["-xzf", &archive, "-C"]).arg(dir.path()).status();
+    assert!(unpacked.expect("tar starts").success());
+    dir
 }
 
 /// Keys as `key=value version`, as of a revision.

@@ -1,5 +1,6 @@
 //! The `store` binary, driven by `etcdctl`, `curl` and client libraries, and compared with etcd.
 
+mod backup;
 mod bad_input;
 mod client_certificates;
 mod clients;
