@@ -56,6 +56,7 @@ const SECTIONS: [(&str, &str); 19] = [
     ("Store", "store-* compaction-interval history-retention secrets-encryption"),
     ("Snapshots", "etcd-disable-snapshots etcd-snapshot-*"),
     ("Snapshots in S3", "etcd-s3 etcd-s3-*"),
+    ("Continuous backup, and restoring from it", "continuous-backup* restore-*"),
     ("Sign-in by OpenID Connect", "oidc-*"),
     ("Audit log", "audit-*"),
 ];

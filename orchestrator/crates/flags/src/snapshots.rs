@@ -1,6 +1,7 @@
 //! The flags of snapshots. Those that k3s has have its names, and `up` and `snapshot` share them,
 //! so one configuration file serves both.
 
+mod continuous;
 mod volumes;
 
 use std::path::{Path, PathBuf};
@@ -103,6 +104,9 @@ pub struct SnapshotFlags {
     #[command(flatten)]
     #[doc(hidden)]
     pub config: ConfigFile,
+    #[command(flatten)]
+    #[doc(hidden)]
+    pub continuous: continuous::ContinuousFlags,
 }
 
 #[doc(hidden)]
