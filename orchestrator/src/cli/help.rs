@@ -27,7 +27,7 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
 Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 19] = [
+const SECTIONS: [(&str, &str); 20] = [
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
     ("Hub of a federation", "member-grace-period"),

@@ -14,7 +14,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 30] = [
+const OF_MASTERS: [&str; 31] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
