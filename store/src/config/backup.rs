@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bucket::Location;
-use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, Role, Sensitive};
+use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, KeyFile, Role, Sensitive};
 
 use super::flags::RawOptions;
 use super::table;
@@ -157,8 +157,8 @@ impl BackupPlace {
     /// The instance metadata service is asked only if the flag says so.
     fn credentials(&self, env: Environment<'_>, region: &str) -> Result<Credentials, String> {
         let from_file = |path: &Path| {
-            let key = AccessKey::read(path, env("AWS_PROFILE").as_deref().unwrap_or("default"));
-            key.map(Credentials::Key).map_err(|error| format!("{error:#}"))
+            let file = KeyFile::open(path, env("AWS_PROFILE"));
+            file.map(Credentials::File).map_err(|error| format!("{error:#}"))
         };
         let role = || Role::of_process(env, region).map_err(|error| format!("{error:#}"));
         match (&self.backup_s3_credentials_file, self.backup_s3_instance_credentials) {

@@ -14,7 +14,7 @@ use url::Url;
 
 use crate::duration;
 use api::schedule::Schedule;
-use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, Role, Sensitive};
+use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, KeyFile, Role, Sensitive};
 use host::absolute;
 
 const CONFIG_VARIABLE: &str = "ORCHESTRATOR_CONFIG";
@@ -302,10 +302,7 @@ impl Places {
 
     /// Flags go before variables, and keys before roles. The machine's role is never a fallback.
     fn credentials(&self, env: Environment<'_>, region: &str) -> anyhow::Result<Credentials> {
-        let file = |path: &Path| {
-            let profile = env("AWS_PROFILE");
-            AccessKey::read(path, profile.as_deref().unwrap_or("default")).map(Credentials::Key)
-        };
+        let file = |path: &Path| KeyFile::open(path, env("AWS_PROFILE")).map(Credentials::File);
         let has_key = self.etcd_s3_access_key.is_some() || self.etcd_s3_secret_key.is_some();
         match (has_key, &self.etcd_s3_credentials_file, self.etcd_s3_instance_credentials) {
             (false, Some(path), false) => return file(path),
@@ -411,6 +408,7 @@ mod tests {
             let config = s3(&format!("--etcd-s3 --etcd-s3-bucket b {flags}"), env).expect("valid");
             match config.credentials {
                 Credentials::Key(key) => key.id,
+                Credentials::File(_) => panic!("no file was given"),
                 Credentials::Role(role) => role.to_string(),
             }
         };

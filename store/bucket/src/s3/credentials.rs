@@ -1,8 +1,11 @@
 //! Credentials for S3, and AWS's credentials file.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context as _;
+use object_store::CredentialProvider;
+use object_store::aws::AwsCredential;
 
 /// A text that must not reach a log.
 #[derive(Clone, PartialEq, Eq)]
@@ -28,9 +31,45 @@ pub struct AccessKey {
     pub session_token: Option<Sensitive>,
 }
 
-impl AccessKey {
-    /// Reads one profile of a file in the format of `~/.aws/credentials`.
-    pub fn read(path: &Path, profile: &str) -> anyhow::Result<Self> {
+impl From<AccessKey> for AwsCredential {
+    fn from(AccessKey { id, secret, session_token }: AccessKey) -> Self {
+        Self { key_id: id, secret_key: secret.0, token: session_token.map(|token| token.0) }
+    }
+}
+
+/// One profile of a file in the format of `~/.aws/credentials`. Each request reads it, so its key
+/// can be rotated.
+#[derive(Debug, Clone)]
+pub struct KeyFile {
+    path: PathBuf,
+    profile: String,
+}
+
+#[async_trait::async_trait]
+impl CredentialProvider for KeyFile {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let file = self.clone();
+        let key = tokio::task::spawn_blocking(move || file.read()).await?;
+        let failed = |error: anyhow::Error| object_store::Error::Generic {
+            store: "S3",
+            source: error.into(),
+        };
+        Ok(Arc::new(key.map_err(failed)?.into()))
+    }
+}
+
+impl KeyFile {
+    /// Fails unless the file has a key now. The default profile is `default`.
+    pub fn open(path: &Path, profile: Option<String>) -> anyhow::Result<Self> {
+        let profile = profile.unwrap_or_else(|| "default".to_owned());
+        let file = Self { path: path.to_owned(), profile };
+        file.read().map(|_| file)
+    }
+
+    fn read(&self) -> anyhow::Result<AccessKey> {
+        let Self { path, profile } = self;
         let bytes =
             std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         parse(&base::text::decode_lossy(&bytes), profile).with_context(|| {

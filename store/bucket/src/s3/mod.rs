@@ -25,7 +25,7 @@ use tokio::io::AsyncReadExt as _;
 use url::Url;
 
 use self::connector::Connector;
-pub use self::credentials::{AccessKey, Sensitive};
+pub use self::credentials::{AccessKey, KeyFile, Sensitive};
 pub use self::role::{Environment, Role};
 use crate::{Listed, boxed};
 
@@ -39,6 +39,7 @@ const CHECKSUM_MISSING: [&str; 2] = ["InvalidRequest", "MissingContentMD5"];
 #[derive(Debug, Clone)]
 pub enum Credentials {
     Key(AccessKey),
+    File(KeyFile),
     Role(Role),
 }
 
@@ -76,6 +77,7 @@ impl Bucket {
     pub fn new(config: &Config) -> anyhow::Result<Self> {
         let (credentials, role) = match &config.credentials {
             Credentials::Key(key) => (provider_of_key(key), None),
+            Credentials::File(file) => (Arc::new(file.clone()) as _, None),
             Credentials::Role(role) => (provider_of_role(config, role)?, Some(role.clone().into())),
         };
         let mut builder = AmazonS3Builder::new()
@@ -229,12 +231,8 @@ fn build(
     builder.build().map_err(plain).context("bad S3 settings")
 }
 
-fn provider_of_key(AccessKey { id, secret, session_token }: &AccessKey) -> AwsCredentialProvider {
-    Arc::new(StaticCredentialProvider::new(AwsCredential {
-        key_id: id.clone(),
-        secret_key: secret.0.clone(),
-        token: session_token.as_ref().map(|token| token.0.clone()),
-    }))
+fn provider_of_key(key: &AccessKey) -> AwsCredentialProvider {
+    Arc::new(StaticCredentialProvider::new(AwsCredential::from(key.clone())))
 }
 
 /// `object_store` makes the providers of roles only as parts of a client.

@@ -106,6 +106,21 @@ fn has_checksum(head: &str) -> bool {
 }
 
 #[tokio::test]
+async fn a_client_follows_the_key_in_its_file() {
+    let server = Server::start(accept, None).await;
+    let write =
+        |id| server.write("key", format!("aws_access_key_id={id}\naws_secret_access_key=s"));
+    let credentials = Credentials::File(KeyFile::open(&write("old"), None).expect("has a key"));
+    let bucket = Bucket::new(&Config { credentials, ..server.config() }).expect("is valid");
+    for id in ["old", "new"] {
+        write(id);
+        bucket.put("s", Bytes::new()).await.expect("is accepted");
+        let head = server.heads.lock().pop().expect("was sent");
+        assert!(head.contains(&format!("credential={id}/")), "{head}");
+    }
+}
+
+#[tokio::test]
 async fn only_a_bucket_that_asks_for_checksums_gets_them() {
     let with_lock: Answer = |head| match head.starts_with("put ") && !has_checksum(head) {
         true => refuse(400, "InvalidRequest"),
