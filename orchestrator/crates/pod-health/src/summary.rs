@@ -6,8 +6,9 @@ use serde_json::Value;
 
 use crate::container::{Container, Exit, Fault};
 use crate::facts::Warning;
+use crate::messages::scheduler::{ReasonKind, reasons};
 use crate::rules::{Cause, Diagnosis, Severity, Stage};
-use crate::volume::remedy_if_lost;
+use crate::volume::{remedy_if_lost, remedy_if_stranded};
 use crate::{Facts, phase, text};
 
 /// A pod may take this long to start or to stop before the cluster counts as unwell.
@@ -32,7 +33,9 @@ pub fn summarize(pod: &Object, facts: &Facts, now: Timestamp) -> Summary {
         Stage::Deleting if is_overdue => {
             let finalizers = pod.finalizers().map(|name| format!(", waiting for finalizer {name}"));
             let finalizers = String::from_iter(finalizers);
-            return Summary::Failing(format!("stuck in Terminating{finalizers}"));
+            let remedy = remedy_if_stranded(pod).filter(|_| finalizers.is_empty());
+            let remedy = remedy.map(|remedy| format!(". {remedy}")).unwrap_or_default();
+            return Summary::Failing(format!("stuck in Terminating{finalizers}{remedy}"));
         }
         // Its controller has made another, or has given up and says so itself.
         Stage::Failed if pod.controller().is_some() => return Summary::Fine("failed"),
@@ -62,7 +65,12 @@ fn joined(reason: &str, message: &str) -> String {
 fn line(pod: &Object, facts: &Facts, cause: Option<&Cause<'_>>) -> String {
     let quote = |warning: &Warning| joined(&warning.reason, &warning.message);
     let specific = cause.and_then(|cause| match cause {
-        Cause::Unschedulable(condition) => Some(reason(condition)),
+        Cause::Unschedulable(condition) => {
+            let is_confined =
+                reasons(pod).iter().any(|it| it.kind == ReasonKind::VolumeNodeAffinity);
+            let remedy = remedy_if_stranded(pod).filter(|_| is_confined);
+            Some(reason(condition) + &remedy.map(|remedy| format!(" {remedy}")).unwrap_or_default())
+        }
         Cause::Refused(_) | Cause::Stopped(_) => Some(reason(&pod.as_value()["status"])),
         Cause::Volume { reason, message } => Some(match remedy_if_lost(pod, message) {
             Some(remedy) => format!("{reason}: {message}. {remedy}"),
@@ -140,6 +148,29 @@ mod tests {
         assert_eq!(judge(&running, Some("Unhealthy"), 600), "! Unhealthy");
         let evicted = json!({"phase": "Failed", "reason": "Evicted"});
         assert_eq!(judge(&evicted, None, 0), "Failed, Evicted");
+    }
+
+    #[test]
+    fn a_pod_that_waits_for_the_node_of_its_volume_names_the_commands() {
+        let message = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node \
+                       affinity, 1 node(s) had untolerated taint(s).";
+        let unscheduled = json!({"type": "PodScheduled", "status": "False", "message": message});
+        let pod = json!({
+            "metadata": {"namespace": "shop", "creationTimestamp": "1970-01-01T00:00:00Z"},
+            "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]},
+            "status": {"conditions": [unscheduled]},
+        });
+        let mut pod = Object::from_value(pod).expect("an object");
+        let now = Timestamp::from_second(3600).expect("a time");
+        let names_recovery = |pod: &Object| {
+            let summary = summarize(pod, &Facts::default(), now);
+            matches!(summary, Summary::Failing(why) if why.ends_with("volume recover data -n shop"))
+        };
+        assert!(names_recovery(&pod));
+        pod.set("/metadata/deletionTimestamp", "1970-01-01T00:00:00Z");
+        assert!(names_recovery(&pod));
+        pod.set("/spec/volumes", json!([]));
+        assert!(!names_recovery(&pod));
     }
 
     #[test]

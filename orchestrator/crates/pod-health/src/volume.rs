@@ -31,13 +31,30 @@ pub(crate) fn remedy_if_lost(pod: &Object, message: &str) -> Option<String> {
     let (name, _) = mount_failure(message).filter(|(_, error)| is_missing_path(error))?;
     let volume = pod.items("/spec/volumes").iter().find(|volume| volume["name"] == name)?;
     let claim = claim_name(pod, volume)?;
+    let namespace = pod.namespace().unwrap_or_default();
     Some(format!(
-        "The volume of the claim {claim} is gone from the node. Put its directory back, or give \
-         its data up and make claim and pod anew, as a StatefulSet does after: orchestrator delete \
-         pvc/{claim} pod/{} -n {}",
+        "The volume of the claim {claim} is gone from the node. Put its directory back, or its \
+         last backup by `orchestrator volume restore {claim} -n {namespace}`, or give its data up \
+         and make claim and pod anew, as a StatefulSet does after: orchestrator delete \
+         pvc/{claim} pod/{} -n {namespace}",
         pod.name(),
-        pod.namespace().unwrap_or_default()
     ))
+}
+
+/// The remedy for a pod with a claim, if the machine that has its volume is gone.
+pub(crate) fn remedy_if_stranded(pod: &Object) -> Option<String> {
+    Some(format!(
+        "If the machine with its volume is gone for good, start from the last backup: orchestrator \
+         volume recover {}",
+        claim_arguments(pod)?
+    ))
+}
+
+/// The pod's first lasting claim, as `volume` takes it.
+pub(crate) fn claim_arguments(pod: &Object) -> Option<String> {
+    let mut volumes = pod.items("/spec/volumes").iter();
+    let claim = volumes.find_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())?;
+    Some(format!("{claim} -n {}", pod.namespace().unwrap_or_default()))
 }
 
 pub(crate) fn claim_name(pod: &Object, volume: &Value) -> Option<String> {

@@ -6,7 +6,7 @@ use super::{Finding, arguments};
 use crate::container::{Container, Exit, ExitKind, Fault};
 use crate::messages::kubelet::MissingObject;
 use crate::rules::Cause;
-use crate::volume::remedy_if_lost;
+use crate::volume::{remedy_if_lost, remedy_if_stranded};
 use crate::{field, list, text};
 
 pub(super) fn finding(pod: &Object, cause: &Cause<'_>) -> Option<Finding> {
@@ -16,7 +16,7 @@ pub(super) fn finding(pod: &Object, cause: &Cause<'_>) -> Option<Finding> {
         Cause::Unschedulable(_) => return None,
         Cause::NodeDeleted => {
             let remedy = "Join that node, or create the pod anew without spec.nodeName.";
-            Finding::new("Its node does not exist.", remedy)
+            Finding::new("Its node does not exist.", remedy).with(remedy_if_stranded(pod))
         }
         Cause::NodeNotReady(ready) => {
             Finding::new("Its node is not ready.", format!("Repair it; {look}."))
@@ -27,7 +27,9 @@ pub(super) fn finding(pod: &Object, cause: &Cause<'_>) -> Option<Finding> {
                 "Check that the machine is on and reaches a master. If it is gone for good: \
                  orchestrator delete node {node}"
             );
-            Finding::new("Its node has stopped reporting.", remedy).with(ready["message"].as_str())
+            Finding::new("Its node has stopped reporting.", remedy)
+                .with(ready["message"].as_str())
+                .with(remedy_if_stranded(pod))
         }
         Cause::Refused(reason) => {
             let remedy = "Change what the message names, and create the pod anew.";

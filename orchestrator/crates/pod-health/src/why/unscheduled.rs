@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{Finding, arguments, nodes};
 use crate::messages::scheduler::{Reason, ReasonKind, reasons};
+use crate::volume::{claim_arguments, remedy_if_stranded};
 use crate::{Facts, containers, field, items, list, text};
 
 pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -104,9 +105,8 @@ fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, St
         ReasonKind::ClaimInUse => {
             "Stop the other pod that uses the claim, or give this one its own claim."
         }
-        ReasonKind::VolumeNodeAffinity => {
-            "Make room for the pod on the node or in the zone that has its volume."
-        }
+        ReasonKind::VolumeNodeAffinity => return volume_affinity(pod),
+        ReasonKind::VolumeHeld => "Wait: `orchestrator volume ls` shows how far that is.",
         ReasonKind::NoVolumeToBind => {
             "Create a PersistentVolume that fits the claim and that these nodes can reach."
         }
@@ -148,6 +148,17 @@ fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, St
         }
     };
     (Vec::new(), remedy.to_owned())
+}
+
+fn volume_affinity(pod: &Object) -> (Vec<String>, String) {
+    let remedy = "Make room for the pod on the node or in the zone that has its volume";
+    let or_move = claim_arguments(pod).map_or_else(
+        || ".".to_owned(),
+        |claim| {
+            format!(", or move a volume of the default class: orchestrator volume move {claim}")
+        },
+    );
+    (Vec::from_iter(remedy_if_stranded(pod)), format!("{remedy}{or_move}"))
 }
 
 fn host_ports(pod: &Object) -> String {

@@ -110,6 +110,8 @@ impl Setup<'_> {
             return Box::pin(federating::start_hub(self, api, &of_controllers, control)).await;
         }
         super::volume_snapshots::start(control, &of_controllers);
+        let backups = config.flags.snapshots.places.volume_place(&config.data_dir)?;
+        control.spawn("volume mover", volume_mover::run(of_controllers.separate(), backups));
         federating::start_agent(self, api, &of_controllers, control);
         let Some(listener) = &listeners.kubelet else {
             return exposure::start_for_other_nodes(self, &context, control);

@@ -1,0 +1,169 @@
+//! The plan against its model, and the requests that it refuses.
+
+use super::model::{BACKED_UP, Bug, VOLUMES, World};
+use super::*;
+
+/// A world whose pod runs on node `a`.
+fn running(seed: u64, bug: Option<Bug>) -> World {
+    let mut world = World::new(seed, bug);
+    world.settle().expect("nothing has happened");
+    assert_eq!(world.containers.len(), 1);
+    world
+}
+
+fn phase(world: &World) -> Option<Phase> {
+    world.now.volumes[VOLUMES[0]].status.as_ref().map(|status| status.phase)
+}
+
+fn node(world: &World) -> &str {
+    world.now.volumes[VOLUMES[0]].node()
+}
+
+/// Calls `interrupt` after each third of each step of a request, in a world of its own, and returns
+/// those worlds at rest.
+fn interrupted(action: Action, interrupt: fn(&mut World)) -> Vec<World> {
+    let mut worlds = Vec::new();
+    for steps in 0.. {
+        let mut world = running(0, None);
+        world.set_ready("a", action != Action::Recover);
+        world.request(Some(action));
+        for _ in 0..steps {
+            world.lead(VOLUMES[0], 0);
+            world.advance().expect("no write is lost");
+        }
+        let is_over = phase(&world) == Some(Phase::Succeeded);
+        interrupt(&mut world);
+        world.settle().unwrap_or_else(|why| panic!("{action:?}, after {steps}: {why}"));
+        worlds.push(world);
+        if is_over {
+            break;
+        }
+        assert!(steps < 100, "{action:?} does not end");
+    }
+    worlds
+}
+
+#[test]
+fn a_request_succeeds_after_a_crash_at_any_step() {
+    for (action, target) in [(Action::Move, "b"), (Action::Restore, "a"), (Action::Recover, "b")] {
+        for world in interrupted(action, World::crash) {
+            assert_eq!((phase(&world), node(&world)), (Some(Phase::Succeeded), target));
+            let mounts = Vec::from_iter(world.containers.values().flatten());
+            assert_eq!(mounts.len(), VOLUMES.len(), "{action:?}: the pod runs again");
+            assert_eq!(world.disks[&mounts[0].1] >= BACKED_UP, action != Action::Move);
+        }
+    }
+}
+
+#[test]
+fn a_cancelled_or_failed_move_leaves_the_volumes_where_they_were() {
+    let cancel: fn(&mut World) = |world| world.request(None);
+    let lose_target: fn(&mut World) = |world| world.set_ready("b", false);
+    for (interrupt, end) in [(cancel, Phase::Cancelled), (lose_target, Phase::Failed)] {
+        let worlds = interrupted(Action::Move, interrupt);
+        assert!(worlds.iter().filter(|world| phase(world) == Some(end)).count() > 10);
+        for world in worlds.iter().filter(|world| phase(world) != Some(Phase::Succeeded)) {
+            assert_eq!((node(world), world.containers.len()), ("a", 1));
+        }
+    }
+}
+
+#[test]
+fn a_node_that_returns_ends_a_recovery_or_gives_up_its_copy() {
+    let worlds = interrupted(Action::Recover, |world| world.set_ready("a", true));
+    let ends = BTreeSet::from_iter(worlds.iter().map(|it| format!("{:?} {}", phase(it), node(it))));
+    assert_eq!(Vec::from_iter(ends), ["Some(Failed) a", "Some(Succeeded) b"]);
+    assert!(worlds.iter().all(|world| world.disks.len() == VOLUMES.len()));
+}
+
+#[test]
+fn an_old_copy_is_ordered_again_from_a_machine_that_joins_anew() {
+    let mut world = running(0, None);
+    world.set_ready("a", false);
+    world.request(Some(Action::Recover));
+    world.settle().expect("is recovered");
+    assert_eq!(world.disks.len(), 2 * VOLUMES.len());
+    let joined = Node { uid: "new".into(), is_ready: true, ..Node::default() };
+    world.change(|objects| _ = objects.nodes.insert("a".into(), joined));
+    world.settle().expect("nothing is left over");
+    assert!(world.now.volumes.values().all(|volume| volume.old_copies.is_empty()));
+}
+
+#[test]
+fn a_budget_keeps_the_pod_running_and_its_volumes_free() {
+    let mut world = running(0, None);
+    world.budget_allows = false;
+    world.request(Some(Action::Move));
+    for _ in 0..60 {
+        world.lead(VOLUMES[0], 0);
+        world.advance().expect("no write is lost");
+        assert!(world.now.volumes.values().all(|volume| volume.hold.is_none()));
+    }
+    assert_eq!((phase(&world), world.containers.len()), (Some(Phase::Blocked), 1));
+    world.settle().expect("goes on");
+    assert_eq!(node(&world), "b");
+}
+
+/// Moves back and forth under random faults. Returns how many moves have succeeded.
+fn moves(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
+    let mut world = running(seed, bug);
+    let mut succeeded = 0;
+    for _ in 0..1500 {
+        if world.now.volumes[VOLUMES[0]].open_request().is_none() {
+            succeeded += usize::from(phase(&world) == Some(Phase::Succeeded));
+            world.request(Some(Action::Move));
+        }
+        world.disturb()?;
+    }
+    world.settle().map(|()| succeeded)
+}
+
+#[test]
+fn no_write_is_lost_under_random_faults() {
+    let run = |seed| moves(seed, None).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    assert!((0..40).map(run).sum::<usize>() > 40);
+}
+
+#[test]
+fn the_model_notices_each_safeguard_that_is_left_out() {
+    for bug in [Bug::KubeletIgnoresHold, Bug::NodeDoesNotConfirm, Bug::SuccessorReusesDirectories] {
+        assert!((0..200).any(|seed| moves(seed, Some(bug)).is_err()), "{bug:?}");
+    }
+}
+
+#[test]
+fn a_request_that_would_do_harm_fails_before_anything_is_copied() {
+    let first_step = |action, change: fn(&mut Facts)| {
+        let mut world = running(0, None);
+        world.request(Some(action));
+        world.crash();
+        let mut facts = world.facts(VOLUMES[0]);
+        change(&mut facts);
+        match plan(&facts) {
+            Step::Write(change) => {
+                change.1.status.map(|it| format!("{:?}: {}", it.phase, it.message))
+            }
+            other => Some(format!("{other:?}")),
+        }
+        .unwrap_or_default()
+    };
+    let bare: fn(&mut Facts) = |facts| facts.pods[0].has_controller = false;
+    let forced: fn(&mut Facts) = |facts| {
+        facts.pods[0].has_controller = false;
+        facts.volume.request.iter_mut().for_each(|request| request.force = true);
+    };
+    let cases: [(_, fn(&mut Facts), _); 8] = [
+        (Action::Move, bare, "Failed: pod  has no controller"),
+        (Action::Restore, bare, "Failed: pod  has no controller"),
+        (Action::Move, forced, "Run(Prepare)"),
+        (Action::RecoverIfLost, bare, "Run(Prepare)"),
+        (Action::Recover, |_| (), "Failed: node a is ready"),
+        (Action::Move, |facts| facts.nodes.clear(), "Failed: node a is not ready"),
+        (Action::Move, |facts| facts.is_deleting = true, "Failed: the volume is being deleted"),
+        (Action::Move, |facts| facts.queued = Some("busy".into()), "Pending: busy"),
+    ];
+    for (action, change, expected) in cases {
+        let step = first_step(action, change);
+        assert!(step.starts_with(expected), "{action:?}: {step}");
+    }
+}
