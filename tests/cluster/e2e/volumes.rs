@@ -1,6 +1,8 @@
 //! Persistent volumes with real containers: provisioned, kept over restarts, protected, reclaimed,
 //! and held to their size.
 
+mod snapshots;
+
 use std::ops::Range;
 use std::path::Path;
 
@@ -51,8 +53,7 @@ fn claims_keep_their_data_until_they_are_deleted() {
     if !tests::root("volumes::claims_keep_their_data_until_they_are_deleted") {
         return;
     }
-    // Or the bin would keep nothing on a disk that is 83 % full.
-    let mut cluster = Cluster::up_with("volumes", &["--image-gc-high-threshold=100"]);
+    let mut cluster = Cluster::up("volumes");
     apply(&cluster, "PersistentVolumeClaim", "db", claim("1Gi"));
     run(&cluster, "writer", claimed("db", false), "write /data/file kept", "Succeeded");
     cluster.kubectl("delete pod writer");
@@ -85,6 +86,7 @@ fn claims_keep_their_data_until_they_are_deleted() {
     cluster.up_again();
     a_sized_volume_grows(&cluster);
     down_unmounts_and_the_bin_follows_the_history(&mut cluster);
+    snapshots::snapshots_and_clones_have_the_files_of_their_time(&cluster);
     cluster.purge();
 }
 

@@ -79,8 +79,7 @@ fn a_namespace_goes_back_and_loses_no_data() {
     if !tests::root("rewind::a_namespace_goes_back_and_loses_no_data") {
         return;
     }
-    // Or the bin would keep nothing on a disk that is 83 % full.
-    let cluster = Cluster::up_with("rewind", &["--image-gc-high-threshold=100"]);
+    let cluster = Cluster::up("rewind");
     std::fs::write(cluster.dir().join("shop.yaml"), SHOP).expect("the folder is ours");
     let before_it_existed = now(&cluster);
     let new = ours(&cluster, "diff -f shop.yaml", 1);

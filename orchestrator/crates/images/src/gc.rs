@@ -4,6 +4,7 @@
 //! The layers that are kept for other nodes go first. Then only images that can be pulled again and
 //! that no container uses are removed, least recently used first.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::statvfs::statvfs;
@@ -34,20 +35,26 @@ impl Default for Thresholds {
 
 /// Syncs and collects images periodically until `stop`.
 pub async fn run(store: ImageStore, stop: CancellationToken) {
-    maintain(store, Thresholds::default(), stop).await;
+    maintain(store, Thresholds::default(), Arc::new(|| false), stop).await;
 }
 
-/// As [`run`], with other thresholds.
-pub async fn maintain(store: ImageStore, thresholds: Thresholds, stop: CancellationToken) {
+/// As [`run`], with other thresholds. Before an image goes, `free_other` may make room in its
+/// stead; it returns whether it has deleted something.
+pub async fn maintain(
+    store: ImageStore,
+    thresholds: Thresholds,
+    free_other: Arc<dyn Fn() -> bool + Send + Sync>,
+    stop: CancellationToken,
+) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(PERIOD) => {}
             () = stop.cancelled() => return,
         }
-        let store = store.clone();
+        let (store, free_other) = (store.clone(), Arc::clone(&free_other));
         let work = move || {
             store.settle()?;
-            collect(&store, thresholds, || used(&store))
+            collect(&store, thresholds, || used(&store), &*free_other)
         };
         let collected = tokio::task::spawn_blocking(work);
         match collected.await {
@@ -64,7 +71,7 @@ pub async fn maintain(store: ImageStore, thresholds: Thresholds, stop: Cancellat
 
 /// Removes every image that may go, however full the disk is, and returns their names.
 pub fn remove_unused(store: &ImageStore) -> Result<Vec<String>, ImageError> {
-    collect(store, Thresholds::default(), || Ok(100))
+    collect(store, Thresholds::default(), || Ok(100), &|| false)
 }
 
 /// Removes images from above the high threshold down to the low one; `used` gives the disk usage in
@@ -73,6 +80,7 @@ fn collect(
     store: &ImageStore,
     Thresholds { high, low }: Thresholds,
     used: impl Fn() -> Result<u64, ImageError>,
+    free_other: &dyn Fn() -> bool,
 ) -> Result<Vec<String>, ImageError> {
     let images = store.list()?;
     for image in images.values() {
@@ -96,6 +104,7 @@ fn collect(
     old.sort_by(|left, right| right.cmp(left));
     let mut removed = Vec::new();
     for (_, name) in old {
+        while used()? > low && free_other() {}
         if used()? <= low {
             break;
         }
@@ -164,17 +173,22 @@ mod tests {
         let _held = Flock::lock(lock, FlockArg::LockShared).expect("nobody else holds it");
 
         let (usual, off) = (Thresholds::default(), Thresholds { high: 100, low: 0 });
-        assert!(collect(&store, off, || Ok(100)).expect("does nothing").is_empty());
-        assert!(collect(&store, usual, || Ok(84)).expect("there is room").is_empty());
+        let nothing = &|| false;
+        assert!(collect(&store, off, || Ok(100), nothing).expect("does nothing").is_empty());
+        assert!(collect(&store, usual, || Ok(84), nothing).expect("there is room").is_empty());
+        let percent = std::cell::Cell::new(90);
+        let free_other = || percent.replace(percent.get() - 5) > 0;
+        let removed = collect(&store, usual, || Ok(percent.get()), &free_other).expect("has room");
+        assert_eq!((removed.len(), percent.get()), (0, 80));
         // Each image that goes frees three percent.
         let used = || {
             let pulled = store.list()?.values().filter(|image| image.is_pulled()).count() as u64;
             Ok(71 + 3 * pulled)
         };
-        let removed = collect(&store, usual, used).expect("can be removed");
+        let removed = collect(&store, usual, used, nothing).expect("can be removed");
         let names = ["oldest", "older"].map(|name| format!("docker.io/library/{name}:latest"));
         assert_eq!(removed, names);
-        let removed = collect(&store, usual, || Ok(99)).expect("removes what may go");
+        let removed = collect(&store, usual, || Ok(99), nothing).expect("removes what may go");
         assert_eq!(removed, ["docker.io/library/recent:latest"]);
     }
 }

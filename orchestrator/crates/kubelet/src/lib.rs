@@ -233,6 +233,7 @@ struct Shared {
     scrapers: stats::Scrapers,
     metrics: stats::kubelet::Metrics,
     volumes: stats::volumes::VolumeMetrics,
+    exclusive_claims: volumes::exclusive::ExclusiveClaims,
     usage: usage::Usage,
     logs: kept_logs::KeptLogs,
     csi: csi::Csi,
@@ -309,6 +310,8 @@ pub async fn run_configured(
     let (sender, changes) = mpsc::channel(CHANGES);
     // Heartbeats continue while pods stop, so that the node is not marked as dead meanwhile.
     let background_stop = CancellationToken::new();
+    let data_dir = shared.config.data_dir.clone();
+    let empty_bin = move || local_path::free_oldest(&data_dir, &data_dir.join("images"));
     let background = async {
         tokio::join!(
             // First, so that the Node's status and admission know of pressure from the start.
@@ -327,6 +330,7 @@ pub async fn run_configured(
             images::gc::maintain(
                 shared.own_images.store.clone(),
                 shared.settings.image_gc,
+                Arc::new(empty_bin),
                 background_stop.clone()
             ),
             node_pods::follow(
@@ -388,6 +392,7 @@ async fn prepare(
     let nodes = context.caches.named(&Key::cluster(&config.node_name));
     Ok(Shared {
         copies,
+        exclusive_claims: Default::default(),
         logs: kept_logs::KeptLogs::new(&context, &config),
         config,
         settings,

@@ -29,10 +29,6 @@ const RECORD: &str = "record";
 const FILES: &str = "files";
 /// The Node has an annotation for each claim.
 const ENTRIES_MAX: usize = 256;
-/// The bin gives way so many percent of the disk before anything else does.
-const MARGIN_PERCENT: u64 = 2;
-/// What is left free even if nothing else has a threshold.
-const FREE_PERCENT_MIN: u64 = 3;
 
 /// Held while an entry's files come or go.
 static MOVING: Mutex<()> = Mutex::new(());
@@ -170,7 +166,7 @@ fn delete(folder: &Path) -> io::Result<()> {
 }
 
 /// Deletes the oldest volume in the bin, if that is on the same disk as `path`. Returns whether
-/// there was one.
+/// there was one. Whatever would give up an image, a pod or the store's reserve calls this first.
 pub fn free_oldest(data_dir: &Path, path: &Path) -> bool {
     let entries = Bin(data_dir).entries().into_iter();
     let mut here = entries.filter(|entry| device(&entry.folder) == device(path));
@@ -181,18 +177,18 @@ pub(super) fn now() -> i64 {
     Timestamp::now().as_second()
 }
 
-/// Whether a disk is near the point where pods are evicted, or images are removed, which begins at
-/// `images_percent` of use.
-pub(super) fn is_short(disk: &Disk, eviction: &Policy, images_percent: u64) -> bool {
-    let is_low = |free: u64, all: u64, percent: u64, signals: [Signal; 2]| {
-        let amounts = signals.iter().flat_map(|signal| {
-            eviction.hard.get(signal).into_iter().chain(eviction.soft.get(signal).map(|it| &it.0))
-        });
-        let threshold = amounts.map(|amount| amount.of(all.cast_signed()).unsigned_abs()).max();
-        let wanted = threshold.unwrap_or(0).max(all / 100 * percent.max(FREE_PERCENT_MIN));
-        free < wanted + all / 100 * MARGIN_PERCENT
+/// Whether a disk is near the point where pods are evicted. The distance is the default threshold,
+/// which also stands in for a lower one.
+pub(super) fn is_short(disk: &Disk, eviction: &Policy) -> bool {
+    let is_low = |free: u64, all: u64, signals: [Signal; 2]| {
+        let threshold = |policy: &Policy| {
+            let hard = signals.iter().filter_map(|signal| policy.hard.get(signal));
+            let soft = signals.iter().filter_map(|signal| Some(&policy.soft.get(signal)?.0));
+            hard.chain(soft).map(|amount| amount.of(all.cast_signed())).max().unwrap_or(0)
+        };
+        let usual = threshold(&Policy::default());
+        all > 0 && free.cast_signed() < threshold(eviction).max(usual).saturating_add(usual)
     };
-    let for_images = 100_u64.saturating_sub(images_percent);
-    is_low(disk.available_bytes, disk.capacity_bytes, for_images, [Signal::NodeFs, Signal::ImageFs])
-        || is_low(disk.inodes_free, disk.inodes, 0, [Signal::NodeFsInodes, Signal::ImageFsInodes])
+    is_low(disk.available_bytes, disk.capacity_bytes, [Signal::NodeFs, Signal::ImageFs])
+        || is_low(disk.inodes_free, disk.inodes, [Signal::NodeFsInodes, Signal::ImageFsInodes])
 }

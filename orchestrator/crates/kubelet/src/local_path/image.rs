@@ -77,8 +77,8 @@ impl Image {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&self.file)?;
         let bytes = self.extend(&file, bytes)?;
         // The proportions are those of a large file system, since it may become one.
-        let block = BLOCK_BYTES.to_string();
-        run("mkfs.ext4", &["-q", "-F", "-T", "default", "-m", "0", "-b", &block], &self.file)?;
+        let options = format!("-q -F -T default -m 0 -b {BLOCK_BYTES} -E lazy_journal_init=1");
+        run("mkfs.ext4", &Vec::from_iter(options.split(' ')), &self.file)?;
         self.attach(&LoopDevice::of(&self.file)?)?;
         make_directory(&self.point.join(DATA))?;
         self.record_size(bytes)?;

@@ -165,10 +165,10 @@ impl Directories {
             let kept = self.nodes.get(&self.node).and_then(|node| retention(&node.meta));
             let own = Arc::clone(shared);
             let left = run_blocking(move || {
-                let (config, images) = (&own.config, own.settings.image_gc.high);
+                let config = &own.config;
                 let is_short = || {
                     let disk = Disk::of(&config.data_dir.join(ROOT));
-                    disk.is_some_and(|disk| bin::is_short(&disk, &config.node.eviction, images))
+                    disk.is_some_and(|disk| bin::is_short(&disk, &config.node.eviction))
                 };
                 Bin(&config.data_dir).expire(bin::now(), kept, &is_short)
             });

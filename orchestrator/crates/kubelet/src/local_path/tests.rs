@@ -5,11 +5,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use nix::mount::{MntFlags, umount2};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::bin::{Bin, is_short};
 use super::orders::carry_out;
 use super::*;
-use crate::eviction::Policy;
+use crate::eviction::{Policy, Signal};
 use crate::stats::counters::Disk;
 use controller_runtime::local_path::bin::DeletedClaim;
 use controller_runtime::local_path::{Action, Order};
@@ -69,16 +70,24 @@ impl Node {
 
     /// The kernel detaches a device when its last user has closed it, and udev may be one.
     fn wait_for_no_loop_device(&self) {
-        let began = std::time::Instant::now();
-        while self.loop_devices() > 0 {
-            assert!(began.elapsed() < Duration::from_mins(1), "a loop device is left");
-            std::thread::yield_now();
-        }
+        wait_until("no loop device is left", || self.loop_devices() == 0);
     }
 }
 
-fn has_loop_devices() -> bool {
-    nix::unistd::geteuid().is_root() && File::open("/dev/loop-control").is_ok()
+fn wait_until(what: &str, holds: impl Fn() -> bool) {
+    let began = std::time::Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < Duration::from_mins(1), "never happened: {what}");
+        std::thread::yield_now();
+    }
+}
+
+/// `None` without root or loop devices. Tests take turns, because a program that one starts holds
+/// the open files of the others for a moment, and with them their mounts.
+fn use_loop_devices() -> Option<MutexGuard<'static, ()>> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let may = nix::unistd::geteuid().is_root() && File::open("/dev/loop-control").is_ok();
+    may.then(|| TURN.lock())
 }
 
 #[test]
@@ -173,7 +182,7 @@ fn the_oldest_go_first_by_age_or_for_room() {
 }
 
 #[test]
-fn the_bin_gives_way_before_images_and_pods() {
+fn the_bin_gives_way_before_pods_do() {
     let disk = |gib: u64, inodes_free| Disk {
         capacity_bytes: 100 << 30,
         available_bytes: gib << 30,
@@ -181,23 +190,25 @@ fn the_bin_gives_way_before_images_and_pods() {
         inodes_free,
         ..Disk::default()
     };
-    for (free, inodes, images_percent, expected) in [
-        (18, 80_000, 85, false),
-        (16, 80_000, 85, true),
-        (6, 80_000, 100, false),
-        (4, 80_000, 100, true),
-        (50, 60_000, 85, true),
+    let with = |amount: &str| {
+        let hard = [(Signal::NodeFs, amount.parse().expect("an amount"))].into();
+        Policy { hard, ..Policy::default() }
+    };
+    for (free, inodes, policy, expected) in [
+        (5, 110_000, Policy::default(), false),
+        (3, 110_000, Policy::default(), true),
+        (50, 90_000, Policy::default(), true),
+        (21, 110_000, with("20%"), true),
+        (3, 110_000, with("0%"), true),
     ] {
-        let found = is_short(&disk(free, inodes), &Policy::default(), images_percent);
+        let found = is_short(&disk(free, inodes), &policy);
         assert_eq!(found, expected, "{free} GiB, {inodes} inodes");
     }
 }
 
 #[test]
 fn an_image_holds_its_size_grows_and_leaves_no_device() {
-    if !has_loop_devices() {
-        return;
-    }
+    let Some(_turn) = use_loop_devices() else { return };
     let node = Node::new();
     let sized = |mib: u64| move |order: &mut Order| order.size = Some(mib * MIB);
     let refusal = node.order(Action::Make, "v", sized(1 << 40)).expect_err("is too large");
@@ -222,17 +233,17 @@ fn an_image_holds_its_size_grows_and_leaves_no_device() {
     drop(pod);
 
     fs::remove_file(files.join("large")).expect("is there");
+    // The kernel discards in the background, after the journal's next commit.
+    nix::unistd::syncfs(File::open(&files).expect("is there")).expect("is synced");
+    let taken = || node.dir().join("storage/v_n_c").metadata().expect("is there").blocks() * 512;
+    wait_until("the deleted file's room is returned", || taken() < 10 * MIB);
     assert_eq!(unmount_all(node.dir()), [""; 0]);
     node.wait_for_no_loop_device();
-    let taken = node.dir().join("storage/v_n_c").metadata().expect("is there").blocks() * 512;
-    assert!(taken < 10 * MIB, "a deleted file's room is returned, but {taken} bytes are taken");
 }
 
 #[test]
 fn an_image_goes_through_the_bin_and_is_not_made_anew() {
-    if !has_loop_devices() {
-        return;
-    }
+    let Some(_turn) = use_loop_devices() else { return };
     let node = Node::new();
     node.delete("a", Some(MIB), 0);
     node.wait_for_no_loop_device();

@@ -18,6 +18,7 @@ use super::messages::{
 };
 use super::pull_records::PullRecords;
 use super::relay::{self, Relay};
+use crate::local_path;
 use crate::runtime::ImageService;
 use crate::stats::counters::Disk;
 use crate::worker::run_blocking;
@@ -71,11 +72,12 @@ impl Images {
     }
 
     /// Never returns.
-    pub(super) async fn collect_periodically(&self, Thresholds { high, low }: Thresholds) {
+    pub(super) async fn collect_periodically(&self, thresholds: Thresholds, data_dir: &Path) {
+        let Thresholds { high, low } = thresholds;
         loop {
             tokio::time::sleep(PERIOD).await;
             let is_full = high < 100 && self.used_percent() >= high;
-            match self.collect(if is_full { low } else { 100 }).await {
+            match self.collect(if is_full { low } else { 100 }, Some(data_dir)).await {
                 Ok(removed) if removed.is_empty() => {}
                 Ok(removed) => {
                     logging::info!(images = removed.join(", "), "removed to free disk space")
@@ -86,10 +88,20 @@ impl Images {
     }
 
     /// Removes images, the least recently used first, until their disk is no fuller than `percent`.
-    async fn collect(&self, percent: u64) -> Result<Vec<String>, String> {
+    /// The volumes in the bin of `data_dir` go before them.
+    async fn collect(&self, percent: u64, data_dir: Option<&Path>) -> Result<Vec<String>, String> {
         let mut removed = Vec::new();
         for image in self.unused().await? {
-            if self.used_percent() <= percent || self.last_use(&image).elapsed() < AGE_MIN {
+            if self.last_use(&image).elapsed() < AGE_MIN {
+                continue;
+            }
+            while let Some(data_dir) = data_dir.filter(|_| self.used_percent() > percent) {
+                let (data_dir, disk) = (data_dir.to_owned(), self.folder.clone());
+                if !run_blocking(move || local_path::free_oldest(&data_dir, &disk)).await {
+                    break;
+                }
+            }
+            if self.used_percent() <= percent {
                 continue;
             }
             match self.client.call::<()>("RemoveImage", request(&image.id, None)).await {
@@ -227,7 +239,7 @@ impl ImageService for Images {
     }
 
     async fn remove_unused(&self) -> Result<Vec<String>, String> {
-        self.collect(0).await
+        self.collect(0, None).await
     }
 
     fn folder(&self) -> PathBuf {

@@ -187,7 +187,7 @@ impl Runtime for Cri {
         tokio::join!(
             monitor::relist(&self.remote, &self.problem),
             monitor::keep_house(&self.remote, shared),
-            self.images.collect_periodically(shared.settings.image_gc),
+            self.images.collect_periodically(shared.settings.image_gc, &shared.config.data_dir),
         );
     }
 }
