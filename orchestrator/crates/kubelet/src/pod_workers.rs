@@ -97,6 +97,7 @@ impl PodWorkers {
         self.static_pods.set_mirrors(mirrors);
         // Before their workers run: a deferred resize would take the room of a pod not yet counted.
         pods.iter().for_each(|pod| self.restore_allocation(pod));
+        pods.iter().for_each(|pod| self.shared.exclusive_claims.restore(pod));
         self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans(|_| true);
@@ -212,6 +213,7 @@ impl PodWorkers {
                     self.static_pods.worker_exited(&update.borrow().object);
                 }
                 self.shared.allocations.release(&uid);
+                self.shared.exclusive_claims.release(&uid);
             }
             Err(error) if error.is_panic() => {
                 // That pod is stuck until its next update; the others go on.

@@ -18,13 +18,14 @@
 //! volumes that images declare. [`files`] writes the rest, with the help of [`dns`] and [`hosts`]
 //! (pure). [`persistent`] finds the volumes behind claims, and [`nfs`] mounts shares.
 //! [`pod_folder`] shows volumes to node agents, and [`env_files`] reads variables from them.
-//! A [`block`] volume is not mounted, but becomes a device node.
+//! A [`block`] volume is not mounted, but becomes a device node. An [`exclusive`] claim has one pod.
 
 mod atomic;
 pub(super) mod block;
 mod content;
 mod dns;
 pub(super) mod env_files;
+pub(super) mod exclusive;
 mod files;
 mod host_path;
 mod hosts;

@@ -109,6 +109,9 @@ pub(crate) async fn resolve(
             let (meta, persistent, spec) =
                 find(objects, &view.meta, used).await.map_err(|why| failed(why.to_string()))?;
             block::check_mode(pod, name, is_block(&spec))?;
+            if spec.access_modes.as_ref().is_some_and(|modes| *modes == ["ReadWriteOncePod"]) {
+                shared.exclusive_claims.acquire(meta.key(), pod.uid()).map_err(failed)?;
+            }
             plugin = stats::plugin(&serde_json::json!(spec));
             claim = Some(Arc::new(meta));
             folder.clone_from(&persistent);

@@ -415,6 +415,7 @@ impl Sandbox {
     async fn free_address_and_volumes(&mut self, pod: &ManagedPod) {
         pod.shared().csi.release(|uid| uid == pod.uid());
         pod.shared().volumes.release(pod.uid());
+        pod.shared().exclusive_claims.release(pod.uid());
         self.freed_address = self.address.take().or(self.freed_address);
         if !pod.host_network()
             && let Err(error) = pod.shared().network.detach(pod.uid()).await
