@@ -279,12 +279,13 @@ async fn record_size(
     api: &Api,
 ) -> Result<(), Error> {
     let size = claim.size().to_text(Format::Binary);
-    let set = |field| {
+    let set = |fields: &'static [&'static str]| {
         let size = size.as_str();
-        move |stored: &mut Object| stored.set(field, size)
+        move |stored: &mut Object| fields.iter().for_each(|field| stored.set(field, size))
     };
-    api.update(volume, Subresource::Main, set("/spec/capacity/storage")).await?;
-    api.update(claim, Subresource::Status, set("/status/capacity/storage")).await
+    api.update(volume, Subresource::Main, set(&["/spec/capacity/storage"])).await?;
+    let of_claim = &["/status/capacity/storage", "/status/allocatedResources/storage"];
+    api.update(claim, Subresource::Status, set(of_claim)).await
 }
 
 fn report_failure(claim: &PersistentVolumeClaim, why: &str, api: &Api) {
