@@ -47,6 +47,19 @@ struct Wanted {
     restore_size: i64,
 }
 
+/// Why a request cannot be served.
+struct Obstacle {
+    why: String,
+    /// No change of the request's objects shows when it is over.
+    needs_recheck: bool,
+}
+
+impl From<String> for Obstacle {
+    fn from(why: String) -> Self {
+        Self { why, needs_recheck: false }
+    }
+}
+
 pub(super) fn plan(
     cluster: &Cluster,
     owner: &Owner,
@@ -66,7 +79,7 @@ pub(super) fn plan(
     }
     let (request, mut wanted) = match (request, wanted) {
         (Some(request), Ok(Some(wanted))) => (request, wanted),
-        (Some(request), Err(why)) => return request.fail(&why, now),
+        (Some(request), Err(obstacle)) => return request.fail(obstacle, now),
         _ => return Vec::new(),
     };
     if let Some(protect) = wanted.protect.take() {
@@ -84,7 +97,7 @@ pub(super) fn plan(
     match copied.filter(|copied| copied.job == wanted.job).map(|copied| &copied.result) {
         None => vec![Action::Copy(wanted.job)],
         Some(Ok(time)) => request.finish(owner, &wanted, *time),
-        Some(Err(why)) => request.fail(why, now),
+        Some(Err(why)) => request.fail(Obstacle { why: why.clone(), needs_recheck: true }, now),
     }
 }
 
@@ -120,7 +133,7 @@ impl Request {
     }
 
     /// `None` if there is nothing to do yet, or any more.
-    fn check(&self, cluster: &Cluster) -> Result<Option<Wanted>, String> {
+    fn check(&self, cluster: &Cluster) -> Result<Option<Wanted>, Obstacle> {
         match self {
             Self::Snapshot(content) => {
                 let snapshot = cluster.caches.snapshots.get(&content.snapshot());
@@ -130,7 +143,7 @@ impl Request {
                 let Some(claim) = snapshot.claim() else { return Ok(None) };
                 let source = cluster.bound(&claim)?;
                 if content.volume() != Some(&source.volume.meta.name) {
-                    return Err(format!("the PVC {} has another volume now", claim.name));
+                    return Err(format!("the PVC {} has another volume now", claim.name).into());
                 }
                 let (protect, size) = (source.protect(CLAIM_AS_SOURCE)?, source.volume.size());
                 let target = Directory::of_snapshot(&source.directory.node, &snapshot.meta);
@@ -140,7 +153,7 @@ impl Request {
             }
             Self::Claim(claim, class, source) => {
                 if let Some(why) = local_path::unsupported(claim, class) {
-                    return Err(why.to_owned());
+                    return Err(why.to_owned().into());
                 }
                 let Some(node) = claim.selected_node() else { return Ok(None) };
                 let (source, protect) = cluster.resolve(claim, source)?;
@@ -184,7 +197,7 @@ impl Request {
         }
     }
 
-    fn fail(&self, why: &str, now: Timestamp) -> Vec<Action> {
+    fn fail(&self, Obstacle { why, needs_recheck }: Obstacle, now: Timestamp) -> Vec<Action> {
         let mut actions = match self {
             Self::Snapshot(content) => {
                 let failure =
@@ -198,7 +211,7 @@ impl Request {
                 vec![Action::warning(&**claim, "ProvisioningFailed", message)]
             }
         };
-        actions.push(Action::Recheck);
+        actions.extend(needs_recheck.then_some(Action::Recheck));
         actions
     }
 }
@@ -209,10 +222,11 @@ impl Wanted {
         namespace: &str,
         source: Directory,
         target: Directory,
-    ) -> Result<Self, String> {
-        let found = cluster.locate(&target);
-        let (node, path) =
-            found.ok_or_else(|| format!("node {} offers no directory for volumes", target.node))?;
+    ) -> Result<Self, Obstacle> {
+        let (node, path) = cluster.locate(&target).ok_or_else(|| Obstacle {
+            why: format!("node {} offers no directory for volumes", target.node),
+            needs_recheck: true,
+        })?;
         let job = Job { namespace: namespace.to_owned(), source, target, size: None };
         Ok(Self { job, node, path, protect: None, restore_size: 0 })
     }
