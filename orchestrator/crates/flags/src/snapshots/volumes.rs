@@ -35,7 +35,8 @@ pub(super) struct VolumeFlags {
 impl Places {
     /// Whether volumes are backed up.
     pub fn has_volumes(&self) -> bool {
-        self.volumes.volume_backups.unwrap_or(self.etcd_s3 || self.etcd_snapshot_dir.is_some())
+        let has_place = self.etcd_s3 || self.etcd_snapshot_dir.is_some();
+        self.volumes.volume_backups.unwrap_or(has_place)
     }
 
     /// Where they go, if they are.
@@ -43,10 +44,11 @@ impl Places {
         if !self.has_volumes() {
             return Ok(None);
         }
-        let location = match self.bucket()? {
-            Some(bucket) => bucket.into(),
-            None => Location::folder(self.folder(data_dir)?),
-        };
+        self.volume_place_in(self.location(data_dir)?, data_dir).map(Some)
+    }
+
+    /// Those in another folder of snapshots, as a restore reads them.
+    pub fn volume_place_in(&self, location: Location, data_dir: &Path) -> anyhow::Result<Place> {
         let file = self.volumes.volume_backup_passphrase_file.as_deref();
         let passphrase_file = file.map(absolute).transpose()?;
         if let Some(file) = &passphrase_file {
@@ -58,7 +60,7 @@ impl Places {
                 file.display()
             );
         }
-        Ok(Some(Place { location, passphrase_file }))
+        Ok(Place { location, passphrase_file })
     }
 
     /// The same, for a command that needs it.
