@@ -21,6 +21,7 @@ mod probes;
 mod readiness;
 mod security;
 mod shipping;
+mod volumes;
 pub mod watchdog;
 
 use std::fmt;

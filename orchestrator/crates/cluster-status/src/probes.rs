@@ -13,6 +13,7 @@ use crate::clocks::Clocks;
 use crate::masters::Masters;
 use crate::objects::{self, PodTally};
 use crate::readiness::{self, Readiness};
+use crate::volumes::VolumeTally;
 use crate::{Health, Line, heartbeats};
 use api::Object;
 use api::kinds::{self, Kind};
@@ -85,12 +86,13 @@ async fn stored(
     record: &Record,
     clocks: &mut Clocks,
 ) -> Vec<Line> {
-    let (settings, security, leaders, nodes, webhooks) = tokio::join!(
+    let (settings, security, leaders, nodes, webhooks, volumes) = tokio::join!(
         within(LIST_TIMEOUT, settings(registry.store())),
         within(LIST_TIMEOUT, crate::security::all(registry, data_dir)),
         within(LIST_TIMEOUT, leaders(registry, data_dir.join(HUB_FILE).exists())),
         within(LIST_TIMEOUT + heartbeats::WAIT, nodes(registry, record.node.is_some(), clocks)),
-        within(LIST_TIMEOUT, webhooks(registry))
+        within(LIST_TIMEOUT, webhooks(registry)),
+        within(LIST_TIMEOUT, volumes(registry))
     );
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
     let changes = within(PROBE_TIMEOUT, crate::backup::changes(registry.store(), clocks)).await;
@@ -102,6 +104,7 @@ async fn stored(
         ("pods", pods),
         ("webhooks", webhooks),
         ("backup", changes),
+        ("volumes", volumes),
     ]
     .into_iter()
     .flat_map(|(subject, found)| found.unwrap_or_else(|error| vec![problem(subject, error)]))
@@ -247,6 +250,19 @@ async fn pods(registry: &Registry, clocks: &Clocks) -> anyhow::Result<Vec<Line>>
         |pod: &Object| clocks.time_on(pod.text("/spec/nodeName").unwrap_or_default(), now);
     each(registry, &kinds::POD, |pod| tally.add(&pod, time_of(&pod))).await?;
     Ok(tally.lines())
+}
+
+async fn volumes(registry: &Registry) -> anyhow::Result<Vec<Line>> {
+    let mut tally = VolumeTally::default();
+    each(registry, &kinds::PERSISTENT_VOLUME, |volume| tally.add(&volume)).await?;
+    let mut reporting = BTreeSet::new();
+    if tally.has_bound() {
+        let note = |node: Object| {
+            reporting.extend((!objects::is_silent(&node)).then(|| node.name().to_owned()));
+        };
+        each(registry, &kinds::NODE, note).await?;
+    }
+    Ok(tally.lines(&reporting))
 }
 
 async fn webhooks(registry: &Registry) -> anyhow::Result<Vec<Line>> {

@@ -40,7 +40,7 @@ use host::{absolute, node_name};
 
 pub use self::args::{Command, Ls, Restore, Save, Verify};
 pub use self::reset::Reset;
-pub use self::restore::restore_from;
+pub use self::restore::{restore_from, unused_restore_flag};
 pub use self::scheduled::start;
 pub use self::volumes::{VolumeCommand, start_volume_backups};
 

@@ -23,6 +23,9 @@ use host::absolute;
 use host::data_dir::{PKI, STORE};
 use host::swap::{self, Staging};
 
+/// Marks a data directory that `--restore-from` has filled.
+const RESTORED: &str = "restored";
+
 pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     let dir = absolute(&args.data.data_dir)?;
     let is_ours = dir.join("format").try_exists();
@@ -56,12 +59,13 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     let destination = Destination {
         dir: &dir,
         settings: &args.settings,
+        volumes: source.volume_place(&args.places, &dir)?,
         allow_unreadable_secrets: args.allow_unreadable_secrets,
         machines: Machines::MayReturn,
     };
     let staging = Staging::new(&dir)?;
     let staged = Box::pin(destination.stage(&mut source, &staging)).await;
-    let Staged { moment, mut notes, settings } = staged.with_context(nothing_changed)?;
+    let Staged { moment, mut notes, settings, .. } = staged.with_context(nothing_changed)?;
     let aside = staging.commit()?;
     maintenance::record_store(&dir, false)?;
     // For the user to copy volumes into. It may be there already.
@@ -109,6 +113,16 @@ pub fn restore_from(config: &Config) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+/// A warning if `--restore-from` has found a cluster that it did not restore itself. That may be the
+/// empty one which a package starts.
+pub fn unused_restore_flag(config: &Config) -> Option<&'static str> {
+    let is_given = config.flags.snapshots.continuous.restore_from.is_some();
+    (is_given && !config.data_dir.join(RESTORED).exists()).then_some(
+        "--restore-from has restored nothing, since the data directory holds a cluster; if that is \
+         an empty one, remove it with `orchestrator down --purge` and start again",
+    )
+}
+
 async fn replace_lost_machines(
     config: &Config,
     place: &Path,
@@ -117,19 +131,24 @@ async fn replace_lost_machines(
     let (dir, flags) = (&config.data_dir, &config.flags.snapshots);
     writeln!(std::io::stdout(), "Restoring from {}.", place.display())?;
     let private_registry = config.images.registries.clone();
-    let destination = Destination {
-        dir,
-        settings: &Settings { private_registry, config: flags.config.clone() },
-        allow_unreadable_secrets: false,
-        machines: Machines::Lost { node_name: config.flags.node.node_name.as_deref() },
-    };
+    let settings = Settings { private_registry, config: flags.config.clone() };
     let staging = Staging::new(dir)?;
     let staged = async {
         let folder = Folder::read(flags.places.location_at(place)?, dir).await?;
-        destination.stage(&mut Source::in_folder(folder, wanted).await?, &staging).await
+        let mut source = Source::in_folder(folder, wanted).await?;
+        let destination = Destination {
+            dir,
+            settings: &settings,
+            // `up` reads them where its backups go.
+            volumes: flags.places.volume_place_in(flags.places.location(dir)?, dir)?,
+            allow_unreadable_secrets: false,
+            machines: Machines::Lost { node_name: config.flags.node.node_name.as_deref() },
+        };
+        destination.stage(&mut source, &staging).await
     };
-    let Staged { moment, mut notes, settings } =
+    let Staged { moment, mut notes, settings, .. } =
         Box::pin(staged).await.with_context(|| nothing_changed(place))?;
+    base::file::write_atomic(&staging.dir().join(RESTORED), moment.as_bytes(), 0o600)?;
     // Before the swap, after which no start would come back to them.
     let settings = settings.into_iter().filter_map(|setting| setting.for_another_machine());
     notes.extend(settings.map(|setting| setting.place(dir)));

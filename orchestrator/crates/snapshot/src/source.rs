@@ -23,6 +23,7 @@ use flags::snapshots::Places;
 use host::absolute;
 use store::backup::Timeline;
 use store::image::{self, Image};
+use volume_backup::Place;
 
 /// A snapshot that has been checked whole, and the changes that go with it.
 pub(crate) struct Source {
@@ -89,6 +90,15 @@ impl Source {
         // They only show which revisions were given out, and the user may not be allowed to list.
         let timelines = changes::timelines(&folder.location).await.unwrap_or_default();
         Ok(Self { snapshot, folder, timelines, changes: None })
+    }
+
+    /// Backups of volumes are beside the snapshots. A single file may be a copy, or the local one of
+    /// a snapshot in S3, so for that the flags count.
+    pub(crate) fn volume_place(&self, places: &Places, data_dir: &Path) -> anyhow::Result<Place> {
+        let Folder { location, snapshots, .. } = &self.folder;
+        let is_local_file = snapshots.is_empty() && matches!(location, Location::Folder(_));
+        let configured = if is_local_file { places.volume_place(data_dir)? } else { None };
+        configured.map_or_else(|| places.volume_place_in(location.clone(), data_dir), Ok)
     }
 
     /// Chooses what holds the moment.

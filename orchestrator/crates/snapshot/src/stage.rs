@@ -14,9 +14,10 @@ use jiff::Timestamp;
 
 use crate::changes;
 use crate::contents::{self, NODE_NAME};
+use crate::lost;
+use crate::restored_volumes::Volumes;
 use crate::settings::{self, Setting};
 use crate::source::{Folder, Snapshot, Source};
-use crate::{lost, restored_volumes};
 use api::kinds::CONFIG_MAP;
 use api::{Key, x509};
 use backup::archive;
@@ -34,6 +35,7 @@ use pki::machine::Fingerprint;
 use store::backup::Point;
 use store::image::{self, Image};
 use store_client::{Range, Store};
+use volume_backup::Place;
 
 /// A week of writes at 1500 a second.
 const BUMP_MIN: i64 = 1_000_000_000;
@@ -53,6 +55,8 @@ pub(crate) struct Destination<'a> {
     /// The data directory.
     pub(crate) dir: &'a Path,
     pub(crate) settings: &'a Settings,
+    /// Where the backups of the volumes are.
+    pub(crate) volumes: Place,
     pub(crate) allow_unreadable_secrets: bool,
     pub(crate) machines: Machines<'a>,
 }
@@ -73,6 +77,7 @@ pub(crate) struct Staged {
     pub(crate) moment: String,
     pub(crate) notes: Vec<String>,
     pub(crate) settings: Vec<Setting>,
+    pub(crate) volumes: Volumes,
 }
 
 /// One restore under way.
@@ -120,12 +125,15 @@ impl Destination<'_> {
             import(&image, &new, self.dir, seen)?;
         }
 
+        let place = self.volumes.clone();
         let with_changes = wanted.map(|_| &*folder);
         let mut stage = Stage { to: self, new, scratch, snapshot, with_changes, time };
         let inspected = maintenance::with_stopped_store(stage.new.join(STORE), async |store| {
-            Box::pin(stage.complete(store)).await
+            let notes = Box::pin(stage.complete(store)).await?;
+            Ok((notes, Volumes::record(stage.record(), store, place, self.dir).await?))
         });
-        let notes = Box::pin(inspected).await?;
+        let (mut notes, volumes) = Box::pin(inspected).await?;
+        notes.extend(volumes.notes(matches!(self.machines, Machines::Lost { .. })).await);
         let (moment, settings) = match (&stage.snapshot.manifest, time) {
             (Some(manifest), Some(time)) => (
                 format!("the cluster of {} as of {time} (revision {revision})", manifest.node),
@@ -133,7 +141,7 @@ impl Destination<'_> {
             ),
             _ => (format!("the store at revision {revision}"), Vec::new()),
         };
-        Ok(Staged { moment, notes, settings })
+        Ok(Staged { moment, notes, settings, volumes })
     }
 }
 
@@ -169,11 +177,16 @@ impl Stage<'_> {
                 vec![Box::pin(lost::give_up_machines(store, new, node_name)).await?]
             }
         });
-        if let Some(moment) = self.time {
-            Restored { moment, versions: Default::default() }.write(store).await?;
-        }
-        notes.extend(restored_volumes::notes(store, dir).await?);
         Ok(notes)
+    }
+
+    /// Which backups of the volumes belong to the moment.
+    fn record(&self) -> Restored {
+        let named = self.snapshot.manifest.as_ref().filter(|_| self.with_changes.is_none());
+        Restored {
+            moment: self.time.unwrap_or_else(Timestamp::now),
+            versions: named.map(|manifest| manifest.volumes.clone()).unwrap_or_default(),
+        }
     }
 
     /// Goes back through the snapshots until one has the keys of the cluster in `store`. Newer ones

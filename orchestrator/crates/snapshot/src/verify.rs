@@ -36,21 +36,27 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
             changes::verify(&source.folder.location, args.timeline.as_deref(), trial.path());
         let Verified { timeline, snapshots, gaps, newest, .. } = verified.await?;
         let counts = format!("snapshots: {snapshots}, gaps: {gaps}");
-        report("changes", &format!("timeline {timeline} up to {} ({counts})", newest.time))?;
+        print("ok", "changes", &format!("timeline {timeline} up to {} ({counts})", newest.time))?;
     }
     let destination = Destination {
         dir: trial.path(),
         settings: &Settings { private_registry: None, config: Default::default() },
+        volumes: source.volume_place(places, data_dir)?,
         allow_unreadable_secrets: false,
         machines: Machines::MayReturn,
     };
     let staging = Staging::new(trial.path())?;
     let staged = Box::pin(destination.stage(&mut source, &staging)).await;
     let staged = staged.context("a trial restore has failed")?;
-    report("snapshot", &source.snapshot.location)?;
-    report("restore", &staged.moment)
+    print("ok", "snapshot", &source.snapshot.location)?;
+    print("ok", "restore", &staged.moment)?;
+    for (has_backup, text) in Box::pin(staged.volumes.verify()).await? {
+        print(if has_backup { "ok" } else { "warning" }, "volume", &text)?;
+    }
+    Ok(())
 }
 
-fn report(subject: &str, text: &str) -> anyhow::Result<()> {
-    Ok(writeln!(std::io::stdout(), "ok  {subject:<10}{}", base::text::printable_lines(text))?)
+fn print(verdict: &str, subject: &str, text: &str) -> anyhow::Result<()> {
+    let text = base::text::printable_lines(text);
+    Ok(writeln!(std::io::stdout(), "{verdict:<9}{subject:<10}{text}")?)
 }

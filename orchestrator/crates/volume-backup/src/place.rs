@@ -93,6 +93,12 @@ impl Repositories {
         Repository::open_or_create(location, &self.password(name)).await.map_err(explain)
     }
 
+    /// The names of all repositories in the place, none of which is opened.
+    #[tasks::boxed]
+    pub async fn folders(&self) -> anyhow::Result<Vec<String>> {
+        self.volumes.folders().await
+    }
+
     /// The names of the repositories, without those of other clusters.
     #[tasks::boxed]
     pub async fn names(&self) -> anyhow::Result<Vec<String>> {
