@@ -153,6 +153,20 @@ ALL = (
         minutes=4,
     ),
     Suite(
+        "volumes",
+        "PostgreSQL under pgbench opens its backups, snapshots and moved volumes",
+        own="binary(=machines) & test(/^volumes::/)",
+        tools="weed",
+        packages="postgresql restic",
+        paths=(
+            f"{CRATES}restic/",
+            "tests/cluster/machines/volumes/",
+            f"{CRATES}volume-",
+            f"{CRATES}kubelet/src/volume_",
+        ),
+        minutes=8,
+    ),
+    Suite(
         "careless-team",
         "beside a careless team, another's requests take at most three times as long",
         own="test(=teams::beside_a_careless_team_the_other_stays_as_fast)",

@@ -41,6 +41,7 @@ EVIDENCE = {
     "postgresql": "/usr/lib/postgresql",
     "protobuf-compiler": "protoc",
     "qemu-system-x86": "qemu-system-x86_64",
+    "restic": "restic",
     "rpm": "rpmbuild",
     "runc": "runc",
     "runsc": "runsc",

@@ -15,3 +15,4 @@ mod pod_network;
 mod services;
 mod tunnel;
 mod upgrade;
+mod volumes;

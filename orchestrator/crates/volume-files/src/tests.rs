@@ -120,8 +120,8 @@ fn make_one_of_each(root: &Path) -> Outcome {
     rustix::fs::setxattr(at("a"), "system.posix_acl_default", acl, XattrFlags::empty())?;
     rustix::fs::setxattr(at("a0"), "system.posix_acl_access", acl, XattrFlags::empty())?;
     if is_root() {
-        // No driver has this number, so opening one would fail the copy.
-        let unused = rustix::fs::makedev(4000, 1);
+        // This number is set aside for experiments, so opening one would fail the copy.
+        let unused = rustix::fs::makedev(60, 1);
         rustix::fs::mknodat(CWD, at("char"), FileType::CharacterDevice, Mode::RUSR, unused)?;
         rustix::fs::mknodat(CWD, at("block"), FileType::BlockDevice, Mode::RUSR, unused)?;
         for name in ["a-", "out", "a/empty", "fifo", "."] {
@@ -231,7 +231,7 @@ async fn a_copy_that_is_dropped_goes_on_where_it_was() -> Outcome {
     fs::write(place.at("from/large"), pattern(20 * MIB))?;
     let (mut source, mut sink) =
         (DirectorySource::open(&place.at("from")).await?, place.sink().await?);
-    let halfway = tokio_util::sync::CancellationToken::new();
+    let halfway = CancellationToken::new();
     let stop = |progress: Progress| {
         if progress.bytes_done >= 12 * MIB {
             halfway.cancel();

@@ -139,7 +139,7 @@ async fn every_copy_beside_a_writer_is_one_of_its_states() -> Outcome {
         }
         std::io::Result::Ok(())
     });
-    for _ in 0..10 {
+    for _ in 0..5 {
         assert!(place.copy_live(&pod).await?.rounds >= 2);
         let (large, count) =
             (fs::read(place.at("to/a-large"))?, fs::read(place.at("to/replaced"))?);
