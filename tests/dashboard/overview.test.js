@@ -20,7 +20,8 @@ async function fillClaim(namespace, name) {
   const bound = async () => (await get(`-n ${namespace} pvc/${name}`)).spec.volumeName;
   const volume = await eventually("the claim is bound", bound);
   const time = new Date(Date.now() - 3 * 3_600_000).toISOString();
-  await kubectl(`annotate pv/${volume} orchestrator.local/last-backup=${time}`);
+  const notes = [`last-backup=${time}`, `backup-failure=${time} no bucket`];
+  await kubectl(["annotate", `pv/${volume}`, ...notes.map((note) => `orchestrator.local/${note}`)]);
 }
 
 test("the overview says what is wrong and why, until it is mended", async ({ page }) => {
@@ -47,7 +48,7 @@ test("the overview says what is wrong and why, until it is mended", async ({ pag
   await page.goto(`/resources/persistentvolumeclaims?ns=${ns}`);
   await sees(page.getByRole("row", { name: /ledger/ }), "MiB (9");
   await follow(page, "ledger");
-  await sees(page.getByRole("region", { name: "Files" }), "3h ago");
+  await sees(page.getByRole("region", { name: "Files" }), "3h ago: no bucket");
   await sees(page.getByRole("region", { name: "Problem" }), "% full");
   await inspect(page, "claim");
   await openTab(page, "Graphs");

@@ -14,6 +14,8 @@ import { ago, card, facts } from "./parts.js";
 /** @import { Known } from "./subject.js" */
 
 const LAST_BACKUP = "orchestrator.local/last-backup";
+/** A time and the cause, until a backup succeeds. */
+const BACKUP_FAILURE = "orchestrator.local/backup-failure";
 
 /** For another kind it has no card and no usage. @param {Known} subject @param {() => void} onChange */
 export function followClaim(subject, onChange) {
@@ -42,7 +44,12 @@ function drawCard(usage, volume) {
   const annotations = volume?.metadata.annotations ?? {};
   const isOurs = annotations["pv.kubernetes.io/provisioned-by"] === "rancher.io/local-path";
   const backup = ago(annotations[LAST_BACKUP], null) ?? (isOurs && "None");
-  const all = { Used: usage && drawUsed(usage), "Last backup": backup };
+  const [time, ...cause] = annotations[BACKUP_FAILURE]?.split(" ") ?? [];
+  const all = {
+    Used: usage && drawUsed(usage),
+    "Last backup": backup,
+    "Failed backup": time && [ago(time, null), `: ${cause.join(" ")}`],
+  };
   return (usage || backup) && card("Files", h("div", "card-body", facts(all)));
 }
 
