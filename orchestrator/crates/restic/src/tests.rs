@@ -218,10 +218,6 @@ async fn a_version_comes_back_as_it_was_and_the_next_adds_only_what_has_changed(
 #[tokio::test]
 async fn the_golden_repository_still_opens() -> Result<()> {
     let dir = tempdir()?;
-    if let Some(path) = std::env::var_os("MAKE_GOLDEN") {
-        save(&create(path.as_ref()).await?, &everything()).await?;
-        return Ok(());
-    }
     tar::Archive::new(&fs::read("src/golden.tar")?[..]).unpack(dir.path())?;
     for password in [PASSWORD, "restic"] {
         let opened = Repository::open(Location::folder(dir.path()), password).await?;
