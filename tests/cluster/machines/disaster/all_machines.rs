@@ -13,6 +13,7 @@ use tests::world::{World, run, text};
 use tests::{s3, tools};
 
 use super::{assert_contains, saved_revision, set_state, state};
+use crate::volumes::postgres::{self, Postgres};
 
 const TEST: &str = "all_machines_are_destroyed_and_one_command_brings_the_cluster_back";
 const PLACE: &str = "s3://backups/shop";
@@ -28,7 +29,7 @@ struct Write {
 #[test]
 fn all_machines_are_destroyed_and_one_command_brings_the_cluster_back() {
     let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "no SeaweedFS") };
-    if !tests::root(TEST) {
+    if !postgres::is_available(TEST) {
         return;
     }
     let (world, dir) = (Arc::new(World::new("disaster")), tempfile::tempdir().expect("made"));
@@ -40,8 +41,13 @@ fn all_machines_are_destroyed_and_one_command_brings_the_cluster_back() {
     let backup = ["--continuous-backup", "--secrets-encryption"];
     let cluster = Machines::up_in(world, 3, 0, &[&place[..], &backup].concat());
     set_state(&cluster, "secret");
-
     let new = cluster.add("new");
+    postgres::import(&cluster);
+    let database = Postgres::create(&cluster, "db", "master-3");
+    database.start_load();
+    let committed = database.transactions();
+    run(&mut cluster.masters[0].orchestrator_command(&["snapshot", "save"]));
+
     let restore = [&reach[..], &["--restore-from", PLACE]].concat();
     let saved = || {
         saved_revision(&run(
@@ -59,6 +65,8 @@ fn all_machines_are_destroyed_and_one_command_brings_the_cluster_back() {
     assert_eq!(client.kubectl("get nodes -o name").trim(), "node/new");
     assert_eq!(state(&client), "secret");
     check_objects(&client, &writes, reported);
+    let transactions = Postgres::existing(&client, "db").check();
+    assert!(transactions >= committed, "{transactions} of {committed} are back");
     eprintln!("all is back after {:.1?}", began.elapsed());
 
     // The same command again is an ordinary start, and the backup goes on.
@@ -67,18 +75,20 @@ fn all_machines_are_destroyed_and_one_command_brings_the_cluster_back() {
     new.start(&restore);
     assert_eq!(state(&client), "after the restore");
     eventually("the backup goes on", || saved().filter(|saved| *saved >= revision));
-    assert_contains(
-        &run(&mut new.orchestrator_command(&[&["snapshot", "verify", PLACE], &reach[..]].concat())),
-        "ok  restore",
-    );
+    let verified = run(new.orchestrator_command(&["snapshot", "verify", PLACE]).args(&reach));
+    assert_contains(&verified, "default/db as of");
+    join_new_machines(&cluster, &new);
+}
 
+/// One under the name of a lost master, and one under a new name.
+fn join_new_machines(cluster: &Machines, new: &Machine) {
     for (machine, role) in [(&cluster.masters[0], &["--master"][..]), (&cluster.add("other"), &[])]
     {
         let token = run(new.orchestrator_command(&["token", "create"]).args(role));
         machine.start(&["--join", &new.url(), "--token", token.trim()]);
     }
-    assert_eq!(client.items("nodes").len(), 3);
-    await_well(&new);
+    assert_eq!(cluster.via(new).items("nodes").len(), 3);
+    await_well(new);
 }
 
 /// The flags that lead from a machine to the S3 server in `dir`.

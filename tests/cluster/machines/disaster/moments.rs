@@ -51,7 +51,7 @@ fn a_cluster_goes_back_to_a_time_and_a_revision_from_before_its_keys_changed() {
     await_saved(&cluster, place, last);
     let authority = fs::read(cluster.data_dir().join("pki/ca.key")).expect("ours");
     let verified = succeeds(&cluster, &format!("snapshot verify {}", place.display()));
-    ["ok  changes", "ok  snapshot", "ok  restore"]
+    ["changes   timeline", "snapshot  /", "restore   the cluster"]
         .iter()
         .for_each(|it| assert_contains(&verified, it));
     cluster.terminate();
@@ -136,7 +136,8 @@ fn a_backup_that_fails_shows_in_status_and_metrics_and_catches_up() {
             text(&status).contains(expected).then_some(status)
         })
     };
-    assert!(await_status("at most 5s behind").status.success());
+    let status = await_status("at most 5s behind");
+    assert!(status.status.success(), "{}", text(&status));
 
     point_at(Path::new("/dev/null"));
     let revision = set_state(&cluster, "during the outage");
@@ -182,6 +183,9 @@ fn an_empty_cluster_in_the_same_place_is_not_taken_for_the_lost_one() {
     let timeline = timeline.expect("it has one").file_name().to_string_lossy().into_owned();
 
     let mut empty = Cluster::start(world, &flags, |_| ());
+    empty.terminate();
+    empty.up_again_by(empty.up_command().arg("--restore-from").arg(place));
+    assert_contains(&empty.process.output(), "--restore-from has restored nothing");
     eventually("it has written there", || {
         let status = text(&empty.orchestrator(&["status"]));
         (status.contains("at most 5s behind") && !status.contains("saving the keys")).then_some(())
