@@ -27,15 +27,15 @@ impl Command {
 }
 
 /// The flags of a client, which `volume` hands down to all its sub-commands.
-fn client_flags(volume: &clap::Command) -> Vec<Arg> {
-    volume.get_arguments().filter(|arg| arg.get_id() != "namespace").cloned().collect()
+fn client_flags() -> Vec<Arg> {
+    let all = user_client::Options::augment_args(clap::Command::new(VOLUME));
+    all.get_arguments().filter(|arg| arg.get_id() != "namespace").cloned().collect()
 }
 
 impl Subcommand for Command {
     fn augment_subcommands(command: clap::Command) -> clap::Command {
         ctl::Command::augment_subcommands(command).mut_subcommand(VOLUME, |volume| {
-            let hidden =
-                Vec::from_iter(client_flags(&volume).into_iter().map(|arg| arg.hide(true)));
+            let hidden = Vec::from_iter(client_flags().into_iter().map(|arg| arg.hide(true)));
             VolumeCommand::augment_subcommands(volume).mut_subcommands(|sub| {
                 if VolumeCommand::has_subcommand(sub.get_name()) { sub.args(&hidden) } else { sub }
             })
@@ -59,8 +59,7 @@ impl FromArgMatches for Command {
         else {
             return ctl::Command::from_arg_matches(matches).map(Box::new).map(Self::Client);
         };
-        let grammar = ctl::Command::augment_subcommands(clap::Command::new(""));
-        let flags = grammar.find_subcommand(VOLUME).map(client_flags).unwrap_or_default();
+        let flags = client_flags();
         let is_given = |arg: &&Arg| {
             volume.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
         };

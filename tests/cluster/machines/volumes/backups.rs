@@ -124,6 +124,8 @@ fn postgresql_opens_every_backup_in_s3_and_restic_reads_them() {
         saved.push((word_after(&output, "default/db: version "), before));
     }
     let last_transactions = database.stop_load();
+    let elsewhere = master.orchestrator(&["volume", "backups", "--context=other"]);
+    assert!(text(&elsewhere).contains("--context has no effect"), "{}", text(&elsewhere));
     let listed = versions(master);
     assert_eq!(listed, Vec::from_iter(saved.iter().map(|(version, _)| version.clone())));
 
