@@ -65,20 +65,26 @@ impl Volumes {
     /// For the user. With `is_starting` the cluster starts before anybody could copy a directory.
     pub(crate) async fn notes(&self, is_starting: bool) -> Vec<String> {
         let url = self.place.url();
-        let mut notes = Vec::new();
         let saved = match &self.repositories {
             Ok(repositories) => repositories.folders().await.map_err(|error| format!("{error:#}")),
             Err(error) => Err(format!("{error:#}")),
         };
-        let saved = BTreeSet::from_iter(saved.unwrap_or_else(|why| {
-            notes.push(format!("warning: no volume can be restored: {why}"));
-            Vec::new()
-        }));
+        let saved = match saved {
+            Ok(saved) => BTreeSet::from_iter(saved),
+            // No advice to make directories: an empty one would keep its backup from coming back.
+            Err(why) => {
+                return vec![format!(
+                    "warning: the backups of volumes cannot be read: {why}. Once they can, \
+                     `orchestrator volume restore CLAIM` brings back one that is missing."
+                )];
+            }
+        };
         let (with_backup, without): (Vec<_>, Vec<_>) =
             self.local.iter().partition(|volume| saved.contains(&volume.name));
-        if with_backup.is_empty() && notes.is_empty() {
+        let mut notes = Vec::new();
+        if with_backup.is_empty() {
             notes.push(format!("Volumes are not included: {url} has no backup of any."));
-        } else if !with_backup.is_empty() {
+        } else {
             let condition = if is_starting { "" } else { ", if `up` has the flags of that place" };
             notes.push(format!(
                 "Volumes with backups in {url} ({}) keep the files that they have. Those that are \
