@@ -153,11 +153,14 @@ impl Mover {
             let all = versions(repositories, names, request).await.map_err(failed)?;
             found = select(all, request, shown);
         }
-        let (time, version, volume) = found.map_err(|why| {
+        let (time, version, repository) = found.map_err(|why| {
             let master = self.context.identity().unwrap_or_default();
-            Outcome::Failed(format!("claim {claim}: master {master} finds {why}"))
+            let is_own =
+                view.claim().as_ref() == Some(&claim) && volume.request.as_ref() == Some(request);
+            let of = if is_own { String::new() } else { format!(" for claim {claim}") };
+            Outcome::Failed(format!("master {master} finds {why}{of}"))
         })?;
-        Ok(Backup { volume, version, time: api::time::seconds(time) })
+        Ok(Backup { volume: repository, version, time: api::time::seconds(time) })
     }
 
     /// Refuses pods whose controller would make them again on the same node.

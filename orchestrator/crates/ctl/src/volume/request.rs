@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api::{Key, Object};
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use user_client::{Client, JSON, Resource};
 use volume_requests::{Action, COPIED_BYTES, Phase, REQUEST, Request, Status, Volume, to_json};
 
@@ -17,6 +18,8 @@ use crate::watch::Watch;
 
 /// How long the masters may take to show that they have seen a request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+/// Between two lines that differ only in the bytes copied.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 /// Each takes a connection.
 const FOLLOWED_MAX: usize = 16;
 /// Writes of a request that may lose against other writes of the volume.
@@ -153,9 +156,9 @@ impl Claimed {
     async fn follow(&self, client: &Client) -> Result<()> {
         let id = self.volume.request.as_ref().map(|request| &request.id);
         let mut watch = Watch::new(client, &self.target()?);
-        let mut printed = String::new();
+        let mut printed: Option<(Status, String, Instant)> = None;
         loop {
-            let patience = if printed.is_empty() { ANSWER_TIMEOUT } else { Duration::MAX };
+            let patience = if printed.is_none() { ANSWER_TIMEOUT } else { Duration::MAX };
             let next = tokio::time::timeout(patience, watch.next()).await;
             let next = next.ok().context(
                 "no master has answered the request; upgrade them, or use `orchestrator volume cancel`",
@@ -171,10 +174,13 @@ impl Claimed {
                 Phase::Cancelled => bail!("the request was cancelled"),
                 _ => now.progress(status),
             };
-            if line != printed {
+            let is_due = printed.as_ref().is_none_or(|(former, text, at)| {
+                line != *text && (former != status || at.elapsed() >= PROGRESS_PERIOD)
+            });
+            if is_due {
                 // A reader that has left is no reason to stop following.
                 drop(print::show(&format!("{}: {line}\n", self.claim)));
-                printed = line;
+                printed = Some((status.clone(), line, Instant::now()));
             }
             if status.phase == Phase::Succeeded {
                 return Ok(());

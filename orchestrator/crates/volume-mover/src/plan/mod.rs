@@ -19,8 +19,6 @@
 //!   From then on all of them follow, whoever leads and whatever the user asks.
 
 #[cfg(test)]
-mod model;
-#[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,8 @@
 //! The plan against its model, and the requests that it refuses.
 
-use super::model::{BACKED_UP, Bug, VOLUMES, World};
+mod model;
+
+use self::model::{BACKED_UP, Bug, VOLUMES, World};
 use super::*;
 
 /// A world whose pod runs on node `a`.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::*;
+use crate::plan::*;
 use volume_requests::Backup;
 
 pub(super) const VOLUMES: [&str; 2] = ["data", "log"];
