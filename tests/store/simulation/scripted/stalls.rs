@@ -170,7 +170,8 @@ fn an_idle_leader_whose_log_hangs_hands_over_and_its_clients_keep_their_leases()
             }
         };
         let fault = async {
-            sleep(3 * SECOND).await;
+            // The grant is spilled and purged within 2 s, and a log is probed after 2 s without a sync.
+            sleep(5 * SECOND).await;
             members.stall_log(leader.number, true);
             leader.page("/readyz").await;
             a.assert_handover(term).await;
