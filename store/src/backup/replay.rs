@@ -209,7 +209,14 @@ impl Rebuilt {
 
     fn apply_commands(&mut self, commands: &[Command]) -> Result<(), Fault> {
         self.index += 1;
-        let applied = self.engine.apply(self.index, None, commands)?;
+        let large_delete = match commands {
+            [command] => self.engine.apply_large_delete(self.index, command)?,
+            _ => None,
+        };
+        let applied = match large_delete {
+            Some(applied) => applied,
+            None => self.engine.apply(self.index, None, commands)?,
+        };
         self.at.revision = applied.outcomes.last().map_or(self.at.revision, |last| last.revision.0);
         Ok(())
     }

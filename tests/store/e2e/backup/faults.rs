@@ -157,7 +157,7 @@ fn long_a_folder_does_not_fill_the_disk() {
     std::thread::scope(|scope| drop(scope.spawn(on_small_disk)));
 }
 
-/// Goal: snapshots of several parts, and more files than one segment takes.
+/// Goal: snapshots of several parts, more files than one segment takes, and a large delete.
 #[test]
 fn long_large_snapshots_and_many_files_come_back() {
     let site = Site::new();
@@ -171,9 +171,16 @@ fn long_large_snapshots_and_many_files_come_back() {
     let count = |part: &str| {
         files(&site.folder()).iter().filter(|it| it.to_string_lossy().contains(part)).count()
     };
-    let mut revision = 0;
-    for _ in 0..1100 {
-        revision = client.save("k", "one file each");
+    for batch in 0..1100 {
+        let puts =
+            (0..125).map(|n| json!({"request_put": {"key": encode(format!("s{batch}/{n}"))}}));
+        client.call("kv/txn", json!({"success": Value::from_iter(puts)}));
+    }
+    client.call("kv/deleterange", json!({"key": encode("s"), "range_end": encode("t")}));
+    let mut revision = client.save("k", "");
+    // Changes that came close together have shared a file.
+    for _ in count("/changes-")..1010 {
+        revision = client.save("k", "");
     }
     assert!(count("/snapshot-0") >= 5 && count("/changes-0000-") == 2);
     assert_eq!(site.restored_hash(""), client.hash(revision));
