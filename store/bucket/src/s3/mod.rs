@@ -174,14 +174,16 @@ impl Bucket {
     pub(crate) async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         self.assume_role().await?;
         let content = match self.client.get(&self.key(name)?).await {
-            Ok(found) => found.bytes().await.map(Some),
-            // A bucket whose name is mistyped must not pass for an empty one.
-            Err(error @ Error::NotFound { .. }) if !error.to_string().contains("NoSuchBucket") => {
-                Ok(None)
+            Ok(found) => found.bytes().await.map(Some).map_err(plain),
+            Err(error @ Error::NotFound { .. }) => {
+                // A bucket whose name is mistyped must not pass for an empty one.
+                let error = plain(error);
+                let lacks_bucket = |Refusal { code, .. }: &Refusal| code == "NoSuchBucket";
+                if error.downcast_ref().is_some_and(lacks_bucket) { Err(error) } else { Ok(None) }
             }
-            Err(error) => Err(error),
+            Err(error) => Err(plain(error)),
         };
-        content.map_err(plain).with_context(|| format!("cannot download {}", self.url(name)))
+        content.with_context(|| format!("cannot download {}", self.url(name)))
     }
 
     pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> anyhow::Result<Bytes> {
