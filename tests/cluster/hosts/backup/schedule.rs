@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use tests::authority::Authority;
 use tests::cluster::Cluster;
-use tests::process::{Process, eventually};
+use tests::process::eventually;
 use tests::tools;
 use tests::world::{World, run};
 
@@ -81,30 +80,6 @@ fn the_schedule_leaves_the_room_that_keeps_pods_from_eviction() {
     succeeds(&cluster, "snapshot save");
 }
 
-/// Starts SeaweedFS with the bucket `backups`, on loopback, with TLS by the CA `ca.pem` in `dir`.
-fn s3_server(weed: &Path, world: &World, dir: &Path) -> Process {
-    Authority::new(&dir.join("ca.pem")).sign(&dir.join("s3"), |_| ());
-    let users = serde_json::json!({"identities": [{
-        "name": "test", "actions": ["Admin", "Read", "List", "Write"],
-        "credentials": [{"accessKey": "access", "secretKey": "secret"}],
-    }]});
-    fs::write(dir.join("users.json"), users.to_string()).expect("ours");
-    let flags = "server -dir=. -ip=127.0.0.1 -master.telemetry=false -master.peers=none \
-                 -master.volumeSizeLimitMB=64 -volume.max=20 -volume.minFreeSpace=0 -s3 \
-                 -s3.config=users.json -s3.cert.file=s3.pem -s3.key.file=s3.key -s3.port.iceberg=0";
-    // It makes sockets in /tmp, so it gets one of its own.
-    let mut command = world.command("unshare");
-    let private = r#"exec 3<"$0" && mount --bind . /tmp && cd /tmp && exec /proc/self/fd/3 "$@""#;
-    command.current_dir(dir).env("HOME", "/tmp").args(["--mount", "sh", "-c", private]).arg(weed);
-    let server = Process::start(command.args(flags.split_whitespace()), &dir.join("weed.log"));
-    let mut create = world.command("curl");
-    create.current_dir(dir).args(["--fail", "--noproxy", "*", "--cacert", "ca.pem", "-X", "PUT"]);
-    create.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "access:secret"]);
-    create.arg("https://127.0.0.1:8333/backups");
-    eventually("the bucket is made", || create.output().ok().filter(|it| it.status.success()));
-    server
-}
-
 #[test]
 fn snapshots_go_to_s3_and_come_back() {
     const TEST: &str = "snapshots_go_to_s3_and_come_back";
@@ -113,7 +88,7 @@ fn snapshots_go_to_s3_and_come_back() {
     }
     let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "no SeaweedFS") };
     let (world, dir) = (Arc::new(World::new("backup-s3")), tempfile::tempdir().expect("made"));
-    let mut server = s3_server(&weed, &world, dir.path());
+    let mut server = tests::s3::start(&weed, &world, dir.path());
     let (ca, credentials) = (dir.path().join("ca.pem"), dir.path().join("credentials"));
     let profile = "[default]\r\naws_access_key_id = access\r\naws_secret_access_key = secret\r\n";
     fs::write(&credentials, profile).expect("ours");
