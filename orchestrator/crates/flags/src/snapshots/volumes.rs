@@ -106,7 +106,6 @@ impl SnapshotFlags {
 #[cfg(test)]
 mod tests {
     use super::super::tests::options;
-    use super::*;
 
     const S3: &str = "--etcd-s3 --etcd-s3-bucket b --etcd-s3-access-key a --etcd-s3-secret-key s \
                       --etcd-s3-endpoint http://s3.test:9000 --etcd-s3-folder f";
