@@ -97,12 +97,8 @@ impl Setup<'_> {
         snapshot::start(config, &context, &control.tasks, &control.root)?;
         snapshot::start_volume_backups(config, &of_controllers, &control.tasks, &control.root)
             .await?;
-        monitoring::start_discovery(
-            control,
-            context.separate().into(),
-            self.ranges.cluster,
-            config.has_embedded_store(),
-        );
+        let (pods, is_embedded) = (self.ranges.cluster, config.has_embedded_store());
+        monitoring::start_discovery(control, context.separate().into(), pods, is_embedded);
         self.start_manifests(control, &context)?;
 
         let api = listeners.api.local_addr()?;
