@@ -165,7 +165,9 @@ impl Inode {
             Err(errno) => return Err(errno.into()),
         };
         let (mut attributes, mut budget) = (BTreeMap::new(), Budget::default());
-        for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+        // XFS lists each ACL a second time, in a format of its own.
+        let is_kept = |name: &&[u8]| !name.is_empty() && !name.starts_with(b"trusted.SGI_ACL_");
+        for name in names.split(|byte| *byte == 0).filter(is_kept) {
             match rustix::fs::getxattr(&path, name, &mut *buffer) {
                 Ok(length) => {
                     budget.add_bytes(length as u64)?;
