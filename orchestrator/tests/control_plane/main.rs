@@ -26,7 +26,6 @@ mod seeded;
 
 #[path = "../../../tests/store/simulation/child.rs"]
 mod child;
-#[expect(dead_code, reason = "some of it is for the store's scripts")]
 #[path = "../../../tests/store/simulation/disk.rs"]
 mod disk;
 #[expect(dead_code, reason = "some of it is for the store alone")]

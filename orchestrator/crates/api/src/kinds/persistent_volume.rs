@@ -367,7 +367,8 @@ mod tests {
             ("other", "/b/storage/v_n_c_8", false),
         ] {
             let before = at(provisioner, "a", "/a/storage/v_n_c_7");
-            let found = messages(|causes| check_change(&before, &at(ours, "b", path), causes));
+            let after = at(ours, "b", path).into_value();
+            let found = messages(|after, causes| check_change(&before, after, causes), after);
             assert_eq!(found.is_empty(), is_allowed, "{provisioner} {path}: {found:?}");
         }
     }
