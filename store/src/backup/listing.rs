@@ -21,7 +21,7 @@ pub struct Timeline {
     pub snapshots: usize,
     /// Of its snapshots and changes, as they are stored.
     pub bytes: u64,
-    /// The files that are missing. Only [`verify`](super::verify) finds damaged ones.
+    /// The files that are missing. Only [`verify`](super::verify()) finds damaged ones.
     pub problems: Vec<String>,
 }
 

@@ -18,7 +18,7 @@
 //! deposed leader that writes on does no harm.
 //!
 //! A server backs up with [`BackupConfig`](crate::config::BackupConfig), and reports by
-//! [`Node::backup_status`](crate::Node::backup_status). [`list`], [`verify`] and
+//! [`Node::backup_status`](crate::Node::backup_status). [`list`], [`verify()`] and
 //! [`restore_backup`](crate::offline::restore_backup) read a backup, also while it is written.
 //! `docs/backup-format.md` specifies the files.
 

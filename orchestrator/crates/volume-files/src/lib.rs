@@ -1,6 +1,6 @@
 //! Copies the files of a volume: the one primitive of backups, moves, snapshots and clones.
 //!
-//! [`copy`] works in rounds. In each, a [`Source`] gives a [`Listing`] with the digest of every
+//! [`copy()`] works in rounds. In each, a [`Source`] gives a [`Listing`] with the digest of every
 //! chunk, a [`Sink`] names the chunks that it lacks, and the source hands them out. The last round
 //! is a state that really existed, and the sink commits it.
 //!
