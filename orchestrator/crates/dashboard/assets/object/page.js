@@ -112,11 +112,12 @@ async function podRights({ resource: { id }, namespace, name }) {
 function tabsFor({ view: { resource }, object, isLive }, may) {
   const { id } = resource;
   const selectsPods = Boolean(podSelectorOf(resource, object));
+  const measured = ["pods", "nodes", "namespaces", "persistentvolumeclaims", ...WORKLOADS];
   /** @type {Record<string, unknown>} */
   const applies = {
     logs: may.logs && (id !== "services" || selectsPods),
     terminal: may.exec && isLive && (id === "pods" || (WORKLOADS.includes(id) && selectsPods)),
-    graphs: ["pods", "nodes", "namespaces", "persistentvolumeclaims", ...WORKLOADS].includes(id),
+    graphs: measured.includes(id) || MEASURED_ROUTES.includes(id),
     events: resource.plural !== "events",
     yaml: Boolean(object),
   };
