@@ -128,7 +128,10 @@ fn offline_command(path: &[&str]) -> io::Result<Command> {
         let name = usage.trim_matches(['[', ']', '<', '>', '.']).to_owned();
         command = command.arg(Arg::new(name).help(text).value_hint(ValueHint::AnyPath));
     }
-    let options = entries(&help, "Options:").into_iter();
+    let is_of_options = |line: &&str| {
+        line.ends_with(':') && !line.starts_with(' ') && !["Commands:", "Arguments:"].contains(line)
+    };
+    let options = help.lines().filter(is_of_options).flat_map(|heading| entries(&help, heading));
     Ok(command.args(options.filter_map(|(usage, text)| Some(option(usage)?.help(text)))))
 }
 
