@@ -155,9 +155,11 @@ pub async fn roll_out(mut client: Client, interval: Duration) {
 /// Asks for the eviction of each guarded pod, beginning with the `nth`. Several clients do so at
 /// different masters, and only the budget holds them back.
 pub async fn evict(mut client: Client, nth: usize, interval: Duration) {
+    // The first eviction comes well before the first fault: one that is cut short holds the budget
+    // for two minutes. The later ones are out of step with the roll-outs.
+    let mut pause = Duration::ZERO;
     loop {
-        // Out of step with the roll-outs.
-        sleep(interval * 3 / 4).await;
+        sleep(std::mem::replace(&mut pause, interval * 3 / 4)).await;
         let Some(pods) = client.get(&format!("{PODS}?labelSelector=app={GUARDED}")).await else {
             continue;
         };
