@@ -156,7 +156,8 @@ fn a_kill_at_any_step_loses_nothing_and_leaves_nothing_behind() {
         ["a/restored", "a/clone"].into_iter().for_each(|name| world.delete(CLAIM, name));
     };
     // Each with whether both claims must get their files.
-    let events: [(&dyn Fn(&mut World), bool); 7] = [
+    type Event<'a> = &'a dyn Fn(&mut World);
+    let events: [(Event<'_>, bool); 7] = [
         (&|_| {}, true),
         (&reschedule, true),
         (&move_source, true),
