@@ -407,6 +407,10 @@ impl Preparation {
     }
 
     fn fill(&self, mut pause: impl FnMut() -> bool) -> io::Result<Option<String>> {
+        // Zeros that fill the disk, even for a moment, would make a write of the log fail.
+        if self.disk.free_bytes().is_ok_and(|free| free < 2 * self.bytes) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let file = self.disk.create(FILLING)?;
         let zeros = vec![0; ZERO_STEP.min(usize::try_from(self.bytes).unwrap_or(ZERO_STEP))];
         let mut offset = 0;
