@@ -48,7 +48,7 @@ const SECTIONS: [(&str, &str); 20] = [
         "no-ingress ingress-* no-gateway-definitions no-cloud-controller acme-*",
     ),
     ("Images", "private-registry disable-default-registry-endpoint image-gc-* image-credential-*"),
-    ("Volumes", "no-volume-snapshot-definitions"),
+    ("Volumes", "volume-backup* no-volume-snapshot-definitions"),
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),
     ("Metrics", "expose-metrics"),

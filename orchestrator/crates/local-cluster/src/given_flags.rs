@@ -14,7 +14,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 31] = [
+const OF_MASTERS: [&str; 32] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -28,6 +28,7 @@ const OF_MASTERS: [&str; 31] = [
     "store-*",
     "etcd-*",
     "continuous-backup*",
+    "volume-backup*",
     "compaction-interval",
     "history-retention",
     "secrets-encryption",
