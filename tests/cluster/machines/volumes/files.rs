@@ -265,7 +265,8 @@ impl<'a> Master<'a> {
         let connecting = std::thread::spawn(move || {
             setns(File::open(world)?, CloneFlags::CLONE_NEWNET)?;
             let socket = std::net::TcpStream::connect((address, 6443))?;
-            socket.set_nodelay(true).and(socket.set_nonblocking(true)).map(|()| socket)
+            socket.set_nodelay(true)?;
+            socket.set_nonblocking(true).map(|()| socket)
         });
         let socket = connecting.join().expect("no panic").expect("the master listens");
         let request = format!(
