@@ -16,7 +16,7 @@ use super::keepalive::keep_alive;
 use super::kube;
 use super::meter::{self, Reading, Subject};
 use super::table::Figures;
-use super::work::{ADDED, DOOMED, FILL_BATCH, FILLED, Fill, Grants, KvRequest};
+use super::work::{ADDED, DOOMED, FILLED, Fill, Grants, KvRequest};
 
 /// One job.
 #[derive(Clone, Debug)]
@@ -250,7 +250,10 @@ pub(super) const FILLERS: Shape = Shape {
     rate: None,
 };
 
-/// Fills a key space, a hundred keys to a transaction, however long that takes.
+/// Beyond [`FILLERS`]' time, a fill gets a second for so many bytes of values.
+const FILL_RATE_MIN: u64 = 1_000_000;
+
+/// Fills a key space, a hundred keys to a transaction. It writes all keys, or fails.
 pub(super) async fn fill(
     endpoint: &Endpoint,
     prefix: &str,
@@ -259,8 +262,18 @@ pub(super) async fn fill(
     by: Shape,
 ) -> Result<Tally, Failure> {
     let connections = by.connections.clamp(1, by.clients.max(1));
-    let shape = Shape { connections, time: FILLERS.time, count: keys.div_ceil(FILL_BATCH), ..by };
-    drive(endpoint, shape, |nth| Fill::new(prefix, keys, value_size, nth, connections)).await
+    let bytes = keys.saturating_mul(value_size as u64);
+    let time = FILLERS.time + Duration::from_secs(bytes / FILL_RATE_MIN);
+    let shape = Shape { connections, time, count: u64::MAX, ..by };
+    let work = |nth| Fill::new(prefix, keys, value_size, nth, connections);
+    let tally = drive(endpoint, shape, work).await?;
+    if tally.units < keys {
+        return Err(Failure::Late(format!(
+            "{} of {keys} keys are filled in {time:?}",
+            tally.units
+        )));
+    }
+    Ok(tally)
 }
 
 /// Runs on a runtime of this thread's own.
