@@ -148,6 +148,9 @@ impl From<Fault> for SendError {
     }
 }
 
+/// The receiver of a snapshot logs a line after so many bytes.
+const PROGRESS_BYTES: u64 = 1 << 30;
+
 impl Incoming for Receiving {
     type Whole = Received;
 
@@ -156,7 +159,14 @@ impl Incoming for Receiving {
     }
 
     fn take(&mut self, chunk: Bytes) -> Result<(), Failure> {
-        Ok(Self::take(self, chunk)?)
+        let (before, _) = self.progress();
+        Self::take(self, chunk)?;
+        let (received, retained) = self.progress();
+        if received / PROGRESS_BYTES > before / PROGRESS_BYTES {
+            let [received, retained] = [received, retained].map(base::size::binary);
+            tracing::info!(received, "db-size-in-use" = retained, "receiving a snapshot");
+        }
+        Ok(())
     }
 
     fn is_complete(&self) -> bool {

@@ -222,13 +222,14 @@ fn a_snapshot_starts_anew_after_a_disk_fault() {
     same(&source, &target);
 }
 
-/// Goal: a snapshot that overflows the cache and is synced in the background is durable once installed.
+/// Goal: a snapshot that overflows the cache, is synced in the background and has a durable commit on
+/// its way is durable once installed.
 #[test]
 fn a_large_snapshot_survives_a_power_cut() {
     let (disk, other) = (healthy(), healthy());
     let (mut source, mut target) = (open(&disk, 4 << 20), open(&other, 50_000));
     for n in 0..=u8::MAX {
-        let put = Put { key: vec![n].into(), value: vec![n; 140_000].into(), ..Put::default() };
+        let put = Put { key: vec![n].into(), value: vec![n; 280_000].into(), ..Put::default() };
         source.apply(n.into(), None, &[Command::Put(put)]).unwrap();
     }
     source.checkpoint().unwrap();

@@ -1,7 +1,7 @@
 //! The receiving side: chunks become a database beside the one in use.
 //!
-//! Each chunk is one non-durable transaction, so redb computes the checksums of its pages while they
-//! are still cached. Only the last commit is durable: a restart discards an unfinished file.
+//! Each chunk is one transaction, so redb computes the checksums of its pages while they are still
+//! cached. Few of them are durable, since a restart discards an unfinished file anyway.
 //!
 //! The sender is a member like this one but may be of another version, and networks damage things:
 //! an invalid chunk is refused, and fails only the transfer.
@@ -46,6 +46,10 @@ pub enum ReceiveError {
 const VERSION: ReceiveError = ReceiveError::Damaged("a version");
 const KEY: ReceiveError = ReceiveError::Damaged("a key");
 
+/// One commit is durable after so many bytes. Until then redb keeps a record of every new page in
+/// memory, which takes a hundredth of their size.
+const DURABLE_BYTES: u64 = 64 << 20;
+
 /// The file of a snapshot, removed unless the snapshot is installed.
 struct Partial {
     db_dir: DbDirectory,
@@ -60,6 +64,13 @@ impl Partial {
         let mut transaction = self.store.database.begin_write()?;
         transaction.set_durability(Durability::None)?;
         Ok(transaction)
+    }
+
+    /// Makes all earlier transactions durable.
+    fn persist(&self) -> Result<(), Fault> {
+        self.store.database.begin_write()?.commit()?;
+        self.store.written.clear();
+        Ok(())
     }
 }
 
@@ -81,6 +92,8 @@ pub struct Receiving {
     /// Keys with a lease.
     attached: LeaseChanges,
     facts: Vec<u8>,
+    /// Of all chunks that it has taken.
+    bytes: u64,
 }
 
 impl Reader {
@@ -121,6 +134,7 @@ impl Reader {
             counts: Counts::default(),
             attached: LeaseChanges::default(),
             facts: Vec::new(),
+            bytes: 0,
         })
     }
 }
@@ -165,6 +179,7 @@ impl Receiving {
     /// Takes the next chunk. One that is refused changes nothing, so the right one may follow; after a
     /// fault of the disk the snapshot is of no use any more.
     pub fn take(&mut self, chunk: Bytes) -> Result<(), ReceiveError> {
+        let bytes = self.bytes + chunk.len() as u64;
         let chunk = Chunk::decode(chunk)?;
         if chunk.from != self.next {
             return Err(ReceiveError::Gap);
@@ -178,8 +193,17 @@ impl Receiving {
             }
             Position::End => return Err(ReceiveError::Gap),
         }
-        self.next = chunk.next;
+        let is_due = bytes / DURABLE_BYTES > self.bytes / DURABLE_BYTES;
+        (self.next, self.bytes) = (chunk.next, bytes);
+        if is_due {
+            self.partial.persist()?;
+        }
         Ok(())
+    }
+
+    /// The bytes that it has taken, and those that the sender's store retains.
+    pub(crate) fn progress(&self) -> (u64, u64) {
+        (self.bytes, self.head.retained)
     }
 
     fn take_history(&self, mut next: Version, chunk: &Chunk) -> Result<(), ReceiveError> {
@@ -249,7 +273,7 @@ impl Receiving {
 
     /// Makes it durable, and reads what an engine begins with. Takes as long as the disk does.
     pub fn finish(self) -> Result<Received, ReceiveError> {
-        let Self { partial, head, next, counts, mut attached, facts } = self;
+        let Self { partial, head, next, counts, mut attached, facts, .. } = self;
         if next != Position::End {
             return Err(ReceiveError::Gap);
         }
