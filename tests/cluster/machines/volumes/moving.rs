@@ -18,6 +18,14 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: db}
 spec: {minAvailable: 1, selector: {matchLabels: {app: db}}}";
+const SIZED_CLAIM: &str = "
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: full, annotations: {volume.kubernetes.io/selected-node: node-1}}
+spec:
+  storageClassName: local-path-sized
+  accessModes: [ReadWriteOnce]
+  resources: {requests: {storage: SIZE}}";
 
 /// A master and two nodes, with the database `db` on `node-1`.
 struct Site {
@@ -375,4 +383,37 @@ fn a_restored_cluster_brings_back_only_the_volumes_that_are_lost() {
     patiently(&|| site.succeed("volume ls"), || site.place("db").0.name() != "node-1");
     assert_eq!(db.check(), saved);
     assert_eq!((kept.check(), site.place("kept").1), (newer, kept_at));
+}
+
+/// A new file system of 128 MiB has a larger journal than one that has grown to that size.
+#[test]
+fn a_full_volume_that_has_grown_is_moved_and_restored_and_keeps_a_limit() {
+    let Some(site) =
+        Site::up("a_full_volume_that_has_grown_is_moved_and_restored_and_keeps_a_limit")
+    else {
+        return;
+    };
+    let cluster = &site.cluster;
+    for size in ["16Mi", "128Mi"] {
+        cluster.apply(&SIZED_CLAIM.replace("SIZE", size));
+        let has_size = format!("--for=jsonpath={{.status.capacity.storage}}={size}");
+        cluster.kubectl(&format!("wait pvc/full {has_size} --timeout=60s"));
+    }
+    let in_volume = |script: &str| {
+        let (node, image) = site.place("full");
+        let mount = node.data_dir().join("mounts").join(image.file_name().expect("has one"));
+        node.sh(&format!("cd {}/data; {script}", mount.display()))
+    };
+    let overflow = "! head -c 140M /dev/urandom >>large";
+    let sums = || in_volume("cat $(ls) | sha256sum");
+    in_volume(&format!("seq 500 | split -l 1; ln -s xaa link; {overflow}"));
+    let saved = sums();
+    site.on_master("volume backup full");
+
+    site.succeed("volume move full --to node-2");
+    assert_eq!((site.place("full").0.name(), &sums()), ("node-2", &saved));
+    in_volume(&format!("rm large; {overflow}"));
+    site.succeed("volume restore full");
+    assert_eq!(sums(), saved);
+    site.fail("volume restore full --into small --size 64Mi", "is full");
 }

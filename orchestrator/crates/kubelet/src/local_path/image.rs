@@ -32,6 +32,15 @@ const DATA: &str = "data";
 const SIZE: &str = "size";
 /// Below this, ext4 has no room for a journal.
 const BYTES_MIN: u64 = 16 << 20;
+/// A block group of ext4, and its inodes: one for each 16 KiB.
+const GROUP_BYTES: u64 = 128 << 20;
+const GROUP_INODES: u64 = 8192;
+/// A copy enlarges a full image in steps of this part of its claim's size, by a quarter at most. The
+/// journal and tables of two images of one size differ by an eighth at most.
+const ENLARGE_STEP_PART: u64 = 32;
+const ENLARGE_STEPS_MAX: u64 = 8;
+/// A write may fail although so much is free.
+const FULL_BYTES: u64 = 4 << 20;
 /// `discard` returns the room of deleted files to the node's disk. Holes read as zeros, so zeroing
 /// the inode tables would only take room.
 const OPTIONS: &str = "discard,noinit_itable,errors=remount-ro";
@@ -76,8 +85,11 @@ impl Image {
         ignore_missing(fs::remove_file(&self.file))?;
         let file = File::options().write(true).create_new(true).mode(0o600).open(&self.file)?;
         let bytes = self.extend(&file, bytes)?;
-        // The proportions are those of a large file system, since it may become one.
-        let options = format!("-q -F -T default -m 0 -b {BLOCK_BYTES} -E lazy_journal_init=1");
+        // The proportions are those of a large file system, since it may become one. Every group
+        // that it gains then gets as many inodes as the first has.
+        let inodes = bytes.div_ceil(GROUP_BYTES) * GROUP_INODES;
+        let options =
+            format!("-q -F -T default -m 0 -b {BLOCK_BYTES} -N {inodes} -E lazy_journal_init=1");
         run("mkfs.ext4", &Vec::from_iter(options.split(' ')), &self.file)?;
         self.attach(&LoopDevice::of(&self.file)?)?;
         make_directory(&self.point.join(DATA))?;
@@ -135,6 +147,18 @@ impl Image {
             grown => grown?,
         }
         self.record_size(bytes)
+    }
+
+    /// Grows it by a step beyond its claim's `size`. False if it is not full, or has had all steps.
+    pub(super) fn enlarge_if_full(&self, size: u64) -> io::Result<bool> {
+        let is_full = |disk: Disk| disk.available_bytes < FULL_BYTES || disk.inodes_free == 0;
+        let (size, length) = (size.max(BYTES_MIN), self.file.metadata()?.len());
+        let step = size / ENLARGE_STEP_PART;
+        let may_grow = length < size + ENLARGE_STEPS_MAX * step;
+        if !may_grow || !Disk::of(&self.mount()?).is_some_and(is_full) {
+            return Ok(false);
+        }
+        self.grow(length + step).map(|()| true)
     }
 
     /// For a node without `CAP_SYS_RESOURCE`. A pod that uses the volume keeps its own mounts of it.

@@ -64,6 +64,11 @@ pub(crate) fn open_for_pod(
     image.mount().map_err(at(&present))
 }
 
+/// For a copy into the image of a claim of `size` bytes. Returns whether it has more room now.
+pub(crate) fn enlarge_if_full(data_dir: &Path, name: &str, size: u64) -> io::Result<bool> {
+    Image::new(data_dir, plain(name)?).enlarge_if_full(size)
+}
+
 /// Whether this node has the volume.
 pub(crate) fn exists(data_dir: &Path, name: &str) -> bool {
     place(data_dir, name).is_ok_and(|path| path.exists())

@@ -220,6 +220,7 @@ fn an_image_holds_its_size_grows_and_leaves_no_device() {
     let full = fs::write(files.join("large"), &large).expect_err("does not fit");
     assert_eq!(full.kind(), ErrorKind::StorageFull);
     node.order(Action::Make, "v", sized(64)).expect("grows");
+    assert!(Disk::of(&files).expect("is mounted").inodes >= 64 * MIB / (16 << 10));
     fs::write(files.join("large"), &large).expect("fits");
     fs::write(files.join("file"), "kept").expect("fits");
     node.order(Action::Discard, "v", |_| {}).expect("has nothing to do");

@@ -7,6 +7,7 @@
 mod gate;
 mod hook;
 mod pause;
+mod sink;
 mod users;
 
 use std::io;
@@ -23,11 +24,11 @@ use crate::eviction::Signal;
 use crate::worker::run_blocking;
 use crate::{Shared, local_path};
 use gate::Gate;
+use sink::{Destination, VolumeSink};
 use streams::upgrade::{Upgrade, is_from_master};
 use volume_files::remote::{self, Directories, DirectoryStatus, Target};
 use volume_files::{
-    DirectorySink, DirectorySource, Error, ErrorKind, Live, Reserve, Result, Sink, Source,
-    async_trait,
+    DirectorySource, Error, ErrorKind, Live, Reserve, Result, Sink, Source, async_trait,
 };
 
 pub(crate) use pause::FrozenPods;
@@ -127,21 +128,25 @@ impl Directories for Session {
 
     async fn sink(&self, target: &Target) -> Result<Box<dyn Sink>> {
         let filling = self.shared.copies.gate.fill(&target.directory, &self.superseded).await?;
-        let (shared, Target { directory: name, size }) = (Arc::clone(&self.shared), target.clone());
-        let (path, reserve, index_file) = run_blocking(move || {
-            let data_dir = &shared.config.data_dir;
-            if local_path::exists(data_dir, &name)
-                && let Some(user) = users::of(&shared, &name)?.first()
+        let (shared, target) = (Arc::clone(&self.shared), target.clone());
+        let destination = run_blocking(move || {
+            let (data_dir, name) = (&shared.config.data_dir, &target.directory);
+            if local_path::exists(data_dir, name)
+                && let Some(user) = users::of(&shared, name)?.first()
             {
                 let why = format!("{name} is not overwritten while pod {} uses it", user.name());
                 return Err(Error::new(ErrorKind::InUse, why));
             }
-            let path = local_path::make(data_dir, &name, size).map_err(|error| at(&name, error))?;
-            Ok((path, reserve(&shared)?, index_file(data_dir, &name)?))
-        })
-        .await?;
-        let sink = DirectorySink::open(&path, reserve).await?;
-        Ok(Box::new(sink.with_index(index_file).holding(filling)))
+            Ok(Destination {
+                path: local_path::make(data_dir, name, target.size).map_err(|why| at(name, why))?,
+                reserve: reserve(&shared)?,
+                index_file: index_file(data_dir, name)?,
+                data_dir: data_dir.clone(),
+                target,
+                _filling: filling,
+            })
+        });
+        Ok(Box::new(VolumeSink::open(destination.await?).await?))
     }
 }
 
