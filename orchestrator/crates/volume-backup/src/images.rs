@@ -74,7 +74,8 @@ pub async fn restore(
     let staging = folder.join(STAGING);
     tokio::fs::create_dir_all(&staging).await?;
     if let Some(version) = named.or(after).or_else(|| versions.last()) {
-        let reserve = Reserve { disk: Some(folder.to_owned()), bytes: spare_bytes, inodes: 0 };
+        let reserve =
+            Reserve { disk: Some(folder.to_owned()), bytes: spare_bytes, ..Reserve::default() };
         let mut sink = DirectorySink::open(&staging, reserve).await?;
         let mut source = repositories.read(REPOSITORY, &version.id).await?;
         let copied = volume_files::copy(&mut source, &mut sink, &|_| ()).await;

@@ -38,7 +38,7 @@ pub use async_trait::async_trait;
 pub use copy::{Chunk, OnProgress, Progress, Sink, Source, Summary, copy, precopy};
 pub use error::{Error, ErrorKind, Result};
 pub use listing::{CHUNK_BYTES, ChunkId, Digest, Entry, Kind, Listing, State, Time};
-pub use reserve::Reserve;
+pub use reserve::{Reclaim, Reserve};
 pub use sink::DirectorySink;
 pub use source::{DirectorySource, Live, Paused, Writers};
 

@@ -1,13 +1,17 @@
 //! The room that a copy leaves free on a node's disk.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use base::size::binary;
 
 use crate::{Error, ErrorKind, Result};
 
+/// Frees so many bytes and inodes, and returns whether it could. It blocks.
+pub type Reclaim = Arc<dyn Fn(u64, u64) -> bool + Send + Sync>;
+
 /// What must stay free. The default is nothing.
-#[derive(Debug, Clone, Default)]
+#[derive(Clone, Default)]
 pub struct Reserve {
     /// A folder on the disk.
     pub disk: Option<PathBuf>,
@@ -15,6 +19,8 @@ pub struct Reserve {
     pub bytes: u64,
     /// Likewise its inodes.
     pub inodes: u64,
+    /// Is asked for what is lacking, before a copy is refused.
+    pub reclaim: Option<Reclaim>,
 }
 
 impl Reserve {
@@ -23,14 +29,20 @@ impl Reserve {
         let Some(disk) = &self.disk else { return Ok(()) };
         let stats = rustix::fs::statvfs(disk)?;
         let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+        let lacking_bytes = self.bytes.saturating_add(bytes).saturating_sub(free);
         // Some file systems have no fixed number of inodes, and report none.
-        let counts_inodes = inodes > 0 && stats.f_files > 0;
-        let [needed, free, kept] = if free < self.bytes.saturating_add(bytes) {
-            [bytes, free, self.bytes].map(binary)
-        } else if counts_inodes && stats.f_favail < self.inodes.saturating_add(inodes) {
-            [inodes, stats.f_favail, self.inodes].map(|count| format!("{count} inodes"))
-        } else {
+        let free_inodes = if inodes > 0 && stats.f_files > 0 { stats.f_favail } else { u64::MAX };
+        let lacking_inodes = self.inodes.saturating_add(inodes).saturating_sub(free_inodes);
+        // The disk is not read again: some file systems show freed room only seconds later.
+        if (lacking_bytes, lacking_inodes) == (0, 0)
+            || self.reclaim.as_ref().is_some_and(|reclaim| reclaim(lacking_bytes, lacking_inodes))
+        {
             return Ok(());
+        }
+        let [needed, free, kept] = if lacking_bytes > 0 {
+            [bytes, free, self.bytes].map(binary)
+        } else {
+            [inodes, free_inodes, self.inodes].map(|count| format!("{count} inodes"))
         };
         let why = format!(
             "the disk of {} is too full for {needed} more: it has {free} free, and the node keeps \

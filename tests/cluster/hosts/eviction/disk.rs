@@ -127,6 +127,58 @@ fn the_pod_that_fills_the_disk_is_evicted_and_the_node_recovers() {
     in_phase(&cluster, "after", "Running");
 }
 
+/// Makes a claim, as a clone of `source` if there is one, and returns the path of a file in it.
+fn bind_claim(cluster: &Cluster, name: &str, source: Option<&str>) -> PathBuf {
+    let source = source.map(|name| json!({"kind": "PersistentVolumeClaim", "name": name}));
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": name, "annotations": {"volume.kubernetes.io/selected-node": "n1"}},
+        "spec": {
+            "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
+            "dataSource": source,
+        },
+    });
+    cluster.apply(&claim.to_string());
+    let claim =
+        wait(cluster, &format!("pvc {name}"), "is bound", |it| it["status"]["phase"] == "Bound");
+    let volume = claim["spec"]["volumeName"].as_str().expect("is bound");
+    Path::new(&cluster.kubectl(&format!("get pv {volume} -o jsonpath={{.spec.local.path}}")))
+        .join("file")
+}
+
+#[test]
+fn the_bin_gives_way_to_a_copy_and_to_a_pod() {
+    if !tests::root("eviction::disk::the_bin_gives_way_to_a_copy_and_to_a_pod") {
+        return;
+    }
+    let (disk, cluster) = Disk::with_cluster("bin", &[]);
+    let in_bin = |count: usize| {
+        wait(&cluster, "node n1", &format!("has {count} claims in its bin"), |node| {
+            node["metadata"]["annotations"].to_string().matches("bin.orchestrator.local/").count()
+                == count
+        })
+    };
+    // Pods are evicted below 12 MiB, and the bin is emptied below 24.
+    let put_into_bin = |name: &str| {
+        disk.fill(&bind_claim(&cluster, name, None), 30 << 20);
+        cluster.kubectl(&format!("delete pvc {name}"));
+        in_bin(1);
+    };
+    let content = vec![1; 12 << 20];
+    fs::write(bind_claim(&cluster, "source", None), &content).expect("is ours");
+    put_into_bin("first");
+    assert!(fs::read(bind_claim(&cluster, "clone", Some("source"))).expect("is there") == content);
+    in_bin(0);
+
+    let scratch = run_shell(&cluster, "large", "sleep 600 & wait");
+    put_into_bin("second");
+    let mut file = File::create(scratch.join("file")).expect("is ours");
+    file.write_all(&vec![1; 22 << 20]).expect("fits");
+    in_bin(0);
+    assert_eq!(cluster.json("pod large")["status"]["phase"], "Running");
+    assert!(scratch.join("file").exists());
+}
+
 #[test]
 fn on_a_full_disk_the_api_reads_and_deletes_and_up_starts() {
     if !tests::root("eviction::disk::on_a_full_disk_the_api_reads_and_deletes_and_up_starts") {

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::{ignore_missing, move_out, place, plain};
 use crate::eviction::{Policy, Signal};
 use crate::stats::counters::Disk;
-use crate::stats::files::device;
+use crate::stats::files::{device, usage};
 use controller_runtime::local_path::ROOT;
 use controller_runtime::local_path::bin::DeletedClaim;
 
@@ -171,6 +171,25 @@ pub fn free_oldest(data_dir: &Path, path: &Path) -> bool {
     let entries = Bin(data_dir).entries().into_iter();
     let mut here = entries.filter(|entry| device(&entry.folder) == device(path));
     here.any(|entry| delete(&entry.folder).is_ok() && entry.has_files)
+}
+
+/// Deletes the oldest volumes in the bin that together take so many bytes and inodes, and returns
+/// whether it has. If all of them take less, all stay.
+pub(crate) fn make_room(data_dir: &Path, mut bytes: u64, mut inodes: u64) -> bool {
+    let mut entries = Bin(data_dir).entries();
+    entries.retain(|entry| entry.has_files);
+    let last = entries.iter().position(|entry| {
+        let taken = usage(std::slice::from_ref(&entry.folder));
+        bytes = bytes.saturating_sub(taken.bytes.unsigned_abs());
+        inodes = inodes.saturating_sub(taken.inodes.unsigned_abs());
+        (bytes, inodes) == (0, 0)
+    });
+    last.is_some_and(|last| {
+        entries[..=last].iter().all(|entry| {
+            logging::info!(entry = %entry.folder.display(), "deleted early, to make room for a copy");
+            delete(&entry.folder).is_ok()
+        })
+    })
 }
 
 pub(super) fn now() -> i64 {

@@ -182,6 +182,23 @@ fn the_oldest_go_first_by_age_or_for_room() {
 }
 
 #[test]
+fn a_copy_gets_the_room_of_the_oldest_but_only_if_that_is_enough() {
+    let node = Node::new();
+    for (uid, since) in [("c", 10), ("b", 20), ("a", 30), ("d", 40)] {
+        node.delete(uid, None, since);
+    }
+    // Each takes three inodes: its record, its directory and a file.
+    for (bytes, inodes, expected) in [
+        (100 * MIB, 0, (false, "cbad")),
+        (1, 13, (false, "cbad")),
+        (1, 0, (true, "bad")),
+        (1, 4, (true, "d")),
+    ] {
+        assert_eq!((make_room(node.dir(), bytes, inodes), &*node.in_bin()), expected);
+    }
+}
+
+#[test]
 fn the_bin_gives_way_before_pods_do() {
     let disk = |gib: u64, inodes_free| Disk {
         capacity_bytes: 100 << 30,

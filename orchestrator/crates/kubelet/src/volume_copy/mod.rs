@@ -160,7 +160,7 @@ fn at(name: &str, error: io::Error) -> Error {
     }
 }
 
-/// The thresholds of eviction, and the reserve of a master's store.
+/// The thresholds of eviction, and the reserve of a master's store. The bin gives way to a copy.
 fn reserve(shared: &Shared) -> Result<Reserve> {
     let (data_dir, policy) = (&shared.config.data_dir, &shared.config.node.eviction);
     let storage = data_dir.join(controller_runtime::local_path::ROOT);
@@ -171,10 +171,13 @@ fn reserve(shared: &Shared) -> Result<Reserve> {
         amounts.map(|amount| amount.of(capacity.cast_signed()).unsigned_abs()).max().unwrap_or(0)
     };
     let of_store = shared.settings.store_reserve.map_or(0, |bytes_wanted| bytes_wanted(data_dir));
+    let data_dir = data_dir.clone();
+    let reclaim = move |bytes, inodes| local_path::make_room(&data_dir, bytes, inodes);
     Ok(Reserve {
         bytes: threshold(Signal::NodeFs, disk.blocks() * disk.fragment_size()) + of_store,
         inodes: threshold(Signal::NodeFsInodes, disk.files()),
         disk: Some(storage),
+        reclaim: Some(Arc::new(reclaim)),
     })
 }
 

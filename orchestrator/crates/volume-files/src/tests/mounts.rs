@@ -42,7 +42,7 @@ async fn a_sink_leaves_the_reserve_and_names_a_full_disk() -> Outcome {
     fs::write(place.at("from/file"), pattern(6 * MIB))?;
     for (bytes, inodes, why) in [(3 * MIB, 0, "keeps 3"), (0, 100, "100 inodes")] {
         fs::write(place.at(&format!("from/new-{inodes}")), "")?;
-        let reserve = Reserve { disk: Some(place.at("to")), bytes, inodes };
+        let reserve = Reserve { disk: Some(place.at("to")), bytes, inodes, reclaim: None };
         let mut sink = DirectorySink::open(&place.at("to"), reserve).await?;
         let mut source = DirectorySource::open(&place.at("from")).await?;
         let error = copy(&mut source, &mut sink, &|_| {}).await.err().ok_or("it is refused")?;
