@@ -67,7 +67,7 @@ impl Partial {
     }
 
     /// Makes all earlier transactions durable.
-    fn persist(&self) -> Result<(), Fault> {
+    fn commit_durably(&self) -> Result<(), Fault> {
         self.store.database.begin_write()?.commit()?;
         self.store.written.clear();
         Ok(())
@@ -196,7 +196,7 @@ impl Receiving {
         let is_due = bytes / DURABLE_BYTES > self.bytes / DURABLE_BYTES;
         (self.next, self.bytes) = (chunk.next, bytes);
         if is_due {
-            self.partial.persist()?;
+            self.partial.commit_durably()?;
         }
         Ok(())
     }
