@@ -32,7 +32,7 @@ use crate::changes::Changes;
 use crate::cluster::{self, corruption};
 use crate::command::{Command, Outcome, Refusal, Sender};
 use crate::compactor::Compactor;
-use crate::config::{Config, ConfigError, StorageKind};
+use crate::config::{BackupConfig, Config, ConfigError, StorageKind};
 use crate::engine::{Applied, Reader};
 use crate::fault::{Fault, StopReason};
 use crate::ids::Ids;
@@ -111,7 +111,7 @@ pub struct Node {
     ready: CancellationToken,
     /// The data outlive the process.
     persistent: bool,
-    backup: Option<Backup>,
+    backup: Backup,
 }
 
 /// The components that see every applied entry, before its callers get their responses.
@@ -123,19 +123,22 @@ struct ApplyObservers {
     metrics: Arc<Metrics>,
     slow: Arc<Slow>,
     changes: Arc<Changes>,
-    backup: Option<Arc<Monitor>>,
+    backup: Arc<Monitor>,
 }
 
 impl ApplyObservers {
     fn new(config: &Config, reader: &Reader, gate: Gate) -> Self {
         gate.caught_up(reader.view().auth());
         let lease_checkpoints = config.gates.enabled(crate::config::Gate::LeaseCheckpoint);
-        let backup = config.cluster.backup.as_ref().map(|it| Arc::new(Monitor::new(it, reader)));
+        let backup = Arc::new(Monitor::new(reader));
+        if let Some(config) = &config.cluster.backup {
+            backup.turn_on(config.buffer_bytes);
+        }
         Self {
             watching: Arc::new(SharedHub::new(reader.view().revision())),
             leases: Arc::new(Leases::new(lease_checkpoints)),
             gate: Arc::new(gate),
-            metrics: Arc::new(Metrics::new(config.http.metrics_extensive, backup.clone())),
+            metrics: Arc::new(Metrics::new(config.http.metrics_extensive, Some(backup.clone()))),
             slow: Arc::new(Slow::new(config.slow)),
             changes: Arc::new(Changes::new(reader.clone())),
             backup,
@@ -147,9 +150,7 @@ impl ApplyObservers {
         rpc::observe(&self.leases, commands, &applied.outcomes);
         self.gate.observe(commands, &applied.outcomes);
         self.changes.applied(commands, &applied.outcomes);
-        if let Some(backup) = &self.backup {
-            backup.applied(commands, applied);
-        }
+        self.backup.applied(commands, applied);
         let slow = self.slow.apply(commands.len(), took);
         self.metrics.applied(commands, &applied.outcomes, took, slow);
     }
@@ -184,9 +185,7 @@ impl raft::Observer for Applying {
         self.observers.gate.forget_all();
         self.observers.gate.caught_up(self.checkpoints.reader.view().auth());
         self.observers.changes.alarms();
-        if let Some(backup) = &self.observers.backup {
-            backup.installed(&self.checkpoints.reader);
-        }
+        self.observers.backup.installed(&self.checkpoints.reader);
     }
 }
 
@@ -295,7 +294,14 @@ impl Node {
 
     /// The state of the continuous backup, if one is configured.
     pub fn backup_status(&self) -> Option<BackupStatus> {
-        self.backup.as_ref().map(|backup| backup.monitor.status())
+        self.backup.monitor.status_if_on()
+    }
+
+    /// Starts, replaces or stops this member's continuous backup, for a program that keeps the
+    /// settings itself: the store neither replicates nor remembers them. Call it on every member,
+    /// soon after each start. A backup that runs gets a few seconds to save its last changes.
+    pub fn set_backup(&self, config: Option<BackupConfig>) -> BoxFuture<'_, ()> {
+        Box::pin(self.backup.replace(&self.member, config))
     }
 
     /// A client in this process: gRPC over a pipe instead of a socket.
@@ -404,9 +410,7 @@ impl Node {
         let threads = self.threads;
         let joined = tokio::task::spawn_blocking(move || threads.join()).await;
         drop(joined);
-        if let Some(backup) = self.backup {
-            backup.stop().await;
-        }
+        self.backup.stop().await;
         if self.persistent {
             write_out(&self.member.reader).await;
         }

@@ -3,8 +3,9 @@
 use std::fmt::Display;
 use std::fs;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 /// Writes a temporary file next to `path`, syncs it and renames it over `path`.
 pub fn write_atomic(path: &Path, text: &[u8], mode: u32) -> io::Result<()> {
@@ -55,6 +56,29 @@ impl Replacement {
         sync_parent(&self.path)
     }
 
+    /// Puts the file in place, durably, unless one of its name exists. Returns whether it did.
+    pub fn commit_if_absent(mut self) -> io::Result<bool> {
+        self.file.sync_all()?;
+        let is_created = match fs::hard_link(&self.temporary, &self.path) {
+            Ok(()) => true,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => false,
+            // FAT and some network file systems have no hard links.
+            Err(_) => self.rename_if_absent()?,
+        };
+        sync_parent(&self.path)?;
+        Ok(is_created)
+    }
+
+    /// A lock on the directory excludes other creators, as far as the file system has locks.
+    fn rename_if_absent(&mut self) -> io::Result<bool> {
+        let directory = open_parent(&self.path)?;
+        let _ = directory.lock();
+        if self.path.try_exists()? {
+            return Ok(false);
+        }
+        self.rename().map(|()| true)
+    }
+
     /// Puts the file in place. A power cut may leave it empty.
     pub fn commit_unsynced(mut self) -> io::Result<()> {
         self.rename()
@@ -86,8 +110,24 @@ pub fn create_dir_synced(path: &Path, mode: u32) -> io::Result<()> {
 
 /// Makes the creation, renaming or removal of `path` durable.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
+    open_parent(path)?.sync_all()
+}
+
+fn open_parent(path: &Path) -> io::Result<fs::File> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    fs::File::open(parent.unwrap_or_else(|| Path::new(".")))?.sync_all()
+    fs::File::open(parent.unwrap_or_else(|| Path::new(".")))
+}
+
+/// A value that a file or directory keeps through reboots and renames, and that differs in a copy.
+///
+/// A copy of the files has another inode or birth time. A copy of the whole disk differs only by the
+/// machine's UUID, which not every process can read: equal values do not rule out a clone. The
+/// device number is left out, since it may change with a reboot.
+pub fn identity(path: &Path) -> io::Result<String> {
+    let metadata = fs::metadata(path)?;
+    let birth = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let machine = fs::read_to_string("/sys/class/dmi/id/product_uuid").unwrap_or_default();
+    Ok(format!("{}-{}-{}", metadata.ino(), birth.unwrap_or_default().as_nanos(), machine.trim()))
 }
 
 /// The error for a file that cannot be parsed, and cannot be rebuilt either.
@@ -99,6 +139,29 @@ pub fn damaged(path: &Path, reason: impl Display) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_identity_follows_a_rename_and_not_a_copy() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let [first, renamed, copy] = ["a", "b", "c"].map(|name| dir.path().join(name));
+        fs::write(&first, "content")?;
+        let original = identity(&first)?;
+        fs::rename(&first, &renamed)?;
+        fs::copy(&renamed, &copy)?;
+        assert_eq!(identity(&renamed)?, original);
+        assert_ne!(identity(&copy)?, original);
+        Ok(())
+    }
+
+    #[test]
+    fn without_hard_links_only_the_first_creator_wins() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        for is_first in [true, false] {
+            let mut file = Replacement::new(&dir.path().join("claim"), 0o600)?;
+            assert_eq!(file.rename_if_absent()?, is_first);
+        }
+        Ok(())
+    }
 
     #[test]
     fn only_a_commit_changes_the_file_and_nothing_else_stays() -> io::Result<()> {

@@ -5,12 +5,13 @@
 //! next listing removes it.
 
 use std::fs::{self, DirEntry, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
 use crate::Listed;
+use crate::encryption::Passphrase;
 use base::file::Replacement;
 
 /// How the name of a file begins while it is written.
@@ -21,6 +22,7 @@ pub const TEMPORARY_PREFIX: &str = ".orchestrator-snapshot-";
 pub struct Folder {
     pub(crate) path: PathBuf,
     pub(crate) spare_bytes: u64,
+    pub(crate) passphrase: Option<Passphrase>,
 }
 
 impl Folder {
@@ -37,6 +39,12 @@ impl Folder {
         let replacement = begin(path, size, self.spare_bytes)?;
         fill(replacement.file())?;
         replacement.commit()
+    }
+
+    pub(crate) fn create(&self, path: &Path, content: &[u8]) -> io::Result<bool> {
+        let replacement = begin(path, content.len() as u64, self.spare_bytes)?;
+        replacement.file().write_all(content)?;
+        replacement.commit_if_absent()
     }
 }
 

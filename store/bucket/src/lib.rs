@@ -3,6 +3,7 @@
 //! Both behave as S3 does. A file appears whole or not at all, and is durable when its write
 //! returns. A name may hold `/`, and folders are made as they are needed.
 
+pub mod encryption;
 pub mod folder;
 pub mod s3;
 
@@ -17,6 +18,7 @@ use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use jiff::Timestamp;
 
+use self::encryption::Passphrase;
 use self::folder::Folder;
 use self::s3::Bucket;
 
@@ -46,7 +48,7 @@ impl From<Bucket> for Location {
 impl Location {
     /// A folder on a disk. It is made by the first write.
     pub fn folder(path: impl Into<PathBuf>) -> Self {
-        Self::Folder(Folder { path: path.into(), spare_bytes: 0 })
+        Self::Folder(Folder { path: path.into(), spare_bytes: 0, passphrase: None })
     }
 
     /// Refuses writes after which the folder's disk would have less than `spare_bytes` free.
@@ -54,6 +56,24 @@ impl Location {
         match self {
             Self::Folder(folder) => Self::Folder(Folder { spare_bytes, ..folder }),
             bucket => bucket,
+        }
+    }
+
+    /// Sets the passphrase with which [`Self::put`] and [`Self::create`] encrypt and [`Self::get`]
+    /// decrypts, here and in the folders below. All other methods move the bytes as they are.
+    pub fn encrypted(mut self, passphrase: Option<Passphrase>) -> Self {
+        match &mut self {
+            Self::Folder(folder) => folder.passphrase = passphrase,
+            Self::S3(bucket) => bucket.passphrase = passphrase,
+        }
+        self
+    }
+
+    /// The passphrase that [`Self::encrypted`] has set.
+    pub fn passphrase(&self) -> Option<&Passphrase> {
+        match self {
+            Self::Folder(folder) => folder.passphrase.as_ref(),
+            Self::S3(bucket) => bucket.passphrase.as_ref(),
         }
     }
 
@@ -78,6 +98,7 @@ impl Location {
     /// Writes a file, over one of that name.
     #[boxed]
     pub async fn put(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
+        let content = self.encrypt(content).await?;
         match self {
             Self::Folder(folder) => {
                 on_disk(folder, "write", name, move |folder, path| {
@@ -89,9 +110,43 @@ impl Location {
         }
     }
 
-    /// Reads a file; `None` if there is none.
+    /// Writes a file unless one of that name exists, and returns whether it did.
+    ///
+    /// If S3's answer is lost, the file that exists may be the caller's own. On a server without
+    /// conditional writes, two callers at the same moment may both succeed.
+    #[boxed]
+    pub async fn create(&self, name: &str, content: Bytes) -> anyhow::Result<bool> {
+        let content = self.encrypt(content).await?;
+        match self {
+            Self::Folder(folder) => {
+                on_disk(folder, "write", name, move |folder, path| folder.create(path, &content))
+                    .await
+            }
+            Self::S3(bucket) => bucket.create(name, content).await,
+        }
+    }
+
+    async fn encrypt(&self, content: Bytes) -> anyhow::Result<Bytes> {
+        let Some(passphrase) = self.passphrase().cloned() else { return Ok(content) };
+        let encrypt = move || encryption::encrypt_all(&passphrase, &content);
+        Ok(tokio::task::spawn_blocking(encrypt).await??.into())
+    }
+
+    /// Reads a file, and decrypts it if it is encrypted; `None` if there is none.
     #[boxed]
     pub async fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
+        let file = match self.get_raw(name).await? {
+            Some(file) if file.starts_with(&encryption::MAGIC) => file,
+            clear => return Ok(clear),
+        };
+
+        let passphrase = self.passphrase().cloned();
+        let decrypt = move || encryption::decrypt_all(passphrase.as_ref(), &file);
+        let content = tokio::task::spawn_blocking(decrypt).await?;
+        Ok(Some(content.with_context(|| format!("cannot read {}", self.url(name)))?.into()))
+    }
+
+    async fn get_raw(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         match self {
             Self::Folder(folder) => {
                 let read = |_: &Folder, path: &Path| folder::if_present(std::fs::read(path));
@@ -212,8 +267,9 @@ mod tests {
         let location = Location::folder(dir.path().join("missing"));
         assert!(location.list().await?.is_empty() && location.get("a/b").await?.is_none());
 
-        location.put("a/b", "first".into()).await?;
+        assert!(location.create("a/b", "first".into()).await?);
         location.put("a/b", "second".into()).await?;
+        assert!(!location.create("a/b", "third".into()).await?);
         assert_eq!(location.folders().await?, ["a"]);
         assert!(location.list().await?.is_empty());
         let listed = location.below("a").list().await?;

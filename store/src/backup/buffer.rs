@@ -44,6 +44,11 @@ impl Buffer {
         Self { changes: VecDeque::new(), next: 0, base_revision: 1, bytes: 0, bytes_max }
     }
 
+    /// Takes effect with the next entry.
+    pub(super) fn resize(&mut self, bytes_max: usize) {
+        self.bytes_max = bytes_max;
+    }
+
     /// Starts over from a store that has applied so much.
     pub(super) fn reset(&mut self, applied: Option<u64>, revision: i64) {
         let next = applied.map_or(0, |applied| applied + 1);

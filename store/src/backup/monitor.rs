@@ -10,7 +10,6 @@ use super::buffer::Buffer;
 use super::file::Change;
 use super::{Error, Point, now};
 use crate::command::{self, Command};
-use crate::config::BackupConfig;
 use crate::engine::{Applied, Reader};
 
 /// The state of a member's continuous backup. Only the leader knows how far the backup goes.
@@ -42,6 +41,7 @@ pub(super) enum Activity {
 }
 
 struct State {
+    is_on: bool,
     buffer: Buffer,
     status: Status,
     errors: [Option<String>; 3],
@@ -63,22 +63,44 @@ impl std::fmt::Debug for Monitor {
 }
 
 impl Monitor {
-    pub(crate) fn new(config: &BackupConfig, reader: &Reader) -> Self {
-        let buffer = Buffer::new(config.buffer_bytes);
+    pub(crate) fn new(reader: &Reader) -> Self {
+        let buffer = Buffer::new(0);
         let (status, errors) = Default::default();
-        let state = Mutex::new(State { buffer, status, errors, behind_since: None });
+        let state = Mutex::new(State { is_on: false, buffer, status, errors, behind_since: None });
         let monitor = Self { state, wake: Notify::new() };
         monitor.installed(reader);
         monitor
     }
 
+    /// Begins to keep the applied entries.
+    pub(crate) fn turn_on(&self, buffer_bytes: usize) {
+        let mut state = self.state.lock();
+        state.is_on = true;
+        state.status.is_writer = false;
+        state.buffer.resize(buffer_bytes);
+    }
+
+    pub(crate) fn turn_off(&self) {
+        self.state.lock().is_on = false;
+    }
+
+    pub(crate) fn status_if_on(&self) -> Option<Status> {
+        let is_on = self.state.lock().is_on;
+        is_on.then(|| self.status())
+    }
+
     /// An entry was applied.
     pub(crate) fn applied(&self, commands: &[Command], applied: &Applied) {
-        let commands = command::encode(commands).into_boxed_slice().into();
-        let (entry, time) = (applied.index, now());
+        let entry = applied.index;
         let mut state = self.state.lock();
         let newest = applied.outcomes.last().map(|outcome| outcome.revision.0);
         let revision = newest.unwrap_or_else(|| state.buffer.revision());
+        if !state.is_on {
+            return state.buffer.reset(Some(entry), revision);
+        }
+
+        let commands = command::encode(commands).into_boxed_slice().into();
+        let time = now();
         state.buffer.push(Change { at: Point { entry, revision, time }, commands });
         state.behind_since.get_or_insert(time);
         if state.status.is_writer && state.buffer.is_filling() {

@@ -132,8 +132,8 @@ impl Metrics {
         store::raft(&mut page, member);
         store::identity(&mut page, member);
         peers::render(&mut page, member);
-        if let Some(monitor) = &self.backup {
-            backup::render(&mut page, &monitor.status());
+        if let Some(status) = self.backup.as_deref().and_then(Monitor::status_if_on) {
+            backup::render(&mut page, &status);
         }
         self.requests(&mut page);
         process::render(&mut page);

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::{Monitor, Owner, Service};
-use crate::config::Config;
+use crate::config::{BackupConfig, Config};
 use crate::random::Random;
 use crate::rpc::Member;
 use crate::tasks::Tasks;
@@ -13,17 +14,39 @@ use crate::tasks::Tasks;
 /// The backup's task. It outlives the member's other tasks, to save what they apply last.
 pub(super) struct Backup {
     pub(super) monitor: Arc<Monitor>,
+    task: Mutex<Task>,
+}
+
+impl Backup {
+    pub(super) fn start(member: &Arc<Member>, config: &Config, monitor: Arc<Monitor>) -> Self {
+        let task = Task::start(member, config.cluster.backup.clone(), &monitor);
+        Self { monitor, task: Mutex::new(task) }
+    }
+
+    pub(super) async fn replace(&self, member: &Arc<Member>, config: Option<BackupConfig>) {
+        let mut task = self.task.lock().await;
+        task.stop().await;
+        *task = Task::start(member, config, &self.monitor);
+    }
+
+    pub(super) async fn stop(self) {
+        self.task.into_inner().stop().await;
+    }
+}
+
+#[derive(Default)]
+struct Task {
     stop: CancellationToken,
     tasks: Tasks,
 }
 
-impl Backup {
-    pub(super) fn start(
-        member: &Arc<Member>,
-        config: &Config,
-        monitor: Option<Arc<Monitor>>,
-    ) -> Option<Self> {
-        let (config, monitor) = config.cluster.backup.clone().zip(monitor)?;
+impl Task {
+    fn start(member: &Arc<Member>, config: Option<BackupConfig>, monitor: &Arc<Monitor>) -> Self {
+        let Some(config) = config else {
+            monitor.turn_off();
+            return Self::default();
+        };
+        monitor.turn_on(config.buffer_bytes);
         let (cluster, history) = (member.ids.cluster, Arc::clone(member.peers.history()));
         let owner = move || {
             let record = history.record.borrow();
@@ -34,7 +57,7 @@ impl Backup {
         };
         let service = Service {
             config,
-            monitor: Arc::clone(&monitor),
+            monitor: Arc::clone(monitor),
             reader: member.reader.clone(),
             raft: member.raft.clone(),
             owner: Box::new(owner),
@@ -42,10 +65,10 @@ impl Backup {
         };
         let (stop, tasks) = (CancellationToken::new(), Tasks::new());
         tasks.spawn("backup", service.run(stop.clone()));
-        Some(Self { monitor, stop, tasks })
+        Self { stop, tasks }
     }
 
-    pub(super) async fn stop(self) {
+    async fn stop(&self) {
         self.stop.cancel();
         self.tasks.finish().await;
     }

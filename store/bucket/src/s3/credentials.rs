@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use object_store::CredentialProvider;
 use object_store::aws::AwsCredential;
 
@@ -31,9 +31,29 @@ pub struct AccessKey {
     pub session_token: Option<Sensitive>,
 }
 
+impl AccessKey {
+    /// Refuses a key that no HTTP header can carry, on which `object_store` would panic.
+    pub(super) fn checked(self) -> anyhow::Result<Self> {
+        let token = self.session_token.as_ref().map_or("", |token| &token.0);
+        for (what, text) in [("access key id", &*self.id), ("session token", token)] {
+            ensure!(
+                !text.trim().contains(char::is_control),
+                "the S3 {what} has a control character"
+            );
+        }
+        Ok(self)
+    }
+}
+
+/// Trims each part: a Secret that was made with `echo KEY | base64` ends with a newline.
 impl From<AccessKey> for AwsCredential {
     fn from(AccessKey { id, secret, session_token }: AccessKey) -> Self {
-        Self { key_id: id, secret_key: secret.0, token: session_token.map(|token| token.0) }
+        let token = session_token.map(|token| token.0.trim().to_owned());
+        Self {
+            key_id: id.trim().to_owned(),
+            secret_key: secret.0.trim().to_owned(),
+            token: token.filter(|token| !token.is_empty()),
+        }
     }
 }
 
@@ -72,12 +92,13 @@ impl KeyFile {
         let Self { path, profile } = self;
         let bytes =
             std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        parse(&base::text::decode_lossy(&bytes), profile).with_context(|| {
+        let key = parse(&base::text::decode_lossy(&bytes), profile).with_context(|| {
             format!(
                 "{} has no profile [{profile}] with aws_access_key_id and aws_secret_access_key",
                 path.display()
             )
-        })
+        })?;
+        key.checked()
     }
 }
 

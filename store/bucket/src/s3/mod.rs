@@ -20,13 +20,14 @@ use object_store::aws::{
 };
 use object_store::path::Path as Key;
 use object_store::{Error, ListResult, MultipartUpload, RetryConfig, StaticCredentialProvider};
-use object_store::{ObjectStore as _, ObjectStoreExt as _};
+use object_store::{ObjectStore as _, ObjectStoreExt as _, PutMode};
 use tokio::io::AsyncReadExt as _;
 use url::Url;
 
 use self::connector::Connector;
 pub use self::credentials::{AccessKey, KeyFile, Sensitive};
 pub use self::role::{Environment, Role};
+use crate::encryption::Passphrase;
 use crate::{Listed, boxed};
 
 /// The smallest part that S3 takes.
@@ -34,6 +35,9 @@ const PART_BYTES: u64 = 5 << 20;
 const RETRIES_MAX: usize = 3;
 /// The codes with which a bucket with Object Lock refuses an upload that has no checksum.
 const CHECKSUM_MISSING: [&str; 2] = ["InvalidRequest", "MissingContentMD5"];
+/// The codes with which a server without conditional writes refuses `If-None-Match`.
+const CONDITION_UNSUPPORTED: [&str; 4] =
+    ["NotImplemented", "NotSupported", "InvalidArgument", "InvalidRequest"];
 
 /// How requests are signed.
 #[derive(Debug, Clone)]
@@ -70,13 +74,15 @@ pub struct Bucket {
     name: String,
     /// Without a slash at either end.
     folder: String,
+    /// Used by [`crate::Location`]; the methods here move bytes as they are.
+    pub(crate) passphrase: Option<Passphrase>,
 }
 
 impl Bucket {
     /// Checks the configuration; nothing is sent yet.
     pub fn new(config: &Config) -> anyhow::Result<Self> {
         let (credentials, role) = match &config.credentials {
-            Credentials::Key(key) => (provider_of_key(key), None),
+            Credentials::Key(key) => (provider_of_key(key.clone().checked()?), None),
             Credentials::File(file) => (Arc::new(file.clone()) as _, None),
             Credentials::Role(role) => (provider_of_role(config, role)?, Some(role.clone().into())),
         };
@@ -97,6 +103,7 @@ impl Bucket {
                 connector,
             )?,
             role,
+            passphrase: None,
             name: config.bucket.clone(),
             folder: Key::parse(&config.folder).map_err(plain).context("bad S3 folder")?.into(),
         })
@@ -156,6 +163,26 @@ impl Bucket {
 
     pub(crate) async fn put(&self, name: &str, content: Bytes) -> anyhow::Result<()> {
         self.write(name, &Content::Bytes(content)).await
+    }
+
+    pub(crate) async fn create(&self, name: &str, content: Bytes) -> anyhow::Result<bool> {
+        // Some servers ignore the condition, and would overwrite the object.
+        if self.get(name).await?.is_some() {
+            return Ok(false);
+        }
+
+        let is_unsupported =
+            |Refusal { code, .. }: &Refusal| CONDITION_UNSUPPORTED.contains(&&**code);
+        match self.write(name, &Content::IfAbsent(content.clone())).await {
+            Ok(()) => Ok(true),
+            Err(error) if error.is::<AlreadyExists>() => Ok(false),
+            Err(error) if error.downcast_ref().is_some_and(is_unsupported) => {
+                // Reading it back shows most races with another writer.
+                self.put(name, content.clone()).await?;
+                Ok(self.get(name).await? == Some(content))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     async fn write(&self, name: &str, content: &Content<'_>) -> anyhow::Result<()> {
@@ -233,8 +260,8 @@ fn build(
     builder.build().map_err(plain).context("bad S3 settings")
 }
 
-fn provider_of_key(key: &AccessKey) -> AwsCredentialProvider {
-    Arc::new(StaticCredentialProvider::new(AwsCredential::from(key.clone())))
+fn provider_of_key(key: AccessKey) -> AwsCredentialProvider {
+    Arc::new(StaticCredentialProvider::new(AwsCredential::from(key)))
 }
 
 /// `object_store` makes the providers of roles only as parts of a client.
@@ -246,6 +273,8 @@ fn provider_of_role(config: &Config, role: &Role) -> anyhow::Result<AwsCredentia
 /// What an object is to hold.
 enum Content<'a> {
     Bytes(Bytes),
+    /// Sent with `If-None-Match: *`.
+    IfAbsent(Bytes),
     File(&'a Path),
 }
 
@@ -253,6 +282,12 @@ impl Content<'_> {
     async fn send(&self, client: &AmazonS3, key: &Key) -> anyhow::Result<()> {
         match self {
             Self::Bytes(all) => client.put(key, all.clone().into()).await.map(drop).map_err(plain),
+            Self::IfAbsent(all) => {
+                match client.put_opts(key, all.clone().into(), PutMode::Create.into()).await {
+                    Err(Error::AlreadyExists { .. }) => Err(AlreadyExists.into()),
+                    sent => sent.map(drop).map_err(plain),
+                }
+            }
             Self::File(path) => send_file(client, path, key).await,
         }
     }
@@ -292,6 +327,10 @@ async fn send_parts(
         upload.put_part(part.into()).await.map_err(plain)?;
     }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("the object exists")]
+struct AlreadyExists;
 
 /// An error that a server has sent.
 #[derive(Debug, thiserror::Error)]

@@ -106,6 +106,43 @@ fn has_checksum(head: &str) -> bool {
 }
 
 #[tokio::test]
+async fn a_create_is_conditional_where_the_server_allows_it() {
+    fn answer(head: &str) -> (u16, String) {
+        match head.split_once(" http/").expect("a request").0 {
+            "put /b/f/raced" if head.contains("if-none-match: *") => {
+                refuse(412, "PreconditionFailed")
+            }
+            "put /b/f/plain" if head.contains("if-none-match") => refuse(400, "NotImplemented"),
+            request if request.starts_with("put") => accept(head),
+            _ => refuse(404, "NoSuchKey"),
+        }
+    }
+
+    let server = Server::start(answer, None).await;
+    let bucket = Bucket::new(&server.config()).expect("sound");
+    // This server keeps nothing, so the fallback does not find its object again.
+    for (name, is_created, requests) in [("new", true, 2), ("raced", false, 2), ("plain", false, 4)]
+    {
+        assert_eq!(bucket.create(name, "content".into()).await.expect(name), is_created);
+        assert_eq!(std::mem::take(&mut *server.heads.lock()).len(), requests, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_newline_is_trimmed_from_a_key_and_refused_inside_it() {
+    let server = Server::start(accept, None).await;
+    let config = |id: &str| {
+        let session_token = Some(Sensitive("t\r\n".into()));
+        let key = AccessKey { id: id.into(), secret: Sensitive("s\n".into()), session_token };
+        Config { credentials: Credentials::Key(key), ..server.config() }
+    };
+    let heads = server.upload(&config("id\n"), 1).await.expect("it is trimmed");
+    assert!(heads[0].contains("credential=id/"), "{heads:?}");
+    let error = server.upload(&config("i\nd"), 1).await.expect_err("no header takes it");
+    assert!(error.contains("control character"), "{error}");
+}
+
+#[tokio::test]
 async fn a_client_follows_the_key_in_its_file() {
     let server = Server::start(accept, None).await;
     let write =
