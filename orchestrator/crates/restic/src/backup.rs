@@ -55,7 +55,7 @@ impl Backup {
     #[tasks::boxed]
     pub async fn close(mut self) -> Option<Version> {
         let uploaded = self.writer.take_uploaded().await;
-        if self.lock.ensure_valid().is_ok() {
+        if !uploaded.is_empty() && self.lock.confirm().await.is_ok() {
             let _ = self.repository.save_index(uploaded).await;
         }
         self.lock.release().await;
@@ -140,8 +140,14 @@ impl Backup {
                 data_added_packed: self.writer.bytes_added,
             },
         };
-        self.lock.ensure_valid()?;
+
+        self.lock.confirm().await?;
         let id = self.repository.save_json(FileType::Snapshot, &serde_json::to_vec(&file)?).await?;
+        // A prune that breaks the lock from here on sees the version, and keeps its packs.
+        if let Err(error) = self.lock.confirm().await {
+            let _ = self.repository.files.delete(&FileType::Snapshot.path(id)).await;
+            return Err(error);
+        }
         self.saved = Some(Version::new(id, file));
         Ok(())
     }

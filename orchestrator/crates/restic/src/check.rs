@@ -28,16 +28,33 @@ impl Repository {
         let lock = match Lock::acquire(self, false).await {
             Err(error) if error.is::<Locked>() => return Err(error),
             // The credentials may allow only reading.
-            lock => lock.ok(),
+            Err(_) => return self.check_without_lock().await,
+            Ok(lock) => lock,
         };
-        let report = self.check_locked().await;
-        if let Some(lock) = lock {
-            lock.release().await;
-        }
+        let report = self.check_once().await;
+        lock.release().await;
         report
     }
 
-    async fn check_locked(&self) -> anyhow::Result<Report> {
+    /// A concurrent prune looks like damage, so a check that fails while files vanish is repeated.
+    async fn check_without_lock(&self) -> anyhow::Result<Report> {
+        const ATTEMPTS: usize = 3;
+        for _ in 0..ATTEMPTS {
+            let before = self.files.list(FileType::Index).await?;
+            let report = self.check_once().await;
+            if report.as_ref().is_ok_and(|report| report.damaged.is_empty()) {
+                return report;
+            }
+
+            let after = self.files.list(FileType::Index).await?;
+            if before.keys().all(|id| after.contains_key(id)) {
+                return report;
+            }
+        }
+        anyhow::bail!("{} is being pruned; check it again later", self.url())
+    }
+
+    async fn check_once(&self) -> anyhow::Result<Report> {
         // Before the index, so that a version which is saved meanwhile does not seem to lack it.
         let (files, damaged) = self.snapshot_files().await?;
         let index = self.load_index().await?;

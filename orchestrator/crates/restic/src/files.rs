@@ -57,6 +57,8 @@ pub struct Damaged {
 #[derive(Clone)]
 pub(crate) struct Files {
     location: Location,
+    /// Refuses every write and deletion.
+    pub(crate) is_read_only: bool,
     #[cfg(test)]
     pub(crate) faults: std::sync::Arc<crate::tests::Faults>,
 }
@@ -65,6 +67,7 @@ impl Files {
     pub(crate) fn new(location: Location) -> Self {
         Self {
             location,
+            is_read_only: false,
             #[cfg(test)]
             faults: Default::default(),
         }
@@ -78,9 +81,15 @@ impl Files {
         Damaged { file: self.url(path), cause: format!("{cause:#}") }
     }
 
-    pub(crate) async fn put(&self, path: &str, content: Bytes) -> anyhow::Result<()> {
+    fn ensure_writable(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(!self.is_read_only, "{} was opened read-only", self.url(""));
         #[cfg(test)]
         self.faults.count_write()?;
+        Ok(())
+    }
+
+    pub(crate) async fn put(&self, path: &str, content: Bytes) -> anyhow::Result<()> {
+        self.ensure_writable()?;
         if path.starts_with(FileType::Pack.folder()) {
             return self.location.put(path, content).await;
         }
@@ -89,8 +98,7 @@ impl Files {
     }
 
     pub(crate) async fn delete(&self, path: &str) -> anyhow::Result<()> {
-        #[cfg(test)]
-        self.faults.count_write()?;
+        self.ensure_writable()?;
         self.location.delete(path).await
     }
 

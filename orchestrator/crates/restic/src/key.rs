@@ -85,7 +85,8 @@ impl Key {
         let outer = Self(stretch(password.as_bytes(), &salt, COST)?);
         let file = KeyFile {
             created: Time(now),
-            username: "orchestrator".into(),
+            // These two fields are not encrypted.
+            username: String::new(),
             hostname: String::new(),
             kdf: "scrypt".into(),
             n: COST,
@@ -151,6 +152,7 @@ mod tests {
     #[test]
     fn only_the_password_opens_a_key_and_every_changed_byte_is_noticed() {
         let (key, file) = Key::generate("right", Timestamp::UNIX_EPOCH).expect("random");
+        assert!(String::from_utf8_lossy(&file).contains(r#""username":"","hostname":"""#));
         assert!(Key::from_file(&file, "wrong").expect("sound").is_none());
         let again = Key::from_file(&file, "right").expect("sound").expect("it fits");
         let sealed = key.encrypt(b"text").expect("random");

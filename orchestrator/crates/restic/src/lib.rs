@@ -119,6 +119,14 @@ impl Repository {
         Ok(Some((Self { files, key: Arc::new(key) }, config.is_some())))
     }
 
+    /// Makes this handle write and delete nothing. Restores and checks then take no lock, and
+    /// backups and prunes fail.
+    #[must_use]
+    pub fn read_only(mut self) -> Self {
+        self.files.is_read_only = true;
+        self
+    }
+
     /// Its path or URL.
     pub fn url(&self) -> String {
         self.files.url("").trim_end_matches('/').to_owned()

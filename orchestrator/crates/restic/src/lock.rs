@@ -8,12 +8,17 @@
 //!
 //! A holder writes its lock and then looks for others, so of two that race at least one sees the
 //! other. It renews the lock while it works, and stops before others would take it for stale.
+//!
+//! Wall clocks can be wrong, so a live lock may look stale to another process. That process deletes
+//! the lock's file before it goes on, and the holder looks for its file before each step that
+//! cannot be undone ([`Lock::confirm`]).
 
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use nix::errno::Errno;
 use nix::unistd::Pid;
 use parking_lot::Mutex;
@@ -26,12 +31,16 @@ use crate::files::{Damaged, FileType};
 
 const RENEWAL: Duration = Duration::from_mins(5);
 /// A holder stops at the first age, and others ignore its lock from the second, as restic does.
-const VALID_FOR: SignedDuration = SignedDuration::from_mins(20);
-const STALE_AFTER: SignedDuration = SignedDuration::from_mins(30);
+const VALID_FOR: Duration = Duration::from_mins(20);
+const STALE_AFTER: Duration = Duration::from_mins(30);
 
 /// The tokens of the locks that this process holds. Its other locks are left from work that was
 /// cancelled, or from an earlier process with the same id.
 static HELD: Mutex<Vec<u64>> = Mutex::new(Vec::new());
+
+/// When this process first saw each lock file that is dated in the future.
+static FIRST_SEEN: Mutex<VecDeque<(Id, Instant)>> = Mutex::new(VecDeque::new());
+const FIRST_SEEN_MAX: usize = 4096;
 
 /// Another's lock stands in the way.
 #[derive(Debug, thiserror::Error)]
@@ -59,13 +68,29 @@ struct LockFile {
 }
 
 impl LockFile {
-    fn is_stale(&self, own: &Self) -> bool {
+    /// The age of the lock file `id`. One that is dated in the future ages from when it was first
+    /// seen; a live holder replaces it before that makes it stale.
+    fn age(&self, id: Id, wall_clock: Timestamp, now: Instant) -> Duration {
+        let mut first_seen = FIRST_SEEN.lock();
+        if let Some((_, seen)) = first_seen.iter().find(|(known, _)| *known == id) {
+            return now.duration_since(*seen);
+        }
+        Duration::try_from(wall_clock.duration_since(self.time.0)).unwrap_or_else(|_| {
+            first_seen.push_front((id, now));
+            first_seen.truncate(FIRST_SEEN_MAX);
+            Duration::ZERO
+        })
+    }
+
+    fn is_stale(&self, own: &Self, age: Duration) -> bool {
+        if HELD.lock().contains(&self.token) {
+            return false;
+        }
         let has_ended = || match self.pid {
-            pid if pid == own.pid => !HELD.lock().contains(&self.token),
+            pid if pid == own.pid => true,
             pid => pid > 0 && nix::sys::signal::kill(Pid::from_raw(pid), None) == Err(Errno::ESRCH),
         };
-        own.time.0.duration_since(self.time.0) > STALE_AFTER
-            || (self.hostname == own.hostname && has_ended())
+        age > STALE_AFTER || (self.hostname == own.hostname && has_ended())
     }
 }
 
@@ -74,7 +99,7 @@ pub(crate) struct Lock {
     repository: Repository,
     token: u64,
     /// Its newest file, and when that was written.
-    current: Arc<Mutex<Option<(Id, Timestamp)>>>,
+    current: Arc<Mutex<Option<(Id, Instant)>>>,
     renewal: JoinSet<()>,
 }
 
@@ -110,8 +135,9 @@ impl Lock {
             current: Arc::default(),
             renewal: JoinSet::new(),
         };
+        let written = Instant::now();
         let id = repository.save_json(FileType::Lock, &serde_json::to_vec(&own)?).await?;
-        *lock.current.lock() = Some((id, own.time.0));
+        *lock.current.lock() = Some((id, written));
         lock.renewal.spawn(renew(repository.clone(), own.clone(), Arc::clone(&lock.current)));
         Ok((lock, own))
     }
@@ -121,6 +147,26 @@ impl Lock {
         let is_valid = self.current.lock().is_some_and(|(_, at)| is_recent(at));
         ensure!(is_valid, "the lock of {} could not be renewed in time", self.repository.url());
         Ok(())
+    }
+
+    /// As [`Self::ensure_valid`], and also fails if another process has broken the lock.
+    pub(crate) async fn confirm(&self) -> anyhow::Result<()> {
+        loop {
+            self.ensure_valid()?;
+            let current = *self.current.lock();
+            if let Some((id, _)) = current
+                && exists(&self.repository, id).await?
+            {
+                return Ok(());
+            }
+
+            let was_renewed = *self.current.lock() != current;
+            ensure!(
+                was_renewed,
+                "another process has removed the lock of {}; check the machines' clocks",
+                self.repository.url()
+            );
+        }
     }
 
     pub(crate) async fn release(mut self) {
@@ -138,24 +184,35 @@ impl Drop for Lock {
     }
 }
 
-fn is_recent(written: Timestamp) -> bool {
-    Timestamp::now().duration_since(written) < VALID_FOR
+fn is_recent(written: Instant) -> bool {
+    written.elapsed() < VALID_FOR
+}
+
+async fn exists(repository: &Repository, id: Id) -> anyhow::Result<bool> {
+    Ok(repository.files.get(&FileType::Lock.path(id)).await?.is_some())
 }
 
 async fn renew(
     repository: Repository,
     mut own: LockFile,
-    current: Arc<Mutex<Option<(Id, Timestamp)>>>,
+    current: Arc<Mutex<Option<(Id, Instant)>>>,
 ) {
     loop {
         tokio::time::sleep(RENEWAL).await;
+        let Some((old, _)) = current.lock().filter(|(_, at)| is_recent(*at)) else { return };
+        let written = Instant::now();
         own.time = Time(Timestamp::now());
         let Ok(text) = serde_json::to_vec(&own) else { return };
         let Ok(new) = repository.save_json(FileType::Lock, &text).await else { continue };
-        // A lock that has lapsed stays so: a prune may have run meanwhile.
-        let Some((old, _)) = current.lock().filter(|(_, at)| is_recent(*at)) else { return };
-        *current.lock() = Some((new, own.time.0));
-        let _ = repository.files.delete(&FileType::Lock.path(old)).await;
+
+        // A lock that was broken stays so: a prune may have run meanwhile.
+        let obsolete = if exists(&repository, old).await.unwrap_or(false) {
+            *current.lock() = Some((new, written));
+            old
+        } else {
+            new
+        };
+        let _ = repository.files.delete(&FileType::Lock.path(obsolete)).await;
     }
 }
 
@@ -174,9 +231,16 @@ async fn ensure_no_conflict(repository: &Repository, own: &LockFile) -> anyhow::
                 Err(error) if error.is::<Damaged>() => continue,
                 Err(error) => return Err(error),
             };
-            if other.is_stale(own) {
-                let _ = repository.files.delete(&FileType::Lock.path(id)).await;
-            } else if other.token != own.token && (own.exclusive || other.exclusive) {
+
+            let conflicts = other.token != own.token && (own.exclusive || other.exclusive);
+            if other.is_stale(own, other.age(id, own.time.0, Instant::now())) {
+                let deleted = repository.files.delete(&FileType::Lock.path(id)).await;
+                // Its holder may be alive: it must find the file gone, and may have just renewed it.
+                if conflicts {
+                    deleted?;
+                    has_changed = true;
+                }
+            } else if conflicts {
                 let LockFile { hostname: host, pid, time: Time(since), .. } = other;
                 return Err(Locked { repository: repository.url(), host, pid, since }.into());
             }
@@ -192,18 +256,31 @@ async fn ensure_no_conflict(repository: &Repository, own: &LockFile) -> anyhow::
 mod tests {
     use super::*;
 
+    fn lock(host: &str, pid: i32) -> LockFile {
+        LockFile { hostname: host.into(), pid, token: rand::random(), ..LockFile::default() }
+    }
+
     #[test]
     fn a_lock_is_stale_when_it_is_old_or_its_process_has_ended() {
-        let lock = |host: &str, pid, minute: i64| LockFile {
-            time: Time(Timestamp::from_second(minute * 60).expect("in range")),
-            hostname: host.into(),
-            pid,
-            ..LockFile::default()
-        };
-        let own = lock("a", Pid::this().as_raw(), 100);
-        let (running, ended) = (Pid::parent().as_raw(), i32::MAX);
-        assert!(!lock("b", ended, 71).is_stale(&own) && lock("b", ended, 69).is_stale(&own));
-        assert!(!lock("a", running, 99).is_stale(&own) && lock("a", ended, 99).is_stale(&own));
-        assert!(lock("a", own.pid, 99).is_stale(&own), "this process does not hold it");
+        let own = lock("a", Pid::this().as_raw());
+        let is_stale = |lock: LockFile, minutes| lock.is_stale(&own, Duration::from_mins(minutes));
+        let running = Pid::parent().as_raw();
+        let ended = i32::MAX;
+        assert!(!is_stale(lock("b", ended), 29) && is_stale(lock("b", ended), 31));
+        assert!(!is_stale(lock("a", running), 1) && is_stale(lock("a", ended), 1));
+        assert!(is_stale(own.clone(), 1), "this process does not hold it");
+
+        HELD.lock().push(own.token);
+        assert!(!is_stale(own.clone(), 100_000), "only the clock has stepped");
+    }
+
+    #[test]
+    fn a_lock_from_the_future_ages_from_when_it_is_first_seen() {
+        let future = LockFile { time: Time(Timestamp::MAX), ..lock("b", 1) };
+        let start = Instant::now();
+        let age = |file: &[u8], later| future.age(Id::of(file), Timestamp::now(), start + later);
+        assert_eq!(age(b"first", Duration::ZERO), Duration::ZERO);
+        assert_eq!(age(b"first", STALE_AFTER), STALE_AFTER);
+        assert_eq!(age(b"renewed", STALE_AFTER), Duration::ZERO);
     }
 }

@@ -61,7 +61,7 @@ impl Repository {
 
     async fn delete_all(&self, lock: &Lock, kind: FileType, ids: Vec<Id>) -> anyhow::Result<()> {
         for id in ids {
-            lock.ensure_valid()?;
+            lock.confirm().await?;
             self.files.delete(&kind.path(id)).await?;
         }
         Ok(())

@@ -395,3 +395,34 @@ async fn a_full_disk_fails_the_backup_and_still_allows_a_prune() -> Result<()> {
     assert_eq!(files_in(&dir.path().join("data")).len(), 2);
     assert_sound(&full, &[(&kept, &new)]).await
 }
+
+#[tokio::test]
+async fn a_read_only_repository_is_restored_and_checked_without_a_write() -> Result<()> {
+    let dir = tempdir()?;
+    let version = save(&create(dir.path()).await?, &everything()).await?;
+    let repository = create(dir.path()).await?.read_only();
+
+    assert_sound(&repository, &[(&version, &everything())]).await?;
+    let ids = [version.id];
+    repository.prune(&ids).await.expect_err("it is read-only");
+    assert_eq!(repository.version_ids().await?, ids);
+    assert_eq!(repository.files.faults.writes_left.load(Ordering::SeqCst), usize::MAX);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_backup_whose_lock_was_broken_saves_no_version() -> Result<()> {
+    let dir = tempdir()?;
+    let repository = create(dir.path()).await?;
+    let old = save(&repository, &everything()).await?;
+    let mut backup = repository.back_up("host", Vec::new()).await?;
+
+    // As a machine does whose clock is ahead. It deletes the chunks that the backup counts on.
+    fs::remove_dir_all(dir.path().join("locks"))?;
+    repository.prune(&[old.id]).await?;
+
+    volume_files::copy(&mut everything(), &mut backup, &|_| ()).await.expect_err("no lock");
+    assert_eq!(backup.close().await, None);
+    assert!(repository.version_ids().await?.is_empty());
+    Ok(())
+}

@@ -72,6 +72,14 @@ impl Repository {
         damaged.into_iter().next().map_or(Ok(versions), |damaged| Err(damaged.into()))
     }
 
+    /// The ids of all versions, damaged ones included, sorted by id. It takes one listing and reads
+    /// no file.
+    #[tasks::boxed]
+    pub async fn version_ids(&self) -> anyhow::Result<Vec<String>> {
+        let files = self.files.list(FileType::Snapshot).await?;
+        Ok(files.keys().map(Id::to_string).collect())
+    }
+
     /// The versions whose files can be read, oldest first, and the other files.
     #[tasks::boxed]
     pub async fn readable_versions(&self) -> anyhow::Result<(Vec<Version>, Vec<Damaged>)> {
