@@ -136,6 +136,17 @@ ALL = (
         minutes=4,
     ),
     Suite(
+        "data-life",
+        "a model judges backups and restores: 47 more seeds with a folder, and 20 with S3",
+        own="binary(=machines) & test(/^data_life::many_seeds/)",
+        paths=(
+            "tests/cluster/machines/data_life/",
+            "store/src/backup/",
+            *(f"{CRATES}{name}" for name in ("backup", "snapshot/", "volume-", "cluster-status/")),
+        ),
+        minutes=6,
+    ),
+    Suite(
         "damaged-files",
         "a start for each file of a master and a node, emptied and truncated",
         own="test(/^files::each_file_in_turn/)",

@@ -1,6 +1,7 @@
 //! A cluster of many machines.
 
 mod certificates;
+mod data_life;
 mod disaster;
 mod failover;
 mod federation;
