@@ -8,6 +8,8 @@
 //! | `store.db` | the store, as `etcdctl snapshot save` writes it |
 //! | `SHA256SUMS` | the digests of all entries before it, for `sha256sum -c`; always last |
 //!
+//! With a passphrase the whole file is [encrypted](bucket::encryption).
+//!
 //! Both directions stream. A reader accepts regular files with plain relative paths only.
 
 use std::collections::BTreeMap;
@@ -19,8 +21,12 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+
+use bucket::encryption::{self, Passphrase};
 
 /// How the names of snapshots end.
 pub const EXTENSION: &str = ".tar.zst";
@@ -51,6 +57,9 @@ pub struct Manifest {
     pub node: String,
     /// The store did not run inside `up`.
     pub remote_store: bool,
+    /// The store had at least this revision; 0 in a snapshot of version 0.2.0 or earlier.
+    #[serde(default)]
+    pub revision: i64,
     /// The version of each volume that belongs to it, by the name of the PersistentVolume.
     #[serde(skip)]
     pub volumes: BTreeMap<String, String>,
@@ -59,9 +68,15 @@ pub struct Manifest {
 impl Manifest {
     /// The manifest of a new snapshot.
     pub fn new(node: &str, remote_store: bool, now: Timestamp) -> Self {
-        let version = env!("CARGO_PKG_VERSION").to_owned();
-        let (created, volumes) = (now.as_second(), BTreeMap::new());
-        Self { format: FORMAT, version, created, node: node.into(), remote_store, volumes }
+        Self {
+            format: FORMAT,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            created: now.as_second(),
+            node: node.into(),
+            remote_store,
+            revision: 0,
+            volumes: BTreeMap::new(),
+        }
     }
 
     /// When the snapshot was taken.
@@ -76,6 +91,12 @@ impl Manifest {
         let unique = hex::encode(crate::random::<3>()?);
         Ok(format!("{base}-{:.63}-{time}-{unique}{EXTENSION}", self.node))
     }
+}
+
+/// The time in a name of [`Manifest::file_name`].
+pub fn time_in_name(name: &str) -> Option<Timestamp> {
+    let time = DateTime::strptime("%Y%m%dT%H%M%SZ", name.rsplit('-').nth(1)?).ok()?;
+    TimeZone::UTC.to_timestamp(time).ok()
 }
 
 /// Counts and hashes what is read through it.
@@ -165,16 +186,18 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Whether the file begins as a snapshot does, with a zstd frame.
-pub fn is_compressed(file: &File) -> bool {
+/// Whether the file begins as a snapshot does, with a zstd frame or encrypted.
+pub fn is_archive(file: &File) -> bool {
     use std::os::unix::fs::FileExt as _;
     let mut magic = [0; 4];
-    file.read_exact_at(&mut magic, 0).is_ok() && magic == ZSTD_MAGIC
+    encryption::is_encrypted(file)
+        || (file.read_exact_at(&mut magic, 0).is_ok() && magic == ZSTD_MAGIC)
 }
 
 /// Reads the manifest alone; the rest is not checked.
-pub fn manifest(path: &Path) -> anyhow::Result<Manifest> {
-    let mut archive = tar::Archive::new(zstd::Decoder::new(File::open(path)?)?);
+pub fn manifest(path: &Path, passphrase: Option<&Passphrase>) -> anyhow::Result<Manifest> {
+    let file = encryption::decrypt(passphrase, File::open(path)?)?;
+    let mut archive = tar::Archive::new(zstd::Decoder::new(file)?);
     let mut entries = archive.entries()?;
     let mut manifest = read_manifest(entries.next().context(DAMAGED)??)?.0;
     if let Some(Ok(mut second)) = entries.next()

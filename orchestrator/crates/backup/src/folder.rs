@@ -2,7 +2,7 @@
 //! has left.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 
 use crate::archive::{self, Manifest, Writer};
 use bucket::Listed;
+use bucket::encryption::{self, Passphrase};
 use bucket::folder::TEMPORARY_PREFIX;
 use store_client::{SnapshotStream, Store, StoreError};
 
@@ -22,15 +23,23 @@ const CHUNKS_WAITING_MAX: usize = 2;
 /// A file to include: its name in the archive, and its path.
 pub type Included = (PathBuf, PathBuf);
 
-/// Saves the store and `files` at `path`, an absolute one, and returns the file's size. Refuses
-/// if fewer than `spare_bytes` might stay free on that disk.
+/// Where and how a snapshot is written.
+#[derive(Debug, Clone, Default)]
+pub struct Output {
+    /// An absolute path.
+    pub path: PathBuf,
+    /// The save is refused if fewer bytes might stay free on that disk.
+    pub spare_bytes: u64,
+    pub passphrase: Option<Passphrase>,
+}
+
+/// Saves the store and `files`, and returns the snapshot's size.
 #[tasks::boxed]
 pub async fn save(
     store: &Store,
     manifest: Manifest,
     files: Vec<Included>,
-    path: PathBuf,
-    spare_bytes: u64,
+    output: Output,
 ) -> anyhow::Result<u64> {
     let stream = store.snapshot().await.context("cannot read the store")?;
     let size = stream.size();
@@ -38,8 +47,8 @@ pub async fn save(
     // If this future is dropped, the writer finds the store cut short and removes its file.
     let writer = tokio::task::spawn_blocking(move || {
         let mut store = Received { chunks: receiver, chunk: Bytes::new() };
-        write(&path, &manifest, &files, size, &mut store, spare_bytes)
-            .with_context(|| format!("cannot save {}", path.display()))
+        write(&output, &manifest, &files, size, &mut store)
+            .with_context(|| format!("cannot save {}", output.path.display()))
     });
     let forwarded = forward(stream, sender).await;
     let written = writer.await?;
@@ -76,36 +85,46 @@ impl Read for Received {
 }
 
 fn write(
-    path: &Path,
+    Output { path, spare_bytes, passphrase }: &Output,
     manifest: &Manifest,
     files: &[Included],
     store_size: u64,
     store: &mut dyn Read,
-    spare_bytes: u64,
 ) -> anyhow::Result<u64> {
     let dir = path.parent().context("it names no file")?;
     bucket::folder::remove_abandoned(dir);
     let sizes = files.iter().filter_map(|(_, path)| Some(fs::metadata(path).ok()?.len()));
     let uncompressed = store_size + sizes.sum::<u64>();
-    let begun = bucket::folder::begin(path, uncompressed, spare_bytes.max(SPARE_BYTES_MIN));
+    let begun = bucket::folder::begin(path, uncompressed, SPARE_BYTES_MIN.max(*spare_bytes));
     let replacement = begun.map_err(|error| match error.kind() {
         io::ErrorKind::StorageFull => {
             anyhow!("{error}; make room, or choose another with --etcd-snapshot-dir")
         }
         _ => error.into(),
     })?;
-    let file = replacement.file();
-    let mut writer = Writer::new(file, manifest)?;
-    files.iter().try_for_each(|(name, path)| writer.append_file(name, path))?;
-    writer.append(Path::new(archive::STORE), 0o600, store_size, store)?;
-    writer.finish()?;
+
+    let mut write_archive = |out: &mut dyn Write| {
+        let mut writer = Writer::new(out, manifest)?;
+        files.iter().try_for_each(|(name, path)| writer.append_file(name, path))?;
+        writer.append(Path::new(archive::STORE), 0o600, store_size, store)?;
+        writer.finish().map(drop)
+    };
+    let mut file = replacement.file();
+    if let Some(passphrase) = passphrase {
+        let mut encryptor = passphrase.encrypt(file)?;
+        write_archive(&mut encryptor)?;
+        encryptor.finish()?;
+    } else {
+        write_archive(&mut file)?;
+    }
+
     let size = file.metadata()?.len();
     replacement.commit()?;
     Ok(size)
 }
 
 /// The snapshots in a folder, whatever their names. A missing folder has none.
-pub fn list(dir: &Path) -> anyhow::Result<Vec<Listed>> {
+pub fn list(dir: &Path, passphrase: Option<&Passphrase>) -> anyhow::Result<Vec<Listed>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.with_context(|| format!("cannot read {}", dir.display()))?,
@@ -113,12 +132,18 @@ pub fn list(dir: &Path) -> anyhow::Result<Vec<Listed>> {
     let listed = entries.flatten().filter_map(|entry| {
         let path = entry.path();
         let name = entry.file_name().to_string_lossy().into_owned();
-        let metadata = fs::metadata(&path).ok();
-        let size = metadata
-            .filter(|metadata| metadata.is_file() && !name.starts_with(TEMPORARY_PREFIX))?
-            .len();
-        let created = archive::manifest(&path).ok()?.created();
-        Some(Listed { name, location: path.display().to_string(), size, created })
+        let metadata = fs::metadata(&path).ok()?;
+        if !metadata.is_file() || name.starts_with(TEMPORARY_PREFIX) {
+            return None;
+        }
+        let created = match archive::manifest(&path, passphrase) {
+            Ok(manifest) => manifest.created(),
+            Err(error) if encryption::is_passphrase_error(&error) => {
+                metadata.modified().ok()?.try_into().ok()?
+            }
+            Err(_) => return None,
+        };
+        Some(Listed { name, location: path.display().to_string(), size: metadata.len(), created })
     });
     Ok(listed.collect())
 }
@@ -144,14 +169,14 @@ mod tests {
         writer.lock().expect("nobody has it");
 
         let manifest = Manifest::new("n1", false, jiff::Timestamp::UNIX_EPOCH);
-        let path = dir.path().join("one");
-        write(&path, &manifest, &[], 9, &mut &b"store"[..], 0).expect_err("the store is cut short");
-        let full = write(&path, &manifest, &[], 1 << 60, &mut io::empty(), 0).expect_err("no room");
+        let output = Output { path: dir.path().join("one"), ..Output::default() };
+        write(&output, &manifest, &[], 9, &mut &b"store"[..]).expect_err("the store is cut short");
+        let full = write(&output, &manifest, &[], 1 << 60, &mut io::empty()).expect_err("no room");
         assert!(full.to_string().contains("MiB are needed"), "{full}");
         assert_eq!(names(), [busy.as_str(), "notes.tar.zst"]);
 
-        write(&path, &manifest, &[], 5, &mut &b"store"[..], 0).expect("saved");
-        let listed = list(dir.path()).expect("ours");
+        write(&output, &manifest, &[], 5, &mut &b"store"[..]).expect("saved");
+        let listed = list(dir.path(), None).expect("ours");
         assert_eq!(Vec::from_iter(listed.iter().map(|listed| &listed.name)), ["one"]);
     }
 }

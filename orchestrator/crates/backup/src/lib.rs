@@ -1,9 +1,13 @@
-//! Protects a cluster's data: snapshots, in a folder or in S3, and Secrets encrypted at rest.
+//! Protects a cluster's data: backups in a folder or in S3, and Secrets encrypted at rest.
 //!
-//! In reading order: the [`archive`] that a snapshot is, the [`folder`] that holds snapshots,
-//! the pure [`schedule`] with its retention, and [`encryption`]. The commands are in the crate
-//! `snapshot`, which knows the data directory and the embedded store.
+//! In reading order: the [`settings`] that all masters share, the [`catalog`] of all versions, the
+//! [`archive`] that a snapshot is, the [`folder`] that holds snapshots, their pure [`schedule`], and
+//! [`encryption`]. The commands are in the crate `snapshot`, which knows the data directory and the
+//! embedded store.
 
+pub mod records;
+pub mod settings;
+pub mod catalog;
 pub mod archive;
 pub mod folder;
 pub mod schedule;

@@ -2,8 +2,9 @@
 //!
 //! The [`Ledger`] outlives the process. It has the time of the last snapshot, so that times missed
 //! while the machine was off or asleep are made up for, by one snapshot. It also names the
-//! snapshots that the schedule made, in the order of making. Retention removes only those: never a
-//! manual snapshot or another cluster's, and never the newest because a clock was wrong.
+//! snapshots that the schedule made, in the order of making. Those in the backup place stay in it only
+//! until the [catalog](crate::catalog) lists them. Of those in the master's own folder, the oldest
+//! are removed: never a manual snapshot, and never the newest because a clock was wrong.
 
 use std::time::Duration;
 
@@ -26,6 +27,8 @@ pub struct Ledger {
     pub local: Vec<String>,
     /// Its snapshots in S3, oldest first.
     pub s3: Vec<String>,
+    /// The last snapshot that has reached S3.
+    pub uploaded: Option<String>,
 }
 
 impl Ledger {
@@ -55,21 +58,16 @@ impl Ledger {
         Timestamp::from_second(now.as_second() - seconds).unwrap_or(now)
     }
 
-    /// Records a turn.
-    pub fn ran(&mut self, now: Timestamp) {
-        self.last = now.as_second();
-        self.behind_since = None;
-    }
-
     /// Records a snapshot in the folder.
     pub fn saved(&mut self, name: String, retention: usize, now: Timestamp) {
-        self.ran(now);
+        self.last = now.as_second();
+        self.behind_since = None;
         record(&mut self.local, name, retention);
     }
 
     /// The newest snapshot, unless it is in S3.
     pub fn to_upload(&self) -> Option<&String> {
-        self.local.last().filter(|name| !self.s3.contains(name))
+        self.local.last().filter(|name| self.uploaded.as_ref() != Some(name))
     }
 }
 

@@ -1,24 +1,93 @@
-//! Whether the store's changes and the cluster's keys reach their backup.
+//! What a loss of all machines would cost now: of the objects, of each volume, and of the images.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use crate::clocks::Clocks;
 use crate::{Health, Line};
-use cluster_store::continuous::{LAG_NORMAL, Report};
+use ::backup::settings::{self, Local};
+use cluster_store::continuous::{LAG_MAX, LAG_NORMAL, Report};
+use cluster_store::maintenance::uses_embedded_store;
+use flags::SnapshotFlags;
+use registry::Registry;
 use store_client::Store;
+use volume_backup::coverage::{self, Coverage, Finding, Subject};
+use volume_backup::{Facts, KnownPlace, Report as MasterReport};
 
 const SUBJECT: &str = "backup";
-/// A backup that is slow, and does not fail, may be so far behind before that is a problem.
-const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
 
-/// Nothing unless a master has `--continuous-backup`.
-pub(crate) async fn changes(store: &Store, clocks: &Clocks) -> anyhow::Result<Vec<Line>> {
-    let reports = Report::read_all(store).await?;
-    if reports.is_empty() {
-        return Ok(Vec::new());
+/// The lines of the subjects `backup`, `images` and `volumes`, the worst of each first.
+pub(crate) async fn all(
+    registry: &Registry,
+    data_dir: &Path,
+    clocks: &Clocks,
+) -> anyhow::Result<Vec<Line>> {
+    let store = registry.store();
+    let local = Local { cluster: settings::read(store).await?.0, ..Local::read(data_dir)? };
+    let flags = SnapshotFlags::default().in_effect(&local)?;
+    let masters = join::masters(store).await?;
+    let mut reports = MasterReport::read_all(store).await?;
+    reports.retain(|name, _| masters.contains(name));
+
+    let overruled = reports.iter().filter_map(|(name, report)| report.overruled_warning(name));
+    let mut lines = Vec::from_iter(overruled.map(|text| Health::Warning.line(SUBJECT, text)));
+    if !flags.has_place() {
+        // A cluster that was just started to try things needs no warning.
+        if !local.cluster.is_empty() || !volume_backup::volumes(registry).await?.is_empty() {
+            let text = "backups are off, so all is lost with the machines; `up --backup-url` turns them on";
+            lines.push(Health::Warning.line(SUBJECT, text));
+        }
+        return Ok(lines);
     }
+
+    let mut policy = flags.policy(!uses_embedded_store(data_dir))?;
+    if !reports.values().any(|report| report.has_schedule) {
+        policy.snapshot_schedule = None;
+    }
+    if policy.is_continuous {
+        lines.extend(changes(store, clocks, &reports).await?);
+    }
+
+    // Only a catalog that a master has opened since its start is evidence. This master's comes first.
+    let place = &flags.places.url(data_dir)?;
+    let own = KnownPlace::at(data_dir, place).map(|known| known.place_id);
+    let opened =
+        reports.values().filter(|it| it.place == *place).filter_map(|it| it.place_id.as_deref());
+    let facts = &Facts::read(registry, opened.max_by_key(|id| Some(*id) == own.as_deref())).await?;
+    let coverage =
+        Coverage { place, policy: &policy, facts, reports: &reports, now: Timestamp::now() };
+    lines.extend(coverage.findings().into_iter().map(line_of));
+    lines.sort_by_key(|line| {
+        (line.subject, line.health != Health::Problem, line.health == Health::Ok)
+    });
+    Ok(lines)
+}
+
+fn line_of(Finding { subject, health, text }: Finding) -> Line {
+    let health = match health {
+        coverage::Health::Ok => Health::Ok,
+        coverage::Health::Warning => Health::Warning,
+        coverage::Health::Problem => Health::Problem,
+    };
+    health.line(if subject == Subject::Objects { SUBJECT } else { subject.name() }, text)
+}
+
+/// Whether the store's changes and the cluster's keys reach the continuous backup.
+async fn changes(
+    store: &Store,
+    clocks: &Clocks,
+    of_masters: &BTreeMap<String, MasterReport>,
+) -> anyhow::Result<Vec<Line>> {
+    // A master that is opening the place has no report on the changes yet.
+    let mut reports = Report::read_all(store).await?;
+    for (name, MasterReport { place, .. }) in of_masters {
+        reports
+            .entry(name.clone())
+            .or_insert_with(|| Report { place: place.clone(), ..Report::default() });
+    }
+
     let leader_id = store.status().await?.leader;
     let members = store.member_list(false).await?;
     let leader = members.iter().find(|member| member.id == leader_id);
@@ -35,28 +104,22 @@ fn judge(
     leader: &str,
     now: Timestamp,
 ) -> Vec<Line> {
-    if masters.iter().all(|master| !reports.contains_key(*master)) {
-        return Vec::new();
-    }
     let of_leader = reports.get(leader);
     let mut lines = Vec::from_iter(of_leader.map(|report| progress(report, leader, now)));
     for &name in masters {
         let (health, text) = match reports.get(name) {
             None if name == leader => (
                 Health::Problem,
-                format!("no change is saved, as {name} leads and lacks --continuous-backup"),
+                format!("no change is saved, as {name} leads and has no backup; upgrade it"),
             ),
             None => (
                 Health::Warning,
-                format!("{name} lacks --continuous-backup; no change is saved while it leads"),
+                format!("{name} has no backup, so no change is saved while it leads; upgrade it"),
             ),
             Some(Report { keys_error: Some(why), .. }) => (
                 Health::Problem,
                 format!("{name} cannot save the keys that a restore needs: {why}"),
             ),
-            Some(Report { place, .. }) if of_leader.is_some_and(|other| other.place != *place) => {
-                (Health::Warning, format!("{name} saves to another place, {place}"))
-            }
             Some(Report { has_keys: false, .. }) => {
                 (Health::Warning, format!("{name} is saving the keys that a restore needs"))
             }
@@ -73,13 +136,16 @@ fn progress(report: &Report, leader: &str, now: Timestamp) -> Line {
     let since = behind_since.and_then(|second| Timestamp::from_second(second).ok());
     let behind = |since| format!("{place} is {} behind the store", api::time::age(since, now));
     let (health, text) = match (since, error) {
-        _ if !is_writer => (Health::Warning, format!("{leader} is taking over {place}")),
+        _ if !is_writer => (
+            Health::Warning,
+            format!("{leader} is taking over {place}; the latest changes are not saved yet"),
+        ),
         (None, None) => {
             (Health::Ok, format!("{place} is at most {}s behind the store", LAG_NORMAL.as_secs()))
         }
         (None, Some(why)) => (Health::Warning, format!("an attempt on {leader} has failed: {why}")),
         (Some(since), Some(why)) => (Health::Problem, format!("{}: {why}", behind(since))),
-        (Some(since), None) if now.duration_since(since) < PATIENCE => {
+        (Some(since), None) if now.duration_since(since).unsigned_abs() < LAG_MAX => {
             (Health::Warning, behind(since))
         }
         (Some(since), None) => {
@@ -121,7 +187,6 @@ mod tests {
             (behind(10, None), Health::Problem, "is 90s behind the store: it answers slowly"),
             (Report { error: Some("denied".into()), ..well() }, Health::Warning, "failed: denied"),
             (Report { keys_error: Some("full".into()), ..well() }, Health::Problem, "needs: full"),
-            (Report { place: "/f".into(), ..well() }, Health::Warning, "b saves to another place"),
         ] {
             let found = first(&[("a", of_leader), ("b", well())]).expect("a line");
             assert!(found.0 == health && found.1.contains(text), "{text}: {found:?}");
@@ -129,8 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn every_master_needs_the_flag_and_one_that_has_left_does_not_count() {
-        assert_eq!(first(&[("gone", well())]), None);
+    fn a_master_of_an_earlier_release_may_have_no_backup() {
         assert_eq!(first(&[("a", well())]).map(|line| line.0), Some(Health::Warning));
         assert_eq!(first(&[("b", well())]).map(|line| line.0), Some(Health::Problem));
     }

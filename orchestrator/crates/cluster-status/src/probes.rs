@@ -95,7 +95,7 @@ async fn stored(
         within(LIST_TIMEOUT, volumes(registry))
     );
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
-    let changes = within(PROBE_TIMEOUT, crate::backup::changes(registry.store(), clocks)).await;
+    let backups = within(LIST_TIMEOUT, crate::backup::all(registry, data_dir, clocks)).await;
     [
         ("settings", settings),
         ("security", security),
@@ -103,8 +103,8 @@ async fn stored(
         ("node", nodes),
         ("pods", pods),
         ("webhooks", webhooks),
-        ("backup", changes),
         ("volumes", volumes),
+        ("backup", backups),
     ]
     .into_iter()
     .flat_map(|(subject, found)| found.unwrap_or_else(|error| vec![problem(subject, error)]))

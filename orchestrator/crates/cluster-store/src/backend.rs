@@ -67,7 +67,6 @@ impl Backend {
         data_dir: &Path,
         peering: &Peering,
         metrics: MetricsFlags,
-        backup: Option<&Backup>,
     ) -> anyhow::Result<Self> {
         let server = pki.identity(Role::StoreServer)?;
         let [cacert, cert, key] = pki.store_client_files();
@@ -94,7 +93,6 @@ impl Backend {
         config.disk.cache_bytes = CACHE_BYTES;
         config.disk.quota_bytes = Some(QUOTA_BYTES);
         config.cluster.catch_up_entries = CATCH_UP_ENTRIES;
-        config.cluster.backup = backup.map(Backup::config);
         let node = store::Node::start(config).await.map_err(|error| match error {
             // The other members cannot be reached, or have changed meanwhile.
             store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
@@ -142,6 +140,14 @@ impl Backend {
                 StopReason::Failed(reason) => Some(reason),
             },
             None => std::future::pending().await,
+        }
+    }
+
+    /// Starts, replaces or stops the embedded store's continuous backup.
+    #[tasks::boxed]
+    pub async fn set_backup(&self, backup: Option<&Backup>) {
+        if let Some(node) = &self.embedded {
+            node.set_backup(backup.map(Backup::config)).await;
         }
     }
 

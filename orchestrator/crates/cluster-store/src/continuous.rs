@@ -16,9 +16,11 @@ use store_client::{Range, Store, Txn};
 pub const FOLDER: &str = "store";
 /// A backup that is no further behind is not reported as behind.
 pub const LAG_NORMAL: Duration = Duration::from_secs(5);
+/// A backup that is slow, and does not fail, may be so far behind before that is a problem.
+pub const LAG_MAX: Duration = Duration::from_secs(30);
 const REPORTS: &str = "/orchestrator/continuous-backup/";
 
-/// What `--continuous-backup` asks for.
+/// What the cluster's settings ask for.
 #[derive(Debug, Clone)]
 pub struct Backup {
     /// The folder or bucket of the snapshots.
@@ -34,7 +36,7 @@ impl Backup {
     }
 }
 
-/// How the backup goes on a master that has the flag.
+/// How the backup goes on one master.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Report {

@@ -53,8 +53,7 @@ impl Config {
     }
 
     /// Validates the flags. Without `--node-name` the node is named after `host_name`.
-    pub fn new(mut flags: Up, host_name: &str) -> anyhow::Result<Self> {
-        flags.snapshots.resolve(!flags.store.remote.store_endpoints.is_empty())?;
+    pub fn new(flags: Up, host_name: &str) -> anyhow::Result<Self> {
         let config = Self {
             ranges: RequestedRanges::parse(&flags.cidrs)?,
             store: store_config(&flags.store)?,
@@ -69,8 +68,7 @@ impl Config {
         flags.transport.check()?;
         flags.vip.check()?;
         flags.dns.custom(flags.node.network.resolver.cluster_domain())?;
-        flags.snapshots.check()?;
-        flags.snapshots.check_volumes(&flags.data.data_dir)?;
+        flags.snapshots.check(&config.data_dir, !config.has_embedded_store())?;
         Ok(config)
     }
 

@@ -1,8 +1,9 @@
-//! The flags of snapshots. Those that k3s has have its names, and `up` and `snapshot` share them,
-//! so one configuration file serves both.
+//! The flags of backups. Those that k3s has have its names, and `up` and `snapshot` share them,
+//! so one configuration file serves both. The cluster keeps most of them: see `shared`.
 
 mod continuous;
 mod volumes;
+mod shared;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,12 +11,15 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use serde::{Deserialize, Serialize};
 use url::Url;
 
 use crate::duration;
 use api::schedule::Schedule;
+use backup::catalog::retention::Retention;
 use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, KeyFile, Role, Sensitive};
 use host::absolute;
+use volume_backup::Policy;
 
 const CONFIG_VARIABLE: &str = "ORCHESTRATOR_CONFIG";
 const CONFIG_DEFAULT: &str = "/etc/orchestrator/config.yaml";
@@ -77,10 +81,12 @@ impl clap::Args for ConfigFile {
 }
 
 /// Scheduled snapshots, for `up`.
-#[derive(Debug, Clone, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
 pub struct SnapshotFlags {
-    /// Take no scheduled snapshots
+    /// Take no scheduled snapshots on this master
     #[arg(long, help_heading = "Snapshots")]
+    #[serde(skip)]
     etcd_disable_snapshots: bool,
     /// When snapshots are taken, in local time; also @daily or @every 6h. With --store-endpoints
     /// only if this flag, a folder or S3 is given [default: 0 */12 * * *]
@@ -95,36 +101,83 @@ pub struct SnapshotFlags {
     /// Scheduled snapshots to keep in S3 [default: --etcd-snapshot-retention]
     #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
     etcd_s3_retention: Option<usize>,
-    /// When volumes are backed up besides the snapshots, such as @hourly
+    /// When volumes are backed up besides the snapshots, or none [default: @hourly with
+    /// --backup-url]
     #[arg(long, value_name = "CRON", help_heading = "Snapshots")]
     volume_backup_schedule_cron: Option<String>,
     #[command(flatten)]
     #[doc(hidden)]
+    #[serde(flatten)]
     pub places: Places,
     #[command(flatten)]
     #[doc(hidden)]
+    #[serde(skip)]
     pub config: ConfigFile,
     #[command(flatten)]
     #[doc(hidden)]
+    #[serde(flatten)]
     pub continuous: continuous::ContinuousFlags,
 }
 
 #[doc(hidden)]
 impl SnapshotFlags {
     /// Validates the flags, so that a mistake shows at the start and not at midnight.
-    pub fn check(&self) -> anyhow::Result<()> {
-        if self.schedule(false)?.is_some() {
-            self.places.bucket()?;
+    pub fn check(&self, data_dir: &Path, is_store_remote: bool) -> anyhow::Result<()> {
+        // Settings that the cluster has kept never stop a start. `status` shows their failures.
+        if !self.is_any_given()? {
+            return Ok(());
         }
-        Ok(())
+        self.continuous.check(is_store_remote)?;
+        let proposed = self.proposed(data_dir)?;
+        let policy = proposed.policy(false)?;
+        if self.places.backup_url.as_deref().is_some_and(is_none) {
+            return Ok(());
+        }
+
+        ensure!(
+            policy.is_continuous
+                || self.continuous.continuous_backup.is_some()
+                || self.continuous.continuous_backup_retention.is_none(),
+            "--continuous-backup-retention needs --continuous-backup or --backup-url"
+        );
+        let is_scheduled = policy.snapshot_schedule.is_some() || policy.volume_schedule.is_some();
+        if is_scheduled || policy.is_continuous {
+            proposed.places.place(data_dir)?;
+            self.places.volumes.check_passphrase()?;
+        }
+        self.check_volume_schedule(&proposed)
+    }
+
+    /// Whether backups are on. Without that, a master only keeps snapshots on its own disk.
+    pub fn has_place(&self) -> bool {
+        self.places.is_named() || self.places.has_volumes() || self.is_continuous()
+    }
+
+    /// What is saved when, and how long it is kept.
+    pub fn policy(&self, is_store_remote: bool) -> anyhow::Result<Policy> {
+        let in_s3 = if self.places.has_s3() { self.etcd_s3_retention } else { None };
+        Ok(Policy {
+            is_continuous: self.is_continuous() && !is_store_remote,
+            has_volumes: self.places.has_volumes(),
+            snapshot_schedule: self.schedule(is_store_remote)?,
+            volume_schedule: self.volume_schedule()?,
+            retention: Retention {
+                snapshots: in_s3.unwrap_or_else(|| self.retention()),
+                versions: self.places.volume_retention(),
+                duration: self.continuous.retention(),
+            },
+        })
+    }
+
+    fn is_continuous(&self) -> bool {
+        self.continuous.continuous_backup.or(self.places.save_everything) == Some(true)
     }
 
     /// The schedule, if there is one. A remote store may serve others and have backups of its own,
     /// so it needs a flag that asks for snapshots.
     pub fn schedule(&self, remote_store: bool) -> anyhow::Result<Option<Schedule>> {
         let cron = self.etcd_snapshot_schedule_cron.as_deref();
-        let is_asked_for =
-            cron.is_some() || self.places.etcd_s3 || self.places.etcd_snapshot_dir.is_some();
+        let is_asked_for = cron.is_some() || self.places.is_named();
         if self.etcd_disable_snapshots || (remote_store && !is_asked_for) {
             return Ok(None);
         }
@@ -138,10 +191,11 @@ impl SnapshotFlags {
     pub fn retention(&self) -> usize {
         self.etcd_snapshot_retention.unwrap_or(RETENTION)
     }
+}
 
-    pub fn s3_retention(&self) -> usize {
-        self.etcd_s3_retention.unwrap_or_else(|| self.retention())
-    }
+/// Whether a flag's value turns its setting off.
+fn is_none(value: &Path) -> bool {
+    ["none", "off"].iter().any(|word| value.as_os_str() == *word)
 }
 
 fn parse_schedule(flag: &str, cron: &str) -> anyhow::Result<Schedule> {
@@ -153,14 +207,26 @@ fn parse_schedule(flag: &str, cron: &str) -> anyhow::Result<Schedule> {
 }
 
 /// Where snapshots are kept.
-#[derive(Debug, Clone, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
 pub struct Places {
+    /// Back up objects, volumes and pushed images to this folder or s3://BUCKET/FOLDER. The cluster
+    /// keeps this and the other backup settings; none turns backups off
+    #[arg(long, value_name = "PLACE", value_parser = backup_url, help_heading = "Snapshots")]
+    #[arg(value_hint = clap::ValueHint::DirPath)]
+    #[serde(skip)]
+    backup_url: Option<PathBuf>,
+    /// Whether the place was named by `--backup-url`.
+    #[arg(skip)]
+    save_everything: Option<bool>,
     /// Folder of snapshots [default: DATA_DIR/snapshots]
     #[arg(long, value_name = "DIR", help_heading = "Snapshots")]
     etcd_snapshot_dir: Option<PathBuf>,
     /// Keep snapshots in S3 too
-    #[arg(long, help_heading = "Snapshots")]
-    pub etcd_s3: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
+    #[arg(hide_possible_values = true, help_heading = "Snapshots")]
+    etcd_s3: Option<bool>,
     /// Its bucket, which must exist
     #[arg(long, value_name = "NAME", help_heading = "Snapshots")]
     pub etcd_s3_bucket: Option<String>,
@@ -192,9 +258,11 @@ pub struct Places {
     /// Its secret; other users can read a command line, so prefer a file [default:
     /// $AWS_SECRET_ACCESS_KEY]
     #[arg(long, value_name = "SECRET", help_heading = "Snapshots")]
+    #[serde(with = "shared::secret")]
     etcd_s3_secret_key: Option<Sensitive>,
     /// Its session token [default: $AWS_SESSION_TOKEN]
     #[arg(long, value_name = "TOKEN", help_heading = "Snapshots")]
+    #[serde(with = "shared::secret")]
     etcd_s3_session_token: Option<Sensitive>,
     /// File like ~/.aws/credentials, read at each use; $AWS_PROFILE chooses the profile [default:
     /// $AWS_SHARED_CREDENTIALS_FILE]
@@ -208,10 +276,12 @@ pub struct Places {
     #[arg(long, value_name = "DURATION", value_parser = duration::request_timeout, help_heading = "Snapshots")]
     etcd_s3_timeout: Option<Duration>,
     #[command(flatten)]
+    #[serde(flatten)]
     volumes: volumes::VolumeFlags,
 }
 
-#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+#[derive(Debug, Clone, Copy, clap::ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 enum BucketLookup {
     /// dns for Alibaba OSS and Tencent COS, else path
     Auto,
@@ -221,16 +291,36 @@ enum BucketLookup {
     Path,
 }
 
+fn backup_url(text: &str) -> Result<PathBuf, &'static str> {
+    let text = text.trim();
+    let text = text.strip_prefix("file://").unwrap_or(text);
+    let has_scheme = text.split('/').next().is_some_and(|first| first.contains(':'));
+    if text.is_empty() || (has_scheme && !text.starts_with("s3://")) {
+        return Err("expected a folder, s3://BUCKET/FOLDER or none");
+    }
+    Ok(text.into())
+}
+
 impl Places {
+    pub fn has_s3(&self) -> bool {
+        self.etcd_s3 == Some(true)
+    }
+
+    /// Whether backups go anywhere but the data directory.
+    fn is_named(&self) -> bool {
+        self.has_s3() || self.etcd_snapshot_dir.is_some()
+    }
+
     pub fn folder(&self, data_dir: &Path) -> anyhow::Result<PathBuf> {
         absolute(&self.etcd_snapshot_dir.clone().unwrap_or_else(|| data_dir.join("snapshots")))
     }
 
     /// A warning if a bucket is named and S3 is off. It is no error, so that `--etcd-s3=false`
     /// overrides a configuration file.
-    pub fn unused_bucket(&self) -> Option<String> {
-        let bucket = self.etcd_s3_bucket.as_ref().filter(|_| !self.etcd_s3)?;
-        Some(format!("no snapshot goes to the bucket {bucket} without --etcd-s3"))
+    pub fn unused_bucket(&self, in_effect: &Self) -> Option<String> {
+        let bucket = self.etcd_s3_bucket.as_ref()?;
+        (!in_effect.has_s3())
+            .then(|| format!("no snapshot goes to the bucket {bucket} without --etcd-s3"))
     }
 
     /// The bucket, if S3 is enabled.
@@ -240,7 +330,7 @@ impl Places {
     }
 
     fn s3_config(&self, env: Environment<'_>) -> anyhow::Result<Option<s3::Config>> {
-        if !self.etcd_s3 {
+        if !self.has_s3() {
             return Ok(None);
         }
         let bucket = self.etcd_s3_bucket.clone().context("--etcd-s3 needs --etcd-s3-bucket")?;

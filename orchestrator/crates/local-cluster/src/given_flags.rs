@@ -14,7 +14,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 32] = [
+const OF_MASTERS: [&str; 33] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -27,6 +27,7 @@ const OF_MASTERS: [&str; 32] = [
     "deny-service-external-ips",
     "store-*",
     "etcd-*",
+    "backup-*",
     "continuous-backup*",
     "volume-backup*",
     "compaction-interval",

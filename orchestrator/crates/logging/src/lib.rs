@@ -85,7 +85,7 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::up::settings", "orchestrator::up::master::settings"),
     ("orchestrator::up::shared_keys", "orchestrator::cluster_store::shared_keys"),
     ("orchestrator::up::signals", "orchestrator::host::signals"),
-    ("orchestrator::up::snapshot::scheduled", "orchestrator::snapshot::scheduled"),
+    ("orchestrator::up::snapshot::scheduled", "orchestrator::snapshot::service::scheduled"),
     ("orchestrator::up::status::probes", "orchestrator::host::data_dir"),
     ("orchestrator::up::vip", "orchestrator::up::master::vip"),
     ("orchestrator::kubelet::worker::config", "orchestrator::kubelet::worker::volume_manager"),

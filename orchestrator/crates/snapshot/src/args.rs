@@ -11,8 +11,8 @@ use flags::snapshots::{Places, Settings, base_name};
 #[derive(Debug, Clone, clap::Subcommand)]
 #[non_exhaustive]
 pub enum Command {
-    /// Save the store, the keys and the settings in one file, whether `up` runs or not; with S3 or a
-    /// named folder, volumes and pushed images are backed up beside it
+    /// Save the store, the keys and the settings in one file, whether `up` runs or not; where backups
+    /// are on, volumes and pushed images are saved too
     Save(Save),
     /// List the snapshots in the folder and in S3, and the moments that can be restored
     #[command(visible_alias = "list")]
@@ -20,7 +20,8 @@ pub enum Command {
     /// Put a snapshot, or any moment of a continuous backup, into the data directory, also on a new
     /// machine; `up` must be stopped
     Restore(Restore),
-    /// Prove that a backup can be restored, by a restore into $TMPDIR or /var/tmp; `up` may run
+    /// Prove that objects, volumes and images would come back, by a restore into
+    /// $TMPDIR or /var/tmp; `up` may run
     Verify(Verify),
 }
 
@@ -33,6 +34,9 @@ pub struct Save {
     /// How the new name begins; node and time follow
     #[arg(long, value_name = "NAME", default_value = "on-demand", value_parser = base_name)]
     pub(crate) name: String,
+    /// Accept that the backup folder has lost its content for good, and back up there again
+    #[arg(long)]
+    pub(crate) begin_anew: bool,
     #[command(flatten)]
     pub(crate) target: Target,
     #[command(flatten)]
@@ -83,8 +87,7 @@ pub struct Restore {
 /// Flags of `snapshot verify`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Verify {
-    /// A folder or one snapshot, as for `snapshot restore` [default: the bucket, or without S3 the
-    /// folder of snapshots]
+    /// A folder or one snapshot, as for `snapshot restore` [default: the cluster's backups]
     pub(crate) snapshot: Option<PathBuf>,
     /// The timeline, as `snapshot ls` names it, if several clusters have written to the folder
     #[arg(long, value_name = "NAME")]

@@ -8,8 +8,12 @@ use anyhow::anyhow;
 use bucket::Location;
 use cluster_store::continuous::FOLDER;
 use store::backup::{self, Bump, Error, Point, Restore, Timeline, Verified};
+use volume_backup::Place;
 
 pub(crate) use store::backup::Target;
+
+pub(crate) const HOW_TO_CHOOSE: &str =
+    "Name it with --timeline, or for `up` with --restore-timeline";
 
 /// The moment that is asked for.
 #[derive(Debug, Clone, Default)]
@@ -26,19 +30,20 @@ impl Wanted {
 }
 
 /// The timelines in a folder of snapshots, oldest first.
-pub(crate) async fn timelines(folder: &Location) -> anyhow::Result<Vec<Timeline>> {
-    Ok(backup::list(&folder.below(FOLDER)).await?)
+pub(crate) async fn timelines(place: &Place) -> anyhow::Result<Vec<Timeline>> {
+    Ok(backup::list(&location(place)?).await?)
 }
 
-/// The last point of each range that can be restored.
-pub(crate) fn ends(timelines: &[Timeline]) -> impl Iterator<Item = Point> {
-    timelines.iter().flat_map(|timeline| &timeline.windows).map(|window| window.last)
+/// The last point of each range that can be restored, in all timelines or `only` in one.
+pub(crate) fn ends(timelines: &[Timeline], only: Option<&String>) -> Vec<Point> {
+    let chosen = timelines.iter().filter(|timeline| only.is_none_or(|name| timeline.name == *name));
+    chosen.flat_map(|timeline| &timeline.windows).map(|window| window.last).collect()
 }
 
 /// Makes a store in `dir` with the cluster id of `token` and the revision `raised`. Returns the
 /// point that it holds.
 pub(crate) async fn restore(
-    folder: &Location,
+    place: &Place,
     wanted: &Wanted,
     dir: &Path,
     (token, raised): (&str, i64),
@@ -47,25 +52,30 @@ pub(crate) async fn restore(
     request.target = wanted.target;
     request.timeline.clone_from(&wanted.timeline);
     request.bump = Bump::AtLeast(raised);
-    let (location, progress) = (folder.below(FOLDER), &mut print_progress);
+    let location = location(place)?;
+    let progress = &mut print_progress;
     let restored = store::offline::restore_backup(&location, &request, dir, token, progress).await;
     Ok(restored.map_err(with_remedy)?.point)
 }
 
 /// Replays all of a timeline in a folder below `scratch`.
 pub(crate) async fn verify(
-    folder: &Location,
+    place: &Place,
     timeline: Option<&str>,
     scratch: &Path,
 ) -> anyhow::Result<Verified> {
-    let location = folder.below(FOLDER);
+    let location = location(place)?;
     backup::verify(&location, timeline, scratch, &mut print_progress).await.map_err(with_remedy)
+}
+
+fn location(place: &Place) -> anyhow::Result<Location> {
+    Ok(place.location.below(FOLDER).encrypted(place.reading_passphrase()?))
 }
 
 fn with_remedy(error: Error) -> anyhow::Error {
     match &error {
         Error::Target(text) if text.contains("choose a timeline") => {
-            anyhow!("{error}\nName it with --timeline, or for `up` with --restore-timeline")
+            anyhow!("{error}\n{HOW_TO_CHOOSE}")
         }
         _ => error.into(),
     }
@@ -73,21 +83,4 @@ fn with_remedy(error: Error) -> anyhow::Error {
 
 fn print_progress(line: &str) {
     let _ = writeln!(std::io::stderr(), "{}", base::text::printable_lines(line));
-}
-
-/// The ranges that can be restored, for `snapshot ls`; empty without a backup.
-pub(crate) fn table(timelines: &[(Location, Vec<Timeline>)]) -> String {
-    let mut rows = vec![["TIMELINE", "FROM", "TO", "REVISIONS", "LOCATION"].map(str::to_owned)];
-    let mut warnings = String::new();
-    for (folder, timelines) in timelines {
-        for Timeline { name, windows, problems, .. } in timelines {
-            rows.extend(windows.iter().map(|backup::Window { first, last }| {
-                let revisions = format!("{}-{}", first.revision, last.revision);
-                let [from, to] = [first, last].map(|point| point.time.to_string());
-                [name.clone(), from, to, revisions, folder.url("")]
-            }));
-            warnings.extend(problems.iter().map(|problem| format!("warning: {problem}\n")));
-        }
-    }
-    if rows.len() == 1 { warnings } else { format!("\n{}{warnings}", base::table::render(rows)) }
 }

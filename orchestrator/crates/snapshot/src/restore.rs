@@ -4,7 +4,6 @@
 //! are then staged beside the old ones, and swapped in by one rename.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
@@ -15,10 +14,11 @@ use crate::Restore;
 use crate::changes::{Target, Wanted};
 use crate::source::{Folder, Source};
 use crate::stage::{Destination, Machines, Staged};
+use backup::settings::Local;
 use cluster_store::maintenance::{self, take};
 use ctl::Moment;
 use flags::config::Config;
-use flags::snapshots::Settings;
+use flags::snapshots::{Settings, SnapshotFlags};
 use host::absolute;
 use host::data_dir::{PKI, STORE};
 use host::swap::{self, Staging};
@@ -40,7 +40,8 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     let wanted = Wanted { target, timeline: args.timeline.clone() };
     // On the disk of the data directory, for /tmp may be memory.
     let disk = dir.ancestors().find(|path| path.is_dir()).unwrap_or(&dir);
-    let found = Box::pin(Source::find(&args.snapshot, wanted, &args.places, &dir, disk)).await;
+    let flags = SnapshotFlags::of_command(&args.places, &dir)?;
+    let found = Box::pin(Source::find(&args.snapshot, wanted, &flags, &dir, disk)).await;
     let mut source = found.with_context(nothing_changed)?;
     let manifest = &source.snapshot.manifest;
     let is_remote = was_remote || manifest.as_ref().is_some_and(|manifest| manifest.remote_store);
@@ -56,16 +57,23 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
         dir.display()
     );
     let _held = held.map_or_else(|| take(&dir), Ok)?;
+
+    // The backup settings do not go back in time.
+    let own = SnapshotFlags::of_places(&args.places);
+    let before = Local::read(&dir)?;
     let destination = Destination {
         dir: &dir,
         settings: &args.settings,
-        volumes: source.volume_place(&args.places, &dir)?,
+        backup_settings: before.cluster.clone().into_iter().chain(own.server_settings()?).collect(),
         allow_unreadable_secrets: args.allow_unreadable_secrets,
         machines: Machines::MayReturn,
     };
     let staging = Staging::new(&dir)?;
     let staged = Box::pin(destination.stage(&mut source, &staging)).await;
-    let Staged { moment, mut notes, settings, .. } = staged.with_context(nothing_changed)?;
+    let Staged { moment, mut notes, settings, backup_settings, .. } =
+        staged.with_context(nothing_changed)?;
+    Local { cluster: backup_settings, access: own.access(&before)?, given: before.given }
+        .write(&staging.dir())?;
     let aside = staging.commit()?;
     maintenance::record_store(&dir, false)?;
     // For the user to copy volumes into. It may be there already.
@@ -113,11 +121,16 @@ pub fn restore_from(config: &Config) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+/// Whether `--restore-from` has filled this data directory.
+pub fn was_restored(data_dir: &Path) -> bool {
+    data_dir.join(RESTORED).exists()
+}
+
 /// A warning if `--restore-from` has found a cluster that it did not restore itself. That may be the
 /// empty one which a package starts.
 pub fn unused_restore_flag(config: &Config) -> Option<&'static str> {
     let is_given = config.flags.snapshots.continuous.restore_from.is_some();
-    (is_given && !config.data_dir.join(RESTORED).exists()).then_some(
+    (is_given && !was_restored(&config.data_dir)).then_some(
         "--restore-from has restored nothing, since the data directory holds a cluster; if that is \
          an empty one, remove it with `orchestrator down --purge` and start again",
     )
@@ -129,28 +142,31 @@ async fn replace_lost_machines(
     wanted: Wanted,
 ) -> anyhow::Result<()> {
     let (dir, flags) = (&config.data_dir, &config.flags.snapshots);
-    writeln!(std::io::stdout(), "Restoring from {}.", place.display())?;
+    crate::print(&format!("Restoring from {}.", place.display()))?;
     let private_registry = config.images.registries.clone();
     let settings = Settings { private_registry, config: flags.config.clone() };
     let staging = Staging::new(dir)?;
     let staged = async {
-        let folder = Folder::read(flags.places.location_at(place)?, dir).await?;
+        let places = flags.proposed(dir)?.places;
+        let folder = Folder::read(places.place_in(places.location_at(place)?, dir)?, dir).await?;
         let mut source = Source::in_folder(folder, wanted).await?;
         let destination = Destination {
             dir,
             settings: &settings,
-            // `up` reads them where its backups go.
-            volumes: flags.places.volume_place_in(flags.places.location(dir)?, dir)?,
+            backup_settings: flags.destination_after_restore()?,
             allow_unreadable_secrets: false,
             machines: Machines::Lost { node_name: config.flags.node.node_name.as_deref() },
         };
         destination.stage(&mut source, &staging).await
     };
-    let Staged { moment, mut notes, settings, .. } =
+    let Staged { moment, mut notes, settings, backup_settings, .. } =
         Box::pin(staged).await.with_context(|| nothing_changed(place))?;
     base::file::write_atomic(&staging.dir().join(RESTORED), moment.as_bytes(), 0o600)?;
+    let access = flags.access(&Local::default())?;
+    Local { cluster: backup_settings, access, given: None }.write(&staging.dir())?;
+
     // Before the swap, after which no start would come back to them.
-    let settings = settings.into_iter().filter_map(|setting| setting.for_another_machine());
+    let settings = settings.into_iter().filter_map(|setting| setting.for_another_machine(flags));
     notes.extend(settings.map(|setting| setting.place(dir)));
     staging.commit()?;
     print(&moment, dir, &notes)
@@ -171,6 +187,5 @@ fn target(revision: Option<i64>, time: Option<Moment>) -> anyhow::Result<Target>
 }
 
 fn print(moment: &str, dir: &Path, notes: &[String]) -> anyhow::Result<()> {
-    let text = format!("Restored {moment} into {}.\n{}", dir.display(), notes.join("\n"));
-    Ok(writeln!(std::io::stdout(), "{}", base::text::printable_lines(&text))?)
+    crate::print(&format!("Restored {moment} into {}.\n{}", dir.display(), notes.join("\n")))
 }

@@ -1,25 +1,27 @@
-//! What becomes of the volumes of a restored cluster. The restore only leaves a record, from which
-//! `up` brings back those that are missing; this file also tells the user which can come back.
+//! What becomes of the volumes and images of a restored cluster. The restore only leaves a record,
+//! from which `up` brings back those that are missing. This file tells which can come back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
-
+use crate::check::{self, Checked};
 use api::kinds::PERSISTENT_VOLUME;
+use backup::catalog::{self, Entry, IMAGES};
 use backup::restored::Restored;
-use controller_runtime::local_path::NODE_ANNOTATION;
-use registry::{codec, key};
+use registry::{Registry, codec, key};
 use store_client::{Range, Store};
+use volume_backup::images::Blobs;
 use volume_backup::{Place, Repositories};
 
-/// The volumes of a staged store.
+/// The volumes and images of a staged store.
 pub(crate) struct Volumes {
-    record: Restored,
-    place: Place,
-    /// The error is a wrong passphrase, or a place that fails.
-    repositories: anyhow::Result<Repositories>,
+    /// The id of the version that each volume gets.
+    versions: BTreeMap<String, String>,
+    url: String,
+    /// The source's catalog. The error is a wrong passphrase, or a place that fails.
+    saved: anyhow::Result<(Vec<Entry>, Repositories)>,
     local: Vec<Volume>,
+    blobs: Blobs,
 }
 
 /// A PersistentVolume that is a directory of some node.
@@ -29,19 +31,32 @@ struct Volume {
     title: String,
     /// Whether it is of our provisioner, whose volumes are backed up.
     is_ours: bool,
+    is_excluded: bool,
     /// Where its directory would be on this machine, if it is not there.
     missing: Option<PathBuf>,
+}
+
+/// A line of `snapshot verify`.
+pub(crate) enum Verdict {
+    Ok(String),
+    Warning(String),
+    Failed(String),
 }
 
 impl Volumes {
     /// Writes the record into the store that is staged for the data directory `dir`.
     pub(crate) async fn record(
         record: Restored,
+        entries: anyhow::Result<Vec<Entry>>,
         store: &Store,
-        place: Place,
+        place: &Place,
         dir: &Path,
     ) -> anyhow::Result<Self> {
         record.write(store).await?;
+        let registry = Registry::new(store.clone(), registry::Config::default());
+        let ours = volume_backup::volumes(&registry).await?;
+        let ours = BTreeMap::from_iter(ours.iter().map(|volume| (&volume.name, volume)));
+
         let all = store.range(&Range::prefix(key::prefix(&PERSISTENT_VOLUME, None))).await?;
         let local = all.entries.iter().filter_map(|entry| {
             let volume = codec::decode(entry).ok()?;
@@ -53,99 +68,154 @@ impl Volumes {
                 volume.text("/spec/claimRef/namespace").zip(volume.text("/spec/claimRef/name"));
             Some(Volume {
                 title: claim.map_or_else(|| name.clone(), |(of, claim)| format!("{of}/{claim}")),
-                is_ours: volume.annotation(NODE_ANNOTATION).is_some(),
+                is_ours: ours.contains_key(&name),
+                is_excluded: ours.get(&name).is_some_and(|volume| volume.is_excluded),
                 missing: Some(path).filter(|path| !path.exists()),
                 name,
             })
         });
-        let local = local.collect();
-        Ok(Self { repositories: place.open(store).await, record, place, local })
+        Ok(Self {
+            local: local.collect(),
+            versions: record.versions,
+            url: place.url(),
+            saved: async { Ok((entries?, place.repositories(store).await?)) }.await,
+            blobs: Blobs::recorded(store).await?,
+        })
     }
 
     /// For the user. With `is_starting` the cluster starts before anybody could copy a directory.
     pub(crate) async fn notes(&self, is_starting: bool) -> Vec<String> {
-        let url = self.place.url();
-        let saved = match &self.repositories {
-            Ok(repositories) => repositories.folders().await.map_err(|error| format!("{error:#}")),
-            Err(error) => Err(format!("{error:#}")),
-        };
-        let saved = match saved {
-            Ok(saved) => BTreeSet::from_iter(saved),
+        let (entries, repositories) = match &self.saved {
+            Ok(saved) => saved,
             // No advice to make directories: an empty one would keep its backup from coming back.
             Err(why) => {
                 return vec![format!(
-                    "warning: the backups of volumes cannot be read: {why}. Once they can, \
-                     `orchestrator volume restore CLAIM` brings back one that is missing."
+                    "warning: the backups of volumes cannot be read: {why:#}. Once they can, those \
+                     that are missing come back."
                 )];
             }
         };
+
         let (with_backup, without): (Vec<_>, Vec<_>) =
-            self.local.iter().partition(|volume| saved.contains(&volume.name));
-        let mut notes = Vec::new();
-        if with_backup.is_empty() {
-            notes.push(format!("Volumes are not included: {url} has no backup of any."));
-        } else {
-            let condition = if is_starting { "" } else { ", if `up` has the flags of that place" };
+            self.local.iter().partition(|volume| self.versions.contains_key(&volume.name));
+        let place = if entries.is_empty() { "the cluster's backup place" } else { &self.url };
+        let mut notes = vec![match with_backup.len() {
+            0 => format!("Volumes are not included: {} has no backup of any.", self.url),
+            count => format!(
+                "Volumes with backups in {place} ({count}) keep the files that they have. Those that \
+                 are missing come back; `orchestrator volume ls -A` shows how far."
+            ),
+        }];
+        notes.extend(notes_on_unsaved(without, is_starting));
+
+        let lacking = self.lacking_blobs(entries, repositories, &|_| true).await;
+        if is_starting && !lacking.is_empty() {
             notes.push(format!(
-                "Volumes with backups in {url} ({}) keep the files that they have. Those that are \
-                 missing come back{condition}; `orchestrator volume ls -A` shows how far.",
-                with_backup.len()
+                "warning: these images do not come back whole; push them again: {}",
+                lacking.images()
             ));
-        }
-        let missing = without.iter().filter_map(|volume| volume.missing.as_ref());
-        let missing = Vec::from_iter(missing.map(|path| format!("  {}", path.display())));
-        if is_starting && !without.is_empty() {
-            let titles = Vec::from_iter(without.iter().map(|volume| volume.title.as_str()));
-            notes.push(format!(
-                "warning: these volumes do not come back, and their pods wait until their claims \
-                 are deleted: {}",
-                titles.join(", ")
-            ));
-        } else if !missing.is_empty() {
-            notes.push(format!(
-                "Directories of volumes without a backup are missing ({}). Before you start the \
-                 cluster, copy each back with `cp -a`, or make it empty with `mkdir -p -m 777`. A \
-                 pod waits, with the event FailedMount, only until its directory exists, not until \
-                 the copy is whole:",
-                missing.len()
-            ));
-            notes.extend(missing);
         }
         notes
     }
 
-    /// Reads every repository of the cluster whole. Returns a line for each volume, and whether a
-    /// restore would find a version of it.
-    pub(crate) async fn verify(self) -> anyhow::Result<Vec<(bool, String)>> {
-        let Self { mut record, place, repositories, local } = self;
-        let repositories = repositories?;
-        let mut ours = Vec::from_iter(local.iter().filter(|volume| volume.is_ours));
-        let (mut lines, mut damaged) = (Vec::new(), Vec::new());
-        for name in repositories.names().await? {
-            let Some(repository) = repositories.open(&name).await? else { continue };
-            let report =
-                repository.check().await.with_context(|| format!("cannot check {name}"))?;
-            let spoiling = report.versions.iter().filter_map(|(_, damaged)| damaged.as_ref());
-            damaged.extend(report.damaged.iter().chain(spoiling).map(ToString::to_string));
-            let mut versions = report.versions.iter().map(|(version, _)| version);
-            let version = match record.versions.get(&name) {
-                Some(named) => versions.find(|version| version.id == *named),
-                None => versions.rfind(|version| version.time <= record.moment),
-            };
-            let Some(version) = version else { continue };
-            record.versions.remove(&name);
-            let volume = ours.extract_if(.., |volume| volume.name == name).next();
-            let title = volume.map_or(&name, |volume| &volume.title);
-            lines.push((true, format!("{title} as of {}", api::time::seconds(version.time))));
+    /// Reads every repository of the catalog whole, and judges each volume and the images.
+    pub(crate) async fn verify(self) -> anyhow::Result<Vec<(&'static str, Verdict)>> {
+        let (entries, repositories) =
+            self.saved.as_ref().map_err(|error| anyhow::anyhow!("{error:#}"))?;
+        let mut sound = BTreeSet::new();
+        let mut verdicts = Vec::new();
+        for folder in BTreeSet::from_iter(catalog::versions(entries).map(|(_, it)| &it.repository))
+        {
+            // A repository that is gone matters only if a volume needs it, which shows below.
+            let Some(repository) = repositories.find(folder).await? else { continue };
+            let Checked { sound: ids, damage, .. } = check::repository(&repository).await?;
+            sound.extend(ids);
+            verdicts.extend(damage.into_iter().map(|text| ("volume", Verdict::Failed(text))));
         }
-        let lacking = record.versions.iter();
-        damaged.extend(
-            lacking.map(|(name, id)| format!("{} lacks {name}'s version {id}", place.url())),
-        );
-        if !damaged.is_empty() {
-            bail!("{}", Vec::from_iter(BTreeSet::from_iter(damaged)).join("\n"));
+
+        verdicts.extend(self.local.iter().map(|it| ("volume", self.judge(it, entries, &sound))));
+        let lacking = self.lacking_blobs(entries, repositories, &|id| sound.contains(id)).await;
+        if !lacking.is_empty() {
+            let text = format!("no backup has all of the pushed images {}", lacking.images());
+            verdicts.push(("images", Verdict::Failed(text)));
+        } else if !self.blobs.is_empty() {
+            verdicts.push(("images", Verdict::Ok(self.blobs.images())));
         }
-        lines.extend(ours.iter().map(|volume| (false, format!("{} has no backup", volume.title))));
-        Ok(lines)
+        Ok(verdicts)
     }
+
+    fn judge(&self, volume: &Volume, entries: &[Entry], sound: &BTreeSet<String>) -> Verdict {
+        let title = &volume.title;
+        let Some(id) = self.versions.get(&volume.name) else {
+            return if volume.is_excluded {
+                Verdict::Warning(format!("{title} is left out of the backups, and starts empty"))
+            } else if volume.is_ours {
+                Verdict::Failed(format!(
+                    "{title} has no backup; `orchestrator volume backup` makes one"
+                ))
+            } else {
+                Verdict::Warning(format!("{title} is of another class, and has no backup here"))
+            };
+        };
+        match catalog::versions(entries).rfind(|(_, files)| files.id == *id) {
+            Some((entry, _)) if sound.contains(id) => {
+                Verdict::Ok(format!("{title} as of {:.0}", entry.time))
+            }
+            _ => Verdict::Failed(format!(
+                "{title} needs version {id:.8}, which is missing or damaged in {}",
+                self.url
+            )),
+        }
+    }
+
+    /// The blobs that no usable version of the images has.
+    async fn lacking_blobs(
+        &self,
+        entries: &[Entry],
+        repositories: &Repositories,
+        is_usable: &dyn Fn(&String) -> bool,
+    ) -> Blobs {
+        let mut lacking = self.blobs.clone();
+        for (_, files) in catalog::versions(entries).rev() {
+            if files.volume != IMAGES || lacking.is_empty() || !is_usable(&files.id) {
+                continue;
+            }
+            let read = async {
+                let repository = repositories.open(&files.repository).await?.read_only();
+                lacking.remove_those_in(&mut repository.restore(&files.id).await?).await
+            };
+            // What cannot be read stays lacking.
+            let _ = read.await;
+        }
+        lacking
+    }
+}
+
+fn notes_on_unsaved(volumes: Vec<&Volume>, is_starting: bool) -> Vec<String> {
+    let titles =
+        |volumes: &[&Volume]| Vec::from_iter(volumes.iter().map(|it| it.title.as_str())).join(", ");
+    let (excluded, lost): (Vec<_>, Vec<_>) = volumes.into_iter().partition(|it| it.is_excluded);
+    let mut notes = Vec::new();
+    if !excluded.is_empty() {
+        notes.push(format!("These volumes are left out of the backups, and start empty if their files are missing: {}", titles(&excluded)));
+    }
+
+    let missing = lost.iter().filter_map(|volume| volume.missing.as_ref());
+    let missing = Vec::from_iter(missing.map(|path| format!("  {}", path.display())));
+    if is_starting && !lost.is_empty() {
+        notes.push(format!(
+            "warning: these volumes do not come back, and their pods wait until their claims are \
+             deleted: {}",
+            titles(&lost)
+        ));
+    } else if !missing.is_empty() {
+        notes.push(format!(
+            "Directories of volumes without a backup are missing ({}). Before you start the cluster, \
+             copy each back with `cp -a`, or make it empty with `mkdir -p -m 777`. A pod waits, with \
+             the event FailedMount, only until its directory exists, not until the copy is whole:",
+            missing.len()
+        ));
+        notes.extend(missing);
+    }
+    notes
 }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::contents;
 use backup::folder::Included;
-use flags::snapshots::Settings;
+use flags::snapshots::{Settings, SnapshotFlags};
 use host::{absolute, swap};
 
 /// The keys of the configuration that hold for one machine only.
@@ -64,10 +64,15 @@ fn is_in_use(path: &Path) -> bool {
     found.is_ok_and(|found| !(found.is_file() && fs::read(path).is_ok_and(sets_nothing)))
 }
 
-/// Makes comments of the settings that hold for one machine only.
-fn without_own_settings(text: &str) -> String {
+/// Makes comments of the settings that hold for one machine only, or that would undo the `flags` of
+/// the restore, as the lost cluster's backup place would.
+fn without_own_settings(text: &str, flags: &SnapshotFlags) -> String {
+    let is_void = |key: &str, value: &str| {
+        let value = value.split(" #").next().unwrap_or(value).trim().trim_matches(['"', '\'']);
+        OF_ONE_MACHINE.contains(&key) || flags.supersedes(key, value)
+    };
     let line = |line: &str| match line.split_once(':') {
-        Some((key, _)) if OF_ONE_MACHINE.contains(&key.trim_end()) => {
+        Some((key, value)) if is_void(key.trim_end().trim_matches(['"', '\'']), value) => {
             format!("# Of the machine that was lost: {line}")
         }
         _ => line.to_owned(),
@@ -78,8 +83,8 @@ fn without_own_settings(text: &str) -> String {
 impl Setting {
     /// The file for a machine that starts with it before anybody could edit it; `None` if that is
     /// in place already.
-    pub(crate) fn for_another_machine(mut self) -> Option<Self> {
-        self.text = without_own_settings(&base::text::decode_lossy(&self.text)).into_bytes();
+    pub(crate) fn for_another_machine(mut self, flags: &SnapshotFlags) -> Option<Self> {
+        self.text = without_own_settings(&base::text::decode_lossy(&self.text), flags).into_bytes();
         Some(self).filter(|own| !fs::read(&own.path).is_ok_and(|here| here == own.text))
     }
 
@@ -117,6 +122,6 @@ mod tests {
         let text = "node-ip: 192.0.2.1\r\nnode-label: [a=b]\njoin : https://a\n";
         let expected = "# Of the machine that was lost: node-ip: 192.0.2.1\r\nnode-label: [a=b]\n\
                         # Of the machine that was lost: join : https://a\n";
-        assert_eq!(without_own_settings(text), expected);
+        assert_eq!(without_own_settings(text, &SnapshotFlags::default()), expected);
     }
 }

@@ -12,16 +12,15 @@ use std::io::Seek as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 
-use crate::changes::{self, Target, Wanted};
-use backup::archive::{self, Manifest};
+use crate::changes::{Target, Wanted};
+use crate::timelines::{Choice, Timelines};
+use backup::archive::{self, Manifest, time_in_name};
+use backup::catalog::{self, Heartbeat};
+use bucket::encryption::{self, Passphrase};
 use bucket::{Listed, Location};
-use flags::snapshots::Places;
+use flags::snapshots::{Places, SnapshotFlags};
 use host::absolute;
-use store::backup::Timeline;
 use store::image::{self, Image};
 use volume_backup::Place;
 
@@ -29,15 +28,22 @@ use volume_backup::Place;
 pub(crate) struct Source {
     pub(crate) snapshot: Snapshot,
     pub(crate) folder: Folder,
-    /// Those of the folder's continuous backup.
-    pub(crate) timelines: Vec<Timeline>,
-    /// What is to be restored of them; `None` if the store comes from the snapshot.
+    /// Where the volumes and the catalog are.
+    pub(crate) volumes: Place,
+    /// All timelines in that place.
+    pub(crate) timelines: Timelines,
+    /// The chosen timeline, unless only the restored store can tell it.
+    pub(crate) catalog: Option<String>,
+    /// What is to be restored of the changes; `None` if the store comes from the snapshot.
     pub(crate) changes: Option<Wanted>,
+    /// Whether the newest of everything is asked for, and not one moment.
+    pub(crate) is_newest: bool,
 }
 
 /// A file that has been checked whole.
 pub(crate) struct Snapshot {
-    pub(crate) file: File,
+    file: File,
+    passphrase: Option<Passphrase>,
     /// Its path or URL.
     pub(crate) location: String,
     /// A file of `etcdctl` has none.
@@ -46,8 +52,8 @@ pub(crate) struct Snapshot {
 
 /// A folder on a disk or in a bucket.
 pub(crate) struct Folder {
-    pub(crate) location: Location,
-    /// Oldest first; none if the user has named one.
+    pub(crate) place: Place,
+    /// The snapshots of the chosen cluster, oldest first; none if the user has named one.
     pub(crate) snapshots: Vec<Listed>,
     /// Where downloads go.
     disk: PathBuf,
@@ -59,15 +65,19 @@ impl Source {
     pub(crate) async fn find(
         given: &Path,
         wanted: Wanted,
-        places: &Places,
+        flags: &SnapshotFlags,
         data_dir: &Path,
         disk: &Path,
     ) -> anyhow::Result<Self> {
+        let places = &flags.places;
+        let read_folder = async || {
+            Folder::read(places.place_in(places.location_at(given)?, data_dir)?, disk).await
+        };
         let text = given.to_string_lossy();
         let (location, name) = if let Some(url) = text.strip_prefix("s3://") {
             let object = url.rsplit_once('/').filter(|(_, name)| !name.is_empty());
             if !url.ends_with(archive::EXTENSION) || object.is_none() {
-                let folder = Folder::read(places.location_at(given)?, disk).await?;
+                let folder = read_folder().await?;
                 // An object of any name may be a snapshot, such as one of `etcdctl`.
                 if !folder.snapshots.is_empty() || object.is_none() || !wanted.is_newest() {
                     return Self::in_folder(folder, wanted).await;
@@ -75,8 +85,8 @@ impl Source {
             }
             let (folder, name) = object.unwrap_or_default();
             (places.location_at(Path::new(&format!("s3://{folder}")))?, name.to_owned())
-        } else if given.is_dir() {
-            let folder = Folder::read(places.location_at(given)?, disk).await?;
+        } else if given.is_dir() || text.ends_with('/') {
+            let folder = read_folder().await?;
             return Self::in_folder(folder, wanted).await;
         } else {
             locate_file(given, places, data_dir)?
@@ -85,44 +95,90 @@ impl Source {
             wanted.is_newest(),
             "a snapshot holds one moment; for --time and --revision name its folder"
         );
-        let folder = Folder { location, snapshots: Vec::new(), disk: disk.to_owned() };
-        let snapshot = folder.open(&name).await?;
-        // They only show which revisions were given out, and the user may not be allowed to list.
-        let timelines = changes::timelines(&folder.location).await.unwrap_or_default();
-        Ok(Self { snapshot, folder, timelines, changes: None })
-    }
 
-    /// Backups of volumes are beside the snapshots. A single file may be a copy, or the local one of
-    /// a snapshot in S3, so for that the flags count.
-    pub(crate) fn volume_place(&self, places: &Places, data_dir: &Path) -> anyhow::Result<Place> {
-        let Folder { location, snapshots, .. } = &self.folder;
-        let is_local_file = snapshots.is_empty() && matches!(location, Location::Folder(_));
-        let configured = if is_local_file { places.volume_place(data_dir)? } else { None };
-        configured.map_or_else(|| places.volume_place_in(location.clone(), data_dir), Ok)
+        // A local file may be a copy, or the twin of one in S3, so its volumes are where backups go.
+        let is_local = matches!(location, Location::Folder(_));
+        let place = places.place_in(location, data_dir)?;
+        let configured =
+            if is_local && flags.has_place() { places.place(data_dir).ok() } else { None };
+        let volumes = configured.unwrap_or_else(|| place.clone());
+        let folder = Folder { place, snapshots: Vec::new(), disk: disk.to_owned() };
+        let snapshot = folder.open(&name).await?;
+        // One file can do without them, and the user may not be allowed to list.
+        let timelines = Timelines::read(&volumes).await.unwrap_or_default();
+        Ok(Self {
+            snapshot,
+            folder,
+            volumes,
+            timelines,
+            catalog: None,
+            changes: None,
+            is_newest: false,
+        })
     }
 
     /// Chooses what holds the moment.
-    pub(crate) async fn in_folder(folder: Folder, wanted: Wanted) -> anyhow::Result<Self> {
-        let url = folder.location.url("");
-        let newest = folder.snapshots.last();
-        let newest = newest.with_context(|| format!("there is no snapshot in {url}"))?;
-        let timelines = changes::timelines(&folder.location).await?;
-        // A first upload that was cut short holds nothing. Damage is for the restore to name.
-        let has_changes =
-            timelines.iter().any(|it| !it.windows.is_empty() || !it.problems.is_empty());
+    pub(crate) async fn in_folder(mut folder: Folder, wanted: Wanted) -> anyhow::Result<Self> {
+        let url = folder.place.url();
+        ensure!(!folder.snapshots.is_empty(), "there is no snapshot in {url}");
+        let timelines = Timelines::read(&folder.place).await?;
+        let mut unlisted = folder.snapshots.clone();
+        unlisted.retain(|file| !timelines.listed.contains(&catalog::Snapshot::data_id(&file.name)));
+        let Choice { catalog, changes } =
+            timelines.choose(&wanted, unlisted.first().map(|it| it.created))?;
+
+        if let Some(catalog) = catalog {
+            // What the cluster has saved before it had a catalog comes first.
+            unlisted.retain(|file| file.created >= catalog.founded);
+            let mut own = [unlisted, folder.listed_by(catalog).await?].concat();
+            // A successor has the newest keys.
+            if let Some(successor) = timelines.newest().filter(|newest| *newest != catalog)
+                && changes.is_some()
+                && wanted.target != Target::Newest
+            {
+                own.extend(folder.listed_by(successor).await?);
+            }
+            folder.snapshots = own;
+        } else if !unlisted.is_empty() {
+            folder.snapshots.retain(|file| changes.is_some() && !unlisted.contains(file));
+            folder.snapshots.extend(unlisted);
+        }
+
+        let newest = folder
+            .snapshots
+            .last()
+            .with_context(|| format!("that timeline has no snapshot in {url}"))?;
+        let is_newest = wanted.target == Target::Newest;
         let listed = match wanted.target {
-            _ if has_changes || wanted.is_newest() => newest,
-            Target::Time(time) if wanted.timeline.is_none() => {
-                let mut earlier = folder.snapshots.iter().filter(|it| it.created <= time);
+            _ if changes.is_some() || is_newest => newest,
+            Target::Time(time) => {
                 let first = folder.snapshots[0].created;
-                earlier.next_back().with_context(|| format!("its first snapshot is of {first}"))?
+                let earlier = folder.snapshots.iter().rfind(|it| it.created <= time);
+                earlier.with_context(|| format!("its first snapshot is of {first}"))?
             }
             _ => bail!("{url} has no continuous backup; name a snapshot or a time"),
         };
-        let snapshot = folder.open(&listed.name).await.with_context(|| {
-            format!("cannot use {}; move it away to have the one before it taken", listed.location)
-        })?;
-        Ok(Self { snapshot, folder, timelines, changes: has_changes.then_some(wanted) })
+        let snapshot = match folder.open(&listed.name).await {
+            Err(error) if encryption::is_passphrase_error(&error) => return Err(error),
+            opened => opened.with_context(|| {
+                format!(
+                    "cannot use {}; move it away to have the one before it taken",
+                    listed.location
+                )
+            })?,
+        };
+
+        let is_certain = changes.as_ref().is_none_or(|changes| changes.timeline.is_some());
+        let catalog = if is_certain { catalog.map(|it| it.timeline.clone()) } else { None };
+        Ok(Self {
+            snapshot,
+            volumes: folder.place.clone(),
+            folder,
+            timelines,
+            catalog,
+            changes,
+            is_newest,
+        })
     }
 }
 
@@ -149,11 +205,16 @@ fn locate_file(
 }
 
 impl Snapshot {
-    fn check(mut file: File, location: String) -> anyhow::Result<Self> {
+    fn check(
+        mut file: File,
+        location: String,
+        passphrase: Option<Passphrase>,
+    ) -> anyhow::Result<Self> {
         file.rewind()?;
-        if archive::is_compressed(&file) {
-            let manifest = Some(archive::verify(&mut file)?);
-            return Ok(Self { file, location, manifest });
+        if archive::is_archive(&file) {
+            let manifest =
+                Some(archive::verify(&mut encryption::decrypt(passphrase.as_ref(), &file)?)?);
+            return Ok(Self { file, passphrase, location, manifest });
         }
         let image = match Image::open(file.try_clone()?) {
             Err(image::ReadError::NoMeta) => bail!("it is no snapshot of orchestrator or of etcd"),
@@ -164,14 +225,14 @@ impl Snapshot {
             "it lacks the checksum that `etcdctl snapshot save` adds"
         );
         image::check_digest(&image)?;
-        Ok(Self { file, location, manifest: None })
+        Ok(Self { file, passphrase, location, manifest: None })
     }
 
     /// Writes its store and its other files into `dir`, which must not exist.
     pub(crate) fn unpack(&mut self, dir: &Path) -> anyhow::Result<()> {
         self.file.rewind()?;
         if self.manifest.is_some() {
-            archive::unpack(&mut self.file, dir)?;
+            archive::unpack(&mut encryption::decrypt(self.passphrase.as_ref(), &self.file)?, dir)?;
         } else {
             std::fs::create_dir(dir)?;
             std::io::copy(&mut self.file, &mut File::create(dir.join(archive::STORE))?)?;
@@ -182,14 +243,14 @@ impl Snapshot {
 
 impl Folder {
     /// Lists it. Its snapshots will be downloaded to the file system of `disk`.
-    pub(crate) async fn read(location: Location, disk: &Path) -> anyhow::Result<Self> {
-        Ok(Self { snapshots: snapshots(&location).await?, location, disk: disk.to_owned() })
+    pub(crate) async fn read(place: Place, disk: &Path) -> anyhow::Result<Self> {
+        Ok(Self { snapshots: snapshots(&place.location).await?, place, disk: disk.to_owned() })
     }
 
     /// Gets one of its snapshots, and checks it.
     pub(crate) async fn open(&self, name: &str) -> anyhow::Result<Snapshot> {
-        let url = self.location.url(name);
-        let file = match &self.location {
+        let url = self.place.location.url(name);
+        let file = match &self.place.location {
             Location::Folder(_) => {
                 File::open(&url).with_context(|| format!("cannot read {url}"))?
             }
@@ -200,7 +261,19 @@ impl Folder {
                 file
             }
         };
-        Snapshot::check(file, url)
+        Snapshot::check(file, url, self.place.reading_passphrase()?)
+    }
+
+    /// The snapshots that a catalog lists, in its order.
+    async fn listed_by(&self, catalog: &Heartbeat) -> anyhow::Result<Vec<Listed>> {
+        let entries = self.place.mirror()?.entries(&catalog.timeline).await?;
+        // Listed again: a live cluster may have replaced a snapshot since.
+        let files = snapshots(&self.place.location).await?;
+        let present = catalog::snapshots(&entries).into_iter().filter_map(|(entry, snapshot)| {
+            let file = files.iter().find(|file| file.name == snapshot.name)?;
+            Some(Listed { created: entry.time, ..file.clone() })
+        });
+        Ok(present.collect())
     }
 }
 
@@ -216,14 +289,10 @@ pub(crate) async fn snapshots(location: &Location) -> anyhow::Result<Vec<Listed>
     Ok(files)
 }
 
-/// The time in a name of [`Manifest::file_name`].
-fn time_in_name(name: &str) -> Option<Timestamp> {
-    let time = DateTime::strptime("%Y%m%dT%H%M%SZ", name.rsplit('-').nth(1)?).ok()?;
-    TimeZone::UTC.to_timestamp(time).ok()
-}
-
 #[cfg(test)]
 mod tests {
+    use jiff::Timestamp;
+
     use super::*;
 
     #[tokio::test]

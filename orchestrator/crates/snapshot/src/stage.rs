@@ -4,6 +4,7 @@
 //! which keeps the former members out. Of the old machine's record only the address ranges are
 //! taken: certificates follow this machine's names at the next start.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -12,8 +13,9 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail, ensure};
 use jiff::Timestamp;
 
-use crate::changes;
+use crate::changes::{self, Wanted};
 use crate::contents::{self, NODE_NAME};
+use crate::inherit::{Cutoff, inherit};
 use crate::lost;
 use crate::restored_volumes::Volumes;
 use crate::settings::{self, Setting};
@@ -22,6 +24,7 @@ use api::kinds::CONFIG_MAP;
 use api::{Key, x509};
 use backup::archive;
 use backup::restored::Restored;
+use backup::settings::Values;
 use cluster_store::maintenance;
 use cluster_store::member_file::{MemberFile, MemberState};
 use cluster_store::secrets_encrypt::{self, key_file};
@@ -35,7 +38,6 @@ use pki::machine::Fingerprint;
 use store::backup::Point;
 use store::image::{self, Image};
 use store_client::{Range, Store};
-use volume_backup::Place;
 
 /// A week of writes at 1500 a second.
 const BUMP_MIN: i64 = 1_000_000_000;
@@ -55,8 +57,8 @@ pub(crate) struct Destination<'a> {
     /// The data directory.
     pub(crate) dir: &'a Path,
     pub(crate) settings: &'a Settings,
-    /// Where the backups of the volumes are.
-    pub(crate) volumes: Place,
+    /// The backup settings that replace those of the source.
+    pub(crate) backup_settings: Values,
     pub(crate) allow_unreadable_secrets: bool,
     pub(crate) machines: Machines<'a>,
 }
@@ -78,6 +80,16 @@ pub(crate) struct Staged {
     pub(crate) notes: Vec<String>,
     pub(crate) settings: Vec<Setting>,
     pub(crate) volumes: Volumes,
+    /// The restored cluster's backup settings.
+    pub(crate) backup_settings: Values,
+}
+
+/// The moment that the new store holds.
+struct Built {
+    revision: i64,
+    /// A file of `etcdctl` has none.
+    time: Option<Timestamp>,
+    is_from_changes: bool,
 }
 
 /// One restore under way.
@@ -101,47 +113,88 @@ impl Destination<'_> {
         source: &mut Source,
         staging: &Staging,
     ) -> anyhow::Result<Staged> {
-        let Source { snapshot, folder, timelines, changes } = source;
-        let is_archive = snapshot.manifest.is_some();
+        let is_archive = source.snapshot.manifest.is_some();
         ensure_replaceable(self.dir, if is_archive { &[STORE, PKI] } else { &[STORE] })?;
-        let (new, scratch) = (staging.dir(), staging.scratch());
-        snapshot.unpack(&scratch)?;
-        let image = scratch.join(archive::STORE);
-        let mut revision = revision_of(&image)?;
-        let mut time = snapshot.manifest.as_ref().map(archive::Manifest::created);
-        let ends = Vec::from_iter(changes::ends(timelines));
-        // Watchers may have seen every revision in the folder.
-        let seen = ends.iter().map(|end| end.revision).fold(revision, i64::max);
-        let wanted = changes.as_ref();
-        let wanted = wanted.filter(|it| !it.is_newest() || !is_after_all(revision, time, &ends));
-        if let Some(wanted) = wanted {
-            fs::remove_file(&image)?;
-            let identity = (&*cluster_token(), raised(seen, Timestamp::now()));
-            let point =
-                changes::restore(&folder.location, wanted, &new.join(STORE), identity).await?;
-            (revision, time) = (point.revision, Some(point.time));
-            make_only_master(&new, self.dir)?;
-        } else {
-            import(&image, &new, self.dir, seen)?;
-        }
+        let Built { revision, time, is_from_changes } = self.build_store(source, staging).await?;
+        let moment = time.unwrap_or_else(Timestamp::now);
+        let cutoff = match &source.snapshot.manifest {
+            _ if source.is_newest => Cutoff::Newest,
+            Some(manifest) if !is_from_changes => {
+                Cutoff::At { revision, time: moment, named: manifest.volumes.clone() }
+            }
+            _ => Cutoff::At { revision, time: moment, named: BTreeMap::new() },
+        };
 
-        let place = self.volumes.clone();
-        let with_changes = wanted.map(|_| &*folder);
-        let mut stage = Stage { to: self, new, scratch, snapshot, with_changes, time };
-        let inspected = maintenance::with_stopped_store(stage.new.join(STORE), async |store| {
+        let inspected = maintenance::with_stopped_store(staging.dir().join(STORE), async |store| {
+            let mut stage = Stage {
+                to: self,
+                new: staging.dir(),
+                scratch: staging.scratch(),
+                snapshot: &mut source.snapshot,
+                with_changes: is_from_changes.then_some(&source.folder),
+                time,
+            };
             let notes = Box::pin(stage.complete(store)).await?;
-            Ok((notes, Volumes::record(stage.record(), store, place, self.dir).await?))
+            let entries = Box::pin(inherit(store, source, &self.backup_settings)).await?;
+            let versions = cutoff.versions(entries.as_deref().unwrap_or_default());
+            let volumes = Volumes::record(
+                Restored { moment, versions },
+                entries,
+                store,
+                &source.volumes,
+                self.dir,
+            );
+            Ok((notes, Box::pin(volumes).await?, backup::settings::read(store).await?.0))
         });
-        let (mut notes, volumes) = Box::pin(inspected).await?;
+        let (mut notes, volumes, backup_settings) = Box::pin(inspected).await?;
         notes.extend(volumes.notes(matches!(self.machines, Machines::Lost { .. })).await);
-        let (moment, settings) = match (&stage.snapshot.manifest, time) {
+
+        let (moment, settings) = match (&source.snapshot.manifest, time) {
             (Some(manifest), Some(time)) => (
                 format!("the cluster of {} as of {time} (revision {revision})", manifest.node),
-                settings::read(&stage.scratch, self.settings)?,
+                settings::read(&staging.scratch(), self.settings)?,
             ),
             _ => (format!("the store at revision {revision}"), Vec::new()),
         };
-        Ok(Staged { moment, notes, settings, volumes })
+        Ok(Staged { moment, notes, settings, volumes, backup_settings })
+    }
+
+    /// Unpacks the snapshot, and makes the new store from it or from the changes.
+    async fn build_store(&self, source: &mut Source, staging: &Staging) -> anyhow::Result<Built> {
+        let new = staging.dir();
+        source.snapshot.unpack(&staging.scratch())?;
+        let image = staging.scratch().join(archive::STORE);
+        let revision = revision_of(&image)?;
+        let time = source.snapshot.manifest.as_ref().map(archive::Manifest::created);
+
+        // Watchers may have seen every revision in the folder.
+        let timelines = &source.timelines.changes;
+        let seen =
+            changes::ends(timelines, None).iter().map(|end| end.revision).fold(revision, i64::max);
+
+        // A catalog proves that snapshot and changes are of one cluster, so no clock has to.
+        let is_snapshot_newest = |wanted: &Wanted| match (&source.catalog, &wanted.timeline) {
+            (Some(_), own) => is_after_all(
+                revision,
+                Some(Timestamp::MAX),
+                &changes::ends(timelines, own.as_ref()),
+            ),
+            (None, None) => is_after_all(revision, time, &changes::ends(timelines, None)),
+            (None, Some(_)) => false,
+        };
+        let Some(wanted) =
+            source.changes.as_ref().filter(|it| !source.is_newest || !is_snapshot_newest(it))
+        else {
+            import(&image, &new, self.dir, seen)?;
+            return Ok(Built { revision, time, is_from_changes: false });
+        };
+
+        fs::remove_file(&image)?;
+        let identity = (&*cluster_token(), raised(seen, Timestamp::now()));
+        let point =
+            changes::restore(&source.folder.place, wanted, &new.join(STORE), identity).await?;
+        make_only_master(&new, self.dir)?;
+        Ok(Built { revision: point.revision, time: Some(point.time), is_from_changes: true })
     }
 }
 
@@ -180,15 +233,6 @@ impl Stage<'_> {
         Ok(notes)
     }
 
-    /// Which backups of the volumes belong to the moment.
-    fn record(&self) -> Restored {
-        let named = self.snapshot.manifest.as_ref().filter(|_| self.with_changes.is_none());
-        Restored {
-            moment: self.time.unwrap_or_else(Timestamp::now),
-            versions: named.map(|manifest| manifest.volumes.clone()).unwrap_or_default(),
-        }
-    }
-
     /// Goes back through the snapshots until one has the keys of the cluster in `store`. Newer ones
     /// may be of another, as when a new machine was started without a restore.
     async fn find_own_snapshot(&mut self, store: &Store, folder: &Folder) -> anyhow::Result<()> {
@@ -203,7 +247,7 @@ impl Stage<'_> {
                 return Ok(());
             }
             let Some(listed) = older.next() else {
-                let url = folder.location.url("");
+                let url = folder.place.url();
                 bail!("no snapshot in {url} has the keys of the cluster whose changes are there");
             };
             let opened = folder.open(&listed.name).await;

@@ -1,62 +1,99 @@
 //! `orchestrator snapshot verify`: a restore into a temporary folder, and a check of all that a
-//! restore of another moment would read.
+//! restore of another moment would read. It fails unless the workloads would come back.
 
-use std::io::Write as _;
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 
-use crate::Verify;
 use crate::changes::{self, Wanted};
-use crate::source::{Folder, Source};
+use crate::restored_volumes::Verdict;
+use crate::source::Source;
 use crate::stage::{Destination, Machines};
-use flags::snapshots::Settings;
+use crate::timelines::Timelines;
+use crate::{Verify, print};
+use backup::settings::Values;
+use flags::snapshots::{Settings, SnapshotFlags};
 use host::swap::Staging;
 use store::backup::Verified;
+use volume_backup::{KnownPlace, Place};
+
+/// Trials, each after the cluster has pruned what the one before was reading.
+const ATTEMPTS_MAX: usize = 3;
 
 pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
+    let data_dir = &args.data.data_dir;
+    let flags = SnapshotFlags::of_command(&args.places, data_dir)?;
+    let given = match &args.snapshot {
+        Some(given) => given.clone(),
+        None => flags.places.url(data_dir)?.into(),
+    };
+
+    // On a master, its own cluster is meant, whichever others have written to the place.
+    let known =
+        flags.places.location_at(&given).ok().and_then(|it| KnownPlace::at(data_dir, &it.url("")));
+    let timeline = args.timeline.clone().or_else(|| Some(known?.timeline));
+    let wanted = Wanted { timeline, ..Wanted::default() };
+
     // Not /tmp, which may be memory.
     let disk = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
-    let trial = tempfile::Builder::new().prefix("orchestrator-verify-").tempdir_in(&disk);
-    let trial = trial.with_context(|| format!("cannot write to {}", disk.display()))?;
-    let (places, data_dir) = (&args.places, &args.data.data_dir);
-    let wanted = Wanted { timeline: args.timeline.clone(), ..Wanted::default() };
-    let mut source = match &args.snapshot {
-        Some(given) => {
-            let found = Source::find(given, wanted, places, data_dir, trial.path()).await;
-            found.with_context(|| format!("cannot restore {}", given.display()))?
+    let mut attempts = 1..ATTEMPTS_MAX;
+    loop {
+        let trial = tempfile::Builder::new().prefix("orchestrator-verify-").tempdir_in(&disk);
+        let trial = trial.with_context(|| format!("cannot write to {}", disk.display()))?;
+        let found = Source::find(&given, wanted.clone(), &flags, data_dir, trial.path()).await;
+        let mut source = found.with_context(|| format!("cannot restore {}", given.display()))?;
+
+        let verified = Box::pin(verify(&mut source, trial.path())).await;
+        if verified.is_ok()
+            || attempts.next().is_none()
+            || !was_pruned(&source.volumes, &source.timelines.listed).await
+        {
+            return verified;
         }
-        None => {
-            let folder = Folder::read(places.location(data_dir)?, trial.path()).await?;
-            Source::in_folder(folder, wanted).await?
-        }
-    };
-    if source.changes.is_some() {
-        let verified =
-            changes::verify(&source.folder.location, args.timeline.as_deref(), trial.path());
-        let Verified { timeline, snapshots, gaps, newest, .. } = verified.await?;
-        let counts = format!("snapshots: {snapshots}, gaps: {gaps}");
-        print("ok", "changes", &format!("timeline {timeline} up to {} ({counts})", newest.time))?;
+        print("The cluster has pruned meanwhile, so the trial begins again.")?;
     }
+}
+
+async fn verify(source: &mut Source, trial: &Path) -> anyhow::Result<()> {
+    if let Some(wanted) = &source.changes {
+        let verified = changes::verify(&source.folder.place, wanted.timeline.as_deref(), trial);
+        let Verified { timeline, snapshots, gaps, newest, .. } = verified.await?;
+        let timeline = source.catalog.as_ref().unwrap_or(&timeline);
+        let counts = format!("snapshots: {snapshots}, gaps: {gaps}");
+        line("ok", "changes", &format!("timeline {timeline} up to {} ({counts})", newest.time))?;
+    }
+
     let destination = Destination {
-        dir: trial.path(),
+        dir: trial,
         settings: &Settings { private_registry: None, config: Default::default() },
-        volumes: source.volume_place(places, data_dir)?,
+        backup_settings: Values::new(),
         allow_unreadable_secrets: false,
         machines: Machines::MayReturn,
     };
-    let staging = Staging::new(trial.path())?;
-    let staged = Box::pin(destination.stage(&mut source, &staging)).await;
+    let staging = Staging::new(trial)?;
+    let staged = Box::pin(destination.stage(source, &staging)).await;
     let staged = staged.context("a trial restore has failed")?;
-    print("ok", "snapshot", &source.snapshot.location)?;
-    print("ok", "restore", &staged.moment)?;
-    for (has_backup, text) in Box::pin(staged.volumes.verify()).await? {
-        print(if has_backup { "ok" } else { "warning" }, "volume", &text)?;
+    line("ok", "snapshot", &source.snapshot.location)?;
+    line("ok", "restore", &staged.moment)?;
+
+    let mut failures = Vec::new();
+    for (subject, verdict) in Box::pin(staged.volumes.verify()).await? {
+        match verdict {
+            Verdict::Ok(text) => line("ok", subject, &text)?,
+            Verdict::Warning(text) => line("warning", subject, &text)?,
+            Verdict::Failed(text) => failures.push(text),
+        }
     }
+    ensure!(failures.is_empty(), "the backup is not whole:\n{}", failures.join("\n"));
     Ok(())
 }
 
-fn print(verdict: &str, subject: &str, text: &str) -> anyhow::Result<()> {
-    let text = base::text::printable_lines(text);
-    Ok(writeln!(std::io::stdout(), "{verdict:<9}{subject:<10}{text}")?)
+/// Whether some of what was `listed` in the place has expired since.
+async fn was_pruned(place: &Place, listed: &BTreeSet<String>) -> bool {
+    Timelines::read(place).await.is_ok_and(|now| !now.listed.is_superset(listed))
+}
+
+fn line(verdict: &str, subject: &str, text: &str) -> anyhow::Result<()> {
+    print(&format!("{verdict:<9}{subject:<10}{text}"))
 }

@@ -1,26 +1,50 @@
-//! The metrics of backups. They are read from the volumes, so every master has them, whichever
+//! The metrics of backups. They are read from the store, so every master has them, whichever
 //! process has made the backup.
 
 use std::sync::OnceLock;
 
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
+use crate::coverage::{Finding, Health, Subject};
 use crate::volume::{FAILURE, LAST_BACKUP};
 use controller_runtime::view::PersistentVolume;
 use controller_runtime::{Cache, Context};
 use metrics::{Collect, Page};
 
 #[derive(Default)]
-struct Gauges(OnceLock<Cache<PersistentVolume>>);
+struct Gauges {
+    volumes: OnceLock<Cache<PersistentVolume>>,
+    findings: Mutex<Vec<Finding>>,
+}
 
-/// Adds them to the metrics of `context`.
-pub fn export_metrics(context: &Context) {
-    context.metrics().get::<Gauges>().0.get_or_init(|| context.separate().caches.get());
+/// Adds the gauges to the metrics of `context`, and updates them with what `status` would show.
+pub fn export_metrics(context: &Context, findings: Vec<Finding>) {
+    let gauges = context.metrics().get::<Gauges>();
+    if !findings.is_empty() {
+        gauges.volumes.get_or_init(|| context.separate().caches.get());
+    }
+    *gauges.findings.lock() = findings;
 }
 
 impl Collect for Gauges {
     fn collect(&self, page: &mut Page) {
-        for volume in self.0.get().map(Cache::list).unwrap_or_default() {
+        let findings = self.findings.lock();
+        if findings.is_empty() {
+            return;
+        }
+        for subject in [Subject::Objects, Subject::Volumes, Subject::Images] {
+            let problems =
+                findings.iter().filter(|it| it.subject == subject && it.health == Health::Problem);
+            page.sample(
+                "orchestrator_backup_problems",
+                "Backups that fail or are overdue, as `orchestrator status` lists them",
+                &[("subject", subject.name())],
+                problems.count() as f64,
+            );
+        }
+
+        for volume in self.volumes.get().map(Cache::list).unwrap_or_default() {
             let last =
                 volume.meta.annotation(LAST_BACKUP).and_then(|it| it.parse::<Timestamp>().ok());
             let has_failed = volume.meta.annotation(FAILURE).is_some();

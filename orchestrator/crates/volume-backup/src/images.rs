@@ -1,106 +1,140 @@
-//! The content of pushed images, which is backed up with each snapshot and comes back after a restore.
+//! The content of pushed images, which is backed up as one more repository.
 //!
-//! The registry serves any file in its folder `blobs`. So a version is restored beside that, and its
-//! files are moved in when they are whole. A mark outlives the process until that is done.
+//! The store's records say which blobs the cluster needs. A blob is named by its digest, so any
+//! version that has one has the right one, whichever moment the cluster was restored to.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use anyhow::Context as _;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
 
-use crate::Place;
-use backup::restored::Restored;
-use registry::key::IMAGES_IN_USE;
-use store_client::Store;
-use volume_files::{DirectorySink, Reserve};
+use crate::Sources;
+use backup::catalog::{self, IMAGES};
+use backup::records;
+use registry::key::{self, IMAGE_BLOBS, IMAGE_MANIFESTS, IMAGE_RECORDS};
+use restic::Restore;
+use store_client::{Range, Store};
+use volume_files::{ChunkId, Digest, Kind, Source as _};
 
-/// The name of their repository, also among the volumes of a snapshot.
-pub const REPOSITORY: &str = "pushed-images";
-const MARK: &str = "restore.json";
-const STAGING: &str = "restoring";
+/// Chunks that a restore holds in memory.
+const CHUNKS_AT_ONCE: usize = 8;
 
-#[derive(Serialize, Deserialize)]
-struct Mark {
-    /// The one that the snapshot names.
-    version: Option<String>,
-    /// What the cluster was restored to, in seconds since 1970.
-    moment: i64,
+/// The layers and manifests of pushed images: the path `ALGORITHM/HEX` of each, with a repository
+/// that needs it.
+#[derive(Debug, Clone, Default)]
+pub struct Blobs(pub(crate) BTreeMap<String, String>);
+
+impl Blobs {
+    /// All that the store has a record of.
+    #[tasks::boxed]
+    pub async fn recorded(store: &Store) -> anyhow::Result<Self> {
+        let range = Range { keys_only: true, ..Range::prefix(IMAGE_RECORDS) };
+        let blobs = records::read_all(store, range).await?.into_iter().filter_map(|record| {
+            let (namespace, _) = key::parse_images_of(&record.key)?;
+            let (repository, table, digest) = key::parse_image_record(&record.key)?;
+            let has_content = [IMAGE_BLOBS, IMAGE_MANIFESTS].contains(&table);
+            has_content.then(|| (digest.replace(':', "/"), format!("{namespace}/{repository}")))
+        });
+        Ok(Self(blobs.collect()))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The images that need these blobs, for a message.
+    pub fn images(&self) -> String {
+        Vec::from_iter(BTreeSet::from_iter(self.0.values().map(String::as_str))).join(", ")
+    }
+
+    /// Removes the blobs that a version has.
+    pub async fn remove_those_in(&mut self, version: &mut Restore) -> anyhow::Result<()> {
+        for file in version.list().await?.entries() {
+            self.0.remove(&*String::from_utf8_lossy(&file.path));
+        }
+        Ok(())
+    }
+
+    /// Identifies this set of blobs.
+    pub(crate) fn digest(&self) -> String {
+        hex::encode(Digest::of(String::from_iter(self.0.keys().cloned()).as_bytes()).0)
+    }
+
+    /// Splits them into those that the registry's `folder` has, and those that it lacks.
+    pub(crate) async fn partition(self, folder: &Path) -> anyhow::Result<(Self, Self)> {
+        let folder = blobs_in(folder);
+        let split = move || self.0.into_iter().partition(|(path, _)| folder.join(path).exists());
+        let (present, lacking) = tokio::task::spawn_blocking(split).await?;
+        Ok((Self(present), Self(lacking)))
+    }
 }
 
-pub(crate) fn blobs(folder: &Path) -> PathBuf {
+pub(crate) fn blobs_in(folder: &Path) -> PathBuf {
     folder.join("blobs")
 }
 
-/// Whether the folder has content, and is not waiting for more.
-pub(crate) async fn are_in(folder: &Path) -> bool {
-    let exists = |path: PathBuf| async { tokio::fs::try_exists(path).await.unwrap_or(true) };
-    exists(blobs(folder)).await && !exists(folder.join(MARK)).await
-}
-
-/// Marks the folder if the cluster has just been restored and has images. Returns whether it is
-/// marked, now or from before.
+/// Fetches the recorded blobs that the registry's `folder` lacks, from the newest version that has
+/// each. Returns those that no version has.
 #[tasks::boxed]
-pub async fn mark_if_restored(folder: &Path, store: &Store) -> anyhow::Result<bool> {
-    let path = folder.join(MARK);
-    if let Some(mut restored) = Restored::read(store).await?
-        && store.get(IMAGES_IN_USE).await?.is_some()
-    {
-        let version = restored.versions.remove(REPOSITORY);
-        let text = serde_json::to_vec(&Mark { version, moment: restored.moment.as_second() })?;
-        let written = base::file::create_dir_synced(folder, 0o700)
-            .and_then(|()| base::file::write_atomic(&path, &text, 0o600));
-        written.with_context(|| format!("cannot write {}", path.display()))?;
+pub async fn restore(sources: &Sources, folder: &Path, spare_bytes: u64) -> anyhow::Result<Blobs> {
+    let (_, mut lacking) = Blobs::recorded(&sources.store).await?.partition(folder).await?;
+    if lacking.is_empty() {
+        return Ok(lacking);
     }
-    Ok(path.exists())
+
+    let entries = sources.entries().await?;
+    let mut failure = None;
+    for (_, files) in catalog::versions(&entries).rev().filter(|(_, it)| it.volume == IMAGES) {
+        let fetch = async {
+            let mut version = sources.read(&files.repository, &files.id).await?;
+            let fetched = fetch(&mut version, &mut lacking, &blobs_in(folder), spare_bytes).await;
+            version.close().await;
+            fetched
+        };
+        // An older version may have the same blobs undamaged.
+        let fetched = fetch.await;
+        failure = failure.or_else(|| fetched.err());
+        if lacking.is_empty() {
+            logging::info!("restored the pushed images");
+            return Ok(lacking);
+        }
+    }
+    failure.map_or(Ok(lacking), Err)
 }
 
-/// Adds the content that the mark asks for to the folder, and removes the mark.
-#[tasks::boxed]
-pub async fn restore(
+/// The registry serves any file with the name of a digest, so each appears only when it is whole.
+async fn fetch(
+    version: &mut Restore,
+    lacking: &mut Blobs,
     folder: &Path,
-    place: &Place,
-    store: &Store,
     spare_bytes: u64,
 ) -> anyhow::Result<()> {
-    let Mark { version, moment } =
-        serde_json::from_slice(&tokio::fs::read(folder.join(MARK)).await?)?;
-    let repositories = place.open(store).await?;
-    let versions = repositories.versions(REPOSITORY).await?;
-    let named = versions.iter().find(|it| Some(&it.id) == version.as_ref());
-    // A later version has most of what was there at that moment, and content cannot be wrong.
-    let after = versions.iter().find(|it| it.time.as_second() >= moment);
-    let staging = folder.join(STAGING);
-    tokio::fs::create_dir_all(&staging).await?;
-    if let Some(version) = named.or(after).or_else(|| versions.last()) {
-        let reserve =
-            Reserve { disk: Some(folder.to_owned()), bytes: spare_bytes, ..Reserve::default() };
-        let mut sink = DirectorySink::open(&staging, reserve).await?;
-        let mut source = repositories.read(REPOSITORY, &version.id).await?;
-        let copied = volume_files::copy(&mut source, &mut sink, &|_| ()).await;
-        source.close().await;
-        let bytes = base::size::binary(copied?.bytes);
-        logging::info!(version = version.short_id(), bytes, "restored the pushed images");
-    } else {
-        let moment = Timestamp::from_second(moment)?;
-        logging::warn!(%moment, "{} has no backup of the pushed images", place.url());
-    }
-    let folder = folder.to_owned();
-    Ok(tokio::task::spawn_blocking(move || move_in(&folder)).await??)
-}
-
-fn move_in(folder: &Path) -> io::Result<()> {
-    for algorithm in fs::read_dir(folder.join(STAGING))? {
-        let algorithm = algorithm?;
-        let target = blobs(folder).join(algorithm.file_name());
-        base::file::create_dir_synced(&target, 0o700)?;
-        for blob in fs::read_dir(algorithm.path())? {
-            let blob = blob?;
-            fs::rename(blob.path(), target.join(blob.file_name()))?;
+    let listing = version.list().await?;
+    for (entry, file) in (0..).zip(listing.entries()) {
+        let name = String::from_utf8_lossy(&file.path);
+        let Kind::File { size, chunks } = &file.kind else { continue };
+        if !lacking.0.contains_key(&*name) {
+            continue;
         }
-        fs::File::open(target)?.sync_all()?;
+
+        let path = folder.join(&*name);
+        let unwritable = || format!("cannot write {}", path.display());
+        bucket::folder::remove_abandoned(path.parent().unwrap_or(folder));
+        let mut blob = bucket::folder::begin(&path, *size, spare_bytes).with_context(unwritable)?;
+        let ids = Vec::from_iter((0..).zip(chunks).map(|(index, _)| ChunkId { entry, index }));
+        for batch in ids.chunks(CHUNKS_AT_ONCE) {
+            let chunks = version.read(batch).await?;
+            let append = move || {
+                chunks
+                    .iter()
+                    .try_for_each(|chunk| blob.file().write_all(&chunk.data))
+                    .map(|()| blob)
+            };
+            blob = tokio::task::spawn_blocking(append).await?.with_context(unwritable)?;
+        }
+        tokio::task::spawn_blocking(move || blob.commit()).await?.with_context(unwritable)?;
+        lacking.0.remove(&*name);
     }
-    fs::remove_dir_all(folder.join(STAGING))?;
-    fs::remove_file(folder.join(MARK))
+    Ok(())
 }

@@ -10,15 +10,15 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, ensure};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
+use crate::Refused;
 use bucket::Location;
 use registry::key::VOLUME_BACKUP_SECRET;
 use store_client::{Range, Store, Txn};
 
-const FLAG: &str = "--volume-backup-passphrase-file";
 const CHECK_FILE: &str = "passphrase.json";
 /// 32 MiB, as restic's default.
 const SCRYPT_COST: u32 = 1 << 15;
@@ -37,8 +37,9 @@ pub(crate) async fn secret(store: &Store) -> anyhow::Result<Vec<u8>> {
 
 /// The content of the file, without the line break at its end.
 pub(crate) fn read_passphrase(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let text = std::fs::read(path).with_context(|| format!("{FLAG} {}", path.display()))?;
-    ensure!(!text.trim_ascii_end().is_empty(), "{FLAG} {} is empty", path.display());
+    let text = std::fs::read(path)
+        .with_context(|| format!("cannot read the passphrase {}", path.display()))?;
+    ensure!(!text.trim_ascii_end().is_empty(), "the passphrase {} is empty", path.display());
     Ok(text.trim_ascii_end().to_vec())
 }
 
@@ -46,29 +47,41 @@ fn derive(key: &[u8], label: &str) -> String {
     hex::encode(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), label.as_bytes()))
 }
 
+/// The name of the cluster's own folder, which keeps clusters apart that share a place.
+pub(crate) fn cluster_id(secret: &[u8]) -> String {
+    derive(secret, "cluster")[..16].to_owned()
+}
+
+/// The file by which a wrong passphrase is noticed before anything is written with it.
 #[derive(Serialize, Deserialize)]
-struct Check {
-    has_passphrase: bool,
+pub(crate) struct Check {
+    pub(crate) has_passphrase: bool,
     check: String,
+}
+
+impl Check {
+    /// `None` if the cluster has used no key in this place yet.
+    pub(crate) async fn read(cluster: &Location) -> anyhow::Result<Option<Self>> {
+        let Some(text) = cluster.get(CHECK_FILE).await? else { return Ok(None) };
+        let damaged = || format!("{} is damaged; delete it", cluster.url(CHECK_FILE));
+        serde_json::from_slice(&text).with_context(damaged)
+    }
 }
 
 #[derive(Clone)]
 pub(crate) struct Keys {
-    /// Keeps clusters apart that share a place.
-    pub(crate) cluster_id: String,
     root: Vec<u8>,
     has_passphrase: bool,
 }
 
 impl Keys {
     /// Blocks, if there is a passphrase.
-    pub(crate) fn new(secret: &[u8], passphrase_file: Option<&Path>) -> anyhow::Result<Self> {
-        let root = match passphrase_file {
-            Some(path) => restic::stretch(&read_passphrase(path)?, secret, SCRYPT_COST)?.to_vec(),
+    pub(crate) fn new(secret: &[u8], passphrase: Option<&[u8]>) -> anyhow::Result<Self> {
+        let root = match passphrase {
+            Some(passphrase) => restic::stretch(passphrase, secret, SCRYPT_COST)?.to_vec(),
             None => secret.to_vec(),
         };
-        let cluster_id = derive(secret, "cluster")[..16].to_owned();
-        Ok(Self { cluster_id, root, has_passphrase: passphrase_file.is_some() })
+        Ok(Self { root, has_passphrase: passphrase.is_some() })
     }
 
     pub(crate) fn password(&self, repository: &str) -> String {
@@ -79,21 +92,21 @@ impl Keys {
         Check { has_passphrase: self.has_passphrase, check: derive(&self.root, "check") }
     }
 
-    /// Fails unless the passphrase is the one that the cluster's folder was begun with. Returns
-    /// whether it was begun.
-    pub(crate) async fn verify(&self, cluster: &Location, place: &str) -> anyhow::Result<bool> {
-        let Some(text) = cluster.get(CHECK_FILE).await? else { return Ok(false) };
-        let stored: Check = serde_json::from_slice(&text)
-            .with_context(|| format!("{} is damaged; delete it", cluster.url(CHECK_FILE)))?;
-        match (stored.has_passphrase, self.has_passphrase) {
-            _ if stored.check == self.check().check => Ok(true),
-            (true, true) => bail!("the backups in {place} have another passphrase than {FLAG}"),
-            (true, false) => bail!("the backups in {place} have a passphrase; give {FLAG}"),
-            (false, _) => bail!(
-                "the backups in {place} have no passphrase; leave out {FLAG}, or begin anew in \
-                 another folder"
-            ),
-        }
+    /// Fails unless the passphrase is the one that the cluster's folder was begun with.
+    pub(crate) fn verify(&self, stored: &Check, place: &str) -> Result<(), Refused> {
+        let problem = match (stored.has_passphrase, self.has_passphrase) {
+            _ if stored.check == self.check().check => return Ok(()),
+            (true, true) => "have another passphrase than this machine's file",
+            (true, false) => {
+                "have a passphrase; give it with --backup-passphrase-file or \
+                 --volume-backup-passphrase-file"
+            }
+            (false, _) => {
+                "have no passphrase; to have one, name a new folder with --backup-url, or else \
+                 give --backup-passphrase-file none"
+            }
+        };
+        Err(Refused(format!("the backups in {place} {problem}")))
     }
 
     /// Begins the cluster's folder.
@@ -109,7 +122,8 @@ mod tests {
     fn keys(passphrase: Option<&str>) -> anyhow::Result<Keys> {
         let file = tempfile::NamedTempFile::new()?;
         std::fs::write(&file, passphrase.unwrap_or_default())?;
-        Keys::new(b"secret", passphrase.map(|_| file.path()))
+        let read = passphrase.map(|_| read_passphrase(file.path())).transpose()?;
+        Keys::new(b"secret", read.as_deref())
     }
 
     /// The values are those of Python's `hmac` and `hashlib.scrypt`. They must never change.
@@ -124,7 +138,7 @@ mod tests {
             mixed.password("pvc-1"),
             "23bb56b756a3b6fdcdbd82dd5a868bd60a7c04de80d6b85c5b84bbcec97db636"
         );
-        assert_eq!([plain.cluster_id, mixed.cluster_id], ["0fd5900d4e54ccac"; 2]);
+        assert_eq!(cluster_id(b"secret"), "0fd5900d4e54ccac");
         assert!(keys(Some("\n")).is_err_and(|error| error.to_string().ends_with("is empty")));
         Ok(())
     }
@@ -139,10 +153,11 @@ mod tests {
         ] {
             let dir = tempfile::tempdir()?;
             let cluster = Location::folder(dir.path());
-            assert!(!first.verify(&cluster, "here").await?);
+            assert!(Check::read(&cluster).await?.is_none());
             first.record(&cluster).await?;
-            assert!(first.verify(&cluster, "here").await?);
-            let error = then.verify(&cluster, "here").await.expect_err("it differs").to_string();
+            let stored = Check::read(&cluster).await?.expect("it was recorded");
+            first.verify(&stored, "here")?;
+            let error = then.verify(&stored, "here").expect_err("it differs").to_string();
             assert!(error.contains(expected), "{error}");
         }
         Ok(())

@@ -1,35 +1,87 @@
-//! Backups of the volumes of the default class. For users there is `docs/volume-backups.md`.
+//! Backups of volumes and pushed images, and the upkeep of the [catalog](backup::catalog) that lists
+//! them. For users there is `docs/backups.md`.
 //!
-//! ```text
-//! PLACE/volumes/
-//!   pvc-UID/                        a repository in restic's format, for each volume
-//!   clusters/ID/passphrase.json     by which a wrong passphrase is noticed
-//!   clusters/ID/pins/HASH           the versions that one snapshot names
-//! ```
-//!
-//! A master pulls each volume from its node, and encrypts it. Masters take turns by a `lock` in the
-//! store, which they hold from the first backup until the snapshot is pinned, and while they prune.
+//! A master pulls each volume from its node, and encrypts it into a restic repository of the
+//! cluster's timeline. Each repository has a lock of its own in the store, so one volume holds up
+//! no other, and any master may do what is due.
 //!
 //! | module | job |
 //! |---|---|
-//! | [`volume`] | which volumes are backed up, and what is recorded on them |
+//! | [`volume`], [`images`] | what is backed up |
 //! | `place`, `keys` | where the repositories are, and their passwords |
-//! | `run` | makes backups |
-//! | [`images`] | the content of pushed images, as one more repository |
-//! | `retention`, `prune` | decides which versions stay, and deletes the others |
-//! | `gauges` | metrics |
+//! | `open`, `unlisted` | opens the timeline; takes over the backups of version 0.2.0 |
+//! | `facts`, [`coverage`], `gauges` | what is saved, for `status` and the metrics |
+//! | `plan`, `scheduler`, `save` | decides what is due, and saves it |
+//! | `prune`, `audit` | deletes what has expired; notices what has vanished |
+//! | `sources` | finds and reads versions for a restore |
 
 pub mod volume;
+pub mod images;
 mod place;
 mod keys;
 mod lock;
-mod run;
-pub mod images;
-mod retention;
-mod prune;
+mod open;
+mod unlisted;
+mod facts;
+pub mod coverage;
 mod gauges;
+mod plan;
+mod scheduler;
+mod save;
+mod prune;
+mod audit;
+mod sources;
+#[cfg(test)]
+mod tests;
 
+use std::path::PathBuf;
+
+pub use self::facts::{Facts, Report, volumes};
 pub use self::gauges::export_metrics;
-pub use self::place::{Place, Repositories};
-pub use self::run::{Backups, Outcome, Run};
-pub use restic::{Damaged, Report, Restore, Version};
+pub use self::lock::{Lock, release_locks};
+pub use self::open::KnownPlace;
+pub use self::place::{Place, Protection, Repositories};
+pub use self::save::Saved;
+pub use self::scheduler::Scheduler;
+pub use self::sources::Sources;
+use api::schedule::Schedule;
+use backup::catalog::retention::Retention;
+use registry::Registry;
+pub use restic::{Damaged, Locked, Repository};
+use volume_client::Nodes;
+
+/// The backups of one master in one place.
+#[derive(Clone)]
+pub struct Backups {
+    pub place: Place,
+    pub policy: Policy,
+    /// The master's name.
+    pub master: String,
+    pub data_dir: PathBuf,
+    /// The master's own folder of snapshots, which may be the place.
+    pub snapshot_folder: PathBuf,
+    pub images_folder: PathBuf,
+    /// The bytes that must stay free on the disk of `snapshot_folder`.
+    pub spare_bytes: u64,
+    /// Source of the PersistentVolumes and their claims, and the way to the store.
+    pub registry: Registry,
+    /// Writes Events and annotations, and reaches the nodes. `None` while `up` is stopped.
+    pub running: Option<(controller_runtime::Context, Nodes)>,
+}
+
+/// What the cluster's settings ask for.
+#[derive(Debug, Clone)]
+pub struct Policy {
+    /// Whether each change of the store is saved.
+    pub is_continuous: bool,
+    /// Whether volumes and images are saved.
+    pub has_volumes: bool,
+    pub snapshot_schedule: Option<Schedule>,
+    pub volume_schedule: Option<Schedule>,
+    pub retention: Retention,
+}
+
+/// Nothing may be written to the place until the operator has acted.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Refused(String);

@@ -1,167 +1,198 @@
-//! Where a master keeps the repositories, and how they are opened.
+//! A backup place, and how its repositories are opened.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 
-use crate::keys::{self, Keys};
-use crate::volume::claim_of;
+use crate::Refused;
+use crate::keys::{self, Check, Keys};
+use backup::catalog::Mirror;
 use bucket::Location;
-use restic::{Repository, Restore, Version, WrongPassword};
+use bucket::encryption::Passphrase;
+use restic::{Repository, WrongPassword};
 use store_client::Store;
 
-const VOLUMES: &str = "volumes";
-const CLUSTERS: &str = "clusters";
+/// The folder of the repositories, in a timeline or, for version 0.2.0, in the place itself.
+pub(crate) const VOLUMES: &str = "volumes";
+pub(crate) const CLUSTERS: &str = "clusters";
 
-/// The folder or bucket of the snapshots, as the place of the volumes too.
-#[derive(Debug, Clone)]
+/// What the cluster's passphrase encrypts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    Nothing,
+    /// Volumes and images, but not the snapshots and changes.
+    Volumes,
+    Everything,
+}
+
+/// The cluster's secret and the passphrase.
+type KeyInputs = (Vec<u8>, Option<Vec<u8>>);
+
+/// A folder or bucket with backups. The snapshots lie directly in it. Cheap to clone.
+#[derive(Clone)]
 pub struct Place {
-    /// The snapshots lie directly in it.
     pub location: Location,
+    pub protection: Protection,
     /// Read at each use.
-    pub passphrase_file: Option<PathBuf>,
+    passphrase_file: Option<PathBuf>,
+    /// The keys that were derived last, since scrypt is slow on purpose.
+    derived: Arc<Mutex<Option<(KeyInputs, Keys)>>>,
 }
 
 impl Place {
-    /// Fails if the passphrase cannot be read.
-    pub fn check(&self) -> anyhow::Result<()> {
-        self.passphrase_file.iter().try_for_each(|path| keys::read_passphrase(path).map(drop))
+    pub fn new(
+        location: Location,
+        protection: Protection,
+        passphrase_file: Option<PathBuf>,
+    ) -> Self {
+        Self { location, protection, passphrase_file, derived: Arc::default() }
     }
 
-    /// The path or URL of the repositories' folder.
+    /// Its path or URL.
     pub fn url(&self) -> String {
-        self.location.url(VOLUMES)
+        self.location.url("")
     }
 
-    /// Derives the passwords, and checks the passphrase.
+    /// The passphrase that decrypts snapshots, changes and catalog, if this machine has one.
+    pub fn reading_passphrase(&self) -> anyhow::Result<Option<Passphrase>> {
+        match self.passphrase_file.as_deref().map(Passphrase::read).transpose() {
+            Err(_) if self.protection != Protection::Everything => Ok(None),
+            passphrase => passphrase,
+        }
+    }
+
+    /// The passphrase that must encrypt snapshots, changes and catalog, if the cluster has one.
+    pub fn writing_passphrase(&self) -> anyhow::Result<Option<Passphrase>> {
+        if self.protection != Protection::Everything {
+            return Ok(None);
+        }
+        self.ensure_has_passphrase()?;
+        self.reading_passphrase()
+    }
+
+    /// The catalogs in the place, for reading.
+    pub fn mirror(&self) -> anyhow::Result<Mirror> {
+        Ok(Mirror::new(&self.location, self.reading_passphrase()?))
+    }
+
+    /// The repositories of the cluster in `store`, for reading. A surplus passphrase is ignored, as
+    /// it may be meant for the place of the new backups.
     #[tasks::boxed]
-    pub async fn open(&self, store: &Store) -> anyhow::Result<Repositories> {
-        self.open_with(keys::secret(store).await?).await
+    pub async fn repositories(&self, store: &Store) -> anyhow::Result<Repositories> {
+        let check = Check::read(&self.cluster_folder(store).await?).await?;
+        let has_passphrase = check.as_ref().is_none_or(|check| check.has_passphrase);
+        let keys = self.keys(store, has_passphrase).await?;
+        if let Some(check) = check {
+            keys.verify(&check, &self.url())?;
+        }
+        Ok(Repositories { place: self.location.clone(), keys })
     }
 
-    pub(crate) async fn open_with(&self, secret: Vec<u8>) -> anyhow::Result<Repositories> {
-        let file = self.passphrase_file.clone();
-        let keys =
-            tokio::task::spawn_blocking(move || Keys::new(&secret, file.as_deref())).await??;
-        let volumes = self.location.below(VOLUMES);
-        let cluster = volumes.below(CLUSTERS).below(&keys.cluster_id);
-        let is_begun = keys.verify(&cluster, &self.url()).await?;
-        Ok(Repositories { volumes, cluster, keys, is_begun })
+    /// The same for writing. The first call settles the passphrase of the cluster in this place.
+    #[tasks::boxed]
+    pub(crate) async fn writable_repositories(
+        &self,
+        store: &Store,
+    ) -> anyhow::Result<Repositories> {
+        self.ensure_has_passphrase()?;
+        let cluster = self.cluster_folder(store).await?;
+        let keys = self.keys(store, self.protection != Protection::Nothing).await?;
+        match Check::read(&cluster).await? {
+            Some(check) => keys.verify(&check, &self.url())?,
+            None => keys.record(&cluster).await?,
+        }
+        Ok(Repositories { place: self.location.clone(), keys })
+    }
+
+    /// The folder that all timelines of the cluster in `store` share.
+    pub(crate) async fn cluster_folder(&self, store: &Store) -> anyhow::Result<Location> {
+        let cluster_id = keys::cluster_id(&keys::secret(store).await?);
+        Ok(self.location.below(VOLUMES).below(CLUSTERS).below(&cluster_id))
+    }
+
+    fn ensure_has_passphrase(&self) -> Result<(), Refused> {
+        let flag = match (self.protection, &self.passphrase_file) {
+            (Protection::Nothing, _) | (_, Some(_)) => return Ok(()),
+            (Protection::Volumes, None) => "--volume-backup-passphrase-file",
+            (Protection::Everything, None) => "--backup-passphrase-file",
+        };
+        Err(Refused(format!(
+            "the cluster's backups have a passphrase; start this master with {flag}"
+        )))
+    }
+
+    async fn keys(&self, store: &Store, with_passphrase: bool) -> anyhow::Result<Keys> {
+        let secret = keys::secret(store).await?;
+        let file = if with_passphrase { self.passphrase_file.clone() } else { None };
+        let derived = Arc::clone(&self.derived);
+        let derive = move || {
+            let inputs = (secret, file.as_deref().map(keys::read_passphrase).transpose()?);
+            match &mut *derived.lock() {
+                Some((known, keys)) if *known == inputs => Ok(keys.clone()),
+                stale => {
+                    let keys = Keys::new(&inputs.0, inputs.1.as_deref())?;
+                    *stale = Some((inputs, keys.clone()));
+                    Ok(keys)
+                }
+            }
+        };
+        tokio::task::spawn_blocking(derive).await?
     }
 }
 
-/// The repositories of one cluster in a place. Each has the name of its PersistentVolume.
+/// The repositories of one cluster in a place. Each is named by its folder there, which ends with
+/// the name of its PersistentVolume.
 #[derive(Clone)]
 pub struct Repositories {
-    volumes: Location,
-    /// The cluster's own files.
-    pub(crate) cluster: Location,
+    place: Location,
     keys: Keys,
-    is_begun: bool,
 }
 
 impl Repositories {
     /// The password with which restic opens a repository.
-    pub fn password(&self, name: &str) -> String {
-        self.keys.password(name)
+    pub fn password(&self, folder: &str) -> String {
+        self.keys.password(volume_of(folder))
     }
 
     /// Where a repository is, or would be.
-    pub fn location(&self, name: &str) -> Location {
-        self.volumes.below(name)
+    pub fn location(&self, folder: &str) -> Location {
+        self.place.below(folder)
     }
 
     /// A repository; `None` if there is none.
     #[tasks::boxed]
-    pub async fn open(&self, name: &str) -> anyhow::Result<Option<Repository>> {
-        Repository::open(self.location(name), &self.password(name)).await.map_err(explain)
+    pub async fn find(&self, folder: &str) -> anyhow::Result<Option<Repository>> {
+        Repository::open(self.location(folder), &self.password(folder)).await.map_err(explain)
     }
 
-    /// A repository for a backup, which leaves `spare_bytes` free on its disk.
-    pub(crate) async fn create(
-        &mut self,
-        name: &str,
-        spare_bytes: u64,
-    ) -> anyhow::Result<Repository> {
-        let location = self.location(name).leaving_free(spare_bytes);
-        // An existing repository proves the passphrase before that is recorded.
-        if !self.is_begun {
-            self.open(name).await?;
-            self.keys.record(&self.cluster).await?;
-            self.is_begun = true;
-        }
-        Repository::open_or_create(location, &self.password(name)).await.map_err(explain)
+    /// A repository that the catalog lists.
+    pub async fn open(&self, folder: &str) -> anyhow::Result<Repository> {
+        self.find(folder).await?.with_context(|| format!("{} is missing", self.place.url(folder)))
     }
 
-    /// The names of all repositories in the place, none of which is opened.
-    #[tasks::boxed]
-    pub async fn folders(&self) -> anyhow::Result<Vec<String>> {
-        self.volumes.folders().await
+    /// Refuses writes after which the disk would have less than `spare_bytes` free.
+    pub(crate) fn leaving_free(self, spare_bytes: u64) -> Self {
+        Self { place: self.place.leaving_free(spare_bytes), ..self }
     }
 
-    /// The names of the repositories, without those of other clusters.
-    #[tasks::boxed]
-    pub async fn names(&self) -> anyhow::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for name in self.volumes.folders().await?.into_iter().filter(|name| name != CLUSTERS) {
-            match self.open(&name).await {
-                Ok(None) => {}
-                Err(error) if error.is::<WrongPassword>() => {}
-                // Whoever opens it gets the error.
-                Ok(Some(_)) | Err(_) => names.push(name),
-            }
-        }
-        Ok(names)
-    }
-
-    /// The versions of a volume, oldest first.
-    #[tasks::boxed]
-    pub async fn versions(&self, name: &str) -> anyhow::Result<Vec<Version>> {
-        match self.open(name).await? {
-            Some(repository) => repository.versions().await,
-            None => Ok(Vec::new()),
-        }
-    }
-
-    /// The newest version whose file can be read.
-    pub(crate) async fn newest(&self, name: &str) -> anyhow::Result<Option<Version>> {
-        let Some(repository) = self.open(name).await? else { return Ok(None) };
-        Ok(repository.readable_versions().await?.0.pop())
-    }
-
-    /// The repositories whose newest version is of this claim, which need not exist any more. The
-    /// one that was written last comes last.
-    #[tasks::boxed]
-    pub async fn of_claim(&self, namespace: &str, name: &str) -> anyhow::Result<Vec<String>> {
-        let (claim, mut found) = (format!("{namespace}/{name}"), Vec::new());
-        for name in self.names().await? {
-            match self.newest(&name).await {
-                Ok(Some(newest)) if claim_of(&newest) == Some(&claim) => {
-                    found.push((newest.time, name))
-                }
-                // The damage of another claim's repository must not stand in the way.
-                Err(error) if !error.is::<restic::Damaged>() => return Err(error),
-                Ok(_) | Err(_) => {}
-            }
-        }
-        found.sort();
-        Ok(found.into_iter().map(|(_, name)| name).collect())
-    }
-
-    /// A version as a source of files. `version` is its id, or the beginning of that.
-    #[tasks::boxed]
-    pub async fn read(&self, name: &str, version: &str) -> anyhow::Result<Restore> {
-        let absent = || format!("there is no backup in {}", self.volumes.url(name));
-        self.open(name).await?.with_context(absent)?.restore(version).await
+    pub(crate) async fn open_or_create(&self, folder: &str) -> anyhow::Result<Repository> {
+        Repository::open_or_create(self.location(folder), &self.password(folder))
+            .await
+            .map_err(explain)
     }
 }
 
+/// The PersistentVolume whose backups are written to the repository in `folder`.
+pub(crate) fn volume_of(folder: &str) -> &str {
+    folder.rsplit('/').next().unwrap_or(folder)
+}
+
 fn explain(error: anyhow::Error) -> anyhow::Error {
-    if !error.is::<WrongPassword>() {
-        return error;
+    if error.is::<WrongPassword>() {
+        error.context("the repository was made with another passphrase, or by another cluster")
+    } else {
+        error
     }
-    error.context(
-        "the repository was made with another secret or passphrase, as after the restore of a \
-         snapshot from before backups were turned on; restore a later one, or move it away",
-    )
 }

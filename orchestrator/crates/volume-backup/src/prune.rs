@@ -1,141 +1,258 @@
-//! Finds the snapshots that are kept, and deletes the versions that none of them needs.
-//!
-//! A snapshot may lie where only its master sees it. So it has a *pin* beside the repositories,
-//! with the versions that it names. A pin is removed when the place has no snapshot of that name,
-//! and its master finds the file gone or has itself left the cluster.
+//! Deletes what [retention](backup::catalog::retention) finds expired: first the data, then the
+//! entry, so that an interrupted prune is finished by the next.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
 
-use crate::lock::Lock;
-use crate::retention::{Kept, Policy};
-use crate::volume::Volume;
-use crate::{Backups, Repositories, images};
+use crate::lock::{Lock, Subject};
+use crate::place::volume_of;
+use crate::save::timeline_tag;
+use crate::{Backups, Facts};
 use backup::archive;
-use registry::key::{self, VOLUME_BACKUPS_IN_USE};
+use backup::catalog::retention::Usage;
+use backup::catalog::{self, Catalog, Entry, IMAGES};
+use base::backoff::Backoff;
 use restic::Locked;
 
-const PINS: &str = "pins";
+/// The time between two looks at the catalog in the store, or so many times that of reading it.
+const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+const PAUSE_PER_LOOK: u32 = 50;
+/// The time between two comparisons of the catalog with the place.
+const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 
-#[derive(Serialize, Deserialize)]
-struct Pin {
-    master: String,
-    /// On that master.
-    path: PathBuf,
-    versions: BTreeMap<String, String>,
-}
-
-impl Repositories {
-    /// A snapshot that is saved over another replaces its pin.
-    pub(crate) async fn pin(
-        &self,
-        master: &str,
-        path: &Path,
-        versions: BTreeMap<String, String>,
-    ) -> anyhow::Result<()> {
-        let owner = format!("{master} {}", path.display());
-        let name = hex::encode(&volume_files::Digest::of(owner.as_bytes()).0[..16]);
-        let pin = Pin { master: master.to_owned(), path: path.to_owned(), versions };
-        self.cluster.below(PINS).put(&name, serde_json::to_vec_pretty(&pin)?.into()).await
-    }
+/// What this master's last complete pass has dealt with.
+struct LastPass {
+    /// The sequence numbers of the entries that had expired, some of which others still need.
+    expired: Vec<u64>,
+    audited: Instant,
 }
 
 impl Backups {
-    /// Applies retention to all repositories. One that is being read is left for the next time.
+    /// Prunes whenever something expires, audits now and then, and passes each result to `observe`.
     #[tasks::boxed]
-    pub async fn prune(&self, spare_bytes: u64) -> anyhow::Result<()> {
-        let store = self.registry.store();
-        if store.get(VOLUME_BACKUPS_IN_USE).await?.is_none() {
-            return Ok(());
+    pub async fn maintain(
+        &self,
+        catalog: &Catalog,
+        observe: &(dyn Fn(anyhow::Result<()>) + Sync),
+    ) -> Infallible {
+        let mut backoff = Backoff::new(LOOK_INTERVAL, AUDIT_INTERVAL);
+        let mut last = None;
+        loop {
+            let began = Instant::now();
+            let expired = self.expired_sequences(catalog).await;
+            let mut pause =
+                (began.elapsed() * PAUSE_PER_LOOK).clamp(LOOK_INTERVAL, Duration::from_mins(1));
+
+            let passed = async { self.pass_if_due(catalog, expired?, &mut last).await }.await;
+            match passed {
+                Ok(()) => backoff.reset(),
+                Err(_) => pause = backoff.next_exact(),
+            }
+            observe(passed);
+            sleep(pause).await;
         }
-        let lock = Lock::acquire(store, &self.master).await?;
-        let pruned = self.prune_locked(&lock, spare_bytes).await;
-        lock.release().await;
-        pruned.context("cannot delete old versions of volumes")
     }
 
-    async fn prune_locked(&self, lock: &Lock, spare_bytes: u64) -> anyhow::Result<()> {
-        let mut place = self.place.clone();
-        place.location = place.location.leaving_free(spare_bytes);
-        let repositories = place.open(self.registry.store()).await?;
-        let (volumes, snapshots) =
-            (self.volumes().await?, self.kept_snapshots(&repositories).await?);
-        let policy = Policy { snapshots: &snapshots, count: self.retention, now: Timestamp::now() };
-        let mut failures = Vec::new();
-        for name in repositories.names().await? {
-            lock.ensure_held().await?;
-            let volume = volumes.iter().find(|volume| volume.name == name);
-            match prune_one(&repositories, &name, volume, &policy).await {
-                Err(error) if error.is::<Locked>() => logging::info!("not pruned now: {error}"),
-                Err(error) => failures.push(format!("{error:#}")),
-                Ok(()) => {}
-            }
+    /// Applies retention, and with `with_audit` looks for versions that have vanished. Returns false
+    /// if other work has made it leave something for later.
+    #[tasks::boxed]
+    pub async fn prune(&self, catalog: &Catalog, with_audit: bool) -> anyhow::Result<bool> {
+        let store = self.registry.store();
+        let lock = Lock::try_acquire(store, &catalog.stored.place_id, Subject::Maintenance).await?;
+        let Some(lock) = lock else { return Ok(false) };
+        let work = async {
+            // A snapshot that somebody has deleted must not count among those that are kept.
+            self.audit_snapshots(catalog).await?;
+            let audited = if with_audit { self.audit_versions(catalog).await } else { Ok(()) };
+            audited.and(self.prune_locked(catalog).await)
+        };
+        let is_complete = work.await;
+        lock.release().await;
+        is_complete
+    }
+
+    async fn pass_if_due(
+        &self,
+        catalog: &Catalog,
+        expired: Vec<u64>,
+        last: &mut Option<LastPass>,
+    ) -> anyhow::Result<()> {
+        let recent = last.as_ref().filter(|last| last.audited.elapsed() < AUDIT_INTERVAL);
+        if recent.is_some_and(|last| expired.iter().all(|it| last.expired.contains(it))) {
+            return Ok(());
         }
-        ensure!(failures.is_empty(), "{}", failures.join("; "));
+        let audited = recent.map(|last| last.audited);
+        let is_complete = self.prune(catalog, audited.is_none()).await?;
+        *last = Some(LastPass {
+            expired: if is_complete { expired } else { Vec::new() },
+            audited: audited.unwrap_or_else(Instant::now),
+        });
         Ok(())
     }
 
-    /// Also removes the pins of the others.
-    async fn kept_snapshots(&self, repositories: &Repositories) -> anyhow::Result<Vec<Kept>> {
-        let folder = self.snapshot_folder.clone();
-        let mut kept = tokio::task::spawn_blocking(move || in_folder(&folder)).await??;
-        let in_place = self.place.location.list().await?;
-        let stem = |name: &str| name.trim_end_matches(archive::EXTENSION).to_owned();
-        let pins = repositories.cluster.below(PINS);
-        for file in pins.list().await? {
-            let Some(text) = pins.get(&file.name).await? else { continue };
-            let pin: Pin = serde_json::from_slice(&text)
-                .with_context(|| format!("{} is damaged; delete it", file.location))?;
-            let name = stem(&pin.path.file_name().unwrap_or_default().to_string_lossy());
-            let is_kept = if in_place.iter().any(|snapshot| stem(&snapshot.name) == name) {
-                true
-            } else if pin.master == self.master {
-                tokio::fs::try_exists(&pin.path).await.unwrap_or(true)
-            } else {
-                self.registry.store().get(key::master_binding(&pin.master)).await?.is_some()
-            };
-            if is_kept {
-                kept.push(Kept { created: None, versions: pin.versions });
-            } else {
-                pins.delete(&file.name).await?;
+    /// What has expired as far as the store knows, which costs no request to the place.
+    async fn expired_sequences(&self, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
+        let facts = Facts::read(&self.registry, Some(&catalog.stored.place_id)).await?;
+        let usage = usage(&facts, &catalog.stored.deletions().await?);
+        let now = facts.heartbeat.as_ref().context("no timeline was begun")?;
+        let expired = self.policy.retention.expired(&facts.entries, now, &usage);
+        Ok(expired.iter().map(|entry| entry.sequence).collect())
+    }
+
+    async fn prune_locked(&self, catalog: &Catalog) -> anyhow::Result<bool> {
+        // In this order, a snapshot is either under way or listed, or names no older version than
+        // the newest of these facts.
+        let stored = &catalog.stored;
+        let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
+        let is_saving =
+            Lock::is_snapshot_under_way(self.registry.store(), &stored.place_id).await?;
+        let mut listed_since = stored.snapshot_entries().await?;
+        listed_since.retain(|entry| !facts.entries.contains(entry));
+
+        let deletions = stored.deletions().await?;
+        let mut usage = usage(&facts, &deletions);
+        if usage.deletions != deletions {
+            stored.put_deletions(&usage.deletions).await?;
+        }
+        usage.named = self.named_in_own_folder(&facts.entries).await?;
+        usage.shared = catalog.listed_by_others().await?;
+        let now = facts.heartbeat.as_ref().context("no timeline was begun")?;
+
+        catalog.ensure_owned().await?;
+        let mut by_repository = BTreeMap::<_, Vec<_>>::new();
+        for entry in self.policy.retention.expired(&facts.entries, now, &usage) {
+            if let Some(files) = entry.files() {
+                by_repository.entry(&files.repository).or_default().push(entry);
+                continue;
+            }
+            if let Some(snapshot) = entry.snapshot()
+                && entry.timeline == catalog.timeline
+            {
+                self.place.location.delete(&snapshot.name).await?;
+            }
+            catalog.remove(entry).await?;
+        }
+        if is_saving || !listed_since.is_empty() {
+            return Ok(by_repository.is_empty());
+        }
+
+        let mut is_complete = true;
+        let mut failures = Vec::new();
+        for (folder, expired) in by_repository {
+            match self.prune_repository(catalog, folder, &expired, &facts.entries, &usage).await {
+                Ok(is_done) => is_complete &= is_done,
+                Err(error) if error.is::<Locked>() => is_complete = false,
+                Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        Ok(kept)
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
+        Ok(is_complete)
+    }
+
+    /// Returns false if a backup into the repository is under way.
+    async fn prune_repository(
+        &self,
+        catalog: &Catalog,
+        folder: &str,
+        expired: &[&Entry],
+        all: &[Entry],
+        usage: &Usage,
+    ) -> anyhow::Result<bool> {
+        let volume = volume_of(folder);
+        let place_id = &catalog.stored.place_id;
+        let lock = Lock::try_acquire(self.registry.store(), place_id, Subject::Volume(volume));
+        let Some(lock) = lock.await? else { return Ok(false) };
+        let work = async {
+            if expired.iter().all(|entry| entry.timeline == catalog.timeline) {
+                // The volume may have got a version since `all` was read.
+                let latest = catalog.stored.entries_of(volume).await?;
+                let here = catalog::versions(all).filter(|(_, files)| files.repository == folder);
+                let kept = here.map(|(entry, _)| entry).chain(&latest);
+                let kept =
+                    kept.filter(|entry| expired.iter().all(|it| it.sequence != entry.sequence));
+                let kept = BTreeSet::from_iter(kept.map(Entry::data_id));
+                let is_kept = |id: &String| {
+                    [&kept, &usage.shared, &usage.named].iter().any(|ids| ids.contains(id))
+                };
+                self.delete_versions(catalog, folder, expired, &is_kept).await?;
+            }
+            for entry in expired {
+                catalog.remove(entry).await?;
+            }
+            Ok(true)
+        };
+        let is_done = work.await;
+        lock.release().await;
+        is_done
+    }
+
+    /// Also deletes the versions that this timeline has written and never listed, as in a crash.
+    async fn delete_versions(
+        &self,
+        catalog: &Catalog,
+        folder: &str,
+        expired: &[&Entry],
+        is_kept: &(dyn Fn(&String) -> bool + Sync),
+    ) -> anyhow::Result<()> {
+        let repositories = self.place.repositories(self.registry.store()).await?;
+        let found = repositories.leaving_free(self.spare_bytes).find(folder).await?;
+        let Some(repository) = found else { return Ok(()) };
+
+        let tag = timeline_tag(&catalog.timeline);
+        let (versions, _) = repository.readable_versions().await?;
+        let own = versions.into_iter().filter(|it| it.tags.contains(&tag)).map(|it| it.id);
+        let mut doomed = BTreeSet::from_iter(own.chain(expired.iter().map(|it| it.data_id())));
+        doomed.retain(|id| !is_kept(id));
+
+        catalog.ensure_owned().await?;
+        if repository.version_ids().await?.iter().all(|id| doomed.contains(id)) {
+            logging::info!(
+                repository = repository.url(),
+                "removing the backups of a deleted volume"
+            );
+            repository.remove().await
+        } else {
+            repository.prune(&Vec::from_iter(doomed)).await
+        }
+    }
+
+    /// The versions that the unlisted snapshots in this master's folder name. Such a snapshot was
+    /// renamed, or saved while the bucket failed.
+    async fn named_in_own_folder(&self, entries: &[Entry]) -> anyhow::Result<BTreeSet<String>> {
+        let listed =
+            BTreeSet::from_iter(entries.iter().filter_map(|it| Some(it.snapshot()?.name.clone())));
+        let folder = self.snapshot_folder.clone();
+        let passphrase = self.place.reading_passphrase()?;
+        let read = move || {
+            let mut files = backup::folder::list(&folder, passphrase.as_ref())?;
+            files.retain(|file| !listed.contains(&file.name));
+            let manifests = files
+                .iter()
+                .flat_map(|it| archive::manifest(it.location.as_ref(), passphrase.as_ref()));
+            Ok(manifests.flat_map(|manifest| manifest.volumes.into_values()).collect())
+        };
+        tokio::task::spawn_blocking(read).await?
     }
 }
 
-/// The master's own snapshots. One that was renamed, or saved while the bucket failed, has no pin.
-fn in_folder(folder: &Path) -> anyhow::Result<Vec<Kept>> {
-    let read = |listed: bucket::Listed| {
-        let manifest = archive::manifest(listed.location.as_ref()).ok()?;
-        Some(Kept { created: Some(manifest.created()), versions: manifest.volumes })
-    };
-    Ok(backup::folder::list(folder)?.into_iter().filter_map(read).collect())
-}
+/// What the store knows of the use of the versions. `deletions` are those recorded so far.
+fn usage(facts: &Facts, deletions: &BTreeMap<String, u64>) -> Usage {
+    let age = facts.heartbeat.as_ref().map_or(0, |now| now.age);
+    let mut gone =
+        BTreeSet::from_iter(catalog::versions(&facts.entries).map(|(_, it)| &*it.volume));
+    gone.remove(IMAGES);
+    let mut protected = BTreeSet::from_iter((!facts.are_images_saved()).then(|| IMAGES.to_owned()));
+    for volume in &facts.volumes {
+        gone.remove(&*volume.name);
+        if volume.has_request || volume.failure.is_some() {
+            protected.insert(volume.name.clone());
+        }
+    }
 
-async fn prune_one(
-    repositories: &Repositories,
-    name: &str,
-    volume: Option<&Volume>,
-    policy: &Policy<'_>,
-) -> anyhow::Result<()> {
-    // It may be waiting to be restored, and it gains no version.
-    if volume.is_some_and(|volume| volume.has_failed) {
-        return Ok(());
-    }
-    let Some(repository) = repositories.open(name).await? else { return Ok(()) };
-    let versions = repository.versions().await?;
-    let exists = volume.is_some() || name == images::REPOSITORY;
-    let expired = policy.expired(name, exists, &versions);
-    if !exists && expired.len() == versions.len() {
-        repository.remove().await?;
-        logging::info!(repository = repository.url(), "removed the backups of a deleted volume");
-    } else if !expired.is_empty() {
-        repository.prune(&expired).await?;
-    }
-    Ok(())
+    let since = |name: &str| (name.to_owned(), deletions.get(name).copied().unwrap_or(age));
+    Usage { deletions: gone.into_iter().map(since).collect(), protected, ..Usage::default() }
 }

@@ -7,65 +7,20 @@ use api::{Key, Object};
 use controller_runtime::local_path;
 use controller_runtime::view::{ObjectRef, PersistentVolume, PersistentVolumeClaim};
 use jiff::Timestamp;
-use restic::Version;
 use volume_files::limits::{PAUSE_DEFAULT, PAUSE_MAX};
+pub use volume_requests::{BACKUP_ENABLED as ENABLED, LAST_BACKUP};
 
-/// On a claim: `"false"` leaves it out.
-pub const ENABLED: &str = "orchestrator.local/backup";
 /// On a claim: the longest pause of its pods.
 pub const PAUSE: &str = "orchestrator.local/backup-pause";
-/// On a volume: the time of its newest version, in whole seconds.
-pub const LAST_BACKUP: &str = "orchestrator.local/last-backup";
 /// On a volume whose last backup has failed: the time, a space, and the cause.
 pub const FAILURE: &str = "orchestrator.local/backup-failure";
 
-const CLAIM_TAG: &str = "claim=";
 const CAUSE_CHARS_MAX: usize = 1000;
-
-/// Why a version was made. It is one of the version's tags.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
-    /// `snapshot save`
-    Snapshot,
-    /// The schedule of snapshots.
-    ScheduledSnapshot,
-    /// The schedule of volumes.
-    Schedule,
-    /// `volume backup`
-    Request,
-}
-
-impl Origin {
-    /// As it is shown.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Snapshot => "snapshot",
-            Self::ScheduledSnapshot => "scheduled-snapshot",
-            Self::Schedule => "schedule",
-            Self::Request => "request",
-        }
-    }
-
-    pub(crate) fn tag(self) -> String {
-        format!("origin={}", self.name())
-    }
-
-    /// `None` for a version that another program has made.
-    pub fn of(version: &Version) -> Option<Self> {
-        let all = [Self::Snapshot, Self::ScheduledSnapshot, Self::Schedule, Self::Request];
-        all.into_iter().find(|origin| version.tags.contains(&origin.tag()))
-    }
-}
-
-/// The claim of a version, as `NAMESPACE/NAME`.
-pub fn claim_of(version: &Version) -> Option<&str> {
-    version.tags.iter().find_map(|tag| tag.strip_prefix(CLAIM_TAG))
-}
 
 /// A volume of our provisioner.
 #[derive(Debug, Clone)]
 pub struct Volume {
-    /// That of the PersistentVolume, and of its repository.
+    /// The name of the PersistentVolume.
     pub name: String,
     /// The claim that it has, or had last.
     pub claim: Option<Key>,
@@ -73,7 +28,13 @@ pub struct Volume {
     pub is_bound: bool,
     /// Its claim leaves it out, or its files are about to be deleted.
     pub is_excluded: bool,
-    pub(crate) has_failed: bool,
+    /// When and why its last backup has failed.
+    pub(crate) failure: Option<(Timestamp, String)>,
+    pub(crate) created: Timestamp,
+    /// A restore or move of it is under way.
+    pub(crate) has_request: bool,
+    /// Its files are lost or about to be replaced, so a copy must not become its newest version.
+    pub(crate) awaits_files: bool,
     pub(crate) node: String,
     pub(crate) directory: String,
     /// The longest pause, or what is wrong with the claim's annotations.
@@ -99,12 +60,21 @@ impl Volume {
             (_, None) => Ok(PAUSE_DEFAULT),
             (_, Some(text)) => parse_pause(text),
         };
+
+        let of_volume = |key: &str| volume.meta.annotation(key);
+        let moving = volume_requests::Volume::parse(&volume.meta.name, "", &of_volume);
+        let moving = moving.unwrap_or_default();
+        let has_request = moving.open_request().is_some();
+        let failure = of_volume(FAILURE).and_then(parse_failure);
         Some(Self {
             name: volume.meta.name.clone(),
             claim: volume.claim(),
             is_bound: claim.is_some(),
             is_excluded: is_doomed || annotation(ENABLED) == Some("false"),
-            has_failed: volume.meta.annotation(FAILURE).is_some(),
+            failure: failure.map(|(time, cause)| (time, cause.to_owned())),
+            created: volume.meta.created.unwrap_or_default(),
+            has_request,
+            awaits_files: moving.hold.is_some() || (has_request && moving.is_recovering()),
             node: node.to_owned(),
             directory: path.file_name()?.to_str()?.to_owned(),
             pause,
@@ -115,10 +85,6 @@ impl Volume {
     /// Its claim as `NAMESPACE/NAME`, or else its own name.
     pub fn title(&self) -> String {
         self.claim.as_ref().map_or_else(|| self.name.clone(), Key::to_string)
-    }
-
-    pub(crate) fn tags(&self, origin: Origin) -> Vec<String> {
-        self.claim.iter().map(|claim| format!("{CLAIM_TAG}{claim}")).chain([origin.tag()]).collect()
     }
 }
 
@@ -131,7 +97,7 @@ fn parse_pause(text: &str) -> Result<Duration, String> {
 }
 
 /// When and why the last backup failed, from the value of [`FAILURE`].
-pub fn parse_failure(annotation: &str) -> Option<(Timestamp, &str)> {
+fn parse_failure(annotation: &str) -> Option<(Timestamp, &str)> {
     let (time, cause) = annotation.split_once(' ')?;
     Some((time.parse().ok()?, cause))
 }
@@ -151,12 +117,12 @@ pub(crate) fn clear_failure(volume: &mut Object) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use serde_json::{Value, json};
 
     use super::*;
 
-    fn volume(policy: &str, claim: Option<(&str, Value)>) -> Volume {
+    pub(crate) fn volume(policy: &str, claim: Option<(&str, Value)>) -> Volume {
         let volume = json!({
             "metadata": {"name": "pvc-1", "annotations": {local_path::NODE_ANNOTATION: "n1"}},
             "spec": {
@@ -179,7 +145,6 @@ mod tests {
         let with = |annotations| volume("Delete", Some(("1", annotations)));
         let plain = with(json!({}));
         assert!(!plain.is_excluded && plain.pause == Ok(PAUSE_DEFAULT));
-        assert_eq!(plain.tags(Origin::Request), ["claim=shop/db", "origin=request"]);
         assert!(with(json!({ENABLED: "false"})).is_excluded);
         assert_eq!(with(json!({PAUSE: "30s"})).pause, Ok(Duration::from_secs(30)));
         for wrong in [json!({PAUSE: "0s"}), json!({PAUSE: "2m"}), json!({ENABLED: "no"})] {

@@ -1,7 +1,9 @@
 //! Fills the new directories of an attempt, and stops when the attempt has to end.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use crate::Mover;
@@ -12,7 +14,7 @@ use api::{Key, Object};
 use master_runtime::Api;
 use registry::Subresource;
 use volume_client::Target;
-use volume_files::{ErrorKind, Progress};
+use volume_files::{Entry, ErrorKind, Kind, Listing, Progress, State, Time};
 use volume_requests::{Action, Backup, COPIED_BYTES, Request, Status, Transfer, Volume};
 
 /// Between two checks that a copy is still wanted, each with a report of its progress.
@@ -77,7 +79,11 @@ impl Mover {
             let target = self.target(transfer);
             match &transfer.backup {
                 Some(backup) => {
-                    self.restore(&request, backup, &status.node, &target, progress).await?;
+                    self.restore(backup, &status.node, &target, progress).await?;
+                }
+                None if request.action != Action::Move => {
+                    let made = self.make_empty(&status.node, &target).await;
+                    made.map_err(|error| failure(&error))?;
                 }
                 None => {
                     let copied = self.mirror(member, (&status.node, &target), false, progress);
@@ -96,6 +102,7 @@ impl Mover {
             }
             Action::Recover | Action::RecoverIfLost => {}
         }
+        self.record_restores(&status).await;
         Ok(Outcome::Done)
     }
 
@@ -115,7 +122,26 @@ impl Mover {
                 copied.map_err(|error| failure(&error))?;
             }
         }
+        self.record_restores(&status).await;
         Ok(Outcome::Done)
+    }
+
+    /// Makes the directory as a new volume has it.
+    async fn make_empty(&self, node: &str, target: &Target) -> volume_files::Result<()> {
+        let now = Time { seconds: Timestamp::now().as_second(), nanoseconds: 0 };
+        let root = Entry {
+            path: Vec::new(),
+            kind: Kind::Directory,
+            uid: 0,
+            gid: 0,
+            mode: 0o777,
+            modified: now,
+            accessed: now,
+            attributes: BTreeMap::new(),
+        };
+        let mut sink = self.directories.sink(node, target).await?;
+        sink.begin(Listing::new(vec![root], Some(State::default()))?.into()).await?;
+        sink.commit().await
     }
 
     fn target(&self, transfer: &Transfer) -> Target {
@@ -152,15 +178,14 @@ impl Mover {
 
     async fn restore(
         &self,
-        request: &Request,
         backup: &Backup,
         node: &str,
         target: &Target,
         progress: &Mutex<Progress>,
     ) -> Attempt<()> {
-        let repositories = self.repositories(request).await?;
+        let sources = self.sources().await?;
         let what = format!("backup {:.8} of {}", backup.version, backup.time);
-        let source = repositories.read(&backup.volume, &backup.version).await;
+        let source = sources.read(&backup.volume, &backup.version).await;
         let mut source = source.map_err(|error| backup_failure(&error.context(what.clone())))?;
         let copied = async {
             let mut sink = self.directories.sink(node, target).await?;

@@ -2,13 +2,15 @@
 //!
 //! Users ask by [annotations](volume_requests). For each volume with one, the elected master gathers
 //! `facts`, takes the step of the pure `plan`, and `write`s what it has come to. A step that needs
-//! more than a write is a task: `prepare` begins an attempt, `copy` fills its directories, and
-//! `evict` stops its pods. After a restore of the cluster, `restored` makes the requests.
+//! more than a write is a task: `prepare` begins an attempt and finds its `backups`, `copy` fills its
+//! directories, and `evict` stops its pods. After a restore of the cluster, `restored` makes the
+//! requests.
 
 mod plan;
 mod facts;
 mod write;
 mod prepare;
+mod backups;
 mod copy;
 mod evict;
 mod restored;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -39,6 +41,7 @@ use master_runtime::budgets::Budgets;
 use master_runtime::{Api, Context};
 use registry::Subresource;
 use scheduler::relocate::Relocator;
+use volume_backup::Sources;
 use volume_requests::{OLD_COPIES, REQUEST, STATUS};
 
 const COMPONENT: &str = "volume-mover";
@@ -53,7 +56,7 @@ const RECHECK: Duration = Duration::from_secs(3);
 #[tasks::boxed]
 pub async fn run(
     context: Context,
-    backups: Option<volume_backup::Place>,
+    backups: watch::Receiver<Option<Sources>>,
 ) -> Result<(), Infallible> {
     let context = context.separate();
     if context.token().run_until_cancelled(first_work(&context)).await.is_none() {
@@ -98,7 +101,7 @@ fn is_concerned(volume: &PersistentVolume) -> bool {
 /// The state of one term.
 struct Mover {
     context: Context,
-    backups: Option<volume_backup::Place>,
+    backups: watch::Receiver<Option<Sources>>,
     volumes: Cache<PersistentVolume>,
     claims: Cache<PersistentVolumeClaim>,
     classes: Cache<StorageClass>,
@@ -119,7 +122,7 @@ struct Mover {
 }
 
 impl Mover {
-    fn new(context: &Context, backups: Option<volume_backup::Place>) -> (Self, WorkQueue<Key>) {
+    fn new(context: &Context, backups: watch::Receiver<Option<Sources>>) -> (Self, WorkQueue<Key>) {
         let caches = &context.caches;
         let this = Self {
             context: context.clone(),

@@ -5,10 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
-
 use crate::Mover;
-use crate::copy::backup_failure;
 use crate::facts::is_ready;
 use crate::plan::{self, Facts, Outcome, Step, Task};
 use api::Key;
@@ -18,14 +15,10 @@ use controller_runtime::view::Pod;
 use controller_runtime::{Error, Next};
 use master_runtime::Api;
 use scheduler::relocate::Relocation;
-use volume_backup::Repositories;
-use volume_requests::{Action, Backup, LAST_BACKUP, Request, Transfer, Volume};
+use volume_requests::{Action, Backup, Request, Transfer, Volume};
 
 /// An outcome other than the one that the task is after.
 pub(crate) type Attempt<T> = Result<T, Outcome>;
-
-/// Masters with folders of their own take turns, so each has a backup of a slightly other time.
-const SLACK_SECONDS: i64 = 120;
 
 impl Mover {
     pub(crate) async fn prepare(&self, facts: &Facts, api: &Api) -> Result<Next, Error> {
@@ -61,7 +54,7 @@ impl Mover {
         self.conclude(&facts, &Task::Prepare, outcome, api).await
     }
 
-    /// For each volume of the group its backup, or `None` for its present directory.
+    /// For each volume of the group its [`Transfer::backup`].
     async fn find_sources(
         &self,
         facts: &Facts,
@@ -90,15 +83,7 @@ impl Mover {
         if request.action == Action::Move {
             return Ok(vec![None; facts.group.len()]);
         }
-        let repositories = self.repositories(request).await?;
-        let mut backups = Vec::new();
-        for member in &facts.group {
-            // After a restore of the cluster, each volume has a version of its own.
-            let own = member.request.as_ref().filter(|own| own.action == request.action);
-            let own = own.filter(|own| own.action == Action::RecoverIfLost).unwrap_or(request);
-            backups.push(Some(self.find_backup(&repositories, member, own).await?));
-        }
-        Ok(backups)
+        self.find_backups(&facts.group, request).await
     }
 
     /// Asks the node. Only its answer shows that a directory is missing.
@@ -116,51 +101,6 @@ impl Mover {
                 )))
             }
         }
-    }
-
-    pub(crate) async fn repositories(&self, request: &Request) -> Attempt<Repositories> {
-        let Some(place) = &self.backups else {
-            let master = self.context.identity().unwrap_or_default();
-            let why = format!("volume backups are off on master {master}");
-            let is_patient = request.action == Action::RecoverIfLost;
-            return Err(if is_patient { Outcome::Waiting(why) } else { Outcome::Failed(why) });
-        };
-        place.open(self.context.registry.store()).await.map_err(|error| backup_failure(&error))
-    }
-
-    async fn find_backup(
-        &self,
-        repositories: &Repositories,
-        volume: &Volume,
-        request: &Request,
-    ) -> Attempt<Backup> {
-        let view = self.view(&volume.name).unwrap_or_default();
-        let mut claim = view.claim().unwrap_or_else(|| Key::cluster(&volume.name));
-        let mut present = Some(volume.name.clone());
-        if let Some(name) = &request.claim {
-            claim.name.clone_from(name);
-            present = self.claims.get(&claim).map(|claim| claim.spec.volume_name.clone());
-            present = present.filter(|name| !name.is_empty());
-        }
-        let failed = |error: anyhow::Error| backup_failure(&error);
-        let shown = view.meta.annotation(LAST_BACKUP).and_then(api::time::parse);
-        let all = versions(repositories, Vec::from_iter(present), request).await.map_err(failed)?;
-        let mut found = select(all, request, shown);
-        // An earlier claim of this name had another volume.
-        if found.is_err() && request.action == Action::Restore {
-            let namespace = claim.namespace.as_deref().unwrap_or_default();
-            let names = repositories.of_claim(namespace, &claim.name).await.map_err(failed)?;
-            let all = versions(repositories, names, request).await.map_err(failed)?;
-            found = select(all, request, shown);
-        }
-        let (time, version, repository) = found.map_err(|why| {
-            let master = self.context.identity().unwrap_or_default();
-            let is_own =
-                view.claim().as_ref() == Some(&claim) && volume.request.as_ref() == Some(request);
-            let of = if is_own { String::new() } else { format!(" for claim {claim}") };
-            Outcome::Failed(format!("master {master} finds {why}{of}"))
-        })?;
-        Ok(Backup { volume: repository, version, time: api::time::seconds(time) })
     }
 
     /// Refuses pods whose controller would make them again on the same node.
@@ -255,85 +195,5 @@ impl Mover {
             assumed.extend(pods.map(|pod| (pod.meta.uid.clone(), status.node.clone())));
         }
         assumed
-    }
-}
-
-/// The time and the id of a version, and the volume that it is of.
-type Version = (Timestamp, String, String);
-
-/// A version that is damaged might be the one that a time means, so only an id gets past it.
-async fn versions(
-    repositories: &Repositories,
-    volumes: Vec<String>,
-    request: &Request,
-) -> anyhow::Result<Vec<Version>> {
-    let mut all = Vec::new();
-    for name in volumes {
-        let Some(repository) = repositories.open(&name).await? else { continue };
-        let (versions, mut damaged) = repository.readable_versions().await?;
-        let is_readable = |prefix: &String| versions.iter().any(|it| it.id.starts_with(prefix));
-        if let Some(damage) = damaged.pop().filter(|_| !request.version.iter().any(is_readable)) {
-            return Err(damage.into());
-        }
-        all.extend(versions.into_iter().map(|it| (it.time, it.id, name.clone())));
-    }
-    Ok(all)
-}
-
-/// The version that a request means. `shown` is the time of the volume's last backup.
-fn select(
-    mut all: Vec<Version>,
-    request: &Request,
-    shown: Option<Timestamp>,
-) -> Result<Version, String> {
-    all.sort();
-    match (&request.version, request.at) {
-        (Some(prefix), _) => {
-            all.retain(|(_, id, _)| id.starts_with(prefix));
-            match all.len() {
-                0 | 1 => all.pop().ok_or_else(|| format!("no backup {prefix}")),
-                count => Err(format!("{count} backups whose ids begin with {prefix}")),
-            }
-        }
-        (None, Some(at)) => {
-            let found = all.into_iter().rfind(|(time, ..)| *time <= at);
-            found.ok_or_else(|| format!("no backup at or before {at:.0}"))
-        }
-        (None, None) => match (all.pop(), shown) {
-            (None, _) => Err("no backup".to_owned()),
-            // More would be lost than the user was shown.
-            (Some((time, ..)), Some(shown))
-                if time.as_second() + SLACK_SECONDS < shown.as_second() =>
-            {
-                Err(format!(
-                    "a backup of {time:.0}, but not the last one of {shown:.0}; --at chooses an older one"
-                ))
-            }
-            (Some(newest), _) => Ok(newest),
-        },
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_backup_is_chosen_by_id_or_time_and_never_older_than_was_shown() {
-        let at = |second| Timestamp::from_second(second).expect("a time");
-        let chosen = |version: Option<&str>, before: Option<i64>, shown: Option<i64>| {
-            let all = [(20, "ab2"), (10, "ab1"), (30, "cd")];
-            let all = all.map(|(second, id)| (at(second), id.to_owned(), "v".to_owned()));
-            let version = version.map(str::to_owned);
-            let request = Request { version, at: before.map(at), ..Request::default() };
-            select(all.into(), &request, shown.map(at)).map(|(_, id, _)| id).ok()
-        };
-        assert_eq!(chosen(None, None, Some(30)).as_deref(), Some("cd"));
-        assert_eq!(chosen(None, None, Some(31 + SLACK_SECONDS)), None);
-        assert_eq!(chosen(None, Some(20), Some(999)).as_deref(), Some("ab2"));
-        assert_eq!(chosen(None, Some(9), None), None);
-        assert_eq!(chosen(Some("c"), Some(9), None).as_deref(), Some("cd"));
-        assert_eq!(chosen(Some("ab"), None, None), None);
-        assert_eq!(chosen(Some("e"), Some(30), None), None);
     }
 }

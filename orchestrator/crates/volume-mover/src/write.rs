@@ -136,6 +136,7 @@ fn event(before: &Volume, after: &Volume) -> Option<(Severity, &'static str, Str
         (Phase::Pending, Phase::Copying) => {
             let source = match own.and_then(|transfer| transfer.backup.as_ref()) {
                 Some(backup) => format!("the backup of {}", backup.time),
+                None if after.is_recovering() => "an empty directory".to_owned(),
                 None => format!("the files of node {}", after.node()),
             };
             (Severity::Normal, "VolumeCopying", format!("Copying {source} to node {node}"))

@@ -24,6 +24,8 @@ pub const COPIED_BYTES: &str = "orchestrator.local/volume-copied-bytes";
 pub const OLD_COPIES: &str = "orchestrator.local/volume-old-copies";
 /// The annotation with the time of the volume's last backup.
 pub const LAST_BACKUP: &str = "orchestrator.local/last-backup";
+/// The annotation of a claim that, with `"false"`, leaves it out of the backups.
+pub const BACKUP_ENABLED: &str = "orchestrator.local/backup";
 
 /// What a user asks for.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,7 +135,8 @@ impl Phase {
 pub struct Transfer {
     pub volume: String,
     pub path: String,
-    /// What it is filled from; `None` for the volume's present directory.
+    /// What it is filled from. Without a backup, a move copies the volume's present directory, and
+    /// a recovery leaves the new one empty.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup: Option<Backup>,
 }
@@ -141,7 +144,7 @@ pub struct Transfer {
 /// A version in a repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
-    /// The volume that it was taken of.
+    /// The repository's folder in the backup place.
     pub volume: String,
     pub version: String,
     /// For people to read.
@@ -211,6 +214,13 @@ impl Volume {
     pub fn answer(&self) -> Option<&Status> {
         let id = &self.request.as_ref()?.id;
         self.status.as_ref().filter(|status| status.id == *id)
+    }
+
+    /// Whether its last request is for files that are lost.
+    pub fn is_recovering(&self) -> bool {
+        self.request
+            .as_ref()
+            .is_some_and(|it| matches!(it.action, Action::Recover | Action::RecoverIfLost))
     }
 
     /// The request, unless it has ended.

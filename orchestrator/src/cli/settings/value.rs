@@ -64,7 +64,10 @@ fn is_secret(arg: &Arg) -> bool {
 /// A relative path starts at the file's folder, so that it means the same to every command.
 fn resolved(arg: &Arg, value: &str, file: &Path) -> Result<String, String> {
     let hint = arg.get_value_hint();
+    let turns_off = arg.get_id().as_str().contains("backup") && matches!(value, "none" | "off");
     if value == "-"
+        || turns_off
+        || value.contains("://")
         || !matches!(hint, ValueHint::AnyPath | ValueHint::FilePath | ValueHint::DirPath)
     {
         return Ok(value.to_owned());

@@ -4,11 +4,11 @@ use anyhow::{Context as _, Result, ensure};
 use api::Object;
 use jiff::Timestamp;
 use user_client::Client;
-use volume_requests::{Action, LAST_BACKUP, Request};
+use volume_requests::{Action, BACKUP_ENABLED, LAST_BACKUP, Request};
 
 use super::Common;
 use super::list::is_ready;
-use super::request::{Claimed, claims_of, find};
+use super::request::{Claimed, claims_of, find, resource};
 use crate::exec::choose;
 use crate::get::moment::Moment;
 use crate::get::reader::Reader;
@@ -54,12 +54,24 @@ impl Args {
              `orchestrator volume restore` if a directory is lost"
         );
         let at = super::restore::instant(self.at)?;
-        let (saved, unsaved): (Vec<_>, Vec<_>) =
-            lost.iter().partition(|one| at.is_some() || last_backup(one).is_some());
+
+        let mut saved = Vec::new();
+        let mut unsaved = Vec::new();
+        for one in &lost {
+            if at.is_some() || last_backup(one).is_some() || is_excluded(client, one).await? {
+                saved.push(one);
+            } else {
+                unsaved.push(one);
+            }
+        }
         let heads = ["CLAIM", "LAST BACKUP", "LOST"].map(str::to_owned);
         let rows = [heads].into_iter().chain(lost.iter().map(|one| row(one, at)));
         print::out(&base::table::render(rows))?;
         let left = Vec::from_iter(unsaved.iter().map(|one| one.claim.to_string())).join(", ");
+        let left = format!(
+            "{left}; a claim starts empty once it has the annotation {BACKUP_ENABLED}=false"
+        );
+
         let is_possible = !saved.is_empty() && (self.claim.is_none() || unsaved.is_empty());
         ensure!(is_possible, "nothing was changed: no backup is known of {left}");
         let question = format!("Give up these files of node {node}, and remove their pods?");
@@ -103,6 +115,14 @@ impl Args {
         ensure!(!all.is_empty(), "node {node} has no volume with a claim");
         Ok((node.to_owned(), all))
     }
+}
+
+/// Whether the claim is left out of the backups, and so may start empty.
+async fn is_excluded(client: &Client, one: &Claimed) -> Result<bool> {
+    let claims = resource(&api::kinds::PERSISTENT_VOLUME_CLAIM);
+    let path = claims.path(one.claim.namespace.as_deref(), Some(&one.claim.name));
+    let claim = client.json(http::Method::GET, &path, None).await?;
+    Ok(claim["metadata"]["annotations"][BACKUP_ENABLED] == "false")
 }
 
 fn last_backup(one: &Claimed) -> Option<Timestamp> {

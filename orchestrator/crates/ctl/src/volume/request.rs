@@ -195,6 +195,7 @@ impl Claimed {
         let backup = own.and_then(|transfer| transfer.backup.as_ref());
         let source = match (backup, transfers.len()) {
             (Some(backup), _) => format!("the backup {:.8} of {}", backup.version, backup.time),
+            (None, _) if self.volume.is_recovering() => "an empty directory".to_owned(),
             (None, 0 | 1) => "the files".to_owned(),
             (None, count) => format!("the files of {count} claims"),
         };

@@ -3,73 +3,110 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use serde::{Deserialize, Serialize};
 
-use super::{Places, RETENTION, SnapshotFlags, parse_schedule};
+use super::{Places, RETENTION, SnapshotFlags, is_none, parse_schedule};
 use api::schedule::Schedule;
 use bucket::Location;
+use bucket::encryption::Passphrase;
 use host::absolute;
-use volume_backup::Place;
+use volume_backup::{Place, Protection};
 
-const OFF: &str =
-    "volumes are not backed up; give --etcd-s3, --etcd-snapshot-dir or --volume-backups";
+/// With `--backup-url`, each volume has a version for every hour of the last day.
+const HOURLY: &str = "@hourly";
+const HOURLY_RETENTION: usize = 24;
 
 /// Those that `up`, `snapshot` and `volume` share.
-#[derive(Debug, Clone, Default, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", default)]
 pub(super) struct VolumeFlags {
-    /// Back up the volumes of the default class with each snapshot: to S3 if that is on, else to
-    /// the folder [default: true with --etcd-s3 or --etcd-snapshot-dir]
+    /// Back up the volumes of the default class, and pushed images [default: true with --backup-url,
+    /// --etcd-s3 or --etcd-snapshot-dir]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     #[arg(hide_possible_values = true, help_heading = "Snapshots")]
     volume_backups: Option<bool>,
-    /// A passphrase without which nobody reads these backups, not even with the snapshot; keep a
-    /// copy elsewhere
+    /// A passphrase without which nothing in the backups can be read, or none; keep a copy elsewhere
     #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
-    volume_backup_passphrase_file: Option<PathBuf>,
-    /// Versions to keep of those by `volume backup`, and of those by the volumes' own schedule; 0
-    /// keeps all [default: 5]
+    #[serde(skip)]
+    pub(super) backup_passphrase_file: Option<PathBuf>,
+    /// A passphrase for volumes and images only; snapshots, with all keys and Secrets, stay readable
+    #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
+    #[serde(skip)]
+    pub(super) volume_backup_passphrase_file: Option<PathBuf>,
+    /// Versions that `up` keeps of each volume, of those by its schedule and again of those by
+    /// `volume backup`; 0 keeps all [default: 24 with --backup-url, else 5]
     #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
     volume_backup_retention: Option<usize>,
+    /// The file of either flag. The cluster keeps only what it encrypts.
+    #[arg(skip)]
+    pub(super) passphrase_file: Option<PathBuf>,
+    #[arg(skip)]
+    pub(super) encrypt_everything: Option<bool>,
+    #[arg(skip)]
+    pub(super) encrypt_volumes: Option<bool>,
+}
+
+impl VolumeFlags {
+    /// Fails if the passphrase that a flag names cannot be read.
+    pub(super) fn check_passphrase(&self) -> anyhow::Result<()> {
+        for (flag, file) in [
+            ("--backup-passphrase-file", &self.backup_passphrase_file),
+            ("--volume-backup-passphrase-file", &self.volume_backup_passphrase_file),
+        ] {
+            if let Some(file) = file.as_deref().filter(|file| !is_none(file)) {
+                Passphrase::read(file).context(flag)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn protection(&self) -> Protection {
+        match (self.encrypt_everything, self.encrypt_volumes) {
+            (Some(true), _) => Protection::Everything,
+            (_, Some(true)) => Protection::Volumes,
+            _ => Protection::Nothing,
+        }
+    }
 }
 
 impl Places {
-    /// Whether volumes are backed up.
+    /// Whether volumes and images are backed up.
     pub fn has_volumes(&self) -> bool {
-        let has_place = self.etcd_s3 || self.etcd_snapshot_dir.is_some();
-        self.volumes.volume_backups.unwrap_or(has_place)
+        self.volumes.volume_backups.unwrap_or_else(|| self.is_named())
     }
 
-    /// Where they go, if they are.
-    pub fn volume_place(&self, data_dir: &Path) -> anyhow::Result<Option<Place>> {
-        if !self.has_volumes() {
-            return Ok(None);
-        }
-        self.volume_place_in(self.location(data_dir)?, data_dir).map(Some)
+    /// Where backups go.
+    pub fn place(&self, data_dir: &Path) -> anyhow::Result<Place> {
+        self.place_in(self.location(data_dir)?, data_dir)
     }
 
-    /// Those in another folder of snapshots, as a restore reads them.
-    pub fn volume_place_in(&self, location: Location, data_dir: &Path) -> anyhow::Result<Place> {
-        let file = self.volumes.volume_backup_passphrase_file.as_deref();
-        let passphrase_file = file.map(absolute).transpose()?;
+    /// Another folder of snapshots, with the passphrase of these flags.
+    pub fn place_in(&self, location: Location, data_dir: &Path) -> anyhow::Result<Place> {
+        let passphrase_file = self.volumes.passphrase_file.clone();
         if let Some(file) = &passphrase_file {
             let is_drop_in = file.parent().is_some_and(|it| it.ends_with("config.yaml.d"));
             ensure!(
                 !is_drop_in && !file.starts_with(absolute(data_dir)?),
-                "--volume-backup-passphrase-file {} might get into a snapshot; keep it outside the \
+                "the passphrase {} might get into a snapshot; keep it outside the \
                  data directory and config.yaml.d",
                 file.display()
             );
         }
-        Ok(Place { location, passphrase_file })
+        Ok(Place::new(location, self.volumes.protection(), passphrase_file))
     }
 
-    /// The same, for a command that needs it.
-    pub fn required_volume_place(&self, data_dir: &Path) -> anyhow::Result<Place> {
-        self.volume_place(data_dir)?.context(OFF)
+    pub(super) fn volume_retention(&self) -> usize {
+        let default = if self.save_everything == Some(true) { HOURLY_RETENTION } else { RETENTION };
+        self.volumes.volume_backup_retention.unwrap_or(default)
     }
 
-    pub fn volume_retention(&self) -> usize {
-        self.volumes.volume_backup_retention.unwrap_or(RETENTION)
+    /// A warning if these flags of a command ask for another retention than is `in_effect`.
+    pub fn unused_retention(&self, in_effect: &Self) -> Option<String> {
+        let count = in_effect.volume_retention();
+        (self.volumes.volume_backup_retention? != count).then(|| {
+            format!("the cluster's --volume-backup-retention {count} holds; only `up` changes it")
+        })
     }
 
     /// A repository's location, as the program restic takes it.
@@ -82,23 +119,27 @@ impl Places {
     }
 }
 
-#[doc(hidden)]
 impl SnapshotFlags {
     /// The volumes' own schedule, if they have one.
-    pub fn volume_schedule(&self) -> anyhow::Result<Option<Schedule>> {
-        let Some(cron) = &self.volume_backup_schedule_cron else { return Ok(None) };
-        if self.places.volumes.volume_backups == Some(false) {
-            return Ok(None);
+    pub(super) fn volume_schedule(&self) -> anyhow::Result<Option<Schedule>> {
+        let default = (self.places.save_everything == Some(true)).then_some(HOURLY);
+        match self.volume_backup_schedule_cron.as_deref().or(default) {
+            Some(cron) if self.places.has_volumes() && !is_none(cron.as_ref()) => {
+                parse_schedule("--volume-backup-schedule-cron", cron).map(Some)
+            }
+            _ => Ok(None),
         }
-        ensure!(self.places.has_volumes(), "--volume-backup-schedule-cron: {OFF}");
-        parse_schedule("--volume-backup-schedule-cron", cron).map(Some)
     }
 
-    /// Validates the flags of volumes, and reads the passphrase.
-    pub fn check_volumes(&self, data_dir: &Path) -> anyhow::Result<()> {
-        if self.volume_schedule()?.is_some() || self.schedule(false)?.is_some() {
-            self.places.volume_place(data_dir)?.as_ref().map_or(Ok(()), Place::check)?;
-        }
+    /// Refuses a schedule that would have no effect for lack of a place.
+    pub(super) fn check_volume_schedule(&self, proposed: &Self) -> anyhow::Result<()> {
+        let places = &proposed.places;
+        ensure!(
+            self.volume_backup_schedule_cron.is_none()
+                || places.is_named()
+                || places.volumes.volume_backups.is_some(),
+            "--volume-backup-schedule-cron: volumes are not backed up; give --backup-url"
+        );
         Ok(())
     }
 }
@@ -114,8 +155,10 @@ mod tests {
     fn volumes_are_backed_up_once_a_place_is_named_or_on_request() {
         let place = |flags: &str| {
             let places = options(flags).places;
-            let place = places.volume_place("/data".as_ref()).expect("valid")?;
-            Some(places.restic_url(&place.location.below("volumes")).expect("valid"))
+            let place = places.place("/data".as_ref()).expect("valid");
+            places
+                .has_volumes()
+                .then(|| places.restic_url(&place.location.below("volumes")).expect("valid"))
         };
         assert_eq!(place(""), None);
         assert_eq!(place("--etcd-snapshot-dir /mnt --volume-backups=false"), None);
@@ -136,8 +179,8 @@ mod tests {
             ("--volume-backups --volume-backup-passphrase-file /data/pki/p", "get into a snapshot"),
             ("--volume-backups --volume-backup-passphrase-file /dev/null", "is empty"),
         ] {
-            let error = options(flags).check_volumes("/data".as_ref()).expect_err(flags);
-            assert!(error.to_string().contains(expected), "{flags}: {error}");
+            let error = options(flags).check("/data".as_ref(), false).expect_err(flags);
+            assert!(format!("{error:#}").contains(expected), "{flags}: {error}");
         }
     }
 }

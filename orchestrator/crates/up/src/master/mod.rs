@@ -334,6 +334,7 @@ impl<'a> Master<'a> {
         self.has_context = true;
 
         let node_ip = watch.node_ip;
+        let backups = snapshot::Service::new(config, &backend.store);
         let setup = Setup {
             config,
             ranges: self.ranges,
@@ -345,6 +346,7 @@ impl<'a> Master<'a> {
             node_ip,
             members: Arc::new(members::Service::new(&backend.store, member)),
             is_hub: self.is_hub,
+            backups: &backups,
         };
         let stages = Stages::new(config);
         let log = data_dir.join(LOG_FILE);
@@ -377,7 +379,7 @@ impl<'a> Master<'a> {
             change = Box::pin(turn) => Ok(Outcome::Restart(change)),
             never = rotation::follow(&setup, backend, &kubeconfig) => match never {},
             never = shared_keys::follow(&backend.store, data_dir) => match never {},
-            failure = snapshot::continuous::run(config, backend) => failure.map(|it| match it {}),
+            never = backups.drive_store(backend) => match never {},
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             mode = self.signals.next() => {
                 notify::stopping();
@@ -545,13 +547,8 @@ async fn start_store(
         StoreConfig::Embedded(listen) => {
             let peering = member.peering().await?;
             let (dir, metrics) = (&config.data_dir, config.flags.metrics);
-            let backup = snapshot::continuous::of(config)?;
-            let backend =
-                Backend::embed(listen, pki, dir, &peering, metrics, backup.as_ref()).await?;
+            let backend = Backend::embed(listen, pki, dir, &peering, metrics).await?;
             progress.done("store", &listen.url);
-            if let Some(backup) = backup {
-                progress.done("backup", &format!("continuous, to {}", backup.place.url("")));
-            }
             if !listen.tls {
                 progress.warn("the store listens without TLS: every local user can read and change everything");
             }

@@ -96,7 +96,9 @@ pub(super) async fn resolve(
 }
 
 async fn role(store: &Store, config: &Config) -> anyhow::Result<MasterRole> {
-    let has_joined = Membership::read(&config.data_dir)?.is_some_and(|own| own.joined_at.is_some());
+    // A machine that replaces a lost cluster keeps its settings, as one that joins does.
+    let has_joined = snapshot::was_restored(&config.data_dir)
+        || Membership::read(&config.data_dir)?.is_some_and(|own| own.joined_at.is_some());
     let machines = Range { limit: 2, keys_only: true, ..Range::prefix(key::MACHINES) };
     let has_others = match &store.range(&machines).await?.entries[..] {
         [] => false,

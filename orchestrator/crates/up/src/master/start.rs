@@ -44,6 +44,7 @@ pub(super) struct Setup<'a> {
     pub(super) members: Arc<members::Service>,
     /// Whether the cluster is the hub of a federation.
     pub(super) is_hub: bool,
+    pub(super) backups: &'a Arc<snapshot::Service>,
 }
 
 impl Setup<'_> {
@@ -94,9 +95,8 @@ impl Setup<'_> {
         let lease_namespace = Key::cluster(api::NODE_LEASE_NAMESPACE);
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", config.api));
-        snapshot::start(config, &context, &control.tasks, &control.root)?;
-        snapshot::start_volume_backups(config, &of_controllers, &control.tasks, &control.root)
-            .await?;
+        let local = self.backups.apply_flags(progress).await?;
+        control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
         let (pods, is_embedded) = (self.ranges.cluster, config.has_embedded_store());
         monitoring::start_discovery(control, context.separate().into(), pods, is_embedded);
         self.start_manifests(control, &context)?;
@@ -106,7 +106,7 @@ impl Setup<'_> {
             return Box::pin(federating::start_hub(self, api, &of_controllers, control)).await;
         }
         super::volume_snapshots::start(control, &of_controllers);
-        let backups = config.flags.snapshots.places.volume_place(&config.data_dir)?;
+        let backups = self.backups.sources();
         control.spawn("volume mover", volume_mover::run(of_controllers.separate(), backups));
         federating::start_agent(self, api, &of_controllers, control);
         let Some(listener) = &listeners.kubelet else {

@@ -1,0 +1,82 @@
+//! The state of a timeline, which its owner writes with each change and while it is idle. Pure.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::settings::Values;
+
+/// The time between the heartbeats of an idle cluster.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+/// The format of heartbeats and entries that this version reads and writes.
+pub(super) const FORMAT: u32 = 1;
+
+/// How far each timeline of a place has come, by name: the sequence number of a catalog's last
+/// heartbeat, or the last log entry in a timeline of the store's changes.
+pub type Positions = BTreeMap<String, u64>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Heartbeat {
+    pub format: u32,
+    pub timeline: String,
+    pub sequence: u64,
+    /// Random. It tells this heartbeat from a clone's with the same sequence number.
+    pub token: String,
+    #[serde(with = "super::rfc3339")]
+    pub time: Timestamp,
+    /// The seconds for which this timeline and its ancestors have been running. Retention counts
+    /// these, so neither a jump of the clock nor an outage makes anything expire.
+    pub age: u64,
+    /// The age at which this timeline began.
+    pub began_at_age: u64,
+    /// When the cluster was created. An older snapshot is another cluster's.
+    #[serde(with = "super::rfc3339")]
+    pub founded: Timestamp,
+    /// The timeline that this one was restored or cloned from.
+    pub parent: Option<String>,
+    /// The positions of all timelines when a restore began this one. One that has advanced since
+    /// belongs to a cluster that has lived on.
+    pub supersedes: Positions,
+    /// The timelines to which this cluster's store has written its changes, the present one last.
+    pub changes: Vec<String>,
+    /// Whether this timeline has saved a snapshot in the place.
+    pub has_snapshot: bool,
+    /// The cluster's backup settings. A restore to an earlier moment does not take them back.
+    pub settings: Values,
+}
+
+impl Heartbeat {
+    /// The heartbeat after this one.
+    pub(super) fn next(&self, token: String, time: Timestamp) -> Self {
+        Self { sequence: self.sequence + 1, token, time, ..self.clone() }
+    }
+
+    /// The first heartbeat of a child timeline. That of the default value has no parent.
+    pub fn child(&self, token: String, time: Timestamp) -> Self {
+        Self {
+            format: FORMAT,
+            timeline: format!("{}-{token:.8}", time.strftime("%Y%m%dT%H%M%SZ")),
+            began_at_age: self.age,
+            parent: Some(self.timeline.clone()).filter(|name| !name.is_empty()),
+            supersedes: Positions::new(),
+            changes: Vec::new(),
+            has_snapshot: false,
+            ..self.next(token, time)
+        }
+    }
+
+    /// The running time that has passed since the timeline had this age.
+    pub fn since(&self, age: u64) -> Duration {
+        Duration::from_secs(self.age.saturating_sub(age))
+    }
+
+    /// Whether a timeline at `position` is this one, or has stood still since this one replaced it.
+    pub fn covers(&self, timeline: &str, position: u64) -> bool {
+        self.timeline == timeline
+            || self.changes.iter().any(|own| own == timeline)
+            || self.supersedes.get(timeline).is_some_and(|then| position <= *then)
+    }
+}

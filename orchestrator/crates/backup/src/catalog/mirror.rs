@@ -1,0 +1,195 @@
+//! The catalogs in a backup place.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use anyhow::{Context as _, bail, ensure};
+use futures_util::{StreamExt as _, stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::heartbeat::FORMAT;
+use super::{Entry, Heartbeat, token};
+use bucket::Location;
+use bucket::encryption::{self, Passphrase};
+
+/// The folder of the timelines in a place.
+pub const TIMELINES: &str = "timelines";
+/// Holds a random id. It is never encrypted, as clusters with other passphrases share it.
+const ID_FILE: &str = "place-id";
+/// Earlier heartbeats that stay, for a reader that has listed them or finds the last one damaged.
+const HEARTBEATS_KEPT: usize = 3;
+const READS_AT_ONCE: usize = 16;
+
+/// The timelines in one place. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct Mirror {
+    root: Location,
+    passphrase: Option<Passphrase>,
+}
+
+impl Mirror {
+    pub fn new(place: &Location, passphrase: Option<Passphrase>) -> Self {
+        Self { root: place.below(TIMELINES), passphrase }
+    }
+
+    /// The id of the place; `None` if no cluster has begun a timeline there.
+    #[tasks::boxed]
+    pub async fn place_id(&self) -> anyhow::Result<Option<String>> {
+        let Some(text) = self.root.get(ID_FILE).await? else { return Ok(None) };
+        let id = text.trim_ascii();
+        let is_sound = id.len() == 32 && id.iter().all(u8::is_ascii_hexdigit);
+        ensure!(is_sound, "{} is damaged; delete it", self.root.url(ID_FILE));
+        Ok(Some(String::from_utf8_lossy(id).into_owned()))
+    }
+
+    /// Gives the place its `former` id or a new one, unless it has one. Returns the id that it has.
+    #[tasks::boxed]
+    pub async fn create_place_id(&self, former: Option<String>) -> anyhow::Result<String> {
+        self.root.create(ID_FILE, former.map_or_else(token, Ok)?.into()).await?;
+        self.place_id().await?.with_context(|| format!("{} has vanished", self.root.url(ID_FILE)))
+    }
+
+    /// The names of all timelines, also of those without a heartbeat yet.
+    pub async fn timelines(&self) -> anyhow::Result<Vec<String>> {
+        self.root.folders().await
+    }
+
+    /// The sequence numbers of a timeline's last few heartbeats, ascending.
+    #[tasks::boxed]
+    pub async fn heartbeat_sequences(&self, timeline: &str) -> anyhow::Result<Vec<u64>> {
+        let files = self.heartbeats(timeline).list().await?;
+        Ok(files.iter().filter_map(|file| file.name.parse().ok()).collect())
+    }
+
+    /// The newest heartbeat of a timeline that can be read.
+    #[tasks::boxed]
+    pub async fn heartbeat(&self, timeline: &str) -> anyhow::Result<Heartbeat> {
+        // A busy writer may delete all that were listed before one is read.
+        for _ in 0..3 {
+            for sequence in self.heartbeat_sequences(timeline).await?.into_iter().rev() {
+                if let Some(heartbeat) = self.heartbeat_at(timeline, sequence).await? {
+                    return Ok(heartbeat);
+                }
+            }
+        }
+        bail!("the files in {} are damaged", self.heartbeats(timeline).url(""))
+    }
+
+    /// All entries of a timeline, by sequence number.
+    #[tasks::boxed]
+    pub async fn entries(&self, timeline: &str) -> anyhow::Result<Vec<Entry>> {
+        self.read_entries(timeline, self.entry_names(timeline).await?).await
+    }
+
+    /// The [`Entry::data_id`] of each entry of a timeline. No file is read.
+    #[tasks::boxed]
+    pub async fn data_ids(&self, timeline: &str) -> anyhow::Result<BTreeSet<String>> {
+        let names = self.entry_names(timeline).await?;
+        Ok(names.iter().filter_map(|name| Some(name.split_once('-')?.1.to_owned())).collect())
+    }
+
+    /// `None` if its file is gone or damaged.
+    pub(super) async fn heartbeat_at(
+        &self,
+        timeline: &str,
+        sequence: u64,
+    ) -> anyhow::Result<Option<Heartbeat>> {
+        let folder = self.heartbeats(timeline);
+        match read::<Heartbeat>(&folder, &format!("{sequence:020}")).await {
+            Ok(Some(heartbeat)) if heartbeat.format > FORMAT => {
+                bail!("a later version of orchestrator has written {}", folder.url(""))
+            }
+            Err(error) if is_damage(&error) => Ok(None),
+            heartbeat => heartbeat,
+        }
+    }
+
+    /// Returns false if a heartbeat with this sequence number exists.
+    pub(super) async fn create_heartbeat(&self, heartbeat: &Heartbeat) -> anyhow::Result<bool> {
+        let folder = self.heartbeats(&heartbeat.timeline);
+        folder.create(&format!("{:020}", heartbeat.sequence), encode(heartbeat)?.into()).await
+    }
+
+    pub(super) async fn delete_old_heartbeats(&self, timeline: &str, sequences: &[u64]) {
+        for sequence in sequences.iter().rev().skip(HEARTBEATS_KEPT) {
+            // The next heartbeat tries again.
+            if self.heartbeats(timeline).delete(&format!("{sequence:020}")).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    pub(super) async fn entry_names(&self, timeline: &str) -> anyhow::Result<BTreeSet<String>> {
+        let names = self.catalog(timeline).list().await?.into_iter().map(|file| file.name);
+        let is_entry = |name: &String| {
+            name.split_once('-').is_some_and(|(sequence, id)| {
+                sequence.parse::<u64>().is_ok() && id.bytes().all(|it| it.is_ascii_hexdigit())
+            })
+        };
+        Ok(names.filter(is_entry).collect())
+    }
+
+    /// Leaves out the entries that have expired since they were listed.
+    pub(super) async fn read_entries(
+        &self,
+        timeline: &str,
+        names: BTreeSet<String>,
+    ) -> anyhow::Result<Vec<Entry>> {
+        let reads = stream::iter(names).map(|name| self.read_entry(timeline, name));
+        let mut reads = reads.buffered(READS_AT_ONCE);
+        let mut entries = Vec::new();
+        while let Some(entry) = reads.next().await {
+            entries.extend(entry?);
+        }
+        Ok(entries)
+    }
+
+    pub(super) async fn put_entry(&self, timeline: &str, entry: &Entry) -> anyhow::Result<()> {
+        self.catalog(timeline).put(&entry.file_name(), encode(entry)?.into()).await
+    }
+
+    pub(super) async fn delete_entry(&self, timeline: &str, entry: &Entry) -> anyhow::Result<()> {
+        self.catalog(timeline).delete(&entry.file_name()).await
+    }
+
+    #[tasks::boxed]
+    async fn read_entry(&self, timeline: &str, name: String) -> anyhow::Result<Option<Entry>> {
+        let folder = self.catalog(timeline);
+        match read(&folder, &name).await {
+            Err(error) if is_damage(&error) => bail!(
+                "{} is damaged; delete it: a running cluster writes it again, and a restore goes \
+                 without that version",
+                folder.url(&name)
+            ),
+            entry => entry,
+        }
+    }
+
+    fn heartbeats(&self, timeline: &str) -> Location {
+        self.root.below(timeline).below("heartbeats").encrypted(self.passphrase.clone())
+    }
+
+    fn catalog(&self, timeline: &str) -> Location {
+        self.root.below(timeline).below("catalog").encrypted(self.passphrase.clone())
+    }
+}
+
+/// JSON in a zstd frame, whose checksum shows damage.
+fn encode(value: &impl Serialize) -> anyhow::Result<Vec<u8>> {
+    let mut compressor = zstd::bulk::Compressor::new(1)?;
+    compressor.include_checksum(true)?;
+    Ok(compressor.compress(&serde_json::to_vec(value)?)?)
+}
+
+async fn read<T: DeserializeOwned>(folder: &Location, name: &str) -> anyhow::Result<Option<T>> {
+    let Some(file) = folder.get(name).await? else { return Ok(None) };
+    let decoded = zstd::decode_all(&file[..]).and_then(|json| Ok(serde_json::from_slice(&json)?));
+    Ok(Some(decoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?))
+}
+
+/// Whether a file was fetched and has wrong content, as opposed to a failure of the place.
+fn is_damage(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
+    kind == Some(io::ErrorKind::InvalidData) && !encryption::is_passphrase_error(error)
+}

@@ -1,0 +1,236 @@
+//! The catalog: which versions of objects, volumes and pushed images a backup place holds.
+//!
+//! ```text
+//!  in the store, below the place's id          in the place, below timelines/NAME/
+//!    head               the last heartbeat  ─▶   heartbeats/SEQUENCE
+//!    entries/…/SEQUENCE one for each version ◀─  catalog/SEQUENCE-ID
+//! ```
+//!
+//! A cluster reads its catalog from its store, and a restore reads the mirror in the place. An entry
+//! is written after its data and to the mirror first, so the store never lists more than a restore
+//! would find.
+//!
+//! A *timeline* is the catalog of one cluster. Whatever identifies a cluster can be cloned, so
+//! ownership is proved anew with each change: the cluster records its next heartbeat, with a random
+//! token, in its store, and then creates the file of that sequence number. Of two copies only one
+//! can. The other is [`Fenced`], and forks a timeline of its own, which inherits the entries.
+//!
+//! A timeline deletes only data that it has written, and that no other timeline lists.
+
+mod entry;
+mod heartbeat;
+pub mod retention;
+mod stored;
+mod mirror;
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, bail};
+use jiff::Timestamp;
+
+pub use self::entry::{Content, Entry, Files, IMAGES, Origin, Snapshot, snapshots, versions};
+pub use self::heartbeat::{HEARTBEAT_INTERVAL, Heartbeat, Positions};
+pub use self::mirror::{Mirror, TIMELINES};
+use self::stored::{Head, Phase};
+pub use self::stored::{RestoredFrom, Stored};
+
+/// Compare-and-swaps of the head that one operation may lose to the cluster's other writers.
+const ATTEMPTS_MAX: usize = 200;
+
+/// The timeline is no longer this cluster's to write.
+#[derive(Debug, thiserror::Error)]
+#[error("timeline {0} was removed, or another copy of this cluster has continued it")]
+pub struct Fenced(String);
+
+/// A cluster's timeline in one place, open for writing. Cheap to clone.
+#[derive(Clone)]
+pub struct Catalog {
+    pub timeline: String,
+    pub stored: Stored,
+    pub mirror: Mirror,
+}
+
+impl Catalog {
+    /// Continues the timeline that was [begun](Stored::begin) in the store, or forks it if it is
+    /// fenced. It also forks the timeline `copied`, from whose owner this machine was cloned.
+    #[tasks::boxed]
+    pub async fn open(
+        stored: Stored,
+        mirror: Mirror,
+        copied: Option<&str>,
+    ) -> anyhow::Result<Self> {
+        let mut catalog = Self { timeline: String::new(), stored, mirror };
+        for _ in 0..ATTEMPTS_MAX {
+            let head = catalog.stored.head().await?.context("no timeline was begun")?;
+            catalog.timeline.clone_from(&head.heartbeat.timeline);
+
+            let owned = if copied == Some(&catalog.timeline) {
+                Err(catalog.fenced())
+            } else if head.phase == Phase::New {
+                catalog.publish(&head).await
+            } else {
+                catalog.check(&head).await.map(drop)
+            };
+            match owned {
+                Err(error) if error.is::<Fenced>() => catalog.stored.fork(&head).await?,
+                owned => return owned.map(|()| catalog),
+            }
+        }
+        bail!("the timeline of the backups keeps changing")
+    }
+
+    /// Fails with [`Fenced`] unless the timeline is still ours. It writes nothing, so a full disk
+    /// can be pruned.
+    #[tasks::boxed]
+    pub async fn ensure_owned(&self) -> anyhow::Result<()> {
+        self.check(&self.head().await?).await.map(drop)
+    }
+
+    /// Writes the next heartbeat, edited by `change`. Returns it with the store's revision.
+    #[tasks::boxed]
+    pub async fn advance(
+        &self,
+        change: &(dyn Fn(&mut Heartbeat) + Sync),
+    ) -> anyhow::Result<(Heartbeat, i64)> {
+        for _ in 0..ATTEMPTS_MAX {
+            // Any writer finishes the step of one that has crashed or is slow.
+            let head = self.head().await?;
+            if head.phase != Phase::Published {
+                self.publish(&head).await?;
+                continue;
+            }
+
+            let mut next = head.heartbeat.next(token()?, Timestamp::now());
+            change(&mut next);
+            if let Some(next) = self.stored.swap_head(head.revision, next, Phase::Recorded).await? {
+                self.publish(&next).await?;
+                return Ok((next.heartbeat, next.revision));
+            }
+        }
+        bail!("the catalog of the backups is too busy")
+    }
+
+    /// Lists data that are durable in the place, under the next sequence number.
+    #[tasks::boxed]
+    pub async fn add(&self, mut entry: Entry) -> anyhow::Result<Entry> {
+        let is_snapshot = entry.snapshot().is_some_and(Snapshot::is_in_place);
+        let (heartbeat, revision) = self.advance(&|next| next.has_snapshot |= is_snapshot).await?;
+        entry.sequence = heartbeat.sequence;
+        entry.age = heartbeat.age;
+        if entry.files().is_some() {
+            entry.revision = revision;
+        }
+
+        self.mirror.put_entry(&self.timeline, &entry).await?;
+        self.stored.put_entries(std::slice::from_ref(&entry)).await?;
+        Ok(entry)
+    }
+
+    /// Takes an entry off the list. Its data are the caller's to delete.
+    #[tasks::boxed]
+    pub async fn remove(&self, entry: &Entry) -> anyhow::Result<()> {
+        self.mirror.delete_entry(&self.timeline, entry).await?;
+        self.stored.delete_entry(entry).await
+    }
+
+    /// Copies the entries that the mirror or the store lacks from the other.
+    #[tasks::boxed]
+    pub async fn synchronize(&self) -> anyhow::Result<()> {
+        let entries = self.stored.entries().await?;
+        let mut only_mirrored = self.mirror.entry_names(&self.timeline).await?;
+        for entry in &entries {
+            if !only_mirrored.remove(&entry.file_name()) {
+                self.mirror.put_entry(&self.timeline, entry).await?;
+            }
+        }
+
+        // Their writer has crashed between its two writes.
+        let unlisted = self.mirror.read_entries(&self.timeline, only_mirrored).await?;
+        self.stored.put_entries(&unlisted).await
+    }
+
+    /// The [`Entry::data_id`] of everything that the other timelines of the place list.
+    #[tasks::boxed]
+    pub async fn listed_by_others(&self) -> anyhow::Result<BTreeSet<String>> {
+        let mut ids = BTreeSet::new();
+        for timeline in self.mirror.timelines().await? {
+            if timeline != self.timeline {
+                ids.extend(self.mirror.data_ids(&timeline).await?);
+            }
+        }
+        Ok(ids)
+    }
+
+    async fn head(&self) -> anyhow::Result<Head> {
+        let head = self.stored.head().await?;
+        head.filter(|head| head.heartbeat.timeline == self.timeline).ok_or_else(|| self.fenced())
+    }
+
+    /// Creates the file of a heartbeat that the store has recorded.
+    async fn publish(&self, head: &Head) -> anyhow::Result<()> {
+        let heartbeat = &head.heartbeat;
+        let sequences = self.check(head).await?;
+        if sequences.last() < Some(&heartbeat.sequence) {
+            // A timeline counts from its first heartbeat, so its inherited entries come before that.
+            if head.phase == Phase::New {
+                self.synchronize().await?;
+            }
+            if !self.mirror.create_heartbeat(heartbeat).await? {
+                self.check(head).await?;
+            }
+        }
+
+        self.stored.swap_head(head.revision, heartbeat.clone(), Phase::Published).await?;
+        self.mirror.delete_old_heartbeats(&self.timeline, &sequences).await;
+        Ok(())
+    }
+
+    /// Fails if the place has a heartbeat that our store has not recorded. Returns the sequence
+    /// numbers of the heartbeats there.
+    async fn check(&self, head: &Head) -> anyhow::Result<Vec<u64>> {
+        let own = &head.heartbeat;
+        let sequences = self.mirror.heartbeat_sequences(&self.timeline).await?;
+        let is_ours = match sequences.last() {
+            None => head.phase == Phase::New,
+            Some(last) if *last == own.sequence => {
+                let found = self.mirror.heartbeat_at(&self.timeline, *last).await?;
+                // A damaged file proves nothing, and must not end the backups.
+                found.map_or(head.phase == Phase::Published, |found| found.token == own.token)
+            }
+            Some(last) => *last < own.sequence,
+        };
+        if is_ours {
+            return Ok(sequences);
+        }
+
+        // Our other writers may have gone on, which they do only after publishing this heartbeat.
+        let present = self.head().await?;
+        if present.heartbeat.sequence == own.sequence {
+            return Err(self.fenced());
+        }
+        Box::pin(self.check(&present)).await
+    }
+
+    fn fenced(&self) -> anyhow::Error {
+        Fenced(self.timeline.clone()).into()
+    }
+}
+
+/// A random value that no copy of this cluster draws too.
+pub fn token() -> anyhow::Result<String> {
+    Ok(hex::encode(crate::random::<16>()?))
+}
+
+/// Serializes a time in RFC 3339.
+mod rfc3339 {
+    use jiff::Timestamp;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(time: &Timestamp, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(time)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Timestamp, D::Error> {
+        String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
+    }
+}

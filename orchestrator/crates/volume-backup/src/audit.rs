@@ -1,0 +1,78 @@
+//! Compares the catalog with the place, from which people and lifecycle rules delete files.
+//!
+//! Each comparison lists first and then proves that the timeline is still there. Otherwise a disk
+//! that was just unmounted would seem to have lost everything.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context as _, ensure};
+
+use crate::Backups;
+use backup::catalog::{self, Catalog, Entry, Snapshot};
+use registry::key;
+
+impl Backups {
+    /// Removes the entries of deleted snapshots. That is how an operator gives up a manual one.
+    pub(crate) async fn audit_snapshots(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        let entries = catalog.stored.snapshot_entries().await?;
+        let in_place = self.place.location.list().await?;
+        let in_place = BTreeSet::from_iter(in_place.into_iter().map(|file| file.name));
+        catalog.ensure_owned().await?;
+
+        for entry in &entries {
+            let Some(Snapshot { name, master, path, .. }) = entry.snapshot() else { continue };
+            let exists = match path {
+                None => in_place.contains(name),
+                Some(path) if *master == self.master => {
+                    tokio::fs::try_exists(path).await.unwrap_or(true)
+                }
+                // Only its master can see the file, for as long as that is in the cluster.
+                Some(_) => self.registry.store().get(key::master_binding(master)).await?.is_some(),
+            };
+            if !exists {
+                catalog.remove(entry).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the versions that are missing from their repositories, and unmarks those that are back.
+    pub(crate) async fn audit_versions(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        catalog.synchronize().await?;
+        let entries = catalog.stored.entries().await?;
+        let folders =
+            BTreeSet::from_iter(catalog::versions(&entries).map(|(_, it)| &it.repository));
+        if folders.is_empty() {
+            return Ok(());
+        }
+
+        let repositories = self.place.repositories(self.registry.store()).await?;
+        let mut present = BTreeMap::new();
+        let mut failures = Vec::new();
+        for folder in folders {
+            let ids = match repositories.find(folder).await {
+                Ok(Some(repository)) => repository.version_ids().await,
+                Ok(None) => Ok(Vec::new()),
+                Err(error) => Err(error),
+            };
+            match ids {
+                Ok(ids) => drop(present.insert(folder, BTreeSet::from_iter(ids))),
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        catalog.ensure_owned().await?;
+
+        let age = catalog.stored.heartbeat().await?.context("no timeline was begun")?.age;
+        let mut changed = Vec::new();
+        for (entry, files) in catalog::versions(&entries) {
+            let Some(ids) = present.get(&files.repository) else { continue };
+            let is_missing = !ids.contains(&files.id);
+            if is_missing != entry.missing_since.is_some() {
+                changed.push(Entry { missing_since: is_missing.then_some(age), ..entry.clone() });
+            }
+        }
+        catalog.stored.put_entries(&changed).await?;
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
+        Ok(())
+    }
+}
