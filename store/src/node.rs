@@ -127,13 +127,10 @@ struct ApplyObservers {
 }
 
 impl ApplyObservers {
-    fn new(config: &Config, reader: &Reader, gate: Gate) -> Self {
+    fn new(config: &Config, reader: &Reader, gate: Gate, log: wal::Tail) -> Self {
         gate.caught_up(reader.view().auth());
         let lease_checkpoints = config.gates.enabled(crate::config::Gate::LeaseCheckpoint);
-        let backup = Arc::new(Monitor::new(reader));
-        if let Some(config) = &config.cluster.backup {
-            backup.turn_on(config.buffer_bytes);
-        }
+        let backup = Arc::new(Monitor::new(config.cluster.backup.as_ref(), reader, log));
         Self {
             watching: Arc::new(SharedHub::new(reader.view().revision())),
             leases: Arc::new(Leases::new(lease_checkpoints)),
@@ -215,7 +212,7 @@ impl Node {
             Box::pin(bootstrap::bootstrap(&config, &random)).await?;
         let reader = engine.reader();
 
-        let observers = ApplyObservers::new(&config, &reader, gate);
+        let observers = ApplyObservers::new(&config, &reader, gate, wal.tail());
         let tasks = Tasks::new();
         let stop = CancellationToken::new();
         let wal_timings = wal.timings();
@@ -294,14 +291,14 @@ impl Node {
 
     /// The state of the continuous backup, if one is configured.
     pub fn backup_status(&self) -> Option<BackupStatus> {
-        self.backup.monitor.status_if_on()
+        self.backup.status()
     }
 
     /// Starts, replaces or stops this member's continuous backup, for a program that keeps the
     /// settings itself: the store neither replicates nor remembers them. Call it on every member,
     /// soon after each start. A backup that runs gets a few seconds to save its last changes.
     pub fn set_backup(&self, config: Option<BackupConfig>) -> BoxFuture<'_, ()> {
-        Box::pin(self.backup.replace(&self.member, config))
+        Box::pin(self.backup.replace(config))
     }
 
     /// A client in this process: gRPC over a pipe instead of a socket.

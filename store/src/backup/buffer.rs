@@ -2,7 +2,7 @@
 //!
 //! The leader writes its backup from here. A follower keeps the last minutes, to continue where the
 //! leader has stopped. When the buffer is full it drops the oldest entries: the backup gets a gap,
-//! and neither applying nor the purge of the log ever waits for it.
+//! and applying never waits for it.
 
 use std::collections::VecDeque;
 
@@ -14,6 +14,7 @@ use super::file::{Change, FILE_BYTES};
 /// Memory of an entry beside its commands.
 const CHANGE_BYTES_OVERHEAD: usize = 128;
 
+#[derive(Default)]
 pub(super) struct Buffer {
     changes: VecDeque<Change>,
     /// The index of the next entry.
@@ -91,8 +92,11 @@ impl Buffer {
         self.changes.back().map_or(self.base_revision, |newest| newest.at.revision)
     }
 
-    pub(super) fn oldest_time(&self) -> Option<Timestamp> {
-        self.changes.front().map(|oldest| oldest.at.time)
+    /// The point before the first entry that is here, with the time of that entry, or else `now`.
+    pub(super) fn base(&self, now: Timestamp) -> Point {
+        let entry = (self.next - self.changes.len() as u64).saturating_sub(1);
+        let time = self.changes.front().map_or(now, |oldest| oldest.at.time);
+        Point { entry, revision: self.base_revision, time }
     }
 
     /// Whether there is so much that it should be written before the interval has passed.

@@ -6,8 +6,13 @@
 
 use std::collections::BTreeMap;
 
+use jiff::SignedDuration;
+
 use super::Point;
 use super::names::{FileName, SegmentName};
+
+/// Times may go back by less when the leader changes, since the members' clocks differ.
+const CLOCK_STEP_MIN: SignedDuration = SignedDuration::from_secs(10);
 
 /// A segment's snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,13 +42,16 @@ pub(super) struct Segment {
     pub(super) bytes: u64,
     /// The point before the first missing or damaged file of changes, and a text that names it.
     pub(super) damage: Option<(Point, String)>,
+    /// The end of the first file that was written after the clock was set back.
+    pub(super) clock_step: Option<Point>,
 }
 
 impl Segment {
     /// Summarises files and their sizes, each kind in the order of its numbers.
     pub(super) fn new(name: SegmentName, url: String, files: &[(FileName, u64)]) -> Self {
         let (snapshot, end) = (Snapshot::None, name.base);
-        let mut segment = Self { name, url, snapshot, end, files: 0, bytes: 0, damage: None };
+        let mut segment =
+            Self { name, url, snapshot, end, files: 0, bytes: 0, damage: None, clock_step: None };
         let (mut parts, mut part_bytes, mut expected) = (0, 0, None);
         for (file, size) in files {
             match *file {
@@ -70,6 +78,9 @@ impl Segment {
         if number != self.files && self.damage.is_none() {
             self.damage = Some((self.end, self.next_file_is_missing()));
         }
+        if is_clock_step(self.end, end) {
+            self.clock_step.get_or_insert(end);
+        }
         (self.files, self.end) = (number.saturating_add(1), end);
         self.bytes += size;
     }
@@ -86,6 +97,11 @@ impl Segment {
     pub(super) fn is_empty(&self) -> bool {
         self.files == 0 && matches!(self.snapshot, Snapshot::None | Snapshot::Unfinished)
     }
+}
+
+/// Whether the clock was set back between two points.
+pub(super) fn is_clock_step(earlier: Point, later: Point) -> bool {
+    earlier.time.duration_since(later.time) >= CLOCK_STEP_MIN
 }
 
 /// The segments of a timeline, parents first. Its methods name a segment by its position.
@@ -216,6 +232,18 @@ impl Catalog {
         problems.sort();
         problems.dedup();
         problems
+    }
+
+    /// Drops the segments that retention has deleted, or begun to delete, before the listing `newer`:
+    /// those that have lost their last files, and are older than a snapshot.
+    pub(super) fn without_expired(&self, newer: &Self) -> Self {
+        let newest_snapshot = newer.segments.iter().rfind(|segment| segment.has_snapshot());
+        let is_expired = |old: &Segment| {
+            let now = newer.segments.iter().find(|segment| segment.name == old.name);
+            now.is_none_or(|now| now.files < old.files || now.is_empty())
+                && newest_snapshot.is_some_and(|it| it.name.base.entry >= old.name.base.entry)
+        };
+        Self::new(self.segments.iter().filter(|segment| !is_expired(segment)).cloned().collect())
     }
 
     /// Records a damaged file: of the changes after a point, or else of the snapshot.

@@ -18,6 +18,12 @@ const ZSTD_LEVEL: i32 = 1;
 pub(super) const FILE_BYTES: usize = 4 << 20;
 /// Bounds what a damaged frame can make us allocate. An entry of the log has 32 MiB at most.
 const CONTENT_BYTES_MAX: usize = 128 << 20;
+/// The entries that a leader reads back from its log go into one file, up to this size.
+pub(super) const RECOVERED_BYTES_MAX: usize = 64 << 20;
+/// Stands for the revision of an entry that was read back from the log. Real ones begin at 1.
+pub(super) const UNKNOWN_REVISION: i64 = 0;
+/// The length and the point before the commands of a change.
+const CHANGE_HEAD_BYTES: usize = 28;
 
 /// An applied log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +32,12 @@ pub(super) struct Change {
     pub(super) at: Point,
     /// As [`crate::command::encode`] writes them.
     pub(super) commands: Bytes,
+}
+
+/// Whether one file with all these changes can be read again.
+pub(super) fn fits(changes: &[Change]) -> bool {
+    let bytes: usize = changes.iter().map(|change| CHANGE_HEAD_BYTES + change.commands.len()).sum();
+    bytes <= CONTENT_BYTES_MAX - FILE_BYTES
 }
 
 /// A file that is being filled.
@@ -95,7 +107,7 @@ pub(super) async fn read(
 ) -> Result<Vec<Bytes>, Error> {
     let path = segment.path(file);
     let url = timeline.url(&path);
-    let Some(file) = timeline.get(&path).await.map_err(Error::location)? else {
+    let Some(file) = super::get(timeline, &path).await? else {
         return Err(Error::Damaged { problem: format!("{url} is missing"), last: None });
     };
     blocking(move || decode(&path, &file)).await.map_err(|reason| Error::damaged(&url, reason))

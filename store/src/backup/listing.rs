@@ -3,8 +3,10 @@
 use bucket::Location;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
+use jiff::Timestamp;
 
 use super::catalog::{Catalog, Segment, Snapshot};
+use super::claim::{self, Claim, Position};
 use super::names::{self, FileName, SegmentName};
 use super::{Error, Point};
 
@@ -23,6 +25,32 @@ pub struct Timeline {
     pub bytes: u64,
     /// The files that are missing. Only [`verify`](super::verify()) finds damaged ones.
     pub problems: Vec<String>,
+    /// When its writer was last alive, by that writer's clock. `None` without the timeline's
+    /// passphrase, and for a timeline of release 0.2.
+    pub heartbeat: Option<Timestamp>,
+}
+
+/// A timeline that holds anything.
+pub(super) struct Listed {
+    pub(super) name: String,
+    pub(super) catalog: Catalog,
+    /// Its newest claim, if that can be read.
+    pub(super) claim: Option<Claim>,
+}
+
+impl Listed {
+    pub(super) fn position(&self) -> Option<Position> {
+        position(&self.catalog, self.claim.as_ref())
+    }
+
+    pub(super) fn heartbeat(&self) -> Option<Timestamp> {
+        self.claim.as_ref()?.heartbeat()
+    }
+}
+
+/// `None` without a claim, since nothing then shows whether an idle writer lives.
+pub(super) fn position(catalog: &Catalog, claim: Option<&Claim>) -> Option<Position> {
+    Some(claim?.position(catalog.segments()[catalog.head()?].end.entry))
 }
 
 /// A range in which every revision and moment can be restored.
@@ -32,21 +60,23 @@ pub struct Window {
     pub last: Point,
 }
 
-/// The timelines in a place, oldest first. No file is read.
+/// The timelines in a place, oldest first. It needs no passphrase.
 pub fn list(location: &Location) -> BoxFuture<'_, Result<Vec<Timeline>, Error>> {
     Box::pin(async move {
         let timelines = timelines(location).await?;
-        Ok(timelines.into_iter().map(|(name, catalog)| summary(name, &catalog)).collect())
+        Ok(timelines.iter().map(summary).collect())
     })
 }
 
-fn summary(name: String, catalog: &Catalog) -> Timeline {
+fn summary(listed: &Listed) -> Timeline {
+    let catalog = &listed.catalog;
     let bytes = catalog.segments().iter().map(|segment| match segment.snapshot {
         Snapshot::Complete { bytes, .. } => segment.bytes + bytes,
         _ => segment.bytes,
     });
     Timeline {
-        name,
+        name: listed.name.clone(),
+        heartbeat: listed.heartbeat(),
         windows: catalog
             .windows()
             .into_iter()
@@ -66,12 +96,17 @@ pub(super) async fn timeline_names(location: &Location) -> Result<Vec<String>, E
 }
 
 /// The timelines that hold anything, oldest first.
-pub(super) async fn timelines(location: &Location) -> Result<Vec<(String, Catalog)>, Error> {
+pub(super) async fn timelines(location: &Location) -> Result<Vec<Listed>, Error> {
     let mut timelines = Vec::new();
     for name in timeline_names(location).await? {
-        let catalog = catalog(&location.below(&name), Extent::All).await?;
+        let timeline = location.below(&name);
+        let claim = match claim::newest(&timeline).await {
+            Err(Error::Passphrase(_) | Error::Damaged { .. }) => None,
+            claim => claim?,
+        };
+        let catalog = catalog(&timeline, Extent::All).await?;
         if catalog.head().is_some() {
-            timelines.push((name, catalog));
+            timelines.push(Listed { name, catalog, claim });
         }
     }
     Ok(timelines)

@@ -12,10 +12,11 @@
 //!                                                      └─ [changes]    of the next leader
 //! ```
 //!
-//! A *timeline* holds the history of one cluster; a restored cluster begins another. A *segment* is
-//! a folder that one process writes during one leadership. Its name gives the point where it begins
-//! and the segment that it continues. No two writers share a segment, so they need no lock, and a
-//! deposed leader that writes on does no harm.
+//! A *timeline* holds the history of one cluster; a restored or cloned cluster begins another. Its
+//! writer holds a *claim* on it, and renews that as a heartbeat. A *segment* is a folder that one
+//! process writes during one leadership. Its name gives the point where it begins and the segment
+//! that it continues. No two writers share a segment, so a deposed leader that writes on for a
+//! moment does no harm.
 //!
 //! A server backs up with [`BackupConfig`](crate::config::BackupConfig), and reports by
 //! [`Node::backup_status`](crate::Node::backup_status). [`list`], [`verify()`] and
@@ -24,13 +25,23 @@
 
 mod names;
 mod file;
+mod claim;
+mod ages;
 mod catalog;
 mod listing;
 
+mod records;
+mod home;
 mod buffer;
 mod monitor;
+mod member;
+mod progress;
 mod service;
+
 mod owner;
+mod ownership;
+mod takeover;
+mod fence;
 mod resume;
 mod writer;
 mod snapshot;
@@ -47,16 +58,20 @@ mod tests;
 use std::fmt;
 
 pub use bucket::Location;
+use bucket::encryption;
+pub use bucket::encryption::Passphrase;
+use bytes::Bytes;
 use jiff::Timestamp;
 
+pub(crate) use self::home::Home;
 pub use self::listing::{Timeline, Window, list};
+pub(crate) use self::member::{Member, Request};
 pub(crate) use self::monitor::Monitor;
 pub use self::monitor::Status;
 pub(crate) use self::owner::Owner;
 pub(crate) use self::restore::restore;
 pub use self::restore::{Bump, Restore, Restored};
 pub use self::select::Target;
-pub(crate) use self::service::Service;
 pub use self::verify::{Verified, verify};
 use crate::fault::Fault;
 
@@ -100,6 +115,9 @@ pub enum Error {
     /// The store on this machine cannot be read or written.
     #[error("{0}")]
     Local(String),
+    /// The passphrase is missing or wrong.
+    #[error("{0}")]
+    Passphrase(String),
 }
 
 fn last_restorable(last: &Option<Point>) -> String {
@@ -123,6 +141,19 @@ impl From<Fault> for Error {
     fn from(fault: Fault) -> Self {
         Self::Local(fault.to_string())
     }
+}
+
+/// Reads and decrypts a file; `None` if there is none.
+async fn get(location: &Location, path: &str) -> Result<Option<Bytes>, Error> {
+    location.get(path).await.map_err(|error| {
+        if encryption::is_passphrase_error(&error) {
+            Error::Passphrase(format!("{error:#}"))
+        } else if encryption::is_damage_error(&error) {
+            Error::damaged(&location.url(path), "it cannot be decrypted")
+        } else {
+            Error::location(error)
+        }
+    })
 }
 
 /// The wall clock, which the store reads for nothing else but log lines.

@@ -1,29 +1,41 @@
 //! What the Raft thread, the backup's task and the readers of its status share.
 
+use std::collections::VecDeque;
+use std::sync::OnceLock;
 use std::time::Duration;
 
-use jiff::Timestamp;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::buffer::Buffer;
 use super::file::Change;
+use super::records::{self, Record as _, Report, Settings, Tenure};
 use super::{Error, Point, now};
 use crate::command::{self, Command};
+use crate::config::BackupConfig;
 use crate::engine::{Applied, Reader};
+use crate::wal::Tail;
 
-/// The state of a member's continuous backup. Only the leader knows how far the backup goes.
+/// A backup is late once it is so much further behind than its interval.
+const LAG_TOLERANCE: Duration = Duration::from_secs(10);
+/// Changes within this time share one mark, by which the lag may be too high.
+const MARK_INTERVAL: Duration = Duration::from_millis(100);
+const MARKS_MAX: usize = 1024;
+
+/// The state of a member's continuous backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// This member leads, and so writes the backup. Otherwise only the counters are set.
+    /// This member leads, and writes the backup. Only then are `timeline` and `saved` set.
     pub is_writer: bool,
     pub timeline: Option<String>,
     /// The newest point that it knows can be restored.
     pub saved: Option<Point>,
-    /// The age of the oldest change that cannot be restored yet; 0 if there is none.
+    /// The age of the oldest change that cannot be restored yet; 0 if there is none. Other members
+    /// than the writer learn of progress seconds later, and give 0 until the backup is late or fails.
     pub lag: Duration,
-    /// Why the last attempt has failed, until one succeeds.
+    /// Why the last attempt of this member or of the leader has failed, until one succeeds.
     pub error: Option<String>,
     /// Counted since the start: failed attempts, gaps, snapshots, and bytes written.
     pub failures: u64,
@@ -32,28 +44,74 @@ pub struct Status {
     pub written_bytes: u64,
 }
 
-/// The writer's activities, which fail and recover separately.
+/// The backup's activities, which fail and recover separately.
 #[derive(Clone, Copy)]
 pub(super) enum Activity {
+    Settings,
     Changes,
     Snapshot,
     Retention,
+    Heartbeat,
 }
 
+#[derive(Default)]
 struct State {
     is_on: bool,
+    interval: Duration,
     buffer: Buffer,
     status: Status,
-    errors: [Option<String>; 3],
-    /// The time of the oldest change that cannot be restored yet.
-    behind_since: Option<Timestamp>,
+    errors: [Option<String>; 5],
+    /// The last entry that holds more than the backup's own records.
+    last_change: u64,
+    /// The changes that cannot be restored yet, in groups: the last entry, and the time of the first.
+    unsaved: VecDeque<(u64, Instant)>,
+    /// The token of the claim that this member holds.
+    token: Option<u64>,
+    /// `None` until a leader has reported, which one of release 0.2 never does.
+    report: Option<Report>,
 }
 
-/// Takes the applied entries, and keeps the status. Its lock is held for moments only.
+impl State {
+    fn mark_unsaved(&mut self) {
+        let is_full = self.unsaved.len() >= MARKS_MAX;
+        match self.unsaved.back_mut() {
+            Some((entry, since)) if is_full || since.elapsed() < MARK_INTERVAL => {
+                *entry = self.last_change
+            }
+            _ => self.unsaved.push_back((self.last_change, Instant::now())),
+        }
+    }
+
+    fn mark_saved(&mut self, saved: u64) {
+        self.unsaved.retain(|(entry, _)| *entry > saved);
+    }
+
+    fn lag(&self) -> Duration {
+        match self.unsaved.front() {
+            Some((_, since)) if self.status.is_writer || self.report.is_some() => since.elapsed(),
+            _ => Duration::ZERO,
+        }
+    }
+
+    fn is_late(&self) -> bool {
+        self.lag() > self.interval.saturating_add(LAG_TOLERANCE)
+    }
+
+    fn own_error(&self) -> Option<String> {
+        self.errors.iter().flatten().next().cloned()
+    }
+}
+
+/// Takes the applied entries, and keeps the status. Its lock is held for moments only. While the
+/// backup is off it notes nothing but the last index and revision.
 pub(crate) struct Monitor {
     state: Mutex<State>,
+    /// Keeps the unsaved entries in the log, where they survive a crash.
+    pub(super) log: Tail,
+    joined: OnceLock<u64>,
     /// Makes the writer look for work before its interval has passed.
     pub(super) wake: Notify,
+    pub(super) settings_changed: Notify,
 }
 
 impl std::fmt::Debug for Monitor {
@@ -63,46 +121,81 @@ impl std::fmt::Debug for Monitor {
 }
 
 impl Monitor {
-    pub(crate) fn new(reader: &Reader) -> Self {
-        let buffer = Buffer::new(0);
-        let (status, errors) = Default::default();
-        let state = Mutex::new(State { is_on: false, buffer, status, errors, behind_since: None });
-        let monitor = Self { state, wake: Notify::new() };
+    /// Must be called before Raft starts, which would purge the log.
+    pub(crate) fn new(config: Option<&BackupConfig>, reader: &Reader, log: Tail) -> Self {
+        if Tenure::read(reader).is_some() {
+            log.keep_from(Some(0));
+        }
+        let monitor = Self {
+            state: Mutex::default(),
+            log,
+            joined: OnceLock::new(),
+            wake: Notify::new(),
+            settings_changed: Notify::new(),
+        };
         monitor.installed(reader);
+        if let Some(config) = config {
+            monitor.turn_on(config);
+        }
         monitor
     }
 
-    /// Begins to keep the applied entries.
-    pub(crate) fn turn_on(&self, buffer_bytes: usize) {
+    /// The cluster has a backup, whether or not this member can write it.
+    pub(super) fn expect_backup(&self) {
         let mut state = self.state.lock();
-        state.is_on = true;
-        state.status.is_writer = false;
-        state.buffer.resize(buffer_bytes);
+        if !std::mem::replace(&mut state.is_on, true) {
+            state.mark_unsaved();
+            self.log.keep_from(Some(0));
+        }
+    }
+
+    /// Begins to keep the applied entries.
+    pub(crate) fn turn_on(&self, config: &BackupConfig) {
+        self.expect_backup();
+        let mut state = self.state.lock();
+        state.interval = config.interval;
+        state.errors = Default::default();
+        state.buffer.resize(config.buffer_bytes);
     }
 
     pub(crate) fn turn_off(&self) {
-        self.state.lock().is_on = false;
-    }
-
-    pub(crate) fn status_if_on(&self) -> Option<Status> {
-        let is_on = self.state.lock().is_on;
-        is_on.then(|| self.status())
+        let mut state = self.state.lock();
+        state.is_on = false;
+        state.report = None;
+        state.unsaved.clear();
+        state.buffer.drop_while(|_| true);
+        self.log.keep_from(None);
     }
 
     /// An entry was applied.
     pub(crate) fn applied(&self, commands: &[Command], applied: &Applied) {
-        let entry = applied.index;
         let mut state = self.state.lock();
+        let mut is_change = commands.is_empty();
+        for command in commands {
+            match records::written_by(command) {
+                None => is_change = true,
+                Some(Settings::ID) => self.settings_changed.notify_one(),
+                // The record was not in the database yet when this member started.
+                Some(Tenure::ID) if self.joined.get().is_none() => self.log.keep_from(Some(0)),
+                Some(_) => {}
+            }
+        }
+
+        let entry = applied.index;
         let newest = applied.outcomes.last().map(|outcome| outcome.revision.0);
         let revision = newest.unwrap_or_else(|| state.buffer.revision());
+        if is_change {
+            state.last_change = entry;
+        }
         if !state.is_on {
             return state.buffer.reset(Some(entry), revision);
         }
 
         let commands = command::encode(commands).into_boxed_slice().into();
-        let time = now();
-        state.buffer.push(Change { at: Point { entry, revision, time }, commands });
-        state.behind_since.get_or_insert(time);
+        state.buffer.push(Change { at: Point { entry, revision, time: now() }, commands });
+        if is_change {
+            state.mark_unsaved();
+        }
         if state.status.is_writer && state.buffer.is_filling() {
             self.wake.notify_one();
         }
@@ -110,19 +203,63 @@ impl Monitor {
 
     /// The store was opened, or replaced by a snapshot.
     pub(crate) fn installed(&self, reader: &Reader) {
-        let (applied, revision) = (reader.applied(), reader.view().revision());
+        let applied = reader.applied();
+        let revision = reader.view().revision();
         self.buffer().reset(applied, revision.0);
+        self.settings_changed.notify_one();
     }
 
-    pub(crate) fn status(&self) -> Status {
+    /// This process has caught up with its cluster.
+    pub(super) fn join(&self) {
+        self.joined.get_or_init(|| self.buffer().next());
+    }
+
+    /// The first log index after [`Self::join`].
+    pub(super) fn joined(&self) -> u64 {
+        self.joined.get().copied().unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn status_if_on(&self) -> Option<Status> {
+        let is_on = self.state.lock().is_on;
+        is_on.then(|| self.status())
+    }
+
+    pub(super) fn status(&self) -> Status {
         let state = self.state.lock();
-        let status = state.status.clone();
-        if !status.is_writer {
-            return Status { timeline: None, saved: None, ..status };
+        let mut status =
+            Status { lag: state.lag(), error: state.own_error(), ..state.status.clone() };
+        if status.is_writer {
+            return status;
         }
-        let lag = state.behind_since.and_then(|since| now().duration_since(since).try_into().ok());
-        let error = state.errors.iter().flatten().next().cloned();
-        Status { lag: lag.unwrap_or_default(), error, ..status }
+
+        match state.report.as_ref().and_then(|report| report.error.as_ref()) {
+            Some(error) => {
+                status.error.get_or_insert_with(|| format!("on the leader: {error}"));
+            }
+            None if state.is_late() => {}
+            None => status.lag = Duration::ZERO,
+        }
+        Status { timeline: None, saved: None, ..status }
+    }
+
+    pub(super) fn own_error(&self) -> Option<String> {
+        self.state.lock().own_error()
+    }
+
+    pub(super) fn is_late(&self) -> bool {
+        self.state.lock().is_late()
+    }
+
+    pub(super) fn is_behind(&self) -> bool {
+        !self.state.lock().unsaved.is_empty()
+    }
+
+    pub(super) fn last_change(&self) -> u64 {
+        self.state.lock().last_change
+    }
+
+    pub(super) fn token(&self) -> Option<u64> {
+        self.state.lock().token
     }
 
     pub(super) fn buffer(&self) -> MappedMutexGuard<'_, Buffer> {
@@ -136,29 +273,55 @@ impl Monitor {
     /// This member has become the leader, and does not know yet how far the backup goes.
     pub(super) fn begin(&self) {
         let mut state = self.state.lock();
-        (state.errors, state.behind_since) = (Default::default(), Some(now()));
-        (state.status.is_writer, state.status.timeline, state.status.saved) = (true, None, None);
+        if state.report.is_none() {
+            state.unsaved.clear();
+        }
+        state.mark_unsaved();
+        state.status.is_writer = true;
     }
 
-    /// All up to `point` is written, and no longer needed in memory.
+    pub(super) fn claimed(&self, timeline: String, token: u64) {
+        let mut state = self.state.lock();
+        state.status.timeline = Some(timeline);
+        state.token = Some(token);
+    }
+
+    /// This member's writer has ended.
+    pub(super) fn end(&self) {
+        let mut state = self.state.lock();
+        state.status.is_writer = false;
+        state.status.timeline = None;
+        state.status.saved = None;
+        state.token = None;
+        state.errors = Default::default();
+    }
+
+    /// All up to `point` is written, and no longer needed in memory or in the log.
     pub(super) fn written(&self, point: Point, is_restorable: bool) {
         let mut state = self.state.lock();
         state.buffer.drop_while(|change| change.entry <= point.entry);
+        self.log.keep_from(Some(point.entry));
         if is_restorable {
             state.status.saved = Some(point);
-            state.behind_since = state.buffer.oldest_time();
+            state.mark_saved(point.entry);
         }
+    }
+
+    /// Takes the replicated report. The writer knows better, since the backup may have lost files.
+    pub(super) fn reported(&self, report: Report) {
+        let mut state = self.state.lock();
+        if !state.status.is_writer {
+            state.mark_saved(report.saved);
+            self.log.keep_from(Some(report.saved));
+        }
+        state.report = Some(report);
     }
 
     /// What was written does not lead to the present any more.
     pub(super) fn gap(&self) {
         let mut state = self.state.lock();
         state.status.gaps += 1;
-        state.behind_since.get_or_insert_with(now);
-    }
-
-    pub(super) fn is_behind(&self) -> bool {
-        self.state.lock().behind_since.is_some()
+        state.mark_unsaved();
     }
 
     /// Records how an attempt has ended, and passes on its result.

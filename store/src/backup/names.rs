@@ -3,12 +3,19 @@
 
 use std::fmt;
 
-use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use jiff::{SignedDuration, Timestamp};
 
 use super::Point;
 
-/// The name of a new timeline. Names sort by the time of their creation.
-pub(super) fn timeline(created: Timestamp, random: u32) -> String {
+/// The name of a new timeline. It sorts after the `newest` one in its place, whatever the clock says.
+pub(super) fn timeline(now: Timestamp, newest: Option<&str>, random: u32) -> String {
+    let earliest = newest.and_then(|name| {
+        let created: DateTime = name.split_once('Z')?.0.parse().ok()?;
+        Offset::UTC.to_timestamp(created).ok()?.checked_add(SignedDuration::from_millis(1)).ok()
+    });
+    let created = earliest.map_or(now, |earliest| earliest.max(now));
     format!("{}-{random:08x}", created.strftime("%Y%m%dT%H%M%S%.3fZ"))
 }
 

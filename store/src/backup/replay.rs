@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
 use super::catalog::{Catalog, Snapshot};
-use super::file::{self, Change};
+use super::file::{self, Change, UNKNOWN_REVISION};
 use super::listing::{self, REQUESTS_MAX};
 use super::names::{FileName, SegmentName};
 use super::{Error, Point, Progress, Target, blocking, snapshot};
@@ -183,7 +183,8 @@ impl Rebuilt {
         url: &str,
     ) -> Result<(), Error> {
         for Change { at, commands } in changes {
-            let is_cut = matches!(target, Target::Revision(revision) if revision <= at.revision);
+            let is_unknown = at.revision == UNKNOWN_REVISION;
+            let is_cut = matches!(target, Target::Revision(revision) if is_unknown || revision <= at.revision);
             if target.is_reached(self.at) || !is_cut && !target.includes(*at) {
                 break;
             }
@@ -199,7 +200,7 @@ impl Rebuilt {
                     return Ok(());
                 }
             }
-            if self.at != *at {
+            if !is_unknown && self.at != *at {
                 let reason = format!("its replay gives {} in place of {at}", self.at.revision);
                 return Err(Error::damaged(url, reason));
             }

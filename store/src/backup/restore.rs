@@ -5,11 +5,13 @@ use std::path::Path;
 use bucket::Location;
 use tokio::time::Instant;
 
-use super::catalog::Catalog;
+use super::claim::Superseded;
+use super::listing::Listed;
 use super::replay::Replay;
-use super::{Error, Point, Progress, Target, blocking, listing, select};
+use super::{Error, Point, Progress, Target, blocking, home, listing, select};
 use crate::command::Revision;
 use crate::engine::Identity;
+use crate::fault::Fault;
 use crate::image::{NewCluster, REVISION_MAX};
 use crate::raft;
 
@@ -60,8 +62,11 @@ pub(crate) async fn restore(
     progress: Progress<'_>,
 ) -> Result<Restored, Error> {
     let timelines = existing_timelines(location).await?;
-    let segments = timelines.iter().flat_map(|(_, catalog)| catalog.segments());
+    let segments = timelines.iter().flat_map(|timeline| timeline.catalog.segments());
     let highest = segments.map(|segment| segment.end.revision).max().unwrap_or(0);
+    let positions = timelines.iter().filter_map(|it| Some((it.name.clone(), it.position()?)));
+    let origin: Superseded = positions.collect();
+
     let (name, catalog, target) =
         select::timeline(timelines, request.timeline.as_deref(), request.target)?;
     let (timeline, directory) = (location.below(&name), directory.to_owned());
@@ -75,17 +80,21 @@ pub(crate) async fn restore(
             break store;
         }
     };
+
     let point = store.at;
     let revision = request.bump.revision(point.revision, highest)?;
     let raised = (revision > point.revision).then_some(Revision(revision));
     let state = raft::bootstrap_state(cluster.voters, cluster.at);
     blocking(move || store.engine.found_cluster(cluster.at.index, state, raised)).await?;
+
+    let directory = replay.directory;
+    let recorded = blocking(move || home::write_origin(&directory, &origin)).await;
+    recorded
+        .map_err(|error| Fault::io("record the origin of the restored data".to_owned(), error))?;
     Ok(Restored { timeline: name, point, revision })
 }
 
-pub(super) async fn existing_timelines(
-    location: &Location,
-) -> Result<Vec<(String, Catalog)>, Error> {
+pub(super) async fn existing_timelines(location: &Location) -> Result<Vec<Listed>, Error> {
     let timelines = listing::timelines(location).await?;
     if timelines.is_empty() {
         return Err(Error::Target(format!("there is no backup in {}", location.url(""))));

@@ -1,5 +1,5 @@
 //! Deletes the segments that no moment of the retention needs, and checks that the newest changes
-//! can still be restored. Other timelines are never touched.
+//! can still be restored. Other timelines are never touched, and the wall clock is never read.
 //!
 //! Files go in the reverse order of their writing. Wherever that is interrupted, what is left looks
 //! like a backup that has stopped earlier, and not like a damaged one.
@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use base::backoff::Backoff;
 use bucket::Location;
-use jiff::Timestamp;
 use tokio::time::timeout;
 
 use super::catalog::{Catalog, Snapshot};
@@ -18,7 +17,7 @@ use super::listing::{self, Extent};
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
 use super::writer::Writer;
-use super::{Error, blocking, now};
+use super::{Error, blocking};
 
 /// The longest time between two passes. Each lists the whole timeline.
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
@@ -29,7 +28,8 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
     let interval = (config.retention / 4).max(config.interval).min(INTERVAL_MAX);
     let mut backoff = Backoff::new(RETRY_FIRST.min(interval), interval);
     loop {
-        let passed = writer.service.monitor.attempted(Activity::Retention, pass(writer).await);
+        let passed =
+            writer.service.member.monitor.attempted(Activity::Retention, pass(writer).await);
         let pause = passed.map_or_else(|| backoff.next_exact(), |()| interval);
         if passed.is_some() {
             backoff.reset();
@@ -41,9 +41,11 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
 
 async fn pass(writer: &Writer<'_>) -> Result<(), Error> {
     // Before the listing, which so has all that these name.
-    let monitor = &writer.service.monitor;
+    let monitor = &writer.service.member.monitor;
     let (written, before) = (writer.written.load(Relaxed), monitor.status());
     let catalog = listing::catalog(&writer.timeline, Extent::All).await?;
+    writer.fence.sweep().await?;
+
     let newest = catalog.newest_restorable().map(|(_, newest)| newest.entry);
     if before.saved.map(|saved| saved.entry) > newest {
         // Unless the writer has started again meanwhile.
@@ -55,22 +57,22 @@ async fn pass(writer: &Writer<'_>) -> Result<(), Error> {
         }
         return Ok(());
     }
-    let cutoff = now().checked_sub(writer.service.config.retention).unwrap_or(Timestamp::MIN);
-    let needed = needed(&catalog, cutoff, written);
+
+    let needed = needed(&catalog, writer.advance_ages(), written);
     for (segment, is_needed) in catalog.segments().iter().zip(needed).rev() {
         if !is_needed {
-            delete(&writer.timeline, &segment.name).await?;
+            delete(writer, &segment.name).await?;
         } else if segment.snapshot == Snapshot::Unfinished && segment.name.base.entry < writer.began
         {
-            delete_unfinished(&writer.timeline, &segment.name).await?;
+            delete_unfinished(writer, &segment.name).await?;
         }
     }
     Ok(())
 }
 
-/// Which segments are kept: those that end at `cutoff` or later, those that a writer at the entry
-/// `written` may continue, the newest that can be restored, and all that a restore of these reads.
-pub(super) fn needed(catalog: &Catalog, cutoff: Timestamp, written: u64) -> Vec<bool> {
+/// Which segments are kept: those that end at the entry `cutoff` or later, those that a writer at the
+/// entry `written` may continue, the newest that can be restored, and all that their restores read.
+pub(super) fn needed(catalog: &Catalog, cutoff: u64, written: u64) -> Vec<bool> {
     let segments = catalog.segments();
     let mut needed = vec![false; segments.len()];
     let last_good = catalog.newest_restorable().map(|(nth, _)| nth);
@@ -81,7 +83,7 @@ pub(super) fn needed(catalog: &Catalog, cutoff: Timestamp, written: u64) -> Vec<
         let is_current = segment.end.entry > written
             || segment.end.entry == written && !superseded.contains(&segment.name.id)
             || last_good == Some(nth);
-        needed[nth] |= is_current || segment.end.time >= cutoff;
+        needed[nth] |= is_current || segment.end.entry >= cutoff;
         if let Some(parent) = catalog.parent(nth).filter(|_| !segment.has_snapshot()) {
             needed[parent] |= needed[nth];
         }
@@ -89,11 +91,11 @@ pub(super) fn needed(catalog: &Catalog, cutoff: Timestamp, written: u64) -> Vec<
     needed
 }
 
-async fn delete(timeline: &Location, segment: &SegmentName) -> Result<(), Error> {
-    for (file, _) in listing::files(timeline, segment).await?.into_iter().rev() {
-        timeline.delete(&segment.path(file)).await.map_err(Error::location)?;
+async fn delete(writer: &Writer<'_>, segment: &SegmentName) -> Result<(), Error> {
+    for (file, _) in listing::files(&writer.timeline, segment).await?.into_iter().rev() {
+        writer.delete(&segment.path(file)).await?;
     }
-    if let Location::Folder(folder) = timeline.below(&segment.to_string()) {
+    if let Location::Folder(folder) = writer.timeline.below(&segment.to_string()) {
         // It stays if somebody has put other files there.
         let _ = blocking(move || std::fs::remove_dir(folder.path())).await;
     }
@@ -102,15 +104,15 @@ async fn delete(timeline: &Location, segment: &SegmentName) -> Result<(), Error>
 
 /// Deletes the parts of a segment's snapshot, unless it has an end.
 pub(super) async fn delete_unfinished(
-    timeline: &Location,
+    writer: &Writer<'_>,
     segment: &SegmentName,
 ) -> Result<(), Error> {
-    for (file, _) in listing::files(timeline, segment).await?.into_iter().rev() {
+    for (file, _) in listing::files(&writer.timeline, segment).await?.into_iter().rev() {
         match file {
             FileName::Changes { .. } => {}
             FileName::SnapshotEnd { .. } => break,
             FileName::Part(_) => {
-                timeline.delete(&segment.path(file)).await.map_err(Error::location)?;
+                writer.delete(&segment.path(file)).await?;
             }
         }
     }

@@ -7,6 +7,7 @@ use std::fmt;
 use jiff::Timestamp;
 
 use super::catalog::Catalog;
+use super::listing::Listed;
 use super::{Error, Point};
 
 /// The point to restore.
@@ -66,50 +67,73 @@ fn span(catalog: &Catalog) -> (Point, Point) {
 }
 
 /// Chooses the timeline, and turns [`Target::Newest`] into its last entry.
-///
-/// A timeline is the newest if it began after all others had ended, and has gone beyond their
-/// revisions. So it is after a restore, and not after an empty store was started by mistake.
 pub(super) fn timeline(
-    mut timelines: Vec<(String, Catalog)>,
+    mut timelines: Vec<Listed>,
     wanted: Option<&str>,
     target: Target,
 ) -> Result<(String, Catalog, Target), Error> {
-    let spans: Vec<(Point, Point)> = timelines.iter().map(|(_, catalog)| span(catalog)).collect();
-    let describe = |which: &[usize]| {
-        let lines = which.iter().map(|nth| {
-            format!("\n  {}: from {} to {}", timelines[*nth].0, spans[*nth].0, spans[*nth].1)
-        });
-        lines.collect::<String>()
-    };
     let all: Vec<usize> = (0..timelines.len()).collect();
-    let is_newest = |nth: usize| {
-        let (first, last) = spans[nth];
-        let mut others = spans.iter().enumerate().filter(|(other, _)| *other != nth);
-        others.all(|(_, (_, end))| end.time <= first.time && end.revision <= last.revision)
-    };
     let mut fitting = all.clone();
     fitting.retain(|nth| match (wanted, target) {
-        (Some(wanted), _) => timelines[*nth].0 == wanted,
-        (None, Target::Newest) => is_newest(*nth),
-        (None, _) => target.includes(spans[*nth].0) && target.is_reached(spans[*nth].1),
+        (Some(wanted), _) => timelines[*nth].name == wanted,
+        (None, Target::Newest) => is_newest(&timelines[*nth], &timelines),
+        (None, _) => covers(&timelines[*nth], target),
     });
+
+    let list =
+        |which: &[usize]| String::from_iter(which.iter().map(|nth| describe(&timelines[*nth])));
     let refusal = match (&fitting[..], wanted) {
         ([nth], _) => {
-            let (name, catalog) = timelines.swap_remove(*nth);
-            let is_newest = target == Target::Newest;
-            let target = if is_newest { Target::Entry(spans[*nth].1.entry) } else { target };
+            let Listed { name, catalog, .. } = timelines.swap_remove(*nth);
+            let (_, last) = span(&catalog);
+            let target = if target == Target::Newest { Target::Entry(last.entry) } else { target };
             return Ok((name, catalog, target));
         }
-        ([], Some(wanted)) => format!("there is no timeline {wanted}, only:{}", describe(&all)),
+        ([], Some(wanted)) => format!("there is no timeline {wanted}, only:{}", list(&all)),
         ([], None) if target != Target::Newest => {
-            format!("the backup does not hold {target}, only:{}", describe(&all))
+            format!("the backup does not hold {target}, only:{}", list(&all))
         }
         (several, _) => format!(
             "several clusters have written to this backup; choose a timeline for {target}:{}",
-            describe(if several.is_empty() { &all } else { several })
+            list(if several.is_empty() { &all } else { several })
         ),
     };
     Err(Error::Target(refusal))
+}
+
+/// A timeline is the newest if its cluster was restored from this backup, and no other timeline has
+/// had a change or a heartbeat since. That is so after a disaster, and not after a drill.
+fn is_newest(timeline: &Listed, all: &[Listed]) -> bool {
+    all.iter().filter(|other| other.name != timeline.name).all(|other| {
+        let at_restore =
+            timeline.claim.as_ref().and_then(|claim| claim.supersedes.get(&other.name));
+        at_restore.is_some_and(|position| Some(*position) == other.position())
+    })
+}
+
+/// Whether the target lies in the life of a timeline's cluster, which goes on while it is idle.
+fn covers(timeline: &Listed, target: Target) -> bool {
+    let (first, mut last) = span(&timeline.catalog);
+    last.time = timeline.heartbeat().map_or(last.time, |heartbeat| heartbeat.max(last.time));
+    target.includes(first) && target.is_reached(last)
+}
+
+fn describe(timeline: &Listed) -> String {
+    let (first, last) = span(&timeline.catalog);
+    let heartbeat = timeline.heartbeat().map(|time| format!(", last heartbeat {time:.0}"));
+    format!("\n  {}: from {first} to {last}{}", timeline.name, heartbeat.unwrap_or_default())
+}
+
+/// Refuses a time that the writer's clock has passed twice since `base`.
+fn ensure_unambiguous(catalog: &Catalog, base: Point, target: Target) -> Result<(), Error> {
+    let Target::Time(time) = target else { return Ok(()) };
+    let mut steps = catalog.segments().iter().filter_map(|segment| segment.clock_step);
+    match steps.find(|step| step.entry > base.entry && (base.time..=time).contains(&step.time)) {
+        None => Ok(()),
+        Some(step) => Err(Error::Target(format!(
+            "{target} is ambiguous, since the clock was set back before {step}; restore a revision"
+        ))),
+    }
 }
 
 /// The segments that lead to the target: the first has a snapshot, the last holds the target.
@@ -129,6 +153,7 @@ pub(super) fn route(catalog: &Catalog, target: Target) -> Result<Vec<usize>, Err
     });
     let leads_there = |nth: &&usize| catalog.reach(**nth).is_ok_and(|end| target.is_reached(end));
     if let Some(last) = holding.iter().find(leads_there) {
+        ensure_unambiguous(catalog, segments[*last].name.base, target)?;
         return Ok(catalog.chain(*last));
     }
     let earlier = catalog.restorable().map(|(_, end)| end).filter(|end| target.includes(*end));

@@ -1,17 +1,16 @@
-//! The backup's task on a member: runs the writer while the member leads, and logs its troubles.
+//! A member's backup with one configuration: runs the writer while the member leads.
 
-use std::convert::Infallible;
-use std::sync::Arc;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use jiff::SignedDuration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{Monitor, Owner, now, writer};
+use super::monitor::Activity;
+use super::{Error, Member, now, writer};
 use crate::config::BackupConfig;
-use crate::engine::Reader;
-use crate::raft;
 use crate::random::Random;
 
 /// How long a former leader writes on. That covers the time that its successor needs to begin, and
@@ -19,36 +18,55 @@ use crate::random::Random;
 const HANDOVER: Duration = Duration::from_secs(2);
 /// How long a member that stops waits for its last changes to be saved.
 const STOP_DEADLINE: Duration = Duration::from_secs(3);
-const STOP_POLL: Duration = Duration::from_millis(5);
 /// How long a follower keeps an entry, in case the leader has not saved it.
 const FOLLOWER_AGE_MAX: SignedDuration = SignedDuration::from_mins(5);
-/// A backup that is so much further behind than its interval is logged, at most so often.
-const LAG_WARNING: Duration = Duration::from_secs(10);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
-/// All that a member's backup works with.
-pub(crate) struct Service {
-    pub(crate) config: BackupConfig,
-    pub(crate) monitor: Arc<Monitor>,
-    pub(crate) reader: Reader,
-    pub(crate) raft: raft::Handle,
-    /// The cluster as this member knows it now.
-    pub(crate) owner: Box<dyn Fn() -> Owner + Send + Sync>,
-    pub(crate) random: Random,
+/// All that a writer works with.
+pub(super) struct Service<'a> {
+    pub(super) member: &'a Member,
+    pub(super) config: BackupConfig,
+    /// The generation of the replicated settings; `None` if an embedder keeps the settings.
+    pub(super) generation: Option<u64>,
+    pub(super) random: Random,
 }
 
-impl Service {
+impl Service<'_> {
     /// Runs until `stop` is cancelled and the last changes are saved.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        while stop.run_until_cancelled(self.follow()).await.is_some() {
-            self.monitor.begin();
+    pub(super) async fn run(&self, stop: &CancellationToken) {
+        let monitor = &self.member.monitor;
+        monitor.turn_on(&self.config);
+        loop {
+            // A leader that is stopped right after its start still saves its changes.
             tokio::select! {
-                never = writer::run(&self) => match never {},
-                never = self.log_troubles() => match never {},
-                () = self.leadership_ended() => {}
-                () = self.drain(&stop) => return,
+                biased;
+                () = self.follow() => {}
+                () = stop.cancelled() => return,
             }
+
+            monitor.begin();
+            tokio::select! {
+                () = self.write(stop) => {}
+                () = self.leadership_ended() => {}
+                () = stop.cancelled().then(|()| sleep(STOP_DEADLINE)) => {
+                    tracing::warn!("the member stops before its last changes are in the backup");
+                }
+            }
+            monitor.end();
+
+            if stop.is_cancelled() {
+                return;
+            }
+        }
+    }
+
+    /// Runs the writer, and turns a panic, as in the S3 client, into a failure that is reported.
+    async fn write(&self, stop: &CancellationToken) {
+        if AssertUnwindSafe(writer::run(self, stop).boxed()).catch_unwind().await.is_err() {
+            let error = Error::Local("the writer has panicked, and starts again".to_owned());
+            self.member.monitor.attempted::<()>(Activity::Changes, Err(error));
+            stop.run_until_cancelled(sleep(PANIC_PAUSE)).await;
         }
     }
 
@@ -56,13 +74,13 @@ impl Service {
     async fn follow(&self) {
         while timeout(CHECK_INTERVAL, self.leads(true)).await.is_err() {
             let oldest = now() - FOLLOWER_AGE_MAX;
-            self.monitor.buffer().drop_while(|change| change.time < oldest);
+            self.member.monitor.buffer().drop_while(|change| change.time < oldest);
         }
     }
 
     /// Waits until this member leads, or until it does not.
     async fn leads(&self, wanted: bool) {
-        let mut leadership = self.raft.subscribe();
+        let mut leadership = self.member.raft.subscribe();
         if leadership.wait_for(|leadership| leadership.ready == wanted).await.is_err() {
             std::future::pending().await
         }
@@ -71,44 +89,12 @@ impl Service {
     async fn leadership_ended(&self) {
         loop {
             self.leads(false).await;
-            self.monitor.update(|status| status.is_writer = false);
-            self.monitor.wake.notify_one();
+            self.member.monitor.update(|status| status.is_writer = false);
+            self.member.monitor.wake.notify_one();
             if timeout(HANDOVER, self.leads(true)).await.is_err() {
                 return;
             }
-            self.monitor.update(|status| status.is_writer = true);
-        }
-    }
-
-    async fn drain(&self, stop: &CancellationToken) {
-        stop.cancelled().await;
-        let saved = async {
-            while self.monitor.is_behind() {
-                self.monitor.wake.notify_one();
-                sleep(STOP_POLL).await;
-            }
-        };
-        if timeout(STOP_DEADLINE, saved).await.is_err() {
-            tracing::warn!("the member stops before its last changes are in the backup");
-        }
-    }
-
-    async fn log_troubles(&self) -> Infallible {
-        let mut logged: Option<Instant> = None;
-        loop {
-            sleep(CHECK_INTERVAL).await;
-            let status = self.monitor.status();
-            let (lag, saved) = (status.lag, status.saved.map(|saved| saved.revision));
-            let is_late = lag > self.config.interval.saturating_add(LAG_WARNING);
-            if status.error.is_none() && !is_late {
-                if logged.take().is_some() && status.is_writer {
-                    tracing::info!("saved-revision" = saved, "the backup has caught up");
-                }
-            } else if logged.is_none_or(|logged| logged.elapsed() >= WARNING_INTERVAL) {
-                logged = Some(Instant::now());
-                let error = status.error;
-                tracing::warn!(error, ?lag, "saved-revision" = saved, "the backup is behind");
-            }
+            self.member.monitor.update(|status| status.is_writer = true);
         }
     }
 }

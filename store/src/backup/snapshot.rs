@@ -36,7 +36,7 @@ pub(super) struct Job {
 }
 
 pub(super) async fn run(writer: &Writer<'_>, mut jobs: mpsc::Receiver<Job>) -> Infallible {
-    let (monitor, mut backoff) = (&writer.service.monitor, RETRY);
+    let (monitor, mut backoff) = (&writer.service.member.monitor, RETRY);
     while let Some(Job { segment, snapshot, done }) = jobs.recv().await {
         let began = Instant::now();
         if let Some(bytes) = upload(writer, segment, snapshot).await {
@@ -49,7 +49,7 @@ pub(super) async fn run(writer: &Writer<'_>, mut jobs: mpsc::Receiver<Job>) -> I
             backoff.reset();
         } else {
             // Parts that stay behind now expire with their segment.
-            let _ = retention::delete_unfinished(&writer.timeline, &segment).await;
+            let _ = retention::delete_unfinished(writer, &segment).await;
             // A snapshot that never fits must not keep the machine busy.
             sleep(backoff.next_exact().max(began.elapsed())).await;
             drop(done);
@@ -65,7 +65,7 @@ async fn upload(
     segment: SegmentName,
     snapshot: ConsistentSnapshot,
 ) -> Option<u64> {
-    let monitor = &writer.service.monitor;
+    let monitor = &writer.service.member.monitor;
     let (sender, mut files) = mpsc::channel(1);
     let produced = blocking(move || produce(&segment, &snapshot, &sender));
     let stored = async move {
@@ -94,7 +94,7 @@ async fn put(writer: &Writer<'_>, path: &str, file: Bytes) -> Option<()> {
     };
     timeout(PART_DEADLINE, attempts).await.unwrap_or_else(|_| {
         let late = Error::Location(format!("writing {} has timed out", writer.timeline.url(path)));
-        writer.service.monitor.attempted(Activity::Snapshot, Err(late))
+        writer.service.member.monitor.attempted(Activity::Snapshot, Err(late))
     })
 }
 

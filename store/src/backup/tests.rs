@@ -56,7 +56,8 @@ fn names_are_read_back_and_others_are_ignored() {
     }
     assert_eq!((FileName::parse("snapshot-1.zst"), SegmentName::parse("1-2-3-4-5")), (None, None));
     assert!(
-        names::is_timeline(&names::timeline(point(7).time, 1)) && !names::is_timeline("volumes")
+        names::is_timeline(&names::timeline(point(7).time, None, 1))
+            && !names::is_timeline("volumes")
     );
 }
 
@@ -111,7 +112,7 @@ fn what_is_missing_is_named_with_the_last_point_before_it() {
 fn retention_keeps_what_its_window_and_the_last_good_chain_need() {
     let kept = |segments: &[&str], cutoff, written| {
         let catalog = catalog(segments);
-        let needed = retention::needed(&catalog, point(cutoff).time, written);
+        let needed = retention::needed(&catalog, cutoff, written);
         let kept = catalog.segments().iter().zip(needed).filter(|(_, is_needed)| *is_needed);
         kept.map(|(segment, _)| segment.name.id).collect::<Vec<_>>()
     };
@@ -123,6 +124,36 @@ fn retention_keeps_what_its_window_and_the_last_good_chain_need() {
     assert_eq!(kept(&segments, 99, 12), [1, 2, 3, 4]);
     assert_eq!(kept(&["1 S 10 12", "2<1 S 12"], 99, 12), [2]);
     assert_eq!(kept(&["1 S 5 7", "2<1 S 7 12", "3 30 32"], 99, 32), [2, 3]);
+}
+
+#[test]
+fn a_new_timeline_sorts_last_whatever_the_clock_says() {
+    let ahead = names::timeline(point(1_000_000).time, None, u32::MAX);
+    assert!(names::timeline(point(7).time, Some(&ahead), 0) > ahead);
+}
+
+#[test]
+fn a_time_that_the_clock_has_passed_twice_is_refused() {
+    let mut segments = catalog(&["1 S 10 12 90"]).segments().to_vec();
+    let name = SegmentName { base: point(90), id: 2, parent: Some(1) };
+    let end = Point { time: point(20).time, ..point(91) };
+    segments.push(Segment::new(name, "2".into(), &[(FileName::Changes { number: 0, end }, 1)]));
+
+    let catalog = Catalog::new(segments);
+    let route = |second| select::route(&catalog, Target::Time(point(second).time));
+    assert_eq!(route(12), Ok(vec![0]));
+    assert!(route(25).expect_err("entry 91 is before it").to_string().contains("ambiguous"));
+}
+
+#[test]
+fn only_files_that_retention_deletes_count_as_expired() {
+    let problems = |newer: &[&str]| {
+        let mut listed = catalog(&["1 S 10 12 14", "2<1 S 14 16"]);
+        listed.mark_damaged(0, Some(point(10)), "missing".into());
+        listed.without_expired(&catalog(newer)).problems().len()
+    };
+    assert_eq!((problems(&["2<1 S 14 16"]), problems(&["1 S 10", "2<1 S 14 16"])), (0, 0));
+    assert_eq!((problems(&["1 S 10 - 14", "2<1 S 14 16"]), problems(&[])), (1, 1));
 }
 
 fn change(at: u64, commands: &'static str) -> Change {

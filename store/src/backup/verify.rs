@@ -1,7 +1,8 @@
 //! Proves that a timeline can be restored, by restoring all of it.
 //!
 //! Each snapshot is loaded and compared with the digest that the leader recorded. The changes after
-//! it are replayed, and must arrive at the digest of the next snapshot.
+//! it are replayed, and must arrive at the digest of the next snapshot. Files that retention deletes
+//! meanwhile are skipped.
 
 use std::path::Path;
 
@@ -10,6 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::catalog::{Catalog, Snapshot};
+use super::listing::{self, Extent};
 use super::replay::{Rebuilt, Replay};
 use super::restore::existing_timelines;
 use super::{Error, Point, Progress, Target, blocking, select};
@@ -17,6 +19,9 @@ use crate::command::Revision;
 use crate::engine::Identity;
 use crate::fault::Fault;
 use crate::random::Random;
+
+/// How often it begins again because all that it had listed has expired.
+const ATTEMPTS_MAX: usize = 5;
 
 /// A timeline in which nothing is damaged or missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,14 +52,37 @@ pub fn verify<'a>(
         let (checks_digest, reported) = (true, Instant::now());
         let mut replay =
             Replay { timeline, catalog, directory, identity, checks_digest, progress, reported };
-        let verified = restore_all(&mut replay, name).await;
+        let verified = verify_timeline(&mut replay, name).await;
         // It is missing if nothing could be loaded.
         let _ = blocking(move || std::fs::remove_dir_all(replay.directory)).await;
         verified
     })
 }
 
-async fn restore_all(replay: &mut Replay<'_>, timeline: String) -> Result<Verified, Error> {
+async fn verify_timeline(replay: &mut Replay<'_>, timeline: String) -> Result<Verified, Error> {
+    let head = |catalog: &Catalog| catalog.head().map(|nth| catalog.segments()[nth].end);
+    for _ in 0..ATTEMPTS_MAX {
+        let (mismatches, hash) = restore_all(replay).await?;
+        if replay.catalog.problems().is_empty() {
+            return conclude(&replay.catalog, timeline, mismatches, hash);
+        }
+
+        let newer = listing::catalog(&replay.timeline, Extent::All).await?;
+        let retained = replay.catalog.without_expired(&newer);
+        if retained.segments().len() < replay.catalog.segments().len() {
+            (replay.progress)("files that have expired meanwhile are skipped");
+        }
+        if head(&retained) == head(&replay.catalog) {
+            return conclude(&retained, timeline, mismatches, hash);
+        }
+        replay.catalog = newer;
+    }
+    Err(Error::Target("the backup expires faster than it can be verified".to_owned()))
+}
+
+/// Marks damaged files in the catalog. Returns the snapshots that contradict the changes before
+/// them, and HashKV of the newest point.
+async fn restore_all(replay: &mut Replay<'_>) -> Result<(Vec<String>, u32), Error> {
     let (mut problems, mut hash) = (Vec::new(), 0);
     for nth in 0..replay.catalog.segments().len() {
         while let Some(end) = end_of_chain(&replay.catalog, nth) {
@@ -67,7 +95,15 @@ async fn restore_all(replay: &mut Replay<'_>, timeline: String) -> Result<Verifi
             break;
         }
     }
-    let catalog = &replay.catalog;
+    Ok((problems, hash))
+}
+
+fn conclude(
+    catalog: &Catalog,
+    timeline: String,
+    mut problems: Vec<String>,
+    hash: u32,
+) -> Result<Verified, Error> {
     problems.extend(catalog.problems());
     match catalog.newest_restorable().map(|(_, newest)| newest) {
         Some(newest) if problems.is_empty() => {

@@ -1,8 +1,8 @@
 //! The leader's work: writes the changes, and decides when a snapshot is due.
 //!
-//! Three loops run side by side, so that changes are saved while a snapshot is uploaded or old
-//! files are deleted. A file whose write fails is written again with the same name and contents,
-//! since the failed attempt may have arrived.
+//! Four loops run side by side, so that changes and heartbeats go on while a snapshot is uploaded
+//! or old files are deleted. A file whose write fails is written again with the same name and
+//! contents, since the failed attempt may have arrived.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -15,11 +15,18 @@ use jiff::Timestamp;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
-use super::file::Builder;
+use super::catalog::is_clock_step;
+use super::fence::{self, Fence, Loss};
+use super::file::{Builder, Change};
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
-use super::{Error, Point, Service, blocking, now, owner, resume, retention, snapshot};
+use super::records::Token;
+use super::resume::Resumption;
+use super::service::Service;
+use super::takeover::{self, Claimed};
+use super::{Error, Point, blocking, now, owner, retention, snapshot};
 
 /// A segment ends after so many files of changes, which is one page of a listing in S3.
 const SEGMENT_FILES: u32 = 1000;
@@ -27,6 +34,7 @@ const SEGMENT_FILES: u32 = 1000;
 const FILE_WEIGHT: u64 = 32 << 10;
 /// Changes that weigh less are replayed in seconds, and are not worth a snapshot.
 const SNAPSHOT_WEIGHT_MIN: u64 = 128 << 20;
+const STOP_POLL: Duration = Duration::from_millis(5);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// What so many files of changes cost a restore.
@@ -53,12 +61,27 @@ pub(super) struct Cursor {
     pub(super) weight: u64,
     /// The weight of the changes before the snapshot being uploaded, if that is of this chain.
     pub(super) weight_before_upload: Option<u64>,
+    /// The changes after `at` that were read back from the log. They become the next file.
+    pub(super) recovered: Vec<Change>,
 }
 
 impl Cursor {
     pub(super) fn new(segment: SegmentName) -> Self {
         let at = segment.base;
-        Self { segment, files: 0, at, base: None, weight: 0, weight_before_upload: None }
+        Self {
+            segment,
+            files: 0,
+            at,
+            base: None,
+            weight: 0,
+            weight_before_upload: None,
+            recovered: Vec::new(),
+        }
+    }
+
+    /// A step of the clock also ends a segment, so that the times after it can be found by name.
+    fn is_segment_over(&self) -> bool {
+        self.files >= SEGMENT_FILES || is_clock_step(self.segment.base, self.at)
     }
 
     fn is_snapshot_due(&self, now: Timestamp, age_max: Duration) -> bool {
@@ -69,10 +92,11 @@ impl Cursor {
     }
 }
 
-/// What the three loops share.
+/// What the loops share.
 pub(super) struct Writer<'a> {
-    pub(super) service: &'a Service,
+    pub(super) service: &'a Service<'a>,
     pub(super) timeline: Location,
+    pub(super) fence: Fence,
     /// The last entry that was applied when this leadership began.
     pub(super) began: u64,
     /// The last entry that is written; retention leaves all alone from there on.
@@ -83,37 +107,96 @@ pub(super) struct Writer<'a> {
     pub(super) expire: Notify,
 }
 
-/// Writes the backup for as long as it is polled.
-pub(super) async fn run(service: &Service) -> Infallible {
-    let began = service.monitor.buffer().next().saturating_sub(1);
+/// Writes the backup until the claim is lost, or `stop` is cancelled and all is saved.
+pub(super) async fn run(service: &Service<'_>, stop: &CancellationToken) {
+    let monitor = &service.member.monitor;
+    let token =
+        Token { id: u64::from_le_bytes(service.random.secret()), entry: monitor.buffer().next() };
     let mut backoff = RETRY;
-    let (name, cursor) = loop {
-        match service.monitor.attempted(Activity::Changes, resume::find(service).await) {
-            Some(found) => break found,
+    let Claimed { name, fence, resumption } = loop {
+        match monitor.attempted(Activity::Changes, takeover::claim(service, token).await) {
+            Some(claimed) => break claimed,
             None => sleep(backoff.next_exact()).await,
         }
     };
     let timeline = service.config.location.below(&name);
     tracing::info!(url = service.config.location.url(&name), "this member writes the backup");
-    service.monitor.update(|status| status.timeline = Some(name));
+    monitor.claimed(name, token.id);
+
+    let cursor = match resumption {
+        Resumption::At(cursor) => Some(*cursor),
+        Resumption::Empty => None,
+        Resumption::GapAfter(end) => {
+            service.report_gap(end);
+            None
+        }
+    };
+    let began = token.entry.saturating_sub(1);
     let written = cursor.as_ref().map_or(began, |cursor| cursor.at.entry).into();
     let (is_broken, expire) = Default::default();
-    let writer = Writer { service, timeline, began, written, is_broken, expire };
-    let (jobs, queue) = mpsc::channel(1);
+    let writer = Writer { service, timeline, fence, began, written, is_broken, expire };
+
     tokio::select! {
-        never = writer.write_changes(cursor, jobs) => never,
-        never = snapshot::run(&writer, queue) => never,
-        never = retention::run(&writer) => never,
+        () = writer.write_until(stop, cursor) => {}
+        loss = writer.fence.lost() => if loss == Loss::Deleted && monitor.status().is_writer {
+            monitor.gap();
+            tracing::warn!("the backup has lost files, and is claimed anew");
+        }
     }
 }
 
 impl Writer<'_> {
+    async fn write_until(&self, stop: &CancellationToken, cursor: Option<Cursor>) {
+        let monitor = &self.service.member.monitor;
+        let drained = async {
+            stop.cancelled().await;
+            while monitor.is_behind() {
+                monitor.wake.notify_one();
+                sleep(STOP_POLL).await;
+            }
+        };
+        let (jobs, queue) = mpsc::channel(1);
+        tokio::select! {
+            never = self.write_changes(cursor, jobs) => match never {},
+            never = snapshot::run(self, queue) => match never {},
+            never = retention::run(self) => match never {},
+            never = self.send_heartbeats() => match never {},
+            () = drained => {}
+        }
+
+        self.advance_ages();
+        monitor.attempted(Activity::Heartbeat, self.fence.release().await);
+    }
+
+    async fn send_heartbeats(&self) -> Infallible {
+        let Service { member, config, .. } = self.service;
+        // The time that a slow bucket takes must not add to the period, or the lease would run out.
+        let period = fence::period(config.interval);
+        let mut next_beat = sleep(period / 2);
+        loop {
+            next_beat.await;
+            next_beat = sleep(period);
+
+            // A successor would take a deposed leader that beats on for another cluster.
+            if member.is_confirmed_leader().await {
+                self.advance_ages();
+                member.monitor.attempted(Activity::Heartbeat, self.fence.beat().await);
+            }
+        }
+    }
+
+    /// Returns the first log entry that retention must keep.
+    pub(super) fn advance_ages(&self) -> u64 {
+        self.fence.advance_ages(self.written.load(Relaxed), self.service.config.retention)
+    }
+
     async fn write_changes(
         &self,
         mut cursor: Option<Cursor>,
         jobs: mpsc::Sender<snapshot::Job>,
     ) -> Infallible {
-        let Service { config, monitor, .. } = self.service;
+        let config = &self.service.config;
+        let monitor = &self.service.member.monitor;
         let (mut owner, mut upload) = (None, None);
         loop {
             let next_round = sleep(config.interval);
@@ -122,15 +205,14 @@ impl Writer<'_> {
                 monitor.gap();
                 (cursor, owner) = (None, None);
             }
-            let known = (self.service.owner)();
+            let known = (self.service.member.owner)();
             if owner.as_ref() != Some(&known) {
                 self.put(owner::FILE, known.encode()).await;
                 owner = Some(known);
             }
             finish_upload(&mut upload, cursor.as_mut());
-            let newest = monitor.buffer().next().saturating_sub(1);
-            self.flush(&mut cursor, newest).await;
-            if let Some(full) = cursor.as_mut().filter(|cursor| cursor.files >= SEGMENT_FILES) {
+            self.flush(&mut cursor, monitor.last_change()).await;
+            if let Some(full) = cursor.as_mut().filter(|cursor| cursor.is_segment_over()) {
                 full.segment = self.service.new_segment(full.at, Some(full.segment.id));
                 full.files = 0;
             }
@@ -148,13 +230,18 @@ impl Writer<'_> {
 
     /// Writes the changes up to the entry `last`. If some have been dropped, the chain ends.
     async fn flush(&self, chain: &mut Option<Cursor>, last: u64) {
-        let monitor = &self.service.monitor;
+        let monitor = &self.service.member.monitor;
         let Some(cursor) = chain else {
             // The next snapshot has them.
             return monitor.buffer().drop_while(|change| change.entry <= last);
         };
         loop {
-            let Some(batch) = monitor.buffer().batch(cursor.at.entry + 1, last) else { break };
+            let batch = if cursor.recovered.is_empty() {
+                monitor.buffer().batch(cursor.at.entry + 1, last)
+            } else {
+                Some(std::mem::take(&mut cursor.recovered))
+            };
+            let Some(batch) = batch else { break };
             self.written.store(cursor.at.entry, Relaxed);
             monitor.written(cursor.at, cursor.base.is_some());
             let Some(end) = batch.last().map(|last| last.at) else { return };
@@ -179,7 +266,7 @@ impl Writer<'_> {
         chain: &mut Option<Cursor>,
         jobs: &mpsc::Sender<snapshot::Job>,
     ) -> Option<oneshot::Receiver<Base>> {
-        let (monitor, reader) = (&self.service.monitor, self.service.reader.clone());
+        let (monitor, reader) = (&self.service.member.monitor, self.service.member.reader.clone());
         let snapshot = blocking(move || reader.consistent_snapshot()).await;
         let (entry, revision) = (snapshot.applied?, snapshot.view.revision().0);
         // The Raft thread hands over an entry right after it has applied it.
@@ -216,11 +303,20 @@ impl Writer<'_> {
     }
 
     pub(super) async fn try_put(&self, activity: Activity, path: &str, file: Bytes) -> Option<()> {
-        let (monitor, bytes) = (&self.service.monitor, file.len() as u64);
-        monitor
-            .attempted(activity, self.timeline.put(path, file).await.map_err(Error::location))?;
+        let monitor = &self.service.member.monitor;
+        let bytes = file.len() as u64;
+        let put = async {
+            self.fence.ensure_held().await?;
+            self.timeline.put(path, file).await.map_err(Error::location)
+        };
+        monitor.attempted(activity, put.await)?;
         monitor.update(|status| status.written_bytes += bytes);
         Some(())
+    }
+
+    pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
+        self.fence.ensure_held().await?;
+        self.timeline.delete(path).await.map_err(Error::location)
     }
 }
 
@@ -238,13 +334,13 @@ fn finish_upload(upload: &mut Option<oneshot::Receiver<Base>>, cursor: Option<&m
     }
 }
 
-impl Service {
+impl Service<'_> {
     pub(super) fn new_segment(&self, base: Point, parent: Option<u64>) -> SegmentName {
         SegmentName { base, id: u64::from_le_bytes(self.random.secret()).max(1), parent }
     }
 
     pub(super) fn report_gap(&self, after: Point) {
-        self.monitor.gap();
+        self.member.monitor.gap();
         tracing::warn!(
             "after-revision" = after.revision,
             "after-time" = %after.time,

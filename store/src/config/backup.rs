@@ -1,25 +1,29 @@
 //! The options of the continuous backup: where it goes, and how long it is kept.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bucket::Location;
+use bucket::encryption::Passphrase;
 use bucket::s3::{self, AccessKey, Bucket, Credentials, Environment, KeyFile, Role, Sensitive};
+use serde::{Deserialize, Serialize};
 
-use super::flags::RawOptions;
+use super::flags::{RawOptions, Source};
 use super::table;
 use super::{ConfigError, invalid};
 
 /// The timeout of one request to S3, which carries a few megabytes at most.
 const S3_TIMEOUT: Duration = Duration::from_secs(30);
+const PASSPHRASE_FLAG: &str = "backup-passphrase-file";
 
 /// A continuous backup; see [`crate::backup`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BackupConfig {
-    /// Where it goes. Give a folder a reserve with [`Location::leaving_free`].
+    /// Where it goes. See also [`Location::leaving_free`] and [`Location::encrypted`].
     pub location: Location,
-    /// How far back every moment stays restorable.
+    /// How far back every moment stays restorable, in running time.
     pub retention: Duration,
     /// The longest that a change waits before it is written.
     pub interval: Duration,
@@ -27,6 +31,8 @@ pub struct BackupConfig {
     pub snapshot_interval: Duration,
     /// Memory for changes that are not saved yet.
     pub buffer_bytes: usize,
+    /// The flags that it was read from, which the cluster remembers.
+    pub(crate) flags: Option<BackupFlags>,
 }
 
 impl BackupConfig {
@@ -47,15 +53,70 @@ impl BackupConfig {
             interval: positive("backup-interval")?,
             snapshot_interval: positive("backup-snapshot-interval")?,
             buffer_bytes: options.number("backup-buffer-bytes")?,
+            flags: None,
         })
     }
 }
 
+/// The `--backup-*` flags that a member was given. They name the files of secrets, and hold none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct BackupFlags(BTreeMap<String, String>);
+
+impl BackupFlags {
+    /// Makes paths absolute, since the next start may have another working directory.
+    fn of(options: &RawOptions) -> Self {
+        let given = table::BACKUP.iter().filter_map(|flag| {
+            let value = options.set(flag.name)?;
+            let is_path =
+                flag.name.ends_with("-file") || flag.name == "backup-url" && !value.contains("://");
+            let value = match std::path::absolute(value) {
+                Ok(path) if is_path => path.display().to_string(),
+                _ => value.to_owned(),
+            };
+            Some((flag.name.to_owned(), value))
+        });
+        Self(given.collect())
+    }
+
+    pub(crate) fn has_passphrase(&self) -> bool {
+        self.0.contains_key(PASSPHRASE_FLAG)
+    }
+
+    /// Takes the passphrase's file from `other` unless it has one: a forgotten flag must not turn
+    /// encryption off.
+    pub(crate) fn or_passphrase_of(mut self, other: &Self) -> Self {
+        if let Some(path) = other.0.get(PASSPHRASE_FLAG) {
+            self.0.entry(PASSPHRASE_FLAG.to_owned()).or_insert_with(|| path.clone());
+        }
+        self
+    }
+
+    /// Reads the flags with this machine's files and environment. Those of later releases are ignored.
+    pub(crate) fn open(&self) -> Result<BackupConfig, ConfigError> {
+        let mut options = RawOptions::default();
+        for flag in table::BACKUP {
+            if let Some(value) = self.0.get(flag.name) {
+                options.put(flag, value.clone(), Source::Flag)?;
+            }
+        }
+        read(&options)?.ok_or_else(|| invalid("--backup-url is missing".to_owned()))
+    }
+}
+
+pub(super) fn is_turned_off(options: &RawOptions) -> bool {
+    matches!(options.text("backup-url"), "none" | "off")
+}
+
 /// The backup that the options ask for.
 pub(super) fn read(options: &RawOptions) -> Result<Option<BackupConfig>, ConfigError> {
+    if is_turned_off(options) {
+        return Ok(None);
+    }
+
     let text = |flag| options.set(flag).map(str::to_owned);
     let place = BackupPlace {
         backup_url: text("backup-url"),
+        backup_passphrase_file: text(PASSPHRASE_FLAG).map(PathBuf::from),
         backup_s3_endpoint: text("backup-s3-endpoint"),
         backup_s3_region: text("backup-s3-region"),
         backup_s3_ca_file: text("backup-s3-ca-file").map(PathBuf::from),
@@ -70,7 +131,8 @@ pub(super) fn read(options: &RawOptions) -> Result<Option<BackupConfig>, ConfigE
             .map_or(Ok(None), |flag| Err(invalid(format!("--{} needs --backup-url", flag.name))));
     };
     let location = location.leaving_free(options.number("backup-min-free-bytes")?);
-    BackupConfig::read(location, options).map(Some)
+    let flags = Some(BackupFlags::of(options));
+    Ok(Some(BackupConfig { flags, ..BackupConfig::read(location, options)? }))
 }
 
 /// The flags that name the place of a backup, for the server and the sub-commands alike.
@@ -79,6 +141,9 @@ pub(crate) struct BackupPlace {
     /// The continuous backup: a directory, or s3://BUCKET/FOLDER
     #[arg(long, value_name = "URL")]
     backup_url: Option<String>,
+    /// The file with the passphrase of an encrypted backup
+    #[arg(long, value_name = "FILE", requires = "backup_url")]
+    backup_passphrase_file: Option<PathBuf>,
     /// The S3 server, if it is not AWS
     #[arg(long, value_name = "URL")]
     backup_s3_endpoint: Option<String>,
@@ -102,7 +167,11 @@ pub(crate) struct BackupPlace {
 impl BackupPlace {
     /// The place, if one is named. Nothing is sent or written yet.
     pub(crate) fn open(&self) -> Result<Option<Location>, String> {
-        self.open_with(&|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+        let env = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let Some(location) = self.open_with(&env)? else { return Ok(None) };
+        let passphrase = self.backup_passphrase_file.as_deref().map(Passphrase::read).transpose();
+        let passphrase = passphrase.map_err(|error| format!("--{PASSPHRASE_FLAG}: {error:#}"))?;
+        Ok(Some(location.encrypted(passphrase)))
     }
 
     fn open_with(&self, env: Environment<'_>) -> Result<Option<Location>, String> {
@@ -111,7 +180,12 @@ impl BackupPlace {
             let bucket = Bucket::new(&self.s3(path, env)?);
             return Ok(Some(bucket.map_err(|error| format!("--backup-url: {error:#}"))?.into()));
         }
-        if *self != (Self { backup_url: self.backup_url.clone(), ..Self::default() }) {
+        let without_s3 = Self {
+            backup_url: self.backup_url.clone(),
+            backup_passphrase_file: self.backup_passphrase_file.clone(),
+            ..Self::default()
+        };
+        if *self != without_s3 {
             return Err("the flags --backup-s3-* need --backup-url s3://BUCKET/FOLDER".to_owned());
         }
         match url {

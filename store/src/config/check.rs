@@ -288,6 +288,7 @@ fn cluster(options: &RawOptions, peer_urls: &[Url]) -> Result<ClusterConfig, Con
         checks: checks(options)?,
         auto_defrag_delay: Some(options.time("auto-defrag-delay")).filter(|time| !time.is_zero()),
         backup: super::backup::read(options)?,
+        turns_backup_off: super::backup::is_turned_off(options),
     })
 }
 

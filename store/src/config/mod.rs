@@ -28,7 +28,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use backup::BackupConfig;
-pub(crate) use backup::BackupPlace;
+pub(crate) use backup::{BackupFlags, BackupPlace};
 pub(crate) use check::{no_duplicates, same_urls};
 pub use discovery::{Discovery, DiscoveryService};
 pub use gates::{FeatureGates, Gate};
@@ -139,7 +139,10 @@ pub struct ClusterConfig {
     /// with the others; `None` is never.
     pub auto_defrag_delay: Option<Duration>,
     /// The continuous backup, which the leader writes. A single member leads, too.
+    /// With `None` the member follows the backup flags that its cluster remembers, if there are any.
     pub backup: Option<BackupConfig>,
+    /// `--backup-url none`.
+    pub(crate) turns_backup_off: bool,
 }
 
 /// Listeners. Plain and TLS ones may stand side by side.

@@ -328,7 +328,8 @@ const MAINTENANCE: &[Flag] = &[
 ];
 
 pub(super) const BACKUP: &[Flag] = &[
-    works("backup-url", "", Text, "A directory, or s3://BUCKET/FOLDER; the same on all members."),
+    works("backup-url", "", Text, "A directory, or s3://BUCKET/FOLDER. It stays on until: none."),
+    works("backup-passphrase-file", "", Text, "Encrypts the backup with this file's content."),
     works("backup-retention", "24h", Time, "How far back every moment can be restored."),
     works("backup-interval", "1s", Time, "The longest that a change waits before it is saved."),
     works("backup-snapshot-interval", "6h", Time, "A snapshot is taken at least so often."),

@@ -7,8 +7,10 @@ pub(super) fn render(page: &mut Page, status: &Status) {
     let name = "store_backup_is_writer";
     page.gauge(name, "1 on the member that writes the backup.", u8::from(status.is_writer));
     let name = "store_backup_lag_seconds";
-    let help = "Age of the oldest change that cannot be restored yet; 0 on a follower.";
+    let help = "Age of the oldest change that cannot be restored yet.";
     page.gauge(name, help, status.lag.as_secs_f64());
+    let help = "1 while the leader's backup fails, or this member could not write it.";
+    page.gauge("store_backup_failing", help, u8::from(status.error.is_some()));
     if let Some(saved) = status.saved {
         let name = "store_backup_saved_revision";
         page.gauge(name, "The newest revision that can be restored.", saved.revision);

@@ -1,53 +1,25 @@
-//! Starts and stops a member's continuous backup.
+//! Starts, replaces and stops a member's continuous backup.
 
 use std::sync::Arc;
 
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{Monitor, Owner, Service};
-use crate::config::{BackupConfig, Config};
-use crate::random::Random;
+use crate::backup::{self, Home, Monitor, Owner, Request, Status};
+use crate::config::{BackupConfig, Config, StorageKind};
 use crate::rpc::Member;
 use crate::tasks::Tasks;
 
 /// The backup's task. It outlives the member's other tasks, to save what they apply last.
 pub(super) struct Backup {
-    pub(super) monitor: Arc<Monitor>,
+    member: Arc<backup::Member>,
     task: Mutex<Task>,
 }
 
 impl Backup {
-    pub(super) fn start(member: &Arc<Member>, config: &Config, monitor: Arc<Monitor>) -> Self {
-        let task = Task::start(member, config.cluster.backup.clone(), &monitor);
-        Self { monitor, task: Mutex::new(task) }
-    }
-
-    pub(super) async fn replace(&self, member: &Arc<Member>, config: Option<BackupConfig>) {
-        let mut task = self.task.lock().await;
-        task.stop().await;
-        *task = Task::start(member, config, &self.monitor);
-    }
-
-    pub(super) async fn stop(self) {
-        self.task.into_inner().stop().await;
-    }
-}
-
-#[derive(Default)]
-struct Task {
-    stop: CancellationToken,
-    tasks: Tasks,
-}
-
-impl Task {
-    fn start(member: &Arc<Member>, config: Option<BackupConfig>, monitor: &Arc<Monitor>) -> Self {
-        let Some(config) = config else {
-            monitor.turn_off();
-            return Self::default();
-        };
-        monitor.turn_on(config.buffer_bytes);
-        let (cluster, history) = (member.ids.cluster, Arc::clone(member.peers.history()));
+    pub(super) fn start(member: &Member, config: &Config, monitor: Arc<Monitor>) -> Self {
+        let cluster = member.ids.cluster;
+        let history = Arc::clone(member.peers.history());
         let owner = move || {
             let record = history.record.borrow();
             Owner::new(
@@ -55,17 +27,53 @@ impl Task {
                 record.peers.values().copied().chain([record.incarnation]).collect(),
             )
         };
-        let service = Service {
-            config,
-            monitor: Arc::clone(monitor),
+        let is_on_disk = config.disk.storage == StorageKind::Disk && config.devices.is_none();
+        let member = Arc::new(backup::Member {
+            monitor,
             reader: member.reader.clone(),
             raft: member.raft.clone(),
+            ready: member.ready.clone(),
             owner: Box::new(owner),
-            random: Random::from_system(),
+            home: Home(is_on_disk.then(|| config.disk.data_dir.join("member/db"))),
+        });
+
+        let request = match config.cluster.backup.clone() {
+            Some(config) => Request::Use(config.into()),
+            None if config.cluster.turns_backup_off => Request::TurnOff,
+            None => Request::Follow,
         };
-        let (stop, tasks) = (CancellationToken::new(), Tasks::new());
-        tasks.spawn("backup", service.run(stop.clone()));
-        Self { stop, tasks }
+        Self { task: Mutex::new(Task::start(&member, request)), member }
+    }
+
+    pub(super) fn status(&self) -> Option<Status> {
+        self.member.monitor.status_if_on()
+    }
+
+    pub(super) async fn replace(&self, config: Option<BackupConfig>) {
+        let mut task = self.task.lock().await;
+        task.stop().await;
+
+        let Some(mut config) = config else { return self.member.monitor.turn_off() };
+        config.flags = None;
+        self.member.monitor.turn_on(&config);
+        *task = Task::start(&self.member, Request::Use(config.into()));
+    }
+
+    pub(super) async fn stop(self) {
+        self.task.into_inner().stop().await;
+    }
+}
+
+struct Task {
+    stop: CancellationToken,
+    tasks: Tasks,
+}
+
+impl Task {
+    fn start(member: &Arc<backup::Member>, request: Request) -> Self {
+        let task = Self { stop: CancellationToken::new(), tasks: Tasks::new() };
+        task.tasks.spawn("backup", Arc::clone(member).run(request, task.stop.clone()));
+        task
     }
 
     async fn stop(&self) {

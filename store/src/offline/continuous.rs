@@ -79,29 +79,31 @@ fn point_json(point: Point) -> Value {
 }
 
 fn print_json(timelines: &[Timeline]) -> Result<(), Failure> {
-    let timelines = timelines.iter().map(|Timeline { name, windows, snapshots, bytes, problems }| {
-        let windows = windows
-            .iter()
-            .map(|window| json!({"first": point_json(window.first), "last": point_json(window.last)}));
+    let timelines = timelines.iter().map(|timeline| {
+        let Timeline { name, windows, snapshots, bytes, problems, heartbeat } = timeline;
+        let windows = windows.iter().map(
+            |window| json!({"first": point_json(window.first), "last": point_json(window.last)}),
+        );
         json!({"timeline": name, "windows": Value::from_iter(windows), "snapshots": snapshots,
-            "bytes": bytes, "problems": problems})
+            "bytes": bytes, "problems": problems, "heartbeat": heartbeat.map(|it| it.to_string())})
     });
     print::line(&Value::from_iter(timelines).to_string())
 }
 
 fn print_table(timelines: &[Timeline]) -> Result<(), Failure> {
-    let heads = ["TIMELINE", "REVISIONS", "FROM", "TO", "SNAPSHOTS", "SIZE"];
+    let heads = ["TIMELINE", "REVISIONS", "FROM", "TO", "SNAPSHOTS", "SIZE", "HEARTBEAT"];
     let mut rows = vec![heads.map(String::from)];
     for timeline in timelines {
-        let mut totals = [timeline.snapshots.to_string(), size::binary(timeline.bytes)];
+        let heartbeat = timeline.heartbeat.map_or_else(|| "-".to_owned(), |it| format!("{it:.0}"));
+        let mut totals = [timeline.snapshots.to_string(), size::binary(timeline.bytes), heartbeat];
         let windows = timeline.windows.iter().map(|backup::Window { first, last }| {
             let revisions = format!("{}-{}", first.revision, last.revision);
             [revisions, first.time.to_string(), last.time.to_string()]
         });
         let nothing = timeline.windows.is_empty().then(|| ["none", "-", "-"].map(String::from));
         for [revisions, from, to] in windows.chain(nothing) {
-            let [snapshots, bytes] = std::mem::take(&mut totals);
-            rows.push([timeline.name.clone(), revisions, from, to, snapshots, bytes]);
+            let [snapshots, bytes, heartbeat] = std::mem::take(&mut totals);
+            rows.push([timeline.name.clone(), revisions, from, to, snapshots, bytes, heartbeat]);
         }
     }
     print::line(base::table::render(rows).trim_end())?;

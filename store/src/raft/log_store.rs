@@ -35,7 +35,7 @@ const CACHE_ENTRIES_MAX: usize = 1024;
 /// Bytes of entries in one message to a peer, unless its first entry is larger; as in etcd.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of entries that are retained for slightly lagging followers.
+/// Bytes of entries that are retained for slightly lagging followers, and for the backup.
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 /// Bytes retained for a follower that is being sent entries, or a snapshot and the entries after
 /// it.
@@ -164,13 +164,15 @@ impl LogStore {
     }
 
     /// The index up to which the log can be purged once everything up to `covered` is durable in
-    /// the engine. A single member retains nothing. Otherwise the newest `entries`, within
-    /// [`KEPT_BYTES_MAX`], spare slightly lagging followers a snapshot.
+    /// the engine. Within [`KEPT_BYTES_MAX`] it retains the entries that the backup has not saved,
+    /// and in a cluster the newest `entries`, which spare slightly lagging followers a snapshot.
     pub(crate) fn purgeable(&self, covered: u64, entries: u64) -> u64 {
-        if !self.progress.has_others() {
-            return covered;
-        }
+        let has_others = self.progress.has_others();
         let shared = self.shared.lock();
+        let saved = self.wal.kept_from().saturating_sub(1).max(shared.kept.reaches(KEPT_BYTES_MAX));
+        if !has_others {
+            return covered.min(saved);
+        }
         let last = shared.state.last.map_or(0, |last| last.index);
         let mut upto = last.saturating_sub(entries).max(shared.kept.reaches(KEPT_BYTES_MAX));
         let abandoned = covered.min(shared.kept.reaches(KEPT_WHILE_SENDING_BYTES_MAX));
@@ -178,7 +180,7 @@ impl LogStore {
         if let Some(sent) = self.progress.sending.oldest() {
             upto = upto.min(sent.max(abandoned));
         }
-        covered.min(upto)
+        covered.min(upto).min(saved)
     }
 
     /// Makes the log continue after an installed snapshot. A crash right after the installation

@@ -46,6 +46,7 @@ mod writer_tests;
 pub use disk::{Disk, RealDisk};
 pub use record::Record;
 pub use volatile::VolatileDisk;
+pub(crate) use writer::Tail;
 pub use writer::Wal;
 
 pub use crate::released::wal::*;

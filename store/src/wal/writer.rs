@@ -27,7 +27,7 @@ use super::timings::Timings;
 use super::{Config, Entry, Fault, LogId, State};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -72,6 +72,7 @@ struct Shared {
     completed: AtomicU64,
     /// What the state machine's durable checkpoint covers, plus one.
     durable: AtomicU64,
+    kept_from: AtomicU64,
     counts: Counts,
     timings: Arc<Timings>,
 }
@@ -130,6 +131,7 @@ impl Wal {
             index: log.index(),
             completed: AtomicU64::new(0),
             durable: AtomicU64::new(0),
+            kept_from: AtomicU64::new(u64::MAX),
             counts: Counts::default(),
             timings: log.timings(),
             writer: Mutex::new(Writer { hinted: log.state().committed, log, filling: None }),
@@ -273,31 +275,44 @@ impl Wal {
     /// Reads entries `from..until` from the segments: as many as are there from the start of the
     /// range, and at least one, but no more than about `bytes_max`.
     pub fn read(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<Entry>, Fault> {
-        let mut entries = Vec::new();
-        let mut bytes = 0;
-        let from = from.max(log::lock(&self.shared.index).first());
-        for index in from..until {
-            let location = log::lock(&self.shared.index).locate(index);
-            let Some(location) = location else { break };
-            match read_entry(&location, index) {
-                Ok(entry) => {
-                    bytes += entry.body.len();
-                    entries.push(entry);
-                }
-                // Purged and recycled between the look-up and the read.
-                Err(_) if log::lock(&self.shared.index).locate(index).is_none() => break,
-                Err(fault) => return Err(fault),
-            }
-            if bytes >= bytes_max {
-                break;
-            }
-        }
-        Ok(entries)
+        self.shared.read(from, until, bytes_max)
+    }
+
+    pub(crate) fn tail(&self) -> Tail {
+        Tail(Arc::downgrade(&self.shared))
+    }
+
+    /// The first entry that [`Tail::keep_from`] asks to keep; `u64::MAX` for none.
+    pub(crate) fn kept_from(&self) -> u64 {
+        self.shared.kept_from.load(Ordering::Relaxed)
     }
 
     /// Writes what is queued, then ends the thread.
     pub fn close(&self) {
         self.thread.close();
+    }
+}
+
+/// Lets the backup keep and read applied entries. It does not keep the log's files open.
+#[derive(Clone)]
+pub(crate) struct Tail(Weak<Shared>);
+
+impl Tail {
+    /// Asks Raft not to purge the entries from `first` on. Raft bounds how many bytes it keeps.
+    pub(crate) fn keep_from(&self, first: Option<u64>) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.kept_from.store(first.unwrap_or(u64::MAX), Ordering::Relaxed);
+        }
+    }
+
+    /// Like [`Wal::read`]. A log that was dropped has no entries.
+    pub(crate) fn read(
+        &self,
+        from: u64,
+        until: u64,
+        bytes_max: usize,
+    ) -> Result<Vec<Entry>, Fault> {
+        self.0.upgrade().map_or(Ok(Vec::new()), |shared| shared.read(from, until, bytes_max))
     }
 }
 
@@ -445,6 +460,29 @@ impl Writer {
 }
 
 impl Shared {
+    fn read(&self, from: u64, until: u64, bytes_max: usize) -> Result<Vec<Entry>, Fault> {
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let from = from.max(log::lock(&self.index).first());
+        for index in from..until {
+            let location = log::lock(&self.index).locate(index);
+            let Some(location) = location else { break };
+            match read_entry(&location, index) {
+                Ok(entry) => {
+                    bytes += entry.body.len();
+                    entries.push(entry);
+                }
+                // Purged and recycled between the look-up and the read.
+                Err(_) if log::lock(&self.index).locate(index).is_none() => break,
+                Err(fault) => return Err(fault),
+            }
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(entries)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Queue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }

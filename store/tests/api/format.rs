@@ -7,10 +7,16 @@
 //!
 //! `backup1.tar.gz` is a continuous backup in format 1 of that store, over three starts. It has two
 //! snapshots, and changes of keys, leases and users, with a transaction and a compaction.
+//!
+//! `backup1-with-data.tar.gz` is a stopped store of release 0.2.0 with its backup, at revision 3.
+//! `backup1-encrypted.tar.gz` is a backup of release 0.3.0 with its passphrase. It has a claim, and
+//! changes that were read back from the log after a crash.
 
 use std::process::Command;
+use std::time::Duration;
 
-use store::backup::{self, Bump, Location, Restore, Target};
+use store::backup::{self, Bump, Location, Passphrase, Restore, Target};
+use store::config::BackupConfig;
 
 use super::*;
 
@@ -43,6 +49,55 @@ async fn backup_format_1_is_restored() {
     let node = Node::start(Config::new("golden", data)).await.expect("the data open");
     holds_all(node.connect(), "restored").await;
     node.shutdown().await;
+}
+
+/// Goal: encrypted files, claims and changes without a revision stay readable.
+#[tokio::test]
+async fn an_encrypted_backup_is_restored() {
+    let dir = unpack("backup1-encrypted.tar.gz");
+    let passphrase = Passphrase::read(&dir.path().join("passphrase")).expect("it is there");
+    let location = Location::folder(dir.path().join("backup")).encrypted(Some(passphrase));
+    let verified = backup::verify(&location, None, dir.path(), &mut |_| {}).await.expect("sound");
+    assert_eq!((verified.gaps, verified.newest.revision, verified.hash), (0, 6, 2_892_676_483));
+    assert!(backup::list(&location).await.expect("a listing")[0].heartbeat.is_some());
+}
+
+/// Goal: an embedder that sets its backup after each start continues the timeline of release 0.2.0
+/// without a gap, and the store does not remember the settings.
+#[tokio::test]
+async fn a_backup_that_is_set_late_continues_an_old_timeline() {
+    let dir = unpack("backup1-with-data.tar.gz");
+    let location = Location::folder(dir.path().join("backup"));
+    for revision in [4, 5] {
+        let mut config = Config::new("golden", dir.path().join("data"));
+        if revision == 5 {
+            // Each spill would purge the log, if the store did not know that it has a timeline.
+            config.disk.snapshot_count = 1;
+        }
+        let node = Node::start(config).await.expect("the data open");
+        pb::kv_client::KvClient::new(node.connect()).put(put("k", "v")).await.expect("a put");
+        assert_eq!(node.backup_status(), None);
+
+        node.set_backup(Some(BackupConfig::new(location.clone()))).await;
+        let saved = async {
+            while node
+                .backup_status()
+                .expect("it is on")
+                .saved
+                .is_none_or(|it| it.revision < revision)
+            {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), saved).await.expect("it is saved");
+        node.set_backup(None).await;
+        assert_eq!(node.backup_status(), None);
+        node.shutdown().await;
+    }
+
+    let verified =
+        backup::verify(&location, None, dir.path(), &mut |_| {}).await.expect("one timeline");
+    assert_eq!((verified.gaps, verified.newest.revision), (0, 5));
 }
 
 fn unpack(name: &str) -> tempfile::TempDir {

@@ -18,24 +18,24 @@ fn a_bucket_that_fails_or_hangs_stops_no_write() {
     client.wait_for_metric("saved_revision", 1.0);
     for fate in [Fate::Refused, Fate::AnswerLost] {
         let failures = client.metric("failures_total");
-        s3.set(move || fate);
+        s3.set(move |_| fate);
         let revision = client.put("k", "during an outage");
         client.wait_for_metric("failures_total", failures + 1.0);
         assert!(client.metric("lag_seconds") > 0.0);
         assert!(client.metric("saved_revision") < revision as f64);
         server.process.wait_for("AccessDenied", 0);
-        s3.set(|| Fate::Served);
+        s3.set(|_| Fate::Served);
         client.save("k", "after it");
     }
     assert_eq!((client.metric("lag_seconds"), client.metric("gaps_total")), (0.0, 0.0));
 
-    s3.hold_after(0);
+    s3.set(|request| if request.contains("/changes-") { Fate::Held } else { Fate::Served });
     let before = client.put("k", "on its way");
     eventually("the bucket hangs", || s3.is_holding().then_some(()));
     for _ in 0..10 {
         client.put("large", noise(50_000));
     }
-    s3.set(|| Fate::Served);
+    s3.set(|_| Fate::Served);
     let after = client.save("k", "after the gap");
     assert_eq!(client.metric("gaps_total"), 1.0);
     server.process.wait_for("the backup has a gap", 0);
@@ -44,6 +44,44 @@ fn a_bucket_that_fails_or_hangs_stops_no_write() {
     site.refuses(&format!("--revision={}", before + 1), &["gap", &format!("is revision {before}")]);
     assert_eq!(site.restored_hash(""), client.hash(after));
     assert_eq!(site.json("backup verify")["gaps"], 1);
+}
+
+/// Goal: changes that the engine has spilled, and the backup has not saved, come from the log.
+#[test]
+fn a_crash_leaves_no_gap() {
+    let site = Site::new();
+    let mut server = site.start("data", "--backup-interval=1h --snapshot-count=1");
+    let client = Client::of(&server);
+    client.wait_for_metric("saved_revision", 1.0);
+    let hashes = Vec::from_iter((0..20).map(|n| client.hash(client.put("k", [n]))));
+    server.process.kill();
+
+    server.restart();
+    client.wait_for_metric("saved_revision", 21.0);
+    assert_eq!(site.windows(), [(1, 21)]);
+    assert_eq!(site.restored_hash(&format!("--revision={}", hashes[2].0)), hashes[2]);
+    assert_eq!(number(&site.json("backup verify")["hash"]), hashes[19].1);
+}
+
+/// Goal: `verify` passes although all that it has listed expires before it reads it.
+#[test]
+fn verify_skips_what_expires_meanwhile() {
+    let s3 = MockS3::start();
+    let site = Site::in_s3(&s3.flag);
+    let mut server = site.start("data", "--backup-retention=50ms --backup-snapshot-interval=50ms");
+    let client = Client::of(&server);
+    client.save("k", "first");
+
+    let is_read = |request: &str| request.starts_with("GET") && request.contains("/snapshot-0");
+    s3.set(move |request| if is_read(request) { Fate::Held } else { Fate::Served });
+    let mut verify = Process::start(&mut site.command("backup verify"), &site.path("verify.log"));
+    eventually("verify has listed", || s3.is_holding().then_some(()));
+    let last = client.save("k", "last");
+    eventually("all before expires", || (site.windows() == [(last, last)]).then_some(()));
+    server.process.stop();
+
+    s3.set(|_| Fate::Served);
+    assert!(verify.wait().success() && verify.output().contains("expired"), "{}", verify.output());
 }
 
 /// Goal: a restore that is killed at any request leaves a directory in which no server starts, and
@@ -89,7 +127,7 @@ fn a_killed_restore_leaves_nothing_that_starts() {
 /// saved can be restored, and the next process goes on.
 #[test]
 fn long_a_backup_is_killed_at_every_request() {
-    for requests in 0..45 {
+    for requests in 0..60 {
         let s3 = MockS3::start();
         let site = Site::in_s3(&s3.flag);
         s3.hold_after(requests);
@@ -102,7 +140,7 @@ fn long_a_backup_is_killed_at_every_request() {
         });
         let saved = client.metric("saved_revision");
         server.process.kill();
-        s3.set(|| Fate::Served);
+        s3.set(|_| Fate::Served);
         let verified = (saved > 0.0).then(|| site.json("backup verify"));
 
         server.restart();

@@ -16,7 +16,8 @@ pub(super) enum Fate {
     Held,
 }
 
-type Rule = Box<dyn FnMut() -> Fate + Send>;
+/// Takes the first line of the request.
+type Rule = Box<dyn FnMut(&str) -> Fate + Send>;
 
 struct State {
     objects: BTreeMap<String, Vec<u8>>,
@@ -34,7 +35,7 @@ impl MockS3 {
     pub(super) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let flag = format!("--backup-s3-endpoint=http://{}", listener.local_addr().expect("bound"));
-        let rule = Box::new(|| Fate::Served);
+        let rule = Box::new(|_: &str| Fate::Served);
         let state =
             Arc::new(Mutex::new(State { objects: BTreeMap::new(), rule, held: Vec::new() }));
         let shared = Arc::clone(&state);
@@ -48,7 +49,7 @@ impl MockS3 {
     }
 
     /// Also closes the connections of the requests that are held.
-    pub(super) fn set(&self, rule: impl FnMut() -> Fate + Send + 'static) {
+    pub(super) fn set(&self, rule: impl FnMut(&str) -> Fate + Send + 'static) {
         let mut state = self.state.lock().expect("no thread panics");
         state.rule = Box::new(rule);
         state.held.clear();
@@ -57,7 +58,7 @@ impl MockS3 {
     /// Serves so many requests, and holds the later ones.
     pub(super) fn hold_after(&self, requests: usize) {
         let mut served = 0..requests;
-        self.set(move || served.next().map_or(Fate::Held, |_| Fate::Served));
+        self.set(move |_| served.next().map_or(Fate::Held, |_| Fate::Served));
     }
 
     pub(super) fn is_holding(&self) -> bool {
@@ -75,7 +76,7 @@ fn serve(mut stream: TcpStream, state: &Mutex<State>) -> io::Result<()> {
     let Some(request) = head.first() else { return Ok(()) };
     let mut state = state.lock().expect("no thread panics");
     let refusal = (403, b"<Error><Code>AccessDenied</Code></Error>".to_vec());
-    let (status, content) = match (state.rule)() {
+    let (status, content) = match (state.rule)(request) {
         Fate::Served => carry_out(&mut state.objects, request, body),
         Fate::Refused => refusal,
         Fate::AnswerLost => {

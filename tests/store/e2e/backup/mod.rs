@@ -5,6 +5,7 @@ mod faults;
 mod mock_s3;
 mod points;
 mod replicated;
+mod settings;
 mod timelines;
 
 use std::path::{Path, PathBuf};
@@ -57,7 +58,10 @@ impl Site {
 
     /// Starts a member that backs up here.
     fn start(&self, name: &str, extra: &str) -> Server {
-        let flags = format!("{} {QUICK} {extra}", self.place);
+        self.start_with_only(name, &format!("{} {QUICK} {extra}", self.place))
+    }
+
+    fn start_with_only(&self, name: &str, flags: &str) -> Server {
         // The log of an earlier start would show it as ready.
         let _ = std::fs::remove_file(self.path(name).with_extension("log"));
         Server::start(Program::Ours, &self.path(name), &Vec::from_iter(flags.split_whitespace()))
@@ -80,6 +84,19 @@ impl Site {
     fn json(&self, line: &str) -> Value {
         let printed = tests::world::run(&mut self.command(&format!("{line} -w json")));
         serde_json::from_str(&printed).expect("it prints JSON")
+    }
+
+    /// The names of the timelines, oldest first.
+    fn timelines(&self) -> Vec<String> {
+        let listed = self.json("backup ls");
+        let timelines = listed.as_array().expect("a list").iter();
+        timelines.map(|it| it["timeline"].as_str().expect("a name").to_owned()).collect()
+    }
+
+    /// Writes a passphrase into the file of the same name, and returns the flag that names it.
+    fn passphrase(&self, name: &str) -> String {
+        std::fs::write(self.path(name), name).expect("the folder is ours");
+        format!("--backup-passphrase-file={}", self.path(name).display())
     }
 
     /// The first and last revisions of the only timeline's windows.
@@ -113,6 +130,12 @@ impl Site {
         let server = self.restore(&format!("--bump-revision=0 {flags}")).expect("it is restored");
         Client::of(&server).hash(0)
     }
+}
+
+/// The value of the key `k` after a restore.
+#[track_caller]
+fn value(site: &Site, flags: &str) -> String {
+    Client::of(&site.restore(flags).expect("it is restored")).get("k").expect("the key")
 }
 
 /// A client of the JSON gateway.

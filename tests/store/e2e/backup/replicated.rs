@@ -43,12 +43,18 @@ impl<'a> Members<'a> {
 
     /// `extra` comes last, and may name another place.
     fn start(&mut self, nth: usize, extra: &str) {
+        self.start_with_only(nth, &format!("{} {QUICK} {extra}", self.site.place));
+    }
+
+    fn start_with_only(&mut self, nth: usize, extra: &str) {
         let (identity, client) = (self.identity(nth), &self.clients[nth].endpoint);
-        let mut command = self.site.command(&format!(
-            "{identity} {QUICK} --listen-peer-urls={} --listen-client-urls=http://{client} \
+        let flags = format!(
+            "{identity} --listen-peer-urls={} --listen-client-urls=http://{client} \
              --advertise-client-urls=http://{client} --heartbeat-interval=50 --election-timeout=500",
             self.peers[nth]
-        ));
+        );
+        let mut command = Command::new(tools::ours("store"));
+        command.current_dir(self.site.dir.path()).args(flags.split_whitespace());
         self.starts += 1;
         let log = self.site.path(&format!("{}.log", self.starts));
         self.running[nth] = Some(Process::start(command.args(extra.split_whitespace()), &log));
@@ -210,4 +216,36 @@ fn the_backup_goes_on_after_the_leader_is_killed() {
     let hash = leader.hash(leader.save("last", ""));
     assert_eq!(site.windows().len(), 1);
     assert_eq!(site.restored_hash(&format!("--revision={}", hash.0)), hash);
+}
+
+/// Goal: a leader without the flags backs up. While it lacks a secret, every member says so.
+#[test]
+fn long_a_leader_without_the_flags_backs_up_or_all_members_warn() {
+    let site = Site::new();
+    let mut members = Members::new(&site);
+    let passphrase = site.passphrase("secret");
+    (0..2).for_each(|nth| members.start(nth, &passphrase));
+    members.wait_ready();
+    members.save(Some(2));
+    std::fs::remove_file(site.path("secret")).expect("it was written");
+    members.start_with_only(2, "");
+    members.wait_ready();
+
+    let status = members.clients[2].call("maintenance/status", json!({}));
+    let target = json!({"targetID": status["header"]["member_id"]});
+    let transfer =
+        |client: &Client| client.try_call("maintenance/transfer-leadership", &target).ok();
+    eventually("the third member leads", || members.clients.iter().find_map(transfer));
+    for (client, process) in members.clients.iter().zip(members.running.iter_mut().flatten()) {
+        client.wait_for_metric("failing", 1.0);
+        client.put("k", "not saved");
+        client.wait_for_metric("lag_seconds", 0.1);
+        process.wait_for("cannot read the passphrase", 0);
+    }
+
+    site.passphrase("secret");
+    members.clients[2].save("k", "saved");
+    assert_eq!((site.windows().len(), value(&site, &passphrase)), (1, "saved".to_owned()));
+    let is_well = |client: &Client| client.metric("failing") + client.metric("lag_seconds") == 0.0;
+    eventually("all members know", || members.clients.iter().all(is_well).then_some(()));
 }

@@ -1,5 +1,7 @@
 //! Several clusters in one place, and retention.
 
+use nix::sys::signal::Signal;
+
 use super::*;
 
 fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
@@ -7,8 +9,117 @@ fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files(folder).into_iter().map(read).collect()
 }
 
-fn value(site: &Site, flags: &str) -> String {
-    Client::of(&site.restore(flags).expect("it is restored")).get("k").expect("the key")
+fn copy_data(site: &Site) {
+    tests::world::run(Command::new("cp").current_dir(site.dir.path()).args(["-a", "data", "copy"]));
+}
+
+/// Starts a store, freezes it, and makes a copy that cannot tell that it is one, like a disk's image.
+fn freeze_and_clone(site: &Site) -> Server {
+    let original = site.start("data", "");
+    Client::of(&original).save("k", "shared");
+    original.process.signal(Signal::SIGSTOP);
+    copy_data(site);
+    std::fs::remove_file(site.path("copy/member/db/backup-identity")).expect("it was recorded");
+    original
+}
+
+/// The newest value of `k` in each timeline.
+fn values(site: &Site) -> Vec<String> {
+    site.timelines().iter().map(|name| value(site, &format!("--timeline={name}"))).collect()
+}
+
+/// Goal: a copy leaves the timeline to its original, even if it starts first.
+#[test]
+fn a_copy_of_a_stopped_store_begins_its_own_timeline() {
+    let site = Site::new();
+    let mut original = site.start("data", "");
+    Client::of(&original).save("k", "shared");
+    original.process.stop();
+    copy_data(&site);
+
+    let mut copy = site.start("copy", "--backup-retention=1ms");
+    Client::of(&copy).save("k", "first start");
+    copy.process.kill();
+    for (server, value) in [(&mut copy, "copy"), (&mut original, "original")] {
+        server.restart();
+        Client::of(server).save("k", value);
+    }
+    assert_eq!(values(&site), ["original", "copy"]);
+    site.refuses("", &["several clusters"]);
+}
+
+/// Goal: the heartbeats of an idle original keep an exact clone out of its timeline.
+#[test]
+fn an_exact_clone_begins_its_own_timeline() {
+    let site = Site::new();
+    let original = freeze_and_clone(&site);
+    original.process.signal(Signal::SIGCONT);
+
+    let clone = site.start("copy", "--backup-retention=1ms --backup-snapshot-interval=1ms");
+    Client::of(&clone).save("k", "clone");
+    Client::of(&original).save("k", "original");
+    assert_eq!(values(&site), ["original", "clone"]);
+}
+
+/// Goal: the timeline of a silent writer is continued, as after a power cut. If that writer comes
+/// back, it is fenced.
+#[test]
+fn long_a_silent_writer_is_succeeded_and_fenced() {
+    let site = Site::new();
+    let original = freeze_and_clone(&site);
+    let successor = site.start("copy", "");
+    let revision = Client::of(&successor).save("k", "successor");
+    assert_eq!(site.windows().last().map(|window| window.1), Some(revision));
+
+    original.process.signal(Signal::SIGCONT);
+    for _ in 0..10 {
+        Client::of(&original).save("k", "original");
+    }
+    assert_eq!(values(&site), ["successor", "original"]);
+}
+
+/// Goal: a drill does not pass for the successor of a cluster that lives on without changes.
+#[test]
+fn a_restore_asks_after_a_drill_beside_an_idle_cluster() {
+    let site = Site::new();
+    let mut production = site.start("data", "");
+    Client::of(&production).save("k", "production");
+    site.run("snapshot restore --data-dir=drill").expect("restored");
+    let drill = site.start("drill", "");
+    Client::of(&drill).save("k", "drill");
+    let moment = jiff::Timestamp::now();
+    Client::of(&drill).save("k", "later");
+
+    eventually("a heartbeat", || {
+        let beat: jiff::Timestamp =
+            site.json("backup ls")[0]["heartbeat"].as_str()?.parse().ok()?;
+        (beat > moment).then_some(())
+    });
+    production.process.kill();
+    site.refuses("", &["several clusters", "last heartbeat"]);
+    site.refuses(&format!("--time={moment}"), &["several clusters"]);
+}
+
+/// Goal: the time in which no writer runs expires nothing, and running time adds up over restarts.
+#[test]
+fn long_retention_counts_running_time() {
+    let site = Site::new();
+    let mut server = site.start("data", "--backup-retention=5s --backup-snapshot-interval=1ms");
+    let client = Client::of(&server);
+    let first = client.save("k", "first");
+    client.save("k", "second");
+    server.process.stop();
+    std::thread::sleep(std::time::Duration::from_secs(6));
+
+    let mut expires_in_next_run = || {
+        server.restart();
+        client.save("k", "later");
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        server.process.stop();
+        site.windows()[0].0 > first
+    };
+    assert!(!expires_in_next_run());
+    assert!((0..10).any(|_| expires_in_next_run()));
 }
 
 /// Goal: a restored cluster, and an empty one with the same ids, write timelines of their own, and
@@ -49,18 +160,16 @@ fn an_old_copy_of_the_data_begins_a_new_timeline() {
     let mut server = site.start("data", "");
     Client::of(&server).save("k", "shared");
     server.process.stop();
-    tests::world::run(Command::new("cp").current_dir(site.dir.path()).args(["-a", "data", "copy"]));
+    copy_data(&site);
+    // A rollback of the disk keeps the identity.
+    std::fs::remove_file(site.path("copy/member/db/backup-identity")).expect("it was recorded");
     server.restart();
     let revision = Client::of(&server).save("k", "original");
     server.process.stop();
 
     let copy = site.start("copy", "");
     assert_eq!(Client::of(&copy).save("k", "copy"), revision);
-    let listed = site.json("backup ls");
-    for (nth, expected) in ["original", "copy"].into_iter().enumerate() {
-        let name = listed[nth]["timeline"].as_str().expect("two timelines");
-        assert_eq!(value(&site, &format!("--timeline={name}")), expected);
-    }
+    assert_eq!(values(&site), ["original", "copy"]);
 }
 
 /// Goal: old segments go, with their folders; the last chain stays beyond the retention; a backup
@@ -75,7 +184,7 @@ fn old_changes_expire_and_the_last_chain_stays() {
     let timeline = site.folder().join(site.json("backup ls")[0]["timeline"].as_str().expect("one"));
     let entries = || std::fs::read_dir(&timeline).expect("it stays").count();
     eventually("one snapshot is left", || {
-        (entries() == 2 && site.windows() == [(last, last)]).then_some(())
+        (entries() == 3 && site.windows() == [(last, last)]).then_some(())
     });
     site.refuses(&format!("--revision={first}"), &["does not hold"]);
     assert_eq!(value(&site, ""), "last");

@@ -1,0 +1,197 @@
+//! The backup's task on a member: finds the settings that apply, and runs the service with them.
+//!
+//! A member that starts with `--backup-url` publishes its flags, and uses them itself. A member
+//! without the flag uses the published ones. `--backup-url none` turns the backup off on all.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::monitor::Activity;
+use super::records::{Record as _, Report, Settings, Tenure, Token};
+use super::service::Service;
+use super::{Error, Home, Monitor, Owner, blocking, progress};
+use crate::config::{BackupConfig, BackupFlags};
+use crate::engine::Reader;
+use crate::raft;
+use crate::random::Random;
+use crate::tasks::grace_period;
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long after a start the log is kept for an embedder that has not set its backup yet.
+const EMBEDDER_WAIT: Duration = Duration::from_secs(10 * 60);
+
+/// The parts of a member that its backup uses.
+pub(crate) struct Member {
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) reader: Reader,
+    pub(crate) raft: raft::Handle,
+    /// Cancelled once the member has caught up with its cluster.
+    pub(crate) ready: CancellationToken,
+    /// The cluster as this member knows it now.
+    pub(crate) owner: Box<dyn Fn() -> Owner + Send + Sync>,
+    pub(crate) home: Home,
+}
+
+/// What a member was told about the backup.
+pub(crate) enum Request {
+    /// Nothing: it follows the cluster's settings.
+    Follow,
+    TurnOff,
+    /// A configuration from flags is published; one that an embedder has made is not.
+    Use(Box<BackupConfig>),
+}
+
+impl Request {
+    /// The settings that this member works with, given those of the cluster.
+    fn applied_to(&self, cluster: Settings) -> Settings {
+        let Self::Use(config) = self else { return cluster };
+        let own = config.flags.clone().zip(cluster.flags);
+        Settings { flags: own.map(|(own, published)| own.or_passphrase_of(&published)), ..cluster }
+    }
+
+    /// The cluster's settings after this member's start.
+    fn published_over(&self, cluster: Settings) -> Settings {
+        match (self, &cluster.flags) {
+            (Self::TurnOff, Some(_)) => {
+                Settings { flags: None, generation: cluster.generation + 1 }
+            }
+            (Self::Use(config), None) => Settings { flags: config.flags.clone(), ..cluster },
+            _ => self.applied_to(cluster),
+        }
+    }
+
+    /// Reads this machine's credentials and passphrase. Blocks.
+    fn open(&self, flags: &BackupFlags) -> Result<BackupConfig, Error> {
+        match self {
+            Self::Use(config) if config.flags.as_ref() == Some(flags) => Ok((**config).clone()),
+            _ => flags.open().map_err(|error| {
+                Error::Local(format!("the cluster's backup settings cannot be used: {error}"))
+            }),
+        }
+    }
+}
+
+impl Member {
+    /// Runs until `stop` is cancelled and the last changes are saved.
+    pub(crate) async fn run(self: Arc<Self>, request: Request, stop: CancellationToken) {
+        tokio::select! {
+            biased;
+            () = self.ready.cancelled() => self.monitor.join(),
+            () = stop.cancelled() => return,
+        }
+        match request {
+            Request::Use(config) if config.flags.is_none() => {
+                progress::during(&self, self.serve(*config, None, &stop).boxed()).await;
+            }
+            request => self.follow_settings(&Arc::new(request), &stop).await,
+        }
+    }
+
+    async fn follow_settings(&self, request: &Arc<Request>, stop: &CancellationToken) {
+        tokio::select! {
+            () = self.publish(request) => {}
+            () = grace_period(stop) => return,
+        }
+        loop {
+            let settings = request.applied_to(self.settings());
+            let outdated = stop.child_token();
+            let watch = async {
+                stop.run_until_cancelled(self.settings_changed(request, &settings)).await;
+                outdated.cancel();
+            };
+            tokio::join!(watch, self.run_settings(request, &settings, &outdated));
+
+            if stop.is_cancelled() {
+                return;
+            }
+        }
+    }
+
+    fn settings(&self) -> Settings {
+        Settings::read(&self.reader).unwrap_or_default()
+    }
+
+    async fn publish(&self, request: &Request) {
+        loop {
+            let current = self.settings();
+            let wanted = request.published_over(current.clone());
+            if wanted == current || self.raft.propose(wanted.command()).await.is_ok() {
+                return;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn settings_changed(&self, request: &Request, in_use: &Settings) {
+        let is_encrypted =
+            |it: &Settings| it.flags.as_ref().is_some_and(BackupFlags::has_passphrase);
+        while request.applied_to(self.settings()) == *in_use {
+            // A member that started at the same moment may have published flags without ours.
+            if is_encrypted(in_use) && !is_encrypted(&self.settings()) {
+                self.publish(request).await;
+            }
+            self.monitor.settings_changed.notified().await;
+        }
+    }
+
+    async fn run_settings(
+        &self,
+        request: &Arc<Request>,
+        settings: &Settings,
+        stop: &CancellationToken,
+    ) {
+        let Some(flags) = &settings.flags else {
+            if settings.generation > 0 {
+                tracing::info!("the cluster's backup is turned off");
+            } else if stop.run_until_cancelled(sleep(EMBEDDER_WAIT)).await.is_none() {
+                return;
+            }
+            return self.monitor.turn_off();
+        };
+
+        self.monitor.expect_backup();
+        let work = async {
+            // A missing file of credentials may appear at any time.
+            loop {
+                let request = Arc::clone(request);
+                let flags = flags.clone();
+                let opened = blocking(move || request.open(&flags)).await;
+                if let Some(config) = self.monitor.attempted(Activity::Settings, opened) {
+                    return self.serve(config, Some(settings.generation), stop).await;
+                }
+                if stop.run_until_cancelled(sleep(RETRY_PAUSE)).await.is_none() {
+                    return;
+                }
+            }
+        };
+        progress::during(self, work.boxed()).await;
+    }
+
+    async fn serve(&self, config: BackupConfig, generation: Option<u64>, stop: &CancellationToken) {
+        Service { member: self, config, generation, random: Random::from_system() }.run(stop).await;
+    }
+
+    /// All tokens in the replicated state.
+    pub(super) fn tokens(&self) -> Vec<Token> {
+        let mut tokens = Tenure::read(&self.reader).unwrap_or_default().tokens;
+        tokens.extend(Report::read(&self.reader).and_then(|report| report.writer));
+        tokens
+    }
+
+    /// Asks a quorum, since a deposed leader may not know yet.
+    pub(super) async fn is_confirmed_leader(&self) -> bool {
+        self.raft.read_index().await.is_ok() && self.raft.status().is_leader
+    }
+
+    /// See [`Home::settle`]. After a failure, heartbeats still tell a copy from its running original.
+    pub(super) async fn settle(&self) {
+        let home = self.home.clone();
+        if let Err(error) = blocking(move || home.settle()).await {
+            tracing::warn!(%error, "cannot record the identity of the data directory");
+        }
+    }
+}

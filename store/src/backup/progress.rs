@@ -1,0 +1,82 @@
+//! Tells every member how far the backup goes: the leader replicates a [`Report`], and each member
+//! compares it with the changes that it has applied, and logs a backup that is behind.
+//!
+//! A report is sent only if it has changed, and is no change that must be saved. So an idle cluster
+//! stays idle.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep};
+
+use super::Member;
+use super::records::{Record as _, Report, Token};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The least time between two reports.
+const REPORT_INTERVAL: Duration = Duration::from_secs(3);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const ERROR_CHARS_MAX: usize = 1000;
+
+/// Reports and watches until `work` ends.
+pub(super) async fn during(member: &Member, work: BoxFuture<'_, ()>) {
+    tokio::select! {
+        () = work => {}
+        never = send_reports(member) => match never {},
+        never = watch(member) => match never {},
+    }
+}
+
+async fn send_reports(member: &Member) -> Infallible {
+    let mut pause = CHECK_INTERVAL;
+    loop {
+        sleep(std::mem::replace(&mut pause, CHECK_INTERVAL)).await;
+        let raft = member.raft.status();
+        if !raft.is_leader {
+            continue;
+        }
+
+        let last = Report::read(&member.reader).unwrap_or_default();
+        let saved = member.monitor.status().saved.map_or(last.saved, |saved| saved.entry);
+        let error = member.monitor.own_error().map(|it| it.chars().take(ERROR_CHARS_MAX).collect());
+        if saved != last.saved || error != last.error {
+            let entry = member.monitor.buffer().next();
+            let writer = member.monitor.token().map(|id| Token { id, entry });
+            let report = Report { saved, error, writer };
+            member.raft.propose_as_leader(raft.term, report.command(), false).await;
+            pause = REPORT_INTERVAL;
+        }
+    }
+}
+
+async fn watch(member: &Member) -> Infallible {
+    let monitor = &member.monitor;
+    let mut warned: Option<Instant> = None;
+    let mut is_settled = false;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if let Some(report) = Report::read(&member.reader) {
+            monitor.reported(report);
+        }
+
+        // A member that has seen the writer at work is in the writer's cluster.
+        if !is_settled && member.tokens().iter().any(|token| token.entry >= monitor.joined()) {
+            member.settle().await;
+            is_settled = true;
+        }
+
+        let status = monitor.status();
+        let saved = status.saved.map(|saved| saved.revision);
+        if status.error.is_none() && !monitor.is_late() {
+            if warned.take().is_some() {
+                tracing::info!("saved-revision" = saved, "the backup has caught up");
+            }
+        } else if warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+            warned = Some(Instant::now());
+            let problem =
+                if status.is_writer || !status.lag.is_zero() { "is behind" } else { "is at risk" };
+            tracing::warn!(error = status.error, lag = ?status.lag, "saved-revision" = saved, "the backup {problem}");
+        }
+    }
+}

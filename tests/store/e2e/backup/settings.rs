@@ -1,0 +1,66 @@
+//! The cluster remembers its backup settings, and its passphrase protects every file.
+
+use super::*;
+
+/// Goal: only `--backup-url none` ends a backup, and clients see nothing of the settings.
+#[test]
+fn a_backup_goes_on_without_its_flags_until_it_is_turned_off() {
+    let site = Site::new();
+    Client::of(&site.start("data", "")).save("k", "v");
+
+    let mut server = site.start_with_only("data", "");
+    let client = Client::of(&server);
+    let saved = client.save("k", "v");
+    let plain = site.start_with_only("plain", "");
+    let revisions = [(); 2].map(|()| Client::of(&plain).put("k", "v"));
+    assert_eq!(client.hash(0), Client::of(&plain).hash(revisions[1]));
+    let members = client.call("cluster/member/list", json!({}));
+    assert_eq!(members["members"].as_array().map(Vec::len), Some(1));
+    server.process.stop();
+
+    for flags in ["--backup-url=none", ""] {
+        let mut server = site.start_with_only("data", flags);
+        server.process.wait_for("backup is turned off", 0);
+        Client::of(&server).put("k", "not saved");
+        server.process.stop();
+    }
+    assert_eq!(site.windows().last().map(|window| window.1), Some(saved));
+}
+
+/// Goal: no file is written in clear or with a mistyped passphrase, and other clusters in the same
+/// place are not disturbed.
+#[test]
+fn a_passphrase_protects_every_file() {
+    let site = Site::new();
+    let [right, wrong] = ["right", "wrong"].map(|name| site.passphrase(name));
+    Client::of(&site.start("data", &right)).save("k", "first");
+    Client::of(&site.start("data", &wrong)).wait_for_metric("failing", 1.0);
+    Client::of(&site.start("data", &right)).save("k", "second");
+    Client::of(&site.start("data", "")).save("k", "without the flag");
+
+    for file in files(&site.folder()) {
+        let content = std::fs::read(&file).expect("a file");
+        // A kill may leave an empty temporary file.
+        assert!(content.is_empty() || content.starts_with(b"\x89sealed1"), "{}", file.display());
+    }
+    site.refuses("", &["--backup-passphrase-file"]);
+    site.refuses(&wrong, &["passphrase is wrong"]);
+
+    Client::of(&site.start("other", &wrong)).save("k", "other");
+    let [own, _other] = site.timelines().try_into().expect("two timelines");
+    assert_eq!(value(&site, &format!("{right} --timeline={own}")), "without the flag");
+}
+
+/// Goal: a first passphrase begins a timeline, and so does another one after the backup was off.
+#[test]
+fn long_a_new_passphrase_begins_a_new_timeline() {
+    let site = Site::new();
+    let [first, second] = ["first", "second"].map(|name| site.passphrase(name));
+    Client::of(&site.start("data", "")).save("k", "clear");
+    Client::of(&site.start("data", &first)).save("k", "first");
+    assert_eq!(value(&site, &first), "first");
+
+    site.start("data", "--backup-url=off").process.wait_for("backup is turned off", 0);
+    Client::of(&site.start("data", &second)).save("k", "second");
+    assert_eq!(value(&site, &format!("{second} --timeline={}", site.timelines()[2])), "second");
+}
