@@ -115,6 +115,9 @@ impl Drop for StopOnDrop<'_> {
 fn change_leaders(members: &mut Members<'_>, rounds: usize, flags: &dyn Fn(usize) -> String) {
     (0..3).for_each(|nth| members.start(nth, &flags(nth)));
     members.wait_ready();
+    // The backup holds no revision before its first snapshot.
+    members.save(None);
+
     let (is_running, clients) = (AtomicBool::new(true), members.clients.clone());
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&is_running);
