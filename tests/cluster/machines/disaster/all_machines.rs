@@ -77,15 +77,17 @@ fn all_machines_are_destroyed_and_one_command_brings_the_cluster_back() {
     eventually("the backup goes on", || saved().filter(|saved| *saved >= revision));
     let verified = run(new.orchestrator_command(&["snapshot", "verify", PLACE]).args(&reach));
     assert_contains(&verified, "default/db as of");
-    join_new_machines(&cluster, &new);
+    join_new_machines(&cluster, &new, &reach);
 }
 
 /// One under the name of a lost master, and one under a new name.
-fn join_new_machines(cluster: &Machines, new: &Machine) {
+fn join_new_machines(cluster: &Machines, new: &Machine, reach: &[&str]) {
     for (machine, role) in [(&cluster.masters[0], &["--master"][..]), (&cluster.add("other"), &[])]
     {
         let token = run(new.orchestrator_command(&["token", "create"]).args(role));
-        machine.start(&["--join", &new.url(), "--token", token.trim()]);
+        // The cluster has the settings, and a master brings only its way to the bucket.
+        let reach = if role.is_empty() { &[] } else { reach };
+        machine.start(&[&["--join", &new.url(), "--token", token.trim()], reach].concat());
     }
     assert_eq!(cluster.via(new).items("nodes").len(), 3);
     await_well(new);

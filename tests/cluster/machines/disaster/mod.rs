@@ -2,6 +2,7 @@
 
 mod all_machines;
 mod moments;
+mod settings;
 mod steps;
 
 use std::path::Path;

@@ -154,9 +154,12 @@ fn a_backup_that_fails_shows_in_status_and_metrics_and_catches_up() {
     cluster.terminate();
     cluster.flags.retain(|flag| flag != "--continuous-backup");
     cluster.up_again();
-    eventually("a master without the flag withdraws its report", || {
-        (!text(&cluster.orchestrator(&["status"])).contains("behind the store")).then_some(())
-    });
+    await_saved(&cluster, &place, set_state(&cluster, "without the flag"));
+
+    cluster.terminate();
+    cluster.flags.push("--backup-url=none".to_owned());
+    cluster.up_again();
+    assert_contains(&text(&cluster.orchestrator(&["status"])), "backups are off");
 }
 
 /// Goal: a machine that was set up anew, and started without a restore, does not hide the backup.

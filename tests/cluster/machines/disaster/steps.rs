@@ -52,7 +52,6 @@ fn a_killed_restore_leaves_the_old_cluster_or_the_new() {
         let mut restore = killed_at(nth, &orchestrator(&cluster.world, cluster.dir(), &restore));
         let ended = restore.output().expect("strace starts");
         assert!(ended.status.code().is_none_or(|code| code == 0), "{}", text(&ended));
-        cluster.flags.retain(|flag| flag != "--continuous-backup");
         cluster.up_again();
         outcomes.push(state(&cluster));
         if ended.status.success() {
