@@ -16,6 +16,10 @@ use store_client::Store;
 
 /// The key of the settings in the store.
 pub const KEY: &str = "/orchestrator/backups/settings";
+/// The flags that name the place.
+pub const PLACE: [&str; 4] = ["etcd-snapshot-dir", "etcd-s3", "etcd-s3-bucket", "etcd-s3-folder"];
+/// Set by `--backup-url`, which has other defaults than the flags of k3s.
+pub const EVERYTHING: &str = "save-everything";
 const FILE: &str = "backup-settings.json";
 /// Switches that turn a part of the backups off only for as long as they are given.
 const SUSPENDING: [&str; 2] = ["volume-backups", "continuous-backup"];
@@ -47,11 +51,19 @@ pub async fn update(
 }
 
 /// Applies the flags `given` to a master whose last start had `last`. A master that joins has no
-/// last start, and only sets what nobody has set.
+/// last start, so it changes nothing once the cluster has decided on a place.
 pub fn apply(settings: &mut Values, given: &Values, last: Option<&Values>) {
+    let is_decided = PLACE.iter().any(|flag| settings.contains_key(*flag));
+    let is_edited = |flag: &str| {
+        given.contains_key(flag) && last.is_some_and(|it| it.get(flag) != given.get(flag))
+    };
+    // A mix of two masters' flags would name a place that neither has meant.
+    let is_moved = PLACE.into_iter().any(is_edited);
     for (flag, value) in given {
-        let is_edited = last.is_some_and(|last| last.get(flag) != Some(value));
-        if is_edited || !settings.contains_key(flag) {
+        let is_of_place = flag == EVERYTHING || PLACE.contains(&flag.as_str());
+        let turns_on = SUSPENDING.contains(&flag.as_str()) && *value == true;
+        let is_free = !settings.contains_key(flag) && (!is_decided || turns_on);
+        if is_edited(flag) || is_free || (is_moved && (is_of_place || turns_on)) {
             settings.insert(flag.clone(), value.clone());
         }
     }
@@ -130,5 +142,16 @@ mod tests {
             apply(&mut settings, &given, last.insert(master, given.clone()).as_ref());
             assert_eq!(Value::Object(settings.clone()), expected, "{why}");
         }
+    }
+
+    #[test]
+    fn a_place_changes_as_a_whole_and_a_join_adds_nothing_to_it() {
+        let place = |bucket, folder| {
+            json!({"etcd-s3-bucket": bucket, "etcd-s3-folder": folder}).as_object().unwrap().clone()
+        };
+        let mut settings = place("b", "y");
+        apply(&mut settings, &place("a", "z"), Some(&place("a", "x")));
+        apply(&mut settings, json!({"volume-backup-retention": 1}).as_object().unwrap(), None);
+        assert_eq!(settings, place("a", "z"));
     }
 }

@@ -163,7 +163,7 @@ impl SnapshotFlags {
             volume_schedule: self.volume_schedule()?,
             retention: Retention {
                 snapshots: in_s3.unwrap_or_else(|| self.retention()),
-                versions: self.places.volume_retention(),
+                versions: self.volume_retention(),
                 duration: self.continuous.retention(),
             },
         })
@@ -294,14 +294,19 @@ enum BucketLookup {
 fn backup_url(text: &str) -> Result<PathBuf, &'static str> {
     let text = text.trim();
     let text = text.strip_prefix("file://").unwrap_or(text);
-    let has_scheme = text.split('/').next().is_some_and(|first| first.contains(':'));
-    if text.is_empty() || (has_scheme && !text.starts_with("s3://")) {
-        return Err("expected a folder, s3://BUCKET/FOLDER or none");
+    // A mistyped URL or "false" must not become a folder on this machine.
+    if !is_none(text.as_ref()) && !["s3://", "/", "./", "../"].iter().any(|it| text.starts_with(it))
+    {
+        return Err("expected s3://BUCKET/FOLDER, a folder that begins with / or ./, or none");
     }
     Ok(text.into())
 }
 
 impl Places {
+    pub fn has_backup_url(&self) -> bool {
+        self.backup_url.is_some()
+    }
+
     pub fn has_s3(&self) -> bool {
         self.etcd_s3 == Some(true)
     }

@@ -1,7 +1,7 @@
 //! What a restored cluster inherits of its source: the catalog, as the beginning of a timeline of its
 //! own, and the backup settings. All is written into the staged store, and nothing into the source.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
@@ -101,5 +101,24 @@ async fn parent(
         (None, Some(own)) => own.timeline,
         (None, None) => return Ok(None),
     };
-    Ok(Some((stored, mirror.heartbeat(&timeline).await?, mirror.entries(&timeline).await?)))
+    let mut parent = mirror.heartbeat(&timeline).await?;
+    let mut entries = mirror.entries(&timeline).await?;
+
+    // The moment may lie before an earlier restore. What was saved and set since stays at hand.
+    let is_successor = |it: &&Heartbeat| it.timeline != timeline && it.founded == parent.founded;
+    if let Some(successor) = source.timelines.newest().filter(is_successor)
+        && !source.is_newest
+    {
+        let known = BTreeSet::from_iter(entries.iter().map(Entry::data_id));
+        let mut later = mirror.entries(&successor.timeline).await?;
+        let newest = entries.iter().map(|entry| entry.revision).max().unwrap_or(0);
+        later.retain(|entry| {
+            entry.files().is_some() && entry.revision > newest && !known.contains(&entry.data_id())
+        });
+        let next = entries.last().map_or(0, |last| last.sequence) + 1;
+        entries.extend((next..).zip(later).map(|(sequence, entry)| Entry { sequence, ..entry }));
+        parent.age = parent.age.max(successor.age);
+        parent.settings.clone_from(&successor.settings);
+    }
+    Ok(Some((stored, parent, entries)))
 }

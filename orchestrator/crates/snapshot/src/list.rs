@@ -28,9 +28,7 @@ pub(crate) async fn run(args: &Ls) -> anyhow::Result<()> {
 
     snapshots.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
     let mut text = snapshot_table(&snapshots) + &moment_table(&timelines);
-    for (url, timelines) in
-        timelines.iter().filter(|(_, it)| it.positions().len() > it.changes.len())
-    {
+    for (url, timelines) in timelines.iter().filter(|(_, it)| it.has_catalogs()) {
         text += &format!("\nClusters that have written to {url}:{}\n", timelines.describe());
     }
     print(text.trim_end())?;

@@ -203,7 +203,7 @@ pub(crate) async fn prune_unless_up_does(
     catalog: &Catalog,
 ) -> anyhow::Result<()> {
     if KnownPlace::at(&backups.data_dir, &backups.place.url()).is_none()
-        && let Err(error) = backups.prune(catalog, false).await
+        && let Err(error) = backups.prune(catalog).await
     {
         crate::print(&format!("warning: cannot delete old versions: {error:#}"))?;
     }

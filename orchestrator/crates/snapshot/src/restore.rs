@@ -64,7 +64,12 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     let destination = Destination {
         dir: &dir,
         settings: &args.settings,
-        backup_settings: before.cluster.clone().into_iter().chain(own.server_settings()?).collect(),
+        backup_settings: before
+            .cluster
+            .clone()
+            .into_iter()
+            .chain(own.settings_after_restore(&args.snapshot, &before)?)
+            .collect(),
         allow_unreadable_secrets: args.allow_unreadable_secrets,
         machines: Machines::MayReturn,
     };
@@ -72,15 +77,25 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     let staged = Box::pin(destination.stage(&mut source, &staging)).await;
     let Staged { moment, mut notes, settings, backup_settings, .. } =
         staged.with_context(nothing_changed)?;
-    Local { cluster: backup_settings, access: own.access(&before)?, given: before.given }
-        .write(&staging.dir())?;
+    let local =
+        Local { cluster: backup_settings, access: own.access(&before)?, given: before.given };
+    local.write(&staging.dir())?;
+    let in_effect = own.in_effect(&local)?;
+    if in_effect.has_place() {
+        let url = in_effect.places.url(&dir)?;
+        notes.push(format!(
+            "Backups will go to a new timeline in {url}; `up --backup-url` changes that."
+        ));
+    }
+
     let aside = staging.commit()?;
     maintenance::record_store(&dir, false)?;
     // For the user to copy volumes into. It may be there already.
     let _ = fs::create_dir(dir.join("storage"));
 
     notes.extend(aside.map(|aside| format!("What it replaced is kept in {}.", aside.display())));
-    notes.extend(settings.iter().map(|setting| setting.place(&dir)));
+    let settings = settings.into_iter().filter_map(|setting| setting.for_this_machine(&own));
+    notes.extend(settings.map(|setting| setting.place(&dir)));
     if is_remote {
         let note = "The data are now in the embedded store: start without --store-endpoints.";
         notes.push(note.to_owned());

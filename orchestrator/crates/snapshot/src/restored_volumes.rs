@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
+
 use crate::check::{self, Checked};
 use api::kinds::PERSISTENT_VOLUME;
 use backup::catalog::{self, Entry, IMAGES};
@@ -13,10 +15,14 @@ use store_client::{Range, Store};
 use volume_backup::images::Blobs;
 use volume_backup::{Place, Repositories};
 
+const AGES_SHOWN: usize = 20;
+
 /// The volumes and images of a staged store.
 pub(crate) struct Volumes {
     /// The id of the version that each volume gets.
     versions: BTreeMap<String, String>,
+    /// The moment that the objects are restored to.
+    moment: Timestamp,
     url: String,
     /// The source's catalog. The error is a wrong passphrase, or a place that fails.
     saved: anyhow::Result<(Vec<Entry>, Repositories)>,
@@ -77,6 +83,7 @@ impl Volumes {
         Ok(Self {
             local: local.collect(),
             versions: record.versions,
+            moment: record.moment,
             url: place.url(),
             saved: async { Ok((entries?, place.repositories(store).await?)) }.await,
             blobs: Blobs::recorded(store).await?,
@@ -106,6 +113,7 @@ impl Volumes {
                  are missing come back; `orchestrator volume ls -A` shows how far."
             ),
         }];
+        notes.extend(self.ages(&with_backup, entries));
         notes.extend(notes_on_unsaved(without, is_starting));
 
         let lacking = self.lacking_blobs(entries, repositories, &|_| true).await;
@@ -116,6 +124,25 @@ impl Volumes {
             ));
         }
         notes
+    }
+
+    /// A line for each of the volumes whose backups are the oldest.
+    fn ages(&self, volumes: &[&Volume], entries: &[Entry]) -> Vec<String> {
+        // Of the entries of one version, the first has the time at which it was saved.
+        let times = BTreeMap::from_iter(
+            catalog::versions(entries).rev().map(|(entry, files)| (&files.id, entry.time)),
+        );
+        let dated = volumes
+            .iter()
+            .filter_map(|it| Some((*times.get(self.versions.get(&it.name)?)?, &it.title)));
+        let line = |(time, title): (Timestamp, &String)| {
+            let mut line = format!("  {title}: its backup is of {time:.0}");
+            if time < self.moment {
+                line += &format!(", {} older than the objects", api::time::age(time, self.moment));
+            }
+            line
+        };
+        BTreeSet::from_iter(dated).into_iter().take(AGES_SHOWN).map(line).collect()
     }
 
     /// Reads every repository of the catalog whole, and judges each volume and the images.
@@ -216,6 +243,9 @@ fn notes_on_unsaved(volumes: Vec<&Volume>, is_starting: bool) -> Vec<String> {
             missing.len()
         ));
         notes.extend(missing);
+        notes.push(
+            "Leave out one that is still in its node's bin: it is put back by itself.".to_owned(),
+        );
     }
     notes
 }

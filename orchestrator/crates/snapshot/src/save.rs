@@ -39,32 +39,38 @@ pub(crate) async fn run(args: &Save) -> anyhow::Result<()> {
         .places
         .unused_bucket(in_effect)
         .into_iter()
-        .chain(args.places.unused_retention(in_effect))
+        .chain(args.places.unused_retention(&master.flags))
     {
         print(&format!("warning: {warning}"))?;
     }
 
     if !master.is_up_running() {
         let saved = args.target.with_store(async |store| {
-            Box::pin(
-                Saving { args, master, store, is_beside_up: false }.run(master.backups(store)?),
-            )
-            .await
+            Box::pin(Saving { args, master, store, is_beside_up: false }.run(master.backups(store)))
+                .await
         });
         return Box::pin(saved).await;
     }
     let tasks = Tasks::new();
     let store = &args.target.connect().await?;
-    let backups = master.backups_beside_up(store, &tasks)?;
+    let backups = master.backups_beside_up(store, &tasks);
     let saved = Box::pin(Saving { args, master, store, is_beside_up: true }.run(backups)).await;
     master::stop(&tasks).await;
     saved
 }
 
 impl Saving<'_> {
-    async fn run(&self, backups: Option<Backups>) -> anyhow::Result<()> {
+    async fn run(&self, backups: anyhow::Result<Option<Backups>>) -> anyhow::Result<()> {
         let manifest = self.master.manifest(self.store).await?;
         let path = self.destination(&manifest)?;
+        let backups = match backups {
+            // The credentials of the cluster's place may be in the environment of `up` alone.
+            Err(error) if !self.args.places.has_s3() && !self.args.places.has_backup_url() => {
+                print(&format!("warning: the snapshot stays on this machine: {error:#}"))?;
+                None
+            }
+            backups => backups?,
+        };
         let Some(backups) = &backups else {
             ensure!(!self.args.begin_anew, "--begin-anew: backups are off; give --backup-url");
             self.write(&manifest, &path).await?;
@@ -74,7 +80,7 @@ impl Saving<'_> {
         if self.args.begin_anew {
             backups.begin_anew().await?;
         }
-        let catalog = match backups.open().await {
+        let catalog = match backups.open_for_command().await {
             Err(error) if error.is::<Refused>() && self.goes_to_place(&path)? => return Err(error),
             catalog => catalog,
         };
@@ -93,7 +99,7 @@ impl Saving<'_> {
             }
             Err(error) => {
                 self.write(&manifest, &path).await?;
-                upload(backups, &path).await?;
+                upload(backups, &path, name_in_bucket(&path, "")).await?;
                 print(&format!("warning: the catalog does not list this snapshot: {error:#}"))?;
             }
         }
@@ -110,9 +116,19 @@ impl Saving<'_> {
     ) -> anyhow::Result<Vec<String>> {
         let place_id = catalog.as_ref().ok().map(|catalog| catalog.stored.place_id.as_str());
         let facts = Facts::read(&backups.registry, place_id).await?;
-        let included = facts.volumes.iter().filter(|volume| !volume.is_excluded);
+        let newest = facts.newest();
+        let mut included =
+            Vec::from_iter(facts.volumes.iter().filter(|volume| !volume.is_excluded));
+        for volume in
+            included.extract_if(.., |it| it.awaits_files && newest.contains_key(&*it.name))
+        {
+            print(&format!(
+                "{}: it is being moved or restored, and keeps its last version",
+                volume.title()
+            ))?;
+        }
         let mut items =
-            Vec::from_iter(included.map(|volume| (volume.name.as_str(), volume.title())));
+            Vec::from_iter(included.iter().map(|volume| (volume.name.as_str(), volume.title())));
         if !self.is_beside_up && !items.is_empty() {
             print(
                 "warning: `up` is stopped, so the snapshot names the last versions of the volumes",
@@ -132,7 +148,7 @@ impl Saving<'_> {
         let mut failures = Vec::new();
         while let Some((name, title, saved)) = saves.next().await {
             let Err(error) = saved else { continue };
-            let last = facts.newest().get(name).map(|(entry, files)| {
+            let last = newest.get(name).map(|(entry, files)| {
                 format!("; its last version is {:.8} of {:.0}", files.id, entry.time)
             });
             print(&format!("{title} FAILED: {error:#}{}", last.unwrap_or_default()))?;
@@ -151,12 +167,28 @@ impl Saving<'_> {
         let facts = Facts::read(&backups.registry, Some(&catalog.stored.place_id)).await?;
         let mut manifest = self.master.manifest(self.store).await?;
         manifest.volumes = facts.versions_for_snapshot();
-        self.write(&manifest, path).await?;
 
+        // A drill or a clone runs the same scripts, and must not write over the original's file.
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let uploaded = upload(backups, path).await?;
-        let is_in_place =
-            uploaded.is_none() && name.ends_with(EXTENSION) && self.goes_to_place(path)?;
+        let has_s3 = self.master.flags.places.has_s3();
+        let is_in_place = !has_s3 && name.ends_with(EXTENSION) && self.goes_to_place(path)?;
+        let id = Snapshot::data_id(&name_in_bucket(path, ""));
+        let is_own =
+            facts.entries.iter().any(|it| it.timeline == catalog.timeline && it.data_id() == id);
+        let is_taken = !is_own && catalog.listed_by_others().await?.contains(&id);
+        ensure!(
+            !(is_taken && is_in_place && path.exists()),
+            "{} belongs to another timeline; choose another name",
+            path.display()
+        );
+        let suffix = if is_taken {
+            format!(".{}", catalog.timeline.replace('-', "."))
+        } else {
+            String::new()
+        };
+
+        self.write(&manifest, path).await?;
+        let uploaded = upload(backups, path, name_in_bucket(path, &suffix)).await?;
         let local = (name, (!is_in_place).then(|| path.to_owned()));
         for (name, path) in uploaded.map(|name| (name, None)).into_iter().chain([local]) {
             let file = Snapshot { name, path, ..Snapshot::default() };
@@ -217,12 +249,15 @@ impl Saving<'_> {
     }
 }
 
-/// Copies the snapshot to the bucket, if the place is one. Returns its name there.
-async fn upload(backups: &Backups, path: &Path) -> anyhow::Result<Option<String>> {
-    let Location::S3(bucket) = &backups.place.location else { return Ok(None) };
-    // A listing knows snapshots in S3 by their extension.
+/// A listing knows snapshots in S3 by their extension.
+fn name_in_bucket(path: &Path, suffix: &str) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let name = format!("{}{EXTENSION}", name.trim_end_matches(EXTENSION));
+    format!("{}{suffix}{EXTENSION}", name.trim_end_matches(EXTENSION))
+}
+
+/// Copies the snapshot to the bucket, if the place is one. Returns its name there.
+async fn upload(backups: &Backups, path: &Path, name: String) -> anyhow::Result<Option<String>> {
+    let Location::S3(bucket) = &backups.place.location else { return Ok(None) };
     bucket.upload(path, &name).await?;
     print(&format!("saved {}", bucket.url(&name)))?;
     Ok(Some(name))

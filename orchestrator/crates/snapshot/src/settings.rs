@@ -64,15 +64,13 @@ fn is_in_use(path: &Path) -> bool {
     found.is_ok_and(|found| !(found.is_file() && fs::read(path).is_ok_and(sets_nothing)))
 }
 
-/// Makes comments of the settings that hold for one machine only, or that would undo the `flags` of
-/// the restore, as the lost cluster's backup place would.
-fn without_own_settings(text: &str, flags: &SnapshotFlags) -> String {
-    let is_void = |key: &str, value: &str| {
-        let value = value.split(" #").next().unwrap_or(value).trim().trim_matches(['"', '\'']);
-        OF_ONE_MACHINE.contains(&key) || flags.supersedes(key, value)
-    };
+/// Makes a comment of each line whose key and value are void.
+fn commented_out(text: &str, is_void: &dyn Fn(&str, &str) -> bool) -> String {
+    fn bare(word: &str) -> &str {
+        word.split(" #").next().unwrap_or(word).trim_end().trim_matches(['"', '\''])
+    }
     let line = |line: &str| match line.split_once(':') {
-        Some((key, value)) if is_void(key.trim_end().trim_matches(['"', '\'']), value) => {
+        Some((key, value)) if is_void(bare(key), bare(value.trim_start())) => {
             format!("# Of the machine that was lost: {line}")
         }
         _ => line.to_owned(),
@@ -83,8 +81,20 @@ fn without_own_settings(text: &str, flags: &SnapshotFlags) -> String {
 impl Setting {
     /// The file for a machine that starts with it before anybody could edit it; `None` if that is
     /// in place already.
-    pub(crate) fn for_another_machine(mut self, flags: &SnapshotFlags) -> Option<Self> {
-        self.text = without_own_settings(&base::text::decode_lossy(&self.text), flags).into_bytes();
+    pub(crate) fn for_another_machine(self, flags: &SnapshotFlags) -> Option<Self> {
+        self.without(&|key, value| OF_ONE_MACHINE.contains(&key) || flags.supersedes(key, value))
+    }
+
+    /// The file as it was saved, unless the restore has `--backup-url`, which it must not undo.
+    pub(crate) fn for_this_machine(self, flags: &SnapshotFlags) -> Option<Self> {
+        if !flags.places.has_backup_url() {
+            return Some(self);
+        }
+        self.without(&|key, value| flags.supersedes(key, value))
+    }
+
+    fn without(mut self, is_void: &dyn Fn(&str, &str) -> bool) -> Option<Self> {
+        self.text = commented_out(&base::text::decode_lossy(&self.text), is_void).into_bytes();
         Some(self).filter(|own| !fs::read(&own.path).is_ok_and(|here| here == own.text))
     }
 
@@ -122,6 +132,6 @@ mod tests {
         let text = "node-ip: 192.0.2.1\r\nnode-label: [a=b]\njoin : https://a\n";
         let expected = "# Of the machine that was lost: node-ip: 192.0.2.1\r\nnode-label: [a=b]\n\
                         # Of the machine that was lost: join : https://a\n";
-        assert_eq!(without_own_settings(text, &SnapshotFlags::default()), expected);
+        assert_eq!(commented_out(text, &|key, _| OF_ONE_MACHINE.contains(&key)), expected);
     }
 }

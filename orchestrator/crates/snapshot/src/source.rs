@@ -122,14 +122,12 @@ impl Source {
         let url = folder.place.url();
         ensure!(!folder.snapshots.is_empty(), "there is no snapshot in {url}");
         let timelines = Timelines::read(&folder.place).await?;
-        let mut unlisted = folder.snapshots.clone();
-        unlisted.retain(|file| !timelines.listed.contains(&catalog::Snapshot::data_id(&file.name)));
-        let Choice { catalog, changes } =
-            timelines.choose(&wanted, unlisted.first().map(|it| it.created))?;
+        let Choice { catalog, changes } = timelines.choose(&wanted)?;
 
+        let mut unlisted = timelines.unlisted.clone();
         if let Some(catalog) = catalog {
             // What the cluster has saved before it had a catalog comes first.
-            unlisted.retain(|file| file.created >= catalog.founded);
+            unlisted.retain(|file| changes.is_some() || file.created >= catalog.founded);
             let mut own = [unlisted, folder.listed_by(catalog).await?].concat();
             // A successor has the newest keys.
             if let Some(successor) = timelines.newest().filter(|newest| *newest != catalog)

@@ -8,15 +8,19 @@
 use std::collections::BTreeSet;
 
 use anyhow::{anyhow, bail};
-use jiff::Timestamp;
+use jiff::SignedDuration;
 
 use crate::changes::{self, Target, Wanted};
-use backup::catalog::{Heartbeat, Positions};
+use crate::source;
+use backup::catalog::{Heartbeat, Positions, Snapshot};
+use bucket::Listed;
 use store::backup::{Timeline, Window};
 use volume_backup::Place;
 
 /// The name by which an operator chooses the snapshots that no catalog lists.
 const UNLISTED: &str = "unlisted";
+/// A snapshot may be this much newer than the last heartbeat of the cluster that was about to list it.
+const LISTING_DELAY_MAX: SignedDuration = SignedDuration::from_mins(1);
 
 /// All timelines of a place.
 #[derive(Default)]
@@ -27,6 +31,8 @@ pub(crate) struct Timelines {
     pub(crate) changes: Vec<Timeline>,
     /// The data ids of all that any catalog lists.
     pub(crate) listed: BTreeSet<String>,
+    /// The snapshots that no catalog lists, oldest first.
+    pub(crate) unlisted: Vec<Listed>,
 }
 
 /// What a restore reads.
@@ -52,6 +58,9 @@ impl Timelines {
                 Err(error) => all.unreadable.push((name, position, format!("{error:#}"))),
             }
         }
+
+        all.unlisted = source::snapshots(&place.location).await?;
+        all.unlisted.retain(|file| !all.listed.contains(&Snapshot::data_id(&file.name)));
         Ok(all)
     }
 
@@ -60,10 +69,18 @@ impl Timelines {
         let unreadable =
             self.unreadable.iter().map(|(name, position, _)| (name.clone(), *position));
         let changes = self.changes.iter().map(|it| (it.name.clone(), last_entry(it)));
-        catalogs.chain(unreadable).chain(changes).collect()
+        let unlisted = self
+            .unlisted
+            .last()
+            .map(|it| (UNLISTED.to_owned(), it.created.as_second().unsigned_abs()));
+        catalogs.chain(unreadable).chain(changes).chain(unlisted).collect()
     }
 
-    pub(crate) fn catalog(&self, name: &str) -> Option<&Heartbeat> {
+    pub(crate) fn has_catalogs(&self) -> bool {
+        !self.catalogs.is_empty() || !self.unreadable.is_empty()
+    }
+
+    fn catalog(&self, name: &str) -> Option<&Heartbeat> {
         self.catalogs.iter().find(|catalog| catalog.timeline == name)
     }
 
@@ -81,17 +98,14 @@ impl Timelines {
         positions.retain(|name, _| self.catalog(name).is_none_or(|it| has_objects(&it)));
         self.catalogs.iter().filter(has_objects).find(|candidate| {
             positions.iter().all(|(name, at)| {
-                candidate.covers(name, *at) || self.is_unknown_to(candidate, name)
+                candidate.covers(name, *at)
+                    || self.is_unknown_to(candidate, name)
+                    || (name == UNLISTED && self.may_have_saved_unlisted(candidate))
             })
         })
     }
 
-    /// `oldest_unlisted` is the time of the oldest snapshot that no catalog lists.
-    pub(crate) fn choose(
-        &self,
-        wanted: &Wanted,
-        oldest_unlisted: Option<Timestamp>,
-    ) -> anyhow::Result<Choice<'_>> {
+    pub(crate) fn choose(&self, wanted: &Wanted) -> anyhow::Result<Choice<'_>> {
         let target = wanted.target;
         if let Some(name) = &wanted.timeline {
             return self.named(name, target);
@@ -102,13 +116,13 @@ impl Timelines {
                 [only] => self.named(&only.name, target),
                 // The store's refusal names the moments that it has.
                 [] => Ok(Choice { catalog: self.newest(), changes: by_the_store }),
-                _ => Err(self.ask(oldest_unlisted)),
+                _ => Err(self.ask()),
             };
         }
 
         let is_empty = |it: &Heartbeat| !it.has_snapshot && self.changes_of(it).next().is_none();
         match (self.newest(), &self.unreadable[..]) {
-            (Some(newest), _) if oldest_unlisted.is_none_or(|time| time >= newest.founded) => {
+            (Some(newest), _) => {
                 let mut choice = self.named(&newest.timeline, target)?;
                 if self.changes.iter().any(|it| self.is_unknown_to(newest, &it.name)) {
                     choice.changes = by_the_store;
@@ -119,7 +133,7 @@ impl Timelines {
                 Ok(Choice { catalog: None, changes: by_the_store })
             }
             (_, [(.., cause), ..]) if self.catalogs.is_empty() => bail!("{cause}"),
-            _ => Err(self.ask(oldest_unlisted)),
+            _ => Err(self.ask()),
         }
     }
 
@@ -176,9 +190,23 @@ impl Timelines {
             && !catalog.supersedes.contains_key(name)
     }
 
-    fn ask(&self, oldest_unlisted: Option<Timestamp>) -> anyhow::Error {
-        let unlisted = oldest_unlisted
-            .map(|time| format!("\n  {UNLISTED}: snapshots without a catalog, from {time:.0} on"));
+    /// Whether the unlisted snapshots can be the catalog's own, as those from before an upgrade are.
+    fn may_have_saved_unlisted(&self, catalog: &Heartbeat) -> bool {
+        // The snapshots of keys come with changes, which tell whose they are.
+        let mut others = self.unlisted.iter().filter(|file| !file.name.starts_with("keys-"));
+        match catalog.supersedes.get(UNLISTED) {
+            Some(then) => others.all(|file| file.created.as_second().unsigned_abs() <= *then),
+            None => others.all(|file| {
+                file.created >= catalog.founded
+                    && file.created.duration_since(catalog.time) < LISTING_DELAY_MAX
+            }),
+        }
+    }
+
+    fn ask(&self) -> anyhow::Error {
+        let unlisted = self.unlisted.last().map(|last| {
+            format!("\n  {UNLISTED}: snapshots without a catalog, up to {:.0}", last.created)
+        });
         anyhow!(
             "several clusters have written to this backup; choose a timeline:{}{}\n{}",
             self.describe(),
@@ -215,9 +243,15 @@ mod tests {
         }
     }
 
-    fn chosen(catalogs: Vec<Heartbeat>, unlisted: Option<Timestamp>) -> Option<String> {
-        let timelines = Timelines { catalogs, ..Timelines::default() };
-        match timelines.choose(&Wanted::default(), unlisted) {
+    fn chosen(catalogs: Vec<Heartbeat>, unlisted: Option<i64>) -> Option<String> {
+        let unlisted = Vec::from_iter(unlisted.map(|second| Listed {
+            name: "s".into(),
+            location: String::new(),
+            size: 0,
+            created: jiff::Timestamp::from_second(second).unwrap(),
+        }));
+        let timelines = Timelines { catalogs, unlisted, ..Timelines::default() };
+        match timelines.choose(&Wanted::default()) {
             Ok(choice) => Some(choice.catalog.unwrap().timeline.clone()),
             Err(error) => {
                 assert!(error.to_string().contains("--restore-timeline"), "{error}");
@@ -249,8 +283,19 @@ mod tests {
 
     #[test]
     fn a_new_cluster_does_not_hide_the_snapshots_of_an_earlier_release() {
-        let at = |second| Timestamp::from_second(second).ok();
-        assert_eq!(chosen(vec![catalog("a", 1, &[])], at(-1)), None);
-        assert_eq!(chosen(vec![catalog("a", 1, &[])], at(1)).as_deref(), Some("a"));
+        let drill = [(UNLISTED, 5)];
+        for (supersedes, saved_at, is_certain, why) in [
+            (&[][..], -1, false, "it is older than the cluster"),
+            (&[], 1, true, "the cluster was upgraded"),
+            (&[], 99, false, "the cluster was downgraded"),
+            (&drill, 5, true, "a recovery"),
+            (&drill, 6, false, "a drill"),
+        ] {
+            assert_eq!(
+                chosen(vec![catalog("a", 1, supersedes)], Some(saved_at)).is_some(),
+                is_certain,
+                "{why}"
+            );
+        }
     }
 }

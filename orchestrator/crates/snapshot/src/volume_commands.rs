@@ -126,7 +126,7 @@ impl Cluster {
         let master = Master::of_command(&self.target, &self.places)?;
         ensure!(master.flags.places.has_volumes(), OFF);
         ensure!(master.is_up_running(), "`up` must run on this master");
-        if let Some(warning) = self.places.unused_retention(&master.flags.places) {
+        if let Some(warning) = self.places.unused_retention(&master.flags) {
             print(&format!("warning: {warning}"))?;
         }
 
@@ -146,7 +146,7 @@ impl Cluster {
         );
 
         let failed = || format!("{title} is not backed up");
-        let catalog = backups.open().await.with_context(failed)?;
+        let catalog = backups.open_for_command().await.with_context(failed)?;
         let saved = save_volume(&backups, &catalog, &volume.name, &title, Origin::Request).await;
         master::stop(&tasks).await;
         ensure!(saved.with_context(failed)?, "{title} has just been deleted");

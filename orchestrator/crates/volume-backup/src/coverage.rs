@@ -11,7 +11,7 @@ use crate::volume::{ENABLED, Volume};
 use crate::{Facts, Policy, Report};
 use api::schedule::Schedule;
 use api::time::{age, seconds};
-use backup::catalog::{self, Entry, Files, Heartbeat};
+use backup::catalog::{self, Entry, Files, Heartbeat, Origin};
 
 /// How long new data may stay without a first version.
 pub(crate) const UNSAVED_MAX: Duration = Duration::from_mins(10);
@@ -186,7 +186,8 @@ impl Coverage<'_> {
                 (Health::Problem, format!("its backup failed at {}: {cause}", seconds(*time)))
             }
             (None, None) if volume.awaits_files => {
-                (Health::Warning, "it waits for its files; see `orchestrator volume ls -A`".into())
+                let remark = "it waits for its files, so keep the source of the restore; see `orchestrator volume ls -A`";
+                (self.unsaved_health(volume.created), remark.into())
             }
             (None, None) => {
                 (self.unsaved_health(volume.created), "all its files would be lost".into())
@@ -203,6 +204,9 @@ impl Coverage<'_> {
                 if !files.source.is_empty() && files.source != volume.directory =>
             {
                 (Health::Warning, "it was moved or restored since".into())
+            }
+            (Some((entry, _)), None) if entry.origin == Origin::Restore => {
+                (Health::Ok, "that older version was restored then".into())
             }
             (Some(_), None) => return (Health::Ok, state),
         };

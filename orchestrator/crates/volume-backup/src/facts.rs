@@ -118,8 +118,8 @@ impl Report {
     pub fn overruled_warning(&self, master: &str) -> Option<String> {
         (!self.overruled.is_empty()).then(|| {
             format!(
-                "{master} is started with {}, but follows the cluster, which has other backup \
-                 settings; leave that out there. To change the cluster, add it again at a later start",
+                "the cluster's backup settings overrule {} of {master}; remove that from its flags or \
+                 configuration. Only a flag that is new or changed at a start changes the cluster",
                 self.overruled.join(" and ")
             )
         })

@@ -109,9 +109,9 @@ impl Keys {
         Err(Refused(format!("the backups in {place} {problem}")))
     }
 
-    /// Begins the cluster's folder.
+    /// Begins the cluster's folder, unless another master was first.
     pub(crate) async fn record(&self, cluster: &Location) -> anyhow::Result<()> {
-        cluster.put(CHECK_FILE, serde_json::to_vec(&self.check())?.into()).await
+        cluster.create(CHECK_FILE, serde_json::to_vec(&self.check())?.into()).await.map(drop)
     }
 }
 

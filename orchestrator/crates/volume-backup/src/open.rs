@@ -17,6 +17,7 @@ use backup::catalog::{self, Catalog, HEARTBEAT_INTERVAL, Heartbeat, Mirror, Rest
 use backup::settings;
 use base::backoff::Backoff;
 use bucket::Location;
+use bucket::encryption::is_passphrase_error;
 
 const FILE: &str = "backup-place.json";
 const ANSWER_MAX: Duration = Duration::from_secs(30);
@@ -66,7 +67,32 @@ impl Backups {
 
         let disk = base::file::identity(&self.data_dir)?;
         let of_original = KnownPlace::read(&self.data_dir).filter(|known| known.disk != disk);
-        Catalog::open(stored, mirror, of_original.as_ref().map(|it| it.timeline.as_str())).await
+        match Catalog::open(stored, mirror, of_original.as_ref().map(|it| it.timeline.as_str()))
+            .await
+        {
+            // Nothing in clear may join an encrypted timeline.
+            Err(error) if is_passphrase_error(&error) => Err(Refused(format!("{error:#}")).into()),
+            opened => opened,
+        }
+    }
+
+    /// [`Self::open`] for a command, whose flags may name a copy of the cluster's place. The two
+    /// have one catalog, which would then list versions that only the copy has.
+    #[tasks::boxed]
+    pub async fn open_for_command(&self) -> anyhow::Result<Catalog> {
+        let url = self.place.url();
+        let resolved = |url: &str| std::fs::canonicalize(url).unwrap_or_else(|_| url.into());
+        if let Some(known) = KnownPlace::read(&self.data_dir)
+            && resolved(&known.url) != resolved(&url)
+            && self.place.mirror()?.place_id().await? == Some(known.place_id)
+        {
+            return Err(Refused(format!(
+                "{url} is a copy of {}; name a new folder, or move the backups with `up --backup-url`",
+                known.url
+            ))
+            .into());
+        }
+        self.open().await
     }
 
     /// Accepts that the folder has lost its content for good.
@@ -147,8 +173,8 @@ impl Backups {
             return mirror.create_place_id(None).await;
         };
 
-        // One heartbeat may have been under way as a disk was unmounted. More show that only the
-        // file with the id is lost.
+        // If our timeline is there, only the file with the id is lost. A single heartbeat does not
+        // count: it may have landed beneath the mount point just as the disk was unmounted.
         if mirror.heartbeat_sequences(&known.timeline).await?.len() > 1 {
             return mirror.create_place_id(Some(known.place_id)).await;
         }

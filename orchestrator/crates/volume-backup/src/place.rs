@@ -92,17 +92,17 @@ impl Place {
 
     /// The same for writing. The first call settles the passphrase of the cluster in this place.
     #[tasks::boxed]
-    pub(crate) async fn writable_repositories(
-        &self,
-        store: &Store,
-    ) -> anyhow::Result<Repositories> {
+    pub async fn writable_repositories(&self, store: &Store) -> anyhow::Result<Repositories> {
         self.ensure_has_passphrase()?;
         let cluster = self.cluster_folder(store).await?;
         let keys = self.keys(store, self.protection != Protection::Nothing).await?;
-        match Check::read(&cluster).await? {
-            Some(check) => keys.verify(&check, &self.url())?,
-            None => keys.record(&cluster).await?,
+        if Check::read(&cluster).await?.is_none() {
+            keys.record(&cluster).await?;
         }
+        let check = Check::read(&cluster)
+            .await?
+            .context("the place has lost a file that was just written")?;
+        keys.verify(&check, &self.url())?;
         Ok(Repositories { place: self.location.clone(), keys })
     }
 

@@ -21,14 +21,18 @@ use restic::Locked;
 /// The time between two looks at the catalog in the store, or so many times that of reading it.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
 const PAUSE_PER_LOOK: u32 = 50;
-/// The time between two comparisons of the catalog with the place.
+/// The longest time between two passes, each of which notices a deleted snapshot.
+const PASS_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two listings of all repositories.
 const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 
-/// What this master's last complete pass has dealt with.
-struct LastPass {
+/// What this master's passes have dealt with.
+#[derive(Default)]
+struct Passes {
     /// The sequence numbers of the entries that had expired, some of which others still need.
     expired: Vec<u64>,
-    audited: Instant,
+    last: Option<Instant>,
+    last_audit: Option<Instant>,
 }
 
 impl Backups {
@@ -40,14 +44,14 @@ impl Backups {
         observe: &(dyn Fn(anyhow::Result<()>) + Sync),
     ) -> Infallible {
         let mut backoff = Backoff::new(LOOK_INTERVAL, AUDIT_INTERVAL);
-        let mut last = None;
+        let mut passes = Passes::default();
         loop {
             let began = Instant::now();
             let expired = self.expired_sequences(catalog).await;
             let mut pause =
                 (began.elapsed() * PAUSE_PER_LOOK).clamp(LOOK_INTERVAL, Duration::from_mins(1));
 
-            let passed = async { self.pass_if_due(catalog, expired?, &mut last).await }.await;
+            let passed = async { self.pass_if_due(catalog, expired?, &mut passes).await }.await;
             match passed {
                 Ok(()) => backoff.reset(),
                 Err(_) => pause = backoff.next_exact(),
@@ -57,41 +61,47 @@ impl Backups {
         }
     }
 
-    /// Applies retention, and with `with_audit` looks for versions that have vanished. Returns false
-    /// if other work has made it leave something for later.
+    /// Applies retention once, for a command.
     #[tasks::boxed]
-    pub async fn prune(&self, catalog: &Catalog, with_audit: bool) -> anyhow::Result<bool> {
-        let store = self.registry.store();
-        let lock = Lock::try_acquire(store, &catalog.stored.place_id, Subject::Maintenance).await?;
-        let Some(lock) = lock else { return Ok(false) };
-        let work = async {
-            // A snapshot that somebody has deleted must not count among those that are kept.
-            self.audit_snapshots(catalog).await?;
-            let audited = if with_audit { self.audit_versions(catalog).await } else { Ok(()) };
-            audited.and(self.prune_locked(catalog).await)
-        };
-        let is_complete = work.await;
-        lock.release().await;
-        is_complete
+    pub async fn prune(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        let mut passes = Passes { last_audit: Some(Instant::now()), ..Passes::default() };
+        self.pass_if_due(catalog, Vec::new(), &mut passes).await
     }
 
     async fn pass_if_due(
         &self,
         catalog: &Catalog,
         expired: Vec<u64>,
-        last: &mut Option<LastPass>,
+        passes: &mut Passes,
     ) -> anyhow::Result<()> {
-        let recent = last.as_ref().filter(|last| last.audited.elapsed() < AUDIT_INTERVAL);
-        if recent.is_some_and(|last| expired.iter().all(|it| last.expired.contains(it))) {
+        let is_due =
+            |last: Option<Instant>, interval| last.is_none_or(|it| it.elapsed() > interval);
+        if !is_due(passes.last, PASS_INTERVAL)
+            && expired.iter().all(|it| passes.expired.contains(it))
+        {
             return Ok(());
         }
-        let audited = recent.map(|last| last.audited);
-        let is_complete = self.prune(catalog, audited.is_none()).await?;
-        *last = Some(LastPass {
-            expired: if is_complete { expired } else { Vec::new() },
-            audited: audited.unwrap_or_else(Instant::now),
-        });
-        Ok(())
+        let store = self.registry.store();
+        let lock = Lock::try_acquire(store, &catalog.stored.place_id, Subject::Maintenance).await?;
+        let Some(lock) = lock else { return Ok(()) };
+
+        let work = async {
+            // A snapshot that somebody has deleted must not count among those that are kept.
+            self.audit_snapshots(catalog).await?;
+            let mut audited = Ok(());
+            if is_due(passes.last_audit, AUDIT_INTERVAL) {
+                audited = self.audit_versions(catalog).await;
+                passes.last_audit = audited.is_ok().then(Instant::now);
+            }
+            if self.prune_locked(catalog).await? {
+                passes.expired = expired;
+            }
+            audited
+        };
+        let passed = work.await;
+        lock.release().await;
+        passes.last = passed.is_ok().then(Instant::now);
+        passed
     }
 
     /// What has expired as far as the store knows, which costs no request to the place.
@@ -103,9 +113,10 @@ impl Backups {
         Ok(expired.iter().map(|entry| entry.sequence).collect())
     }
 
+    /// Returns false if other work has made it leave something for later.
     async fn prune_locked(&self, catalog: &Catalog) -> anyhow::Result<bool> {
-        // In this order, a snapshot is either under way or listed, or names no older version than
-        // the newest of these facts.
+        // A snapshot that is under way, or is listed after the facts were read, may name a version
+        // that seems expired. One that begins later names only the newest, which stay.
         let stored = &catalog.stored;
         let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
         let is_saving =

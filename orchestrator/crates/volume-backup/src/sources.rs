@@ -7,7 +7,7 @@ use anyhow::{Context as _, anyhow};
 use jiff::Timestamp;
 
 use crate::place::VOLUMES;
-use crate::{Backups, KnownPlace, Place, Repositories, facts};
+use crate::{Backups, KnownPlace, Place, Repositories};
 use backup::catalog::{self, Content, Entry, Files, Origin, Stored, TIMELINES};
 use restic::{Repository, Restore};
 use store_client::Store;
@@ -94,31 +94,19 @@ impl Sources {
         Err(failure.unwrap_or_else(|| anyhow!("backups are off")))
     }
 
-    /// Lists the version `id` again, as the newest of the volume that is about to get it in
-    /// `directory`. A disaster before the next backup then does not undo the restore.
+    /// Lists a version again, as the newest of the volume that is about to get it. A disaster before
+    /// the next backup then does not undo the restore. `restored` has the version's id, and the
+    /// volume with its claim and its new directory.
     #[tasks::boxed]
-    pub async fn record_restore(
-        &self,
-        volume: &str,
-        directory: &str,
-        id: &str,
-    ) -> anyhow::Result<()> {
+    pub async fn record_restore(&self, restored: Files) -> anyhow::Result<()> {
         let Some(backups) = &self.backups else { return Ok(()) };
         let backups = usable(backups)?;
-        // A new claim has no version that this one would have to replace.
-        let Some(volume) = facts::volume(&backups.registry, volume).await? else { return Ok(()) };
         let catalog = backups.open().await?;
         let entries = catalog.stored.entries().await?;
-        let restored = catalog::versions(&entries).rfind(|(_, files)| files.id == id);
-        let Some((entry, files)) = restored else { return Ok(()) };
+        let listed = catalog::versions(&entries).rfind(|(_, files)| files.id == restored.id);
+        let Some((entry, files)) = listed else { return Ok(()) };
 
-        let files = Files {
-            claim: volume.claim.as_ref().map(ToString::to_string),
-            volume: volume.name,
-            source: directory.to_owned(),
-            bytes_added: 0,
-            ..files.clone()
-        };
+        let files = Files { repository: files.repository.clone(), bytes: files.bytes, ..restored };
         let content = Content::Files(files);
         catalog
             .add(Entry::new(&entry.timeline, Origin::Restore, Timestamp::now(), content))

@@ -34,7 +34,7 @@ pub struct Volume {
     /// A restore or move of it is under way.
     pub(crate) has_request: bool,
     /// Its files are lost or about to be replaced, so a copy must not become its newest version.
-    pub(crate) awaits_files: bool,
+    pub awaits_files: bool,
     pub(crate) node: String,
     pub(crate) directory: String,
     /// The longest pause, or what is wrong with the claim's annotations.

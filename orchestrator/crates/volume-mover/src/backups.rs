@@ -81,8 +81,13 @@ impl Mover {
         let Ok(sources) = self.sources().await else { return };
         for transfer in &status.transfers {
             let Some(backup) = &transfer.backup else { continue };
-            let record =
-                sources.record_restore(&transfer.volume, name_of(&transfer.path), &backup.version);
+            let record = sources.record_restore(Files {
+                volume: transfer.volume.clone(),
+                claim: self.view(&transfer.volume).and_then(|it| Some(it.claim()?.to_string())),
+                id: backup.version.clone(),
+                source: name_of(&transfer.path).to_owned(),
+                ..Files::default()
+            });
             if let Err(error) = async { tokio::time::timeout(RECORD_TIMEOUT, record).await? }.await
             {
                 logging::warn!(volume = transfer.volume, "cannot record a restore: {error:#}");
@@ -127,7 +132,11 @@ impl Mover {
             Err(why) => {
                 let master = self.context.identity().unwrap_or_default();
                 let mut text = format!("master {master} finds {why} for claim {claim}");
-                if all.is_empty() && !is_restore {
+                if catalog::versions(entries).any(|(_, files)| files.claim == title) {
+                    text.push_str(
+                        "; `orchestrator volume backups` lists others for `volume restore`",
+                    );
+                } else if !is_restore {
                     text.push_str(
                         "; to start it empty, delete it and its pod, and then `orchestrator volume \
                          recover` any other claim of that pod",

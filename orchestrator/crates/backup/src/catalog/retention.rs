@@ -8,6 +8,7 @@
 //! | any other snapshot | until its file is deleted |
 //! | a version that a kept snapshot names, or another program has made | always |
 //! | a version of a volume | while it is among the newest few of its volume and origin |
+//! | an automatic or restored version | the same; after the grace, among those of any origin |
 //! | a version of a deleted volume | the same, for the grace |
 //! | a version of the images | until its successor is older than the retention |
 
@@ -119,10 +120,19 @@ impl Retention {
             } else if files.volume == IMAGES {
                 next_images_age.replace(entry.age).is_some_and(|age| now.since(age) > self.duration)
             } else {
-                let seen = newer_counts.entry((&files.volume, entry.origin)).or_insert(0);
-                *seen += 1;
-                is_beyond(self.count_of(entry.origin), *seen - 1)
-                    || usage.deletions.get(&files.volume).is_some_and(is_past_grace)
+                let mut count_newer = |origin: Option<Origin>| {
+                    let seen = newer_counts.entry((&files.volume, origin)).or_insert(0);
+                    std::mem::replace(seen, *seen + 1)
+                };
+                let of_its_origin = count_newer(Some(entry.origin));
+                let of_any_origin = count_newer(None);
+                // Nobody has asked for these, and they are too rare to displace each other.
+                let is_leftover = matches!(entry.origin, Origin::Automatic | Origin::Restore)
+                    && is_past_grace(&entry.age);
+                is_beyond(
+                    self.count_of(entry.origin),
+                    if is_leftover { of_any_origin } else { of_its_origin },
+                ) || usage.deletions.get(&files.volume).is_some_and(is_past_grace)
             };
             if is_surplus {
                 surplus.push(entry);
@@ -202,6 +212,9 @@ mod tests {
             expired(&all, 9, &Usage { protected: ["v".into()].into(), ..Usage::default() })
                 .is_empty()
         );
+
+        all[1].origin = Automatic;
+        assert_eq!(expired(&all, 9 * DAY, &Usage::default()), [1, 2, 3]);
 
         all[5].missing_since = Some(9);
         assert_eq!(expired(&all, 9, &Usage::default()), [2]);

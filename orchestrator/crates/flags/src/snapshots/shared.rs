@@ -13,24 +13,21 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::{Places, SnapshotFlags, is_none};
-use backup::settings::{Local, Values};
+use backup::settings::{EVERYTHING, Local, PLACE, Values};
 use host::absolute;
 
 const DIR: &str = "etcd-snapshot-dir";
 const S3: &str = "etcd-s3";
-const FOLDER: &str = "etcd-s3-folder";
 const ENDPOINT: &str = "etcd-s3-endpoint";
 const CA: &str = "etcd-s3-endpoint-ca";
 const CONTINUOUS: &str = "continuous-backup";
 const VOLUME_RETENTION: &str = "volume-backup-retention";
-/// Set by `--backup-url`, which has other defaults than the flags of k3s.
-const EVERYTHING: &str = "save-everything";
 const PASSPHRASE: &str = "passphrase-file";
 const ENCRYPTS: [&str; 2] = ["encrypt-everything", "encrypt-volumes"];
 
-const PLACE: [&str; 4] = [DIR, S3, "etcd-s3-bucket", FOLDER];
 /// Machines may reach one bucket in different ways, so a master's own flags hold on it.
 const SERVER: [&str; 3] = [ENDPOINT, "etcd-s3-insecure", "etcd-s3-skip-ssl-verify"];
+const ADDRESSING: [&str; 2] = ["etcd-s3-region", "etcd-s3-bucket-lookup-type"];
 /// One of these replaces all that a machine has kept.
 const CREDENTIALS: [&str; 5] = [
     "etcd-s3-access-key",
@@ -46,6 +43,18 @@ fn is_access(flag: &str) -> bool {
     CREDENTIALS.contains(&flag) || [CA, PASSPHRASE, "etcd-s3-timeout"].contains(&flag)
 }
 
+fn is_of_server(flag: &str) -> bool {
+    SERVER.contains(&flag) || ADDRESSING.contains(&flag)
+}
+
+/// A restore from S3 drops the lost cluster's server: its source may be a copy on another.
+fn server_reset(source: &Path) -> Values {
+    if !source.starts_with("s3:") {
+        return Values::new();
+    }
+    SERVER.into_iter().chain(ADDRESSING).map(|flag| (flag.to_owned(), Value::Null)).collect()
+}
+
 #[doc(hidden)]
 impl SnapshotFlags {
     /// The flags of a command, which has only those of the place.
@@ -53,10 +62,17 @@ impl SnapshotFlags {
         Self { places: places.clone(), ..Self::default() }
     }
 
-    /// The settings among these flags that lead to the S3 server.
-    pub fn server_settings(&self) -> anyhow::Result<Values> {
-        let mut values = self.given()?;
-        values.retain(|flag, _| flag.starts_with(S3) && !PLACE.contains(&flag.as_str()));
+    /// The settings that `snapshot restore` changes: the way to its `source`, and with
+    /// `--backup-url` the place. The other flags of a place only say where a snapshot is found.
+    pub fn settings_after_restore(&self, source: &Path, before: &Local) -> anyhow::Result<Values> {
+        let mut values = server_reset(source);
+        values.retain(|flag, _| !before.cluster.contains_key(flag));
+        let mut given = self.given()?;
+        given.retain(|flag, _| self.places.has_backup_url() || is_of_server(flag));
+        given.retain(|flag, value| {
+            before.given.as_ref().and_then(|last| last.get(flag)) != Some(value)
+        });
+        values.extend(given);
         Ok(values)
     }
 
@@ -117,7 +133,8 @@ impl SnapshotFlags {
         let local = Local::read(data_dir)?;
         let mut values = effective_values(&local);
 
-        // The configuration file gives a command the flags of `up`, which are weighed already.
+        // A flag that `up` was started with comes from the configuration file, and must not undo
+        // what the cluster has decided since.
         let mut given = own.given()?;
         given.retain(|flag, value| {
             local.given.as_ref().and_then(|last| last.get(flag)) != Some(value)
@@ -151,7 +168,8 @@ impl SnapshotFlags {
             flags.places.default_to(source).context("--restore-from")?;
             flags.continuous.continuous_backup.get_or_insert(true);
         }
-        let mut values = Values::from_iter(PLACE.map(|flag| (flag.to_owned(), Value::Null)));
+        let mut values = server_reset(source);
+        values.extend(PLACE.map(|flag| (flag.to_owned(), Value::Null)));
         values.extend(flags.given()?);
         Ok(values)
     }
@@ -169,9 +187,7 @@ impl SnapshotFlags {
                 has(&[PASSPHRASE]) || is_lost_file
             }
             _ if CREDENTIALS.contains(&key) => has(&CREDENTIALS) || is_lost_file,
-            _ => {
-                PLACE.contains(&key) || SERVER.contains(&key) || key == CA || own.contains_key(key)
-            }
+            _ => PLACE.contains(&key) || is_of_server(key) || key == CA || own.contains_key(key),
         }
     }
 
@@ -208,7 +224,8 @@ impl SnapshotFlags {
             *path = absolute(path)?.components().collect();
         }
 
-        // A switch that is off counts as left out, except that a new server starts without them.
+        // A switch that is off was left out. Beside an endpoint it is kept as off, so that a new
+        // server does not inherit the insecure access to the former one.
         let has_server = places.etcd_s3_endpoint.is_some();
         let mut values: Values = serde_json::from_value(serde_json::to_value(&flags)?)?;
         values.retain(|flag, value| match value {

@@ -12,9 +12,8 @@ use bucket::encryption::Passphrase;
 use host::absolute;
 use volume_backup::{Place, Protection};
 
-/// With `--backup-url`, each volume has a version for every hour of the last day.
+/// With `--backup-url`, each volume has a version for every hour that can be restored.
 const HOURLY: &str = "@hourly";
-const HOURLY_RETENTION: usize = 24;
 
 /// Those that `up`, `snapshot` and `volume` share.
 #[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
@@ -35,7 +34,8 @@ pub(super) struct VolumeFlags {
     #[serde(skip)]
     pub(super) volume_backup_passphrase_file: Option<PathBuf>,
     /// Versions that `up` keeps of each volume, of those by its schedule and again of those by
-    /// `volume backup`; 0 keeps all [default: 24 with --backup-url, else 5]
+    /// `volume backup`; 0 keeps all [default: with --backup-url the hours of
+    /// --continuous-backup-retention, at least 24; else 5]
     #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
     volume_backup_retention: Option<usize>,
     /// The file of either flag. The cluster keeps only what it encrypts.
@@ -96,13 +96,8 @@ impl Places {
         Ok(Place::new(location, self.volumes.protection(), passphrase_file))
     }
 
-    pub(super) fn volume_retention(&self) -> usize {
-        let default = if self.save_everything == Some(true) { HOURLY_RETENTION } else { RETENTION };
-        self.volumes.volume_backup_retention.unwrap_or(default)
-    }
-
     /// A warning if these flags of a command ask for another retention than is `in_effect`.
-    pub fn unused_retention(&self, in_effect: &Self) -> Option<String> {
+    pub fn unused_retention(&self, in_effect: &SnapshotFlags) -> Option<String> {
         let count = in_effect.volume_retention();
         (self.volumes.volume_backup_retention? != count).then(|| {
             format!("the cluster's --volume-backup-retention {count} holds; only `up` changes it")
@@ -120,6 +115,14 @@ impl Places {
 }
 
 impl SnapshotFlags {
+    pub(super) fn volume_retention(&self) -> usize {
+        let hours =
+            usize::try_from(self.continuous.retention().as_secs() / 3600).unwrap_or(usize::MAX);
+        let default =
+            if self.places.save_everything == Some(true) { hours.max(24) } else { RETENTION };
+        self.places.volumes.volume_backup_retention.unwrap_or(default)
+    }
+
     /// The volumes' own schedule, if they have one.
     pub(super) fn volume_schedule(&self) -> anyhow::Result<Option<Schedule>> {
         let default = (self.places.save_everything == Some(true)).then_some(HOURLY);

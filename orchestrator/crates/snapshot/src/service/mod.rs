@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::master::{Master, disk_thresholds};
 use backup::catalog::Catalog;
@@ -31,11 +31,12 @@ use host::data_dir::PUSHED_IMAGES;
 use host::progress::Progress;
 use master_runtime::Context;
 use store_client::{Range, Store};
-use volume_backup::{Backups, Refused, Report, Scheduler, Sources, images};
+use volume_backup::{Backups, Protection, Refused, Report, Scheduler, Sources, images};
 use volume_client::Nodes;
 
 const RETRY_MIN: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_mins(1);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The activity in a [`Report`] that all others depend on.
 const BACKING_UP: &str = "back up";
 
@@ -90,10 +91,19 @@ impl Service {
         let last = before.given.clone().or_else(|| is_alone.then(Values::new));
         let apply = |values: &mut Values| {
             settings::apply(values, &given, last.as_ref());
-            settings::apply(values, &defaults, None);
+            for (flag, value) in &defaults {
+                values.entry(flag).or_insert_with(|| value.clone());
+            }
         };
-        let cluster = settings::update(&self.store, &apply).await?;
-        let local = Local { cluster, access: flags.access(&before)?, given: Some(given) };
+
+        let (present, _) = settings::read(&self.store).await?;
+        let access = flags.access(&before)?;
+        let mut local = Local { cluster: present.clone(), access, given: Some(given.clone()) };
+        apply(&mut local.cluster);
+        if local.cluster != present && !is_alone {
+            self.settle_passphrase(&self.master(&local)?).await;
+        }
+        local.cluster = settings::update(&self.store, &apply).await?;
         self.keep(&local);
 
         // What the last run has reported must not stand for this one. A full store takes no report,
@@ -126,6 +136,17 @@ impl Service {
         };
         let _: Option<Infallible> = context.token().run_until_cancelled(follow).await;
         Ok(())
+    }
+
+    /// Comes before the other masters learn of a new place, since they may have a former passphrase.
+    /// The heartbeat reports a failure.
+    async fn settle_passphrase(&self, master: &Master) {
+        if let Ok(place) = master.flags.places.place(&master.data_dir)
+            && master.flags.has_place()
+            && place.protection != Protection::Nothing
+        {
+            let _ = timeout(SETTLE_TIMEOUT, place.writable_repositories(&self.store)).await;
+        }
     }
 
     async fn changed_settings(&self, known: &Values) -> Values {
