@@ -15,6 +15,7 @@ use crate::lock::{Lock, Subject};
 use crate::plan::{Job, Outcome, Planner};
 use crate::{Backups, Facts, volume};
 use backup::catalog::{Catalog, IMAGES};
+use backup::restored::Restored;
 
 /// The time between two passes while nothing happens.
 const PASS_INTERVAL: Duration = Duration::from_secs(5);
@@ -116,6 +117,10 @@ impl Scheduler {
     }
 
     async fn observe(&self, backups: &Backups, catalog: &Catalog) -> anyhow::Result<()> {
+        // Until the mover has made its requests, a volume without files looks like any other.
+        if Restored::read(backups.registry.store()).await?.is_some() {
+            return Ok(());
+        }
         let facts = Facts::read(&backups.registry, Some(&catalog.stored.place_id)).await?;
         for volume in facts.volumes.iter().filter(|it| it.is_excluded && it.failure.is_some()) {
             backups.annotate(volume, &volume::clear_failure).await;
