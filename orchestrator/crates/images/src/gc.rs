@@ -54,7 +54,7 @@ pub async fn maintain(
         let (store, free_other) = (store.clone(), Arc::clone(&free_other));
         let work = move || {
             store.settle()?;
-            collect(&store, thresholds, || used(&store), &*free_other)
+            collect(&store, thresholds, || used(store.root()), &*free_other)
         };
         let collected = tokio::task::spawn_blocking(work);
         match collected.await {
@@ -122,11 +122,11 @@ pub(super) fn is_spare(name: &str, image: &Image) -> bool {
     image.is_pulled() || name.contains('@')
 }
 
-/// How much of the store's disk is used, in percent.
-fn used(store: &ImageStore) -> Result<u64, ImageError> {
-    let disk = statvfs(store.root()).map_err(|errno| at(store.root())(errno.into()))?;
-    let free = disk.blocks_available() * 100 / disk.blocks().max(1);
-    Ok(100 - free)
+/// How much of the disk at `path` is used, in percent. One that reports no size counts as empty.
+fn used(path: &std::path::Path) -> Result<u64, ImageError> {
+    let disk = statvfs(path).map_err(|errno| at(path)(errno.into()))?;
+    let free = (disk.blocks_available() * 100).checked_div(disk.blocks());
+    Ok(free.map_or(0, |free| 100 - free))
 }
 
 #[cfg(test)]
@@ -156,6 +156,11 @@ mod tests {
         let time = SystemTime::now() - Duration::from_secs(minutes * 60);
         file.set_modified(time).expect("is ours");
         image
+    }
+
+    #[test]
+    fn a_file_system_without_a_size_is_not_full() {
+        assert_eq!(used("/proc".as_ref()).ok(), Some(0));
     }
 
     #[test]

@@ -128,7 +128,11 @@ impl ImageStore {
     /// Moves a verified download among the shared layers. A layer that is not kept is only pulled again.
     pub(super) fn share(&self, download: &Path, name: &str) {
         let Ok(disk) = statvfs(self.root()) else { return };
-        let limit = CACHE_BYTES_MAX.min(disk.blocks() * disk.fragment_size() / DISK_SHARE);
+        let limit = match disk.blocks() {
+            // The file system reports no size.
+            0 => CACHE_BYTES_MAX,
+            blocks => CACHE_BYTES_MAX.min(blocks * disk.fragment_size() / DISK_SHARE),
+        };
         let size = download.metadata().map_or(u64::MAX, |file| file.len());
         if let Some(room) = limit.checked_sub(size) {
             self.trim_shared(room);

@@ -236,7 +236,9 @@ fn archive(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
     let Some(id) = tail.state.stream else { return Ok(()) };
     while !tail.live.blocks.is_empty() {
         let disk = nix::sys::statvfs::statvfs(&shared.dir)?;
-        if disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN {
+        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
+        // A file system that reports no size counts as having room.
+        if disk.blocks() > 0 && free < FREE_BYTES_MIN {
             return Err(io::Error::other("the disk is nearly full"));
         }
         let live = &tail.live;
