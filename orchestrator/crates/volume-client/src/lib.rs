@@ -109,6 +109,13 @@ impl Nodes {
         Ok(self.status(node, directory).await?.exists)
     }
 
+    /// As [`Self::exists`], but the node first takes a missing directory of this claim back from
+    /// its bin.
+    #[tasks::boxed]
+    pub async fn undelete(&self, node: &str, directory: &str, claim_uid: &str) -> Result<bool> {
+        Ok(self.connect(node).await?.undelete(directory, claim_uid).await?.exists)
+    }
+
     async fn connect(&self, node: &str) -> Result<Connection> {
         let place = format!("node {node:?}");
         let connecting = async {

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd as _};
 use std::os::unix::fs::FileExt as _;
 
@@ -33,24 +34,55 @@ fn seek(file: &File, to: SeekFrom) -> Result<u64> {
 /// Up to `length` bytes. Those beyond the end of a file that has shrunk are zeros.
 pub(crate) fn read(file: &File, offset: u64, length: usize) -> Result<Vec<u8>> {
     let mut data = vec![0; length];
-    match file.read_exact_at(&mut data, offset) {
-        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => Err(error.into()),
-        _ => Ok(data),
+    read_into(file, offset, &mut data)?;
+    Ok(data)
+}
+
+fn read_into(file: &File, offset: u64, data: &mut [u8]) -> Result<()> {
+    let mut filled = 0;
+    while filled < data.len() {
+        match file.read_at(&mut data[filled..], offset + filled as u64) {
+            Ok(0) => break,
+            Ok(length) => filled += length,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error.into()),
+        }
     }
+    data[filled..].fill(0);
+    Ok(())
+}
+
+/// Shows `visit` each chunk of a range of bytes, or `None` for a whole chunk in a hole.
+pub(crate) fn for_each_chunk(
+    file: &File,
+    range: Range<u64>,
+    cancel: &Cancel,
+    visit: &mut dyn FnMut(Option<&mut [u8]>),
+) -> Result<()> {
+    let mut buffer = vec![0; chunk_length(range.end, range.start)];
+    let mut data_at = 0;
+    for offset in range.clone().step_by(CHUNK_BYTES) {
+        cancel.check()?;
+        let length = chunk_length(range.end, offset);
+        if length == CHUNK_BYTES && data_at <= offset {
+            data_at = next_data(file, offset)?;
+        }
+        if length == CHUNK_BYTES && data_at >= offset + CHUNK_BYTES as u64 {
+            visit(None);
+        } else {
+            read_into(file, offset, &mut buffer[..length])?;
+            visit(Some(&mut buffer[..length]));
+        }
+    }
+    Ok(())
 }
 
 /// The digests of the `size` bytes from `start` on.
 pub(crate) fn hash(file: &File, start: u64, size: u64, cancel: &Cancel) -> Result<Vec<Digest>> {
-    let (mut digests, mut data_at) = (Vec::new(), 0);
-    for offset in (0..size).step_by(CHUNK_BYTES) {
-        cancel.check()?;
-        let (at, length) = (start + offset, chunk_length(size, offset));
-        if length == CHUNK_BYTES && data_at <= at {
-            data_at = next_data(file, at)?;
-        }
-        let is_hole = length == CHUNK_BYTES && data_at >= at + CHUNK_BYTES as u64;
-        digests.push(if is_hole { Digest::zeros() } else { Digest::of(&read(file, at, length)?) });
-    }
+    let mut digests = Vec::new();
+    for_each_chunk(file, start..start + size, cancel, &mut |data| {
+        digests.push(data.map_or_else(Digest::zeros, |data| Digest::of(data)));
+    })?;
     Ok(digests)
 }
 
@@ -89,6 +121,19 @@ pub(crate) fn copy_range(
     to.seek(io::SeekFrom::Start(to_offset))?;
     io::copy(&mut from.take(length), &mut to)?;
     Ok(())
+}
+
+/// Shares the blocks of a range between two files, and returns whether the file system could.
+#[expect(unsafe_code, reason = "rustix can only clone whole files")]
+pub(crate) fn reflink_range(
+    (from, src_offset): (&File, u64),
+    (to, dest_offset): (&File, u64),
+    src_length: u64,
+) -> bool {
+    let src_fd = from.as_raw_fd().into();
+    let range = libc::file_clone_range { src_fd, src_offset, src_length, dest_offset };
+    // SAFETY: the kernel only reads `range`, and both descriptors are open.
+    unsafe { libc::ioctl(to.as_raw_fd(), libc::FICLONERANGE, &raw const range) == 0 }
 }
 
 /// A file without a name, which nothing outlasts, not even after a crash.

@@ -31,7 +31,7 @@ const ZFS_SUPER_MAGIC: FsType = FsType(0x2fc1_2fc1);
 /// What changes when a file does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
-    inode: u64,
+    pub(crate) inode: u64,
     pub(crate) size: u64,
     changed: Time,
 }
@@ -40,6 +40,11 @@ impl Stamp {
     pub(crate) fn of(metadata: &Metadata) -> Self {
         let changed = scan::time(metadata.ctime(), metadata.ctime_nsec());
         Self { inode: metadata.ino(), size: metadata.len(), changed }
+    }
+
+    /// Whether the last change was certainly made before `time`.
+    pub(crate) fn predates(self, time: Time) -> bool {
+        self.changed < time && !self.is_recent(time)
     }
 
     fn is_recent(self, now: Time) -> bool {
@@ -94,7 +99,7 @@ impl Index {
     /// A failure costs only time.
     pub(crate) fn save(&self, file: &Path, reserve: &Reserve) {
         let bytes = self.encode();
-        let room = reserve.check(bytes.len() as u64, 1);
+        let room = reserve.without_reclaim().check(bytes.len() as u64, 1);
         if let Err(error) = room.and_then(|()| Ok(base::file::write_unsynced(file, &bytes, 0o600)?))
         {
             logging::info!(%error, "the next copy of a volume will read more files again");

@@ -24,11 +24,20 @@ pub struct Reserve {
 }
 
 impl Reserve {
+    /// The same reserve, for a use that is not worth deleting anything.
+    pub(crate) fn without_reclaim(&self) -> Self {
+        Self { reclaim: None, ..self.clone() }
+    }
+
     /// Refuses to take so many more bytes and inodes if too few would be left.
     pub(crate) fn check(&self, bytes: u64, inodes: u64) -> Result<()> {
         let Some(disk) = &self.disk else { return Ok(()) };
         let stats = rustix::fs::statvfs(disk)?;
-        let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+        // A file system that reports no size counts as having room.
+        let free = match stats.f_blocks {
+            0 => u64::MAX,
+            _ => stats.f_bavail.saturating_mul(stats.f_frsize),
+        };
         let lacking_bytes = self.bytes.saturating_add(bytes).saturating_sub(free);
         // Some file systems have no fixed number of inodes, and report none.
         let free_inodes = if inodes > 0 && stats.f_files > 0 { stats.f_favail } else { u64::MAX };
@@ -50,5 +59,16 @@ impl Reserve {
             disk.display()
         );
         Err(Error::new(ErrorKind::NoSpace, why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_without_a_size_has_room() {
+        let reserve = Reserve { disk: Some("/proc".into()), bytes: 1, inodes: 1, reclaim: None };
+        assert_eq!(reserve.check(1 << 30, 1), Ok(()));
     }
 }

@@ -81,9 +81,20 @@ impl Root {
         cancel: &Cancel,
         visit: &mut dyn FnMut(&[u8], &Inode) -> Result<()>,
     ) -> Result<()> {
+        self.walk_from(Vec::new(), cancel, visit)?;
+        self.check_in_place()
+    }
+
+    /// As [`Self::walk`], for the entry at `top` and everything below it.
+    pub(crate) fn walk_from(
+        &self,
+        top: Vec<u8>,
+        cancel: &Cancel,
+        visit: &mut dyn FnMut(&[u8], &Inode) -> Result<()>,
+    ) -> Result<()> {
         let mut budget = Budget::default();
         // The last one is visited next.
-        let mut pending = vec![Vec::new()];
+        let mut pending = vec![top];
         while let Some(path) = pending.pop() {
             cancel.check()?;
             let mut step = || {
@@ -91,9 +102,10 @@ impl Root {
                 visit(&path, &inode)?;
                 inode.children(&path, &mut budget)
             };
-            pending.extend(step().map_err(|error| error.at(&path))?.into_iter().rev());
+            let children = step().map_err(|error| error.at(&path))?;
+            pending.extend(children.into_iter().rev().map(|(path, _)| path));
         }
-        self.check_in_place()
+        Ok(())
     }
 }
 
@@ -135,8 +147,8 @@ impl Inode {
         .map(File::from)
     }
 
-    /// The sorted paths of what is in it, if it is a directory.
-    fn children(&self, path: &[u8], budget: &mut Budget) -> Result<Vec<Vec<u8>>> {
+    /// The sorted paths of a directory's children, each with its inode number.
+    pub(crate) fn children(&self, path: &[u8], budget: &mut Budget) -> Result<Vec<(Vec<u8>, u64)>> {
         let mut children = Vec::new();
         if !self.metadata.is_dir() {
             return Ok(children);
@@ -145,14 +157,15 @@ impl Inode {
             let child = child?;
             let name = child.file_name().to_bytes();
             if !matches!(name, b"." | b"..") {
+                let number = child.ino();
                 let child = if path.is_empty() { name.to_vec() } else { [path, name].join(&b'/') };
                 budget.add_entry(&child)?;
-                children.push(child);
+                children.push((child, number));
             }
         }
         children.sort_unstable();
         // A directory that changes while it is read can show a name twice.
-        children.dedup();
+        children.dedup_by(|left, right| left.0 == right.0);
         Ok(children)
     }
 

@@ -23,40 +23,93 @@ pub(crate) struct Scan {
     /// What the index knows of the other files.
     pub(crate) unchanged: Index,
     disk_bytes: u64,
+    budget: Budget,
+    /// The position of the first name of each inode that has several, by device and inode number.
+    first_names: BTreeMap<(u64, u64), u32>,
+}
+
+/// The metadata at one path. Its entry has no chunks, and is never a hard link.
+#[derive(Clone)]
+pub(crate) struct Record {
+    pub(crate) entry: Entry,
+    pub(crate) stamp: Stamp,
+    device: u64,
+    has_other_names: bool,
+    disk_bytes: u64,
+}
+
+impl Record {
+    /// `None` for a socket. `buffer` is an [`attribute_buffer`].
+    pub(crate) fn read(path: &[u8], inode: &Inode, buffer: &mut [u8]) -> Result<Option<Self>> {
+        let Some(kind) = kind_of(inode)? else { return Ok(None) };
+        let metadata = &inode.metadata;
+        let entry = Entry {
+            path: path.to_vec(),
+            kind,
+            uid: metadata.uid(),
+            gid: metadata.gid(),
+            mode: metadata.mode() & 0o7777,
+            modified: time(metadata.mtime(), metadata.mtime_nsec()),
+            accessed: time(metadata.atime(), metadata.atime_nsec()),
+            attributes: inode.attributes(buffer)?,
+        };
+        Ok(Some(Self {
+            entry,
+            stamp: Stamp::of(metadata),
+            device: metadata.dev(),
+            has_other_names: !metadata.is_dir() && metadata.nlink() > 1,
+            disk_bytes: disk_bytes(metadata),
+        }))
+    }
 }
 
 impl Scan {
-    pub(crate) fn of(root: &Root, index: &Index, cancel: &Cancel) -> Result<Self> {
-        let (mut scan, mut budget) = (Self::default(), Budget::default());
-        let (mut first_names, mut buffer) = (BTreeMap::new(), attribute_buffer());
+    /// Lists `root`, and shows each record to `observe`.
+    pub(crate) fn of(
+        root: &Root,
+        index: &Index,
+        cancel: &Cancel,
+        observe: &mut dyn FnMut(&Record, &Inode),
+    ) -> Result<Self> {
+        let mut scan = Self::default();
+        let mut buffer = attribute_buffer();
         root.walk(cancel, &mut |path, inode| {
-            let Some(mut kind) = kind_of(inode)? else { return Ok(()) };
-            let metadata = &inode.metadata;
-            let position = u32::try_from(scan.entries.len()).expect("the entries are limited");
-            if !metadata.is_dir() && metadata.nlink() > 1 {
-                match first_names.entry((metadata.dev(), metadata.ino())) {
-                    Slot::Occupied(first) => kind = Kind::HardLink { first: *first.get() },
-                    Slot::Vacant(slot) => drop(slot.insert(position)),
-                }
-            }
-            if let Kind::File { chunks, .. } = &mut kind {
-                *chunks = scan.add_file(position, path, metadata, index);
-            }
-            let entry = Entry {
-                path: path.to_vec(),
-                kind,
-                uid: metadata.uid(),
-                gid: metadata.gid(),
-                mode: metadata.mode() & 0o7777,
-                modified: time(metadata.mtime(), metadata.mtime_nsec()),
-                accessed: time(metadata.atime(), metadata.atime_nsec()),
-                attributes: inode.attributes(&mut buffer)?,
-            };
-            entry.count(&mut budget)?;
-            scan.entries.push(entry);
-            Ok(())
+            let Some(record) = Record::read(path, inode, &mut buffer)? else { return Ok(()) };
+            observe(&record, inode);
+            scan.add(record, index)
         })?;
         Ok(scan)
+    }
+
+    /// The scan of records that are in the order of a listing.
+    pub(crate) fn of_records(records: Vec<Record>, index: &Index) -> Result<Self> {
+        let mut scan = Self::default();
+        records.into_iter().try_for_each(|record| scan.add(record, index))?;
+        Ok(scan)
+    }
+
+    fn add(&mut self, record: Record, index: &Index) -> Result<()> {
+        let Record { mut entry, stamp, device, has_other_names, disk_bytes } = record;
+        let position = u32::try_from(self.entries.len()).expect("the entries are limited");
+        if has_other_names {
+            match self.first_names.entry((device, stamp.inode)) {
+                Slot::Occupied(first) => entry.kind = Kind::HardLink { first: *first.get() },
+                Slot::Vacant(slot) => drop(slot.insert(position)),
+            }
+        }
+        if let Kind::File { chunks, .. } = &mut entry.kind {
+            *chunks = self.add_file(position, &entry.path, stamp, disk_bytes, index);
+        }
+
+        entry.count(&mut self.budget)?;
+        self.entries.push(entry);
+        Ok(())
+    }
+
+    /// The paths and sizes of the changed files.
+    pub(crate) fn changed_files(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let path = |position: u32| &self.entries[position as usize].path[..];
+        self.changed.iter().map(move |(position, stamp)| (path(*position), stamp.size))
     }
 
     /// Returns the file's chunks, or none if it has changed.
@@ -64,10 +117,10 @@ impl Scan {
         &mut self,
         position: u32,
         path: &[u8],
-        metadata: &Metadata,
+        stamp: Stamp,
+        disk_bytes: u64,
         index: &Index,
     ) -> Vec<Digest> {
-        let (stamp, disk_bytes) = (Stamp::of(metadata), disk_bytes(metadata));
         self.disk_bytes += disk_bytes;
         let Some(chunks) = index.get(path, stamp) else {
             self.changed.push((position, stamp));

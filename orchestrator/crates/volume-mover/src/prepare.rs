@@ -90,7 +90,15 @@ impl Mover {
     pub(crate) async fn ensure_lost(&self, volume: &Volume) -> Attempt<()> {
         let Some(directory) = &volume.directory else { return Ok(()) };
         let node = &directory.node;
-        match self.directories.exists(node, crate::copy::name_of(&directory.path)).await {
+        let name = crate::copy::name_of(&directory.path);
+
+        // Files in the bin were in use after the restored moment, so they are newer than its backup.
+        // A volume without a claim is about to be deleted, and would leave them behind.
+        let exists = match self.claim_of(&volume.name) {
+            Some(claim) => self.directories.undelete(node, name, &claim.meta.uid).await,
+            None => self.directories.exists(node, name).await,
+        };
+        match exists {
             Ok(false) => Ok(()),
             Ok(true) => Err(Outcome::FilesPresent),
             Err(error) => {

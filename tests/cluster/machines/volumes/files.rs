@@ -41,6 +41,27 @@ spec:
     startupProbe: {httpGet: {port: 8080}, periodSeconds: 1, failureThreshold: 100}
     livenessProbe: {httpGet: {port: 8080}, periodSeconds: 1, timeoutSeconds: 4, failureThreshold: 1}
 ";
+/// A pod with two volumes. Its hook fails if it runs twice at once, and hangs on demand.
+const PAIR: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata:
+  name: pair
+  labels: {app: pair}
+  annotations:
+    volumes.orchestrator.local/hook-timeout: 1h
+    volumes.orchestrator.local/hook-command: |
+      [ "sh", "-ec", "[ ! -e /a/hang ] || sleep 3333; mkdir /a/busy /b/busy; sleep 1; rmdir /?/busy" ]
+spec:
+  volumes:
+  - {name: a, persistentVolumeClaim: {claimName: a}}
+  - {name: b, persistentVolumeClaim: {claimName: b}}
+  containers:
+  - name: idle
+    image: postgres:test
+    command: [sh, -c, sleep 9999]
+    volumeMounts: [{name: a, mountPath: /a}, {name: b, mountPath: /b}]
+"#;
 /// Makes a file that nobody else can open for now.
 const HOLD_LEASE: &str = "
 import fcntl, signal, sys
@@ -62,6 +83,8 @@ fn a_database_is_copied_under_load_and_its_pods_are_always_thawed() {
     cluster.apply(PROBED);
     cluster.kubectl("wait --for=condition=Ready --timeout=60s pod/probed");
     let master = Master::new(&cluster);
+    // With so many files, a pause looks only at those that may have changed.
+    database.sh("mkdir /data/many; cd /data/many; touch $(seq 2000)");
     database.start_load();
 
     copies_open_with_their_sums(&master, &database);
@@ -69,6 +92,7 @@ fn a_database_is_copied_under_load_and_its_pods_are_always_thawed() {
     // A database at rest changes so little that the second round of a copy is its pause.
     let transactions = database.stop_load();
     database.sql("vacuum analyze; checkpoint");
+    only_copies_of_the_same_pod_wait_for_each_other(&master);
     pods_are_thawed_whatever_ends_the_pause(&master, &cluster.nodes[0]);
 
     assert_eq!(database.check(), transactions);
@@ -119,6 +143,37 @@ fn what_would_harm_a_volume_is_refused(master: &Master<'_>) {
             .contains("only the group system:masters")
             .then_some(())
     });
+}
+
+fn only_copies_of_the_same_pod_wait_for_each_other(master: &Master<'_>) {
+    let cluster = master.cluster;
+    let volumes = ["a", "b"].map(|claim| master.new_volume(claim, "node-1").directory);
+    cluster.apply(PAIR);
+    cluster.kubectl("wait --for=condition=Ready --timeout=60s pod/pair");
+    let begin_copy = |directory: String| {
+        let connection = master.connect("node-1", "").expect("it is upgraded");
+        master.runtime.spawn(async move {
+            let mut source = connection.source(&directory, PAUSE_DEFAULT).await?;
+            source.list().await?;
+            source.list().await
+        })
+    };
+
+    let pause = StuckPause::begin(master, PAUSE_MAX);
+    for copy in volumes.clone().map(begin_copy) {
+        let listing = master.runtime.block_on(copy).expect("no panic").expect("it is copied");
+        assert!(listing.state.is_some() && listing.find(b"busy").is_none(), "{listing:?}");
+    }
+    assert!(pause.pids.iter().all(|pid| is_frozen(*pid)), "the other pause has not ended");
+    drop(pause);
+
+    let hangs = || cluster.kubectl("exec pair -- busybox ps").contains("sleep 3333");
+    cluster.kubectl("exec pair -- busybox touch /a/hang");
+    let hanging = begin_copy(volumes[0].clone());
+    eventually("the hook hangs", || hangs().then_some(()));
+    master.copy("node-1", &target("spare")).expect("another pod's volume is copied");
+    hanging.abort();
+    eventually("the hook ends with its copy", || (!hangs()).then_some(()));
 }
 
 fn pods_are_thawed_whatever_ends_the_pause(master: &Master<'_>, node: &Machine) {
@@ -174,7 +229,7 @@ struct StuckPause {
 impl StuckPause {
     fn begin(master: &Master<'_>, bound: Duration) -> Self {
         let (cluster, runtime) = (master.cluster, &master.runtime);
-        let pods = cluster.items("pods -l app!=near,app!=far");
+        let pods = cluster.items("pods -l app!=near,app!=far,app!=pair");
         let uids = pods.iter().map(|pod| pod["metadata"]["uid"].as_str().expect("it has one"));
         let oldest = |uid| cluster.pids_of(uid).into_iter().min_by_key(|pid| start_time(*pid));
         let pids = Vec::from_iter(uids.map(|uid| oldest(uid).expect("the pod runs")));

@@ -358,14 +358,20 @@ fn a_restored_cluster_brings_back_only_the_volumes_that_are_lost() {
     };
     let Site { cluster, db, .. } = &site;
     let master = &cluster.masters[0];
-    let [emptied, kept] = [("emptied", "master-1"), ("kept", "node-2")]
-        .map(|(name, node)| Postgres::create(cluster, name, node));
+    let [emptied, kept, deleted] =
+        [("emptied", "master-1"), ("kept", "node-2"), ("deleted", "node-2")]
+            .map(|(name, node)| Postgres::create(cluster, name, node));
     db.start_load();
     let saved = db.stop_load();
     site.on_master("snapshot save --name before");
     kept.start_load();
     let (newer, kept_at) = (kept.stop_load(), site.place("kept").1);
     let emptied_at = site.place("emptied").1;
+
+    deleted.sh("echo after the backup >/data/note");
+    let deleted_at = site.place("deleted").1;
+    cluster.kubectl("delete deployment/deleted pvc/deleted");
+    patiently(&|| site.succeed("volume ls"), || !deleted_at.exists());
 
     cluster.named("node-1").power_off();
     master.power_off();
@@ -383,6 +389,8 @@ fn a_restored_cluster_brings_back_only_the_volumes_that_are_lost() {
     patiently(&|| site.succeed("volume ls"), || site.place("db").0.name() != "node-1");
     assert_eq!(db.check(), saved);
     assert_eq!((kept.check(), site.place("kept").1), (newer, kept_at));
+    assert_eq!(deleted.check(), 0);
+    assert_eq!(deleted.sh("cat /data/note"), "after the backup", "it comes from the bin");
 }
 
 /// A new file system of 128 MiB has a larger journal than one that has grown to that size.

@@ -89,9 +89,7 @@ impl Bin<'_> {
             return Err(io::Error::other(format!("the deleted claim's class {did} its size")));
         }
         let _ = fs::remove_dir(&target);
-        fs::rename(&files, &target)?;
-        base::file::sync_parent(&target)?;
-        base::file::sync_parent(&files)
+        move_back(&files, &target)
     }
 
     /// Undoes [`Self::take`].
@@ -163,6 +161,31 @@ fn delete(folder: &Path) -> io::Result<()> {
     ignore_missing(base::file::sync_parent(&folder.join(RECORD)))?;
     drop(moving);
     ignore_missing(fs::remove_dir_all(folder)).map_err(super::at(folder))
+}
+
+/// Takes the volume `name` back from the bin if it is missing, for a cluster that was restored to a
+/// time when it was in use. Since then it was retired, or its claim was deleted.
+pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Result<()> {
+    let target = place(data_dir, name)?;
+    let _moving = MOVING.lock();
+    if target.exists() {
+        return Ok(());
+    }
+
+    for id in [name, claim_uid] {
+        let entry = Entry::read(Bin(data_dir).folder(id)?);
+        if entry.has_files && entry.record.is_some() {
+            logging::info!(volume = name, "taking its files back from the bin");
+            return move_back(&entry.folder.join(FILES), &target);
+        }
+    }
+    Ok(())
+}
+
+fn move_back(files: &Path, target: &Path) -> io::Result<()> {
+    fs::rename(files, target)?;
+    base::file::sync_parent(target)?;
+    base::file::sync_parent(files)
 }
 
 /// Deletes the oldest volume in the bin, if that is on the same disk as `path`. Returns whether

@@ -19,7 +19,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 pub use self::bin::free_oldest;
-pub(crate) use self::bin::make_room;
+pub(crate) use self::bin::{make_room, undelete};
 use self::image::Image;
 pub(crate) use self::image::{MOUNTS, unmount_all};
 pub(crate) use self::orders::{announce, run};

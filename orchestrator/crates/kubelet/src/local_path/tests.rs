@@ -140,6 +140,31 @@ fn a_name_leads_nowhere_else() {
 }
 
 #[test]
+fn a_restored_cluster_gets_only_whole_files_of_its_own_claim_from_the_bin() -> io::Result<()> {
+    let node = Node::new();
+    for uid in ["a", "b", "half-deleted"] {
+        node.delete(uid, None, 0);
+    }
+    fs::remove_file(node.dir().join("storage/.bin/half-deleted/record"))?;
+    for uid in ["other", "half-deleted"] {
+        undelete(node.dir(), "old_n_c", uid)?;
+        assert!(!exists(node.dir(), "old_n_c"));
+    }
+
+    // A volume that exists is never replaced.
+    for uid in ["a", "b"] {
+        undelete(node.dir(), "old_n_c", uid)?;
+        assert_eq!((node.read("old_n_c")?, node.in_bin()), ("a".into(), "b".into()));
+    }
+
+    // The directory that a move has retired comes before later files of the claim.
+    Bin(node.dir()).put("old_n_c", None, 0)?;
+    undelete(node.dir(), "old_n_c", "b")?;
+    assert_eq!(node.read("old_n_c")?, "a");
+    Ok(())
+}
+
+#[test]
 fn files_come_back_from_the_bin_once_and_never_as_an_empty_volume() {
     let node = Node::new();
     node.delete("a", None, 0);

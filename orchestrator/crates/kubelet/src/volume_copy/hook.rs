@@ -24,7 +24,7 @@ struct Hook {
 impl Hook {
     fn of(pod: &Object) -> Result<Option<Self>, String> {
         let Some(text) = pod.annotation(COMMAND) else { return Ok(None) };
-        let command: Vec<String> = if text.trim_start().starts_with("[\"") || text.trim() == "[]" {
+        let command: Vec<String> = if is_array(text) {
             serde_json::from_str(text)
                 .map_err(|why| format!("{COMMAND} is no array of strings: {why}"))?
         } else {
@@ -46,7 +46,21 @@ impl Hook {
     }
 }
 
-/// Runs the pod's hook, if it has one and its container runs.
+/// Whether a command is meant as a JSON array, even a malformed one. A line for the shell can begin
+/// with `[` too, as in `[ "$DUMP" = yes ] && dump`.
+fn is_array(text: &str) -> bool {
+    let Some(rest) = text.trim().strip_prefix('[') else { return false };
+    let mut items = serde_json::Deserializer::from_str(rest).into_iter::<String>();
+    let has_comma = items.next().is_some_and(|first| first.is_ok())
+        && rest[items.byte_offset()..].trim_start().starts_with(',');
+    has_comma || rest.starts_with('"') || serde_json::from_str::<serde_json::Value>(text).is_ok()
+}
+
+pub(super) fn is_declared(pod: &Object) -> bool {
+    pod.annotation(COMMAND).is_some()
+}
+
+/// Runs the pod's hook, if it has one and its container runs. Dropping the future kills it.
 pub(super) async fn run(shared: &Shared, pod: &Object) -> Result<()> {
     let key = pod.key();
     let failed = |why: String| Error::other(why).context(format!("the hook of pod {key}"));
@@ -85,12 +99,21 @@ mod tests {
             Ok(Some(Hook { command, container: container.into(), timeout }))
         };
         assert_eq!(hook(json!({})), Ok(None));
-        let line = "[ -f x ] && dump";
-        assert_eq!(hook(json!({COMMAND: line})), expected(&["/bin/sh", "-c", line], "a", 60));
+        for line in ["[ -f x ] && dump", r#"[ "$A" = b ]"#, r#"[ "$A" ] && dump"#] {
+            assert_eq!(hook(json!({COMMAND: line})), expected(&["/bin/sh", "-c", line], "a", 60));
+        }
+        for array in [r#"[ "/dump" ]"#, "[\n  \"/dump\"\n]\n"] {
+            assert_eq!(hook(json!({COMMAND: array})), expected(&["/dump"], "a", 60));
+        }
         let all = json!({COMMAND: r#"["dump", "-x"]"#, CONTAINER: "b", TIMEOUT: "5m"});
         assert_eq!(hook(all), expected(&["dump", "-x"], "b", 300));
-        for (name, value) in [(COMMAND, "[]"), (COMMAND, "[\"a"), (CONTAINER, "c"), (TIMEOUT, "2h")]
-        {
+        for (name, value) in [
+            (COMMAND, "[ ]"),
+            (COMMAND, r#"[ "/dump", ]"#),
+            (COMMAND, "[\"a"),
+            (CONTAINER, "c"),
+            (TIMEOUT, "2h"),
+        ] {
             let mut annotations = json!({COMMAND: "dump"});
             annotations[name] = value.into();
             assert!(hook(annotations).is_err_and(|why| why.starts_with(name)), "{value}");

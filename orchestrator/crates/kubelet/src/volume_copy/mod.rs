@@ -2,11 +2,13 @@
 //! [`volume_files`], for masters.
 //!
 //! `users` finds the pods of a volume, `hook` runs their commands and `pause` freezes them. The
-//! [`gate`] keeps starts of containers, pauses and sinks of one volume apart.
+//! [`gate`] keeps starts of containers, pauses and sinks of one volume apart, and `pod_locks` the
+//! hooks and pauses of one pod.
 
 mod gate;
 mod hook;
 mod pause;
+mod pod_locks;
 mod sink;
 mod users;
 
@@ -24,6 +26,7 @@ use crate::eviction::Signal;
 use crate::worker::run_blocking;
 use crate::{Shared, local_path};
 use gate::Gate;
+use pod_locks::PodLocks;
 use sink::{Destination, VolumeSink};
 use streams::upgrade::{Upgrade, is_from_master};
 use volume_files::remote::{self, Directories, DirectoryStatus, Target};
@@ -34,8 +37,9 @@ use volume_files::{
 pub(crate) use pause::FrozenPods;
 pub(crate) use users::begin_start;
 
-/// Connections at once. Each may hold a listing in memory.
-const SESSIONS_MAX: usize = 16;
+/// Connections at once: the backups of three masters, with moves and snapshots beside them. Each may
+/// hold a listing in memory.
+const SESSIONS_MAX: usize = 64;
 /// Below the data directory: a file for each volume that was copied.
 const INDEX_FOLDER: &str = "kubelet/volume-index";
 
@@ -43,8 +47,9 @@ const INDEX_FOLDER: &str = "kubelet/volume-index";
 pub(crate) struct VolumeCopies {
     sessions: Arc<Semaphore>,
     gate: Gate,
-    /// One pause at a time, since a pod may use two volumes, and they would share the disk.
-    pause_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Held from a pod's hook until the pause has captured what it wrote. The hook of another copy
+    /// would rewrite that dump meanwhile.
+    hooks: PodLocks,
     pub(crate) frozen: FrozenPods,
 }
 
@@ -55,7 +60,7 @@ impl VolumeCopies {
         Self {
             sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
             gate: Gate::default(),
-            pause_turn: Arc::default(),
+            hooks: PodLocks::default(),
             frozen: FrozenPods::default(),
         }
     }
@@ -107,6 +112,15 @@ impl Directories for Session {
         .await
     }
 
+    async fn undelete(&self, name: &str, claim_uid: &str) -> Result<()> {
+        let data_dir = self.shared.config.data_dir.clone();
+        let [name, claim_uid] = [name, claim_uid].map(str::to_owned);
+        run_blocking(move || {
+            local_path::undelete(&data_dir, &name, &claim_uid).map_err(|error| at(&name, error))
+        })
+        .await
+    }
+
     async fn source(&self, name: &str, pause_max: Duration) -> Result<Box<dyn Source>> {
         self.shared.copies.gate.check_not_filling(name)?;
         let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
@@ -118,7 +132,7 @@ impl Directories for Session {
                 spool_folder: data_dir.join(controller_runtime::local_path::ROOT),
                 reserve: reserve(&shared)?,
                 index_file: index_file(data_dir, &name)?,
-                writers: Box::new(pause::Pods { shared, volume: name }),
+                writers: Box::new(pause::Pods::new(shared, name)),
             };
             Ok::<_, Error>((path, live))
         })

@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{OwnedMutexGuard, watch};
+use parking_lot::Mutex;
 
 use super::gate::Permit;
+use super::pod_locks::{PodGuard, PodLocks};
 use super::{hook, users};
 use crate::host::shims;
 use crate::worker::run_blocking;
@@ -23,15 +24,17 @@ use cgroupfs::freezer;
 use shim::ThawWatchdog;
 use volume_files::{Error, ErrorKind, Paused, Result, Writers, async_trait};
 
-/// In the data directory: the cgroups that may be frozen, one a line. A reboot needs no record.
-const RECORD: &str = "kubelet/frozen-cgroups";
+/// In the data directory.
+const RECORD_FOLDER: &str = "kubelet";
+/// Begins the name of each pause's record, which lists its cgroups, one a line. A reboot needs none.
+const RECORD_PREFIX: &str = "frozen-cgroups";
 /// How long after the bound the watchdog steps in.
 const WATCHDOG_DELAY: Duration = Duration::from_millis(200);
 const POLL_PERIOD: Duration = Duration::from_millis(2);
 
-/// The uids of the pods that are frozen now.
+/// The pods that are frozen now. Each is in one pause at a time, whose end thaws it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct FrozenPods(watch::Sender<BTreeSet<String>>);
+pub(crate) struct FrozenPods(PodLocks);
 
 impl FrozenPods {
     /// Runs `probe` until one run does not overlap a pause of the pod.
@@ -41,30 +44,31 @@ impl FrozenPods {
         probe: impl Fn() -> F,
     ) -> F::Output {
         loop {
-            self.wait_until(uid, false).await;
+            self.0.wait_until(uid, false).await;
             let mut probing = std::pin::pin!(probe());
             tokio::select! {
                 biased;
-                () = self.wait_until(uid, true) => {}
+                () = self.0.wait_until(uid, true) => {}
                 result = &mut probing => return result,
             }
             probing.await;
         }
     }
-
-    async fn wait_until(&self, uid: &str, is_frozen: bool) {
-        // The sender is `self`, so this cannot fail.
-        let _ = self.0.subscribe().wait_for(|uids| uids.contains(uid) == is_frozen).await;
-    }
 }
 
 /// The pods that use a volume, whichever they are at the time.
 pub(super) struct Pods {
-    pub(super) shared: Arc<Shared>,
-    pub(super) volume: String,
+    shared: Arc<Shared>,
+    volume: String,
+    /// On the pods whose hooks have run for this copy.
+    hook_guard: Mutex<Option<PodGuard>>,
 }
 
 impl Pods {
+    pub(super) fn new(shared: Arc<Shared>, volume: String) -> Self {
+        Self { shared, volume, hook_guard: Mutex::new(None) }
+    }
+
     async fn users(&self) -> io::Result<Vec<users::User>> {
         let (shared, volume) = (Arc::clone(&self.shared), self.volume.clone());
         run_blocking(move || users::of(&shared, &volume)).await
@@ -74,30 +78,37 @@ impl Pods {
 #[async_trait]
 impl Writers for Pods {
     async fn prepare(&self) -> Result<()> {
-        for pod in self.users().await?.into_iter().filter_map(|user| user.object) {
+        let pods = self.users().await?.into_iter().filter_map(|user| user.object);
+        let pods = Vec::from_iter(pods.filter(|pod| hook::is_declared(pod)));
+        let uids = pods.iter().map(|pod| pod.uid().to_owned()).collect();
+        let guard = self.shared.copies.hooks.lock(uids).await;
+
+        for pod in pods {
             hook::run(&self.shared, &pod).await?;
         }
+        *self.hook_guard.lock() = Some(guard);
         Ok(())
+    }
+
+    fn release(&self) {
+        *self.hook_guard.lock() = None;
     }
 
     async fn pause(&self, bound: Duration) -> Result<Box<dyn Paused>> {
         let copies = &self.shared.copies;
-        let turn = Arc::clone(&copies.pause_turn).lock_owned().await;
         let permit = copies.gate.pause(&self.volume).await?;
         let running = self.users().await?.into_iter();
         let (uids, cgroups): (BTreeSet<_>, Vec<_>) =
             running.filter_map(|user| Some((user.uid, user.cgroup?))).unzip();
-        let mut pause = Pause {
-            cgroups,
-            since: None,
-            record: self.shared.config.data_dir.join(RECORD),
-            frozen: copies.frozen.clone(),
-            watchdog: None,
-            _permit: permit,
-            _turn: turn,
-        };
-        if !uids.is_empty() {
-            let frozen = pause.freeze(&self.shared, uids, bound).await;
+
+        // No other pause has the same pod, so its uid makes the name unique.
+        let name = format!("{RECORD_PREFIX}-{}", uids.first().map_or("", String::as_str));
+        let record = self.shared.config.data_dir.join(RECORD_FOLDER).join(name);
+        let guard = copies.frozen.0.lock(uids).await;
+        let mut pause =
+            Pause { cgroups, since: None, record, watchdog: None, _permit: permit, _guard: guard };
+        if !pause.cgroups.is_empty() {
+            let frozen = pause.freeze(&self.shared, bound).await;
             frozen.map_err(|error| error.context("freezing the volume's pods"))?;
         }
         Ok(Box::new(pause))
@@ -108,19 +119,14 @@ struct Pause {
     cgroups: Vec<String>,
     since: Option<Instant>,
     record: PathBuf,
-    frozen: FrozenPods,
     watchdog: Option<ThawWatchdog>,
     _permit: Permit,
-    _turn: OwnedMutexGuard<()>,
+    /// Dropped after the watchdog, which must not thaw the next pause.
+    _guard: PodGuard,
 }
 
 impl Pause {
-    async fn freeze(
-        &mut self,
-        shared: &Shared,
-        uids: BTreeSet<String>,
-        bound: Duration,
-    ) -> Result<()> {
+    async fn freeze(&mut self, shared: &Shared, bound: Duration) -> Result<()> {
         let config = &shared.config;
         base::file::write_unsynced(&self.record, self.cgroups.join("\n").as_bytes(), 0o600)?;
         let watchdog = ThawWatchdog::spawn(&config.program, &self.cgroups, bound + WATCHDOG_DELAY)?;
@@ -132,7 +138,6 @@ impl Pause {
             logging::warn!(%error, "the watchdog of a pause stays in the kubelet's cgroup");
         }
         watchdog.arm().await?;
-        self.frozen.0.send_replace(uids);
         let since = *self.since.insert(Instant::now());
         for cgroup in &self.cgroups {
             freezer::freeze(cgroup)
@@ -164,22 +169,28 @@ impl Paused for Pause {
             |cgroup: &String| freezer::is_frozen(cgroup).unwrap_or_else(|_| has_ended(cgroup));
         self.cgroups.iter().all(is_still)
     }
+
+    fn pids(&self) -> Option<Vec<i32>> {
+        Some(self.cgroups.iter().flat_map(|cgroup| cgroup::processes(cgroup)).collect())
+    }
 }
 
 impl Drop for Pause {
     fn drop(&mut self) {
         if !self.cgroups.is_empty() {
             thaw(self.cgroups.iter().map(String::as_str), &self.record);
-            self.frozen.0.send_replace(BTreeSet::new());
         }
     }
 }
 
 /// Thaws what a kubelet that died in a pause has recorded.
 pub(super) fn thaw_recorded(data_dir: &Path) {
-    let record = data_dir.join(RECORD);
-    if let Ok(text) = std::fs::read_to_string(&record) {
-        thaw(text.lines().filter(|line| !line.trim_matches('/').is_empty()), &record);
+    for file in std::fs::read_dir(data_dir.join(RECORD_FOLDER)).into_iter().flatten().flatten() {
+        if file.file_name().to_string_lossy().starts_with(RECORD_PREFIX)
+            && let Ok(text) = std::fs::read_to_string(file.path())
+        {
+            thaw(text.lines().filter(|line| !line.trim_matches('/').is_empty()), &file.path());
+        }
     }
 }
 
@@ -202,10 +213,12 @@ mod tests {
     #[tokio::test]
     async fn a_probe_that_a_pause_interrupts_is_run_again_after_it() {
         let (frozen, runs) = (FrozenPods::default(), Cell::new(0));
+        let _other = frozen.0.lock(["other".to_owned()].into()).await;
+        let pause = Cell::new(None);
         let probe = || async {
             runs.set(runs.get() + 1);
             if runs.get() == 1 {
-                frozen.0.send_replace(["other".to_owned(), "pod".to_owned()].into());
+                pause.set(Some(frozen.0.lock(["pod".to_owned()].into()).await));
                 tokio::task::yield_now().await;
             }
             runs.get()
@@ -215,7 +228,7 @@ mod tests {
             assert_eq!((&mut probing).now_or_never(), None);
         }
         assert_eq!(runs.get(), 1);
-        frozen.0.send_replace(["other".to_owned()].into());
+        pause.set(None);
         assert_eq!(probing.await, 2);
     }
 }

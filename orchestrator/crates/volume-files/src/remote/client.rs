@@ -27,8 +27,22 @@ impl Connection {
 
     /// What the node knows of a directory.
     #[tasks::boxed]
-    pub async fn status(mut self, directory: &str) -> Result<DirectoryStatus> {
-        match self.call(Request::Status { directory: directory.into() }, &[], &|_| {}).await? {
+    pub async fn status(self, directory: &str) -> Result<DirectoryStatus> {
+        self.ask_status(directory.into(), None).await
+    }
+
+    /// As [`Self::status`], after the node has taken a missing directory back from its bin.
+    #[tasks::boxed]
+    pub async fn undelete(self, directory: &str, claim_uid: &str) -> Result<DirectoryStatus> {
+        self.ask_status(directory.into(), Some(claim_uid.into())).await
+    }
+
+    async fn ask_status(
+        mut self,
+        directory: String,
+        undelete: Option<String>,
+    ) -> Result<DirectoryStatus> {
+        match self.call(Request::Status { directory, undelete }, &[], &|_| {}).await? {
             (Response::Status(status), _) => Ok(status),
             _ => Err(self.unexpected()),
         }

@@ -22,6 +22,11 @@ pub trait Directories: Send + Sync {
     /// Whether it is there, and who uses it.
     async fn status(&self, directory: &str) -> Result<DirectoryStatus>;
 
+    /// Takes it back from the node's bin, if it is missing and the bin has it.
+    async fn undelete(&self, _directory: &str, _claim_uid: &str) -> Result<()> {
+        Ok(())
+    }
+
     /// Opens it as a source.
     async fn source(&self, directory: &str, pause_max: Duration) -> Result<Box<dyn Source>>;
 
@@ -90,7 +95,10 @@ async fn answer(
     let mut answer = (Response::Done, Vec::new());
     match (request, &mut *session) {
         (Request::Ping, _) => {}
-        (Request::Status { directory }, Session::New) => {
+        (Request::Status { directory, undelete }, Session::New) => {
+            if let Some(claim_uid) = undelete {
+                directories.undelete(&directory, &claim_uid).await?;
+            }
             answer.0 = Response::Status(directories.status(&directory).await?);
         }
         (Request::OpenSource { directory, pause_max }, Session::New) => {

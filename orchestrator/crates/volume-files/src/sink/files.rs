@@ -20,6 +20,9 @@ pub(super) struct Files {
     root: Root,
     reserve: Reserve,
     has_reflinks: bool,
+    /// About how much more of the disk the round needs. Room is reclaimed for all of it or not at all.
+    bytes_to_come: u64,
+    inodes_to_come: u64,
     listing: Option<Arc<Listing>>,
     /// The regular files that this sink has read or made, by path.
     held: BTreeMap<Vec<u8>, Held>,
@@ -70,6 +73,8 @@ impl Files {
             root,
             reserve,
             has_reflinks,
+            bytes_to_come: 0,
+            inodes_to_come: 0,
             listing: None,
             held: BTreeMap::new(),
             index_file: None,
@@ -98,14 +103,27 @@ impl Files {
         if needed > 0 && !self.has_reflinks {
             self.reserve.check(needed, 0)?;
         }
+        self.bytes_to_come = if listing.disk_bytes == 0 { missing_bytes } else { needed };
         self.listing = Some(listing);
         Ok(missing)
+    }
+
+    /// Accounts for a write, and fails if the disk lacks room for it.
+    fn take_room(&mut self, bytes: u64, inodes: u64) -> Result<()> {
+        if self.reserve.without_reclaim().check(bytes, inodes).is_err() {
+            self.reserve.check(self.bytes_to_come.max(bytes), self.inodes_to_come.max(inodes))?;
+        }
+        self.bytes_to_come = self.bytes_to_come.saturating_sub(bytes);
+        self.inodes_to_come = self.inodes_to_come.saturating_sub(inodes);
+        Ok(())
     }
 
     /// Keeps only the listed directories and regular files, and returns their bytes on the disk.
     fn remove_unlisted(&mut self, listing: &Listing, cancel: &Cancel) -> Result<u64> {
         let (mut unlisted, mut disk_bytes) = (Vec::new(), 0);
+        let mut found = 0;
         self.root.walk(cancel, &mut |path, inode| {
+            found += 1;
             let metadata = &inode.metadata;
             match listing.find(path).map(|entry| &entry.kind) {
                 Some(Kind::Directory) if metadata.is_dir() => {}
@@ -116,6 +134,9 @@ impl Files {
             }
             Ok(())
         })?;
+        let kept = found - unlisted.len();
+        self.inodes_to_come = listing.entries().len().saturating_sub(kept) as u64;
+
         for (path, is_directory) in unlisted.into_iter().rev() {
             cancel.check()?;
             let flags = if is_directory { AtFlags::REMOVEDIR } else { AtFlags::empty() };
@@ -134,7 +155,7 @@ impl Files {
     fn prepare(&mut self, entry: &Entry, cancel: &Cancel) -> Result<Vec<u32>> {
         let (path, mut missing) = (&entry.path, Vec::new());
         if entry.kind == Kind::Directory && self.root.find(path)?.is_none() {
-            self.reserve.check(0, 1)?;
+            self.take_room(0, 1)?;
             rustix::fs::mkdirat(self.root.get(split(path).0)?, entry.name(), Mode::RWXU)?;
         }
         let Kind::File { size, chunks } = &entry.kind else { return Ok(missing) };
@@ -179,7 +200,7 @@ impl Files {
             Some(_) => self.unlink(path, AtFlags::empty())?,
             None => {}
         }
-        self.reserve.check(0, 1)?;
+        self.take_room(0, 1)?;
         let (parent, name) = split(path);
         let flags = OFlags::CREATE | OFlags::EXCL | OFlags::RDWR | OFlags::CLOEXEC;
         let file =
@@ -193,7 +214,11 @@ impl Files {
 
     pub(super) fn write(&mut self, chunks: &[Chunk]) -> Result<()> {
         let listing = self.listing()?;
-        self.reserve.check(chunks.iter().map(|chunk| chunk.data.len() as u64).sum(), 0)?;
+        // Reflinks need no room for the rest.
+        if self.has_reflinks && chunks.iter().any(|chunk| chunk.origin.is_some()) {
+            self.bytes_to_come = 0;
+        }
+        self.take_room(chunks.iter().map(|chunk| chunk.data.len() as u64).sum(), 0)?;
         for of_file in chunks.chunk_by(|left, right| left.id.entry == right.id.entry) {
             listing.chunk(of_file[0].id)?;
             let path = &listing.entries()[of_file[0].id.entry as usize].path;

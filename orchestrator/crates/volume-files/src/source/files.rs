@@ -7,7 +7,9 @@ use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
 use super::Live;
+use super::baseline::Baseline;
 use super::spool::Spool;
+use super::tracker::{Patch, Tracker};
 use crate::index::{self, Index, Stamp};
 use crate::limits::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX};
 use crate::root::Root;
@@ -21,16 +23,30 @@ pub(super) struct Files {
     root: Root,
     /// After the first round, only files that the sink has in full.
     index: Mutex<Index>,
+    baseline: Mutex<Baseline>,
     live: Option<Arc<Live>>,
 }
 
+/// What a pause has captured. It is completed, and dropped, after the thaw.
+pub(super) struct Capture {
+    /// Of all files, or else of the records in `patch`.
+    scan: Scan,
+    tracker: Option<Tracker>,
+    patch: Option<Patch>,
+    spool: Spool,
+}
+
 impl Files {
-    pub(super) fn new(root: Root, index: Index, live: Option<Arc<Live>>) -> Self {
-        Self { root, index: Mutex::new(index), live }
+    pub(super) fn new(root: Root, index: Index, live: Option<Arc<Live>>) -> Result<Self> {
+        Ok(Self { root, index: Mutex::new(index), baseline: Mutex::new(Baseline::new()?), live })
     }
 
     pub(super) fn scan(&self, cancel: &Cancel) -> Result<Scan> {
-        Scan::of(&self.root, &self.index.lock(), cancel)
+        Scan::of(&self.root, &self.index.lock(), cancel, &mut |_, _| {})
+    }
+
+    pub(super) fn scan_and_track(&self, cancel: &Cancel) -> Result<(Scan, Option<Tracker>)> {
+        Tracker::scan(&self.root, &self.index.lock(), cancel)
     }
 
     /// `None` if no regular file is there any more.
@@ -68,9 +84,12 @@ impl Files {
         cancel: &Cancel,
     ) -> Result<(Vec<Digest>, bool)> {
         match self.open(path)? {
+            Some(file) if is_last_round => {
+                Ok((content::hash(&file, 0, stamp.size, cancel)?, false))
+            }
             Some(file) => {
-                let is_settled = !is_last_round && index::settle(&file, stamp)?;
-                Ok((content::hash(&file, 0, stamp.size, cancel)?, is_settled))
+                let is_settled = index::settle(&file, stamp)?;
+                Ok((self.baseline.lock().hash(path, &file, stamp.size, cancel)?, is_settled))
             }
             None if is_last_round => Err(Error::other("it was removed during the copy")),
             // It counts as one hole until the next round.
@@ -81,32 +100,48 @@ impl Files {
         }
     }
 
-    /// All that happens while the pods are frozen.
-    pub(super) fn set_aside(&self, mut spool: Spool, cancel: &Cancel) -> Result<(Scan, Spool)> {
-        let scan = self.scan(cancel)?;
-        for (position, stamp) in &scan.changed {
-            cancel.check()?;
-            let path = &scan.entries[*position as usize].path;
-            let file = self.root.get(path).and_then(|inode| inode.open(OFlags::RDONLY));
-            let added = file.and_then(|file| spool.add(*position, &file, stamp.size, cancel));
-            added.map_err(|error| error.at(path).context("setting a changed file aside"))?;
-        }
-        Ok((scan, spool))
+    /// All that happens while the processes `pids` are frozen.
+    pub(super) fn capture(
+        &self,
+        mut spool: Spool,
+        mut tracker: Option<Tracker>,
+        pids: Option<&[i32]>,
+        cancel: &Cancel,
+    ) -> Result<Capture> {
+        let patch = match (&mut tracker, pids) {
+            (Some(tracker), Some(pids)) => tracker.patch(&self.root, pids, cancel)?,
+            _ => None,
+        };
+        let scan = match &patch {
+            Some(patch) => Scan::of_records(patch.records.clone(), &self.index.lock())?,
+            None => self.scan(cancel)?,
+        };
+
+        let filled = spool.fill(&self.root, &scan, &self.baseline.lock(), cancel);
+        filled.map_err(|error| error.context("setting the changes aside"))?;
+        Ok(Capture { scan, tracker, patch, spool })
     }
 
-    /// Completes the scan of a pause from the files that were set aside.
-    pub(super) fn hash_spooled(
+    /// The last listing. `None` if the pause may have missed a change.
+    pub(super) fn complete(
         &self,
-        mut scan: Scan,
-        spool: &Spool,
+        capture: Capture,
         state: State,
         cancel: &Cancel,
-    ) -> Result<Listing> {
-        for (position, stamp) in std::mem::take(&mut scan.changed) {
-            let (file, start) = spool.find(position).expect("every changed file was set aside");
-            scan.set_chunks(position, content::hash(&file, start, stamp.size, cancel)?);
+    ) -> Result<Option<(Listing, Spool)>> {
+        let Capture { mut scan, tracker, patch, spool } = capture;
+        if let Some((mut tracker, patch)) = tracker.zip(patch) {
+            if !tracker.audit(&self.root, &patch, state.time, cancel)? {
+                return Ok(None);
+            }
+            scan = Scan::of_records(tracker.apply(patch), &self.index.lock())?;
         }
-        self.finish(scan, Some(state))
+
+        for (position, _) in std::mem::take(&mut scan.changed) {
+            let chunks = spool.hash(&scan.entries[position as usize].path, cancel)?;
+            scan.set_chunks(position, chunks);
+        }
+        Ok(Some((self.finish(scan, Some(state))?, spool)))
     }
 
     fn finish(&self, scan: Scan, state: Option<State>) -> Result<Listing> {
@@ -115,6 +150,7 @@ impl Files {
             index.save(&live.index_file, &live.reserve);
         }
         *self.index.lock() = index;
+        self.baseline.lock().retain_listed(&listing);
         Ok(listing)
     }
 
@@ -133,7 +169,7 @@ impl Files {
         for of_file in ids.chunk_by(|left, right| left.entry == right.entry) {
             let position = of_file[0].entry;
             let path = &listing.entries()[position as usize].path;
-            let place = match spool.and_then(|spool| spool.find(position)) {
+            let place = match spool.and_then(|spool| spool.find(path)) {
                 None => self.open(path).map(|file| file.map(|file| (Arc::new(file), 0))),
                 spooled => Ok(spooled),
             };
@@ -143,7 +179,10 @@ impl Files {
                     place.as_ref().map_or(Ok(None), |place| read_chunk(listing, *id, place));
                 match chunk.map_err(|error| error.at(path))? {
                     Some(chunk) => chunks.push(chunk),
-                    None => self.index.lock().remove(path),
+                    None => {
+                        self.index.lock().remove(path);
+                        self.baseline.lock().mark_unsent(path, id.index);
+                    }
                 }
             }
         }

@@ -1,11 +1,21 @@
 //! A directory as a source, also while pods write to it.
 //!
-//! Early rounds read beside the pods. Then the pods are frozen, the directory is listed again, and
-//! the files that have changed are set aside. The last round reads those from there. It never needs
-//! the others, which the sink has under the same paths. So a renamed file counts as changed.
+//! Early rounds read beside the pods. Then the pods are frozen, and the chunks that have changed are
+//! set aside. The last round reads those from there. It never needs the others, which the sink has
+//! under the same paths. So a renamed file counts as changed.
+//!
+//! | module | in the pause |
+//! |---|---|
+//! | `tracker`, `fanotify`, `open_files` | finds the changed files of a large volume |
+//! | `baseline` | finds the changed chunks of a large file |
+//! | `spool` | sets them aside |
 
+mod baseline;
+mod fanotify;
 mod files;
+mod open_files;
 mod spool;
+mod tracker;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +31,7 @@ use crate::scan::Scan;
 use crate::{Chunk, ChunkId, Error, ErrorKind, Listing, Reserve, Result, Source, State, blocking};
 use files::Files;
 use spool::Spool;
+use tracker::Tracker;
 
 /// So few changed bytes are set aside at once.
 const SMALL_BYTES: u64 = 32 << 20;
@@ -28,6 +39,8 @@ const SMALL_BYTES: u64 = 32 << 20;
 const EARLY_ROUNDS_MAX: u32 = 4;
 /// How often the pods are frozen before the copy fails.
 const PAUSES_MAX: u32 = 3;
+/// A volume with fewer entries is listed whole in the pause, which takes some tens of milliseconds.
+pub(crate) const TRACKED_ENTRIES_MIN: usize = if cfg!(test) { 300 } else { 2000 };
 
 /// The pods that use a directory.
 #[async_trait]
@@ -38,6 +51,9 @@ pub trait Writers: Send + Sync {
     /// Freezes them for at most `bound`, and lets no other start. Fails with
     /// [`ErrorKind::PauseExceeded`] if they do not stop in time.
     async fn pause(&self, bound: Duration) -> Result<Box<dyn Paused>>;
+
+    /// Called when the state is captured, so that another copy may run their hooks again.
+    fn release(&self) {}
 }
 
 /// Frozen pods. Dropping it thaws them.
@@ -47,6 +63,11 @@ pub trait Paused: Send {
 
     /// Whether none has been thawed meanwhile.
     fn is_intact(&self) -> bool;
+
+    /// The ids of all frozen processes. Without them, the pause lists every file.
+    fn pids(&self) -> Option<Vec<i32>> {
+        None
+    }
 }
 
 /// How a directory is read that pods may write to.
@@ -73,6 +94,10 @@ pub struct DirectorySource {
     pauses: u32,
     /// The bytes that the previous round had to read.
     changed_bytes: u64,
+    /// The number of entries in the previous round.
+    entries: usize,
+    /// False once a [`Tracker`] has failed its audit.
+    may_track: bool,
 }
 
 impl DirectorySource {
@@ -96,8 +121,17 @@ impl DirectorySource {
         blocking(move |_| {
             let root = Root::open(&path)?;
             let index = live.as_ref().map(|live| Index::load(&live.index_file)).unwrap_or_default();
-            let files = Arc::new(Files::new(root, index, live.clone()));
-            Ok(Self { files, live, round: None, rounds: 0, pauses: 0, changed_bytes: 0 })
+            let files = Arc::new(Files::new(root, index, live.clone())?);
+            Ok(Self {
+                files,
+                live,
+                round: None,
+                rounds: 0,
+                pauses: 0,
+                changed_bytes: 0,
+                entries: 0,
+                may_track: true,
+            })
         })
         .await
     }
@@ -107,8 +141,20 @@ impl DirectorySource {
         blocking(move |cancel| files.scan(cancel)).await
     }
 
+    /// The scan that may precede a pause. It also brings the inodes into memory.
+    async fn scan_and_track(&self) -> Result<(Scan, Option<Tracker>)> {
+        // The last attempt must not depend on an audit.
+        let has_spare_pause = self.pauses + 1 < PAUSES_MAX;
+        if self.may_track && has_spare_pause && self.entries >= TRACKED_ENTRIES_MIN {
+            let files = Arc::clone(&self.files);
+            return blocking(move |cancel| files.scan_and_track(cancel)).await;
+        }
+        Ok((self.scan().await?, None))
+    }
+
     async fn read_in_place(&mut self, scan: Scan, state: Option<State>) -> Result<Listing> {
         self.changed_bytes = scan.changed_bytes;
+        self.entries = scan.entries.len();
         let files = Arc::clone(&self.files);
         blocking(move |cancel| files.hash_in_place(scan, state, cancel)).await
     }
@@ -117,22 +163,37 @@ impl DirectorySource {
         if self.rounds == 1 {
             live.writers.prepare().await?;
         }
-        // It also brings the inodes into memory, which shortens the pause.
-        let mut scan = self.scan().await?;
-        if self.is_pause_due(scan.changed_bytes) {
-            let changed = (scan.changed.len(), scan.changed_bytes);
-            drop(scan);
-            self.pauses += 1;
-            let began = Instant::now();
-            match self.pause(live).await {
-                Ok((listing, spool)) => return Ok((listing, Some(spool))),
-                Err(error) if error.kind != ErrorKind::PauseExceeded => return Err(error),
-                Err(error) if self.pauses == PAUSES_MAX => return Err(give_up(error, changed)),
-                // The pods get as long to catch up as they have lost.
-                Err(_) => tokio::time::sleep(began.elapsed().min(live.pause_max)).await,
-            }
-            scan = self.scan().await?;
+        let (scan, tracker) = self.scan_and_track().await?;
+        if !self.is_pause_due(scan.changed_bytes) {
+            // Closing a fanotify group blocks.
+            tokio::task::spawn_blocking(move || drop(tracker));
+            return Ok((self.read_in_place(scan, None).await?, None));
         }
+
+        let changed = (scan.changed.len(), scan.changed_bytes);
+        drop(scan);
+        self.pauses += 1;
+        let began = Instant::now();
+        match self.pause(live, tracker).await {
+            Ok(Some((listing, spool))) => {
+                live.writers.release();
+                return Ok((listing, Some(spool)));
+            }
+            Ok(None) => {
+                logging::info!("a volume has changed without an event; its pause is repeated");
+                self.may_track = false;
+            }
+            Err(error) if !matches!(error.kind, ErrorKind::PauseExceeded | ErrorKind::NoSpace) => {
+                return Err(error);
+            }
+            Err(error) if self.pauses == PAUSES_MAX => return Err(give_up(error, changed)),
+            Err(_) => {}
+        }
+
+        // The pods get as long to catch up as they have lost. Another round then leaves less to set
+        // aside.
+        tokio::time::sleep(began.elapsed().min(live.pause_max)).await;
+        let scan = self.scan().await?;
         Ok((self.read_in_place(scan, None).await?, None))
     }
 
@@ -147,34 +208,51 @@ impl DirectorySource {
                 || self.pauses > 0)
     }
 
-    async fn pause(&self, live: &Arc<Live>) -> Result<(Listing, Spool)> {
-        let (files, settings) = (Arc::clone(&self.files), Arc::clone(live));
-        let spool =
-            blocking(move |_| Spool::new(&settings.spool_folder, &settings.reserve)).await?;
+    /// The last round. `None` if the tracker may have missed a change.
+    async fn pause(
+        &self,
+        live: &Live,
+        tracker: Option<Tracker>,
+    ) -> Result<Option<(Listing, Spool)>> {
+        // Nothing is deleted for the first attempt: the second may need less room.
+        let reserve =
+            if self.pauses == 1 { live.reserve.without_reclaim() } else { live.reserve.clone() };
+        let folder = live.spool_folder.clone();
+        let spool = blocking(move |_| Spool::new(&folder, reserve)).await?;
+
         let paused = live.writers.pause(live.pause_max).await?;
-        let (since, time) = (paused.since(), index::now());
+        let since = paused.since();
+        let time = index::now();
+        let pids = if tracker.is_some() { paused.pids() } else { None };
         // Without pods to freeze, it only delays those that want to start.
         let bound = if since.is_some() { live.pause_max } else { PAUSE_MAX };
         let deadline = since.unwrap_or_else(Instant::now) + bound;
-        let setting_aside = blocking(move |cancel| files.set_aside(spool, cancel));
-        let done = tokio::time::timeout_at(deadline.into(), setting_aside).await;
-        let done = done.ok().filter(|_| paused.is_intact());
+        let files = Arc::clone(&self.files);
+        let capturing =
+            blocking(move |cancel| files.capture(spool, tracker, pids.as_deref(), cancel));
+        let done = tokio::time::timeout_at(deadline.into(), capturing).await;
+        let is_intact = paused.is_intact();
         drop(paused);
         let state = State { time, pause: since.map(|since| since.elapsed()).unwrap_or_default() };
-        let (scan, spool) = done.unwrap_or_else(|| {
-            let why =
-                format!("the changed files were not copied within {}", duration::format(bound));
-            Err(Error::new(ErrorKind::PauseExceeded, why))
-        })?;
+
+        let capture = match done {
+            Ok(capture) if is_intact => capture?,
+            _ => {
+                let why =
+                    format!("the changed files were not copied within {}", duration::format(bound));
+                return Err(Error::new(ErrorKind::PauseExceeded, why));
+            }
+        };
         let files = Arc::clone(&self.files);
-        blocking(move |cancel| Ok((files.hash_spooled(scan, &spool, state, cancel)?, spool))).await
+        blocking(move |cancel| files.complete(capture, state, cancel)).await
     }
 }
 
 fn give_up(last: Error, (files, bytes): (usize, u64)) -> Error {
+    let remedy = if last.kind == ErrorKind::NoSpace { "Make room" } else { "Allow a longer pause" };
     let why = format!(
         "the volume's pods were paused {PAUSES_MAX} times in vain: {last}. {files} files of {} keep \
-         changing. Allow a longer pause, stop the pods for the copy, or keep the node's data \
+         changing. {remedy}, stop the pods for the copy, or keep the node's data \
          directory on a file system with reflinks (XFS, Btrfs)",
         size::binary(bytes)
     );

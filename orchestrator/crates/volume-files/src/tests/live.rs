@@ -1,6 +1,8 @@
 //! Copies of directories that are written to meanwhile. A semaphore stands in for the freezer.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+mod pause;
+
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering::SeqCst};
 use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -16,13 +18,24 @@ struct Pod {
     /// So many pauses are over before they begin.
     late_pauses: u32,
     hook: Mutex<Option<Step>>,
+    /// Runs after the scan that precedes the pause.
+    before_freeze: Mutex<Option<Step>>,
     after_thaw: Mutex<Option<Step>>,
+    pids: Option<Vec<i32>>,
 }
 
 impl Default for Pod {
     fn default() -> Self {
-        let (pauses, hook, after_thaw) = Default::default();
-        Self { running: Arc::new(Semaphore::new(1)), pauses, late_pauses: 0, hook, after_thaw }
+        let (pauses, hook, before_freeze, after_thaw) = Default::default();
+        Self {
+            running: Arc::new(Semaphore::new(1)),
+            pauses,
+            late_pauses: 0,
+            hook,
+            before_freeze,
+            after_thaw,
+            pids: Some(Vec::new()),
+        }
     }
 }
 
@@ -31,6 +44,7 @@ struct Frozen {
     is_late: bool,
     since: Instant,
     after_thaw: Option<Step>,
+    pids: Option<Vec<i32>>,
 }
 
 #[async_trait]
@@ -42,9 +56,16 @@ impl Writers for Arc<Pod> {
 
     async fn pause(&self, _: Duration) -> Result<Box<dyn Paused>> {
         let _permit = Arc::clone(&self.running).acquire_owned().await.map_err(Error::other)?;
+        self.before_freeze.lock().take().into_iter().for_each(|step| step());
         let is_late = self.pauses.fetch_add(1, SeqCst) < self.late_pauses;
         let after_thaw = self.after_thaw.lock().take();
-        Ok(Box::new(Frozen { _permit, is_late, since: Instant::now(), after_thaw }))
+        Ok(Box::new(Frozen {
+            _permit,
+            is_late,
+            since: Instant::now(),
+            after_thaw,
+            pids: self.pids.clone(),
+        }))
     }
 }
 
@@ -55,6 +76,10 @@ impl Paused for Frozen {
 
     fn is_intact(&self) -> bool {
         !self.is_late
+    }
+
+    fn pids(&self) -> Option<Vec<i32>> {
+        self.pids.clone()
     }
 }
 
@@ -182,19 +207,24 @@ async fn what_a_pod_does_after_the_pause_does_not_reach_the_copy() -> Outcome {
     Ok(())
 }
 
-#[tokio::test]
+/// Maps the first byte of a file, and closes its descriptor.
 #[expect(unsafe_code, reason = "only a mapping writes without a system call")]
-async fn a_write_to_a_mapped_page_that_was_dirty_before_is_seen() -> Outcome {
+fn map_first_byte(path: PathBuf) -> Outcome<&'static AtomicU8> {
     use nix::sys::mman::{MapFlags, ProtFlags, mmap};
+    let file = File::options().read(true).write(true).open(path)?;
+    let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
+    // SAFETY: the file is not empty, and the mapping is never removed.
+    unsafe {
+        let page = mmap(None, 4096.try_into()?, access, MapFlags::MAP_SHARED, &file, 0)?;
+        Ok(AtomicU8::from_ptr(page.as_ptr().cast()))
+    }
+}
+
+#[tokio::test]
+async fn a_write_to_a_mapped_page_that_was_dirty_before_is_seen() -> Outcome {
     let place = Arc::new(Place::new()?);
     fs::write(place.at("from/mapped"), pattern(4096))?;
-    let file = File::options().read(true).write(true).open(place.at("from/mapped"))?;
-    let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-    // SAFETY: the file has this length, and the mapping is never removed.
-    let byte = unsafe {
-        let page = mmap(None, 4096.try_into()?, access, MapFlags::MAP_SHARED, &file, 0)?;
-        std::sync::atomic::AtomicU8::from_ptr(page.as_ptr().cast())
-    };
+    let byte = map_first_byte(place.at("from/mapped"))?;
     byte.store(b'1', SeqCst);
     // Only another file is waited for: settling this one would write its page back.
     fs::write(place.at("from/later"), "")?;

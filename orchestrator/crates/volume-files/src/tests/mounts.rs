@@ -4,10 +4,10 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::*;
 
-struct Tmpfs(PathBuf);
+pub(super) struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    fn at(path: PathBuf, options: &str) -> Outcome<Self> {
+    pub(super) fn at(path: PathBuf, options: &str) -> Outcome<Self> {
         mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), Some(options))?;
         Ok(Self(path))
     }
