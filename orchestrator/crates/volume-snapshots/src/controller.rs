@@ -142,7 +142,7 @@ impl SnapshotController {
         }
         let outcome = Outcome { job: job.clone(), result };
         let actions = self.plan(item, Some(&outcome), api).await;
-        Ok(execute(actions, api).await?.sooner(next))
+        Ok(execute(actions, &self.nodes, api).await?.sooner(next))
     }
 
     /// Returns the time at which the copied state existed.
@@ -174,11 +174,11 @@ impl Controller<Api> for SnapshotController {
         if let [Action::Copy(job)] = &actions[..] {
             return Box::pin(self.fill(item, job, api)).await;
         }
-        Box::pin(execute(actions, api)).await
+        Box::pin(execute(actions, &self.nodes, api)).await
     }
 }
 
-async fn execute(actions: Vec<Action>, api: &Api) -> Result<Next, Error> {
+async fn execute(actions: Vec<Action>, nodes: &Nodes, api: &Api) -> Result<Next, Error> {
     let mut next = Next::Await;
     for action in actions {
         match action {
@@ -193,6 +193,11 @@ async fn execute(actions: Vec<Action>, api: &Api) -> Result<Next, Error> {
                 api.report(&object, severity, reason, message);
             }
             Action::Recheck => next = next.sooner(Next::After(RECHECK)),
+            Action::Require(directory) => {
+                if !matches!(nodes.exists(&directory.node, &directory.name).await, Ok(true)) {
+                    return Ok(next.sooner(Next::After(RECHECK)));
+                }
+            }
             Action::Copy(_) => next = Next::After(Duration::ZERO),
         }
     }

@@ -84,6 +84,11 @@ impl Snapshot {
         self.status["boundVolumeSnapshotContentName"].is_string()
     }
 
+    /// Whether its copy was completed. Its node may have left since.
+    pub(crate) fn was_taken(&self) -> bool {
+        self.is_ready() || self.status["creationTime"].is_string()
+    }
+
     pub(crate) fn is_ready(&self) -> bool {
         self.status["readyToUse"] == true
     }

@@ -27,6 +27,8 @@ pub(crate) enum Action {
     Event(ObjectRef, Severity, &'static str, String),
     /// Asks for another plan after some time.
     Recheck,
+    /// Ends the plan like [`Self::Recheck`], unless the node answers that it has the directory.
+    Require(Directory),
     /// Stands alone in its plan. Its outcome is an input of the next.
     Copy(Job),
 }

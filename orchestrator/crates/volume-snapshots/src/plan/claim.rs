@@ -184,7 +184,7 @@ pub(super) fn release(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Vec<A
     let snapshots = cluster.snapshots_of(&key);
     let clones = cluster.dependents(&Source::Claim(key), meta);
     let needs = [
-        (CLAIM_AS_SOURCE, snapshots.iter().any(|it| !it.is_ready() && !it.meta.is_deleting())),
+        (CLAIM_AS_SOURCE, snapshots.iter().any(|it| !it.was_taken() && !it.meta.is_deleting())),
         (CLONING, clones.iter().any(|clone| clone.selected_node().is_some())),
     ];
     let unneeded = needs.iter().filter(|(name, is_needed)| !is_needed && meta.has_finalizer(name));

@@ -1,12 +1,12 @@
-//! A VolumeSnapshotContent: the status of a pre-provisioned one, and the end of each.
+//! A VolumeSnapshotContent: whether its files can be used, and its end.
 
 use jiff::Timestamp;
-use serde_json::json;
 
 use super::action::report;
 use super::{Action, Cluster, Edit};
 use crate::directory::{Directory, Owner};
 use crate::objects::{CONTENT_BOUND, Content};
+use api::Key;
 use controller_runtime::view::ObjectRef;
 
 pub(super) fn plan(cluster: &Cluster, content: &Content, now: Timestamp) -> Vec<Action> {
@@ -23,23 +23,41 @@ pub(super) fn plan(cluster: &Cluster, content: &Content, now: Timestamp) -> Vec<
     if !meta.has_finalizer(CONTENT_BOUND) {
         return vec![Action::update(content, Edit::AddFinalizer(CONTENT_BOUND))];
     }
-    if content.volume().is_some() {
-        // A user can remove the finalizers of a snapshot, and must not leave its files behind so.
-        let is_orphan = !has_snapshot && content.deletes_files();
-        return Vec::from_iter(is_orphan.then(|| Action::Delete(ObjectRef::to(content))));
+    // A user can remove the finalizers of a snapshot, and must not leave its files behind so.
+    if content.volume().is_some() && !has_snapshot && content.deletes_files() {
+        return vec![Action::Delete(ObjectRef::to(content))];
     }
-    let handle = content.handle().unwrap_or_default();
-    match Directory::of_handle(handle) {
-        Ok(_) if content.status["readyToUse"] == true => Vec::new(),
-        Ok(_) => {
-            let status = json!({"snapshotHandle": handle, "readyToUse": true});
-            vec![Action::update(content, Edit::Status(status))]
-        }
-        Err(why) => {
-            let message = format!("Failed to check and update snapshot content: {why}");
-            report(content, &content.status, ("SnapshotContentCheckandUpdateFailed", message), now)
-        }
+    match content.handle() {
+        // Its directory is still being filled.
+        None if content.volume().is_some() => Vec::new(),
+        handle => readiness(cluster, content, handle.unwrap_or_default(), now),
     }
+}
+
+/// A complete snapshot is ready while its node is in the cluster.
+fn readiness(cluster: &Cluster, content: &Content, handle: &str, now: Timestamp) -> Vec<Action> {
+    let fail = |why: String| {
+        let message = format!("Failed to check and update snapshot content: {why}");
+        report(content, &content.status, ("SnapshotContentCheckandUpdateFailed", message), now)
+    };
+    let directory = match Directory::of_handle(handle) {
+        Ok(directory) => directory,
+        Err(why) => return fail(why),
+    };
+    if cluster.caches.nodes.get(&Key::cluster(&directory.node)).is_none() {
+        return fail(format!("its files have left the cluster with node {}", directory.node));
+    }
+    if content.status["readyToUse"] == true {
+        return Vec::new();
+    }
+
+    let mut status = content.status.as_object().cloned().unwrap_or_default();
+    let was_lost = status.remove("error").is_some();
+    status.insert("snapshotHandle".to_owned(), handle.into());
+    status.insert("readyToUse".to_owned(), true.into());
+    // The machine that has joined under the node's name may have another disk.
+    let check = was_lost.then_some(Action::Require(directory));
+    check.into_iter().chain([Action::update(content, Edit::Status(status.into()))]).collect()
 }
 
 fn reclaim(cluster: &Cluster, content: &Content) -> Vec<Action> {

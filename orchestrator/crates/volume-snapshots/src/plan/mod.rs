@@ -54,6 +54,7 @@ pub(crate) struct Cluster {
     snapshots_by_claim: KeyIndex<Key>,
     snapshots_by_content: KeyIndex<Key>,
     contents_by_handle: KeyIndex<String>,
+    contents_by_node: KeyIndex<String>,
     unbound_claims_by_source: KeyIndex<Source>,
     nodes_by_unfinished: KeyIndex<Owner>,
 }
@@ -64,6 +65,9 @@ impl Cluster {
             snapshots_by_claim: KeyIndex::of(&caches.snapshots, Snapshot::claim),
             snapshots_by_content: KeyIndex::of(&caches.snapshots, |it| Some(it.content())),
             contents_by_handle: KeyIndex::of(&caches.contents, |it| it.handle().map(str::to_owned)),
+            contents_by_node: KeyIndex::of(&caches.contents, |it| {
+                Some(Directory::of_handle(it.handle()?).ok()?.node)
+            }),
             unbound_claims_by_source: KeyIndex::of(&caches.claims, Source::of_unbound),
             nodes_by_unfinished: KeyIndex::of(&caches.nodes, Owner::all_on),
             caches,
@@ -120,6 +124,12 @@ impl Cluster {
             let [old, new] = [change.old, change.new].map(|it| it.map(|it| Owner::all_on(it)));
             let owners = change.sides().filter(|_| old != new).flat_map(|it| Owner::all_on(it));
             owners.flat_map(Self::concerned_by_owner).collect()
+        });
+        self.follow(&caches.nodes, add, |this, change| match (change.old, change.new) {
+            (Some(node), None) | (None, Some(node)) => {
+                this.contents_by_node.get(&node.meta.name).into_iter().map(Item::Content).collect()
+            }
+            _ => Vec::new(),
         });
         self.follow(&caches.classes, add, |this, _| this.items());
         self.follow(&caches.storage_classes, add, |this, _| this.items());

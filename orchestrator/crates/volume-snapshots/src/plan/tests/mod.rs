@@ -384,3 +384,23 @@ fn errors_of_upstreams_controller_start_no_fight() {
     world.wait();
     assert!(error(&world, "a/typo").contains("not found"));
 }
+
+#[test]
+fn a_snapshot_is_ready_only_while_the_cluster_has_its_disk() {
+    let mut world = with_snapshot();
+    let status = |world: &World| world.get(SNAPSHOT, "a/daily")["status"].clone();
+    let ready = status(&world);
+    world.delete(NODE, "n1");
+    world.settle();
+    assert_eq!(status(&world)["readyToUse"], false);
+    assert!(error(&world, "a/daily").ends_with("left the cluster with node n1"));
+
+    let files = world.disks.remove(HANDLE).expect("was copied");
+    world.create(NODE, "n1", json!({}));
+    world.settle();
+    assert_eq!(status(&world)["readyToUse"], false, "another machine has the name");
+
+    world.disks.insert(HANDLE.into(), files);
+    world.wait();
+    assert_eq!(status(&world), ready);
+}

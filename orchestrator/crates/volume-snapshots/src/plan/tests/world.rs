@@ -199,6 +199,11 @@ impl World {
                 Action::Delete(object) => self.delete(&object.kind.kind, &name(&object)),
                 Action::Event(_, _, reason, text) => self.events.push(format!("{reason}: {text}")),
                 Action::Recheck => drop(self.rechecks.insert(item.clone())),
+                Action::Require(directory) if self.disks.contains_key(&directory.handle()) => {}
+                Action::Require(_) => {
+                    self.rechecks.insert(item.clone());
+                    break;
+                }
                 Action::Copy(job) => {
                     let result = self.copy(&job)?;
                     self.step()?;
