@@ -1,7 +1,7 @@
 //! One namespace through its life: `diff` before it exists, `why` for its crashing pod, its `history`,
 //! and `rewind` after mistakes, after the loss of its claims, and after its deletion.
 
-use std::process::Output;
+use std::process::{Command, Output};
 
 use serde_json::Value;
 use tests::cluster::Cluster;
@@ -98,8 +98,11 @@ fn a_namespace_goes_back_and_loses_no_data() {
     nothing_is_written_unasked_or_without_the_right(&cluster, &then);
     the_mistakes_are_undone(&cluster, &then);
     let with_two_claims = a_team_gets_its_claims_back(&cluster);
+    a_retained_volume_returns_to_its_claim(&cluster);
+    push_image(&cluster);
     let (spare, then) = delete_the_second_claim(&cluster);
 
+    let namespace_uid = cluster.kubectl("get namespace shop -o jsonpath={.metadata.uid}");
     cluster.kubectl("delete namespace shop");
     wait_for_bin(&cluster, 2);
     ours(&cluster, &format!("rewind -n shop --to {then} -y"), 0);
@@ -108,6 +111,9 @@ fn a_namespace_goes_back_and_loses_no_data() {
     assert_eq!(cluster.json("-n shop cart/cart")["size"], 1);
     assert_eq!(cluster.json("-n shop secret/key")["data"]["p"], "aHVudGVyMg==");
     a_later_namespace_gets_no_files_by_itself(&cluster, &spare);
+    assert_has(&ours(&cluster, "image pushed ls -n shop", 0), &["site"]);
+    let earlier_images = format!("get --raw /v2/_images/shop/{namespace_uid} --as bob");
+    assert_has(&ours(&cluster, &earlier_images, 1), &["cannot list"]);
 
     std::fs::remove_dir_all(cluster.data_dir().join("storage/.bin")).expect("is there");
     wait_for_bin(&cluster, 0);
@@ -143,6 +149,41 @@ fn a_team_gets_its_claims_back(cluster: &Cluster) -> String {
     cluster.kubectl(wait);
     wait_for_row(cluster);
     now(cluster)
+}
+
+/// A team's rewind makes the claim wait for the volume, and an administrator's binds it.
+fn a_retained_volume_returns_to_its_claim(cluster: &Cluster) {
+    let node = cluster.kubectl("get nodes -o jsonpath={.items[0].metadata.name}");
+    let metadata =
+        format!("name: kept, annotations: {{volume.kubernetes.io/selected-node: {node}}}");
+    cluster.apply(&CLAIM.replace("name: data", &metadata));
+    let bound_volume = || {
+        cluster.kubectl("-n shop wait pvc/kept --for=jsonpath={.status.phase}=Bound --timeout=60s");
+        cluster.kubectl("-n shop get pvc/kept -o jsonpath={.spec.volumeName}")
+    };
+    let volume = bound_volume();
+    let retain = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;
+    cluster.kubectl(&format!("patch pv {volume} -p {retain}"));
+    let rewind = format!("rewind -n shop --to {} -y", now(cluster));
+    cluster.kubectl("-n shop delete pvc/kept");
+
+    assert_has(&ours(cluster, &format!("{rewind} --as bob"), 1), &["until an administrator"]);
+    assert_eq!(cluster.json("-n shop pvc/kept")["status"]["phase"], "Pending");
+    assert_has(&ours(cluster, &rewind, 0), &["with its retained volume"]);
+    assert_eq!(bound_volume(), volume);
+    assert_has(&ours(cluster, &rewind, 0), &["Nothing in shop differs"]);
+}
+
+/// Pushes `site:v1`, from an archive as `docker save` writes it.
+fn push_image(cluster: &Cluster) {
+    let pack = r#"
+        tar -cf layer.tar shop.yaml
+        rootfs='{"type":"layers","diff_ids":["sha256:'$(sha256sum layer.tar | cut -c-64)'"]}'
+        echo '{"architecture":"amd64","os":"linux","rootfs":'"$rootfs}" >config.json
+        echo '[{"Config":"config.json","RepoTags":["site:v1"],"Layers":["layer.tar"]}]' >manifest.json
+        tar -cf site.tar manifest.json config.json layer.tar"#;
+    tests::world::run(Command::new("sh").args(["-ec", pack]).current_dir(cluster.dir()));
+    ours(cluster, "image push site:v1 --from site.tar -n shop", 0);
 }
 
 /// Returns its uid, and a time after its deletion.

@@ -1,19 +1,22 @@
 //! `/orchestrator/v1/bin/namespaces/NS/persistentvolumeclaims`: the deleted claims whose files are in
 //! a node's bin ([`controller_runtime::local_path::bin`]), for users who may list claims and not Nodes.
+//! Beside them are the volumes that outlast their claims, by the reclaim policy `Retain`.
 //!
 //! As with history, a right in one namespace does not reach into an earlier one of the same name.
 
 use http::{Response, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::dispatch::{AuthorizedRequest, Server};
 use super::history::is_allowed_everywhere;
 use super::respond::{self, Body, Encoding};
-use api::kinds::{NAMESPACE, NODE};
+use api::kinds::{NAMESPACE, NODE, PERSISTENT_VOLUME};
 use api::{Key, Object, Status};
 use controller_runtime::local_path::bin::{CLAIM_PREFIX, DeletedClaim};
 use controller_runtime::local_path::{ORDER_PREFIX, Order};
 use registry::ListOptions;
+
+const CREATED: &str = "/metadata/creationTimestamp";
 
 pub(super) async fn handle(
     server: &Server,
@@ -39,7 +42,36 @@ pub(super) async fn handle(
             }
         }
     }
-    Ok(respond::value(StatusCode::OK, &json!({"items": items}), Encoding::JSON))
+
+    let retained = match &namespace {
+        _ if sees_earlier => retained(server, name, None).await?,
+        Some(namespace) => retained(server, name, namespace.text(CREATED)).await?,
+        None => Vec::new(),
+    };
+    let answer = json!({"items": items, "retained": retained});
+    Ok(respond::value(StatusCode::OK, &answer, Encoding::JSON))
+}
+
+/// The retained volumes of a namespace's claims, except those that were created before `since`.
+/// Bound ones are among them, since the phase lags behind the deletion of a claim.
+async fn retained(
+    server: &Server,
+    namespace: &str,
+    since: Option<&str>,
+) -> Result<Vec<Value>, Status> {
+    let mut volumes =
+        server.registry.listing(&PERSISTENT_VOLUME, None, &ListOptions::default()).await?;
+    let mut found = Vec::new();
+    while let Some(volume) = volumes.next().await? {
+        if volume.text("/spec/claimRef/namespace") == Some(namespace)
+            && volume.text("/spec/persistentVolumeReclaimPolicy") == Some("Retain")
+            && volume.text(CREATED) >= since
+            && !volume.is_deleting()
+        {
+            found.push(json!({"volume": volume.name(), "claimRef": volume.get("/spec/claimRef")}));
+        }
+    }
+    Ok(found)
 }
 
 /// Each with whether the node has yet to put it there.

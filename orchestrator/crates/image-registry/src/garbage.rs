@@ -20,6 +20,8 @@ const FILE_GRACE: Duration = Duration::from_hours(24);
 pub(crate) struct Garbage {
     /// The records that no tag leads to, by the prefix of their repository.
     unreachable: BTreeMap<String, BTreeMap<Name, Mark>>,
+    /// For the prefix of each deleted namespace, a revision at which it was gone.
+    orphaned: BTreeMap<String, i64>,
     /// The files on the disk.
     files: BTreeMap<Digest, File>,
 }
@@ -83,9 +85,15 @@ impl Garbage {
         (now >= mark.since + RECORD_GRACE / 2).then_some(mark.revision)
     }
 
-    /// Forgets the repositories that are gone.
+    /// Notes that a namespace is gone at `revision`. Returns the first revision that was so noted.
+    pub(crate) fn mark_orphaned(&mut self, prefix: &str, revision: i64) -> i64 {
+        *self.orphaned.entry(prefix.to_owned()).or_insert(revision)
+    }
+
+    /// Forgets the repositories and namespaces whose prefixes have no records any more.
     pub(crate) fn retain(&mut self, exists: &dyn Fn(&str) -> bool) {
         self.unreachable.retain(|repository, _| exists(repository));
+        self.orphaned.retain(|namespace, _| exists(namespace));
     }
 
     /// Notes content that a push has brought. It may never get a record, or lose it between two passes.

@@ -16,7 +16,7 @@
 //! Reading order: `route`, `digest`, `manifest` and `contents` are *pure*. `access` decides who may
 //! do what; `uploads`, `blobs`, `manifests` and `lists` answer requests; `replicas` copies content
 //! between masters; `maintenance` catches up and collects `garbage`. `shared_layers` passes layers
-//! of other registries from node to node.
+//! of other registries from node to node. `orphans` keeps the images of a deleted namespace for a rewind.
 
 mod route;
 mod digest;
@@ -34,6 +34,7 @@ mod lists;
 mod replicas;
 mod garbage;
 mod maintenance;
+mod orphans;
 mod pending_pods;
 mod shared_layers;
 #[cfg(test)]
@@ -190,6 +191,12 @@ impl ImageRegistry {
                 self.handle_repository(&mut call, &repository, target).await?
             }
             (Route::Images(namespace), &Method::GET) => self.list_images(&call, &namespace).await?,
+            (Route::EarlierImages(namespace, uid), &Method::GET) => {
+                self.list_orphans(&call, &namespace, &uid).await?
+            }
+            (Route::EarlierImages(namespace, uid), &Method::POST) => {
+                self.adopt_orphans(&call, &namespace, &uid).await?
+            }
             (Route::Masters(target), _) => self.handle_master(&mut call, target).await?,
             (Route::SharedLayer(name), &Method::GET) => self.share_layer(&call, &name).await?,
             _ => return Err(Error::no_such_method()),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::contents::Name;
 use crate::digest::{Blob, Digest};
 use crate::manifest::{Manifest, OCI_INDEX};
-use crate::records::Repository;
+use crate::records::{Repository, Snapshot};
 use crate::respond::{Body, Error, Reply};
 use crate::{Call, ImageRegistry};
 
@@ -96,19 +96,25 @@ impl ImageRegistry {
             Error::not_found("NAME_UNKNOWN", format!("there is no namespace {namespace:.64}"))
         })?;
         let snapshot = self.snapshot(&namespace.prefix).await?;
-        let mut images = Vec::new();
-        for (name, contents) in &snapshot.repositories {
-            for (tag, digest) in contents.images() {
-                let size = |name: &Name| contents.blob(name).map_or(0, |blob| blob.size);
-                let size: u64 = contents.reachable(vec![digest.clone()]).iter().map(size).sum();
-                images.push(json!({"name": name, "tag": tag, "digest": digest, "size": size}));
-            }
-        }
+        let images = images_in(&snapshot);
         let bytes: u64 = snapshot.content().values().sum();
         let list =
             json!({"images": images, "bytes": bytes, "bytesMax": namespace.bytes_max().ok()});
         Ok(Reply::new(StatusCode::OK).json("application/json", &list))
     }
+}
+
+/// The items of a list of images.
+pub(crate) fn images_in(snapshot: &Snapshot) -> Vec<Value> {
+    let mut images = Vec::new();
+    for (name, contents) in &snapshot.repositories {
+        for (tag, digest) in contents.images() {
+            let size = |name: &Name| contents.blob(name).map_or(0, |blob| blob.size);
+            let size: u64 = contents.reachable(vec![digest.clone()]).iter().map(size).sum();
+            images.push(json!({"name": name, "tag": tag, "digest": digest, "size": size}));
+        }
+    }
+    images
 }
 
 fn next_page(reply: Reply, path: &str) -> Reply {

@@ -138,7 +138,8 @@ impl ImageRegistry {
 
     /// Collects the garbage of one namespace after the other. Returns the content of all records.
     async fn read_and_collect(&self) -> Result<BTreeMap<Digest, u64>, Error> {
-        let (mut content, mut repositories) = (BTreeMap::new(), BTreeSet::new());
+        let mut content = BTreeMap::new();
+        let mut prefixes = BTreeSet::new();
         let all = Range { limit: 1, keys_only: true, ..Range::prefix(key::IMAGE_RECORDS) };
         let mut from = all.key.clone();
         loop {
@@ -154,12 +155,13 @@ impl ImageRegistry {
             content.extend(snapshot.content());
             match self.namespace(name).await?.filter(|namespace| namespace.prefix == prefix) {
                 Some(namespace) => self.collect(&namespace, &snapshot).await?,
-                None => while self.remove_orphans(prefix).await? {},
+                None => self.collect_orphans(prefix).await?,
             }
             let names = snapshot.repositories.keys();
-            repositories.extend(names.map(|name| key::image_repository(prefix, name)));
+            prefixes.insert(prefix.to_owned());
+            prefixes.extend(names.map(|name| key::image_repository(prefix, name)));
         }
-        self.garbage.lock().retain(&|repository| repositories.contains(repository));
+        self.garbage.lock().retain(&|prefix| prefixes.contains(prefix));
         Ok(content)
     }
 

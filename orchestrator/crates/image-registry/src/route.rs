@@ -17,6 +17,8 @@ pub(crate) enum Route {
     Repository(RepositoryPath, Target),
     /// `_images/NAMESPACE`
     Images(String),
+    /// `_images/NAMESPACE/UID`
+    EarlierImages(String, String),
     Masters(MasterTarget),
     /// `_layers/NAME`
     SharedLayer(String),
@@ -67,6 +69,12 @@ pub(crate) fn parse(path: &str) -> Result<Route, Error> {
     let (name, target) = match parts[..] {
         [""] => return Ok(Route::Ping),
         ["_images", namespace] => return Ok(Route::Images(namespace.to_owned())),
+        ["_images", namespace, uid] => {
+            return Ok(Route::EarlierImages(
+                namespace.into(),
+                identifier(uid).ok_or_else(unknown)?,
+            ));
+        }
         ["_layers", name] => return Ok(Route::SharedLayer(identifier(name).ok_or_else(unknown)?)),
         ["_masters", "blobs"] => return Ok(Route::Masters(MasterTarget::Blobs)),
         ["_masters", "blobs", digest] => {

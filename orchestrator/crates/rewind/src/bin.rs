@@ -7,8 +7,9 @@ use object_model::storage::{BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE};
 use serde_json::{Value, json};
 use user_client::{Client, Error, JSON};
 
-use crate::past::Versions;
+use crate::past::{Data, Versions};
 use crate::plan::OWNERS;
+use crate::retained::Retained;
 use crate::text;
 
 const SIZE: &str = "/spec/resources/requests/storage";
@@ -16,7 +17,7 @@ const SIZE: &str = "/spec/resources/requests/storage";
 /// The server's item about the files of one claim.
 pub(crate) struct Files(pub(crate) Value);
 
-/// Gives each claim its files, if a bin has them.
+/// Gives each claim its files, if a bin or a retained volume has them.
 pub(crate) async fn find(
     client: &Client,
     namespace: &str,
@@ -34,8 +35,10 @@ pub(crate) async fn find(
     for versions in objects.iter_mut().filter(|versions| versions.is_deleted_claim()) {
         let uid = versions.past.as_ref().map(Object::uid);
         let mut items = bins["items"].as_array().into_iter().flatten();
-        versions.files =
-            items.find(|item| item["claim"]["uid"].as_str() == uid).cloned().map(Files);
+        versions.data = match items.find(|item| item["claim"]["uid"].as_str() == uid) {
+            Some(item) => Some(Data::Bin(Files(item.clone()))),
+            None => Retained::find(versions, &bins["retained"]).map(Data::Retained),
+        };
     }
     Ok(())
 }
@@ -56,13 +59,7 @@ impl Files {
 
     /// Turns the claim as it was into one that asks for these files, and stays Pending without them.
     pub(crate) fn request_in(&self, claim: &mut Object) {
-        // Its owner is created after it, or a StatefulSet would make an empty one first.
-        for pointer in ["/spec/volumeName", "/spec/dataSource", OWNERS] {
-            claim.remove(pointer);
-        }
-        for key in [BIND_COMPLETED, BOUND_BY_CONTROLLER] {
-            claim.remove(&format!("/metadata/annotations/{}", escape(key)));
-        }
+        unbind(claim);
         claim.set_annotation(SELECTED_NODE, self.node());
         let uid = &self.0["claim"]["uid"];
         let source = json!({"apiGroup": "orchestrator.local", "kind": "DeletedClaim", "name": uid});
@@ -79,5 +76,16 @@ impl Files {
         claim["namespaceUid"] = namespace_uid.clone();
         let key = format!("bin.orchestrator.local/{}", text(&claim["uid"]));
         json!({"metadata": {"annotations": {key: claim.to_string()}}})
+    }
+}
+
+/// Removes all that ties an earlier claim to its volume, its source and its owner.
+pub(crate) fn unbind(claim: &mut Object) {
+    // Its owner is created after it, or a StatefulSet would make an empty one first.
+    for pointer in ["/spec/volumeName", "/spec/dataSource", "/spec/dataSourceRef", OWNERS] {
+        claim.remove(pointer);
+    }
+    for key in [BIND_COMPLETED, BOUND_BY_CONTROLLER, SELECTED_NODE] {
+        claim.remove(&format!("/metadata/annotations/{}", escape(key)));
     }
 }

@@ -2,11 +2,13 @@
 //!
 //! `past` reads the server's history and the live objects, `plan` compares them, and `write` makes
 //! the requests, first as a dry run. The user's own rights and every admission rule apply to them.
-//! `bin` finds the files of deleted claims.
+//! `bin` and `retained` find the files of deleted claims, and `images` those pushed to a deleted namespace.
 
 mod bin;
+mod images;
 mod past;
 mod plan;
+mod retained;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -40,22 +42,38 @@ pub async fn read(client: &Client, name: &str, at: Timestamp) -> Result<Contents
         "the namespace {name} had no objects at {at:.0} that you may read"
     );
     bin::find(client, name, &mut contents.objects).await?;
+
     let resource = discovery.find("namespaces")?.clone();
     let path = resource.path(None, Some(name));
-    match client.get(&path, JSON).await {
-        Ok(live) => ensure!(
-            live["metadata"]["deletionTimestamp"].is_null(),
-            "the namespace {name} is being deleted: rewind it when it is gone"
-        ),
-        Err(error) if error.code() == Some(404) => {
-            let past =
-                Object::from_value(client.get(&pages::path_at(&path, Some(at)), JSON).await?);
-            let (namespace, name) = (String::new(), name.to_owned());
-            let (live, files) = (None, None);
-            contents.objects.push(Versions { resource, namespace, name, past, live, files });
-        }
-        Err(error) if error.code() == Some(403) => {}
-        Err(error) => return Err(error.into()),
+    let live = match client.get(&path, JSON).await {
+        Err(error) if error.code() == Some(403) => return Ok(contents),
+        Err(error) if error.code() == Some(404) => None,
+        live => Object::from_value(live?),
+    };
+    ensure!(
+        !live.as_ref().is_some_and(Object::is_deleting),
+        "the namespace {name} is being deleted: rewind it when it is gone"
+    );
+    let past = match client.get(&pages::path_at(&path, Some(at)), JSON).await {
+        Err(error) if live.is_some() && matches!(error.code(), Some(403 | 404)) => None,
+        past => Object::from_value(past?),
+    };
+
+    if let Some(past) = &past
+        && live.as_ref().is_none_or(|live| live.uid() != past.uid())
+    {
+        images::find(client, name, past.uid(), &mut contents).await?;
+    }
+    if live.is_none() {
+        let name = name.to_owned();
+        contents.objects.push(Versions {
+            resource,
+            namespace: String::new(),
+            name,
+            past,
+            live,
+            data: None,
+        });
     }
     Ok(contents)
 }

@@ -10,6 +10,8 @@ use serde_json::Value;
 use user_client::{Client, Discovery, Error, JSON, Resource, pages};
 
 use crate::bin::Files;
+use crate::images::Images;
+use crate::retained::Retained;
 use crate::text;
 
 /// Below this path a server has the changes of each object.
@@ -37,8 +39,14 @@ pub struct Versions {
     pub(crate) name: String,
     pub past: Option<Object>,
     pub live: Option<Object>,
-    /// Those of the earlier claim, if it is deleted and a bin has them.
-    pub(crate) files: Option<Files>,
+    pub(crate) data: Option<Data>,
+}
+
+/// Data outside the store, which comes back with a deleted object.
+pub(crate) enum Data {
+    Bin(Files),
+    Retained(Retained),
+    Images(Images),
 }
 
 /// The objects of one namespace.
@@ -127,7 +135,7 @@ impl Contents {
                     name,
                     past,
                     live,
-                    files: None,
+                    data: None,
                 });
             }
         }

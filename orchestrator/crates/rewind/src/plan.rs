@@ -11,7 +11,9 @@ use object_model::object::escape;
 use serde_json::Value;
 use user_client::{LAST_APPLIED, mask_secret, to_yaml};
 
-use crate::past::Versions;
+use crate::images::{GONE, Images};
+use crate::past::{Data, Versions};
+use crate::retained::VOLUME_NAME;
 use crate::text;
 
 /// The groups of the built-in kinds that have namespaces. Any other kind is a custom resource.
@@ -92,11 +94,13 @@ pub(crate) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
     let mut steps = Vec::from_iter(objects.iter().filter_map(|it| surroundings.step(it)));
     let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
     steps.sort_by_cached_key(|step| {
-        let owned = step.versions.past.as_ref().filter(|_| step.versions.files.is_none());
-        let owners = owned.map_or(0, |it| ancestors(&past, [it]).len());
-        let rank = object_files::rank(&step.versions.resource.kind);
-        // A claim precedes whatever might create an empty one in its place.
-        let rank = if step.versions.files.is_some() { (0, true) } else { (rank, false) };
+        // Data follows the Namespace. It precedes whatever might create an empty claim in its place,
+        // or pull a public image of the same name.
+        if step.versions.data.is_some() {
+            return (step.action == Action::Delete, 0, (0, true));
+        }
+        let owners = step.versions.past.as_ref().map_or(0, |it| ancestors(&past, [it]).len());
+        let rank = (object_files::rank(&step.versions.resource.kind), false);
         (step.action == Action::Delete, owners, rank)
     });
     steps
@@ -127,9 +131,7 @@ impl Surroundings<'_> {
             }
             // Its volume has changed it since, and it cannot shrink.
             (Some(past), Some(live)) if kind == "PersistentVolumeClaim" => {
-                let has_its_files = live.text("/spec/dataSourceRef/name") == Some(past.uid());
-                let reason = if versions.files.is_some() { NAME_IS_TAKEN } else { WAS_REPLACED };
-                (past.uid() != live.uid() && !has_its_files).then_some(Action::Leave(reason))?
+                claim_replacement(past, live, versions.data.as_ref())?
             }
             (Some(past), Some(live)) => {
                 step.kept.extend(self.kept(kind, past, live));
@@ -194,21 +196,37 @@ impl Surroundings<'_> {
 }
 
 const NAME_IS_TAKEN: &str =
-    "a new claim has its name; delete that and rewind again to get the files from the bin";
+    "a new claim has its name; delete that and rewind again to get the earlier files";
 const WAS_REPLACED: &str = "it was created anew, and no bin has its earlier files";
 const OLD_TOKEN: &str = "its token of that time is no longer valid";
 
 fn claim_creation(versions: &Versions) -> Action {
-    Action::Leave(match &versions.files {
+    Action::Leave(match &versions.data {
         None => {
             "it was deleted, and no bin has its files; a StatefulSet or an operator would create \
              it anew, empty"
         }
-        Some(files) if files.is_pending() && files.is_of_earlier_namespace() => {
+        Some(Data::Bin(files)) if files.is_pending() && files.is_of_earlier_namespace() => {
             "its node has not put its files into the bin yet; rewind again when it has"
         }
         Some(_) => return Action::Create,
     })
+}
+
+/// The step for a claim whose name exists at both times; `None` if it has the same files.
+fn claim_replacement(past: &Object, live: &Object, data: Option<&Data>) -> Option<Action> {
+    let has_its_files = past.uid() == live.uid()
+        || live.text("/spec/dataSourceRef/name") == Some(past.uid())
+        || past.text(VOLUME_NAME).is_some_and(|name| live.text(VOLUME_NAME) == Some(name));
+    match data {
+        // An earlier rewind has created the claim, and may not have got to its volume.
+        Some(Data::Retained(volume)) if volume.is_requested_by(live) => {
+            (!volume.is_bound_to(live)).then_some(Action::Create)
+        }
+        _ if has_its_files => None,
+        Some(_) => Some(Action::Leave(NAME_IS_TAKEN)),
+        None => Some(Action::Leave(WAS_REPLACED)),
+    }
 }
 
 fn creation(kind: &str, past: &Object) -> Action {
@@ -236,22 +254,34 @@ impl Step<'_> {
                     desired.remove("/spec/nodeName");
                 }
             }
-            None => self.versions.files.iter().for_each(|files| files.request_in(&mut desired)),
+            None => match &self.versions.data {
+                Some(Data::Bin(files)) => files.request_in(&mut desired),
+                Some(Data::Retained(volume)) => volume.request_in(&mut desired),
+                Some(Data::Images(_)) | None => {}
+            },
         }
         Some(desired)
     }
 
-    /// What becomes of the files of a claim that is created.
+    /// What becomes of the data of a claim or a repository that is created.
     pub fn note(&self) -> Option<String> {
-        let files = self.versions.files.as_ref().filter(|_| self.action == Action::Create)?;
-        let node = files.node();
-        Some(match files.is_pending() {
-            true => format!(
-                "it stays Pending unless node {node}, which has not answered, has its files"
+        if self.action != Action::Create {
+            return None;
+        }
+        Some(match self.versions.data.as_ref()? {
+            Data::Bin(files) if files.is_pending() => format!(
+                "it stays Pending unless node {}, which has not answered, has its files",
+                files.node()
             ),
-            false => {
-                format!("with its files as they were at its deletion, from the bin of node {node}")
+            Data::Bin(files) => format!(
+                "with its files as they were at its deletion, from the bin of node {}",
+                files.node()
+            ),
+            Data::Retained(retained) => format!("with its retained volume {}", retained.volume),
+            Data::Images(Images::Kept { versions, .. }) => {
+                format!("{}, as at the deletion of the namespace", versions.join(", "))
             }
+            Data::Images(Images::Gone) => format!("this will fail, as {GONE}"),
         })
     }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use user_client::Resource;
 
 use crate::bin::Files;
-use crate::past::Versions;
+use crate::past::{Data, Versions};
 use crate::plan::{Action, BUILT_IN_GROUPS, plan};
 
 /// `kind` is written as `apps/Deployment`, and `null` stands for no object.
@@ -23,7 +23,7 @@ fn versions(kind: &str, name: &str, past: Value, live: Value) -> Versions {
         }
         Some(object)
     });
-    Versions { resource, namespace: "shop".into(), name: name.into(), past, live, files: None }
+    Versions { resource, namespace: "shop".into(), name: name.into(), past, live, data: None }
 }
 
 fn owned_by(kind: &str, name: &str, controller: bool) -> Value {
@@ -143,7 +143,8 @@ fn a_claim_in_the_bin_comes_before_its_owner_unbound_and_at_its_last_size() {
     past["spec"] = json!({"volumeName": "v", "resources": {"requests": {"storage": "1Ki"}}});
     let objects = |live: Value| {
         let mut claim = versions("PersistentVolumeClaim", "data", past.clone(), live);
-        claim.files = Some(Files(json!({"node": "n1", "claim": {"uid": "data", "bytes": 2048}})));
+        let files = Files(json!({"node": "n1", "claim": {"uid": "data", "bytes": 2048}}));
+        claim.data = Some(Data::Bin(files));
         [versions("apps/StatefulSet", "db", json!({}), Value::Null), claim]
     };
     let deleted = objects(Value::Null);
@@ -159,4 +160,14 @@ fn a_claim_in_the_bin_comes_before_its_owner_unbound_and_at_its_last_size() {
     assert_eq!(summary(&objects(claim), true), "Create db");
     let empty = json!({"metadata": {"uid": "new"}});
     assert_eq!(summary(&objects(empty), true), "Leave data, Create db");
+}
+
+#[test]
+fn only_the_namespaces_own_pushed_images_can_be_missing() {
+    let pushed = ["shop/web:v1", "shop/web:v2", "shop/job", "kube-public/base:v1"]
+        .map(|name| json!({"image": format!("{}/{name}@sha256:0", image_name::pushed::REGISTRY)}));
+    let spec = json!({"containers": pushed, "initContainers": [{"image": "nginx:1@sha256:0"}]});
+    let pod = versions("Pod", "web", json!({"spec": spec}), Value::Null);
+    let missing = crate::images::missing(&[pod], "shop", &[json!({"name": "web", "tag": "v1"})]);
+    assert_eq!(Vec::from_iter(missing), ["job@sha256:0", "web:v2"]);
 }

@@ -8,8 +8,10 @@ use serde_json::{Value, json};
 use user_client::{Client, Error, JSON, with_query};
 
 use crate::bin::Files;
-use crate::past::{Contents, Versions};
+use crate::images::{GONE, Images};
+use crate::past::{Contents, Data, Versions};
 use crate::plan::{Action, OWNERS, Step, has_cluster_ip};
+use crate::retained::Retained;
 use crate::text;
 
 const MANAGER: &str = "orchestrator-rewind";
@@ -45,7 +47,11 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         let written = match step.action {
-            Action::Create => self.create(step).await?,
+            Action::Create => match &step.versions.data {
+                Some(Data::Images(images)) => return self.adopt(images).await,
+                Some(Data::Retained(volume)) => self.create_with_volume(step, volume).await?,
+                Some(Data::Bin(_)) | None => self.create(step).await?,
+            },
             Action::Update | Action::Delete => {
                 self.change(step, step.versions.live.as_ref()).await?
             }
@@ -78,8 +84,10 @@ impl<'a> Writer<'a> {
                 }
             }
         }
-        let Versions { resource, namespace, files, .. } = step.versions;
-        if let Some(files) = files.as_ref().filter(|files| files.is_of_earlier_namespace()) {
+        let Versions { resource, namespace, data, .. } = step.versions;
+        if let Some(Data::Bin(files)) = data
+            && files.is_of_earlier_namespace()
+        {
             self.hand_over(files, namespace).await?;
         }
         let path = self.query(&resource.path(Some(namespace), None));
@@ -98,6 +106,37 @@ impl<'a> Writer<'a> {
                 self.change(step, None).await
             }
             created => created,
+        }
+    }
+
+    /// Creates a claim, unless an earlier rewind has, and binds its retained volume to it.
+    async fn create_with_volume(
+        &self,
+        step: &Step<'_>,
+        retained: &Retained,
+    ) -> Result<Value, Error> {
+        let claim = match &step.versions.live {
+            Some(waiting) => waiting.as_value().clone(),
+            None => self.create(step).await?,
+        };
+
+        let Some(patch) = retained.handover(&claim["metadata"]["uid"]) else { return Ok(claim) };
+        let path = self.query(&format!("/api/v1/persistentvolumes/{}", retained.volume));
+        match self.client.patch(&path, "application/json-patch+json", &patch).await {
+            Err(error) if error.code() == Some(403) => Err(Error::Other(format!(
+                "it stays Pending until an administrator repeats this rewind: {}",
+                error.message()
+            ))),
+            patched => patched.map(|_| claim),
+        }
+    }
+
+    /// Gives today's namespace a repository of the earlier one. The registry has no dry run.
+    async fn adopt(&self, images: &Images) -> Result<(), Error> {
+        match images {
+            _ if self.is_dry_run => Ok(()),
+            Images::Kept { path, .. } => self.client.json(Method::POST, path, None).await.map(drop),
+            Images::Gone => Err(Error::Other(GONE.to_owned())),
         }
     }
 
