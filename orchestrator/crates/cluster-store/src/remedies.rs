@@ -10,7 +10,7 @@ pub(crate) const REMEDIES: Remedies = Remedies {
     fetch_data: "Run `orchestrator node rejoin` here and start it again",
     keep_data: "stop the other masters, run `orchestrator cluster-reset` here, and `orchestrator \
         node rejoin` on each of them",
-    unfence: "To rejoin them, erase this machine with `orchestrator down --purge` and join it anew. \
+    unfence: "To rejoin them, run `orchestrator node rejoin` here, which keeps the volumes. \
         To keep its data instead, stop the other masters, delete store/member/db/history.json in \
         the data directory and run `orchestrator cluster-reset`",
     other_revisions: "the other masters' logs have theirs",

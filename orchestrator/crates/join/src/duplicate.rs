@@ -15,11 +15,20 @@ impl Duplicate {
         let flag = if role == Role::Master { " --master" } else { "" };
         Self(format!(
             "the {role} {name} already runs at {address} with this machine's key: one of the two \
-             is a clone of the other. To join this machine as itself, run `orchestrator down \
-             --purge` here, which erases its data and volumes and leaves {name} alone, then \
-             `orchestrator up --join https://HOST:6443 --token TOKEN --node-name NEW` with a token \
-             of `orchestrator token create{flag}`. If this machine is to be {name}, run \
+             is a clone of the other. To join this machine as itself, run `orchestrator down` here \
+             and move its data directory aside, whose volumes may have files that the other lacks. \
+             Then run `orchestrator up --join https://HOST:6443 --token TOKEN --node-name NEW` with \
+             a token of `orchestrator token create{flag}`. If this machine is to be {name}, run \
              `orchestrator down` on the other one first"
+        ))
+    }
+
+    /// Another copy of this disk has served the volumes of `name` since, last at `address`.
+    pub fn of_older_disk(name: &str, address: IpAddr) -> Self {
+        Self(format!(
+            "this disk is an older copy of {name}'s: another copy has served its volumes since, last \
+             at {address}. Use the machine with that disk. If it is lost, or the volumes are to go \
+             back to the files on this one, run `orchestrator node accept-disk` here"
         ))
     }
 }

@@ -16,6 +16,7 @@ pub mod cluster_flags;
 mod connection;
 mod credentials;
 mod duplicate;
+pub mod disk;
 mod machine;
 mod membership;
 mod pod_ranges;

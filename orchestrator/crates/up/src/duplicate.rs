@@ -1,4 +1,4 @@
-//! The end of a machine that is refused because another one runs with its key.
+//! The end of a machine that is refused because another one runs with its key, or has a newer disk.
 //!
 //! systemd starts a failed service again every few seconds, so a clone would take the original's
 //! place at that one's next restart. The refusal is therefore kept in a file, which a service obeys.
@@ -8,6 +8,7 @@ use std::path::Path;
 
 use anyhow::bail;
 
+use crate::failure::causes;
 use host::data_dir::REFUSED_FILE;
 use host::notify;
 use host::progress::Progress;
@@ -30,10 +31,12 @@ pub(crate) async fn give_up_if_refused(
     data_dir: &Path,
     progress: &Progress,
 ) {
-    let refusal: &Duplicate = match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(refusal), _) | (_, Some(join::Error::Duplicate(refusal))) => refusal,
-        _ => return,
-    };
+    let refusal: Option<&Duplicate> = causes(error).find_map(|cause| match cause.downcast_ref() {
+        Some(join::Error::Duplicate(refusal)) => Some(refusal),
+        _ => cause.downcast_ref(),
+    });
+    let Some(refusal) = refusal else { return };
+
     let text = refusal.to_string();
     if let Err(error) =
         base::file::write_atomic(&data_dir.join(REFUSED_FILE), text.as_bytes(), 0o600)

@@ -97,7 +97,7 @@ fn status_of(cause: &(dyn Error + 'static)) -> Option<Status> {
 }
 
 /// The error and its sources, then those of the component that has failed.
-fn causes(error: &anyhow::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+pub(crate) fn causes(error: &anyhow::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
     let component = error.downcast_ref::<ComponentFailure>();
     let cause = component.and_then(|component| component.failure.as_ref()?.cause.as_ref());
     error.chain().chain(cause.into_iter().flat_map(anyhow::Error::chain))

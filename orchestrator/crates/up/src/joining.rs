@@ -42,7 +42,7 @@ pub(crate) async fn ensure(
             own.map_or(!has_cluster, |own| own == token.pin
                 || join::was_authority(dir, &token.pin)),
             "data directory {} holds another cluster than the token's; choose another with \
-             --data-dir, or remove that cluster with `orchestrator down --purge`",
+             --data-dir, or run `orchestrator down` and move this one aside",
             dir.display()
         );
     }
@@ -77,8 +77,8 @@ async fn resume_node(
     if let (Some(token), Some(server)) = (token, &membership.joined_at) {
         ensure!(
             token.role == Role::Node,
-            "this machine has joined as a node; to make it a master, delete its Node and run \
-             `orchestrator down --purge` first"
+            "this machine has joined as a node; to make it a master, first retire it with \
+             `orchestrator node remove {name}` on a master, then join with an empty data directory"
         );
         match timeout(ASK_TIMEOUT, join::renew(dir, name, &[])).await {
             Ok(Ok(renewed)) => return Ok(renewed),
@@ -95,8 +95,9 @@ async fn resume_node(
     match Credentials::read(dir)?.node_name() {
         Some(joined) if joined != *name => bail!(
             "this machine has joined as the node {joined}. If it is a clone of that machine, run \
-             `orchestrator down --purge` here; to rename {joined} itself to {name}, run \
-             `orchestrator delete node {joined}`. Then join again with --join and --token"
+             `orchestrator down` here and move its data directory aside; to rename {joined} itself \
+             to {name}, run `orchestrator delete node {joined}`. Then \
+             join again with --join and --token"
         ),
         _ => Ok(membership),
     }

@@ -28,6 +28,7 @@ mod components;
 pub mod standalone;
 mod monitoring;
 mod duplicate;
+mod disk_guard;
 mod failure;
 mod stall;
 pub mod down;

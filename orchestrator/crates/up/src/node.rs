@@ -8,6 +8,7 @@ use tokio::net::TcpListener;
 use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
 use crate::components::stages::Stages;
 use crate::components::{Stage, wait_until};
+use crate::disk_guard::DiskGuard;
 use api::Key;
 use controller_runtime::view::{Lease, Node};
 use controller_runtime::{Cache, Context};
@@ -37,6 +38,13 @@ impl NodeSetup<'_> {
         context: &Context,
         listener: TcpListener,
     ) -> anyhow::Result<String> {
+        // A node that has joined starts without a master, so its claim to the Lease does this.
+        if self.is_master() {
+            let disk = DiskGuard::new(self.config, self.node_ip);
+            disk.ensure_newest(context.backend()).await?;
+            disk.start(stages, context.backend(), Box::new(|_| true));
+        }
+
         let started = jiff::Timestamp::now();
         let node_name = &self.config.node_name;
         self.kubelet()?.start(&stages.node, context.clone(), listener, stages.shutdown.clone())?;

@@ -107,6 +107,7 @@ impl<'a> Agent<'a> {
         let claim = Claim::at(&mut self.claim, config, watch.node_ip);
         let guarded = claim.guard(&client);
         let context = Context::over_api(guarded.clone(), &stages.edge.tasks, &stages.edge.root);
+        claim.start_disk_guard(&stages, &context);
         let setup = NodeSetup {
             config,
             membership: &membership,

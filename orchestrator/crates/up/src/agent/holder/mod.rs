@@ -2,7 +2,8 @@
 //!
 //! The holders of a node's key meet in an annotation of its Lease, so they find each other through
 //! any master, of any release, and behind NAT. [`plan`] has the rules. The machine that was the node
-//! last goes on at once; another one first gives that machine time to answer.
+//! last goes on at once; another one first gives that machine time to answer. An older copy of
+//! the disk ([`DiskGuard`]) neither claims nor answers, so it cannot displace the newest.
 
 mod plan;
 
@@ -17,6 +18,8 @@ use tokio::time::{Instant, sleep};
 
 use self::plan::{Action, Claimant, Machine, Record};
 use crate::components::changes;
+use crate::components::stages::Stages;
+use crate::disk_guard::DiskGuard;
 use api::kinds::LEASE;
 use api::lifecycle::Subresource;
 use api::user::Actor;
@@ -41,6 +44,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Claim {
     lease: Key,
     claimant: Claimant,
+    disk: DiskGuard,
     is_held: watch::Sender<bool>,
 }
 
@@ -59,6 +63,7 @@ impl Claim {
                 machine: Machine { disk: disk(&config.data_dir), address, mac: mac(address) },
                 since: None,
             },
+            disk: DiskGuard::new(config, address),
             is_held: watch::Sender::new(false),
         })
     }
@@ -66,6 +71,15 @@ impl Claim {
     /// The client for the components: it works only while this process is the node.
     pub(super) fn guard(&self, client: &Client) -> Client {
         client.gated(self.is_held.subscribe())
+    }
+
+    /// Advances the disk's generation while this process is the node. `context` is the components'.
+    pub(super) fn start_disk_guard(&self, stages: &Stages, context: &Context) {
+        let id = self.claimant.id.clone();
+        let is_holder = move |lease: &Object| {
+            lease.annotation(ANNOTATION).and_then(parse).is_some_and(|record| record.id == id)
+        };
+        self.disk.clone().start(stages, context.backend(), Box::new(is_holder));
     }
 
     /// Makes the claim through `client`, and answers those of others. Returns if it is refused.
@@ -88,7 +102,7 @@ impl Claim {
             // Also after a failure: a webhook that rejects the write may be waiting for this node.
             asked.get_or_insert_with(Instant::now);
             match outcome {
-                Ok(Some(holder)) => return Duplicate::of(Role::Node, &self.lease.name, holder),
+                Ok(Some(refusal)) => return refusal,
                 Ok(None) => backoff.reset(),
                 Err(error) => {
                     logging::warn!(%error, "cannot claim the node's lease");
@@ -103,20 +117,27 @@ impl Claim {
         }
     }
 
-    /// Writes this process's record, or returns the address of the holder that has refused it.
+    /// Writes this process's record, or returns why it is refused.
     async fn answer(
         &mut self,
         backend: &Backend,
         lease: Option<Object>,
         has_waited: bool,
-    ) -> Result<Option<IpAddr>, Status> {
+    ) -> Result<Option<Duplicate>, Status> {
         // No kubelet runs without one for long. This machine's will make it.
         let Some(lease) = lease else {
             self.is_held.send_replace(true);
             return Ok(None);
         };
         let mut holder = None;
+        let mut newer_disk = None;
         let edit = |lease: &mut Object| {
+            newer_disk = self.disk.newer_in(lease)?;
+            if newer_disk.is_some() {
+                self.is_held.send_replace(false);
+                return Ok(());
+            }
+
             let stored = lease.annotation(ANNOTATION).and_then(parse);
             let revision = lease.resource_version().unwrap_or_default();
             match self.claimant.step(stored, revision, has_waited) {
@@ -129,7 +150,12 @@ impl Claim {
         // The API knows the user by its certificate.
         let actor = Actor::default();
         let written = backend.modify_seen(&actor, &LEASE, lease, Subresource::Main, edit).await;
-        if holder.is_some() { Ok(holder) } else { written.map(|_| None) }
+
+        match (newer_disk, holder) {
+            (Some(newer), _) => Ok(Some(self.disk.refuse(backend, &newer).await)),
+            (None, Some(holder)) => Ok(Some(Duplicate::of(Role::Node, &self.lease.name, holder))),
+            (None, None) => written.map(|_| None),
+        }
     }
 
     fn is_held(&self) -> bool {
