@@ -13,6 +13,7 @@ const [named, other] = (await get("nodes")).items.map(({ metadata, status }) => 
 // A local cluster's kubeconfig has an address that the masters share, which would hide the loss of one.
 await kubectl(`config set-cluster orchestrator --server=${named.url}`);
 
+const SELECTED_NODE = "volume.kubernetes.io/selected-node";
 const on = ({ name }) => ({ nodeSelector: { "kubernetes.io/hostname": name } });
 
 test("a drain asks before it loses a pod, and waits for a disruption budget", async ({ page }) => {
@@ -21,16 +22,24 @@ test("a drain asks before it loses a pod, and waits for a disruption budget", as
   await apply(
     workload(ns, "web", 1, [testbox("web", "http")], on(node)),
     pod(ns, "lone", [testbox("lone", "http")], on(node)),
+    {
+      apiVersion: "v1",
+      kind: "PersistentVolumeClaim",
+      metadata: { namespace: ns, name: "data", annotations: { [SELECTED_NODE]: node.name } },
+      spec: { accessModes: ["ReadWriteOnce"], resources: { requests: { storage: "1Mi" } } },
+    },
   );
   await kubectl(`-n ${ns} create pdb web --selector=app=web --min-available=1`);
   const [guarded] = await running(ns, "web");
   await running(ns, "lone");
+  await kubectl(`-n ${ns} wait pvc/data --for=jsonpath={.status.phase}=Bound`);
   await page.goto(`/resources/nodes/${node.name}`);
   await sees(page.getByRole("region", { name: "Pods" }), guarded);
   await inspect(page, "node");
 
   const dialog = page.getByRole("dialog");
   await press(page, "Drain");
+  await sees(dialog, `the volume of claim ${ns}/data`);
   await press(dialog, "Drain");
   await sees(dialog.getByRole("alert"), `${ns}/lone`);
   assert.equal((await get(`node/${node.name}`)).spec.unschedulable, undefined);

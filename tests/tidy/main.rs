@@ -250,7 +250,7 @@ const LAYERS: [&str; 18] = [
      image-push simulate federation acme volume-snapshots",
     "image-registry volume-backup",
     "master-runtime volume-client definitions join backup",
-    "registry rewind volume-requests",
+    "registry drain rewind volume-requests",
     "controller-runtime user-client tunnel shim pod-network log-sink",
     "store-client component-client restic",
     "api pki pod-health object-files kubeconfig streams log-archive images nftables \

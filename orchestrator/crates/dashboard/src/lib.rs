@@ -12,6 +12,7 @@ mod browser;
 mod contexts;
 mod diagnose;
 mod diff;
+mod drains;
 mod forwards;
 mod guard;
 mod login;

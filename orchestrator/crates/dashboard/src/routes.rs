@@ -13,6 +13,7 @@
 //! | `/-/diagnose` | what is wrong with a page's objects, by [`crate::diagnose`] |
 //! | `/-/forwards` | lists, starts and stops [`crate::forwards`] |
 //! | `/-/rewind` | shows or writes the steps of [`crate::rewinds`] |
+//! | `/-/drain` | the plan or one round of [`crate::drains`] |
 //! | any other | a file of [`crate::assets`] |
 
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use crate::contexts::Contexts;
 use crate::forwards::Forwards;
 use crate::login::{Holder, Logins};
 use crate::upstream::{Link, Upstream};
-use crate::{diagnose, diff, guard, rewinds, socket};
+use crate::{diagnose, diff, drains, guard, rewinds, socket};
 use streams::local::Peer;
 
 /// The largest object, twice.
@@ -245,6 +246,11 @@ impl User {
             }
             ("POST", "rewind", _) => {
                 self.rewind(read_json(request, SMALL_BYTES_MAX).await?).await?
+            }
+            ("POST", "drain", _) => {
+                let request = read_json(request, BODY_BYTES_MAX).await?;
+                let link = self.link();
+                link.unless_lost(drains::answer(&link.client, &request)).await?
             }
             ("POST", "code", Some(logins)) => {
                 json!({"code": logins.new_code(Holder::Anybody, Timestamp::now())})

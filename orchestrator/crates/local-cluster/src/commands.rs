@@ -225,12 +225,12 @@ async fn remove(named: &Named) -> anyhow::Result<()> {
             other.name != machine.name && other.is_master() && other.up().is_some()
         };
         let master = layout.machines().into_iter().find(can_remove).context(
-            "no other master runs that could take it out of the cluster; `orchestrator down --purge` \
-             removes all machines",
+            "no other master runs that could take it out of the cluster; start one first",
         )?;
         // Without its `up` no pod would report its end.
         let force = machine.up().is_none().then_some("--force");
-        let remove = ["node", "remove", &machine.name].into_iter().chain(force);
+        let remove =
+            ["node", "remove", &machine.name, "--abandon-volumes"].into_iter().chain(force);
         master.run(&Vec::from_iter(remove)).await?;
     }
     let _lock = layout::lock(&layout.data_dir)?;

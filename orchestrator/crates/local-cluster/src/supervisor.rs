@@ -49,7 +49,7 @@ pub fn run(args: flags::Up, local: LocalFlags, flags: Flags) -> anyhow::Result<(
     ensure!(
         crate::is_cluster(data.path()) || !has_single_machine(&config),
         "{path} holds a cluster of one machine, which --masters and --nodes cannot grow; choose \
-         another --data-dir, or remove it with `orchestrator down --purge`"
+         another --data-dir"
     );
     let mut progress = Progress::new();
     progress.print(&format!("orchestrator {version}, data in {path}"));

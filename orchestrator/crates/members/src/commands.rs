@@ -12,19 +12,22 @@ use anyhow::{Context as _, bail, ensure};
 use http::Method;
 use serde_json::Value;
 
-use crate::drain::{self, is_ready, node_path};
-use crate::masters::admin_client;
+use crate::masters::admin_credentials;
+use crate::retire::{self, is_ready, node_path};
 use crate::roster::{Member, Roster};
 use crate::{read_roster, unreachable};
 use cluster_store::maintenance::{self, Target};
 use cluster_store::member_file::{MemberFile, MemberState};
+use drain::{Drain, Filter};
 use flags::duration::below_a_day;
 use host::data_dir::{self, STORE};
 use host::{absolute, node_name, swap};
 use join::Role;
 use registry::Registry;
 use store_client::Store;
-use tasks::Tasks;
+use user_client::Client;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What can be done with the machines of a cluster.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -39,6 +42,9 @@ pub enum Command {
     /// Set this stopped master's store aside, so that its next start joins the cluster anew: after
     /// it was removed, or the cluster was restored or reset without it. Pods and volumes stay
     Rejoin(flags::Data),
+    /// Let this machine serve its volumes, although it was refused as an older copy of the node's
+    /// disk. The volumes go back to the files that it has
+    AcceptDisk(flags::Data),
 }
 
 /// Flags of `node remove`.
@@ -54,6 +60,9 @@ pub struct Remove {
     /// Do not drain it first
     #[arg(long)]
     force: bool,
+    /// Remove a running machine although claims have their volumes on it. The files stay on its disk
+    #[arg(long)]
+    abandon_volumes: bool,
 }
 
 /// Runs one command.
@@ -62,13 +71,14 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
         Command::Ls(target) => host::runtime()?.block_on(Box::pin(list(target))),
         Command::Remove(args) => host::runtime()?.block_on(Box::pin(remove(args))),
         Command::Rejoin(data) => rejoin(&absolute(&data.data_dir)?),
+        Command::AcceptDisk(data) => accept_disk(&absolute(&data.data_dir)?),
     }
 }
 
 /// The cluster, as the master on this machine sees it.
 struct Cluster {
     store: Store,
-    api: component_client::Client,
+    api: Client,
     /// `None` with a store that runs elsewhere.
     roster: Option<Roster>,
     unreachable: Vec<u64>,
@@ -79,7 +89,9 @@ impl Cluster {
         let data_dir = target.data_dir()?;
         let store = target.connect().await.context("`up` must run on this master")?;
         let server = data_dir::api_address(&data_dir).context("its API server has not started")?;
-        let api = admin_client(&data_dir, server.to_string(), &Tasks::new())?;
+        let [ca, certificate, key] = admin_credentials(&data_dir)?;
+        let api = Client::with_certificate(server, &ca, &certificate, &key)?
+            .with_timeout(REQUEST_TIMEOUT);
         if target.is_remote() {
             return Ok(Self { store, api, roster: None, unreachable: Vec::new() });
         }
@@ -200,14 +212,19 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
     };
     ensure!(!is_own, "{name} is this machine; run the command on another master");
     member.map_or(Ok(()), |member| ensure_quorum_without(&cluster, member))?;
-    let has_node = match cluster.api.json(Method::GET, &node_path(name), None).await {
-        Err(status) if status.is_not_found() => false,
-        found => found.map(|_| true)?,
+
+    let node = match cluster.api.json(Method::GET, &node_path(name), None).await {
+        Err(error) if error.code() == Some(404) => None,
+        found => Some(found?),
     };
     let is_dead = member.is_some_and(|member| cluster.unreachable.contains(&member.id));
-    if has_node && !is_dead && !args.force {
-        drain::run(&cluster.api, name, args.timeout).await?;
+    let is_live = !is_dead && node.as_ref().is_some_and(is_ready);
+    let drain = Drain::new(&cluster.api, name, Filter::PERMISSIVE);
+    if is_live {
+        vacate(&drain, args).await?;
     }
+    let left = drain.left_behind().await;
+
     if let Some(member) = member {
         // A master may have failed during the drain.
         ensure_quorum_without(&Cluster::connect(&args.target).await?, member)?;
@@ -216,13 +233,13 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
     let registry = Registry::new(cluster.store.clone(), registry::Config::default());
     let was_master = member.is_some() || join::masters(&cluster.store).await?.contains(name);
     let was_bound = join::forget(&registry, name).await?;
-    ensure!(has_node || was_bound || member.is_some(), unknown());
+    ensure!(node.is_some() || was_bound || member.is_some(), unknown());
     match cluster.api.json(Method::DELETE, &node_path(name), None).await {
-        Err(status) if !status.is_not_found() => bail!("cannot delete its Node: {status}"),
-        _ => {
-            writeln!(out, "Removed {name}. `orchestrator down --purge` there erases the machine.")?
-        }
+        Err(error) if error.code() != Some(404) => bail!("cannot delete its Node: {error}"),
+        _ => {}
     }
+
+    writeln!(out, "Removed {name}. {}", retire::advice(name, &left, is_live, was_master))?;
     if was_master {
         writeln!(
             out,
@@ -235,6 +252,22 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
         writeln!(out, "warning: {}", crate::monitor::TWO_MASTERS)?;
     }
     Ok(())
+}
+
+/// Drains a running machine, unless its volumes forbid the removal.
+async fn vacate(drain: &Drain<'_>, args: &Remove) -> anyhow::Result<()> {
+    let check_volumes = async || match args.abandon_volumes {
+        true => Ok(()),
+        false => retire::ensure_no_bound_volumes(drain).await,
+    };
+    check_volumes().await?;
+    if args.force {
+        return Ok(());
+    }
+
+    retire::evict_pods(drain, args.timeout).await?;
+    // A volume may have been provisioned until the cordon.
+    check_volumes().await
 }
 
 fn ensure_quorum_without(cluster: &Cluster, member: &Member) -> anyhow::Result<()> {
@@ -271,4 +304,27 @@ fn rejoin(data_dir: &Path) -> anyhow::Result<()> {
     MemberFile { state: MemberState::Joining, ..file }.write(data_dir)?;
     let how = "if no master is at its former address, add `--join https://HOST:6443`";
     Ok(writeln!(out, "Start it with `orchestrator up`, or with its service; {how}.")?)
+}
+
+fn accept_disk(data_dir: &Path) -> anyhow::Result<()> {
+    let disk = join::disk::Disk::of(data_dir);
+    let unusable = || format!("cannot use data directory {}", data_dir.display());
+    ensure!(
+        disk.was_refused().with_context(unusable)?,
+        "no start in {} was refused for an older disk",
+        data_dir.display()
+    );
+
+    let _held = maintenance::take(data_dir)?;
+    let refusal = data_dir.join(data_dir::REFUSED_FILE);
+    if refusal.exists() {
+        std::fs::remove_file(refusal).with_context(unusable)?;
+    }
+    disk.accept().with_context(unusable)?;
+
+    Ok(writeln!(
+        std::io::stdout(),
+        "Accepted, unless the newer disk has run since the refusal. Start this machine with \
+         `orchestrator up`, or with its service."
+    )?)
 }

@@ -21,7 +21,7 @@
 //! | `monitor` | while it runs: removes stale learners, notices that the cluster was restored |
 //! | `remote` | the same for a master with `--store-endpoints`, which has no member |
 //! | `duplicate` | refuses the clone of a running master |
-//! | `commands`, `drain` | `orchestrator node` |
+//! | `commands`, `retire` | `orchestrator node` |
 //! | `token` | `orchestrator token` |
 //! | `certificate/` | `orchestrator certificate` |
 
@@ -36,7 +36,7 @@ mod monitor;
 mod remote;
 mod duplicate;
 mod commands;
-mod drain;
+mod retire;
 pub mod token;
 pub mod certificate;
 

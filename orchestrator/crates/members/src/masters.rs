@@ -130,13 +130,16 @@ pub fn admin_client(
     server: String,
     tasks: &Tasks,
 ) -> anyhow::Result<component_client::Client> {
-    let [ca, certificate, key] = ["ca.crt", "admin.crt", "admin.key"].map(|name| {
+    let [ca, certificate, key] = admin_credentials(data_dir)?;
+    let tls = component_client::tls(&ca, &certificate, &key)?;
+    Ok(component_client::Client::new(vec![server], tls, tasks))
+}
+
+/// The cluster's CA, and the administrator's certificate and key, in PEM.
+pub(crate) fn admin_credentials(data_dir: &Path) -> anyhow::Result<[String; 3]> {
+    let read = |name| {
         let path = data_dir.join(PKI).join(name);
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
-    });
-    Ok(component_client::Client::new(
-        vec![server],
-        component_client::tls(&ca?, &certificate?, &key?)?,
-        tasks,
-    ))
+    };
+    Ok([read("ca.crt")?, read("admin.crt")?, read("admin.key")?])
 }

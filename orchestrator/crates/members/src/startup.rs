@@ -241,6 +241,6 @@ impl LocalMember {
 fn with_remedy(why: &str) -> anyhow::Error {
     anyhow!(
         "this machine is no longer a master: {why}. To make it one again, with its pods and \
-         volumes, run `orchestrator node rejoin` and start it; `orchestrator down --purge` erases it"
+         volumes, run `orchestrator node rejoin` and start it"
     )
 }

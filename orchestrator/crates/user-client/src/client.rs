@@ -93,6 +93,11 @@ impl Client {
         Self { authorization: Some(authorization), ..self.clone() }
     }
 
+    /// Gives up on a request that has no answer within this time.
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+
     /// That of `--namespace`, or else of the context.
     pub fn namespace(&self) -> &str {
         &self.config.default_namespace

@@ -1,11 +1,11 @@
-//! Cloned machines: the second holder of a key is refused, and the only one never is.
+//! Cloned machines: the second holder of a key is refused, and so is an older disk with volumes.
 
 use std::process::Command;
 
 use serde_json::{Value, json};
 use tests::machines::{Machine, Machines};
 use tests::process::eventually;
-use tests::world::run;
+use tests::world::{run, text};
 
 /// A new machine with the disk of one that is off. They share a kernel, so it gets its own cgroups.
 fn clone_of(cluster: &Machines, original: &Machine, name: &str) -> Machine {
@@ -20,11 +20,24 @@ fn clone_of(cluster: &Machines, original: &Machine, name: &str) -> Machine {
 }
 
 fn run_pod(cluster: &Machines, machine: &Machine) {
+    run_pod_with(cluster, machine, &json!([]), &json!([]));
+}
+
+fn run_pod_with_volume(cluster: &Machines, machine: &Machine) {
+    cluster.apply(
+        "---\n{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data},
+          spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}",
+    );
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    run_pod_with(cluster, machine, &volumes, &json!([{"name": "v", "mountPath": "/v"}]));
+}
+
+fn run_pod_with(cluster: &Machines, machine: &Machine, volumes: &Value, mounts: &Value) {
     eventually("pods can be made", || {
         cluster.try_kubectl("get serviceaccount default").status.success().then_some(())
     });
-    let container = json!({"name": "c", "image": "testbox:v1", "args": ["sleep", "999"]});
-    let spec = json!({"nodeName": machine.name(), "containers": [container]});
+    let container = json!({"name": "c", "image": "testbox:v1", "args": ["sleep", "999"], "volumeMounts": mounts});
+    let spec = json!({"nodeName": machine.name(), "containers": [container], "volumes": volumes});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db"}, "spec": spec});
     cluster.apply(&pod.to_string());
     runs_only_on(cluster, machine);
@@ -60,7 +73,8 @@ fn is_refused(second: &Machine, holder: &Machine, flags: &[&str]) {
 
 /// Follows the remedy in the refusal.
 fn joins_as_itself(cluster: &Machines, clone: &Machine, token_flags: &[&str]) {
-    run(&mut clone.orchestrator_command(&["down", "--purge"]));
+    run(&mut clone.orchestrator_command(&["down"]));
+    std::fs::rename(clone.data_dir(), clone.data_dir().with_extension("aside")).expect("is ours");
     let token = cluster.token(token_flags);
     clone.start(&["--join", &cluster.masters[0].url(), "--token", &token, "--node-name=new"]);
 }
@@ -178,4 +192,93 @@ fn the_only_master_can_be_copied_until_it_has_nodes_and_then_moved() {
     original.power_off();
     clone.start(&["--node-name=renamed"]);
     assert_eq!(cluster.via(clone).kubectl("get nodes -o name"), "node/renamed\nnode/worker\n");
+}
+
+const OLDER_DISK: &str = "this disk is an older copy";
+
+/// Returns a clone whose volume has the row `old`, while the running original's has `new`.
+fn stale_clone_of(cluster: &Machines, original: &Machine) -> Machine {
+    run_pod_with_volume(cluster, original);
+    cluster.kubectl("exec db -- testbox write /v/row old");
+    original.power_off();
+    let clone = clone_of(cluster, original, "clone");
+    original.start(&[]);
+    assert_eq!(row_on(cluster, original), "old");
+    cluster.kubectl("exec db -- testbox write /v/row new");
+    clone
+}
+
+fn row_on(cluster: &Machines, machine: &Machine) -> String {
+    runs_only_on(cluster, machine);
+    cluster.kubectl("exec db -- testbox cat /v/row")
+}
+
+fn is_refused_as_older(machine: &Machine) {
+    let refusal = machine.refusal(&[]);
+    assert!(refusal.contains(OLDER_DISK) && !refusal.contains("--purge"), "{refusal}");
+}
+
+#[test]
+fn an_older_disk_serves_a_volume_only_when_it_is_accepted() {
+    if !tests::root("identity::an_older_disk_serves_a_volume_only_when_it_is_accepted") {
+        return;
+    }
+    let cluster = &Machines::up("older-disk", 1, 1, &[]);
+    let original = &cluster.nodes[0];
+    let clone = &stale_clone_of(cluster, original);
+    let accept = || clone.orchestrator(&["node", "accept-disk"]).status.success();
+    assert!(!accept(), "nothing was refused yet");
+
+    original.power_off();
+    is_refused_as_older(clone);
+    assert!(cluster.kubectl("get events").contains("OlderDiskRefused"));
+
+    // The consent lapses when the original runs again, and a cut-off original keeps its place.
+    assert!(accept());
+    original.start(&[]);
+    assert_eq!(row_on(cluster, original), "new");
+    original.cut_off();
+    is_refused_as_older(clone);
+
+    // Once it is accepted, the volume does not change sides again.
+    assert!(accept());
+    clone.start(&[]);
+    cluster.eventually_json("pod db", "the clone reports the pod", |pod| {
+        pod["status"]["hostIP"] == clone.address().to_string()
+    });
+    original.heal();
+    original.wait_for(OLDER_DISK);
+    assert_eq!(row_on(cluster, clone), "old");
+
+    a_node_with_a_volume_is_removed_only_on_request(cluster);
+}
+
+fn a_node_with_a_volume_is_removed_only_on_request(cluster: &Machines) {
+    for (flag, is_removed) in
+        [("--timeout=1m", false), ("--force", false), ("--abandon-volumes", true)]
+    {
+        let output = cluster.masters[0].orchestrator(&["node", "remove", "node-1", flag]);
+        let said = text(&output);
+        assert_eq!(output.status.success(), is_removed, "{said}");
+        assert_eq!(said.contains("evicting pod"), is_removed, "{said}");
+        assert!(said.contains("claim default/data") && !said.contains("--purge"), "{said}");
+    }
+}
+
+#[test]
+fn a_new_store_does_not_make_a_masters_older_disk_current() {
+    if !tests::root("identity::a_new_store_does_not_make_a_masters_older_disk_current") {
+        return;
+    }
+    let cluster = &Machines::up("older-master", 3, 0, &[]);
+    let original = &cluster.masters[2];
+    let clone = &stale_clone_of(cluster, original);
+    original.power_off();
+    run(&mut clone.orchestrator_command(&["node", "rejoin"]));
+    is_refused_as_older(clone);
+    assert!(cluster.kubectl("get events").contains("OlderDiskRefused"));
+
+    run(&mut original.orchestrator_command(&["node", "rejoin"]));
+    original.start(&[]);
+    assert_eq!(row_on(cluster, original), "new");
 }

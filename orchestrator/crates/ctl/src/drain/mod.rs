@@ -1,10 +1,8 @@
 //! `cordon`, `uncordon` and `drain`.
 //!
-//! A drain evicts nothing until `filter` has found every pod of the node safe to lose, or the flags
-//! allow its loss. `volumes` moves their volumes if it is asked to, and `evict` removes the rest.
+//! The crate `drain` decides and evicts. This has kubectl's flags and output, and `volumes` moves the
+//! node's volumes if it is asked to.
 
-mod evict;
-mod filter;
 mod volumes;
 
 use std::process::ExitCode;
@@ -13,14 +11,13 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, ensure};
 use api::Object;
 use api::patch::Patch;
+use drain::{Drain, Eviction, Filter, Plan, Progress, RETRY_PAUSE, Remaining, by_reason};
 use serde_json::json;
-use user_client::{Client, JSON, Options, escape, with_query};
+use user_client::Options;
 
-use self::filter::{Filter, Verdict};
-use crate::apply::write::{object_of, warn};
+use crate::apply::write::warn;
 use crate::change::{Selected, Selection, WriteFlags, Writer, print_result};
 use crate::flags::{DryRun, GoFlag as _, duration};
-use crate::get::reader::{Reader, field_value};
 use crate::print;
 
 const EXAMPLES: &str = "\
@@ -53,7 +50,7 @@ pub struct Nodes {
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
-    filter: Filter,
+    filter: FilterFlags,
     /// Evict only the pods with these labels
     #[arg(long, value_name = "SELECTOR")]
     pod_selector: Option<String>,
@@ -71,6 +68,22 @@ pub struct Args {
     move_volumes: bool,
     #[command(flatten)]
     pub(crate) nodes: Nodes,
+}
+
+#[derive(Debug, Default, clap::Args)]
+struct FilterFlags {
+    /// Leave the pods of DaemonSets, which would come back
+    #[arg(long, switch())]
+    ignore_daemonsets: bool,
+    /// Evict pods with an emptyDir too, whose data is lost
+    #[arg(long, switch())]
+    delete_emptydir_data: bool,
+    /// Evict pods without a controller too, which nothing makes again
+    #[arg(long, switch())]
+    force: bool,
+    /// Do not wait for a pod that should have been gone for so long, as on a dead node
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
+    skip_wait_for_delete_timeout: u32,
 }
 
 impl Nodes {
@@ -151,62 +164,97 @@ impl Args {
 
     /// Returns why pods are left.
     async fn drain(&self, writer: &Writer, node: &str) -> Result<Vec<String>> {
-        let (mut doomed, mut warnings, mut refusals) = (Vec::new(), Vec::new(), Vec::new());
-        let mut staying = Vec::new();
-        for pod in self.pods_on(&writer.client, node).await? {
-            let daemon_set = match filter::daemon_set_of(&pod) {
-                Some(name) => {
-                    let namespace = escape(pod.namespace().unwrap_or_default());
-                    let path =
-                        format!("/apis/apps/v1/namespaces/{namespace}/daemonsets/{}", escape(name));
-                    Some(writer.client.get(&path, JSON).await.map(drop))
-                }
-                None => None,
-            };
-            match self.filter.judge(&pod, daemon_set, jiff::Timestamp::now()) {
-                Verdict::Evict(warning) => {
-                    warnings.extend(warning.map(|warning| (warning.to_owned(), pod.key())));
-                    doomed.push(pod);
-                }
-                Verdict::Leave(warning) => {
-                    warnings.extend(warning.map(|warning| (warning.to_owned(), pod.key())));
-                    staying.push(pod);
-                }
-                Verdict::Refuse(why) => refusals.push((format!("cannot delete {why}"), pod.key())),
-            }
-        }
+        let drain = self.drain_of(writer, node);
+        let Plan { mut leaving, staying, warnings, refusals } = drain.plan().await?;
         if !refusals.is_empty() {
-            return Ok(filter::by_reason(refusals));
+            return Ok(by_reason(refusals));
         }
         if !warnings.is_empty() {
-            warn(&filter::by_reason(warnings).join("; "));
+            warn(&by_reason(warnings).join("; "));
         }
-        let left = self.drain_volumes(writer, node, &doomed, &staying).await?;
-        if !left.is_empty() {
-            return Ok(left);
-        }
+
+        let mut moved = Vec::new();
         if self.move_volumes {
-            let present = self.pods_on(&writer.client, node).await?;
-            doomed.retain(|pod| present.iter().any(|now| now.uid() == pod.uid()));
+            moved = self.volumes_to_move(&drain, &leaving, &staying).await?;
+            let failures = self.move_all(writer, &moved).await?;
+            if !failures.is_empty() {
+                return Ok(failures);
+            }
+            let present = drain.pods().await?;
+            leaving.retain(|pod| present.iter().any(|now| now.uid() == pod.uid()));
         }
+        volumes::warn_of_data(&drain, &leaving, &moved).await;
+
         if writer.dry_run != DryRun::Client {
-            return evict::all(self, writer, node, doomed).await;
+            return self.evict(&drain, writer, leaving).await;
         }
-        for pod in doomed {
+        for pod in leaving {
             print_result(&format!("evicting pod {} (dry run)\n", pod.key()))?;
         }
         Ok(Vec::new())
     }
 
-    async fn pods_on(&self, client: &Client, node: &str) -> Result<Vec<Object>> {
-        let fields = format!("spec.nodeName={}", field_value(node));
-        let labels = self.pod_selector.as_deref().unwrap_or_default();
-        let path =
-            with_query("/api/v1/pods", &[("fieldSelector", &fields), ("labelSelector", labels)]);
-        let mut pods = Vec::new();
-        for pod in Reader::of_present(client).list(&path).await? {
-            pods.push(object_of(pod)?);
+    fn drain_of<'a>(&'a self, writer: &'a Writer, node: &'a str) -> Drain<'a> {
+        Drain {
+            client: &writer.client,
+            node,
+            filter: Filter {
+                ignore_daemonsets: self.filter.ignore_daemonsets,
+                delete_emptydir_data: self.filter.delete_emptydir_data,
+                force: self.filter.force,
+                skip_wait_for_delete_timeout: self.filter.skip_wait_for_delete_timeout,
+            },
+            pod_selector: self.pod_selector.as_deref().unwrap_or_default(),
+            grace_period_seconds: self.grace_period.filter(|seconds| *seconds >= 0),
+            disable_eviction: self.disable_eviction,
+            is_dry_run: writer.dry_run == DryRun::Server,
         }
-        Ok(pods)
     }
+
+    /// Returns why pods are left.
+    async fn evict(
+        &self,
+        drain: &Drain<'_>,
+        writer: &Writer,
+        pods: Vec<Object>,
+    ) -> Result<Vec<String>> {
+        let timeout = self.timeout.filter(|timeout| !timeout.is_zero());
+        // A reader that has left is no reason to drain only a part of the node.
+        let report = |pod: &Object, progress: Progress<'_>| drop(self.show(writer, pod, progress));
+        let remaining = drain.evict_all(pods, timeout, &report).await?;
+
+        let limit = base::duration::format(timeout.unwrap_or_default());
+        let why = |Remaining { pod, eviction, .. }| match eviction {
+            Eviction::Failed(error) => format!("{}: {}", failure(&pod), error.message()),
+            _ => format!("{}: global timeout reached: {limit}", failure(&pod)),
+        };
+        Ok(remaining.into_iter().map(why).collect())
+    }
+
+    fn show(&self, writer: &Writer, pod: &Object, progress: Progress<'_>) -> Result<()> {
+        match progress {
+            Progress::Evicting if self.disable_eviction => {}
+            Progress::Evicting => {
+                print_result(&format!("evicting pod {}{}\n", pod.key(), writer.dry_run.suffix()))?;
+            }
+            Progress::Deferred(error) => {
+                let pause = base::duration::format(RETRY_PAUSE);
+                let message = error.message();
+                print::note(&format!("{} (will retry after {pause}): {message}", failure(pod)));
+            }
+            Progress::Overdue => {
+                print_result(&format!("pod {:?} is overdue to terminate, skipping\n", pod.name()))?;
+            }
+            Progress::Gone => {
+                let verb = if self.disable_eviction { "deleted" } else { "evicted" };
+                writer.printer.print(pod.as_value(), verb)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn failure(pod: &Object) -> String {
+    let namespace = pod.namespace().unwrap_or_default();
+    format!("error when evicting pods/{:?} -n {namespace:?}", pod.name())
 }

@@ -2,36 +2,43 @@
 
 use anyhow::Result;
 use api::Object;
-use user_client::Client;
+use drain::{Data, Drain};
 use volume_requests::{Action, Request};
 
 use super::Args;
 use crate::apply::write::warn;
 use crate::change::{Writer, print_result};
 use crate::flags::{DryRun, WAIT_MAX};
+use crate::print;
 use crate::volume::request::{Claimed, claims_of, follow_all};
 
 impl Args {
-    /// Moves the volumes of the `doomed` pods, or names those that will keep them from starting.
+    /// The node's bound volumes, except those of pods that stay or are not selected.
+    pub(super) async fn volumes_to_move(
+        &self,
+        drain: &Drain<'_>,
+        leaving: &[Object],
+        staying: &[Object],
+    ) -> Result<Vec<Claimed>> {
+        let needed_elsewhere = used_by(leaving);
+        let needed_here = used_by(staying);
+        let mut volumes = Claimed::all(drain.client).await?;
+        volumes.retain(|one| {
+            one.volume.node() == drain.node
+                && one.is_bound()
+                && (self.pod_selector.is_none() || needed_elsewhere.contains(&one.claim))
+                && !needed_here.contains(&one.claim)
+        });
+        Ok(volumes)
+    }
+
     /// Returns why volumes are left.
-    pub(super) async fn drain_volumes(
+    pub(super) async fn move_all(
         &self,
         writer: &Writer,
-        node: &str,
-        doomed: &[Object],
-        staying: &[Object],
+        volumes: &[Claimed],
     ) -> Result<Vec<String>> {
         let client = &writer.client;
-        if !self.move_volumes {
-            warn_of_stranded(client, node, doomed).await;
-            return Ok(Vec::new());
-        }
-        let (leaving, kept) = (used_by(doomed), used_by(staying));
-        let mut volumes = on_node(client, node).await?;
-        volumes.retain(|one| {
-            (self.pod_selector.is_none() || leaving.contains(&one.claim))
-                && !kept.contains(&one.claim)
-        });
         let request = Request {
             action: Action::Move,
             force: self.filter.force,
@@ -57,27 +64,35 @@ impl Args {
     }
 }
 
-async fn warn_of_stranded(client: &Client, node: &str, doomed: &[Object]) {
-    let claims = used_by(doomed);
-    if claims.is_empty() {
-        return;
+/// Names the data that stays on the node, and the claims whose pods cannot start without it.
+pub(super) async fn warn_of_data(drain: &Drain<'_>, leaving: &[Object], moved: &[Claimed]) {
+    let node = drain.node;
+    let mut left = drain.left_behind().await;
+    // After a dry run these volumes are still there.
+    let is_moved = |claim: &api::Key| moved.iter().any(|one| one.claim == *claim);
+    left.data.retain(|data| !matches!(data, Data::Bound { claim, .. } if is_moved(claim)));
+
+    // A drain of selected pods does not empty the node.
+    if drain.pod_selector.is_empty()
+        && let Some(text) = left.describe(node)
+    {
+        print::note(&format!("Warning: {text}"));
     }
-    // A drain needs no right to list volumes.
-    let volumes = on_node(client, node).await.unwrap_or_default();
-    let stranded = volumes.iter().filter(|one| claims.contains(&one.claim));
-    let names = Vec::from_iter(stranded.map(|one| one.claim.to_string())).join(", ");
+
+    let needed = used_by(leaving);
+    let stranded = left.data.iter().filter_map(|data| match data {
+        Data::Bound { claim, is_movable: true } if needed.contains(claim) => {
+            Some(claim.to_string())
+        }
+        _ => None,
+    });
+    let names = Vec::from_iter(stranded).join(", ");
     if !names.is_empty() {
         warn(&format!(
             "the pods of these claims can run only on {node}, and will stay Pending (use \
              --move-volumes to move their files): {names}"
         ));
     }
-}
-
-async fn on_node(client: &Client, node: &str) -> Result<Vec<Claimed>> {
-    let mut volumes = Claimed::all(client).await?;
-    volumes.retain(|one| one.volume.node() == node && one.is_bound());
-    Ok(volumes)
 }
 
 fn used_by(pods: &[Object]) -> Vec<api::Key> {

@@ -33,7 +33,7 @@ export const ROLLING = ["deployments.apps", "statefulsets.apps", "daemonsets.app
 export const FAR_REACHING = {
   namespaces: "Everything in the namespace is deleted with it.",
   "customresourcedefinitions.apiextensions.k8s.io": "All objects of this kind are deleted with it.",
-  nodes: "Its pods are deleted without regard for disruption budgets. Drain it first.",
+  nodes: "Its pods are deleted without regard for disruption budgets, and its volumes stay behind. Drain it first.",
 };
 
 /**

@@ -1,165 +1,115 @@
 /**
- * @file `kubectl drain --ignore-daemonsets`: cordons a node and evicts its pods. An eviction that a
- * disruption budget refuses is tried again for as long as the dialog is open.
+ * @file The dialogs of a drain. The dashboard's server decides and evicts as `orchestrator drain` does,
+ * one round at a time, for as long as the dialog is open.
  */
 
 import { meter, status } from "../components/badge.js";
 import { button } from "../components/button.js";
 import { confirmDialog, openDialog } from "../components/dialog.js";
-import { notice } from "../components/states.js";
-import { ApiError, api, codeOf, messageOf } from "../core/api.js";
-import { builtIn } from "../core/discovery.js";
+import { loadingState, notice } from "../components/states.js";
+import { messageOf, request } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
 import { counted } from "../core/format.js";
-import { LiveList } from "../core/live.js";
-import { apiPath, withQuery } from "../core/paths.js";
-import { hasEnded } from "../core/pods.js";
 import { guardLeaving } from "../core/router.js";
-import { oncePerFrame, sleep } from "../core/timers.js";
+import { sleep } from "../core/timers.js";
 import { muted, table } from "./parts.js";
-import { patchTarget, titleOf } from "./target.js";
+import { titleOf } from "./target.js";
 
-/** @import { KubeObject } from "../core/paths.js" */
-/** @import { Tone } from "../core/status.js" */
 /** @import { Target } from "./target.js" */
 
-/** @typedef {{text: string, tone: Tone, why?: string}} Progress */
+/** @typedef {{name: string, state: keyof typeof TONES, why: string | null}} Remaining */
 
-const RETRY_MS = 5000;
+const ROUND_MS = 2000;
+const TONES = /** @type {const} */ ({ Terminating: "info", Waiting: "warn", Failed: "bad" });
+const CONSENTS = {
+  force: "Evict pods without a controller, which nothing will replace (--force)",
+  deleteEmptyDirData: "Evict pods with emptyDir volumes, whose data is lost (--delete-emptydir-data)",
+};
 
-/** @param {KubeObject} pod */
-const controllerOf = (pod) => pod.metadata.ownerReferences?.find((it) => it.controller);
-/** @param {KubeObject} pod */
-const stays = (pod) =>
-  pod.metadata.annotations?.["kubernetes.io/config.mirror"] !== undefined ||
-  (controllerOf(pod)?.kind === "DaemonSet" && !hasEnded(pod));
-/** @param {KubeObject} pod */
-const nameOf = ({ metadata }) => `${metadata.namespace}/${metadata.name}`;
-
-/** What an eviction would lose, for which kubectl wants `--force` and `--delete-emptydir-data`. @type {[string, (pod: KubeObject) => boolean][]} */
-const LOSSES = [
-  [
-    "Evict pods without a controller, which nothing will replace",
-    (pod) => !hasEnded(pod) && !controllerOf(pod),
-  ],
-  [
-    "Evict pods with emptyDir volumes, whose data is lost",
-    (pod) => !hasEnded(pod) && pod.spec.volumes?.some((/** @type {any} */ it) => it.emptyDir),
-  ],
-];
+/** @param {Target} node @param {object} body @param {AbortSignal} [signal] */
+const ask = async (node, body, signal) =>
+  (await request("/-/drain", { body: { node: node.object.metadata.name, ...body }, signal })).json();
 
 /** @param {Target} node */
 export async function drain(node) {
-  const fieldSelector = `spec.nodeName=${node.object.metadata.name}`;
-  /** @returns {Promise<KubeObject[]>} */
-  const podsThere = async () => (await api(withQuery(apiPath(builtIn("pods")), { fieldSelector }))).items;
-  const all = await podsThere();
-  let leaving = all.filter((pod) => !stays(pod));
-  const consents = LOSSES.map(([label, applies]) => ({
-    label,
-    applies,
-    box: h("input", { type: "checkbox" }),
-  }));
-  const refuseLosses = () => {
-    const pod = leaving.find((pod) => consents.some(({ applies, box }) => !box.checked && applies(pod)));
-    if (pod) throw new Error(`Evicting ${nameOf(pod)} needs your consent, as it loses the pod or its data.`);
-  };
-  const staying = all.length - leaving.length;
+  /** @type {{leaving: number, staying: number, needs: Record<string, string[]>, data: string[]}} */
+  const { leaving, staying, needs, data } = await ask(node, { step: "preview" });
+  const consents = Object.entries(CONSENTS)
+    .map(([key, label]) => ({ key, label, pods: needs[key] ?? [], box: h("input", { type: "checkbox" }) }))
+    .filter(({ pods }) => pods.length > 0);
+
+  /** @type {string[]} */
+  let uids = [];
   const isStarted = await confirmDialog({
     title: `Drain ${titleOf(node)}?`,
     body: [
       h(
         "p",
         null,
-        `This cordons the node and evicts ${counted(leaving.length, "pod")}, within their disruption budgets.`,
+        `This cordons the node and evicts ${counted(leaving, "pod")}, within their disruption budgets.`,
         staying > 0 && ` Static pods and those of DaemonSets stay (${staying}).`,
       ),
-      ...consents.map(({ label, applies, box }) => {
-        const names = leaving.filter(applies).map(nameOf);
-        return (
-          names.length > 0 &&
-          h("label", "option", box, h("span", null, label, h("br"), muted(names.join(", "))))
-        );
-      }),
+      drawData(data),
+      ...consents.map(({ label, pods, box }) =>
+        h("label", "option", box, h("span", null, label, h("br"), muted(pods.join(", ")))),
+      ),
     ],
     confirm: "Drain",
     danger: true,
     async run() {
-      refuseLosses();
-      await patchTarget(node, { spec: { unschedulable: true } });
-      // Pods may have come until the cordon.
-      leaving = (await podsThere()).filter((pod) => !stays(pod));
-      refuseLosses();
+      const given = Object.fromEntries(consents.map(({ key, box }) => [key, box.checked]));
+      uids = await ask(node, { step: "cordon", ...given });
     },
   });
-  if (isStarted) evictAll(node, leaving, fieldSelector);
+  if (isStarted) void evictAll(node, uids, data);
 }
 
-/** @param {Target} node @param {KubeObject[]} pods @param {string} fieldSelector */
-function evictAll(node, pods, fieldSelector) {
+/** @param {string[]} data */
+function drawData(data) {
+  const remedy = "Pods that need a volume stay Pending; orchestrator drain --move-volumes moves bound ones.";
+  return data.length > 0 && notice("warn", `This data stays on the node: ${data.join("; ")}. ${remedy}`);
+}
+
+/** @param {Target} node @param {string[]} uids @param {string[]} data */
+async function evictAll(node, uids, data) {
   const running = new AbortController();
   const { signal } = running;
-  /** @type {Map<KubeObject, Progress>} */
-  const progress = new Map(pods.map((pod) => [pod, { text: "Evicting", tone: "info" }]));
-  const [body, actions] = [h("div", "stack"), h("div")];
-  const redraw = oncePerFrame(signal, draw);
-  const present = new LiveList({ resource: builtIn("pods"), fieldSelector, table: true, signal }, redraw);
-  const left = () => pods.filter((pod) => present.state !== "ready" || present.items.has(pod.metadata.uid));
-
-  function draw() {
-    const remaining = left();
-    const gone = pods.length - remaining.length;
-    const rows = remaining.map((pod) => {
-      const { text, tone, why } = /** @type {Progress} */ (progress.get(pod));
-      return [nameOf(pod), status(text, tone), muted(why)];
-    });
-    const summary =
-      rows.length > 0
-        ? [
-            h(
-              "p",
-              null,
-              `${gone} of ${counted(pods.length, "pod")} gone. Stopping leaves the node cordoned.`,
-            ),
-            meter("Evicted", gone / pods.length),
-          ]
-        : notice("ok", "The node is drained. Uncordon it to let pods return.");
-    patch(
-      body,
-      h("div", { class: "stack drain-summary", role: "status" }, summary),
-      rows.length > 0 && h("div", "card", table(["Pod", "State", "Why"], rows)),
-    );
-    patch(
-      actions,
-      button(rows.length > 0 ? "Stop" : "Done", () => dialog.close()),
-    );
-  }
-
-  draw();
+  let isDone = false;
+  const close = () => button(isDone ? "Done" : "Stop", () => dialog.close());
+  const body = h("div", "stack", loadingState());
+  const actions = h("div");
   const dialog = openDialog({ title: `Draining ${titleOf(node)}`, body, actions, wide: true });
+  patch(actions, close());
   dialog.addEventListener("close", () => running.abort());
-  guardLeaving(signal, () => left().length > 0);
-  for (const pod of pods) void evict(pod, signal, (state) => (progress.set(pod, state), redraw()));
+  guardLeaving(signal, () => !isDone);
+
+  while (!isDone && !signal.aborted) {
+    try {
+      /** @type {Remaining[]} */
+      const remaining = await ask(node, { step: "evict", uids }, signal);
+      isDone = remaining.length === 0;
+      patch(body, ...drawProgress(remaining, uids.length), drawData(data));
+      patch(actions, close());
+    } catch (error) {
+      patch(body, notice("bad", `Trying again: ${messageOf(error)}`));
+    }
+    await sleep(ROUND_MS, signal);
+  }
 }
 
-/** @param {KubeObject} pod @param {AbortSignal} signal @param {(progress: Progress) => void} report */
-async function evict({ metadata: { namespace, name, uid } }, signal, report) {
-  const body = {
-    apiVersion: "policy/v1",
-    kind: "Eviction",
-    metadata: { namespace, name },
-    deleteOptions: { preconditions: { uid } },
-  };
-  while (!signal.aborted) {
-    try {
-      await api(apiPath(builtIn("pods"), namespace, name, "eviction"), { body, signal });
-      return report({ text: "Terminating", tone: "info" });
-    } catch (error) {
-      if (codeOf(error) === 404) return;
-      if (!(error instanceof ApiError && error.isTransient))
-        return report({ text: "Failed", tone: "bad", why: messageOf(error) });
-      report({ text: "Waiting", tone: "warn", why: error.details?.causes?.[0]?.message ?? error.message });
-    }
-    await sleep(RETRY_MS, signal);
-  }
+/** @param {Remaining[]} remaining @param {number} total */
+function drawProgress(remaining, total) {
+  const gone = total - remaining.length;
+  const rows = remaining.map(({ name, state, why }) => [name, status(state, TONES[state]), muted(why)]);
+  const summary =
+    rows.length > 0
+      ? [
+          h("p", null, `${gone} of ${counted(total, "pod")} gone. Stopping leaves the node cordoned.`),
+          meter("Evicted", gone / total),
+        ]
+      : notice("ok", "The node is drained. Uncordon it to let pods return.");
+  return [
+    h("div", { class: "stack drain-summary", role: "status" }, summary),
+    rows.length > 0 && h("div", "card", table(["Pod", "State", "Why"], rows)),
+  ];
 }

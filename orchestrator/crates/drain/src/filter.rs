@@ -4,37 +4,72 @@ use api::{Key, Object};
 use jiff::Timestamp;
 use user_client::Error;
 
-use crate::flags::GoFlag as _;
-
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-#[derive(Debug, Default, clap::Args)]
-pub(super) struct Filter {
-    /// Leave the pods of DaemonSets, which would come back
-    #[arg(long, switch())]
-    ignore_daemonsets: bool,
-    /// Evict pods with an emptyDir too, whose data is lost
-    #[arg(long, switch())]
-    delete_emptydir_data: bool,
-    /// Evict pods without a controller too, which nothing makes again
-    #[arg(long, switch())]
-    pub(super) force: bool,
-    /// Do not wait for a pod that should have been gone for so long, as on a dead node
-    #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
-    skip_wait_for_delete_timeout: u32,
+/// The losses that the user allows. The fields are kubectl's flags.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Filter {
+    pub ignore_daemonsets: bool,
+    pub delete_emptydir_data: bool,
+    /// Evicts pods without a controller too.
+    pub force: bool,
+    /// In seconds; 0 waits for every pod.
+    pub skip_wait_for_delete_timeout: u32,
+}
+
+/// A pod on the node.
+pub struct Candidate {
+    pub(crate) pod: Object,
+    /// The result of reading the DaemonSet that controls the pod.
+    pub(crate) daemon_set: Option<Result<(), Error>>,
+}
+
+/// What becomes of the node's pods.
+#[derive(Default)]
+pub struct Plan {
+    pub leaving: Vec<Object>,
+    pub staying: Vec<Object>,
+    pub warnings: Vec<(String, Key)>,
+    /// The pods that stop the drain, each after its reason.
+    pub refusals: Vec<(String, Key)>,
 }
 
 /// The first two may come with a warning.
 #[derive(Debug, PartialEq)]
-pub(super) enum Verdict {
+enum Verdict {
     Evict(Option<&'static str>),
     Leave(Option<&'static str>),
     Refuse(String),
 }
 
 impl Filter {
+    /// Refuses no pod for what its eviction loses.
+    pub const PERMISSIVE: Self = Self {
+        ignore_daemonsets: true,
+        delete_emptydir_data: true,
+        force: true,
+        skip_wait_for_delete_timeout: 0,
+    };
+
+    pub fn plan(&self, candidates: &[Candidate], now: Timestamp) -> Plan {
+        let mut plan = Plan::default();
+        for Candidate { pod, daemon_set } in candidates {
+            let (pods, warning) = match self.judge(pod, daemon_set.clone(), now) {
+                Verdict::Evict(warning) => (&mut plan.leaving, warning),
+                Verdict::Leave(warning) => (&mut plan.staying, warning),
+                Verdict::Refuse(why) => {
+                    plan.refusals.push((format!("cannot delete {why}"), pod.key()));
+                    continue;
+                }
+            };
+            pods.push(pod.clone());
+            plan.warnings.extend(warning.map(|warning| (warning.to_owned(), pod.key())));
+        }
+        plan
+    }
+
     /// `daemon_set` is the result of reading the one of [`daemon_set_of`].
-    pub(super) fn judge(
+    fn judge(
         &self,
         pod: &Object,
         daemon_set: Option<Result<(), Error>>,
@@ -66,8 +101,8 @@ impl Filter {
     /// Whether the pod has been terminating for too long to wait for it.
     pub(super) fn is_overdue(&self, pod: &Object, now: Timestamp) -> bool {
         let limit = i64::from(self.skip_wait_for_delete_timeout);
-        let due = pod.deletion_timestamp().filter(|_| limit > 0);
-        due.is_some_and(|due| now.as_second() - due.as_second() > limit)
+        limit > 0
+            && pod.deletion_timestamp().is_some_and(|due| now.as_second() - due.as_second() > limit)
     }
 }
 
@@ -78,8 +113,9 @@ pub(super) fn daemon_set_of(pod: &Object) -> Option<&str> {
 }
 
 /// A line `REASON: POD, POD` for each reason.
-pub(super) fn by_reason(pods: Vec<(String, Key)>) -> Vec<String> {
-    let (mut reasons, mut lines) = (Vec::new(), Vec::<String>::new());
+pub fn by_reason(pods: Vec<(String, Key)>) -> Vec<String> {
+    let mut reasons = Vec::new();
+    let mut lines = Vec::<String>::new();
     for (reason, pod) in pods {
         match reasons.iter().position(|known| *known == reason) {
             Some(at) => lines[at] += &format!(", {pod}"),
