@@ -1,5 +1,6 @@
 //! Cloned machines: the second holder of a key is refused, and so is an older disk with volumes.
 
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -273,12 +274,20 @@ fn a_new_store_does_not_make_a_masters_older_disk_current() {
     let cluster = &Machines::up("older-master", 3, 0, &[]);
     let original = &cluster.masters[2];
     let clone = &stale_clone_of(cluster, original);
-    original.power_off();
-    run(&mut clone.orchestrator_command(&["node", "rejoin"]));
-    is_refused_as_older(clone);
+    let replace_disk = |by: &Path, aside: &Path| {
+        original.power_off();
+        std::fs::rename(original.data_dir(), aside).expect("is ours");
+        std::fs::rename(by, original.data_dir()).expect("is ours");
+        run(&mut original.orchestrator_command(&["node", "rejoin"]));
+    };
+
+    // The VM is rolled back, and gets the store from the other masters.
+    let newest = cluster.dir().join("newest");
+    replace_disk(&clone.data_dir(), &newest);
+    is_refused_as_older(original);
     assert!(cluster.kubectl("get events").contains("OlderDiskRefused"));
 
-    run(&mut original.orchestrator_command(&["node", "rejoin"]));
+    replace_disk(&newest, &clone.data_dir());
     original.start(&[]);
     assert_eq!(row_on(cluster, original), "new");
 }
