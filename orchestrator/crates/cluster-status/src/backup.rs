@@ -147,7 +147,7 @@ fn progress(report: &Report, leader: &str, now: Timestamp) -> Line {
     let (health, text) = match (since, error) {
         _ if !is_writer => (
             Health::Warning,
-            format!("{leader} is taking over {place}; the latest changes are not saved yet"),
+            format!("{leader} has yet to take over {place}, so the latest changes are not saved"),
         ),
         (None, None) => {
             (Health::Ok, format!("{place} is at most {}s behind the store", LAG_NORMAL.as_secs()))

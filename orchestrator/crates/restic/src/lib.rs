@@ -1,5 +1,5 @@
 //! Repositories in restic's format 2, which the program `restic` can check and restore. For users
-//! there is `docs/volume-backups.md`.
+//! there is `docs/backups.md`.
 //!
 //! ```text
 //! snapshots/ID ─▶ tree ─▶ trees ─▶ chunks      blobs, named by the hash of their content

@@ -30,6 +30,9 @@ pub(crate) async fn run(args: &Ls) -> anyhow::Result<()> {
     let mut text = snapshot_table(&snapshots) + &moment_table(&timelines);
     for (url, timelines) in timelines.iter().filter(|(_, it)| it.has_catalogs()) {
         text += &format!("\nClusters that have written to {url}:{}\n", timelines.describe());
+        text.extend(
+            timelines.unlisted.iter().map(|file| format!("  in no timeline: {}\n", file.name)),
+        );
     }
     print(text.trim_end())?;
     in_s3

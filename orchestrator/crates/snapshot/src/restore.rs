@@ -146,8 +146,8 @@ pub fn was_restored(data_dir: &Path) -> bool {
 pub fn unused_restore_flag(config: &Config) -> Option<&'static str> {
     let is_given = config.flags.snapshots.continuous.restore_from.is_some();
     (is_given && !was_restored(&config.data_dir)).then_some(
-        "--restore-from has restored nothing, since the data directory holds a cluster; if that is \
-         an empty one, remove it with `orchestrator down --purge` and start again",
+        "--restore-from has restored nothing, since the data directory holds a cluster; to replace \
+         that, run `orchestrator down`, move the directory aside, and start again",
     )
 }
 

@@ -63,11 +63,19 @@ impl Backups {
         catalog.ensure_owned().await?;
 
         let age = catalog.stored.heartbeat().await?.context("no timeline was begun")?.age;
+        let own = catalog::versions(&entries).filter(|(it, _)| it.timeline == catalog.timeline);
+        let saved_since = BTreeSet::from_iter(own.map(|(_, files)| &files.volume));
         let mut changed = Vec::new();
         for (entry, files) in catalog::versions(&entries) {
             let Some(ids) = present.get(&files.repository) else { continue };
             let is_missing = !ids.contains(&files.id);
-            if is_missing != entry.missing_since.is_some() {
+            if is_missing
+                && entry.timeline != catalog.timeline
+                && saved_since.contains(&files.volume)
+            {
+                // The operator has removed a former timeline.
+                catalog.remove(entry).await?;
+            } else if is_missing != entry.missing_since.is_some() {
                 changed.push(Entry { missing_since: is_missing.then_some(age), ..entry.clone() });
             }
         }

@@ -313,7 +313,9 @@ impl Run<'_> {
             // All other work goes on through an outage, and retries by itself.
             Err(_) => return,
         };
-        self.service.report.lock().place_id = catalog.as_ref().map(|it| it.stored.place_id.clone());
+        if let Some(catalog) = &catalog {
+            self.service.report.lock().place_id = Some(catalog.stored.place_id.clone());
+        }
 
         let name = |catalog: &Option<Catalog>| catalog.as_ref().map(|it| it.timeline.clone());
         if name(&self.timeline.borrow()) != name(&catalog) {
