@@ -166,6 +166,10 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let found = statvfs(&self.dir)?;
+        // Some file systems report no size.
+        if found.blocks() == 0 {
+            return Ok(u64::MAX);
+        }
         Ok(found.blocks_available().saturating_mul(found.fragment_size()))
     }
 
