@@ -162,7 +162,8 @@ fn down_unmounts_and_the_bin_follows_the_history(cluster: &mut Cluster) {
         let count = |path| cluster.data_dir().join(path).read_dir().expect("is there").count();
         let left =
             [count("storage"), count("storage/.bin"), in_bin(cluster), loop_devices(cluster)];
-        (left == [1, 0, 0, 0]).then_some(())
+        // The bin and the disk's generation stay.
+        (left == [2, 0, 0, 0]).then_some(())
     });
 }
 

@@ -12,7 +12,8 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-const OWN_FILE: &str = "disk-generation.json";
+/// Lies with the volumes, which may have a disk of their own.
+const OWN_FILE: &str = "storage/.disk-generation.json";
 /// Holds the newer generation for which the last start was refused.
 const NEWER_FILE: &str = "disk-generation-newer.json";
 
@@ -88,7 +89,8 @@ impl Disk {
             return Ok(Step::Superseded(published.clone()));
         }
 
-        // Counting waits for the cluster, or a copy could overtake the original by failed attempts.
+        // The number rises only once the cluster has the last one. Otherwise a copy could overtake the
+        // original by failed attempts.
         let own = self.read()?.unwrap_or_else(|| first(nonce, address));
         if published != Some(&own) {
             // The process that wrote it may have died before the sync.
@@ -113,11 +115,12 @@ impl Disk {
         self.data_dir.join(NEWER_FILE).try_exists()
     }
 
-    /// Adopts the generation of the refusal. The consent so lapses if the newer disk runs again.
+    /// Adopts the generation for which this disk was refused. If the newer disk runs again first, it
+    /// counts past that, and this one is refused again.
     pub fn accept(&self) -> io::Result<()> {
-        let own = self.data_dir.join(OWN_FILE);
-        fs::rename(self.data_dir.join(NEWER_FILE), &own)?;
-        base::file::sync_parent(&own)
+        let refusal = self.data_dir.join(NEWER_FILE);
+        self.write(OWN_FILE, &serde_json::from_slice(&fs::read(&refusal)?)?)?;
+        fs::remove_file(refusal)
     }
 
     /// A damaged file counts as missing.
@@ -130,7 +133,9 @@ impl Disk {
 
     fn write(&self, name: &str, generation: &Generation) -> io::Result<()> {
         let text = json!(generation).to_string();
-        base::file::write_atomic(&self.data_dir.join(name), text.as_bytes(), 0o600)
+        let path = self.data_dir.join(name);
+        base::file::create_dir_synced(path.parent().unwrap_or(&self.data_dir), 0o700)?;
+        base::file::write_atomic(&path, text.as_bytes(), 0o600)
     }
 }
 

@@ -26,9 +26,10 @@ impl Duplicate {
     /// Another copy of this disk has served the volumes of `name` since, last at `address`.
     pub fn of_older_disk(name: &str, address: IpAddr) -> Self {
         Self(format!(
-            "this disk is an older copy of {name}'s: another copy has served its volumes since, last \
-             at {address}. Use the machine with that disk. If it is lost, or the volumes are to go \
-             back to the files on this one, run `orchestrator node accept-disk` here"
+            "this disk is an older copy of {name}'s, as after a clone or a rollback: a newer one has \
+             served its volumes, last at {address}. Use that disk. If it is lost, its backups may be \
+             newer than these files: see `orchestrator volume ls -A` and `orchestrator volume \
+             recover`. To serve these files instead, run `orchestrator node accept-disk` here"
         ))
     }
 }

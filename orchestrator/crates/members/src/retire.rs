@@ -79,14 +79,15 @@ async fn await_not_ready(drain: &Drain<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What to do with the removed machine. Erasing is advised only if its disk is known to hold nothing.
+/// What to do with the removed machine. Erasing is never advised: the files of a deleted
+/// PersistentVolume may be there, of which the cluster knows nothing.
 pub(crate) fn advice(name: &str, left: &LeftBehind, was_live: bool, was_master: bool) -> String {
     let caution = match left.describe(name) {
         Some(data) => data,
         // Its volumes may have been recovered elsewhere, from backups that lack the last writes.
         None if !was_live => "its disk may hold newer files than the cluster has.".to_owned(),
         None if was_master => "its data directory may hold snapshots and backups.".to_owned(),
-        None => return "`orchestrator down --purge` there erases the machine.".to_owned(),
+        None => "storage/ in its data directory may hold files of former volumes.".to_owned(),
     };
     format!(
         "`orchestrator down` there stops it. Copy what you need before you erase it, as {caution}"

@@ -233,7 +233,10 @@ async fn ensure_no_conflict(repository: &Repository, own: &LockFile) -> anyhow::
             };
 
             let conflicts = other.token != own.token && (own.exclusive || other.exclusive);
-            if other.is_stale(own, other.age(id, own.time.0, Instant::now())) {
+            // Our clock may be wrong, so age breaks only a lock that stands in the way.
+            let age =
+                if conflicts { other.age(id, own.time.0, Instant::now()) } else { Duration::ZERO };
+            if other.is_stale(own, age) {
                 let deleted = repository.files.delete(&FileType::Lock.path(id)).await;
                 // Its holder may be alive: it must find the file gone, and may have just renewed it.
                 if conflicts {

@@ -3,7 +3,7 @@
 //! The snapshot is checked whole before anything is written. The new entries of the data directory
 //! are then staged beside the old ones, and swapped in by one rename.
 
-use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
@@ -14,6 +14,7 @@ use crate::Restore;
 use crate::changes::{Target, Wanted};
 use crate::source::{Folder, Source};
 use crate::stage::{Destination, Machines, Staged};
+use backup::catalog;
 use backup::settings::Local;
 use cluster_store::maintenance::{self, take};
 use ctl::Moment;
@@ -22,6 +23,7 @@ use flags::snapshots::{Settings, SnapshotFlags};
 use host::absolute;
 use host::data_dir::{PKI, STORE};
 use host::swap::{self, Staging};
+use join::disk::Disk;
 
 /// Marks a data directory that `--restore-from` has filled.
 const RESTORED: &str = "restored";
@@ -90,8 +92,11 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
 
     let aside = staging.commit()?;
     maintenance::record_store(&dir, false)?;
-    // For the user to copy volumes into. It may be there already.
-    let _ = fs::create_dir(dir.join("storage"));
+    // Makes the folder that the user copies volumes into, which must not count as an older disk.
+    if let Err(error) = Disk::of(&dir).initialize(&catalog::token()?, Ipv4Addr::UNSPECIFIED.into())
+    {
+        notes.push(format!("warning: cannot prepare the folder of the volumes: {error}"));
+    }
 
     notes.extend(aside.map(|aside| format!("What it replaced is kept in {}.", aside.display())));
     let settings = settings.into_iter().filter_map(|setting| setting.for_this_machine(&own));

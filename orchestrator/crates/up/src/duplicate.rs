@@ -20,7 +20,10 @@ pub(crate) fn ensure_not_refused(data_dir: &Path) -> anyhow::Result<()> {
     let path = data_dir.join(REFUSED_FILE);
     let Ok(refusal) = std::fs::read_to_string(&path) else { return Ok(()) };
     if notify::is_service() {
-        bail!("an earlier start was refused: {refusal}, and delete {} here", path.display());
+        bail!(
+            "an earlier start was refused: {refusal}, and delete {} if it is still here",
+            path.display()
+        );
     }
     Ok(std::fs::remove_file(path)?)
 }
@@ -45,7 +48,7 @@ pub(crate) async fn give_up_if_refused(
     }
     let pods = RunningPods::find(data_dir).await;
     if pods.count() > 0 {
-        progress.print("Another machine runs this node's pods. Stopping them here.");
+        progress.print("This machine may not run the node's pods. Stopping them.");
         pods.stop(None, &|_| ()).await;
     }
 }

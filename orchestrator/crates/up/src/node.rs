@@ -38,7 +38,7 @@ impl NodeSetup<'_> {
         context: &Context,
         listener: TcpListener,
     ) -> anyhow::Result<String> {
-        // A node that has joined starts without a master, so its claim to the Lease does this.
+        // A joined node may start without a master, and checks its disk when it claims its Lease.
         if self.is_master() {
             let disk = DiskGuard::new(self.config, self.node_ip);
             disk.ensure_newest(context.backend()).await?;

@@ -86,14 +86,15 @@ impl Mover {
         self.find_backups(&facts.group, request).await
     }
 
-    /// Asks the node. Only its answer shows that a directory is missing.
+    /// Asks the node, which takes the directory out of its bin if it is there. Only its answer shows
+    /// that the files are lost.
     pub(crate) async fn ensure_lost(&self, volume: &Volume) -> Attempt<()> {
         let Some(directory) = &volume.directory else { return Ok(()) };
         let node = &directory.node;
         let name = crate::copy::name_of(&directory.path);
 
         // Files in the bin were in use after the restored moment, so they are newer than its backup.
-        // A volume without a claim is about to be deleted, and would leave them behind.
+        // A volume without a claim is about to be deleted, so its files stay in the bin.
         let exists = match self.claim_of(&volume.name) {
             Some(claim) => self.directories.undelete(node, name, &claim.meta.uid).await,
             None => self.directories.exists(node, name).await,

@@ -143,6 +143,6 @@ fn claims_keep_their_files_when_the_data_directory_moves() {
     cluster.kubectl("delete pod/db pvc/data --timeout=30s");
     let left = || std::fs::read_dir(place.join("storage")).expect("is there").flatten();
     eventually("the files go with the claim", || {
-        left().all(|entry| entry.file_name() == ".bin").then_some(())
+        left().all(|entry| entry.file_name().as_encoded_bytes().starts_with(b".")).then_some(())
     });
 }

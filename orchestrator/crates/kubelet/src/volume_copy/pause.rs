@@ -26,7 +26,7 @@ use volume_files::{Error, ErrorKind, Paused, Result, Writers, async_trait};
 
 /// In the data directory.
 const RECORD_FOLDER: &str = "kubelet";
-/// Begins the name of each pause's record, which lists its cgroups, one a line. A reboot needs none.
+/// Begins the name of each pause's record, which lists its cgroups, one a line.
 const RECORD_PREFIX: &str = "frozen-cgroups";
 /// How long after the bound the watchdog steps in.
 const WATCHDOG_DELAY: Duration = Duration::from_millis(200);

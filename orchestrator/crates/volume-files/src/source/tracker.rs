@@ -134,7 +134,7 @@ impl Tracker {
         Some(suspects)
     }
 
-    /// Whether the disk bears out the records that the pause at `paused_at` has not looked at: each
+    /// Whether the disk confirms the records that the pause at `paused_at` has not looked at: each
     /// is unchanged, or has changed since then and has an event.
     pub(super) fn audit(
         &mut self,
