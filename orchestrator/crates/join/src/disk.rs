@@ -134,7 +134,7 @@ impl Disk {
     fn write(&self, name: &str, generation: &Generation) -> io::Result<()> {
         let text = json!(generation).to_string();
         let path = self.data_dir.join(name);
-        base::file::create_dir_synced(path.parent().unwrap_or(&self.data_dir), 0o700)?;
+        base::file::create_dir_synced(path.parent().unwrap_or(&self.data_dir), 0o755)?;
         base::file::write_atomic(&path, text.as_bytes(), 0o600)
     }
 }
