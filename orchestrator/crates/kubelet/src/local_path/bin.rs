@@ -3,6 +3,7 @@
 //! ```text
 //! storage/.bin/ID/record   when it came, and whose it was
 //! storage/.bin/ID/files    the directory or the image
+//! storage/.bin/ID/taken    the volume that a rewind has made of the files
 //! ```
 //!
 //! `ID` is the uid of a deleted claim, or the name of a retired directory. `files` comes and goes by
@@ -21,12 +22,13 @@ use super::{ignore_missing, move_out, place, plain};
 use crate::eviction::{Policy, Signal};
 use crate::stats::counters::Disk;
 use crate::stats::files::{device, usage};
-use controller_runtime::local_path::ROOT;
 use controller_runtime::local_path::bin::DeletedClaim;
+use controller_runtime::local_path::{ROOT, generation_path};
 
 const BIN: &str = ".bin";
 const RECORD: &str = "record";
 const FILES: &str = "files";
+const TAKEN: &str = "taken";
 /// The Node has an annotation for each claim.
 const ENTRIES_MAX: usize = 256;
 
@@ -88,6 +90,8 @@ impl Bin<'_> {
             let did = if is_sized { "did not enforce" } else { "enforced" };
             return Err(io::Error::other(format!("the deleted claim's class {did} its size")));
         }
+        // The note is only for `undelete`, and a full disk must not stop a rewind.
+        let _ = base::file::write_atomic(&files.with_file_name(TAKEN), name.as_bytes(), 0o600);
         let _ = fs::remove_dir(&target);
         move_back(&files, &target)
     }
@@ -164,7 +168,8 @@ fn delete(folder: &Path) -> io::Result<()> {
 }
 
 /// Takes the volume `name` back from the bin if it is missing, for a cluster that was restored to a
-/// time when it was in use. Since then it was retired, or its claim was deleted.
+/// time when it was in use. Since then it was retired, or its claim was deleted. The files
+/// that the claim had last come first.
 pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Result<()> {
     let target = place(data_dir, name)?;
     let _moving = MOVING.lock();
@@ -172,7 +177,19 @@ pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Resu
         return Ok(());
     }
 
-    for id in [name, claim_uid] {
+    // The restored cluster does not have the volume that a rewind has made since.
+    let of_claim = Bin(data_dir).folder(claim_uid)?;
+    if let Ok(taken) = fs::read_to_string(of_claim.join(TAKEN))
+        && super::exists(data_dir, &taken)
+    {
+        move_out(data_dir, &taken, &of_claim.join(FILES))?;
+    }
+
+    // A directory that was replaced on the same node was discarded by `volume restore`.
+    let first = generation_path("", name.as_ref(), 0);
+    let mut present = fs::read_dir(data_dir.join(ROOT)).into_iter().flatten().flatten();
+    let was_discarded = present.any(|other| generation_path("", &other.path(), 0) == first);
+    for id in [claim_uid].into_iter().chain((!was_discarded).then_some(name)) {
         let entry = Entry::read(Bin(data_dir).folder(id)?);
         if entry.has_files && entry.record.is_some() {
             logging::info!(volume = name, "taking its files back from the bin");

@@ -157,8 +157,18 @@ fn a_restored_cluster_gets_only_whole_files_of_its_own_claim_from_the_bin() -> i
         assert_eq!((node.read("old_n_c")?, node.in_bin()), ("a".into(), "b".into()));
     }
 
-    // The directory that a move has retired comes before later files of the claim.
+    // The claim's last files come before a retired directory, also after a rewind has taken them.
     Bin(node.dir()).put("old_n_c", None, 0)?;
+    Bin(node.dir()).take("b", "rewound_n_c", false)?;
+    undelete(node.dir(), "old_n_c", "b")?;
+    assert_eq!(node.read("old_n_c")?, "b");
+
+    // A retired directory comes back after a move, but not after a restore in place.
+    let storage = node.dir().join("storage");
+    fs::rename(storage.join("old_n_c"), storage.join("old_n_c_1"))?;
+    undelete(node.dir(), "old_n_c", "b")?;
+    assert!(!exists(node.dir(), "old_n_c"));
+    fs::remove_dir_all(storage.join("old_n_c_1"))?;
     undelete(node.dir(), "old_n_c", "b")?;
     assert_eq!(node.read("old_n_c")?, "a");
     Ok(())
