@@ -120,7 +120,7 @@ impl Saving<'_> {
         let mut included =
             Vec::from_iter(facts.volumes.iter().filter(|volume| !volume.is_excluded));
         for volume in
-            included.extract_if(.., |it| it.awaits_files && newest.contains_key(&*it.name))
+            included.extract_if(.., |it| it.is_in_transfer && newest.contains_key(&*it.name))
         {
             print(&format!(
                 "{}: it is being moved or restored, and keeps its last version",

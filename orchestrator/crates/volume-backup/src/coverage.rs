@@ -179,13 +179,13 @@ impl Coverage<'_> {
         };
         let schedules = [&self.policy.volume_schedule, &self.policy.snapshot_schedule];
         let (health, remark) = match (newest, &volume.failure) {
-            (Some(_), _) if volume.awaits_files => {
+            (Some(_), _) if volume.is_in_transfer => {
                 (Health::Warning, "it is being moved or restored".into())
             }
             (_, Some((time, cause))) => {
                 (Health::Problem, format!("its backup failed at {}: {cause}", seconds(*time)))
             }
-            (None, None) if volume.awaits_files => {
+            (None, None) if volume.is_in_transfer => {
                 let remark = "it waits for its files, so keep the source of the restore; see `orchestrator volume ls -A`";
                 (self.unsaved_health(volume.created), remark.into())
             }

@@ -86,7 +86,7 @@ impl Planner {
         };
 
         let lost = facts.volumes_with_lost_backup();
-        for volume in facts.volumes.iter().filter(|it| !it.is_excluded && !it.awaits_files) {
+        for volume in facts.volumes.iter().filter(|it| !it.is_excluded && !it.is_in_transfer) {
             let mut tracked = track(&volume.name, &volume.directory, volume.created);
             tracked.namespace = volume.claim.as_ref().and_then(|claim| claim.namespace.clone());
             tracked.is_outdated |= volume.failure.is_some() || lost.contains(&*volume.name);

@@ -79,13 +79,13 @@ impl Backups {
         for _ in 0..ATTEMPTS_MAX {
             let Some(volume) = read().await? else { return Ok(None) };
             ensure!(
-                !volume.awaits_files,
+                !volume.is_in_transfer,
                 "it is being moved or restored; see `orchestrator volume ls -A`"
             );
             let copied = self.copy_volume(catalog, &volume, origin).await;
 
             // A copy of files that were replaced meanwhile must not become the newest version.
-            let is_current = |now: Volume| now.directory == volume.directory && !now.awaits_files;
+            let is_current = |now: Volume| now.directory == volume.directory && !now.is_in_transfer;
             if read().await?.is_some_and(is_current) {
                 let saved = async { list(catalog, copied?, origin).await }.await;
                 self.record(&volume, &saved).await;

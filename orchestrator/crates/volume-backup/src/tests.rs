@@ -96,7 +96,7 @@ fn a_version_that_no_longer_stands_for_its_volume_is_replaced_at_once() {
         (|it| it.entries[1].missing_since = Some(0), true, Health::Problem),
         (|it| it.volumes[0].directory = "restored".into(), true, Health::Warning),
         (|it| it.volumes[0].failure = Some((at(1), "no room".into())), true, Health::Problem),
-        (|it| it.volumes[0].awaits_files = true, false, Health::Warning),
+        (|it| it.volumes[0].is_in_transfer = true, false, Health::Warning),
     ];
     for (nth, (change, is_due, expected)) in cases.into_iter().enumerate() {
         let mut facts = cluster(&["a"]);

@@ -34,7 +34,7 @@ pub struct Volume {
     /// A restore or move of it is under way.
     pub(crate) has_request: bool,
     /// Its files are lost or about to be replaced, so a copy must not become its newest version.
-    pub awaits_files: bool,
+    pub is_in_transfer: bool,
     pub(crate) node: String,
     pub(crate) directory: String,
     /// The longest pause, or what is wrong with the claim's annotations.
@@ -74,7 +74,7 @@ impl Volume {
             failure: failure.map(|(time, cause)| (time, cause.to_owned())),
             created: volume.meta.created.unwrap_or_default(),
             has_request,
-            awaits_files: moving.hold.is_some() || (has_request && moving.is_recovering()),
+            is_in_transfer: moving.hold.is_some() || (has_request && moving.is_recovering()),
             node: node.to_owned(),
             directory: path.file_name()?.to_str()?.to_owned(),
             pause,
