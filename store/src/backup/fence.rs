@@ -77,6 +77,8 @@ struct Held {
 impl Fence {
     /// Creates the claim, and fails if another writer has come first.
     pub(super) async fn acquire(timeline: Location, claim: Claim) -> Result<Self, Error> {
+        // Claims may use the disk's reserve, since only their holder can delete old files.
+        let timeline = timeline.leaving_free(0);
         let began = Instant::now();
         let epoch = claim.epoch;
         let taken = || Error::Location(format!("another writer has claimed {}", timeline.url("")));

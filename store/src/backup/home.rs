@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use base::file;
+use serde::{Deserialize, Serialize};
 use sha1::{Digest as _, Sha1};
 
 use super::claim::Superseded;
@@ -14,6 +15,13 @@ use crate::ids;
 
 const IDENTITY_FILE: &str = "backup-identity";
 const ORIGIN_FILE: &str = "backup-origin.json";
+
+/// The backup that a directory was restored from.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) is_encrypted: bool,
+    pub(super) supersedes: Superseded,
+}
 
 /// The database's directory; `None` for a store in memory.
 #[derive(Clone)]
@@ -50,12 +58,12 @@ impl Home {
     }
 
     /// Empty unless the directory was restored from a continuous backup.
-    pub(super) fn origin(&self) -> Superseded {
+    pub(super) fn origin(&self) -> Origin {
         let file = self.0.as_ref().and_then(|directory| fs::read(directory.join(ORIGIN_FILE)).ok());
         file.and_then(|file| serde_json::from_slice(&file).ok()).unwrap_or_default()
     }
 }
 
-pub(super) fn write_origin(directory: &Path, origin: &Superseded) -> io::Result<()> {
+pub(super) fn write_origin(directory: &Path, origin: &Origin) -> io::Result<()> {
     file::write_atomic(&directory.join(ORIGIN_FILE), &serde_json::to_vec(origin)?, 0o600)
 }

@@ -48,9 +48,9 @@ impl Listed {
     }
 }
 
-/// `None` without a claim, since nothing then shows whether an idle writer lives.
+/// `None` if the timeline is empty. Without a claim, it moves only with changes.
 pub(super) fn position(catalog: &Catalog, claim: Option<&Claim>) -> Option<Position> {
-    Some(claim?.position(catalog.segments()[catalog.head()?].end.entry))
+    Some(claim.unwrap_or(&Claim::default()).position(catalog.segments()[catalog.head()?].end.entry))
 }
 
 /// A range in which every revision and moment can be restored.

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::monitor::Activity;
 use super::records::{Record as _, Report, Settings, Tenure, Token};
-use super::service::Service;
+use super::service::{Service, Source};
 use super::{Error, Home, Monitor, Owner, blocking, progress};
 use crate::config::{BackupConfig, BackupFlags};
 use crate::engine::Reader;
@@ -41,6 +42,8 @@ pub(crate) enum Request {
     /// Nothing: it follows the cluster's settings.
     Follow,
     TurnOff,
+    /// An embedder has no backup so far, perhaps because it has not read its settings yet.
+    Wait,
     /// A configuration from flags is published; one that an embedder has made is not.
     Use(Box<BackupConfig>),
 }
@@ -50,13 +53,13 @@ impl Request {
     fn applied_to(&self, cluster: Settings) -> Settings {
         let Self::Use(config) = self else { return cluster };
         let own = config.flags.clone().zip(cluster.flags);
-        Settings { flags: own.map(|(own, published)| own.or_passphrase_of(&published)), ..cluster }
+        Settings { flags: own.map(|(own, published)| own.inheriting_from(&published)), ..cluster }
     }
 
     /// The cluster's settings after this member's start.
     fn published_over(&self, cluster: Settings) -> Settings {
         match (self, &cluster.flags) {
-            (Self::TurnOff, Some(_)) => {
+            (Self::TurnOff, flags) if flags.is_some() || cluster.generation == 0 => {
                 Settings { flags: None, generation: cluster.generation + 1 }
             }
             (Self::Use(config), None) => Settings { flags: config.flags.clone(), ..cluster },
@@ -85,25 +88,41 @@ impl Member {
         }
         match request {
             Request::Use(config) if config.flags.is_none() => {
-                progress::during(&self, self.serve(*config, None, &stop).boxed()).await;
+                progress::during(&self, self.serve(*config, Source::Embedder, None, &stop).boxed())
+                    .await;
             }
-            request => self.follow_settings(&Arc::new(request), &stop).await,
+            Request::Wait => self.keep_log_for_embedder(&stop).await,
+            request => self.follow_settings(Arc::new(request), &stop).await,
         }
     }
 
-    async fn follow_settings(&self, request: &Arc<Request>, stop: &CancellationToken) {
+    async fn keep_log_for_embedder(&self, stop: &CancellationToken) {
+        if stop.run_until_cancelled(sleep(EMBEDDER_WAIT)).await.is_some() {
+            self.monitor.turn_off();
+        }
+    }
+
+    async fn follow_settings(&self, mut request: Arc<Request>, stop: &CancellationToken) {
         tokio::select! {
-            () = self.publish(request) => {}
+            () = self.publish(&request) => {}
             () = grace_period(stop) => return,
         }
+
+        let generation_at_start = self.settings().generation;
         loop {
-            let settings = request.applied_to(self.settings());
+            // Turning the backup off cancels the flags and the passphrase that a member started with.
+            let published = self.settings();
+            if published.generation != generation_at_start {
+                request = Arc::new(Request::Follow);
+            }
+
+            let settings = request.applied_to(published);
             let outdated = stop.child_token();
             let watch = async {
-                stop.run_until_cancelled(self.settings_changed(request, &settings)).await;
+                stop.run_until_cancelled(self.settings_changed(&request, &settings)).await;
                 outdated.cancel();
             };
-            tokio::join!(watch, self.run_settings(request, &settings, &outdated));
+            tokio::join!(watch, self.run_settings(&request, &settings, &outdated));
 
             if stop.is_cancelled() {
                 return;
@@ -119,7 +138,14 @@ impl Member {
         loop {
             let current = self.settings();
             let wanted = request.published_over(current.clone());
-            if wanted == current || self.raft.propose(wanted.command()).await.is_ok() {
+            if wanted == current {
+                return;
+            }
+            if self.raft.propose(wanted.command()).await.is_ok() {
+                if let Some((old, new)) = current.flags.zip(wanted.flags) {
+                    let flags = new.differences(&old).join(", ");
+                    tracing::info!(flags, "this member has changed the cluster's backup settings");
+                }
                 return;
             }
             sleep(RETRY_PAUSE).await;
@@ -145,14 +171,17 @@ impl Member {
         stop: &CancellationToken,
     ) {
         let Some(flags) = &settings.flags else {
-            if settings.generation > 0 {
-                tracing::info!("the cluster's backup is turned off");
-            } else if stop.run_until_cancelled(sleep(EMBEDDER_WAIT)).await.is_none() {
-                return;
+            if settings.generation == 0 {
+                return self.keep_log_for_embedder(stop).await;
             }
+            tracing::info!("the cluster's backup is turned off");
             return self.monitor.turn_off();
         };
 
+        let source = match **request {
+            Request::Use(_) => Source::OwnFlags,
+            _ => Source::Cluster,
+        };
         self.monitor.expect_backup();
         let work = async {
             // A missing file of credentials may appear at any time.
@@ -161,7 +190,7 @@ impl Member {
                 let flags = flags.clone();
                 let opened = blocking(move || request.open(&flags)).await;
                 if let Some(config) = self.monitor.attempted(Activity::Settings, opened) {
-                    return self.serve(config, Some(settings.generation), stop).await;
+                    return self.serve(config, source, Some(settings.generation), stop).await;
                 }
                 if stop.run_until_cancelled(sleep(RETRY_PAUSE)).await.is_none() {
                     return;
@@ -171,8 +200,28 @@ impl Member {
         progress::during(self, work.boxed()).await;
     }
 
-    async fn serve(&self, config: BackupConfig, generation: Option<u64>, stop: &CancellationToken) {
-        Service { member: self, config, generation, random: Random::from_system() }.run(stop).await;
+    async fn serve(
+        &self,
+        config: BackupConfig,
+        source: Source,
+        generation: Option<u64>,
+        stop: &CancellationToken,
+    ) {
+        let mut service = Service {
+            member: self,
+            config,
+            source,
+            generation,
+            random: Random::from_system(),
+            passphrase_refused: Notify::new(),
+        };
+        loop {
+            service.config = tokio::select! {
+                () = service.run(stop) => return,
+                config = service.passphrase_corrected() => config,
+            };
+            self.monitor.end();
+        }
     }
 
     /// All tokens in the replicated state.

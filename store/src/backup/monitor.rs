@@ -67,6 +67,8 @@ struct State {
     unsaved: VecDeque<(u64, Instant)>,
     /// The token of the claim that this member holds.
     token: Option<u64>,
+    /// The URL of the timeline that this process has claimed last.
+    url: Option<String>,
     /// `None` until a leader has reported, which one of release 0.2 never does.
     report: Option<Report>,
 }
@@ -175,7 +177,8 @@ impl Monitor {
             match records::written_by(command) {
                 None => is_change = true,
                 Some(Settings::ID) => self.settings_changed.notify_one(),
-                // The record was not in the database yet when this member started.
+                // The cluster has a backup, which `new` could not see yet. The log may hold changes
+                // that a crash has left unsaved.
                 Some(Tenure::ID) if self.joined.get().is_none() => self.log.keep_from(Some(0)),
                 Some(_) => {}
             }
@@ -262,6 +265,10 @@ impl Monitor {
         self.state.lock().token
     }
 
+    pub(super) fn url(&self) -> Option<String> {
+        self.state.lock().url.clone()
+    }
+
     pub(super) fn buffer(&self) -> MappedMutexGuard<'_, Buffer> {
         MutexGuard::map(self.state.lock(), |state| &mut state.buffer)
     }
@@ -280,9 +287,10 @@ impl Monitor {
         state.status.is_writer = true;
     }
 
-    pub(super) fn claimed(&self, timeline: String, token: u64) {
+    pub(super) fn claimed(&self, timeline: String, url: String, token: u64) {
         let mut state = self.state.lock();
         state.status.timeline = Some(timeline);
+        state.url = Some(url);
         state.token = Some(token);
     }
 

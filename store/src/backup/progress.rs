@@ -38,12 +38,15 @@ async fn send_reports(member: &Member) -> Infallible {
         }
 
         let last = Report::read(&member.reader).unwrap_or_default();
-        let saved = member.monitor.status().saved.map_or(last.saved, |saved| saved.entry);
+        let (saved, url) = match member.monitor.status().saved {
+            Some(saved) => (saved.entry, member.monitor.url()),
+            None => (last.saved, last.url),
+        };
         let error = member.monitor.own_error().map(|it| it.chars().take(ERROR_CHARS_MAX).collect());
         if saved != last.saved || error != last.error {
             let entry = member.monitor.buffer().next();
             let writer = member.monitor.token().map(|id| Token { id, entry });
-            let report = Report { saved, error, writer };
+            let report = Report { saved, url, error, writer };
             member.raft.propose_as_leader(raft.term, report.command(), false).await;
             pause = REPORT_INTERVAL;
         }
@@ -74,8 +77,10 @@ async fn watch(member: &Member) -> Infallible {
             }
         } else if warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
             warned = Some(Instant::now());
-            let problem =
-                if status.is_writer || !status.lag.is_zero() { "is behind" } else { "is at risk" };
+            let is_only_local = !member.raft.status().is_leader
+                && status.lag.is_zero()
+                && monitor.own_error().is_some();
+            let problem = if is_only_local { "is at risk" } else { "is behind" };
             tracing::warn!(error = status.error, lag = ?status.lag, "saved-revision" = saved, "the backup {problem}");
         }
     }

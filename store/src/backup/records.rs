@@ -95,6 +95,8 @@ pub(super) struct Token {
 pub(super) struct Report {
     /// The last log entry that can be restored.
     pub(super) saved: u64,
+    /// The URL of the timeline that holds it.
+    pub(super) url: Option<String>,
     pub(super) error: Option<String>,
     /// Set if the leader holds the claim.
     pub(super) writer: Option<Token>,

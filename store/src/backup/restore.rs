@@ -6,6 +6,7 @@ use bucket::Location;
 use tokio::time::Instant;
 
 use super::claim::Superseded;
+use super::home::Origin;
 use super::listing::Listed;
 use super::replay::Replay;
 use super::{Error, Point, Progress, Target, blocking, home, listing, select};
@@ -64,8 +65,10 @@ pub(crate) async fn restore(
     let timelines = existing_timelines(location).await?;
     let segments = timelines.iter().flat_map(|timeline| timeline.catalog.segments());
     let highest = segments.map(|segment| segment.end.revision).max().unwrap_or(0);
-    let positions = timelines.iter().filter_map(|it| Some((it.name.clone(), it.position()?)));
-    let origin: Superseded = positions.collect();
+    let origin = Origin {
+        is_encrypted: location.passphrase().is_some(),
+        supersedes: superseded(&timelines),
+    };
 
     let (name, catalog, target) =
         select::timeline(timelines, request.timeline.as_deref(), request.target)?;
@@ -92,6 +95,17 @@ pub(crate) async fn restore(
     recorded
         .map_err(|error| Fault::io("record the origin of the restored data".to_owned(), error))?;
     Ok(Restored { timeline: name, point, revision })
+}
+
+/// The timelines whose place a restored cluster takes. One without a claim counts only if another
+/// has superseded it, since nothing shows whether its idle writer lives.
+fn superseded(timelines: &[Listed]) -> Superseded {
+    let claims = timelines.iter().filter_map(|timeline| timeline.claim.as_ref());
+    let mut superseded: Superseded = claims.flat_map(|claim| claim.supersedes.clone()).collect();
+
+    let claimed = timelines.iter().filter(|timeline| timeline.claim.is_some());
+    superseded.extend(claimed.filter_map(|it| Some((it.name.clone(), it.position()?))));
+    superseded
 }
 
 pub(super) async fn existing_timelines(location: &Location) -> Result<Vec<Listed>, Error> {

@@ -20,6 +20,8 @@ use crate::{command, raft};
 /// How a timeline is continued.
 pub(super) enum Resumption {
     Empty,
+    /// Empty, although changes were saved there.
+    Missing,
     GapAfter(Point),
     At(Box<Cursor>),
 }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use jiff::SignedDuration;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::monitor::Activity;
-use super::{Error, Member, now, writer};
+use super::{Error, Member, blocking, now, writer};
 use crate::config::BackupConfig;
 use crate::random::Random;
 
@@ -23,13 +24,25 @@ const FOLLOWER_AGE_MAX: SignedDuration = SignedDuration::from_mins(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PANIC_PAUSE: Duration = Duration::from_secs(10);
 
+/// Where a member's configuration comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Embedder,
+    OwnFlags,
+    /// The published flags, which may not be meant for this machine.
+    Cluster,
+}
+
 /// All that a writer works with.
 pub(super) struct Service<'a> {
     pub(super) member: &'a Member,
     pub(super) config: BackupConfig,
+    pub(super) source: Source,
     /// The generation of the replicated settings; `None` if an embedder keeps the settings.
     pub(super) generation: Option<u64>,
     pub(super) random: Random,
+    /// Notified when the passphrase does not open the timeline.
+    pub(super) passphrase_refused: Notify,
 }
 
 impl Service<'_> {
@@ -57,6 +70,19 @@ impl Service<'_> {
 
             if stop.is_cancelled() {
                 return;
+            }
+        }
+    }
+
+    /// Reads the passphrase's file after each refusal, until it holds another passphrase.
+    pub(super) async fn passphrase_corrected(&self) -> BackupConfig {
+        loop {
+            self.passphrase_refused.notified().await;
+            if let Some(flags) = self.config.flags.clone()
+                && let Ok(config) = blocking(move || flags.open()).await
+                && config.location.passphrase() != self.config.location.passphrase()
+            {
+                return config;
             }
         }
     }

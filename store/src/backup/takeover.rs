@@ -4,15 +4,18 @@
 //! token. So after a crash between the two steps the cluster still knows every claim of its own,
 //! while a clone knows none that was made after the cloning.
 
+use std::convert::Infallible;
+
 use bucket::Location;
 
 use super::claim::{self, Claim, SUPERSEDED_MAX, Superseded};
 use super::fence::{self, Fence};
 use super::listing::{self, Extent};
+use super::monitor::Activity;
 use super::ownership::{Evidence, Verdict};
-use super::records::{Record as _, Tenure, Token};
+use super::records::{Record as _, Report, Tenure, Token};
 use super::resume::{self, Resumption};
-use super::service::Service;
+use super::service::{Service, Source};
 use super::{Error, Owner, blocking, names, now};
 
 /// A timeline that this member may write.
@@ -24,13 +27,29 @@ pub(super) struct Claimed {
 
 /// What a leader does with the timeline that its data name.
 enum Plan {
-    Continue { predecessor: Option<Box<Claim>>, resumption: Resumption },
-    Leave { reason: &'static str, supersedes: Superseded },
+    Continue {
+        predecessor: Option<Box<Claim>>,
+        resumption: Resumption,
+    },
+    /// It was saved in this place, and is gone.
+    Recreate,
+    Leave {
+        reason: &'static str,
+        supersedes: Superseded,
+    },
+    Refuse {
+        reason: &'static str,
+    },
 }
 
 impl Plan {
     fn leave(reason: &'static str) -> Self {
         Self::Leave { reason, supersedes: Superseded::new() }
+    }
+
+    /// A copy writes beside its original only if it was told to.
+    fn for_copy(source: Source, reason: &'static str) -> Self {
+        if source == Source::Cluster { Self::Refuse { reason } } else { Self::leave(reason) }
     }
 }
 
@@ -44,13 +63,17 @@ pub(super) async fn claim(service: &Service<'_>, token: Token) -> Result<Claimed
 
     let evidence = evidence(service).await;
     let mut tenure = current_tenure(service).await?;
-    let (predecessor, resumption) = match plan(service, &tenure, &evidence).await? {
+    let plan = plan(service, &tenure, &evidence).await?;
+    // To a leader that was deposed unawares, the claim of its successor looks foreign.
+    if !matches!(plan, Plan::Continue { .. }) && !member.is_confirmed_leader().await {
+        return Err(not_leader());
+    }
+
+    let (predecessor, resumption) = match plan {
         Plan::Continue { predecessor, resumption } => (predecessor, resumption),
+        Plan::Recreate => (None, Resumption::Missing),
+        Plan::Refuse { reason } => match refuse(service, reason).await {},
         Plan::Leave { reason, supersedes } => {
-            // To a leader that was deposed unawares, the claim of its successor looks foreign.
-            if !member.is_confirmed_leader().await {
-                return Err(not_leader());
-            }
             tracing::warn!(left = tenure.timeline, reason, "the backup begins a new timeline");
             tenure = new_tenure(service, supersedes).await?;
             (None, Resumption::Empty)
@@ -85,6 +108,17 @@ pub(super) async fn claim(service: &Service<'_>, token: Token) -> Result<Claimed
     Ok(Claimed { name: tenure.timeline, fence, resumption })
 }
 
+/// Fails for the rest of this leadership: a clone that tried again would take the timeline as soon
+/// as its original stops.
+async fn refuse(service: &Service<'_>, reason: &str) -> Infallible {
+    let error = Error::Local(format!(
+        "the timeline cannot be continued, since {reason}; start this member with --backup-url \
+         to begin a new one, or with --backup-url none"
+    ));
+    service.member.monitor.attempted::<()>(Activity::Changes, Err(error));
+    std::future::pending().await
+}
+
 fn not_leader() -> Error {
     Error::Local("the cluster has not confirmed this member as the writer".to_owned())
 }
@@ -111,8 +145,18 @@ async fn current_tenure(service: &Service<'_>) -> Result<Tenure, Error> {
     if let Some(timeline) = (member.owner)().timeline(&config.location).await? {
         return Ok(Tenure { timeline, ..Tenure::default() });
     }
+
     let home = member.home.clone();
-    new_tenure(service, blocking(move || home.origin()).await).await
+    let origin = blocking(move || home.origin()).await;
+    let was_never_off = service.generation == Some(0);
+    if origin.is_encrypted && config.location.passphrase().is_none() && was_never_off {
+        return Err(Error::Local(
+            "these data come from an encrypted backup: give --backup-passphrase-file, or start \
+             once with --backup-url none to end encryption"
+                .to_owned(),
+        ));
+    }
+    new_tenure(service, origin.supersedes).await
 }
 
 async fn new_tenure(service: &Service<'_>, supersedes: Superseded) -> Result<Tenure, Error> {
@@ -133,33 +177,69 @@ async fn plan(service: &Service<'_>, tenure: &Tenure, evidence: &Evidence) -> Re
         Err(Error::Passphrase(_)) if may_rekey => {
             return Ok(Plan::leave("the passphrase has changed"));
         }
+        Err(error @ Error::Passphrase(_)) => {
+            service.passphrase_refused.notify_one();
+            return Err(error);
+        }
         claim => claim?,
     };
 
     let owner = owner?;
     if owner.as_ref().is_some_and(|owner| !owner.is_same_cluster(&(service.member.owner)())) {
+        if evidence.is_copied_directory {
+            return Ok(Plan::for_copy(service.source, "this data directory is a copy"));
+        }
         return Ok(Plan::leave("the cluster was founded anew"));
     }
     if let Some(reason) = foreign_writer(&timeline, predecessor.as_ref(), evidence).await? {
-        return Ok(Plan::leave(reason));
+        return Ok(Plan::for_copy(service.source, reason));
     }
 
     let catalog = listing::catalog(&timeline, Extent::Recent).await?;
+    if predecessor.is_none() && owner.is_none() && catalog.head().is_none() {
+        return plan_for_missing(service, tenure);
+    }
     let Some(resumption) = resume::find(service, &timeline, &catalog).await? else {
-        return Ok(Plan::leave("it has another history than this data directory"));
+        return Ok(Plan::for_copy(
+            service.source,
+            "it has another history than this data directory",
+        ));
     };
 
     // A timeline is encrypted as a whole, so that the clear one can be removed.
     let is_clear =
         predecessor.as_ref().map_or_else(|| owner.is_some(), |claim| !claim.is_encrypted);
-    if is_clear && timeline.passphrase().is_some() {
-        let mut supersedes = tenure.supersedes.clone();
-        let position = listing::position(&catalog, predecessor.as_ref());
-        supersedes.extend(position.map(|position| (tenure.timeline.clone(), position)));
-        let reason = "it is not encrypted, and stays readable until you remove it";
-        return Ok(Plan::Leave { reason, supersedes });
+    let reason = if is_clear && timeline.passphrase().is_some() {
+        "it is not encrypted, and stays readable until you remove it"
+    } else if tenure.tokens.is_empty() && service.member.raft.is_sole_voter() {
+        // This may be a copy whose original still writes: 0.2 neither makes claims nor heeds them.
+        "it was written by release 0.2, and stays until you remove it"
+    } else {
+        return Ok(Plan::Continue { predecessor: predecessor.map(Box::new), resumption });
+    };
+
+    let mut supersedes = tenure.supersedes.clone();
+    let position = listing::position(&catalog, predecessor.as_ref());
+    supersedes.extend(position.map(|position| (tenure.timeline.clone(), position)));
+    Ok(Plan::Leave { reason, supersedes })
+}
+
+/// A timeline without files is new, unless a leader has reported that it saved changes there.
+fn plan_for_missing(service: &Service<'_>, tenure: &Tenure) -> Result<Plan, Error> {
+    let location = &service.config.location;
+    let url = location.url(&tenure.timeline);
+    let reported = Report::read(&service.member.reader).and_then(|report| report.url);
+    if service.source == Source::Embedder || reported.as_ref() != Some(&url) {
+        return Ok(Plan::Continue { predecessor: None, resumption: Resumption::Empty });
     }
-    Ok(Plan::Continue { predecessor: predecessor.map(Box::new), resumption })
+
+    if service.source == Source::Cluster && matches!(location, Location::Folder(_)) {
+        return Err(Error::Location(format!(
+            "{url} is missing: is the folder mounted? To make it anew, start this member with \
+             --backup-url"
+        )));
+    }
+    Ok(Plan::Recreate)
 }
 
 /// Why the timeline belongs to another cluster, if it does. This may wait for some heartbeats.

@@ -20,7 +20,7 @@ use crate::engine::Identity;
 use crate::fault::Fault;
 use crate::random::Random;
 
-/// How often it begins again because all that it had listed has expired.
+/// How often it begins again because files that it needs have expired.
 const ATTEMPTS_MAX: usize = 5;
 
 /// A timeline in which nothing is damaged or missing.
@@ -61,7 +61,7 @@ pub fn verify<'a>(
 
 async fn verify_timeline(replay: &mut Replay<'_>, timeline: String) -> Result<Verified, Error> {
     let head = |catalog: &Catalog| catalog.head().map(|nth| catalog.segments()[nth].end);
-    for _ in 0..ATTEMPTS_MAX {
+    for attempt in 1..=ATTEMPTS_MAX {
         let (mismatches, hash) = restore_all(replay).await?;
         if replay.catalog.problems().is_empty() {
             return conclude(&replay.catalog, timeline, mismatches, hash);
@@ -69,10 +69,14 @@ async fn verify_timeline(replay: &mut Replay<'_>, timeline: String) -> Result<Ve
 
         let newer = listing::catalog(&replay.timeline, Extent::All).await?;
         let retained = replay.catalog.without_expired(&newer);
-        if retained.segments().len() < replay.catalog.segments().len() {
+        let has_expired = retained.segments().len() < replay.catalog.segments().len();
+        if has_expired {
             (replay.progress)("files that have expired meanwhile are skipped");
         }
-        if head(&retained) == head(&replay.catalog) {
+
+        // A segment that was listed before its snapshot was complete seems to need its expired parent.
+        let is_in_doubt = has_expired && mismatches.is_empty() && !retained.problems().is_empty();
+        if head(&retained) == head(&replay.catalog) && (!is_in_doubt || attempt == ATTEMPTS_MAX) {
             return conclude(&retained, timeline, mismatches, hash);
         }
         replay.catalog = newer;

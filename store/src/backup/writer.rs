@@ -120,12 +120,22 @@ pub(super) async fn run(service: &Service<'_>, stop: &CancellationToken) {
         }
     };
     let timeline = service.config.location.below(&name);
-    tracing::info!(url = service.config.location.url(&name), "this member writes the backup");
-    monitor.claimed(name, token.id);
+    let url = service.config.location.url(&name);
+    tracing::info!(url, "this member writes the backup");
+    let has_written_here = monitor.url().as_ref() == Some(&url);
+    monitor.claimed(name, url.clone(), token.id);
 
     let cursor = match resumption {
         Resumption::At(cursor) => Some(*cursor),
         Resumption::Empty => None,
+        Resumption::Missing => {
+            // A writer that loses its files has counted that gap already.
+            if !has_written_here {
+                monitor.gap();
+            }
+            tracing::warn!(url, "the backup is missing, and is made anew: is the folder mounted?");
+            None
+        }
         Resumption::GapAfter(end) => {
             service.report_gap(end);
             None

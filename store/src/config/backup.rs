@@ -82,13 +82,21 @@ impl BackupFlags {
         self.0.contains_key(PASSPHRASE_FLAG)
     }
 
-    /// Takes the passphrase's file from `other` unless it has one: a forgotten flag must not turn
-    /// encryption off.
-    pub(crate) fn or_passphrase_of(mut self, other: &Self) -> Self {
-        if let Some(path) = other.0.get(PASSPHRASE_FLAG) {
-            self.0.entry(PASSPHRASE_FLAG.to_owned()).or_insert_with(|| path.clone());
+    /// Takes the passphrase's file and the retention from `other` unless they are given: a forgotten
+    /// flag must neither end encryption nor delete history.
+    pub(crate) fn inheriting_from(mut self, other: &Self) -> Self {
+        for flag in [PASSPHRASE_FLAG, "backup-retention"] {
+            if let Some(value) = other.0.get(flag) {
+                self.0.entry(flag.to_owned()).or_insert_with(|| value.clone());
+            }
         }
         self
+    }
+
+    /// The names of the flags that differ.
+    pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
+        let names = table::BACKUP.iter().map(|flag| flag.name);
+        names.filter(|name| self.0.get(*name) != other.0.get(*name)).collect()
     }
 
     /// Reads the flags with this machine's files and environment. Those of later releases are ignored.
@@ -104,13 +112,19 @@ impl BackupFlags {
 }
 
 pub(super) fn is_turned_off(options: &RawOptions) -> bool {
-    matches!(options.text("backup-url"), "none" | "off")
+    matches!(&*options.text("backup-url").to_ascii_lowercase(), "none" | "off")
 }
 
 /// The backup that the options ask for.
 pub(super) fn read(options: &RawOptions) -> Result<Option<BackupConfig>, ConfigError> {
     if is_turned_off(options) {
         return Ok(None);
+    }
+    let url = options.text("backup-url");
+    if matches!(&*url.to_ascii_lowercase(), "false" | "no" | "true" | "yes" | "on") {
+        return Err(invalid(format!(
+            "--backup-url takes a directory, s3://BUCKET/FOLDER or none, not {url:?}"
+        )));
     }
 
     let text = |flag| options.set(flag).map(str::to_owned);
@@ -272,6 +286,7 @@ mod tests {
         for (args, expected) in [
             ("--backup-retention=1h", "--backup-retention needs --backup-url"),
             ("--backup-url=d --backup-s3-region=r", "need --backup-url s3://"),
+            ("--backup-url=False", "or none"),
             ("--backup-url=gs://b/f", "is neither a directory nor"),
             ("--backup-url=s3:///f", "is no bucket's name"),
             ("--backup-url=s3://b --backup-s3-endpoint=ftp://h", "is no HTTP or HTTPS URL"),

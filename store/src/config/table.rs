@@ -328,7 +328,7 @@ const MAINTENANCE: &[Flag] = &[
 ];
 
 pub(super) const BACKUP: &[Flag] = &[
-    works("backup-url", "", Text, "A directory, or s3://BUCKET/FOLDER. It stays on until: none."),
+    works("backup-url", "", Text, "A directory or s3://BUCKET/FOLDER; none turns it off."),
     works("backup-passphrase-file", "", Text, "Encrypts the backup with this file's content."),
     works("backup-retention", "24h", Time, "How far back every moment can be restored."),
     works("backup-interval", "1s", Time, "The longest that a change waits before it is saved."),

@@ -53,7 +53,14 @@ impl Backup {
         let mut task = self.task.lock().await;
         task.stop().await;
 
-        let Some(mut config) = config else { return self.member.monitor.turn_off() };
+        let Some(mut config) = config else {
+            if self.status().is_some() {
+                self.member.monitor.turn_off();
+            } else {
+                *task = Task::start(&self.member, Request::Wait);
+            }
+            return;
+        };
         config.flags = None;
         self.member.monitor.turn_on(&config);
         *task = Task::start(&self.member, Request::Use(config.into()));

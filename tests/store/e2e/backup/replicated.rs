@@ -252,3 +252,26 @@ fn long_a_leader_without_the_flags_backs_up_or_all_members_warn() {
     let is_well = |client: &Client| client.metric("failing") + client.metric("lag_seconds") == 0.0;
     eventually("all members know", || members.clients.iter().all(is_well).then_some(()));
 }
+
+/// Goal: a leader that runs on while the backup is turned off and on reads the new passphrase.
+#[test]
+fn a_running_leader_takes_the_new_passphrase() {
+    let site = Site::new();
+    let mut members = Members::new(&site);
+    let passphrase = site.passphrase("secret");
+    (0..3).for_each(|nth| members.start(nth, &passphrase));
+    members.wait_ready();
+    let follower = (members.save(None) + 1) % 3;
+
+    members.running[follower] = None;
+    members.start_with_only(follower, "--backup-url=None");
+    members.running.iter_mut().flatten().for_each(|it| it.wait_for("backup is turned off", 0));
+    std::fs::write(site.path("secret"), "another").expect("the folder is ours");
+    members.running[follower] = None;
+    members.start(follower, &passphrase);
+    members.wait_ready();
+    members.save(None);
+
+    let [_, new] = site.timelines().try_into().expect("two timelines");
+    site.run(&format!("backup verify {passphrase} --timeline={new}")).expect("it opens");
+}

@@ -64,3 +64,45 @@ fn long_a_new_passphrase_begins_a_new_timeline() {
     Client::of(&site.start("data", &second)).save("k", "second");
     assert_eq!(value(&site, &format!("{second} --timeline={}", site.timelines()[2])), "second");
 }
+
+/// Goal: remembered flags write neither below an empty mount point nor for a copy.
+#[test]
+fn remembered_flags_do_not_begin_another_backup() {
+    let site = Site::new();
+    let mut server = site.start("data", "");
+    let client = Client::of(&server);
+    client.save("k", "first");
+    let index = || number(&client.call("maintenance/status", json!({}))["raftAppliedIndex"]);
+    let before = index();
+    client.put("k", "second");
+    eventually("the leader reports its progress", || (index() > before + 1).then_some(()));
+    server.process.stop();
+
+    timelines::copy_data(&site);
+    Client::of(&site.start_with_only("copy", "")).wait_for_metric("failing", 1.0);
+
+    std::fs::rename(site.folder(), site.path("unmounted")).expect("it can be moved");
+    let server = site.start_with_only("data", "");
+    Client::of(&server).wait_for_metric("failing", 1.0);
+    assert!(!site.folder().exists());
+
+    std::fs::rename(site.path("unmounted"), site.folder()).expect("it can be moved");
+    Client::of(&server).save("k", "mounted");
+    assert_eq!(value(&site, ""), "mounted");
+}
+
+/// Goal: a restored cluster stays encrypted, and a corrected passphrase needs no restart.
+#[test]
+fn a_restored_cluster_waits_for_its_passphrase() {
+    let site = Site::new();
+    let [right, wrong] = ["right", "wrong"].map(|name| site.passphrase(name));
+    Client::of(&site.start("data", &right)).save("k", "first");
+    site.run(&format!("snapshot restore --data-dir=new {right}")).expect("restored");
+    Client::of(&site.start("new", "")).wait_for_metric("failing", 1.0);
+    Client::of(&site.start("new", &right)).save("k", "second");
+
+    let server = site.start("new", &wrong);
+    Client::of(&server).wait_for_metric("failing", 1.0);
+    std::fs::write(site.path("wrong"), "right").expect("the folder is ours");
+    Client::of(&server).save("k", "third");
+}

@@ -9,7 +9,7 @@ fn contents(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files(folder).into_iter().map(read).collect()
 }
 
-fn copy_data(site: &Site) {
+pub(super) fn copy_data(site: &Site) {
     tests::world::run(Command::new("cp").current_dir(site.dir.path()).args(["-a", "data", "copy"]));
 }
 
@@ -192,4 +192,31 @@ fn old_changes_expire_and_the_last_chain_stays() {
     std::fs::rename(site.folder(), site.path("gone")).expect("it can be moved");
     eventually("the backup is made again", || site.run("backup verify").ok());
     assert_eq!((value(&site, ""), client.metric("gaps_total")), ("last".to_owned(), 1.0));
+}
+
+/// Goal: a single member, which may be a copy, leaves a timeline of release 0.2 as it is. Restores
+/// choose its successors without asking.
+#[test]
+fn a_single_member_supersedes_an_unclaimed_timeline() {
+    let site = Site::new();
+    site.start_with_only("data", "").process.stop();
+    copy_data(&site);
+    Client::of(&site.start("data", "")).save("k", "original");
+    let former = site.folder().join(&site.timelines()[0]);
+    std::fs::remove_dir_all(former.join("writers")).expect("it was claimed");
+    let before = contents(&former);
+
+    // Like data of 0.2, the copy names no timeline. Its log begins after the backup's end.
+    let mut copy = site.start_with_only("copy", "");
+    for _ in 0..20 {
+        Client::of(&copy).put("k", "not saved");
+    }
+    copy.process.stop();
+    Client::of(&site.start("copy", "--backup-retention=1ms")).save("k", "copy");
+    assert_eq!(values(&site), ["original", "copy"]);
+    assert!(contents(&former) == before);
+
+    site.run("snapshot restore --data-dir=next").expect("restored");
+    Client::of(&site.start("next", "")).save("k", "next");
+    assert_eq!(value(&site, ""), "next");
 }
