@@ -76,6 +76,7 @@ impl Driver<'_> {
             self.observe();
         }
         let newest = self.model.newest.get(&claim).cloned();
+        let has_versions = !self.model.retained(claim).is_empty();
         let known = self.model.versions.len();
 
         match self.restore(claim, claim, "") {
@@ -86,7 +87,7 @@ impl Driver<'_> {
                     "restore: {claim:?} gets the version {id} instead of the newest, {newest:?}"
                 );
             }
-            Err(output) if newest.is_none() && output.contains("no backup") => {
+            Err(output) if !has_versions && output.contains("no backup") => {
                 self.lab.count("refused: the claim has no backup");
             }
             Err(output) => self.blame_bucket("restore", &output),
@@ -147,8 +148,7 @@ impl Driver<'_> {
         self.compare(claim, found, &expected, "`volume restore`");
 
         if target == claim {
-            self.model.write(claim, found, Timestamp::now());
-            self.model.saved(claim, &id, Timestamp::now());
+            self.model.restored(claim, &id, found, Timestamp::now());
         } else {
             self.master().succeed(&format!("delete pvc {}", target.args()));
             self.forget(target);

@@ -46,20 +46,24 @@ pub(super) struct Location {
 
 /// Asks the first of a cluster's machines. `None` unless the claim is bound and has its directory.
 pub(super) fn locate(machines: &[Machine<'_>], claim: Claim) -> Option<Location> {
-    let list: Value = serde_json::from_str(&machines[0].get("/api/v1/persistentvolumes")?).ok()?;
-    list["items"].as_array()?.iter().find_map(|volume| {
-        let owner = &volume["spec"]["claimRef"];
-        let is_of_claim = owner["namespace"] == claim.namespace && owner["name"] == claim.name;
-        if !is_of_claim || volume["status"]["phase"] != "Bound" {
-            return None;
-        }
+    let volumes = volumes_of(&machines[0], claim)?;
+    let volume = volumes.iter().find(|volume| volume["status"]["phase"] == "Bound")?;
 
-        let node = &volume["metadata"]["annotations"]["local.path.provisioner/selected-node"];
-        let machine = machines.iter().find(|machine| *node == machine.node)?;
-        let name = Path::new(volume["spec"]["local"]["path"].as_str()?).file_name()?;
-        let directory = machine.data_dir().join("storage").join(name);
-        directory.exists().then(|| Location { node: machine.node.clone(), directory })
-    })
+    let node = &volume["metadata"]["annotations"]["local.path.provisioner/selected-node"];
+    let machine = machines.iter().find(|machine| *node == machine.node)?;
+    let name = Path::new(volume["spec"]["local"]["path"].as_str()?).file_name()?;
+    let directory = machine.data_dir().join("storage").join(name);
+    directory.exists().then(|| Location { node: machine.node.clone(), directory })
+}
+
+/// The PersistentVolumes that name a claim; `None` if the master does not answer.
+pub(super) fn volumes_of(master: &Machine<'_>, claim: Claim) -> Option<Vec<Value>> {
+    let list: Value = serde_json::from_str(&master.get("/api/v1/persistentvolumes")?).ok()?;
+    let volumes = list["items"].as_array()?.iter().filter(|volume| {
+        let owner = &volume["spec"]["claimRef"];
+        owner["namespace"] == claim.namespace && owner["name"] == claim.name
+    });
+    Some(volumes.cloned().collect())
 }
 
 /// Pushes `app:vSTAMP`, whose only layer has the stamp's file.

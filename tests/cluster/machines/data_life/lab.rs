@@ -216,6 +216,14 @@ impl Lab {
     }
 }
 
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.keep_evidence());
+        }
+    }
+}
+
 /// Dropping a machine cuts its power and erases its data directory.
 pub(super) struct Machine<'lab> {
     /// The name of its Node.

@@ -133,6 +133,18 @@ impl Model {
         self.newest.insert(claim, id.to_owned());
     }
 
+    /// Records that the version `id` has given `stamp` to a claim.
+    pub(super) fn restored(&mut self, claim: Claim, id: &str, stamp: Stamp, now: Timestamp) {
+        let is_new = !self.volumes.contains_key(&claim);
+        self.write(claim, stamp, now);
+        if is_new {
+            // A new volume is unsaved until `status` says otherwise.
+            self.newest.remove(&claim);
+        } else {
+            self.saved(claim, id, now);
+        }
+    }
+
     /// Takes in a listing, and returns the retained versions that it lacks.
     pub(super) fn observe(&mut self, rows: &[Row], retention: usize) -> Vec<&Row> {
         let mut has_news = BTreeSet::new();

@@ -172,9 +172,8 @@ impl Driver<'_> {
     pub(super) fn forget(&mut self, claim: Claim) {
         self.model.delete(claim);
         self.locations.remove(&claim);
-        let directory = format!("_{}_{}", claim.namespace, claim.name);
-        let volumes = || self.master().get("/api/v1/persistentvolumes");
-        let is_gone = patiently(|| volumes().filter(|list| !list.contains(&directory))).is_some();
+        let volumes = || files::volumes_of(self.master(), claim);
+        let is_gone = patiently(|| volumes().filter(Vec::is_empty)).is_some();
         assert!(is_gone, "progress: the volume of the deleted claim {claim:?} stays");
         self.changed = Timestamp::now();
     }
