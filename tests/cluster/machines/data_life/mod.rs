@@ -27,7 +27,7 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use tests::tools;
@@ -38,6 +38,8 @@ use lab::{Lab, Storage};
 
 /// Seeds mostly wait, so several share a core.
 const JOBS: usize = 8;
+/// Between the starts of two jobs, since a seed needs the most CPU at its beginning.
+const STAGGER: Duration = Duration::from_secs(1);
 
 #[test]
 fn a_few_seeds() {
@@ -81,12 +83,13 @@ fn run_seeds(test: &str, default_seeds: Range<u64>, storage: Storage) {
     let next_seed = || queue.lock().expect("no panic").next();
     let tally = Mutex::new(Tally::default());
     thread::scope(|scope| {
-        for _ in 0..jobs {
+        for _ in 0..jobs.min(seeds.len()) {
             scope.spawn(|| {
                 while let Some(seed) = next_seed() {
                     run_seed(*seed, &program, storage, &tally);
                 }
             });
+            thread::sleep(STAGGER);
         }
     });
 
