@@ -117,6 +117,11 @@ impl Fanotify {
                 let event_length = u32::from_ne_bytes(*events.first_chunk()?);
                 self.add(events.split_off(..event_length as usize)?)?;
             }
+
+            // A short read has emptied the queue. A busy neighbour fills it again at once.
+            if length < BUFFER_BYTES / 2 {
+                return Some(());
+            }
         }
         None
     }
