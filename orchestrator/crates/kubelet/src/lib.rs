@@ -64,7 +64,9 @@ use tokio_util::sync::CancellationToken;
 
 pub use device_filter::DeviceFilter;
 pub use kept_logs::ACCESS_LOG_DIR;
-pub use local_path::{free_oldest as free_oldest_in_bin, locate as locate_volume};
+pub use local_path::{
+    free_oldest as free_oldest_in_bin, has_claim as bin_has_claim, locate as locate_volume,
+};
 pub use node::NodeOptions;
 pub use pod::sysctls::SysctlPattern;
 pub use rotated::Rotated;

@@ -199,6 +199,12 @@ pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Resu
     Ok(())
 }
 
+/// Whether the bin has the files of a deleted claim. A restored cluster takes them back by itself.
+pub fn has_claim(data_dir: &Path, claim_uid: &str) -> bool {
+    let entry = Bin(data_dir).folder(claim_uid).map(Entry::read);
+    entry.is_ok_and(|entry| entry.has_files && entry.record.is_some())
+}
+
 fn move_back(files: &Path, target: &Path) -> io::Result<()> {
     fs::rename(files, target)?;
     base::file::sync_parent(target)?;

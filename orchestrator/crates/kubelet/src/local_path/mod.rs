@@ -18,7 +18,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-pub use self::bin::free_oldest;
+pub use self::bin::{free_oldest, has_claim};
 pub(crate) use self::bin::{make_room, undelete};
 use self::image::Image;
 pub(crate) use self::image::{MOUNTS, unmount_all};
