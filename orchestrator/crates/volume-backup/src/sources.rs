@@ -82,7 +82,10 @@ impl Sources {
                 let repositories = place?.repositories(&self.store).await?;
                 let repository = repositories.open(folder).await?;
                 let is_there = repository.version_ids().await?.iter().any(|found| found == id);
-                anyhow::ensure!(is_there, "{} has lost version {id:.8}", repository.url());
+                let hint =
+                    "; if the cluster that saved it still runs, it has pruned it: restore anew";
+                let hint = if is_own { "" } else { hint };
+                anyhow::ensure!(is_there, "{} has lost version {id:.8}{hint}", repository.url());
                 // Not even a lock is written into another timeline.
                 Ok((repositories, if is_own { repository } else { repository.read_only() }))
             };
