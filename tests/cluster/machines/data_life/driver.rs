@@ -121,7 +121,7 @@ impl<'lab> Driver<'lab> {
             Step::Clone { copy_first } if self.machines.len() == 1 => self.clone_master(copy_first),
             Step::Clone { .. } => self.clone_node(),
             Step::Restart { flags, crash } => self.restart(flags, crash),
-            Step::SetClock { offset_seconds } => self.set_clock(offset_seconds),
+            Step::SetClock { offset_seconds } => self.step_clock(offset_seconds),
             Step::BreakBucket => self.break_bucket(),
             Step::LoseMachine(claim) => self.lose_machine(claim),
             Step::LoseAll(disaster) => self.lose_all(disaster, is_last),
@@ -267,6 +267,18 @@ impl<'lab> Driver<'lab> {
                 let flags = self.configure(&self.machines[index], flags.to_vec());
                 self.machines[index].start(&flags);
             }
+        }
+    }
+
+    /// The clock stays wrong until a step needs it right. S3 refuses all requests from a wrong clock,
+    /// so there it is set right after a few seconds.
+    fn step_clock(&mut self, offset_seconds: i64) {
+        self.set_clock(offset_seconds);
+        if self.lab.storage == Storage::S3 {
+            thread::sleep(Duration::from_secs(5));
+            self.set_clock(0);
+            self.repair_bucket();
+            self.await_well();
         }
     }
 
