@@ -129,13 +129,19 @@ impl Fence {
         Ok(())
     }
 
-    /// To be called before each write or deletion. It sends requests only if the lease has run out.
+    /// To be called before each write or deletion. S3 gets requests only if the lease has run out.
     pub(super) async fn ensure_held(&self) -> Result<(), Error> {
         let is_leased = {
             let held = self.held.lock();
             held.renewed.elapsed() < held.claim.period * LEASE_PERIODS
         };
-        if is_leased { Ok(()) } else { self.check().await }
+        if is_leased { self.ensure_mounted().await } else { self.check().await }
+    }
+
+    /// To be called after each write. No lease keeps a folder from being unmounted, and a file that
+    /// has landed beneath its mount point is not saved.
+    pub(super) async fn ensure_mounted(&self) -> Result<(), Error> {
+        if matches!(self.timeline, Location::Folder(_)) { self.check().await } else { Ok(()) }
     }
 
     /// Makes sure that this claim is the newest, and deletes the older ones.

@@ -227,9 +227,13 @@ impl Writer<'_> {
                 full.files = 0;
             }
             let is_due = |cursor: &Cursor| cursor.is_snapshot_due(now(), config.snapshot_interval);
-            if upload.is_none() && cursor.as_ref().is_none_or(is_due) && monitor.status().is_writer
-            {
-                upload = self.begin_snapshot(&mut cursor, &jobs).await;
+            if upload.is_none() && monitor.status().is_writer {
+                if cursor.as_ref().is_none_or(is_due) {
+                    upload = self.begin_snapshot(&mut cursor, &jobs).await;
+                } else {
+                    // A failed snapshot that only a wrong clock had made due is not tried again.
+                    monitor.attempted(Activity::Snapshot, Ok(()));
+                }
             }
             tokio::select! {
                 () = next_round => {}
@@ -317,7 +321,8 @@ impl Writer<'_> {
         let bytes = file.len() as u64;
         let put = async {
             self.fence.ensure_held().await?;
-            self.timeline.put(path, file).await.map_err(Error::location)
+            self.timeline.put(path, file).await.map_err(Error::location)?;
+            self.fence.ensure_mounted().await
         };
         monitor.attempted(activity, put.await)?;
         monitor.update(|status| status.written_bytes += bytes);
