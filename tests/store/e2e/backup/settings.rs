@@ -1,5 +1,7 @@
 //! The cluster remembers its backup settings, and its passphrase protects every file.
 
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+
 use super::*;
 
 /// Goal: only `--backup-url none` ends a backup, and clients see nothing of the settings.
@@ -88,6 +90,27 @@ fn remembered_flags_do_not_begin_another_backup() {
 
     std::fs::rename(site.path("unmounted"), site.folder()).expect("it can be moved");
     Client::of(&server).save("k", "mounted");
+    assert_eq!(value(&site, ""), "mounted");
+}
+
+/// Goal: a folder that is unmounted between two heartbeats lacks no file once it is back.
+#[test]
+fn a_brief_unmount_leaves_no_hole() {
+    let site = Site::new();
+    let beneath = site.path("beneath");
+    std::fs::create_dir(&beneath).expect("a folder");
+    let toggle_mount = || {
+        renameat2(AT_FDCWD, &site.folder(), AT_FDCWD, &beneath, RenameFlags::RENAME_EXCHANGE)
+            .expect("they can be exchanged");
+    };
+    let server = site.start("data", "");
+    let client = Client::of(&server);
+    client.save("k", "first");
+
+    toggle_mount();
+    client.save("k", "unmounted");
+    toggle_mount();
+    client.save("k", "mounted");
     assert_eq!(value(&site, ""), "mounted");
 }
 
