@@ -343,7 +343,7 @@ mod tests {
         let (file, bytes) =
             (tempfile::NamedTempFile::new().expect("a file"), sample(&with_volumes));
         fs::write(&file, &bytes).expect("ours");
-        assert_eq!(manifest(file.path()).expect("sound"), with_volumes);
+        assert_eq!(manifest(file.path(), None).expect("sound"), with_volumes);
         assert_eq!(verify(&mut &bytes[..]).expect("sound"), with_volumes);
         let start = |bytes: &[u8]| zstd::decode_all(bytes).expect("sound")[..1024].to_vec();
         assert_eq!(start(&bytes), start(&sample(&new_manifest())));
