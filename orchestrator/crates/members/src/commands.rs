@@ -57,7 +57,7 @@ pub struct Remove {
     /// How long its pods may take to be evicted, within their disruption budgets
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = below_a_day)]
     timeout: Duration,
-    /// Do not drain it first
+    /// Do not drain it first, and abandon its volumes
     #[arg(long)]
     force: bool,
     /// Remove a running machine although claims have their volumes on it. The files stay on its disk
@@ -260,11 +260,12 @@ async fn vacate(drain: &Drain<'_>, args: &Remove) -> anyhow::Result<()> {
         true => Ok(()),
         false => retire::ensure_no_bound_volumes(drain).await,
     };
-    check_volumes().await?;
+    // A machine that has just died is still Ready.
     if args.force {
         return Ok(());
     }
 
+    check_volumes().await?;
     retire::evict_pods(drain, args.timeout).await?;
     // A volume may have been provisioned until the cordon.
     check_volumes().await

@@ -255,9 +255,7 @@ fn an_older_disk_serves_a_volume_only_when_it_is_accepted() {
 }
 
 fn a_node_with_a_volume_is_removed_only_on_request(cluster: &Machines) {
-    for (flag, is_removed) in
-        [("--timeout=1m", false), ("--force", false), ("--abandon-volumes", true)]
-    {
+    for (flag, is_removed) in [("--timeout=1m", false), ("--abandon-volumes", true)] {
         let output = cluster.masters[0].orchestrator(&["node", "remove", "node-1", flag]);
         let said = text(&output);
         assert_eq!(output.status.success(), is_removed, "{said}");
