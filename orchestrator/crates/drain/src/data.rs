@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use api::kinds::storage::{LOCAL_PATH_EPHEMERAL, LOCAL_PATH_NODE, LOCAL_PATH_PROVISIONER};
-use api::{Key, Object};
+use object_model::storage::{LOCAL_PATH_EPHEMERAL, LOCAL_PATH_NODE, LOCAL_PATH_PROVISIONER};
+use object_model::{Key, Object};
 use serde_json::{Value, json};
 
 /// A Node has an annotation with this prefix for each deleted claim in its bin.

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use api::Object;
 use http::Method;
+use object_model::Object;
 use serde_json::json;
 use tokio::time::Instant;
 use user_client::{Error, escape};

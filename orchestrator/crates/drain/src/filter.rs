@@ -1,7 +1,7 @@
 //! Which pods a drain evicts, which it leaves, and which stop it. Pure.
 
-use api::{Key, Object};
 use jiff::Timestamp;
+use object_model::{Key, Object};
 use user_client::Error;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";

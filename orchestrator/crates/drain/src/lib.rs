@@ -8,7 +8,7 @@ mod filter;
 mod evict;
 mod data;
 
-use api::Object;
+use object_model::Object;
 use serde_json::json;
 use user_client::{Client, Error, JSON, escape, pages, with_query};
 

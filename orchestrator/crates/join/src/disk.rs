@@ -6,9 +6,9 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -68,7 +68,7 @@ impl Disk {
 
     /// Starts the lineage of a disk that has none. `nonce` must be unique.
     pub fn initialize(&self, nonce: &str, address: IpAddr) -> io::Result<()> {
-        let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _updating = UPDATING.lock();
         match self.read()? {
             Some(_) => Ok(()),
             None => self.write(OWN_FILE, &first(nonce, address)),
@@ -82,7 +82,7 @@ impl Disk {
         nonce: &str,
         address: IpAddr,
     ) -> io::Result<Step> {
-        let _updating = UPDATING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _updating = UPDATING.lock();
         if let Some(published) = published
             && self.is_older_than(published, true)?
         {

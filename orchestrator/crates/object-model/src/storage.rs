@@ -14,3 +14,10 @@ pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// The finalizer that keeps a volume while it is bound.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
+
+/// The name of the built-in provisioner, as k3s and kind have it.
+pub const LOCAL_PATH_PROVISIONER: &str = "rancher.io/local-path";
+/// On a volume of that provisioner: the node that has its directory.
+pub const LOCAL_PATH_NODE: &str = "local.path.provisioner/selected-node";
+/// On such a volume: its files are meant to go with a pod.
+pub const LOCAL_PATH_EPHEMERAL: &str = "orchestrator.local/ephemeral";

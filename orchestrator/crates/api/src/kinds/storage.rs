@@ -8,12 +8,6 @@ use crate::validate::error::{Causes, Path, text};
 use crate::validate::names;
 pub use object_model::storage::*;
 
-/// The name of the built-in provisioner, as k3s and kind have it.
-pub const LOCAL_PATH_PROVISIONER: &str = "rancher.io/local-path";
-/// On a volume of that provisioner: the node that has its directory.
-pub const LOCAL_PATH_NODE: &str = "local.path.provisioner/selected-node";
-/// On such a volume: its files are meant to go with a pod.
-pub const LOCAL_PATH_EPHEMERAL: &str = "orchestrator.local/ephemeral";
 /// On a volume that is about to get a new directory: no container may start with it.
 pub const HELD: &str = "orchestrator.local/volume-held";
 
