@@ -228,7 +228,7 @@ fn a_cluster_goes_back_in_place_and_bad_files_change_nothing() {
     let aside = names(&cluster.data_dir()).into_iter().find(|it| it.starts_with("before-restore"));
     let aside = aside.expect("the old store is kept");
     assert_says(&said, &aside);
-    assert_eq!(names(&cluster.data_dir().join(aside)), ["store"]);
+    assert_eq!(names(&cluster.data_dir().join(aside)), ["backup-settings.json", "store"]);
     cluster.up_again();
     assert_eq!(made(&cluster), "first\n");
     let seen = revision(&cluster);
