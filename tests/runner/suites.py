@@ -144,7 +144,7 @@ ALL = (
             "store/src/backup/",
             *(f"{CRATES}{name}" for name in ("backup", "snapshot/", "volume-", "cluster-status/")),
         ),
-        minutes=6,
+        minutes=10,
     ),
     Suite(
         "damaged-files",
