@@ -50,7 +50,8 @@ impl Listed {
 
 /// `None` if the timeline is empty. Without a claim, it moves only with changes.
 pub(super) fn position(catalog: &Catalog, claim: Option<&Claim>) -> Option<Position> {
-    Some(claim.unwrap_or(&Claim::default()).position(catalog.segments()[catalog.head()?].end.entry))
+    let no_claim = Claim::default();
+    Some(claim.unwrap_or(&no_claim).position(catalog.segments()[catalog.head()?].end.entry))
 }
 
 /// A range in which every revision and moment can be restored.

@@ -101,7 +101,7 @@ pub struct SnapshotFlags {
     /// Scheduled snapshots to keep in S3 [default: --etcd-snapshot-retention]
     #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
     etcd_s3_retention: Option<usize>,
-    /// When volumes are backed up besides the snapshots, or none [default: @hourly with
+    /// When volumes are backed up besides the snapshots, or none [default: hourly with
     /// --backup-url]
     #[arg(long, value_name = "CRON", help_heading = "Snapshots")]
     volume_backup_schedule_cron: Option<String>,
