@@ -373,7 +373,7 @@ fn pushed_images_and_the_passwords_come_back_with_a_restore() {
     fs::remove_dir_all(master.data_dir()).expect("ours");
     run(command(master, "snapshot restore").arg(&snapshot));
     master.start(&[]);
-    patiently("the content is back", || files_in(&blobs).len() == before.len());
+    patiently("the content is back", || before.iter().all(|(_, path)| path.exists()));
     assert!(content() == before);
     assert_sound(master, "pushed-images", 2);
 }
