@@ -63,15 +63,12 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     // The backup settings do not go back in time.
     let own = SnapshotFlags::of_places(&args.places);
     let before = Local::read(&dir)?;
+    let mut backup_settings = before.cluster.clone();
+    backup_settings.extend(own.settings_after_restore(&args.snapshot, &before)?);
     let destination = Destination {
         dir: &dir,
         settings: &args.settings,
-        backup_settings: before
-            .cluster
-            .clone()
-            .into_iter()
-            .chain(own.settings_after_restore(&args.snapshot, &before)?)
-            .collect(),
+        backup_settings,
         allow_unreadable_secrets: args.allow_unreadable_secrets,
         machines: Machines::MayReturn,
     };
