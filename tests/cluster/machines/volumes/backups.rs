@@ -66,7 +66,7 @@ fn assert_sound(master: &Machine, title: &str, least: usize) {
 }
 
 /// The repository of a volume, in a folder with one timeline.
-fn repository_of(folder: &Path, volume: &str) -> PathBuf {
+pub(super) fn repository_of(folder: &Path, volume: &str) -> PathBuf {
     let timeline = eventually("the timeline has begun", || {
         fs::read_dir(folder.join("timelines")).ok()?.flatten().find(|it| it.path().is_dir())
     });

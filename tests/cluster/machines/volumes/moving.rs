@@ -9,6 +9,7 @@ use tests::machines::{Machine, Machines};
 use tests::process::{Process, eventually, poll_interval};
 use tests::world::{run, text};
 
+use super::backups::repository_of;
 use super::postgres::{self, Postgres};
 
 /// A request with several attempts, on a busy machine.
@@ -327,7 +328,7 @@ fn a_claim_is_restored_and_a_lost_machine_is_recovered_from() {
 
 fn a_damaged_backup_is_named_and_nothing_is_switched(site: &Site) {
     let name = site.volume("db")["metadata"]["name"].as_str().map(str::to_owned).expect("has one");
-    let pack = largest_file(&site.backups.path().join("volumes").join(name).join("data"));
+    let pack = largest_file(&repository_of(site.backups.path(), &name).join("data"));
     let whole = std::fs::read(&pack).expect("is readable");
     let flipped =
         Vec::from_iter(whole.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at % 4096 == 99)));
