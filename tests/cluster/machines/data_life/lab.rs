@@ -324,7 +324,7 @@ impl Machine<'_> {
     /// Replaces `config.yaml` by the equivalent of flags such as `--key=value`.
     pub(super) fn configure(&self, flags: &[String]) {
         let lines = flags.iter().map(|flag| {
-            let (key, value) = flag[2..].split_once('=').unwrap_or((&flag[2..], "true"));
+            let (key, value) = flag[2..].split_once('=').unwrap_or_else(|| (&flag[2..], "true"));
             let quote = if value.contains(' ') { "'" } else { "" };
             format!("{key}: {quote}{value}{quote}\n")
         });
