@@ -241,8 +241,11 @@ fn long_a_leader_without_the_flags_backs_up_or_all_members_warn() {
     eventually("the third member leads", || members.clients.iter().find_map(transfer));
     for (client, process) in members.clients.iter().zip(members.running.iter_mut().flatten()) {
         client.wait_for_metric("failing", 1.0);
-        client.put("k", "not saved");
-        client.wait_for_metric("lag_seconds", 0.1);
+        // The former leader goes on saving for a moment after it has handed over.
+        eventually("a change stays unsaved", || {
+            client.put("k", "not saved");
+            (client.metric("lag_seconds") >= 1.0).then_some(())
+        });
         process.wait_for("cannot read the passphrase", 0);
     }
 
