@@ -16,7 +16,7 @@ use volume_backup::Report;
 pub(crate) enum Cutoff {
     /// The newest of each, which `status` has shown as saved.
     Newest,
-    /// Those that were listed by then, unless a snapshot has `named` others.
+    /// The newest version of each volume at that moment. A snapshot names its own, which come first.
     At { revision: i64, time: Timestamp, named: BTreeMap<String, String> },
 }
 

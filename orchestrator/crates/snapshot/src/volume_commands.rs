@@ -64,7 +64,7 @@ struct Cluster {
 }
 
 impl VolumeCommand {
-    /// Runs it.
+    /// Runs the subcommand of `volume`, and blocks until it has ended.
     pub fn run(&self) -> anyhow::Result<()> {
         host::runtime()?.block_on(Box::pin(self.dispatch()))
     }

@@ -29,7 +29,7 @@ pub(super) struct Files {
 
 /// What a pause has captured. It is completed, and dropped, after the thaw.
 pub(super) struct Capture {
-    /// Of all files, or else of the records in `patch`.
+    /// Covers only the files in `patch` if there is one, and otherwise the whole volume.
     scan: Scan,
     tracker: Option<Tracker>,
     patch: Option<Patch>,
