@@ -98,17 +98,22 @@ pub(super) trait WithSections {
 }
 
 impl WithSections for Command {
-    fn with_sections(mut self) -> Self {
-        let mut position = 0;
-        for (heading, patterns) in SECTIONS {
-            for id in Vec::from_iter(patterns.split(' ').flat_map(|pattern| ids(&self, pattern))) {
-                position += 1;
-                // This also moves the flag to the end; headings appear in the order of their flags.
-                self = self.mut_arg(id, |arg| arg.help_heading(heading).display_order(position));
-            }
-        }
-        self
+    fn with_sections(self) -> Self {
+        // Deferred, so that other commands do not spend milliseconds on it.
+        self.defer(arrange_flags)
     }
+}
+
+fn arrange_flags(mut command: Command) -> Command {
+    let mut position = 0;
+    for (heading, patterns) in SECTIONS {
+        for id in Vec::from_iter(patterns.split(' ').flat_map(|pattern| ids(&command, pattern))) {
+            position += 1;
+            // This also moves the flag to the end; headings appear in the order of their flags.
+            command = command.mut_arg(id, |arg| arg.help_heading(heading).display_order(position));
+        }
+    }
+    command
 }
 
 fn ids(command: &Command, pattern: &str) -> Vec<clap::Id> {

@@ -95,6 +95,7 @@ pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, So
     let grammar = Args::command();
     let up = grammar.find_subcommand("up").expect("the grammar has `up`");
     let (mut words, switched_off) = resolve_switches(words, up);
+    let grammar = narrow(&grammar, &words);
     let matches = match grammar.clone().try_get_matches_from(&words) {
         // The file may have what is missing.
         Err(error) if error.kind() == clap::error::ErrorKind::MissingRequiredArgument => {
@@ -124,13 +125,21 @@ pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, So
             words.splice(level.position..level.position, added);
         }
     }
-    let parsed = Args::command().try_get_matches_from(words);
+    let parsed = grammar.try_get_matches_from(words);
     match parsed.and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches))) {
         Ok((args, matches)) => Ok((args, Sources { matches, ..sources })),
         Err(error) if sources.places.is_empty() => Err(Failure::Usage(error)),
         // Each value is valid by now: flags exclude or require one another.
         Err(error) => Err(Failure::Settings(relation_error(&error, &sources))),
     }
+}
+
+/// The grammar of the typed command alone. Copying all commands takes longer than most of them run.
+fn narrow(grammar: &Command, words: &[OsString]) -> Command {
+    let Some(typed) = words.get(1).and_then(|name| grammar.find_subcommand(name)) else {
+        return grammar.clone();
+    };
+    Command::new(grammar.get_name().to_owned()).args(grammar.get_arguments()).subcommand(typed)
 }
 
 /// The flag of this long name or alias.
