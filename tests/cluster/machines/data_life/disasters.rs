@@ -184,13 +184,17 @@ impl<'lab> Driver<'lab> {
         found
     }
 
-    /// Waits until each lost claim is back, or `volume ls` shows that an unsaved one stays lost.
+    /// Waits until each lost claim is back, or `volume ls` names a cause that the model accepts.
     fn compare_volumes(
         &self,
         machines: &[Machine<'_>],
         promises: &Promises,
         owner: &str,
     ) -> BTreeMap<Claim, Location> {
+        let is_drill =
+            self.machines.first().is_some_and(|it| it.address() != machines[0].address());
+        let may_expire = is_drill && self.settings.has_schedule;
+
         let mut found = BTreeMap::new();
         for (claim, promise) in promises {
             let state = || {
@@ -198,14 +202,23 @@ impl<'lab> Driver<'lab> {
                 table.lines().find(|row| row.starts_with(claim.name)).unwrap_or_default().to_owned()
             };
             let outcome = patiently(|| match files::locate(machines, *claim) {
-                None if promise.is_none() && state().contains("no backup") => Some(None),
-                location => location.map(Some),
+                Some(location) => Some(Ok(location)),
+                None if promise.is_none() && state().contains("no backup") => {
+                    Some(Err("a lost volume was stated to be unsaved"))
+                }
+                None if may_expire && self.has_expired_in_production(&state()) => {
+                    Some(Err("the version has expired during a drill"))
+                }
+                None => None,
             });
             let outcome =
                 outcome.unwrap_or_else(|| panic!("status: {claim:?} is lost: {}", state()));
-            let Some(location) = outcome else {
-                self.lab.count("refused: a lost volume was stated to be unsaved");
-                continue;
+            let location = match outcome {
+                Ok(location) => location,
+                Err(cause) => {
+                    self.lab.count(&format!("refused: {cause}"));
+                    continue;
+                }
             };
 
             let expected = promise.clone().unwrap_or_else(|| self.model.ever_held(*claim));
@@ -218,6 +231,14 @@ impl<'lab> Driver<'lab> {
             found.insert(*claim, location);
         }
         found
+    }
+
+    /// Whether a drill's row of `volume ls` names a version that production, which still runs, no
+    /// longer lists. The listing after the drill checks that its retention had ended.
+    fn has_expired_in_production(&self, row: &str) -> bool {
+        let Some((_, rest)) = row.split_once("has lost version ") else { return false };
+        let Some((id, _)) = rest.split_once("; if the cluster that saved it") else { return false };
+        !self.master().succeed("volume backups").contains(id)
     }
 
     /// Goes on with those of the `lost` claims that were `found`, and deletes the others.

@@ -1,4 +1,4 @@
-//! The backups of release 0.2.0 are restored and continued.
+//! Golden backups: those of release 0.2.0 are restored and continued, and a catalog is restored.
 //!
 //! `release-0.2.0.tar.gz` has the data directory `data` of the machine `m1` after `down`, without
 //! its log, disk reserve, spare WAL segment and node images. It also has the folder `shop` of its
@@ -11,10 +11,13 @@
 //! | 3 | `shop/db` | `volume backup` |
 //! | 4 | `shop/db` | nothing |
 //! | 6 | the marker | the continuous backup only |
+//!
+//! `catalog-1.tar.gz` has an encrypted folder `shop` with a catalog of format 1. [`record_catalog`]
+//! has made it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fs, slice};
+use std::{fs, slice, thread};
 
 use jiff::Timestamp;
 use tests::world::run;
@@ -22,23 +25,26 @@ use tests::world::run;
 use super::files::{self, Location};
 use super::lab::{Lab, Machine, Storage, patiently};
 use super::model::{DATABASE, Stamp};
-use super::output::{rows, word_after};
-use super::volumes::read_marker;
+use super::output::{LAG, rows, word_after};
+use super::volumes::{claim_yaml, namespace_yaml, read_marker, set_marker};
 
+const RELEASE: &str = "release-0.2.0.tar.gz";
+const CATALOG: &str = "catalog-1.tar.gz";
+const PASSPHRASE: &str = "--backup-passphrase-file=/var/backups/passphrase";
 const FLAGS: [&str; 2] = ["--continuous-backup", "--etcd-snapshot-dir=/var/backups/shop"];
 /// The ids of the versions of `shop/db`, with their stamps.
 const VERSIONS: [(&str, Stamp); 3] = [("bfef90ef", 1), ("a59a082e", 2), ("3fbd4021", 3)];
 
 #[test]
 fn the_backups_of_0_2_0_are_restored() {
-    let Some(lab) = unpack("the_backups_of_0_2_0_are_restored") else { return };
-    let master = restore(&lab, 3);
+    let Some(lab) = unpack("the_backups_of_0_2_0_are_restored", RELEASE) else { return };
+    let master = restore(&lab, &[], 3);
     assert_old_versions_restore(&master);
 }
 
 #[test]
 fn the_backups_of_0_2_0_are_continued() {
-    let Some(lab) = unpack("the_backups_of_0_2_0_are_continued") else { return };
+    let Some(lab) = unpack("the_backups_of_0_2_0_are_continued", RELEASE) else { return };
     let mut master = lab.machine(None);
     fs::rename(lab.shared("data"), master.data_dir()).expect("the folder is ours");
     master.start(&FLAGS.map(str::to_owned));
@@ -59,27 +65,62 @@ fn the_backups_of_0_2_0_are_continued() {
     let is_saved = |status: &String| status.contains("at most 5s") && !status.contains("the keys");
     patiently(|| master.run("status").ok().filter(is_saved)).expect("the cluster gets well");
     drop(master);
-    restore(&lab, 7);
+    restore(&lab, &[], 7);
 }
 
-fn unpack(test: &str) -> Option<Lab> {
+#[test]
+fn an_encrypted_catalog_of_format_1_is_restored() {
+    let Some(lab) = unpack("an_encrypted_catalog_of_format_1_is_restored", CATALOG) else { return };
+    restore(&lab, &[PASSPHRASE.to_owned()], 2);
+}
+
+#[test]
+#[ignore = "writes the golden archive, which must not change once its format is released"]
+fn record_catalog() {
+    let mut lab = Lab::new("record", &super::program(), Storage::Folder);
+    lab.start(false);
+    let mut master = lab.machine(None);
+    master.start(&[format!("--backup-url={}", lab.url("shop")), PASSPHRASE.to_owned()]);
+    master.apply(&namespace_yaml("shop"));
+    master.apply(&claim_yaml(DATABASE, &master.node, true));
+    master.succeed("create configmap marker");
+
+    files::push_image(&master, "shop", 5);
+    files::write(&database(&master).directory, 1);
+    master.succeed("snapshot save");
+    files::write(&database(&master).directory, 2);
+    master.succeed("volume backup db -n shop");
+    set_marker(&master, 6);
+    thread::sleep(LAG.unsigned_abs());
+    drop(master);
+
+    run(Command::new("tar")
+        .current_dir(lab.shared(""))
+        .arg("-czf")
+        .arg(golden(CATALOG))
+        .arg("shop"));
+}
+
+fn golden(archive: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/machines/data_life").join(archive)
+}
+
+fn unpack(test: &str, archive: &str) -> Option<Lab> {
     if !tests::root(&format!("data_life::upgrade::{test}")) {
         return None;
     }
     let mut lab = Lab::new(test, &super::program(), Storage::Folder);
     lab.start(false);
 
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster/machines/data_life");
-    let archive = folder.join("release-0.2.0.tar.gz");
-    run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(lab.shared("")));
+    run(Command::new("tar").arg("-xzf").arg(golden(archive)).arg("-C").arg(lab.shared("")));
     Some(lab)
 }
 
 /// Restores the cluster on a new machine, where `shop/db` must hold `stamp`.
-fn restore(lab: &Lab, stamp: Stamp) -> Machine<'_> {
+fn restore<'lab>(lab: &'lab Lab, flags: &[String], stamp: Stamp) -> Machine<'lab> {
     let mut master = lab.machine(None);
     master.node = "m1".to_owned();
-    master.start(&[format!("--restore-from={}", lab.url("shop"))]);
+    master.start(&[flags, &[format!("--restore-from={}", lab.url("shop"))]].concat());
 
     assert_eq!(read_marker(&master), 6);
     assert_eq!(files::read(&database(&master).directory), stamp);
