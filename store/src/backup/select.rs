@@ -80,6 +80,11 @@ pub(super) fn timeline(
         (None, _) => covers(&timelines[*nth], target),
     });
 
+    // Only a drill holds the moments after the loss of its source, which does not make it the source.
+    if wanted.is_none() && matches!(fitting[..], [nth] if is_drill(&timelines[nth], &timelines)) {
+        fitting.clone_from(&all);
+    }
+
     let list =
         |which: &[usize]| String::from_iter(which.iter().map(|nth| describe(&timelines[*nth])));
     let refusal = match (&fitting[..], wanted) {
@@ -108,6 +113,14 @@ fn is_newest(timeline: &Listed, all: &[Listed]) -> bool {
         let at_restore =
             timeline.claim.as_ref().and_then(|claim| claim.supersedes.get(&other.name));
         at_restore.is_some_and(|position| Some(*position) == other.position())
+    })
+}
+
+/// Whether the timeline was begun by a restore, beside a cluster that has lived on.
+fn is_drill(timeline: &Listed, all: &[Listed]) -> bool {
+    let Some(claim) = &timeline.claim else { return false };
+    all.iter().any(|other| {
+        claim.supersedes.get(&other.name).is_some_and(|then| Some(*then) != other.position())
     })
 }
 

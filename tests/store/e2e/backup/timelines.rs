@@ -98,6 +98,10 @@ fn a_restore_asks_after_a_drill_beside_an_idle_cluster() {
     production.process.kill();
     site.refuses("", &["several clusters", "last heartbeat"]);
     site.refuses(&format!("--time={moment}"), &["several clusters"]);
+
+    let after_the_loss = jiff::Timestamp::now();
+    Client::of(&drill).save("k", "last");
+    site.refuses(&format!("--time={after_the_loss}"), &["several clusters"]);
 }
 
 /// Goal: the time in which no writer runs expires nothing, and running time adds up over restarts.
