@@ -9,10 +9,11 @@
 //! `ID` is the uid of a deleted claim, or the name of a retired directory. `files` comes and goes by
 //! a rename, and is deleted only after its record, so a volume is returned whole or not at all.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -48,6 +49,10 @@ struct Entry {
     record: Option<Record>,
     has_files: bool,
 }
+
+/// When this process first saw each entry, by its folder and [`Record::since`]. Ages count from
+/// there, so that a jump of the wall clock deletes nothing.
+pub(super) type FirstSeen = BTreeMap<(PathBuf, i64), Instant>;
 
 /// The bin of a data directory.
 pub(super) struct Bin<'a>(pub(super) &'a Path);
@@ -116,15 +121,21 @@ impl Bin<'_> {
     /// are too many. Returns the number of entries that are left.
     pub(super) fn expire(
         &self,
-        now: i64,
+        now: Instant,
+        first_seen: &mut FirstSeen,
         retention: Option<Duration>,
         is_short: &dyn Fn() -> bool,
     ) -> io::Result<usize> {
         let entries = self.entries();
-        let (mut left, mut outcome) = (entries.len(), Ok(()));
+        first_seen.retain(|(folder, _), _| entries.iter().any(|entry| entry.folder == *folder));
+
+        let mut left = entries.len();
+        let mut outcome = Ok(());
         for entry in entries {
-            let age = entry.record.map(|record| (now - record.since).max(0).unsigned_abs());
-            let is_old = age.is_none_or(|age| retention.is_some_and(|kept| age >= kept.as_secs()));
+            let age = entry.record.map(|record| {
+                now - *first_seen.entry((entry.folder.clone(), record.since)).or_insert(now)
+            });
+            let is_old = age.is_none_or(|age| retention.is_some_and(|kept| age >= kept));
             if is_old || left > ENTRIES_MAX || is_short() {
                 if entry.has_files && !is_old {
                     logging::info!(entry = %entry.folder.display(), "deleted early, to make room");
@@ -179,9 +190,7 @@ pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Resu
 
     // The restored cluster does not have the volume that a rewind has made since.
     let of_claim = Bin(data_dir).folder(claim_uid)?;
-    if let Ok(taken) = fs::read_to_string(of_claim.join(TAKEN))
-        && super::exists(data_dir, &taken)
-    {
+    if let Some(taken) = rewound_volume(data_dir, &of_claim) {
         move_out(data_dir, &taken, &of_claim.join(FILES))?;
     }
 
@@ -199,10 +208,18 @@ pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Resu
     Ok(())
 }
 
-/// Whether the bin has the files of a deleted claim. A restored cluster takes them back by itself.
+/// The volume that a rewind has made of the entry in `folder`, if it is still on this node.
+fn rewound_volume(data_dir: &Path, folder: &Path) -> Option<String> {
+    fs::read_to_string(folder.join(TAKEN)).ok().filter(|name| super::exists(data_dir, name))
+}
+
+/// Whether this node has the files of a deleted claim. A restored cluster takes them back by itself.
 pub fn has_claim(data_dir: &Path, claim_uid: &str) -> bool {
     let entry = Bin(data_dir).folder(claim_uid).map(Entry::read);
-    entry.is_ok_and(|entry| entry.has_files && entry.record.is_some())
+    entry.is_ok_and(|entry| {
+        entry.record.is_some()
+            && (entry.has_files || rewound_volume(data_dir, &entry.folder).is_some())
+    })
 }
 
 fn move_back(files: &Path, target: &Path) -> io::Result<()> {

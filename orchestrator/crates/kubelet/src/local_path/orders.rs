@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::bin::{self, Bin};
+use super::bin::{self, Bin, FirstSeen};
 use super::image::Image;
 use super::{locate, name_of};
 use crate::Shared;
@@ -160,17 +161,24 @@ impl Directories {
 
     /// Empties the bin as time passes and the disk fills. This needs no master.
     async fn expire(&self, shared: &Arc<Shared>, work: &WorkQueue<Task>) {
+        let first_seen = Arc::new(Mutex::new(FirstSeen::new()));
         let mut before = 0;
         loop {
             let kept = self.nodes.get(&self.node).and_then(|node| retention(&node.meta));
             let own = Arc::clone(shared);
+            let first_seen = Arc::clone(&first_seen);
             let left = run_blocking(move || {
                 let config = &own.config;
                 let is_short = || {
                     let disk = Disk::of(&config.data_dir.join(ROOT));
                     disk.is_some_and(|disk| bin::is_short(&disk, &config.node.eviction))
                 };
-                Bin(&config.data_dir).expire(bin::now(), kept, &is_short)
+                Bin(&config.data_dir).expire(
+                    Instant::now(),
+                    &mut first_seen.lock(),
+                    kept,
+                    &is_short,
+                )
             });
             let left = left.await.unwrap_or_else(|error| {
                 if before != usize::MAX {

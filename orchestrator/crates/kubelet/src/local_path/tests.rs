@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 use std::os::unix::fs::MetadataExt as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::mount::{MntFlags, umount2};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::bin::{Bin, is_short};
+use super::bin::{Bin, FirstSeen, is_short};
 use super::orders::carry_out;
 use super::*;
 use crate::eviction::{Policy, Signal};
@@ -160,6 +160,7 @@ fn a_restored_cluster_gets_only_whole_files_of_its_own_claim_from_the_bin() -> i
     // The claim's last files come before a retired directory, also after a rewind has taken them.
     Bin(node.dir()).put("old_n_c", None, 0)?;
     Bin(node.dir()).take("b", "rewound_n_c", false)?;
+    assert!(has_claim(node.dir(), "b"));
     undelete(node.dir(), "old_n_c", "b")?;
     assert_eq!(node.read("old_n_c")?, "b");
 
@@ -192,23 +193,31 @@ fn files_come_back_from_the_bin_once_and_never_as_an_empty_volume() {
     fs::remove_file(node.dir().join("storage/.bin/a/record")).expect("is there");
     node.order(Action::Make, "v", from_bin).expect_err("may be incomplete");
     assert!(!exists(node.dir(), "v_n_c") && !exists(node.dir(), "w_n_c"));
-    assert_eq!(Bin(node.dir()).expire(0, None, &|| false).expect("is emptied"), 0);
+    let left = Bin(node.dir()).expire(Instant::now(), &mut FirstSeen::new(), None, &|| false);
+    assert_eq!(left.expect("is emptied"), 0);
 }
 
 #[test]
 fn the_oldest_go_first_by_age_or_for_room() {
     let node = Node::new();
-    for (uid, since) in [("d", 10), ("c", 20), ("b", 30), ("a", 40), ("e", 50)] {
-        node.delete(uid, None, since);
-    }
-    let left = |now, seconds: Option<u64>, short_times: u32| {
+    let start = Instant::now();
+    let mut first_seen = FirstSeen::new();
+    let mut left = |elapsed, seconds: Option<u64>, short_times: u32| {
+        let now = start + Duration::from_secs(elapsed);
         let times = Cell::new(0);
         let is_short = || times.replace(times.get() + 1) < short_times;
-        Bin(node.dir()).expire(now, seconds.map(Duration::from_secs), &is_short).expect("works");
+        Bin(node.dir())
+            .expire(now, &mut first_seen, seconds.map(Duration::from_secs), &is_short)
+            .expect("works");
         node.in_bin()
     };
-    assert_eq!(left(1 << 40, None, 0), "dcbae", "the retention is not known yet");
-    assert_eq!(left(0, Some(100), 0), "dcbae", "the clock was set back");
+    node.delete("d", None, 10);
+    assert_eq!(left(0, Some(100), 0), "d", "the wall clock is decades ahead of its record");
+
+    for (uid, since) in [("c", 20), ("b", 30), ("a", 40), ("e", 50)] {
+        node.delete(uid, None, since);
+    }
+    assert_eq!(left(105, None, 0), "dcbae", "the retention is not known yet");
     assert_eq!(left(110, Some(100), 0), "cbae");
     assert_eq!(left(110, Some(100), 2), "ae");
     assert!(!free_oldest(node.dir(), Path::new("/proc")), "another disk gains nothing");
