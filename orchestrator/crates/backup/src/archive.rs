@@ -43,7 +43,8 @@ const MANIFEST_BYTES_MAX: u64 = 64 << 10;
 const VOLUMES_BYTES_MAX: u64 = 64 << 20;
 /// The fastest level also needs the least memory, about 1.5 MB.
 const ZSTD_LEVEL: i32 = 1;
-const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// The first bytes of a snapshot that is not encrypted.
+pub const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 const DAMAGED: &str = "it is damaged or cut short";
 
 /// What a snapshot says about itself.

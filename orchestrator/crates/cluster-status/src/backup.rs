@@ -59,19 +59,28 @@ pub(crate) async fn all(
     let coverage =
         Coverage { place, policy: &policy, facts, reports: &reports, now: Timestamp::now() };
     lines.extend(coverage.findings().into_iter().map(line_of));
-    lines.extend(shared_fate(place, data_dir));
+    lines.extend(shared_fate(place, data_dir, &reports));
     lines.sort_by_key(|line| {
         (line.subject, line.health != Health::Problem, line.health == Health::Ok)
     });
     Ok(lines)
 }
 
-/// A line if the backups would be lost together with this master's data.
-fn shared_fate(place: &str, data_dir: &Path) -> Option<Line> {
-    let text = format!(
-        "{place} is inside the data directory, and is lost with it; name another place with --backup-url"
-    );
-    Path::new(place).starts_with(data_dir).then(|| Health::Warning.line(SUBJECT, text))
+/// A line if the backups would be lost together with a master's data.
+fn shared_fate(
+    place: &str,
+    data_dir: &Path,
+    reports: &BTreeMap<String, MasterReport>,
+) -> Option<Line> {
+    let position = if Path::new(place).starts_with(data_dir) {
+        "inside the data directory".to_owned()
+    } else {
+        let (master, _) = reports.iter().find(|(_, it)| it.place == place && it.is_on_own_disk)?;
+        format!("on the disk of {master}")
+    };
+    let text =
+        format!("{place} is {position}, and is lost with it; name another place with --backup-url");
+    Some(Health::Warning.line(SUBJECT, text))
 }
 
 fn line_of(Finding { subject, health, text }: Finding) -> Line {

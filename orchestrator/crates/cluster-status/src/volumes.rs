@@ -33,7 +33,7 @@ impl VolumeTally {
         let mut lines = Vec::new();
         for (node, count) in self.by_node.iter().filter(|(node, _)| !reporting.contains(*node)) {
             let text = format!(
-                "node {node} is unreachable and holds {count} of them; if it is gone for good, run: \
+                "node {node} is unreachable and holds {count} of the volumes; if it is gone for good, run: \
                  orchestrator volume recover --node {node}"
             );
             lines.push(Health::Warning.line(SUBJECT, text));

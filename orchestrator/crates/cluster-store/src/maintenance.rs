@@ -112,6 +112,11 @@ pub struct Target {
 
 #[doc(hidden)]
 impl Target {
+    /// The data directory as it was given, which need not hold a cluster.
+    pub fn given_data_dir(&self) -> &Path {
+        &self.data.data_dir
+    }
+
     /// The data directory, which must hold a cluster.
     pub fn data_dir(&self) -> anyhow::Result<PathBuf> {
         let dir = absolute(&self.data.data_dir)?;

@@ -159,6 +159,7 @@ impl SnapshotFlags {
         Ok(Policy {
             is_continuous: self.is_continuous() && !is_store_remote,
             has_volumes: self.places.has_volumes(),
+            is_place_shared: self.places.save_everything == Some(true),
             snapshot_schedule: self.schedule(is_store_remote)?,
             volume_schedule: self.volume_schedule()?,
             retention: Retention {

@@ -260,7 +260,7 @@ async fn vacate(drain: &Drain<'_>, args: &Remove) -> anyhow::Result<()> {
         true => Ok(()),
         false => retire::ensure_no_bound_volumes(drain).await,
     };
-    // A machine that has just died is still Ready.
+    // --force is also for a machine that has just died, and so still counts as Ready.
     if args.force {
         return Ok(());
     }

@@ -34,7 +34,8 @@ pub struct Save {
     /// How the new name begins; node and time follow
     #[arg(long, value_name = "NAME", default_value = "on-demand", value_parser = base_name)]
     pub(crate) name: String,
-    /// Accept that the backup folder has lost its content for good, and back up there again
+    /// Go on from the cluster as it is now, although the backup folder has lost its content, or
+    /// another copy of the cluster has saved newer data there
     #[arg(long)]
     pub(crate) begin_anew: bool,
     #[command(flatten)]
@@ -93,7 +94,7 @@ pub struct Verify {
     #[arg(long, value_name = "NAME")]
     pub(crate) timeline: Option<String>,
     #[command(flatten)]
-    pub(crate) data: Data,
+    pub(crate) target: Target,
     #[command(flatten)]
     pub(crate) places: Places,
 }

@@ -50,7 +50,9 @@ async fn of_two_copies_one_keeps_the_timeline_and_its_own_writers_never_fence_it
 
         let fork = Catalog::open(loser.stored.clone(), mirror.clone(), None).await?;
         add(&fork, 99).await?;
-        assert_eq!(mirror.heartbeat(&fork.timeline).await?.parent, Some(first.timeline));
+        let forked = mirror.heartbeat(&fork.timeline).await?;
+        assert_eq!(forked.parent, Some(first.timeline));
+        assert_eq!(forked.overtaken_by, forked.parent);
         assert_eq!(winner.listed_by_others().await?, ["99".to_owned()].into());
         winner.ensure_owned().await
     });

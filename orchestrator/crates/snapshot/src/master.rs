@@ -1,5 +1,6 @@
 //! Where the backup settings meet this machine: its folders, its disk, and the way to its nodes.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -73,7 +74,11 @@ impl Master {
             return Ok(None);
         }
         let snapshot_folder = self.folder()?;
+        // The folder may not exist yet.
+        let device = |path: &Path| path.ancestors().find_map(|it| Some(it.metadata().ok()?.dev()));
         Ok(Some(Backups {
+            is_on_own_disk: !self.flags.places.has_s3()
+                && device(&snapshot_folder) == device(&self.data_dir),
             place: self.flags.places.place(&self.data_dir)?,
             policy: self.flags.policy(self.is_store_remote)?,
             master: self.name.clone(),

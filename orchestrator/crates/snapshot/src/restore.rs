@@ -89,7 +89,8 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
 
     let aside = staging.commit()?;
     maintenance::record_store(&dir, false)?;
-    // Makes the folder that the user copies volumes into, which must not count as an older disk.
+    // The user may now copy volumes into `storage/`. Without a marker in that folder, `up` would
+    // take it for an older disk.
     if let Err(error) = Disk::of(&dir).initialize(&catalog::token()?, Ipv4Addr::UNSPECIFIED.into())
     {
         notes.push(format!("warning: cannot prepare the folder of the volumes: {error}"));

@@ -13,7 +13,7 @@ use backup::restored::Restored;
 use registry::{Registry, codec, key};
 use store_client::{Range, Store};
 use volume_backup::images::Blobs;
-use volume_backup::{Place, Repositories};
+use volume_backup::{Facts, Place, Repositories};
 
 const AGES_SHOWN: usize = 20;
 
@@ -111,9 +111,13 @@ impl Volumes {
         let place = if entries.is_empty() { "the cluster's backup place" } else { &self.url };
         let mut notes = vec![match with_backup.len() {
             0 => format!("Volumes are not included: {} has no backup of any.", self.url),
+            count if is_starting => format!(
+                "Volumes with backups in {place} ({count}) come back; `orchestrator volume ls -A` \
+                 shows how far."
+            ),
             count => format!(
-                "Volumes with backups in {place} ({count}) keep the files that they have. Those that \
-                 are missing come back; `orchestrator volume ls -A` shows how far."
+                "Volumes with backups in {place} ({count}) keep the newest files that a node of the \
+                 restored cluster has. The others come back; `orchestrator volume ls -A` shows how far."
             ),
         }];
         notes.extend(self.ages(&with_backup, entries));
@@ -140,12 +144,26 @@ impl Volumes {
             .filter_map(|it| Some((*times.get(self.versions.get(&it.name)?)?, &it.title)));
         let line = |(time, title): (Timestamp, &String)| {
             let mut line = format!("  {title}: its backup is of {time:.0}");
-            if time < self.moment {
+            if self.moment.duration_since(time).as_secs() > 0 {
                 line += &format!(", {} older than the objects", api::time::age(time, self.moment));
             }
             line
         };
         BTreeSet::from_iter(dated).into_iter().take(AGES_SHOWN).map(line).collect()
+    }
+
+    /// The volumes and images of the `running` cluster that the staged store does not know.
+    pub(crate) fn unknown(&self, running: &Facts) -> Vec<String> {
+        let known = BTreeSet::from_iter(self.local.iter().map(|volume| &volume.name));
+        let volumes =
+            running.volumes.iter().filter(|it| !it.is_excluded && !known.contains(&it.name));
+        let mut titles = Vec::from_iter(volumes.map(|volume| volume.title()));
+
+        let blobs = running.blobs.without(&self.blobs);
+        if !blobs.is_empty() {
+            titles.push(format!("the last pushes to {}", blobs.images()));
+        }
+        titles
     }
 
     /// Reads every repository of the catalog whole, and judges each volume and the images.
@@ -187,7 +205,7 @@ impl Volumes {
                 Verdict::Warning(format!("{title} is of another class, and has no backup here"))
             };
         };
-        match catalog::versions(entries).rfind(|(_, files)| files.id == *id) {
+        match catalog::versions(entries).find(|(_, files)| files.id == *id) {
             Some((entry, _)) if sound.contains(id) => {
                 Verdict::Ok(format!("{title} as of {:.0}", entry.time))
             }

@@ -123,8 +123,9 @@ impl Saving<'_> {
             included.extract_if(.., |it| it.is_in_transfer && newest.contains_key(&*it.name))
         {
             print(&format!(
-                "{}: it is being moved or restored, and keeps its last version",
-                volume.title()
+                "{}: not saved anew, as it waits for a move or restore; its last version is in timeline {}",
+                volume.title(),
+                newest[&*volume.name].0.timeline
             ))?;
         }
         let mut items =

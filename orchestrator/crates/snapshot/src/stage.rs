@@ -147,6 +147,11 @@ impl Destination<'_> {
             Ok((notes, Box::pin(volumes).await?, backup::settings::read(store).await?.0))
         });
         let (mut notes, volumes, backup_settings) = Box::pin(inspected).await?;
+        if source.timelines.catalogs.len() > 1 {
+            notes.extend(
+                source.catalog.iter().map(|name| format!("Its source is timeline {name}.")),
+            );
+        }
         notes.extend(volumes.notes(matches!(self.machines, Machines::Lost { .. })).await);
 
         let (moment, settings) = match (&source.snapshot.manifest, time) {

@@ -92,8 +92,7 @@ impl Timelines {
 
     /// The catalog that has replaced all others, if there is one.
     pub(crate) fn newest(&self) -> Option<&Heartbeat> {
-        // A cluster that was lost before it had saved any object has replaced nothing.
-        let has_objects = |it: &&Heartbeat| it.has_snapshot || self.changes_of(it).next().is_some();
+        let has_objects = |it: &&Heartbeat| self.has_objects(it);
         let mut positions = self.positions();
         positions.retain(|name, _| self.catalog(name).is_none_or(|it| has_objects(&it)));
         self.catalogs.iter().filter(has_objects).find(|candidate| {
@@ -113,14 +112,15 @@ impl Timelines {
         let by_the_store = (!self.changes.is_empty()).then(|| wanted.clone());
         if target != Target::Newest && by_the_store.is_some() {
             return match Vec::from_iter(self.changes.iter().filter(|it| holds(it, target)))[..] {
-                [only] => self.named(&only.name, target),
+                [only] if self.owner_of(&only.name).is_none_or(|it| !self.has_rival(it)) => {
+                    self.named(&only.name, target)
+                }
                 // The store's refusal names the moments that it has.
                 [] => Ok(Choice { catalog: self.newest(), changes: by_the_store }),
                 _ => Err(self.ask()),
             };
         }
 
-        let is_empty = |it: &Heartbeat| !it.has_snapshot && self.changes_of(it).next().is_none();
         match (self.newest(), &self.unreadable[..]) {
             (Some(newest), _) => {
                 let mut choice = self.named(&newest.timeline, target)?;
@@ -129,7 +129,7 @@ impl Timelines {
                 }
                 Ok(choice)
             }
-            (_, []) if self.catalogs.iter().all(is_empty) => {
+            (_, []) if !self.catalogs.iter().any(|it| self.has_objects(it)) => {
                 Ok(Choice { catalog: None, changes: by_the_store })
             }
             (_, [(.., cause), ..]) if self.catalogs.is_empty() => bail!("{cause}"),
@@ -177,6 +177,20 @@ impl Timelines {
         }
     }
 
+    /// A cluster that was lost before it had saved any object has replaced nothing.
+    fn has_objects(&self, catalog: &Heartbeat) -> bool {
+        catalog.has_snapshot || self.changes_of(catalog).next().is_some()
+    }
+
+    /// Whether the operator may mean another timeline, even for a moment that only `catalog` holds.
+    /// A drill, for example, has the moments after the loss of production.
+    fn has_rival(&self, catalog: &Heartbeat) -> bool {
+        self.catalogs.iter().filter(|other| self.has_objects(other)).any(|other| {
+            let was_restored_later = other.supersedes.contains_key(&catalog.timeline);
+            !was_restored_later && !catalog.covers(&other.timeline, other.sequence)
+        })
+    }
+
     /// The catalog's timelines of changes that the place has, the present one last.
     fn changes_of<'a>(&'a self, catalog: &'a Heartbeat) -> impl Iterator<Item = &'a Timeline> {
         catalog.changes.iter().filter_map(|name| self.changes.iter().find(|it| it.name == *name))
@@ -192,7 +206,7 @@ impl Timelines {
 
     /// Whether the unlisted snapshots can be the catalog's own, as those from before an upgrade are.
     fn may_have_saved_unlisted(&self, catalog: &Heartbeat) -> bool {
-        // The snapshots of keys come with changes, which tell whose they are.
+        // A snapshot of keys belongs to a timeline of changes, which is judged by itself.
         let mut others = self.unlisted.iter().filter(|file| !file.name.starts_with("keys-"));
         match catalog.supersedes.get(UNLISTED) {
             Some(then) => others.all(|file| file.created.as_second().unsigned_abs() <= *then),
@@ -278,6 +292,19 @@ mod tests {
         ] {
             let all = [vec![catalog("a", 7, &[])], others].concat();
             assert_eq!(chosen(all, None).as_deref(), expected, "{why}");
+        }
+    }
+
+    #[test]
+    fn a_moment_that_only_a_drill_or_a_clone_holds_does_not_choose_it() {
+        for (supersedes, expected, why) in [
+            (&[("a", 7)][..], [false, false], "a recovery"),
+            (&[("a", 6)], [false, true], "a drill"),
+            (&[], [true, true], "a clone, or another cluster"),
+        ] {
+            let both = [catalog("a", 7, &[]), catalog("b", 50, supersedes)];
+            let timelines = Timelines { catalogs: both.to_vec(), ..Timelines::default() };
+            assert_eq!(both.map(|it| timelines.has_rival(&it)), expected, "{why}");
         }
     }
 

@@ -3,10 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use tokio::time::timeout;
 
 use crate::changes::{self, Wanted};
+use crate::master::Master;
 use crate::restored_volumes::Verdict;
 use crate::source::Source;
 use crate::stage::{Destination, Machines};
@@ -15,14 +18,17 @@ use crate::{Verify, print};
 use backup::settings::Values;
 use flags::snapshots::{Settings, SnapshotFlags};
 use host::swap::Staging;
+use registry::Registry;
 use store::backup::Verified;
-use volume_backup::{KnownPlace, Place};
+use volume_backup::{Facts, KnownPlace, Place};
 
 /// Trials, each after the cluster has pruned what the one before was reading.
 const ATTEMPTS_MAX: usize = 3;
+/// A backup is also verified when the cluster has lost its quorum.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
-    let data_dir = &args.data.data_dir;
+    let data_dir = args.target.given_data_dir();
     let flags = SnapshotFlags::of_command(&args.places, data_dir)?;
     let given = match &args.snapshot {
         Some(given) => given.clone(),
@@ -35,6 +41,15 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
     let timeline = args.timeline.clone().or_else(|| Some(known?.timeline));
     let wanted = Wanted { timeline, ..Wanted::default() };
 
+    // Before the backup is read, which may then be newer, but must not be older.
+    let running = match timeout(CLUSTER_TIMEOUT, Box::pin(running_cluster(args))).await {
+        Ok(Ok(running)) => running,
+        _ => {
+            line("warning", "cluster", "its store does not answer, so it is not compared")?;
+            Facts::default()
+        }
+    };
+
     // Not /tmp, which may be memory.
     let disk = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
     let mut attempts = 1..ATTEMPTS_MAX;
@@ -44,7 +59,7 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
         let found = Source::find(&given, wanted.clone(), &flags, data_dir, trial.path()).await;
         let mut source = found.with_context(|| format!("cannot restore {}", given.display()))?;
 
-        let verified = Box::pin(verify(&mut source, trial.path())).await;
+        let verified = Box::pin(verify(&mut source, trial.path(), &running)).await;
         if verified.is_ok()
             || attempts.next().is_none()
             || !was_pruned(&source.volumes, &source.timelines.listed).await
@@ -55,7 +70,19 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
     }
 }
 
-async fn verify(source: &mut Source, trial: &Path) -> anyhow::Result<()> {
+/// The volumes and images that must come back. There are none unless `up` runs here, and the
+/// cluster's own newest moment is verified.
+async fn running_cluster(args: &Verify) -> anyhow::Result<Facts> {
+    let is_running =
+        || Master::of_command(&args.target, &args.places).is_ok_and(|it| it.is_up_running());
+    if args.snapshot.is_some() || args.timeline.is_some() || !is_running() {
+        return Ok(Facts::default());
+    }
+    Facts::read(&Registry::new(args.target.connect().await?, registry::Config::default()), None)
+        .await
+}
+
+async fn verify(source: &mut Source, trial: &Path, running: &Facts) -> anyhow::Result<()> {
     if let Some(wanted) = &source.changes {
         let verified = changes::verify(&source.folder.place, wanted.timeline.as_deref(), trial);
         let Verified { timeline, snapshots, gaps, newest, .. } = verified.await?;
@@ -78,6 +105,12 @@ async fn verify(source: &mut Source, trial: &Path) -> anyhow::Result<()> {
     line("ok", "restore", &staged.moment)?;
 
     let mut failures = Vec::new();
+    let unknown = staged.volumes.unknown(running).join(", ");
+    if !unknown.is_empty() {
+        failures.push(format!(
+            "its objects are older than {unknown}; `orchestrator snapshot save` saves everything"
+        ));
+    }
     for (subject, verdict) in Box::pin(staged.volumes.verify()).await? {
         match verdict {
             Verdict::Ok(text) => line("ok", subject, &text)?,

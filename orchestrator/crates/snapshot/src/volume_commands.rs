@@ -190,12 +190,19 @@ async fn verify(sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {
         return print("There are no backups yet.");
     }
 
+    let superseded = sources.superseded_repositories().await?;
     let mut unsound = 0;
     for versions in by_repository.values() {
         let (_, newest) = versions[versions.len() - 1];
         let title = newest.claim.as_ref().unwrap_or(&newest.volume);
         let is_sound = match verify_repository(sources, title, versions).await {
             Ok(is_sound) => is_sound,
+            Err(error) if superseded.contains(&newest.repository) => {
+                print(&format!(
+                    "warning: {title} has lost its versions from before the restore: {error:#}"
+                ))?;
+                true
+            }
             Err(error) => print(&format!("{title} FAILED: {error:#}")).map(|()| false)?,
         };
         unsound += usize::from(!is_sound);

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, ensure};
 
-use crate::Backups;
+use crate::{Backups, Protection};
+use backup::archive::{EXTENSION, ZSTD_MAGIC};
 use backup::catalog::{self, Catalog, Entry, Snapshot};
 use registry::key;
 
@@ -32,6 +33,31 @@ impl Backups {
             if !exists {
                 catalog.remove(entry).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if the cluster's passphrase came after one of its snapshots, which has the keys in clear.
+    pub(crate) async fn audit_encryption(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        if self.place.protection != Protection::Everything {
+            return Ok(());
+        }
+        let own = catalog.mirror.data_ids(&catalog.timeline).await?;
+        let foreign = &catalog.listed_by_others().await? - &own;
+
+        let location = &self.place.location;
+        for file in location.list().await? {
+            if !file.name.ends_with(EXTENSION) || foreign.contains(&Snapshot::data_id(&file.name)) {
+                continue;
+            }
+            // A file that cannot be read is for `snapshot verify` to report.
+            let start = location.get_range(&file.name, 0..ZSTD_MAGIC.len() as u64).await;
+            ensure!(
+                !start.is_ok_and(|start| *start == ZSTD_MAGIC),
+                "{} is not encrypted, and holds the cluster's keys; name a new folder with \
+                 --backup-url, and delete this one when you no longer need its past",
+                file.location
+            );
         }
         Ok(())
     }

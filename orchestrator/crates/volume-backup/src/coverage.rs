@@ -11,7 +11,7 @@ use crate::volume::{ENABLED, Volume};
 use crate::{Facts, Policy, Report};
 use api::schedule::Schedule;
 use api::time::{age, seconds};
-use backup::catalog::{self, Entry, Files, Heartbeat, Origin};
+use backup::catalog::{self, Entry, Files, Heartbeat, Origin, Snapshot};
 
 /// How long new data may stay without a first version.
 pub(crate) const UNSAVED_MAX: Duration = Duration::from_mins(10);
@@ -100,7 +100,9 @@ impl Coverage<'_> {
         {
             let text =
                 format!("the masters do not share {}; each has backups of its own", self.place);
-            lines.push((Health::Warning, text));
+            let health =
+                if self.policy.is_place_shared { Health::Problem } else { Health::Warning };
+            lines.push((health, text));
         }
         lines
     }
@@ -114,6 +116,15 @@ impl Coverage<'_> {
         };
         let mut lines =
             vec![(Health::Ok, format!("timeline {} in {}", heartbeat.timeline, self.place))];
+        if let Some(other) = &heartbeat.overtaken_by {
+            let text = format!(
+                "this cluster is an older copy, and {other} has newer data; `orchestrator snapshot \
+                 restore {} --timeline {other}` brings them back, and `orchestrator snapshot save \
+                 --begin-anew` goes on without them",
+                self.place
+            );
+            lines.push((Health::Problem, text));
+        }
 
         let snapshots = catalog::snapshots(&self.facts.entries);
         let newest = snapshots.into_iter().rfind(|(entry, _)| entry.timeline == heartbeat.timeline);
@@ -154,8 +165,17 @@ impl Coverage<'_> {
             (it.is_excluded, newest.get(&*it.name).map(|(entry, _)| entry.sequence))
         });
 
+        let last_snapshot = catalog::snapshots(&self.facts.entries).pop();
         let line = |volume: &Volume| {
-            let (mut health, mut text) = self.volume(volume, newest.get(&*volume.name).copied());
+            let version = newest.get(&*volume.name).copied();
+            let (mut health, mut text) = self.volume(volume, version);
+            if let Some((entry, _)) = version
+                && !volume.is_excluded
+                && let Some(caveat) = self.caveat(volume, entry, last_snapshot)
+            {
+                health = health.min(Health::Warning);
+                text = format!("{text}; {caveat}");
+            }
             if lost.contains(&*volume.name) && !volume.is_excluded {
                 health = Health::Problem;
                 text.push_str("; its newest backup has vanished from the place");
@@ -163,6 +183,27 @@ impl Coverage<'_> {
             (health, format!("{}: {text}", volume.title()))
         };
         volumes.into_iter().map(line).collect()
+    }
+
+    /// What else a restore needs, besides this timeline, to bring back the volume's newest `version`.
+    fn caveat(
+        &self,
+        volume: &Volume,
+        version: &Entry,
+        last_snapshot: Option<(&Entry, &Snapshot)>,
+    ) -> Option<String> {
+        if version.timeline != self.facts.heartbeat.as_ref()?.timeline {
+            return Some(format!(
+                "keep timeline {}, which alone has that version",
+                version.timeline
+            ));
+        }
+        let has_claim = last_snapshot.is_some_and(|(entry, snapshot)| {
+            snapshot.volumes.contains_key(&volume.name) || entry.time > volume.created
+        });
+        (!self.policy.is_continuous && !has_claim).then(|| {
+            "its claim is in no snapshot yet; `orchestrator snapshot save` saves it".into()
+        })
     }
 
     fn volume(&self, volume: &Volume, newest: Option<(&Entry, &Files)>) -> (Health, String) {
@@ -179,9 +220,10 @@ impl Coverage<'_> {
         };
         let schedules = [&self.policy.volume_schedule, &self.policy.snapshot_schedule];
         let (health, remark) = match (newest, &volume.failure) {
-            (Some(_), _) if volume.is_in_transfer => {
-                (Health::Warning, "it is being moved or restored".into())
-            }
+            (Some(_), _) if volume.is_in_transfer => (
+                Health::Warning,
+                "it waits for a move or restore; see `orchestrator volume ls -A`".into(),
+            ),
             (_, Some((time, cause))) => {
                 (Health::Problem, format!("its backup failed at {}: {cause}", seconds(*time)))
             }
@@ -206,7 +248,7 @@ impl Coverage<'_> {
                 (Health::Warning, "it was moved or restored since".into())
             }
             (Some((entry, _)), None) if entry.origin == Origin::Restore => {
-                (Health::Ok, "that older version was restored then".into())
+                (Health::Ok, "that is when the version was restored".into())
             }
             (Some(_), None) => return (Health::Ok, state),
         };

@@ -103,6 +103,8 @@ pub struct Report {
     pub place: String,
     /// `None` until it has opened the timeline there.
     pub place_id: Option<String>,
+    /// Whether its place is a folder on the file system of its data directory.
+    pub is_on_own_disk: bool,
     /// Whether it saves scheduled snapshots.
     pub has_schedule: bool,
     /// The cause of each activity that fails, by words such as "save a snapshot".

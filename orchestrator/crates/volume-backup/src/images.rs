@@ -48,6 +48,12 @@ impl Blobs {
         Vec::from_iter(BTreeSet::from_iter(self.0.values().map(String::as_str))).join(", ")
     }
 
+    pub fn without(&self, others: &Self) -> Self {
+        let mut rest = self.clone();
+        rest.0.retain(|path, _| !others.0.contains_key(path));
+        rest
+    }
+
     /// Removes the blobs that a version has.
     pub async fn remove_those_in(&mut self, version: &mut Restore) -> anyhow::Result<()> {
         for file in version.list().await?.entries() {

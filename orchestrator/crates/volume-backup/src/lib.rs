@@ -60,6 +60,8 @@ pub struct Backups {
     pub data_dir: PathBuf,
     /// The master's own folder of snapshots, which may be the place.
     pub snapshot_folder: PathBuf,
+    /// Whether the place is a folder on the file system of the data directory.
+    pub is_on_own_disk: bool,
     pub images_folder: PathBuf,
     /// The bytes that must stay free on the disk of `snapshot_folder`.
     pub spare_bytes: u64,
@@ -76,6 +78,8 @@ pub struct Policy {
     pub is_continuous: bool,
     /// Whether volumes and images are saved.
     pub has_volumes: bool,
+    /// Whether all masters must see one place, as with `--backup-url`.
+    pub is_place_shared: bool,
     pub snapshot_schedule: Option<Schedule>,
     pub volume_schedule: Option<Schedule>,
     pub retention: Retention,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::lock::{Lock, Subject};
-use crate::{Backups, Protection, Refused, keys, unlisted};
+use crate::{Backups, Protection, Refused, Report, keys, unlisted};
 use api::Key;
 use api::kinds::NAMESPACE;
 use backup::catalog::{self, Catalog, HEARTBEAT_INTERVAL, Heartbeat, Mirror, RestoredFrom, Stored};
@@ -95,9 +95,11 @@ impl Backups {
         self.open().await
     }
 
-    /// Accepts that the folder has lost its content for good.
+    /// Accepts that the folder has lost its content for good, or that another timeline has newer data.
+    #[tasks::boxed]
     pub async fn begin_anew(&self) -> anyhow::Result<()> {
-        self.place.mirror()?.create_place_id(None).await.map(drop)
+        self.place.mirror()?.create_place_id(None).await?;
+        self.open_for_command().await?.advance(&|next| next.overtaken_by = None).await.map(drop)
     }
 
     /// Writes heartbeats, and passes the timeline or the failure to `observe` after each attempt.
@@ -170,6 +172,7 @@ impl Backups {
             return Ok(place_id);
         }
         let Some(known) = KnownPlace::at(&self.data_dir, &self.place.url()) else {
+            self.ensure_first_in_place().await?;
             return mirror.create_place_id(None).await;
         };
 
@@ -189,6 +192,24 @@ impl Backups {
         }
         logging::warn!("{url} has lost all earlier backups, and they begin anew");
         mirror.create_place_id(None).await
+    }
+
+    /// Refuses an empty place in which another master sees backups: this master lacks the mount.
+    async fn ensure_first_in_place(&self) -> anyhow::Result<()> {
+        if !self.policy.is_place_shared {
+            return Ok(());
+        }
+        let url = self.place.url();
+        let reports = Report::read_all(self.registry.store()).await?;
+        let mut others = reports.iter().filter(|(master, _)| **master != self.master);
+        match others.find(|(_, report)| report.place == url && report.place_id.is_some()) {
+            None => Ok(()),
+            Some((master, _)) => Err(Refused(format!(
+                "{url} lacks the backups that {master} has there; all masters must mount the same \
+                 folder, or reach the same bucket"
+            ))
+            .into()),
+        }
     }
 
     /// Begins the cluster's first timeline in the place, unless another master just has.

@@ -90,7 +90,8 @@ impl Backups {
             self.audit_snapshots(catalog).await?;
             let mut audited = Ok(());
             if is_due(passes.last_audit, AUDIT_INTERVAL) {
-                audited = self.audit_versions(catalog).await;
+                audited =
+                    self.audit_versions(catalog).await.and(self.audit_encryption(catalog).await);
                 passes.last_audit = audited.is_ok().then(Instant::now);
             }
             if self.prune_locked(catalog).await? {
@@ -265,5 +266,12 @@ fn usage(facts: &Facts, deletions: &BTreeMap<String, u64>) -> Usage {
     }
 
     let since = |name: &str| (name.to_owned(), deletions.get(name).copied().unwrap_or(age));
-    Usage { deletions: gone.into_iter().map(since).collect(), protected, ..Usage::default() }
+    let bound = facts.volumes.iter().filter(|volume| volume.is_bound && !volume.is_excluded);
+    let claims = bound.map(|volume| (volume.title(), volume.name.clone())).collect();
+    Usage {
+        deletions: gone.into_iter().map(since).collect(),
+        claims,
+        protected,
+        ..Usage::default()
+    }
 }

@@ -7,7 +7,8 @@ use anyhow::{Context as _, anyhow};
 use jiff::Timestamp;
 
 use crate::place::VOLUMES;
-use crate::{Backups, KnownPlace, Place, Repositories};
+use crate::volume::Volume;
+use crate::{Backups, Facts, KnownPlace, Place, Repositories};
 use backup::catalog::{self, Content, Entry, Files, Origin, Stored, TIMELINES};
 use restic::{Repository, Restore};
 use store_client::Store;
@@ -55,6 +56,33 @@ impl Sources {
         entries.extend(own);
         entries.retain(|entry| entry.files().is_some());
         Ok(entries)
+    }
+
+    /// The name of the directory that a volume had last, by the catalog of the restore's source.
+    #[tasks::boxed]
+    pub async fn last_directory(&self, volume: &str) -> anyhow::Result<Option<String>> {
+        let Some((_, Some(place_id))) = &self.restored_from else { return Ok(None) };
+        let entries = Stored::new(&self.store, place_id).entries_of(volume).await?;
+        Ok(catalog::versions(&entries).next_back().map(|(_, files)| files.source.clone()))
+    }
+
+    /// The repositories in the source of the last restore that hold nothing but the past: backups
+    /// now go to another place, which has every volume.
+    #[tasks::boxed]
+    pub async fn superseded_repositories(&self) -> anyhow::Result<BTreeSet<String>> {
+        let Some(Ok(backups)) = &self.backups else { return Ok(BTreeSet::new()) };
+        let Some(own) = self.own_catalog(backups).await? else { return Ok(BTreeSet::new()) };
+        let facts = Facts::read(&backups.registry, Some(&own.place_id)).await?;
+        let newest = facts.newest();
+        let is_saved = |volume: &Volume| volume.is_excluded || newest.contains_key(&*volume.name);
+        if !facts.are_images_saved() || !facts.volumes.iter().all(is_saved) {
+            return Ok(BTreeSet::new());
+        }
+
+        let repositories = |entries: &[Entry]| {
+            BTreeSet::from_iter(catalog::versions(entries).map(|(_, it)| it.repository.clone()))
+        };
+        Ok(&repositories(&self.entries().await?) - &repositories(&facts.entries))
     }
 
     /// A version as a source of files.

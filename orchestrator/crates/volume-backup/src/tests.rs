@@ -55,6 +55,7 @@ fn health(facts: &mut Facts, minute: i64) -> Health {
     let policy = Policy {
         is_continuous: true,
         has_volumes: true,
+        is_place_shared: true,
         snapshot_schedule: None,
         volume_schedule: hourly(),
         retention: Retention { snapshots: 1, versions: 1, duration: Duration::ZERO },
@@ -92,7 +93,7 @@ fn a_version_that_no_longer_stands_for_its_volume_is_replaced_at_once() {
     type Change = fn(&mut Facts);
     let cases: [(Change, bool, Health); 6] = [
         (|_| (), false, Health::Ok),
-        (|it| it.entries[1].timeline = "parent".into(), true, Health::Ok),
+        (|it| it.entries[1].timeline = "parent".into(), true, Health::Warning),
         (|it| it.entries[1].missing_since = Some(0), true, Health::Problem),
         (|it| it.volumes[0].directory = "restored".into(), true, Health::Warning),
         (|it| it.volumes[0].failure = Some((at(1), "no room".into())), true, Health::Problem),

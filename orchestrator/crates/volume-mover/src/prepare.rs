@@ -9,13 +9,14 @@ use crate::Mover;
 use crate::facts::is_ready;
 use crate::plan::{self, Facts, Outcome, Step, Task};
 use api::Key;
+use api::kinds::storage::generation;
 use api::kinds::{JOB, REPLICA_SET, REPLICATION_CONTROLLER, STATEFUL_SET};
 use controller_runtime::local_path::{self, ROOT_ANNOTATION};
 use controller_runtime::view::Pod;
 use controller_runtime::{Error, Next};
 use master_runtime::Api;
 use scheduler::relocate::Relocation;
-use volume_requests::{Action, Backup, Request, Transfer, Volume};
+use volume_requests::{Action, Backup, Directory, Request, Transfer, Volume};
 
 /// An outcome other than the one that the task is after.
 pub(crate) type Attempt<T> = Result<T, Outcome>;
@@ -62,6 +63,9 @@ impl Mover {
         api: &Api,
     ) -> Attempt<Vec<Option<Backup>>> {
         let volume = &facts.volume;
+        if request.action == Action::RecoverIfLost {
+            self.ensure_no_newer_files(volume).await?;
+        }
         match request.action {
             Action::Move | Action::Recover => self.refuse_pinned_pods(facts, api).await?,
             Action::RecoverIfLost if facts.nodes.contains_key(volume.node()) => {
@@ -86,20 +90,53 @@ impl Mover {
         self.find_backups(&facts.group, request).await
     }
 
-    /// Asks the node, which takes the directory out of its bin if it is there. Only its answer shows
-    /// that the files are lost.
+    /// Looks on all nodes for the directory that a move or restore gave the volume after the restored
+    /// moment. Only the catalog names it: any other directory may be an unfinished copy.
+    async fn ensure_no_newer_files(&self, volume: &Volume) -> Attempt<()> {
+        let Some(present) = &volume.directory else { return Ok(()) };
+        let last = self.sources().await?.last_directory(&volume.name).await;
+        let last = last.map_err(|error| Outcome::Interrupted(format!("{error:#}")))?;
+        let Some(name) = last.filter(|name| generation(name) > generation(&present.path)) else {
+            return Ok(());
+        };
+
+        let mut outcome = Ok(());
+        for node in self.nodes.list() {
+            let Some(root) = node.meta.annotation(ROOT_ANNOTATION) else { continue };
+            let node = node.meta.name.clone();
+            match self.has_directory(&node, volume, &name).await {
+                Ok(false) => {}
+                Ok(true) => {
+                    return Err(Outcome::NewerFiles(Directory {
+                        node,
+                        path: format!("{root}/{name}"),
+                    }));
+                }
+                Err(_) => {
+                    outcome = Err(Outcome::Waiting(format!(
+                        "node {node} may have its newest files, and does not answer; if it is gone \
+                         for good, use `orchestrator node remove {node}`"
+                    )));
+                }
+            }
+        }
+        outcome
+    }
+
+    /// Asks a node, which takes the directory `name` out of its bin if it is there.
+    async fn has_directory(&self, node: &str, volume: &Volume, name: &str) -> anyhow::Result<bool> {
+        Ok(match self.claim_of(&volume.name) {
+            Some(claim) => self.directories.undelete(node, name, &claim.meta.uid).await?,
+            // The volume is about to be deleted, so its files stay in the bin.
+            None => self.directories.exists(node, name).await?,
+        })
+    }
+
+    /// Only the answer of the volume's node shows that its files are lost.
     pub(crate) async fn ensure_lost(&self, volume: &Volume) -> Attempt<()> {
         let Some(directory) = &volume.directory else { return Ok(()) };
         let node = &directory.node;
-        let name = crate::copy::name_of(&directory.path);
-
-        // Files in the bin were in use after the restored moment, so they are newer than its backup.
-        // A volume without a claim is about to be deleted, so its files stay in the bin.
-        let exists = match self.claim_of(&volume.name) {
-            Some(claim) => self.directories.undelete(node, name, &claim.meta.uid).await,
-            None => self.directories.exists(node, name).await,
-        };
-        match exists {
+        match self.has_directory(node, volume, crate::copy::name_of(&directory.path)).await {
             Ok(false) => Ok(()),
             Ok(true) => Err(Outcome::FilesPresent),
             Err(error) => {

@@ -55,14 +55,26 @@ impl<'lab> Driver<'lab> {
     pub(super) fn lose_all(&mut self, disaster: Disaster, is_last: bool) {
         let mut status = self.settle();
         let is_verified = disaster == Disaster::AfterVerify && self.verify(&status);
-        if disaster == Disaster::DuringOutage {
-            self.break_bucket();
-            self.write_marker();
-            thread::sleep(OUTAGE);
-            let later = self.status();
-            if later.is_well && later.objects_saved().is_some() {
-                status = later;
+        match disaster {
+            Disaster::DuringOutage => {
+                self.break_bucket();
+                self.write_marker();
+                thread::sleep(OUTAGE);
             }
+            Disaster::AmidWrites => {
+                for _ in 0..5 {
+                    thread::sleep(LAG.unsigned_abs() / 4);
+                    self.claims().into_iter().for_each(|claim| self.write(claim));
+                    self.write_marker();
+                }
+            }
+            // Every listed version must still have its bytes.
+            _ if !self.is_legacy => drop(self.master().succeed("volume verify")),
+            _ => {}
+        }
+        let later = self.status();
+        if later.is_well && later.objects_saved().is_some() {
+            status = later;
         }
 
         self.machines.iter_mut().for_each(|machine| machine.stop(Signal::SIGKILL));
@@ -371,7 +383,7 @@ impl<'lab> Driver<'lab> {
         self.outlive(copy);
     }
 
-    /// Takes the only machine back to a revision. Returns the output of the restore.
+    /// Takes the only master back to a revision. Returns the output of the restore.
     pub(super) fn restore_in_place(&mut self, revision: &str) -> String {
         self.settle();
         self.machines[0].stop(Signal::SIGTERM);

@@ -115,6 +115,7 @@ impl<'lab> Driver<'lab> {
                 self.restore_version(claim, pick, in_place);
             }
             Step::RestoreRevision { pick } => self.restore_revision(pick),
+            Step::RestoreBeforeSwitch(claim) => self.restore_before_switch(claim),
             Step::Move(claim) => self.move_volume(claim),
             Step::Drain { claim, remove } => self.drain(claim, remove),
             Step::Drill { own_place } => self.drill(own_place),

@@ -69,6 +69,8 @@ pub(super) enum Step {
     RestoreRevision {
         pick: usize,
     },
+    /// Moves or restores a volume, and takes the cluster back to before that.
+    RestoreBeforeSwitch(Claim),
     Move(Claim),
     Drain {
         claim: Claim,
@@ -115,6 +117,8 @@ pub(super) enum Flags {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Disaster {
     Plain,
+    /// Objects and volumes change up to the last `status`, and nobody waits for their backup.
+    AmidWrites,
     AfterVerify,
     /// The bucket has been broken for a while.
     DuringOutage,
@@ -148,7 +152,8 @@ impl Plan {
             steps.push(draw_step(random, shape));
         }
         steps.push(Step::LoseAll(match random.random_range(0..10) {
-            0..4 => Disaster::Plain,
+            0 => Disaster::Plain,
+            1..4 => Disaster::AmidWrites,
             4..7 => Disaster::AfterVerify,
             7 => Disaster::DuringOutage,
             _ => Disaster::OffSiteCopy,
@@ -178,7 +183,8 @@ fn draw_step(random: &mut StdRng, shape: Shape) -> Step {
         45..51 => Step::DeleteClaim(claim, undo),
         51..54 => Step::DeleteNamespace(claim, undo),
         54..62 => Step::RestoreNewest(claim),
-        62..73 => Step::RestoreVersion { claim, pick, in_place: coin },
+        62..72 => Step::RestoreVersion { claim, pick, in_place: coin },
+        72 => Step::RestoreBeforeSwitch(claim),
         73..75 => Step::RestoreRevision { pick },
         75..78 => Step::Drill { own_place: random.random_bool(0.3) },
         78..81 => Step::Clone { copy_first: coin },

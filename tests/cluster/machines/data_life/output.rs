@@ -28,7 +28,9 @@ impl Status {
     }
 
     fn warns_of(&self, subject: &str) -> bool {
-        self.lines(subject).any(|line| !line.trim_start().starts_with("ok"))
+        // The lab's folders share a file system, but are not lost together.
+        self.lines(subject)
+            .any(|line| !line.trim_start().starts_with("ok") && !line.contains("is on the disk of"))
     }
 
     pub(super) fn timeline(&self) -> Option<&str> {

@@ -112,10 +112,10 @@ impl Driver<'_> {
     pub(super) fn delete(&mut self, claim: Claim, whole_namespace: bool, undo: Undo) {
         let can_restore = self.machines.len() == 1 && self.is_continuous();
         let undo = match undo {
+            Undo::RestoreCluster if can_restore => undo,
             // After a step of the clock, a time may name two moments or none.
-            _ if self.clock.is_some() => Undo::Never,
-            Undo::RestoreCluster if !can_restore => Undo::Rewind,
-            undo => undo,
+            _ if undo == Undo::Never || self.clock.is_some() => Undo::Never,
+            _ => Undo::Rewind,
         };
         if undo == Undo::RestoreCluster {
             self.repair_bucket();
@@ -155,10 +155,34 @@ impl Driver<'_> {
         self.changed = Timestamp::now();
     }
 
+    /// Restores the objects to a moment before the claim got another directory. It keeps its files.
+    pub(super) fn restore_before_switch(&mut self, claim: Claim) {
+        self.repair_bucket();
+        self.write_and_back_up(claim);
+        let revision = self.write_marker();
+        if self.machines.len() == 1 {
+            self.restore_newest(claim);
+        } else {
+            self.move_volume(claim);
+        }
+        self.write_and_back_up(claim);
+        self.write(claim);
+        self.changed = Timestamp::now();
+
+        let masters = self.machines.iter().filter(|machine| machine.is_master).count();
+        if masters == 1 && self.is_continuous() {
+            self.restore_in_place(&revision);
+            self.expect_last_write(claim, "`snapshot restore` to before a switch");
+            self.changed = Timestamp::now();
+        }
+    }
+
     /// An image of a deleted namespace comes back with it, or the command has said that it does not.
     fn expect_image_or_excuse(&mut self, namespace: &'static str, stamp: Stamp, output: &str) {
         let listed = self.master().succeed(&format!("image pushed ls -n {namespace}"));
-        if !listed.contains(&format!(" v{stamp} ")) && output.contains("image") {
+        if !listed.contains(&format!(" v{stamp} "))
+            && output.contains("no longer has this pushed image")
+        {
             return self.lab.count("refused: the images of a deleted namespace are gone");
         }
 

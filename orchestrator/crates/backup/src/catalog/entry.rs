@@ -149,7 +149,8 @@ impl Entry {
         }
     }
 
-    /// Its name in the mirror. A listing so shows what a timeline needs, even without its passphrase.
+    /// Its name in the mirror. It has the data id, so that other timelines can see which data are
+    /// needed without having the passphrase.
     pub(super) fn file_name(&self) -> String {
         format!("{:020}-{}", self.sequence, self.data_id())
     }

@@ -37,6 +37,10 @@ pub struct Heartbeat {
     pub founded: Timestamp,
     /// The timeline that this one was restored or cloned from.
     pub parent: Option<String>,
+    /// The timeline that held newer data of this cluster than its store, as after a rollback of its
+    /// disk. It is set until the operator accepts that, or restores.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overtaken_by: Option<String>,
     /// The positions of all timelines when a restore began this one. One that has advanced since
     /// belongs to a cluster that has lived on.
     pub supersedes: Positions,
@@ -61,6 +65,7 @@ impl Heartbeat {
             timeline: format!("{}-{token:.8}", time.strftime("%Y%m%dT%H%M%SZ")),
             began_at_age: self.age,
             parent: Some(self.timeline.clone()).filter(|name| !name.is_empty()),
+            overtaken_by: None,
             supersedes: Positions::new(),
             changes: Vec::new(),
             has_snapshot: false,

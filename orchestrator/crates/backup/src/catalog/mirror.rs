@@ -130,6 +130,11 @@ impl Mirror {
         Ok(names.filter(is_entry).collect())
     }
 
+    pub(super) async fn last_entry_sequence(&self, timeline: &str) -> anyhow::Result<Option<u64>> {
+        let names = self.entry_names(timeline).await?;
+        Ok(names.last().and_then(|name| name.split_once('-')?.0.parse().ok()))
+    }
+
     /// Leaves out the entries that have expired since they were listed.
     pub(super) async fn read_entries(
         &self,

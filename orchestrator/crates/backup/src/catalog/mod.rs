@@ -36,6 +36,8 @@ pub use self::stored::{RestoredFrom, Stored};
 
 /// Compare-and-swaps of the head that one operation may lose to the cluster's other writers.
 const ATTEMPTS_MAX: usize = 200;
+/// Heartbeats by which two copies differ when they merely start one after the other: a minute.
+const HEAD_START_MAX: u64 = 6;
 
 /// The timeline is no longer this cluster's to write.
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +74,7 @@ impl Catalog {
                 catalog.check(&head).await.map(drop)
             };
             match owned {
-                Err(error) if error.is::<Fenced>() => catalog.stored.fork(&head).await?,
+                Err(error) if error.is::<Fenced>() => catalog.fork(&head).await?,
                 owned => return owned.map(|()| catalog),
             }
         }
@@ -164,6 +166,18 @@ impl Catalog {
     async fn head(&self) -> anyhow::Result<Head> {
         let head = self.stored.head().await?;
         head.filter(|head| head.heartbeat.timeline == self.timeline).ok_or_else(|| self.fenced())
+    }
+
+    /// Leaves the timeline to another copy of the cluster, and notes if that copy has newer data.
+    async fn fork(&self, head: &Head) -> anyhow::Result<()> {
+        let own = &head.heartbeat;
+        let last_heartbeat = self.mirror.heartbeat_sequences(&self.timeline).await?.pop();
+        let is_overtaken = last_heartbeat > Some(own.sequence + HEAD_START_MAX)
+            || self.mirror.last_entry_sequence(&self.timeline).await? > Some(own.sequence);
+
+        let overtaken_by =
+            if is_overtaken { Some(&own.timeline) } else { own.overtaken_by.as_ref() };
+        self.stored.fork(head, overtaken_by.cloned()).await
     }
 
     /// Creates the file of a heartbeat that the store has recorded.

@@ -9,13 +9,13 @@
 //! | a version that a kept snapshot names, or another program has made | always |
 //! | a version of a volume | while it is among the newest few of its volume and origin |
 //! | an automatic or restored version | the same; after the grace, among those of any origin |
-//! | a version of a deleted volume | the same, for the grace |
+//! | a version of a deleted volume | the same, for the grace; then it counts as one of its claim's present volume, if there is one |
 //! | a version of the images | until its successor is older than the retention |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Entry, Heartbeat, IMAGES, Origin, snapshots, versions};
+use super::{Entry, Files, Heartbeat, IMAGES, Origin, snapshots, versions};
 
 /// The least time that an operator has to notice a deletion.
 const GRACE_MIN: Duration = Duration::from_hours(24);
@@ -36,6 +36,8 @@ pub struct Retention {
 pub struct Usage {
     /// For each deleted PersistentVolume, the age at which it was found gone.
     pub deletions: BTreeMap<String, u64>,
+    /// The present PersistentVolume of each claim, by `NAMESPACE/NAME`.
+    pub claims: BTreeMap<String, String>,
     /// The volumes that lose no version now, as they are being restored or fail to be saved.
     pub protected: BTreeSet<String>,
     /// The versions that snapshots outside the catalog name.
@@ -108,6 +110,15 @@ impl Retention {
         usage: &Usage,
     ) -> Vec<&'a Entry> {
         let is_past_grace = |age: &u64| now.since(*age) > self.grace();
+        // A claim keeps its history when it gets another PersistentVolume, as by a rewind.
+        let counted_with = |files: &'a Files| {
+            if usage.deletions.get(&files.volume).is_some_and(is_past_grace) {
+                usage.claims.get(files.claim.as_ref()?)
+            } else {
+                Some(&files.volume)
+            }
+        };
+
         let mut newer_counts = BTreeMap::new();
         let mut next_images_age = None;
         let mut surplus = Vec::new();
@@ -119,9 +130,9 @@ impl Retention {
                 false
             } else if files.volume == IMAGES {
                 next_images_age.replace(entry.age).is_some_and(|age| now.since(age) > self.duration)
-            } else {
+            } else if let Some(volume) = counted_with(files) {
                 let mut count_newer = |origin: Option<Origin>| {
-                    let seen = newer_counts.entry((&files.volume, origin)).or_insert(0);
+                    let seen = newer_counts.entry((volume, origin)).or_insert(0);
                     std::mem::replace(seen, *seen + 1)
                 };
                 let of_its_origin = count_newer(Some(entry.origin));
@@ -132,7 +143,9 @@ impl Retention {
                 is_beyond(
                     self.count_of(entry.origin),
                     if is_leftover { of_any_origin } else { of_its_origin },
-                ) || usage.deletions.get(&files.volume).is_some_and(is_past_grace)
+                )
+            } else {
+                true
             };
             if is_surplus {
                 surplus.push(entry);
@@ -160,7 +173,7 @@ fn is_beyond(count: usize, newer: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Content, Files, Snapshot};
+    use super::super::{Content, Snapshot};
     use super::*;
     use Origin::{Automatic, Keys, Other, Request, Schedule, ScheduledSnapshot};
 
@@ -169,7 +182,8 @@ mod tests {
         Retention { snapshots: 1, versions: 2, duration: Duration::from_secs(100) };
 
     fn version(volume: &str, origin: Origin) -> Entry {
-        let files = Files { volume: volume.into(), ..Files::default() };
+        let files =
+            Files { volume: volume.into(), claim: Some("shop/db".into()), ..Files::default() };
         Entry::new("own", origin, Default::default(), Content::Files(files))
     }
 
@@ -230,6 +244,15 @@ mod tests {
 
         let later = [&all[..], &[snapshot("a", ScheduledSnapshot, "")]].concat();
         assert_eq!(expired(&later, DAY + 11, &usage), [0, 1, 2]);
+    }
+
+    #[test]
+    fn a_claim_keeps_its_history_when_it_gets_another_volume() {
+        let all = ["old", "old", "new"].map(|volume| version(volume, Request));
+        let claims = [("shop/db".into(), "new".into())].into();
+        let usage = Usage { deletions: [("old".into(), 10)].into(), claims, ..Usage::default() };
+        assert!(expired(&all, DAY, &usage).is_empty());
+        assert_eq!(expired(&all, 9 * DAY, &usage), [0]);
     }
 
     #[test]

@@ -182,6 +182,7 @@ impl Service {
         self.reset_report(&master, local);
         let mut backups = self.backups_of(&master).await;
         if let Ok(Some(backups)) = &mut backups {
+            self.report.lock().is_on_own_disk = backups.is_on_own_disk;
             backups.registry = context.registry.clone();
             backups.running =
                 Some((context.plain.separate(), Nodes::new(context.registry.clone())));

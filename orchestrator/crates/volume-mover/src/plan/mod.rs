@@ -115,6 +115,8 @@ pub(crate) enum Outcome {
     Waiting(String),
     /// The node has the volume's directory, so nothing was lost.
     FilesPresent,
+    /// The volume got this directory after the moment that the cluster was restored to.
+    NewerFiles(Directory),
     /// Another attempt may succeed.
     Interrupted(String),
     Failed(String),
@@ -160,6 +162,10 @@ pub(crate) fn conclude(facts: &Facts, task: &Task, outcome: Outcome) -> Volume {
         (Task::RemovePods(_), _) | (Task::Evict(_), Outcome::Done) => return volume,
         (_, Outcome::FilesPresent) => {
             return end(&volume, Phase::Succeeded, "its node has its files".to_owned());
+        }
+        (_, Outcome::NewerFiles(Directory { node, path })) => {
+            let transfers = vec![Transfer { volume: volume.name.clone(), path, backup: None }];
+            Status { node, transfers, ..next(Phase::Switching) }
         }
         (_, Outcome::Interrupted(why)) => return retry(&volume, why),
         (_, Outcome::Failed(why)) => return end(&volume, Phase::Failed, why),
