@@ -38,17 +38,19 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
     // On a master, its own cluster is meant, whichever others have written to the place.
     let known =
         flags.places.location_at(&given).ok().and_then(|it| KnownPlace::at(data_dir, &it.url("")));
+    let is_own_newest = known.is_some() && args.timeline.is_none();
     let timeline = args.timeline.clone().or_else(|| Some(known?.timeline));
     let wanted = Wanted { timeline, ..Wanted::default() };
 
     // Before the backup is read, which may then be newer, but must not be older.
-    let running = match timeout(CLUSTER_TIMEOUT, Box::pin(running_cluster(args))).await {
-        Ok(Ok(running)) => running,
-        _ => {
-            line("warning", "cluster", "its store does not answer, so it is not compared")?;
-            Facts::default()
-        }
-    };
+    let running =
+        match timeout(CLUSTER_TIMEOUT, Box::pin(running_cluster(args, is_own_newest))).await {
+            Ok(Ok(running)) => running,
+            _ => {
+                line("warning", "cluster", "its store does not answer, so it is not compared")?;
+                Facts::default()
+            }
+        };
 
     // Not /tmp, which may be memory.
     let disk = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
@@ -72,10 +74,10 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
 
 /// The volumes and images that must come back. There are none unless `up` runs here, and the
 /// cluster's own newest moment is verified.
-async fn running_cluster(args: &Verify) -> anyhow::Result<Facts> {
+async fn running_cluster(args: &Verify, is_own_newest: bool) -> anyhow::Result<Facts> {
     let is_running =
         || Master::of_command(&args.target, &args.places).is_ok_and(|it| it.is_up_running());
-    if args.snapshot.is_some() || args.timeline.is_some() || !is_running() {
+    if !is_own_newest || !is_running() {
         return Ok(Facts::default());
     }
     Facts::read(&Registry::new(args.target.connect().await?, registry::Config::default()), None)

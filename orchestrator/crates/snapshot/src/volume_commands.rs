@@ -199,7 +199,7 @@ async fn verify(sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {
             Ok(is_sound) => is_sound,
             Err(error) if superseded.contains(&newest.repository) => {
                 print(&format!(
-                    "warning: {title} has lost its versions from before the restore: {error:#}"
+                    "warning: cannot read the versions of {title} in the former place: {error:#}"
                 ))?;
                 true
             }

@@ -118,9 +118,10 @@ impl Coverage<'_> {
             vec![(Health::Ok, format!("timeline {} in {}", heartbeat.timeline, self.place))];
         if let Some(other) = &heartbeat.overtaken_by {
             let text = format!(
-                "this cluster is an older copy, and {other} has newer data; `orchestrator snapshot \
-                 restore {} --timeline {other}` brings them back, and `orchestrator snapshot save \
-                 --begin-anew` goes on without them",
+                "this cluster is an older copy, and {other} has newer data. To get them, run \
+                 `orchestrator down`, move the data directory aside, and run `orchestrator snapshot \
+                 restore {} --timeline {other}`; to go on without them, run `orchestrator snapshot \
+                 save --begin-anew`",
                 self.place
             );
             lines.push((Health::Problem, text));
@@ -199,7 +200,7 @@ impl Coverage<'_> {
             ));
         }
         let has_claim = last_snapshot.is_some_and(|(entry, snapshot)| {
-            snapshot.volumes.contains_key(&volume.name) || entry.time > volume.created
+            snapshot.volumes.contains_key(&volume.name) || self.time_of(entry) > volume.created
         });
         (!self.policy.is_continuous && !has_claim).then(|| {
             "its claim is in no snapshot yet; `orchestrator snapshot save` saves it".into()

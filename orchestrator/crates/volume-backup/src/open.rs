@@ -200,16 +200,20 @@ impl Backups {
             return Ok(());
         }
         let url = self.place.url();
-        let reports = Report::read_all(self.registry.store()).await?;
-        let mut others = reports.iter().filter(|(master, _)| **master != self.master);
-        match others.find(|(_, report)| report.place == url && report.place_id.is_some()) {
-            None => Ok(()),
-            Some((master, _)) => Err(Refused(format!(
-                "{url} lacks the backups that {master} has there; all masters must mount the same \
-                 folder, or reach the same bucket"
-            ))
-            .into()),
+        let store = self.registry.store();
+        for (master, report) in Report::read_all(store).await? {
+            let has_backups =
+                master != self.master && report.place == url && report.place_id.is_some();
+            // A master that has left may have left its report behind.
+            if has_backups && store.get(registry::key::master_binding(&master)).await?.is_some() {
+                return Err(Refused(format!(
+                    "{url} lacks the backups that {master} has there; all masters must mount the \
+                     same folder, or reach the same bucket"
+                ))
+                .into());
+            }
         }
+        Ok(())
     }
 
     /// Begins the cluster's first timeline in the place, unless another master just has.

@@ -1,7 +1,7 @@
 //! Which volumes one master saves next. Pure.
 //!
 //! The catalog says what is saved, so the masters of a place share the work without a leader. Their
-//! clocks may differ, so each dates a version by when it has first seen it.
+//! clocks may differ, so a version from the future counts from when this master first sees it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ struct Tracked {
     namespace: Option<String>,
     /// The sequence number of its newest version.
     newest: Option<u64>,
-    /// When that version was made or, without one, the volume; by this master's clock.
+    /// When that version was made or, without one, the volume. It is never in the future.
     since: Timestamp,
     /// Its newest version does not stand for its present files in this timeline.
     is_outdated: bool,
@@ -70,13 +70,15 @@ impl Planner {
         let mut track = |name: &str, source: &str, created: Timestamp| {
             let version = newest.get(name);
             let sequence = version.map(|(entry, _)| entry.sequence);
-            let mut tracked = before.remove(name).unwrap_or_else(|| {
-                let since = version.map_or(created, |(entry, _)| entry.time);
-                Tracked { newest: sequence, since, ..Tracked::default() }
+            // `status` judges by this time too, so whatever it calls overdue is due here.
+            let since = version.map_or(created, |(entry, _)| entry.time);
+            let mut tracked = before.remove(name).unwrap_or_else(|| Tracked {
+                newest: sequence,
+                since,
+                ..Tracked::default()
             });
             if sequence > tracked.newest {
-                tracked =
-                    Tracked { since: now, is_running: tracked.is_running, ..Tracked::default() };
+                tracked = Tracked { since, is_running: tracked.is_running, ..Tracked::default() };
             }
             tracked.newest = sequence;
             tracked.since = tracked.since.min(now);

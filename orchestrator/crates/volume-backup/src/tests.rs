@@ -74,18 +74,29 @@ fn a_new_volume_is_saved_after_a_minute_and_a_problem_after_ten() {
 }
 
 #[test]
-fn another_masters_clock_neither_repeats_nor_stops_the_schedule() {
-    for wrong_minute in [-5000, 5000] {
-        let mut facts = cluster(&["a"]);
-        let mut planner = Planner::default();
-        due(&mut planner, &facts, 0);
-        save(&mut facts, wrong_minute);
-        assert_eq!(
-            [2, 59, 60].map(|it| due(&mut planner, &facts, it)),
-            [None, None, Some(Origin::Schedule)]
-        );
-        assert_eq!(health(&mut facts, 122), Health::Problem);
-    }
+fn a_version_from_the_future_neither_repeats_nor_stops_the_schedule() {
+    let mut facts = cluster(&["a"]);
+    let mut planner = Planner::default();
+    due(&mut planner, &facts, 0);
+    save(&mut facts, 5000);
+    assert_eq!(
+        [2, 59, 60].map(|it| due(&mut planner, &facts, it)),
+        [None, None, Some(Origin::Schedule)]
+    );
+    assert_eq!(health(&mut facts, 122), Health::Problem);
+}
+
+#[test]
+fn a_version_that_a_jump_of_the_clock_makes_overdue_is_replaced_once() {
+    let mut facts = cluster(&["a"]);
+    let mut planner = Planner::default();
+    due(&mut planner, &facts, 0);
+    save(&mut facts, 0);
+    assert_eq!(health(&mut facts, 6000), Health::Problem);
+    assert_eq!(due(&mut planner, &facts, 6000), Some(Origin::Schedule));
+
+    save(&mut facts, 6000);
+    assert_eq!(due(&mut planner, &facts, 6001), None);
 }
 
 #[test]

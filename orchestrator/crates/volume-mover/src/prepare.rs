@@ -94,24 +94,32 @@ impl Mover {
     /// moment. Only the catalog names it: any other directory may be an unfinished copy.
     async fn ensure_no_newer_files(&self, volume: &Volume) -> Attempt<()> {
         let Some(present) = &volume.directory else { return Ok(()) };
-        let last = self.sources().await?.last_directory(&volume.name).await;
-        let last = last.map_err(|error| Outcome::Interrupted(format!("{error:#}")))?;
-        let Some(name) = last.filter(|name| generation(name) > generation(&present.path)) else {
-            return Ok(());
-        };
+
+        // The volumes of a pod move together, and get one generation. So another one's directory
+        // stands in for that of a volume without backups.
+        let pods = self.users(&volume.name);
+        let mut listed = self.directory_after(&volume.name, present).await?;
+        let is_listed = listed.is_some();
+        for other in Vec::from_iter(pods.iter().flat_map(|pod| self.volumes_of(pod))) {
+            if listed.is_none() {
+                listed = self.directory_after(&other.name, present).await?;
+            }
+        }
+        let Some(listed) = listed else { return Ok(()) };
 
         let mut outcome = Ok(());
         for node in self.nodes.list() {
             let Some(root) = node.meta.annotation(ROOT_ANNOTATION) else { continue };
             let node = node.meta.name.clone();
-            match self.has_directory(&node, volume, &name).await {
+            if !is_listed && node == present.node {
+                continue;
+            }
+            let path =
+                local_path::generation_path(root, present.path.as_ref(), generation(&listed));
+            let path = path.display().to_string();
+            match self.has_directory(&node, volume, crate::copy::name_of(&path)).await {
                 Ok(false) => {}
-                Ok(true) => {
-                    return Err(Outcome::NewerFiles(Directory {
-                        node,
-                        path: format!("{root}/{name}"),
-                    }));
-                }
+                Ok(true) => return Err(Outcome::NewerFiles(Directory { node, path })),
                 Err(_) => {
                     outcome = Err(Outcome::Waiting(format!(
                         "node {node} may have its newest files, and does not answer; if it is gone \
@@ -121,6 +129,13 @@ impl Mover {
             }
         }
         outcome
+    }
+
+    /// The last directory of `volume` in the catalog, if its generation is later than that of `present`.
+    async fn directory_after(&self, volume: &str, present: &Directory) -> Attempt<Option<String>> {
+        let last = self.sources().await?.last_directory(volume).await;
+        let last = last.map_err(|error| Outcome::Interrupted(format!("{error:#}")))?;
+        Ok(last.filter(|name| generation(name) > generation(&present.path)))
     }
 
     /// Asks a node, which takes the directory `name` out of its bin if it is there.

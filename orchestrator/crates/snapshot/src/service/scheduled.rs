@@ -48,6 +48,8 @@ struct Snapshotter<'a> {
     schedule: Schedule,
     folder: PathBuf,
     ledger: Ledger,
+    /// The name of the last snapshot that this run has saved.
+    last_saved: Option<String>,
 }
 
 /// Follows the schedule, if there is one.
@@ -58,7 +60,8 @@ pub(super) async fn run(run: &Run<'_>) -> Infallible {
     else {
         return std::future::pending().await;
     };
-    Snapshotter { run, schedule, folder, ledger: Ledger::new(Timestamp::now()) }.follow().await
+    let ledger = Ledger::new(Timestamp::now());
+    Snapshotter { run, schedule, folder, ledger, last_saved: None }.follow().await
 }
 
 impl Snapshotter<'_> {
@@ -186,6 +189,7 @@ impl Snapshotter<'_> {
         drop(lock);
         self.report_saved(&path.display().to_string());
 
+        self.last_saved = Some(name.clone());
         self.ledger.saved(name, master.flags.retention(), Timestamp::now());
         if master.flags.places.has_s3() || !master.flags.has_place() {
             self.prune_folder().await?;
@@ -235,12 +239,19 @@ impl Snapshotter<'_> {
         let entries = catalog.stored.snapshot_entries().await?;
         let of_others = catalog.listed_by_others().await?;
         while let Some(name) = self.unlisted().and_then(|names| names.first().cloned()) {
+            // It may have landed beneath the mount point, while the folder's disk was unmounted.
+            let is_in_place = in_place.iter().any(|file| file.name == name);
+            if !is_in_place && self.last_saved.as_ref() == Some(&name) {
+                self.ledger.make_due();
+                anyhow::bail!("{} has vanished", backups.place.location.url(&name));
+            }
+
             // The ledger may be from before a change of place, a restore or a clone.
             let id = Snapshot::data_id(&name);
             let listed = entries.iter().find(|entry| entry.data_id() == id);
             let is_ours = listed
                 .map_or_else(|| !of_others.contains(&id), |it| it.timeline == catalog.timeline);
-            if is_ours && in_place.iter().any(|file| file.name == name) {
+            if is_ours && is_in_place {
                 let manifest = self.manifest_of(&name, listed.and_then(|it| it.snapshot()))?;
                 let path = self.folder.join(&name);
                 let file = Snapshot { name, ..Snapshot::default() };
