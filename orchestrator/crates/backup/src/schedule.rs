@@ -65,11 +65,6 @@ impl Ledger {
         record(&mut self.local, name, retention);
     }
 
-    /// Makes the next snapshot due at once.
-    pub fn make_due(&mut self) {
-        self.last = 0;
-    }
-
     /// The newest snapshot, unless it is in S3.
     pub fn to_upload(&self) -> Option<&String> {
         self.local.last().filter(|name| self.uploaded.as_ref() != Some(name))

@@ -232,7 +232,7 @@ async fn verify_repository(
         versions.iter().partition(|(_, it)| sound.contains(&it.id));
     if !spoiled.is_empty() {
         // Some may have expired during the check.
-        let listed = sources.entries().await?;
+        let listed = sources.retained_entries().await?;
         spoiled.retain(|(_, files)| listed.iter().any(|entry| entry.data_id() == files.id));
     }
     for (entry, files) in &spoiled {

@@ -14,7 +14,7 @@ use crate::save::timeline_tag;
 use crate::{Backups, Facts};
 use backup::archive;
 use backup::catalog::retention::Usage;
-use backup::catalog::{self, Catalog, Entry, IMAGES};
+use backup::catalog::{self, Catalog, Entry, IMAGES, Stored};
 use base::backoff::Backoff;
 use restic::Locked;
 
@@ -47,7 +47,7 @@ impl Backups {
         let mut passes = Passes::default();
         loop {
             let began = Instant::now();
-            let expired = self.expired_sequences(catalog).await;
+            let expired = self.expired_sequences(&catalog.stored).await;
             let mut pause =
                 (began.elapsed() * PAUSE_PER_LOOK).clamp(LOOK_INTERVAL, Duration::from_mins(1));
 
@@ -90,8 +90,10 @@ impl Backups {
             self.audit_snapshots(catalog).await?;
             let mut audited = Ok(());
             if is_due(passes.last_audit, AUDIT_INTERVAL) {
-                audited =
-                    self.audit_versions(catalog).await.and(self.audit_encryption(catalog).await);
+                audited = self
+                    .audit_versions(catalog, &expired)
+                    .await
+                    .and(self.audit_encryption(catalog).await);
                 passes.last_audit = audited.is_ok().then(Instant::now);
             }
             if self.prune_locked(catalog).await? {
@@ -106,10 +108,10 @@ impl Backups {
     }
 
     /// What has expired as far as the store knows, which costs no request to the place.
-    async fn expired_sequences(&self, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
-        let facts = Facts::read(&self.registry, Some(&catalog.stored.place_id)).await?;
-        let usage = usage(&facts, &catalog.stored.deletions().await?);
-        let now = facts.heartbeat.as_ref().context("no timeline was begun")?;
+    pub(crate) async fn expired_sequences(&self, stored: &Stored) -> anyhow::Result<Vec<u64>> {
+        let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
+        let usage = usage(&facts, &stored.deletions().await?);
+        let Some(now) = &facts.heartbeat else { return Ok(Vec::new()) };
         let expired = self.policy.retention.expired(&facts.entries, now, &usage);
         Ok(expired.iter().map(|entry| entry.sequence).collect())
     }

@@ -58,6 +58,23 @@ impl Sources {
         Ok(entries)
     }
 
+    /// [`Self::entries`] without those that have expired, whose data a prune may have deleted already.
+    #[tasks::boxed]
+    pub async fn retained_entries(&self) -> anyhow::Result<Vec<Entry>> {
+        let mut expired = Vec::new();
+        if let Some(Ok(backups)) = &self.backups
+            && let Some(own) = self.own_catalog(backups).await?
+        {
+            let sequences = backups.expired_sequences(&own).await?;
+            expired = own.entries().await?;
+            expired.retain(|entry| sequences.contains(&entry.sequence));
+        }
+
+        let mut entries = self.entries().await?;
+        entries.retain(|entry| !expired.contains(entry));
+        Ok(entries)
+    }
+
     /// The name of the directory that a volume had last, by the catalog of the restore's source.
     #[tasks::boxed]
     pub async fn last_directory(&self, volume: &str) -> anyhow::Result<Option<String>> {

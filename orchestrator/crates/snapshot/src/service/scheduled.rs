@@ -48,8 +48,6 @@ struct Snapshotter<'a> {
     schedule: Schedule,
     folder: PathBuf,
     ledger: Ledger,
-    /// The name of the last snapshot that this run has saved.
-    last_saved: Option<String>,
 }
 
 /// Follows the schedule, if there is one.
@@ -60,8 +58,7 @@ pub(super) async fn run(run: &Run<'_>) -> Infallible {
     else {
         return std::future::pending().await;
     };
-    let ledger = Ledger::new(Timestamp::now());
-    Snapshotter { run, schedule, folder, ledger, last_saved: None }.follow().await
+    Snapshotter { run, schedule, folder, ledger: Ledger::new(Timestamp::now()) }.follow().await
 }
 
 impl Snapshotter<'_> {
@@ -109,7 +106,7 @@ impl Snapshotter<'_> {
 
     async fn turn(&mut self) -> anyhow::Result<()> {
         let is_scheduled = self.until_due().is_zero();
-        let is_due = is_scheduled || self.is_first_of_timeline().await?;
+        let is_due = is_scheduled || self.timeline_lacks_snapshot().await?;
         if !is_due && self.to_upload().is_none() && self.unlisted().is_none_or(|it| it.is_empty()) {
             return Ok(());
         }
@@ -141,16 +138,25 @@ impl Snapshotter<'_> {
         done
     }
 
-    /// A new timeline gets a snapshot at once, unless the continuous backup gives it one.
-    async fn is_first_of_timeline(&mut self) -> anyhow::Result<bool> {
+    /// Whether the timeline needs a snapshot although the ledger has none due.
+    async fn timeline_lacks_snapshot(&mut self) -> anyhow::Result<bool> {
         let Some(catalog) = self.run.timeline.borrow().clone() else { return Ok(false) };
         let is_on_its_way =
             self.to_upload().is_some() || self.unlisted().is_some_and(|it| !it.is_empty());
-        if is_on_its_way || self.run.backups().is_none_or(|it| it.policy.is_continuous) {
+        if is_on_its_way {
             return Ok(false);
         }
+
         let entries = catalog.stored.snapshot_entries().await?;
-        Ok(catalog::snapshots(&entries).iter().all(|(entry, _)| entry.timeline != catalog.timeline))
+        let mut snapshots = catalog::snapshots(&entries).into_iter();
+        Ok(match snapshots.rfind(|(entry, _)| entry.timeline == catalog.timeline) {
+            // The last turn's snapshot went elsewhere: backups were off, or the folder was unmounted.
+            Some((newest, _)) => {
+                self.schedule.next(newest.time).is_some_and(|due| due <= Timestamp::now())
+            }
+            // The continuous backup gives a new timeline its first snapshot.
+            None => self.run.backups().is_some_and(|it| !it.policy.is_continuous),
+        })
     }
 
     async fn open(&self) -> anyhow::Result<Option<Catalog>> {
@@ -189,7 +195,6 @@ impl Snapshotter<'_> {
         drop(lock);
         self.report_saved(&path.display().to_string());
 
-        self.last_saved = Some(name.clone());
         self.ledger.saved(name, master.flags.retention(), Timestamp::now());
         if master.flags.places.has_s3() || !master.flags.has_place() {
             self.prune_folder().await?;
@@ -239,19 +244,12 @@ impl Snapshotter<'_> {
         let entries = catalog.stored.snapshot_entries().await?;
         let of_others = catalog.listed_by_others().await?;
         while let Some(name) = self.unlisted().and_then(|names| names.first().cloned()) {
-            // It may have landed beneath the mount point, while the folder's disk was unmounted.
-            let is_in_place = in_place.iter().any(|file| file.name == name);
-            if !is_in_place && self.last_saved.as_ref() == Some(&name) {
-                self.ledger.make_due();
-                anyhow::bail!("{} has vanished", backups.place.location.url(&name));
-            }
-
             // The ledger may be from before a change of place, a restore or a clone.
             let id = Snapshot::data_id(&name);
             let listed = entries.iter().find(|entry| entry.data_id() == id);
             let is_ours = listed
                 .map_or_else(|| !of_others.contains(&id), |it| it.timeline == catalog.timeline);
-            if is_ours && is_in_place {
+            if is_ours && in_place.iter().any(|file| file.name == name) {
                 let manifest = self.manifest_of(&name, listed.and_then(|it| it.snapshot()))?;
                 let path = self.folder.join(&name);
                 let file = Snapshot { name, ..Snapshot::default() };
