@@ -150,7 +150,7 @@ impl<'a> Evaluator<'a> {
             Node::Matches(text, pattern) => {
                 let Value::String(text) = self.eval(text)? else { return Err(Error::Overload) };
                 self.charge(text.len() * pattern.len().div_ceil(4))?;
-                Ok(crate::pattern::compile(pattern).map_err(Error::Failed)?.is_match(&*text).into())
+                Ok(crate::pattern::compile(pattern).map_err(Error::Failed)?.is_match(&text).into())
             }
             Node::List(items) => {
                 let items =

@@ -165,7 +165,7 @@ fn search(name: &str, args: &[Value]) -> Outcome {
         Vec::from_iter(found.into_iter().map(|range| Value::from(&text[range])))
     };
     Ok(match (name, rest) {
-        ("matches", []) => regex.is_match(&**text).into(),
+        ("matches", []) => regex.is_match(text).into(),
         ("find", []) => find(1).pop().unwrap_or_else(|| "".into()),
         ("findAll", []) => find(usize::MAX).into(),
         ("findAll", [Value::Int(count)]) => {

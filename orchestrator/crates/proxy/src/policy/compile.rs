@@ -201,7 +201,9 @@ impl Rules {
         direction: &str,
         dns_namespace: &Labels,
     ) -> Option<Policy> {
-        if !spec.policy_types.iter().any(|kind| kind == direction) {
+        // A malformed policy that has lost its directions isolates in both.
+        let is_unknown = meta.malformed.is_some() && spec.policy_types.is_empty();
+        if !is_unknown && !spec.policy_types.iter().any(|kind| kind == direction) {
             return None;
         }
         let (namespace, pods) = (meta.namespace.clone(), spec.pod_selector.clone());

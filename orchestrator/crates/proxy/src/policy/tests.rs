@@ -328,3 +328,12 @@ fn a_block_holds_exactly_what_no_exception_does() {
         }
     });
 }
+
+#[test]
+fn a_policy_whose_spec_cannot_be_read_isolates_its_namespace() {
+    let mut policy = NetworkPolicy::default();
+    policy.meta.malformed = Some("unknown operator".into());
+    let mut all = Rules::default();
+    all.update(&[(Key::namespaced("a", "p"), Some(Arc::new(policy)))].into(), &Labels::new());
+    assert!(all.ingress.is_used() && all.egress.is_used());
+}

@@ -238,8 +238,9 @@ impl HookCall<'_> {
             )?),
             (true, named) => Some(named),
         };
-        let selector = match reference.get("selector").and_then(LabelSelector::from_json) {
-            Some(labels) => Selector { labels, ..Selector::default() },
+        let selector = match reference.get("selector").map(LabelSelector::from_json) {
+            Some(None) => return Err("paramRef.selector is invalid".into()),
+            Some(Some(labels)) => Selector { labels, ..Selector::default() },
             None => Selector {
                 fields: FieldSelector::name(text(reference, "name")),
                 ..Selector::default()

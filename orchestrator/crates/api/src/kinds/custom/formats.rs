@@ -3,15 +3,13 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, LazyLock};
 
-use base::regex::Regex;
-
 use crate::validate::names;
 use crate::{bytes, pattern, time};
 
 /// Whether a text has a match; the pattern is compiled at its first use.
 macro_rules! is_match {
     ($text:expr, $pattern:expr) => {{
-        static PATTERN: LazyLock<Arc<Regex>> =
+        static PATTERN: LazyLock<Arc<pattern::Pattern>> =
             LazyLock::new(|| pattern::compile($pattern).expect("a test compiles it"));
         PATTERN.is_match($text)
     }};

@@ -44,15 +44,21 @@ struct VersionSchema {
 
 impl VersionSchema {
     fn structure(&self) -> &Structure {
-        self.structure.get_or_init(|| {
-            Structure::new(serde_json::from_str(&self.text).expect("it was read from deeper JSON"))
-        })
+        self.structure.get_or_init(|| self.parse())
+    }
+
+    fn parse(&self) -> Structure {
+        Structure::new(serde_json::from_str(&self.text).expect("it was read from deeper JSON"))
     }
 }
 
 impl Schema for VersionSchema {
     fn openapi(&self) -> &Value {
         self.structure().schema()
+    }
+
+    fn to_openapi(&self) -> Value {
+        self.parse().into_schema()
     }
 
     fn prune(&self, fields: &mut Map<String, Value>) {

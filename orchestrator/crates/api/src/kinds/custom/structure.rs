@@ -20,6 +20,8 @@ pub(super) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 /// How many unknown fields are reported for one object.
 const UNKNOWN_FIELDS_MAX: usize = 100;
+const UNUSABLE_PATTERN: &str =
+    "cannot be checked: the pattern in its definition is invalid or too large";
 
 /// The OpenAPI schema of one version.
 #[derive(Debug)]
@@ -38,6 +40,10 @@ impl Structure {
     /// The schema itself.
     pub(super) fn schema(&self) -> &Value {
         &self.schema
+    }
+
+    pub(super) fn into_schema(self) -> Value {
+        self.schema
     }
 
     /// Drops unknown fields, and returns their paths.
@@ -149,6 +155,12 @@ impl Structure {
             let why = format!("{path:?} must not validate the schema (not)");
             causes.invalid(&error_path(path), "", &why);
         }
+
+        // In these two, a pattern that refuses everything could admit the value.
+        if several("oneOf").into_iter().flatten().chain(schema.get("not")).any(has_unusable_pattern)
+        {
+            causes.invalid(&error_path(path), value.clone(), UNUSABLE_PATTERN);
+        }
     }
 
     fn fields(&self, schema: &Value, fields: &Map<String, Value>, path: &str, causes: &mut Causes) {
@@ -240,14 +252,25 @@ impl Structure {
             );
         }
         let pattern = text(schema, "pattern");
-        // A pattern that does not compile matches everything.
-        if !pattern.is_empty()
-            && crate::pattern::compile(pattern).is_ok_and(|regex| !regex.is_match(actual))
-        {
-            let why = format!("{path} in body should match '{pattern}'");
-            causes.invalid(&error_path(path), actual, &why);
+        if pattern.is_empty() {
+            return;
         }
+        let why = match crate::pattern::compile(pattern) {
+            Ok(compiled) if compiled.is_match(actual) => return,
+            Ok(_) => format!("{path} in body should match '{pattern}'"),
+            Err(_) => UNUSABLE_PATTERN.to_owned(),
+        };
+        causes.invalid(&error_path(path), actual, &why);
     }
+}
+
+/// Whether a schema has, at any depth, a pattern that does not compile.
+fn has_unusable_pattern(schema: &Value) -> bool {
+    let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|word| schema[word].as_array());
+    let single = ["not", "items"].into_iter().filter_map(|word| schema.get(word));
+    let properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
+    schema["pattern"].as_str().is_some_and(|pattern| crate::pattern::compile(pattern).is_err())
+        || lists.flatten().chain(single).chain(properties).any(has_unusable_pattern)
 }
 
 // ---- schema keywords ----
@@ -621,6 +644,16 @@ mod tests {
             assert_eq!(object.contains_key("a"), fits);
             structure.check(&object.into(), &mut causes);
             assert_eq!(causes.count(), usize::from(!fits));
+        }
+    }
+
+    #[test]
+    fn a_pattern_that_does_not_compile_refuses() {
+        let broken = json!({"pattern": r"\p{Unknown}"});
+        for schema in [json!({"not": broken}), json!({"oneOf": [broken, {}]}), broken] {
+            let mut causes = Causes::default();
+            Structure::new(schema).check(&json!("a"), &mut causes);
+            assert!(causes.into_vec()[0].message.ends_with(UNUSABLE_PATTERN));
         }
     }
 }

@@ -33,6 +33,9 @@ pub trait Schema: Debug + Send + Sync {
     /// The schema as OpenAPI.
     fn openapi(&self) -> &Value;
 
+    /// A copy for one use. Unlike [`Self::openapi`], it leaves no parsed schema in memory.
+    fn to_openapi(&self) -> Value;
+
     /// Drops the unknown fields outside `metadata`.
     fn prune(&self, fields: &mut Map<String, Value>);
 
@@ -312,7 +315,7 @@ impl Scheme for Custom {
     }
 
     fn openapi_schema(&self) -> Option<Value> {
-        let mut schema = self.schema.openapi().clone();
+        let mut schema = self.schema.to_openapi();
         if !self.selectable.is_empty() {
             let fields = self.selectable.iter().map(|(name, _)| json!({"fieldPath": name}));
             schema["x-kubernetes-selectable-fields"] = fields.collect();
