@@ -5,17 +5,19 @@
 use std::sync::Arc;
 
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, EXPIRES, HeaderValue,
-    IF_NONE_MATCH, USER_AGENT, VARY,
+    ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, ETAG, EXPIRES,
+    HeaderValue, IF_NONE_MATCH, USER_AGENT, VARY,
 };
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode};
+use http_body::Frame;
+use http_body_util::{BodyExt as _, StreamBody};
 
 use super::discovery;
 use super::dispatch::{is_pretty, negotiated};
 use super::documents::Documents;
 use super::negotiate::{Form, Negotiated, accepts};
-use super::openapi::Compressed;
+use super::openapi::{Compressed, Format};
 use super::respond::{self, Body, Encoding};
 use super::route::{Document, Query};
 use api::Status;
@@ -49,45 +51,28 @@ pub(crate) async fn handle(
         }
         Document::OpenApiIndex => {
             let media = negotiated(&head.headers, &[Form::Object])?.media;
-            build_blocking(documents, |documents| {
-                documents.openapi();
-            })
-            .await?;
-            Ok(respond::document(&documents.openapi().index, media, known))
+            let remotes = Arc::clone(&documents.remotes);
+            let index = documents.openapi(move |openapi| openapi.index(&remotes)).await?;
+            Ok(respond::document(&index, media, known))
         }
         Document::OpenApiV3(name) => {
-            build_blocking(documents, |documents| {
-                documents.openapi();
-            })
-            .await?;
-            let openapi = documents.openapi();
-            let document = openapi.document(name).ok_or_else(Status::no_such_path)?;
+            let name = name.clone();
+            let document = documents.openapi(move |openapi| openapi.v3(&name)).await?;
+            let document = document.ok_or_else(Status::no_such_path)?;
             let media = negotiated(&head.headers, &[Form::Object])?.media;
-            serve_openapi(document, media, &head.headers, query).await
+            Ok(serve_openapi(&document, media, &head.headers, query))
         }
         Document::OpenApiV2 => {
             let accept = head.headers.get(ACCEPT).and_then(|value| value.to_str().ok());
-            if accepts(accept.unwrap_or_default(), &PROTOBUF_V2) {
-                let document =
-                    build_blocking(documents, |documents| documents.openapi_v2_protobuf().clone());
-                let document = document.await?;
-                return serve_openapi(&document, PROTOBUF_V2[1], &head.headers, query).await;
-            }
-            let media = negotiated(&head.headers, &[Form::Object])?.media;
-            let document =
-                build_blocking(documents, |documents| documents.openapi_v2().clone()).await?;
-            serve_openapi(&document, media, &head.headers, query).await
+            let (format, media) = if accepts(accept.unwrap_or_default(), &PROTOBUF_V2) {
+                (Format::V2Protobuf, PROTOBUF_V2[1])
+            } else {
+                (Format::V2, negotiated(&head.headers, &[Form::Object])?.media)
+            };
+            let document = documents.openapi(move |openapi| openapi.v2(format)).await?;
+            Ok(serve_openapi(&document, media, &head.headers, query))
         }
     }
-}
-
-/// Calls `make` on a blocking thread: the first request for a document has to build it.
-async fn build_blocking<T: Send + 'static>(
-    documents: &Arc<Documents>,
-    make: fn(&Documents) -> T,
-) -> Result<T, Status> {
-    let documents = Arc::clone(documents);
-    tokio::task::spawn_blocking(move || make(&documents)).await.map_err(Status::internal)
 }
 
 /// `/api` and `/apis`: aggregated for clients that know it, else the legacy list.
@@ -115,15 +100,12 @@ fn discovery(
 
 /// Serves one OpenAPI document. When it is requested by its content hash, it may be cached for
 /// ever.
-async fn serve_openapi(
+fn serve_openapi(
     document: &Compressed,
     media: &'static str,
     headers: &HeaderMap,
     query: &Query,
-) -> Result<Response<Body>, Status> {
-    let packing = document.clone();
-    let gzip = tokio::task::spawn_blocking(move || packing.gzip());
-    let gzip = gzip.await.map_err(Status::internal)?;
+) -> Response<Body> {
     let tag = format!("\"{}\"", document.hash);
     let known =
         headers.get(IF_NONE_MATCH).is_some_and(|header| respond::etag_matches(header, &tag));
@@ -133,8 +115,8 @@ async fn serve_openapi(
         .is_some_and(|list| list.split(',').any(|coding| coding.trim().starts_with("gzip")));
     let mut response = match (known, zipped) {
         (true, _) => respond::bytes(StatusCode::NOT_MODIFIED, media, ""),
-        (false, true) => respond::bytes(StatusCode::OK, media, gzip),
-        (false, false) => respond::bytes(StatusCode::OK, media, document.plain()),
+        (false, true) => respond::bytes(StatusCode::OK, media, document.gzip.clone()),
+        (false, false) => unpacked(document, media),
     };
     let response_headers = response.headers_mut();
     if zipped && !known {
@@ -149,5 +131,14 @@ async fn serve_openapi(
         response_headers
             .insert(EXPIRES, HeaderValue::from_str(&expires).expect("a date is plain text"));
     }
-    Ok(response)
+    response
+}
+
+/// Unpacks a document while it is sent: its text can have many megabytes.
+fn unpacked(document: &Compressed, media: &'static str) -> Response<Body> {
+    let frames = futures_util::stream::iter(document.plain().map(|chunk| chunk.map(Frame::data)));
+    let mut response = respond::bytes(StatusCode::OK, media, "");
+    *response.body_mut() = StreamBody::new(frames).boxed_unsync();
+    response.headers_mut().insert(CONTENT_LENGTH, document.text_bytes.into());
+    response
 }

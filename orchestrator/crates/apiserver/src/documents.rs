@@ -1,51 +1,38 @@
 //! The discovery and OpenAPI documents for one set of served kinds.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::aggregator::Remotes;
 use super::discovery::Discovery;
-use super::openapi::{Compressed, OpenApi};
-use api::Kinds;
+use super::openapi::OpenApi;
+use api::{Kinds, Status};
 use registry::Catalog;
 
 /// All documents. Those of OpenAPI are made when they are first asked for, which takes a while.
 pub(crate) struct Documents {
     kinds: Arc<Kinds>,
-    remotes: Arc<Remotes>,
+    pub(crate) remotes: Arc<Remotes>,
     pub(crate) discovery: Discovery,
-    openapi: OnceLock<OpenApi>,
-    openapi_v2: OnceLock<Compressed>,
-    openapi_v2_protobuf: OnceLock<Compressed>,
+    openapi: Arc<tokio::sync::Mutex<OpenApi>>,
 }
 
 impl Documents {
-    fn new(kinds: Arc<Kinds>, remotes: Arc<Remotes>, address: SocketAddr) -> Self {
-        Self {
-            discovery: Discovery::build(&kinds, &remotes, address),
-            remotes,
-            kinds,
-            openapi: OnceLock::new(),
-            openapi_v2: OnceLock::new(),
-            openapi_v2_protobuf: OnceLock::new(),
-        }
-    }
-
-    /// The OpenAPI v3 documents.
-    pub(crate) fn openapi(&self) -> &OpenApi {
-        self.openapi.get_or_init(|| OpenApi::build(&self.kinds, &self.remotes))
-    }
-
-    /// The OpenAPI v2 document.
-    pub(crate) fn openapi_v2(&self) -> &Compressed {
-        self.openapi_v2.get_or_init(|| Compressed::v2(&self.kinds))
-    }
-
-    /// The OpenAPI v2 document in protobuf.
-    pub(crate) fn openapi_v2_protobuf(&self) -> &Compressed {
-        self.openapi_v2_protobuf.get_or_init(|| Compressed::v2_protobuf(&self.kinds))
+    /// Reads an OpenAPI document on a blocking thread, since it may have to be built. Readers take
+    /// turns, and a build keeps its turn even if its client leaves.
+    pub(crate) async fn openapi<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut OpenApi) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let kinds = Arc::clone(&self.kinds);
+        let mut openapi = Arc::clone(&self.openapi).lock_owned().await;
+        let reading = tokio::task::spawn_blocking(move || {
+            openapi.follow(&kinds);
+            read(&mut openapi)
+        });
+        reading.await.map_err(Status::internal)
     }
 }
 
@@ -54,11 +41,13 @@ pub(crate) struct DocumentCache {
     /// Where clients reach this server.
     address: SocketAddr,
     latest: Mutex<Option<Arc<Documents>>>,
+    /// Outlasts the changes of kinds.
+    openapi: Arc<tokio::sync::Mutex<OpenApi>>,
 }
 
 impl DocumentCache {
     pub(crate) fn new(address: SocketAddr) -> Self {
-        Self { address, latest: Mutex::default() }
+        Self { address, latest: Mutex::default(), openapi: Arc::default() }
     }
 
     /// The documents, made anew when a kind came or went.
@@ -72,7 +61,16 @@ impl DocumentCache {
             {
                 Arc::clone(documents)
             }
-            _ => Arc::clone(latest.insert(Arc::new(Documents::new(kinds, remotes, self.address)))),
+            _ => {
+                let discovery = Discovery::build(&kinds, &remotes, self.address);
+                let openapi = Arc::clone(&self.openapi);
+                Arc::clone(latest.insert(Arc::new(Documents {
+                    kinds,
+                    remotes,
+                    discovery,
+                    openapi,
+                })))
+            }
         }
     }
 }

@@ -3,28 +3,30 @@
 use serde_json::{Map, Value, json};
 
 use api::schema::Published;
-use api::{Kinds, kinds};
+use api::{Kind, kinds};
 
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// The definition of a kind that brings its own, or that of its list.
-pub(super) fn definition(kinds: &Kinds, name: &str, published: &Published) -> Option<Value> {
-    let find = |name: &str| kinds.iter().find(|kind| kind.definition == name);
-    let kind = find(name).or_else(|| find(name.strip_suffix("List")?))?;
-    let mut schema = kind.scheme().openapi_schema()?;
-    // The fields of all objects and lists are described as those of any built-in kind.
-    let mut model = kinds::CONFIG_MAP.definition.clone();
-    if kind.definition != name {
-        let item = json!({"$ref": format!("#/definitions/{}", kind.definition)});
-        let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.list_kind});
-        model.push_str("List");
-        schema = json!({
-            "type": "object", "required": ["items"], "x-kubernetes-group-version-kind": [gvk],
-            "properties": {"items": {"type": "array", "items": item}},
-        });
+/// The definitions of a kind that brings its own schema, and of its list, with their names.
+pub(super) fn definitions(kind: &Kind, published: &Published) -> Vec<(String, Value)> {
+    let Some(object) = kind.scheme().openapi_schema() else { return Vec::new() };
+    let item = json!({"$ref": format!("#/definitions/{}", kind.definition)});
+    let gvk = json!({"group": kind.group, "version": kind.version, "kind": kind.list_kind});
+    let list = json!({
+        "type": "object", "required": ["items"], "x-kubernetes-group-version-kind": [gvk],
+        "properties": {"items": {"type": "array", "items": item}},
+    });
+
+    let mut all = Vec::new();
+    for (suffix, mut schema) in [("", object), ("List", list)] {
+        // The fields of all objects and lists are described as those of any built-in kind.
+        let model = published.get(&format!("{}{suffix}", kinds::CONFIG_MAP.definition));
+        add_metadata(&mut schema, &model.unwrap_or_default(), true);
+        all.push((format!("{}{suffix}", kind.definition), schema));
     }
-    add_metadata(&mut schema, &published.get(&model).unwrap_or_default(), true);
-    Some(schema)
+    // A built-in definition keeps its name.
+    all.retain(|(name, _)| published.get(name).is_none());
+    all
 }
 
 fn add_metadata(schema: &mut Value, model: &Value, is_root: bool) {

@@ -19,9 +19,14 @@ impl Message {
         self.0.push(u8::try_from(number).expect("seven bits"));
     }
 
-    fn bytes(&mut self, field: u64, bytes: &[u8]) {
+    /// Begins a field of so many bytes.
+    fn header(&mut self, field: u64, length: u64) {
         self.varint(field << 3 | 2);
-        self.varint(bytes.len() as u64);
+        self.varint(length);
+    }
+
+    fn bytes(&mut self, field: u64, bytes: &[u8]) {
+        self.header(field, bytes.len() as u64);
         self.0.extend_from_slice(bytes);
     }
 
@@ -73,16 +78,32 @@ impl Message {
     }
 }
 
-/// Writes a whole document.
-pub(super) fn document(value: &Value) -> Vec<u8> {
-    let mut to = Message::default();
-    to.text(1, &value["swagger"]);
-    to.inner(2, &value["info"], |to, info| {
+/// What a document has before, between and after its [`paths`] and its [`definitions`].
+pub(super) fn frame(info: &Value, path_bytes: u32, definition_bytes: u32) -> [Vec<u8>; 3] {
+    let mut before = Message::default();
+    before.bytes(1, b"2.0");
+    before.inner(2, info, |to, info| {
         to.text(1, &info["title"]);
         to.text(2, &info["version"]);
     });
-    to.inner(8, &value["paths"], |to, paths| to.named(2, paths, path));
-    to.inner(9, &value["definitions"], |to, definitions| to.named(1, definitions, schema));
+    before.header(8, path_bytes.into());
+
+    let mut between = Message::default();
+    between.header(9, definition_bytes.into());
+    [before.0, between.0, Vec::new()]
+}
+
+/// Entries of the message `Paths`.
+pub(super) fn paths(by_name: &Value) -> Vec<u8> {
+    let mut to = Message::default();
+    to.named(2, by_name, path);
+    to.0
+}
+
+/// Entries of the message `Definitions`.
+pub(super) fn definitions(by_name: &Value) -> Vec<u8> {
+    let mut to = Message::default();
+    to.named(1, by_name, schema);
     to.0
 }
 

@@ -62,7 +62,7 @@ impl Verb {
     }
 }
 
-/// The paths of a document, and the definitions that they refer to.
+/// The paths of a kind, and the definitions that they refer to.
 #[derive(Default)]
 pub(super) struct Paths {
     pub(super) items: Map<String, Value>,
@@ -70,7 +70,13 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn add(&mut self, kind: &Kind) {
+    pub(super) fn of(kind: &Kind) -> Self {
+        let mut paths = Self::default();
+        paths.add(kind);
+        paths
+    }
+
+    fn add(&mut self, kind: &Kind) {
         let base = root(&kind.group, &kind.version);
         let (scope, within) =
             if kind.namespaced { ("/namespaces/{namespace}", "Namespaced") } else { ("", "") };

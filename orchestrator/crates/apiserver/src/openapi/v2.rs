@@ -6,40 +6,19 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Paths, REFERENCE, discovery, schemas};
-use api::Kinds;
-use api::schema::Published;
+use super::REFERENCE;
 
 const REFERENCE_V2: &str = "#/definitions/";
 
-/// The document as JSON.
-pub(super) fn document(kinds: &Kinds, published: &Published) -> Value {
-    let mut paths = Paths::default();
-    for (group, version) in discovery::groups(kinds) {
-        discovery::in_group(kinds, &group, &version).for_each(|kind| paths.add(kind));
+pub(super) fn convert_path(path: &mut Value) {
+    for (key, value) in path.as_object_mut().into_iter().flatten() {
+        if key == "parameters" { flatten(value) } else { convert_operation(value) }
     }
-    for path in paths.items.values_mut().filter_map(Value::as_object_mut) {
-        if let Some(parameters) = path.get_mut("parameters") {
-            flatten(parameters);
-        }
-        for (_, operation) in path.iter_mut().filter(|(method, _)| *method != "parameters") {
-            convert_operation(operation);
-        }
-    }
-    let mut definitions = schemas(kinds, paths.definitions, published);
-    for kind in kinds.iter().filter(|kind| kind.scheme().custom_resource().is_some()) {
-        if let Some(schema) = definitions.get_mut(&kind.definition) {
-            super::custom::to_v2(schema, true);
-        }
-    }
-    definitions.values_mut().for_each(drop_defaults);
-    definitions.values_mut().for_each(convert_schema);
-    json!({
-        "swagger": "2.0",
-        "info": {"title": "Kubernetes", "version": crate::VERSION},
-        "paths": paths.items,
-        "definitions": definitions,
-    })
+}
+
+pub(super) fn convert_definition(schema: &mut Value) {
+    drop_defaults(schema);
+    convert_schema(schema);
 }
 
 /// In v2 a parameter has its type inline, not in a `schema`.
