@@ -3,7 +3,6 @@
 import base64
 import contextlib
 import json
-import secrets
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -12,8 +11,6 @@ from kubeapi import make_kubeconfig
 from simulation import Cluster, Process
 
 STORE = "http://127.0.0.1:2379"
-# Where ours keeps it.
-ADMIN_TOKEN = "data/pki/admin-token"
 
 
 class ApiServer(Cluster):
@@ -41,7 +38,6 @@ class ApiServer(Cluster):
             "authorization-mode": "Node,RBAC",
             "delete-collection-workers": 16,
             "client-ca-file": self.home / "ca.crt",
-            "token-auth-file": self.home / "tokens.csv",
             "tls-cert-file": self.home / "admin.crt",
             "tls-private-key-file": self.home / "admin.key",
             "service-account-issuer": "https://kubernetes.default.svc",
@@ -75,17 +71,13 @@ class Kubernetes(ApiServer):
 
 
 def write_credentials(home: Path) -> None:
-    """An authority, one certificate for both server and administrator, a token, a kubeconfig."""
+    """An authority, one certificate for both server and administrator, and a kubeconfig."""
     issued = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
     issued += " -addext subjectAltName=IP:127.0.0.1,DNS:kubernetes"
     for name, more in (("ca", "-addext keyUsage=keyCertSign"), ("admin", issued)):
         words = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
         words += f" -subj /O=system:masters/CN={name} -keyout {name}.key -out {name}.crt {more}"
         subprocess.run(["openssl", *words.split()], cwd=home, check=True, capture_output=True)
-    token = secrets.token_hex()
-    (home / ADMIN_TOKEN).parent.mkdir(parents=True)
-    (home / ADMIN_TOKEN).write_text(token)
-    (home / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
     write_kubeconfig(home, home)
 
 

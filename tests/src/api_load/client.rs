@@ -78,6 +78,15 @@ impl Client {
         Ok(bytes)
     }
 
+    /// The same connection, as the default service account of a namespace.
+    pub(super) async fn as_account_of(&self, namespace: &str) -> Result<Self, Failure> {
+        let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/default/token");
+        let answer = text(self.open(Method::POST, &path, "{}".into()).await?).await?;
+        let answer: serde_json::Value = serde_json::from_str(&answer).map_err(broken)?;
+        let token = answer["status"]["token"].as_str().unwrap_or_default();
+        Ok(Self { bearer: format!("Bearer {token}").into(), ..self.clone() })
+    }
+
     /// The current revision of a collection.
     pub(super) async fn revision(&self, path: &str) -> Result<String, Failure> {
         let empty = format!("{path}?labelSelector=absent");

@@ -4,12 +4,16 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use http::Method;
+use serde_json::json;
 use tests::load::failure::Failure;
 use tokio::task::JoinSet;
 
 use super::client::Client;
 use super::servers::Servers;
 
+/// The namespaces whose service accounts send the jobs, and a read each second beside them.
+const TEAM: &str = "load";
+const NEIGHBOUR: &str = "neighbour";
 const PODS: &str = "/api/v1/namespaces/load/pods";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/load/configmaps";
 pub(super) const CLIENTS: usize = 32;
@@ -59,11 +63,33 @@ pub(super) struct Tally {
 /// Creates what the objects of the jobs need.
 pub(super) async fn prepare(servers: &Servers) -> Result<(), Failure> {
     let client = servers.connect().await?;
-    for (path, name) in [("namespaces", "load"), ("namespaces/load/serviceaccounts", "default")] {
-        let body = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
-        client.call(Method::POST, &format!("/api/v1/{path}"), body).await?;
+    for name in [TEAM, NEIGHBOUR] {
+        let accounts = format!("/api/v1/namespaces/{name}/serviceaccounts");
+        let binding = json!({
+            "metadata": {"name": name},
+            "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+            "subjects": [{"kind": "ServiceAccount", "namespace": name, "name": "default"}],
+        });
+        for (path, object) in [
+            ("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", binding),
+            ("/api/v1/namespaces", json!({"metadata": {"name": name}})),
+            (&accounts, json!({"metadata": {"name": "default"}})),
+        ] {
+            client.call(Method::POST, path, object.to_string()).await?;
+        }
     }
     Ok(())
+}
+
+/// Reads once a second, so that the limits between teams apply. Returns only a failure.
+async fn read_beside(neighbour: Client) -> Failure {
+    loop {
+        let read = neighbour.call(Method::GET, "/api/v1/namespaces/default", String::new());
+        match read.await {
+            Ok(_) => tokio::time::sleep(Duration::from_secs(1)).await,
+            Err(failure) => return failure,
+        }
+    }
 }
 
 impl Job {
@@ -76,13 +102,13 @@ impl Job {
     ) -> Result<(), Failure> {
         let mut connections = Vec::new();
         for _ in 0..CONNECTIONS {
-            connections.push(servers.connect().await?);
+            connections.push(servers.connect().await?.as_account_of(TEAM).await?);
         }
         let (count, mut watching) = (requests.len(), JoinSet::new());
         if let Self::WatchPods { watchers, .. } = self {
             let revision = connections[0].revision(PODS).await?;
             for _ in 0..watchers {
-                let client = servers.connect().await?;
+                let client = servers.connect().await?.as_account_of(TEAM).await?;
                 let mut watch = client.watch(PODS, &revision).await?;
                 watching.spawn(async move {
                     client.events(PODS, &mut watch, count).await.map(|()| watch)
@@ -90,13 +116,18 @@ impl Job {
             }
         }
         tally.operations += count * watching.len().max(1);
+        let neighbour = servers.connect().await?.as_account_of(NEIGHBOUR).await?;
 
         let (cpu, begin, mut asking) = (servers.cpu(), Instant::now(), JoinSet::new());
         for (nth, client) in connections.iter().cycle().take(self.clients()).enumerate() {
             let share = requests.clone().skip(nth).step_by(self.clients());
             asking.spawn(self.ask(client.clone(), share));
         }
-        for latencies in asking.join_all().await {
+        let answered = tokio::select! {
+            answered = asking.join_all() => answered,
+            failure = read_beside(neighbour) => return Err(failure),
+        };
+        for latencies in answered {
             tally.latencies.extend(latencies?);
         }
         let _open: Vec<_> = watching.join_all().await.into_iter().collect::<Result<_, _>>()?;

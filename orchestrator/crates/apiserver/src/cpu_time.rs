@@ -1,9 +1,13 @@
-//! The CPU time that a team's requests may take while another team works.
+//! The CPU time that a team's requests may take while another team waits.
 //!
 //! Seats bound how many requests run, not how long they compute. A few large ones keep all threads
 //! busy, and everybody's requests then wait in the run queue. So each team has a leaky bucket, which
 //! its requests fill with their time on a thread. While it overflows, the team's next requests wait
-//! in line, but only if a team that needs little is active: nobody waits for an idle server.
+//! in line, but only as long as that helps somebody:
+//!
+//! - A team that needs little is *active*. Each of its requests makes it so for a moment, so a rare
+//!   request costs the others next to nothing.
+//! - The server is congested, so that this team would wait for a thread.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -20,6 +24,7 @@ use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::congestion::Congestion;
 use super::pools::too_many_requests;
 use super::respond::Body;
 use api::Status;
@@ -31,8 +36,10 @@ const PARTS: u32 = 8;
 const BURST: Duration = Duration::from_secs(4);
 /// No request leaves its team a longer wait than this.
 const DEBT_MAX: Duration = Duration::from_secs(10);
-/// How long a team counts as active after a request.
-const ACTIVE: Duration = Duration::from_secs(5);
+/// A request keeps its team active for this time, and for as long again as it has taken.
+const ACTIVE_PER_REQUEST: Duration = Duration::from_millis(50);
+/// How far ahead those times add up.
+const ACTIVE_MAX: Duration = Duration::from_millis(500);
 /// Estimates for what other tasks do: TLS, HTTP, the store, the writer of a long list.
 const COST_OF_REQUEST: Duration = Duration::from_micros(100);
 const NANOS_PER_BYTE: u64 = 4;
@@ -45,6 +52,7 @@ const BUCKETS_MAX: usize = 1024;
 pub(crate) struct CpuTime {
     cores: u32,
     buckets: Mutex<BTreeMap<Owner, Arc<Bucket>>>,
+    pub(crate) congestion: Congestion,
 }
 
 /// The time that one team has used.
@@ -57,14 +65,26 @@ pub(crate) struct Bucket {
 
 struct State {
     empty_at: Instant,
-    /// The last request that found the bucket less than half full.
-    light_at: Instant,
+    active_until: Instant,
+}
+
+impl State {
+    /// Only a team whose bucket is less than half full becomes active.
+    fn prolong_activity(&mut self, time: Duration, now: Instant) {
+        if self.empty_at < now + BURST / 2 {
+            self.active_until = (self.active_until.max(now) + time).min(now + ACTIVE_MAX);
+        }
+    }
 }
 
 impl CpuTime {
     pub(crate) fn new() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
-        Self { cores: u32::try_from(cores).unwrap_or(u32::MAX), buckets: Mutex::default() }
+        Self {
+            cores: u32::try_from(cores).unwrap_or(u32::MAX),
+            buckets: Mutex::default(),
+            congestion: Congestion::default(),
+        }
     }
 
     /// Waits until the team may begin a request, or fails with 429 after `longest`. Returns the
@@ -78,12 +98,13 @@ impl CpuTime {
         let turn = async {
             let _first = bucket.line.lock().await;
             while let Some(wait) = self.wait_for(&bucket, Instant::now()) {
-                sleep(wait).await;
+                // The other team may be done before the bucket has drained.
+                sleep(wait.min(ACTIVE_PER_REQUEST)).await;
             }
         };
         if timeout(longest, turn).await.is_err() {
             let why = format!(
-                "{owner} has used up its CPU time: while other teams work, each gets 1/{PARTS} of \
+                "{owner} has used up its CPU time: while other teams wait, each gets 1/{PARTS} of \
                  the {} cores of an API server",
                 self.cores
             );
@@ -97,18 +118,15 @@ impl CpuTime {
     fn bucket(&self, owner: &Owner, now: Instant) -> Arc<Bucket> {
         let mut buckets = self.buckets.lock();
         if let Some(bucket) = buckets.get(owner) {
-            let mut state = bucket.state.lock();
-            if state.empty_at < now + BURST / 2 {
-                state.light_at = now;
-            }
+            bucket.state.lock().prolong_activity(ACTIVE_PER_REQUEST, now);
             return Arc::clone(bucket);
         }
         if buckets.len() >= BUCKETS_MAX {
             buckets.retain(|_, bucket| {
-                Arc::strong_count(bucket) > 1 || bucket.state.lock().empty_at + ACTIVE > now
+                Arc::strong_count(bucket) > 1 || bucket.state.lock().empty_at + ACTIVE_MAX > now
             });
         }
-        let state = Mutex::new(State { empty_at: now, light_at: now });
+        let state = Mutex::new(State { empty_at: now, active_until: now + ACTIVE_PER_REQUEST });
         let bucket = Bucket { cores: self.cores, state, line: tokio::sync::Mutex::default() };
         Arc::clone(buckets.entry(owner.clone()).or_insert_with(|| Arc::new(bucket)))
     }
@@ -120,12 +138,12 @@ impl CpuTime {
             return None;
         }
         let is_active = |other: &Arc<Bucket>| {
-            !Arc::ptr_eq(other, bucket) && other.state.lock().light_at + ACTIVE > now
+            !Arc::ptr_eq(other, bucket) && other.state.lock().active_until > now
         };
-        if self.buckets.lock().values().any(is_active) {
+        if self.buckets.lock().values().any(is_active) && self.congestion.is_present(now) {
             return Some(overflow);
         }
-        // What it has used alone has delayed nobody.
+        // What it has used so far has delayed nobody.
         bucket.state.lock().empty_at = now + BURST;
         None
     }
@@ -147,11 +165,12 @@ struct Charge {
     bucket: Arc<Bucket>,
     /// The events of a watch or a followed log are free: no wait of the team would slow them.
     is_endless: bool,
+    began: Instant,
 }
 
 impl Meter {
     pub(crate) fn start(&self, bucket: Arc<Bucket>, is_endless: bool) {
-        self.0.get_or_init(|| Charge { bucket, is_endless });
+        self.0.get_or_init(|| Charge { bucket, is_endless, began: Instant::now() });
     }
 
     /// Runs the request's handler, and charges for the time in which it is polled.
@@ -179,11 +198,16 @@ impl Meter {
 
     /// Has the response's body charged for while it is sent.
     pub(crate) fn finish(self, response: Response<Body>) -> Response<Body> {
-        match self.0.into_inner() {
-            Some(Charge { bucket, is_endless: false }) => {
-                response.map(|body| Charged { body, bucket }.boxed_unsync())
-            }
-            _ => response,
+        let Some(Charge { bucket, is_endless, began }) = self.0.into_inner() else {
+            return response;
+        };
+        let now = Instant::now();
+        bucket.state.lock().prolong_activity(now - began, now);
+
+        if is_endless {
+            response
+        } else {
+            response.map(|body| Charged { body, bucket }.boxed_unsync())
         }
     }
 
@@ -244,26 +268,33 @@ mod tests {
         Owner::Namespace(name.into())
     }
 
-    /// Each team tries a request of its cost in each tick of 100 s. Returns how many are let in.
-    fn admitted<const TEAMS: usize>(costs: [Duration; TEAMS]) -> [u32; TEAMS] {
-        let (server, start, mut counts) = (two_cores(), Instant::now(), [0; TEAMS]);
-        for now in (0..1000).map(|tick| start + TICK * tick) {
-            for (nth, cost) in costs.into_iter().enumerate() {
-                let bucket = server.bucket(&team(&nth.to_string()), now);
-                if server.wait_for(&bucket, now).is_none() {
-                    bucket.charge(cost, now);
-                    counts[nth] += 1;
-                }
+    /// For 100 s a loop tries a request in each tick, and another team one of `cost` in every
+    /// `period` ticks. Probes are late by `lateness`. Returns how many of the loop's are let in.
+    fn admitted(cost: Duration, period: u32, lateness: Duration) -> usize {
+        let server = two_cores();
+        let start = Instant::now();
+        let request = |name, cost, now| {
+            let bucket = server.bucket(&team(name), now);
+            server.wait_for(&bucket, now).is_none().then(|| bucket.charge(cost, now))
+        };
+        let run_tick = |tick: u32| {
+            let now = start + TICK * tick;
+            server.congestion.record(lateness, now);
+            if tick.is_multiple_of(period) {
+                request("other", cost, now).expect("it never waits");
             }
-        }
-        counts
+            request("loop", TICK, now)
+        };
+        (0..1000).filter_map(run_tick).count()
     }
 
     #[test]
-    fn a_loop_is_slowed_only_beside_a_team_that_needs_little() {
-        assert_eq!(admitted([TICK]), [1000]);
-        assert!(admitted([TICK, TICK]).iter().all(|count| *count > 950));
-        assert_eq!(admitted([TICK, TICK / 100]), [260, 1000], "a burst, and a quarter of a core");
+    fn a_loop_is_slowed_only_while_a_team_that_needs_little_waits() {
+        let little = TICK / 100;
+        assert_eq!(admitted(little, 1, TICK), 260, "a burst, and a quarter of a core");
+        assert_eq!(admitted(little, 1, Duration::from_millis(2)), 1000, "threads are free");
+        assert_eq!(admitted(TICK, 1, TICK), 1000, "both need much");
+        assert!(admitted(little, 30, TICK) > 960, "one read in three seconds");
     }
 
     #[tokio::test]
@@ -272,6 +303,7 @@ mod tests {
         let bucket = server.bucket(&heavy, now);
         bucket.charge(Duration::from_secs(3600), now);
         server.bucket(&team("light"), now + Duration::from_secs(3600));
+        server.congestion.record(TICK, now + Duration::from_secs(3600));
         assert_eq!(server.wait_for(&bucket, now), Some(DEBT_MAX));
         let refusal = server.admit(&heavy, Duration::ZERO).await.err().expect("refused");
         assert!(refusal.code == 429 && refusal.message.contains("1/8 of the 2 cores"), "{refusal}");
