@@ -34,6 +34,8 @@ fn a_hardened_cluster_is_shared_as_the_manual_says() {
     run(&mut shell(&cluster, &blocks("sh")));
 
     a_team_works_within_its_limits(&cluster);
+    debug_keeps_to_the_level(&cluster);
+    snapshots_are_counted(&cluster);
     pods_below_the_default_need_an_exemption(&cluster);
     only_an_administrator_lowers_a_level(&cluster);
     secrets_are_encrypted_and_their_use_is_recorded(&cluster);
@@ -154,6 +156,25 @@ fn pods_below_the_default_need_an_exemption(cluster: &Cluster) {
     ] {
         cluster.kubectl(&privileged(exempt));
     }
+}
+
+fn debug_keeps_to_the_level(cluster: &Cluster) {
+    let pod = cluster.kubectl("-n shop get pods -o jsonpath={.items[0].metadata.name}");
+    let debug = format!("orchestrator debug -n shop {pod} --image=testbox:v1");
+    let explicit = shell(cluster, &format!("{debug} --profile general")).output().expect("sh");
+    assert_error(&explicit, "`debug --profile baseline`");
+    assert!(run(&mut shell(cluster, &debug)).contains("Using --profile baseline"));
+}
+
+fn snapshots_are_counted(cluster: &Cluster) {
+    let snapshot = json!({
+        "apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
+        "metadata": {"generateName": "s-"}, "spec": {"source": {"persistentVolumeClaimName": "a"}},
+    });
+    let file = cluster.dir().join("snapshots.json");
+    fs::write(&file, snapshot.to_string().repeat(6)).expect("the folder is ours");
+    let created = cluster.try_kubectl(&format!("{TEAM} create -f {}", file.display()));
+    assert_error(&created, "exceeded quota: snapshots");
 }
 
 fn only_an_administrator_lowers_a_level(cluster: &Cluster) {

@@ -27,6 +27,14 @@ pub fn check_and_decrement(budget: &mut Object, pod: &str, now: Timestamp) -> Re
     }
     let [allowed, healthy, desired] = ["disruptionsAllowed", "currentHealthy", "desiredHealthy"]
         .map(|field| count(budget, field));
+
+    // A pod that is evicted twice is disrupted once, unless other pods have failed meanwhile.
+    let entry = format!("/status/disruptedPods/{pod}");
+    if budget.get(&entry).is_some() && healthy >= desired {
+        budget.set(&entry, time::seconds(now));
+        return Ok(());
+    }
+
     if allowed <= 0 {
         const NOT_NOW: &str = "does not allow evicting pods currently";
         let why = match budget
@@ -43,7 +51,7 @@ pub fn check_and_decrement(budget: &mut Object, pod: &str, now: Timestamp) -> Re
         };
         return Err(refusal(budget, &why, None));
     }
-    budget.set(&format!("/status/disruptedPods/{pod}"), time::seconds(now));
+    budget.set(&entry, time::seconds(now));
     set_budget_condition(budget, Ok(allowed - 1), now);
     Ok(())
 }
@@ -58,4 +66,20 @@ fn refusal(budget: &Object, why: &str, retry_after: Option<u32>) -> Status {
     details.causes.push(Cause { reason: "DisruptionBudget", message, field: String::new() });
     details.retry_after_seconds = retry_after;
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn evictions_of_one_pod_take_one_disruption() {
+        let status = serde_json::json!({"status": {"disruptionsAllowed": 2, "currentHealthy": 3, "desiredHealthy": 1}});
+        let mut budget = Object::from_value(status).unwrap();
+        let evict = |pod| check_and_decrement(&mut budget, pod, Timestamp::UNIX_EPOCH).is_ok();
+        assert_eq!(
+            ["a", "a", "a", "b", "c", "a"].map(evict),
+            [true, true, true, true, false, true]
+        );
+    }
 }

@@ -48,9 +48,9 @@ pub struct Args {
     /// The container of the pod whose processes it sees
     #[arg(long, value_name = "NAME")]
     target: Option<String>,
-    /// Its rights
-    #[arg(long, default_value = "general")]
-    profile: Profile,
+    /// Its rights [default: general; in a pod that refuses it baseline, then restricted]
+    #[arg(long)]
+    profile: Option<Profile>,
     /// The words after -- are arguments of the image's program
     #[arg(long, switch())]
     arguments_only: bool,
@@ -140,35 +140,57 @@ impl Args {
             "pod {} has a container {name} already, which cannot run again: choose another name",
             pod.name()
         );
-        let mut container = self.container(&name)?;
+        order.push(json!({"name": name}));
+
+        let path = choose::pods().path(pod.namespace(), Some(pod.name())) + "/ephemeralcontainers";
+        let patch = self.patch(&name, &order, self.profile.unwrap_or(Profile::General))?;
+        let refusal = match writer.send(&path, &patch).await {
+            Err(error) if error.code() == Some(403) && self.profile.is_none() => error,
+            outcome => return Ok((outcome?, name)),
+        };
+
+        // The user may not be able to read the level of pod security, so each is tried.
+        for (profile, word) in
+            [(Profile::Baseline, "baseline"), (Profile::Restricted, "restricted")]
+        {
+            if let Ok(pod) = writer.send(&path, &self.patch(&name, &order, profile)?).await {
+                self.report(&format!("Using --profile {word}, since general is forbidden here."))?;
+                return Ok((pod, name));
+            }
+        }
+        Err(refusal.into())
+    }
+
+    /// The patch that adds the ephemeral container. `order` names all of them.
+    fn patch(&self, name: &str, order: &[Value], profile: Profile) -> Result<Patch> {
+        let mut container = self.container(name, profile)?;
         container["targetContainerName"] = json!(self.target);
-        if self.profile == Profile::General {
+        if profile == Profile::General {
             container["securityContext"] = json!({"capabilities": {"add": ["SYS_PTRACE"]}});
         }
         remove_nulls(&mut container);
-        order.push(json!({"name": name}));
+
         let spec = json!({"$setElementOrder/ephemeralContainers": order, "ephemeralContainers": [container]});
-        let patch = Patch::Strategic(json!({"spec": spec}));
-        let path = choose::pods().path(pod.namespace(), Some(pod.name())) + "/ephemeralcontainers";
-        Ok((writer.send(&path, &patch).await?, name))
+        Ok(Patch::Strategic(json!({"spec": spec})))
     }
 
     /// Returns the new pod, and the name of its container.
     async fn start_on_node(&self, node: &str) -> Result<(Value, String)> {
         ensure!(self.target.is_none(), "--target names a container of a pod, not of a node");
         let name = self.container.as_deref().unwrap_or("debugger");
+        let profile = self.profile.unwrap_or(Profile::General);
         let mut spec = json!({
-            "containers": [self.container(name)?],
+            "containers": [self.container(name, profile)?],
             "nodeName": node,
             "restartPolicy": "Never",
             "tolerations": [{"operator": "Exists"}],
         });
-        if matches!(self.profile, Profile::General | Profile::Netadmin | Profile::Sysadmin) {
+        if matches!(profile, Profile::General | Profile::Netadmin | Profile::Sysadmin) {
             for namespace in ["hostNetwork", "hostPID", "hostIPC"] {
                 spec[namespace] = true.into();
             }
         }
-        if matches!(self.profile, Profile::General | Profile::Sysadmin) {
+        if matches!(profile, Profile::General | Profile::Sysadmin) {
             spec["volumes"] = json!([{"name": HOST_VOLUME, "hostPath": {"path": "/"}}]);
             spec["containers"][0]["volumeMounts"] =
                 json!([{"name": HOST_VOLUME, "mountPath": "/host"}]);
@@ -183,8 +205,8 @@ impl Args {
         Ok((WriteFlags::default().create(&self.options, MANAGER, pod).await?, name.to_owned()))
     }
 
-    fn container(&self, name: &str) -> Result<Value> {
-        let security = match self.profile {
+    fn container(&self, name: &str, profile: Profile) -> Result<Value> {
+        let security = match profile {
             Profile::General | Profile::Baseline => Value::Null,
             Profile::Restricted => json!({
                 "allowPrivilegeEscalation": false,

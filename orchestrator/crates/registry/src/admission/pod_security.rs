@@ -66,7 +66,10 @@ impl Registry {
         if let Some(why) = verdict(policy.enforce, pod).filter(|_| kind == &*POD) {
             let mut why = format!("violates {why}");
             if namespace.label(ENFORCE).is_none() {
-                let remedy = remedy(namespace.name(), strictest_level(pod));
+                let remedy = match subresource {
+                    Subresource::EphemeralContainers => debug_remedy(policy.enforce.level),
+                    _ => remedy(namespace.name(), strictest_level(pod)),
+                };
                 why = format!("{why}. That is the cluster's default level; {remedy}");
             }
             return Err(attempt.forbidden(&why));
@@ -220,11 +223,20 @@ fn strictest_level(pod: (&Value, &Value)) -> Level {
 }
 
 fn remedy(namespace: &str, level: Level) -> String {
-    let level = if level == Level::Baseline { "baseline" } else { "privileged" };
+    let (level, risk) = match level {
+        Level::Baseline => ("baseline", ""),
+        _ => ("privileged", ", which gives the nodes to everybody who can create pods there"),
+    };
     format!(
         "an administrator can allow such pods with `orchestrator label namespace {namespace} \
-         {ENFORCE}={level}`"
+         {ENFORCE}={level}`{risk}"
     )
+}
+
+/// One debug container is no reason to lower a namespace's level.
+fn debug_remedy(level: Level) -> String {
+    let profile = if level == Level::Baseline { "baseline" } else { "restricted" };
+    format!("`debug --profile {profile}` adds a container that meets it")
 }
 
 fn others(count: usize) -> String {
