@@ -257,7 +257,7 @@ const LAYERS: [&str; 18] = [
      volume-files",
     "tasks metrics jwt allocator cgroupfs rootfs image-name",
     "object-model logging",
-    "base",
+    "base redact",
 ];
 
 /// The crates that a crate of the orchestrator names, without those for its tests.

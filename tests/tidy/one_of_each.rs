@@ -155,3 +155,25 @@ fn each_component_is_started_in_one_place() {
     let calls = Vec::from_iter(calls.iter().map(String::as_str));
     forbid(&calls, &["orchestrator/crates/up/"], &["orchestrator/crates/up/src/components/"]);
 }
+
+/// The errors of these parsers quote their input, which may be a credential.
+#[test]
+fn parsers_of_yaml_and_keys_redact_their_errors() {
+    let parsers = [
+        "serde_saphyr::from_",
+        "serde_saphyr::with_",
+        "PrivateKeyDer::from_pem",
+        "Kubeconfig::read",
+    ];
+    // These drop the error, or read a text that the program itself has made.
+    let exempt =
+        ["apiserver/src/body.rs", "federation/src/crds.rs", "ingress/", "pki/src/pinned.rs"]
+            .map(|path| format!("orchestrator/crates/{path}"));
+
+    let mut files = sources(&["orchestrator/"], &exempt.each_ref().map(String::as_str));
+    files.retain(|(_, text)| !text.contains("redact::"));
+    none(
+        "use `redact`",
+        files.iter().flat_map(|(path, text)| uses(path, text, &parsers)).collect(),
+    );
+}

@@ -46,11 +46,12 @@ pub enum BadTls {
 fn certificates(text: &str, what: &'static str) -> Result<Vec<CertificateDer<'static>>, BadTls> {
     CertificateDer::pem_slice_iter(text.as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| BadTls::Pem(what, error))
+        .map_err(|error| BadTls::Pem(what, redact::pem(error)))
 }
 
 fn key(text: &str, what: &'static str) -> Result<PrivateKeyDer<'static>, BadTls> {
-    PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| BadTls::Pem(what, error))
+    PrivateKeyDer::from_pem_slice(text.as_bytes())
+        .map_err(|error| BadTls::Pem(what, redact::pem(error)))
 }
 
 /// The verifier of client certificates.

@@ -33,7 +33,10 @@ pub fn tls(ca: &str, certificate: &str, key: &str) -> Result<ClientConfig, BadCr
     Ok(ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
-        .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?)
+        .with_client_auth_cert(
+            chain,
+            PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(redact::pem)?,
+        )?)
 }
 
 pub(super) async fn handshake(

@@ -145,7 +145,7 @@ fn parse(text: &str) -> Result<Map<String, Value>, MergeError> {
     }
     base::yaml::check_aliases(text).map_err(MergeError::NotYaml)?;
     let value: Value =
-        serde_saphyr::from_str(text).map_err(|error| MergeError::NotYaml(first_line(&error)))?;
+        serde_saphyr::from_str(text).map_err(|error| MergeError::NotYaml(redact::yaml(&error)))?;
     match value {
         Value::Object(root) => Ok(root),
         Value::Null => Ok(Map::new()),
@@ -154,11 +154,7 @@ fn parse(text: &str) -> Result<Map<String, Value>, MergeError> {
 }
 
 fn print(root: &Map<String, Value>) -> Result<String, MergeError> {
-    serde_saphyr::to_string(root).map_err(|error| MergeError::NotYaml(first_line(&error)))
-}
-
-fn first_line(error: &impl ToString) -> String {
-    error.to_string().lines().next().unwrap_or_default().to_owned()
+    serde_saphyr::to_string(root).map_err(|error| MergeError::NotYaml(error.to_string()))
 }
 
 /// A name nobody else uses. The cluster keeps the name it has, also when its CA was made anew

@@ -93,7 +93,7 @@ impl Security {
             .collect::<Result<Vec<_>, _>>()
             .map_err(|error| format!("the kubelet's certificate: {error}"))?;
         let key = PrivateKeyDer::from_pem_slice(tls.key.as_bytes())
-            .map_err(|error| format!("the kubelet's key: {error}"))?;
+            .map_err(|error| format!("the kubelet's key: {}", redact::pem(error)))?;
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(tls.client_ca.as_bytes()) {
             root.map_err(|error| error.to_string())

@@ -136,6 +136,7 @@ pub fn main(folder: &Path, file: &Path) -> ExitCode {
         let options = Options {
             library_paths: vec![LIBRARY_FOLDER.into()],
             confined_to: Some(folder.canonicalize()?),
+            redacts_errors: true,
             ..Options::default()
         };
         let mut note = |path: &Path| drop(send(&Message::Input(folder.join(path), stamp(path))));

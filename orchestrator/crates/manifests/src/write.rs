@@ -45,7 +45,7 @@ impl Writer<'_> {
             Err(status) if is_namespace_missing(&status) => {
                 Err(format!("{}; add a Namespace to the folder", status.message))
             }
-            Err(status) if kind.kind == "Secret" => Err(without_secrets(status.message, &config)),
+            Err(status) if kind.kind == "Secret" => Err(without_secrets(&status.message, &config)),
             Err(status) => Err(status.message),
         }
     }
@@ -167,12 +167,21 @@ impl Writer<'_> {
 }
 
 /// Errors may quote a value, and more people read events and logs than Secrets.
-fn without_secrets(message: String, secret: &Object) -> String {
-    let maps = ["/data", "/stringData"].into_iter().filter_map(|at| secret.get(at)?.as_object());
-    let values = maps.flat_map(|map| map.values()).map(|value| match value {
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    });
-    // Shorter values would match parts of words.
-    values.filter(|value| value.len() > 3).fold(message, |text, value| text.replace(&value, "***"))
+fn without_secrets(message: &str, secret: &Object) -> String {
+    let fields = ["/data", "/stringData"].into_iter().filter_map(|at| secret.get(at));
+    redact::values(message, fields.flat_map(texts).collect())
+}
+
+/// The values at any depth. A key without a value counts too: it may be `password:secret`.
+fn texts(value: &Value) -> Vec<String> {
+    let of_field = |(key, value): (&String, &Value)| match value {
+        Value::Null => vec![key.clone()],
+        value => texts(value),
+    };
+    match value {
+        Value::Object(fields) => fields.iter().flat_map(of_field).collect(),
+        Value::Array(items) => items.iter().flat_map(texts).collect(),
+        Value::String(text) => vec![text.clone()],
+        other => vec![other.to_string()],
+    }
 }

@@ -69,10 +69,8 @@ fn yaml_values(text: &str) -> Result<Vec<(usize, Value)>, LineError> {
             match decode::value(document.as_bytes(), Format::Yaml) {
                 Ok((value, _)) => values.push((line, value)),
                 Err(status) => {
-                    // The further lines of the decoder's message quote the file.
-                    let why = status.message.lines().next().unwrap_or_default();
                     let error = syntax_error(&document, before);
-                    return Err(error.unwrap_or_else(|| LineError::new(line, why)));
+                    return Err(error.unwrap_or_else(|| LineError::new(line, status.message)));
                 }
             }
         }

@@ -85,7 +85,7 @@ fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
     };
     let collect = |reader: serde_saphyr::Deserializer<'_, '_>| Collect(notes).deserialize(reader);
     serde_saphyr::with_deserializer_from_slice_with_options(body, options, collect)
-        .map_err(|error| failed(error.to_string()))
+        .map_err(|error| failed(redact::yaml(&error)))
 }
 
 /// Whether a value is nested deeper than the decoder allows.

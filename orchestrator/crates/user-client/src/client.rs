@@ -15,7 +15,7 @@ use kube::Config;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::error::root_cause;
+use crate::error::{describe, root_cause};
 use crate::yaml::is_printable;
 use crate::{Body, Error, Lines, Options};
 
@@ -64,7 +64,7 @@ impl Client {
         config.headers = vec![(USER_AGENT, HeaderValue::from_static(AGENT))];
         base::tls::install_default();
         let kube = kube::Client::try_from(config.clone())
-            .map_err(|error| Error::Other(format!("context {context:?}: {error}")))?;
+            .map_err(|error| Error::Other(format!("context {context:?}: {}", describe(&error))))?;
         let config = Arc::new(config);
         Ok(Self { kube, config, context, timeout: None, authorization: None, warned: None })
     }
@@ -195,7 +195,7 @@ impl Client {
             kube::Error::HyperError(_) | kube::Error::Service(_) => {
                 Error::Unreachable { server: self.server(), cause: root_cause(error) }
             }
-            _ => Error::Other(error.to_string()),
+            _ => Error::Other(describe(error)),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Why a request failed.
 
+use kube::client::AuthError;
 use serde_json::{Value, json};
 
 /// Prints as kubectl's errors do, but for the `error: ` that kubectl puts before [`Error::Other`].
@@ -85,7 +86,29 @@ impl From<object_model::Status> for Error {
 /// The innermost cause, which is the one that says what happened.
 pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
-    chain.last().map(ToString::to_string).unwrap_or_default()
+    redacted(error).or_else(|| chain.last().map(ToString::to_string)).unwrap_or_default()
+}
+
+/// The text of an error, without the user's credentials.
+pub(crate) fn describe(error: &kube::Error) -> String {
+    redacted(error).unwrap_or_else(|| error.to_string())
+}
+
+/// Other words for an error that would quote a key, or the variables or output of an exec plugin.
+fn redacted(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    match error.downcast_ref() {
+        Some(AuthError::AuthExecParse(error)) => {
+            Some(format!("the output of the exec plugin is invalid: {}", redact::yaml(error)))
+        }
+        Some(AuthError::AuthExecRun { out, .. }) => {
+            let complaint = String::from_utf8_lossy(&out.stderr);
+            Some(format!("the exec plugin failed ({}) {complaint}", out.status).trim().to_owned())
+        }
+        _ if error.is::<redact::PemError>() => {
+            Some("the client certificate or key is not PEM".into())
+        }
+        _ => redacted(error.source()?),
+    }
 }
 
 fn status_object(code: u16, reason: &str, message: &str) -> Value {
@@ -141,5 +164,14 @@ mod tests {
         let expected = "The Pod \"a\" is invalid: \n* x: Required value\n* y: Too long";
         assert_eq!(printed(422, invalid), expected);
         assert_eq!(printed(502, "no upstream\n"), "Error from server (BadGateway): no upstream");
+    }
+
+    #[test]
+    fn the_output_of_an_exec_plugin_is_not_quoted() {
+        let invalid = serde_saphyr::from_str::<Value>("{token: hunter2").unwrap_err();
+        let error = kube::Error::Auth(AuthError::AuthExecParse(invalid.into()));
+        for message in [describe(&error), root_cause(&error)] {
+            assert!(message.contains("line 1") && !message.contains("hunter2"), "{message}");
+        }
     }
 }

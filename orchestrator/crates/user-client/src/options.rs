@@ -99,7 +99,13 @@ impl Options {
     pub fn read(&self) -> Result<Option<Kubeconfig>, Error> {
         let mut merged: Option<Kubeconfig> = None;
         for path in self.paths() {
-            let failed = |error| Error::Other(format!("kubeconfig {}: {error}", path.display()));
+            let failed = |error| {
+                let why = match error {
+                    kube::config::KubeconfigError::Parse(error) => redact::yaml(&error),
+                    other => other.to_string(),
+                };
+                Error::Other(format!("kubeconfig {}: {why}", path.display()))
+            };
             let mut next = Kubeconfig::read_from(&path).map_err(failed)?;
             // As in kubectl, an empty name leaves the choice to the next file.
             next.current_context.take_if(|name| name.is_empty());

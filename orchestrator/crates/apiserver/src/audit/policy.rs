@@ -72,7 +72,7 @@ struct Resources {
 impl Policy {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         base::yaml::check_aliases(text)?;
-        let value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+        let value = serde_saphyr::from_str(text).map_err(|error| redact::yaml(&error))?;
         let policy: Self = serde_json::from_value(value).map_err(|error| error.to_string())?;
         if policy.api_version != super::API_VERSION || policy.kind != "Policy" {
             return Err(format!("it is no Policy of {}", super::API_VERSION));

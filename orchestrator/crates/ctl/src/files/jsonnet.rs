@@ -46,6 +46,7 @@ impl Jsonnet {
             external: arguments(&self.ext_str, &self.ext_code)?,
             top_level: arguments(&self.tla_str, &self.tla_code)?,
             confined_to: None,
+            redacts_errors: false,
         })
     }
 }

@@ -139,8 +139,9 @@ async fn token(
             RegistryError::Busy(text, None)
         });
     }
-    let token: Token = serde_json::from_slice(&body)
-        .map_err(|error| RegistryError::Denied(format!("{realm} sent no token: {error}")))?;
+    let token: Token = serde_json::from_slice(&body).map_err(|error| {
+        RegistryError::Denied(format!("{realm} sent no token: {}", redact::json(&error)))
+    })?;
     let given = token.token.or(token.access_token).filter(|token| !token.is_empty());
     given.ok_or_else(|| RegistryError::Denied(format!("{realm} sent no token")))
 }

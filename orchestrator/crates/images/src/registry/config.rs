@@ -120,13 +120,13 @@ impl Registries {
         if text.lines().all(|line| line.trim().is_empty() || line.trim().starts_with('#')) {
             return Ok(Self::default());
         }
-        let file: FileText = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+        let file: FileText = serde_saphyr::from_str(text).map_err(|error| redact::yaml(&error))?;
         let mut read = Self::default();
         for (registry, mirror) in file.mirrors.unwrap_or_default() {
             let mirror = mirror.unwrap_or_default();
             let rewrite = |(pattern, to): (String, String)| match Regex::new(&pattern) {
                 Ok(pattern) => Ok((pattern, to)),
-                Err(error) => Err(format!("mirrors: {registry}: rewrite: {error}")),
+                Err(_) => Err(format!("mirrors: {registry}: rewrite: invalid regular expression")),
             };
             let rewrites = mirror.rewrite.unwrap_or_default().into_iter().map(rewrite);
             let mirror = Mirror {
@@ -294,12 +294,14 @@ configs:
     fn mistakes_are_named() {
         for (text, says) in [
             ("mirror: {}", "mirror"),
-            ("mirrors: {a.example: {endpoints: [x]}}", "endpoints"),
+            ("mirrors: {a.example: {endpoints: [x]}}", "one of endpoint, rewrite"),
+            ("configs:\n a:\n  auth: {password: hunter2}\n  ca_file: b", "line 4"),
+            ("configs: {a: {password:hunter2}}", "unknown field"),
             ("mirrors: {a.example: {rewrite: {\"(\": x}}}", "a.example: rewrite"),
             ("configs: {a.example: {auth: {auth: \"%\"}}}", "a.example: auth"),
         ] {
             let error = Registries::parse(text).expect_err(text);
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(says) && !error.contains("hunter2"), "{error}");
         }
         assert!(Registries::parse("# nothing yet\n").is_ok());
         let absent = Path::new("/nonexistent/registries.yaml");

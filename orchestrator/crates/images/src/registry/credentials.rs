@@ -115,7 +115,7 @@ struct DockerConfig {
 
 fn parse<T: serde::de::DeserializeOwned>(json: &[u8]) -> Result<T, String> {
     let json = base::text::decode(json).map_err(|error| error.to_string())?;
-    serde_json::from_str(&json).map_err(|error| error.to_string())
+    serde_json::from_str(&json).map_err(|error| redact::json(&error))
 }
 
 impl Keyring {

@@ -60,8 +60,9 @@ fn identity(tls: &Tls) -> Result<Option<(&Path, String)>, String> {
 }
 
 fn present(config: &mut ClientConfig, pem: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
-    let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?;
-    let key = PrivateKeyDer::from_pem_slice(pem)?;
+    let chain =
+        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(redact::pem)?;
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(redact::pem)?;
     let identity = CertifiedKey::from_der(chain, key, config.crypto_provider())?;
     config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
     Ok(())

@@ -106,8 +106,7 @@ fn single_document(text: &str) -> Result<String, String> {
 fn parse(text: &str) -> Result<Object, String> {
     let text = single_document(text)?;
     let read = |format| decode::value(text.as_bytes(), format);
-    // The YAML parser's first line has the cause and the place; an excerpt of the file follows.
-    let cause = |error: Status| error.message.lines().next().unwrap_or_default().to_owned();
+    let cause = |error: Status| error.message;
     let (value, _) = read(Format::Json).or_else(|_| read(Format::Yaml)).map_err(cause)?;
     let is_pod = |pod: &Object| (pod.api_version(), pod.kind()) == ("v1", "Pod");
     let pod = Object::from_value(value).filter(is_pod);

@@ -32,6 +32,8 @@ pub struct Options {
     pub top_level: BTreeMap<String, Argument>,
     /// A canonical path. Imports from outside it are refused, also those by a symbolic link.
     pub confined_to: Option<PathBuf>,
+    /// Errors give only their place, since the evaluator's messages can quote any value.
+    pub redacts_errors: bool,
 }
 
 /// The value of an external variable or a top-level argument.

@@ -93,6 +93,7 @@ impl<'a, 'p> Sources<'a, 'p> {
         let source = Source { context, path: path.to_owned(), text };
         let loaded = loaded.map_err(|error| {
             let (span, message) = messages::of_loading(&error);
+            let message = self.shown(&message);
             format!("{}: {message}", source.place(program.span_manager().get_span(span).1))
         });
         self.loaded.push(source);
@@ -151,6 +152,8 @@ impl<'a, 'p> Sources<'a, 'p> {
             places.splice(..0, self.definition_of_named_field(&message));
         }
         places.dedup();
+
+        let message = self.shown(&message);
         let mut text = match (&self.failure, places.first()) {
             (Some(failure), Some(first)) if !failure.starts_with(first) => {
                 format!("{failure}\n    from {first}")
@@ -166,6 +169,10 @@ impl<'a, 'p> Sources<'a, 'p> {
             text += &format!("\n    and {} more", places.len() - TRACE_MAX - 1);
         }
         text
+    }
+
+    fn shown<'m>(&self, message: &'m str) -> &'m str {
+        if self.options.redacts_errors { "`orchestrator compile` shows the error" } else { message }
     }
 
     /// Where the user defines the field that a message of our library names, if that is one place.

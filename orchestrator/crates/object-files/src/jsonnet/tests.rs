@@ -57,6 +57,15 @@ fn an_imported_file_has_its_own_lines() {
 }
 
 #[test]
+fn a_redacted_error_has_only_its_place() {
+    for program in ["{password: hunter2}", "std.parseInt('hunter2')", "error 'hunter2'"] {
+        let redacted = |_: &Path| Options { redacts_errors: true, ..Options::default() };
+        let error = run(&[("a.jsonnet", program.as_bytes())], redacted).expect_err(program);
+        assert!(error.starts_with("a.jsonnet:1:") && !error.contains("hunter2"), "{error}");
+    }
+}
+
+#[test]
 fn imports_can_be_confined() {
     let files = [("in/a.jsonnet", &b"importstr '../secret'"[..]), ("secret", b"x")];
     assert_eq!(run(&files, |_| Options::default()), Ok(json!("x")));

@@ -63,7 +63,9 @@ impl Security {
         let chain: Vec<_> = CertificateDer::pem_file_iter(&certificate)
             .and_then(Iterator::collect)
             .with_context(|| missing(&certificate))?;
-        let key = PrivateKeyDer::from_pem_file(&key).with_context(|| missing(&key))?;
+        let key = PrivateKeyDer::from_pem_file(&key)
+            .map_err(redact::pem)
+            .with_context(|| missing(&key))?;
         let acceptor = Acceptor::new(base::tls::provider(), |provider| {
             ServerConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()?

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::de::Error as _;
+use serde::de::{Error as _, Unexpected};
 use serde::{Deserialize, Deserializer};
 
 #[derive(Deserialize)]
@@ -41,7 +41,9 @@ pub(super) struct CacheDuration(pub(super) Duration);
 impl<'de> Deserialize<'de> for CacheDuration {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let parsed = base::duration::parse(&String::deserialize(deserializer)?);
-        parsed.map(Self).ok_or_else(|| D::Error::custom("expected a duration such as 10m"))
+        parsed.map(Self).ok_or_else(|| {
+            D::Error::invalid_value(Unexpected::Other("text"), &"a duration such as 10m")
+        })
     }
 }
 
@@ -73,7 +75,7 @@ fn files(path: &Path) -> Vec<PathBuf> {
 }
 
 fn parse(text: &str) -> Result<Vec<Config>, String> {
-    let file: File = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    let file: File = serde_saphyr::from_str(text).map_err(|error| redact::yaml(&error))?;
     if file.kind != "CredentialProviderConfig"
         || !is_of_group(&file.api_version, "kubelet.config.k8s.io")
     {

@@ -150,10 +150,11 @@ impl Provider {
         if status.success() {
             return Ok(stdout);
         }
-        Err(io::Error::other(format!(
-            "{status}: {:.1000}",
-            String::from_utf8_lossy(&stderr).trim()
-        )))
+
+        let variables = self.config.env.iter().flatten().map(|variable| variable.value.clone());
+        let secrets = variables.chain(self.config.args.iter().flatten().cloned()).collect();
+        let complaint = redact::values(String::from_utf8_lossy(&stderr).trim(), secrets);
+        Err(io::Error::other(format!("{status}: {complaint:.1000}")))
     }
 
     /// Checks a response and caches it.
