@@ -1,5 +1,6 @@
 //! From a real registry to a Service that answers, and from a push to a pod: what people try first.
 
+use serde_json::Value;
 use tests::cluster::Cluster;
 use tests::process::{Process, eventually};
 use tests::world::{assert_error, run, text};
@@ -89,4 +90,46 @@ fn a_pushed_image_runs_in_its_own_namespace(cluster: &Cluster) {
     assert!(text(&image("pushed ls")).contains("shop    v2    sha256:"));
     assert_eq!(text(&image("pushed rm shop:v2")).trim(), "removed shop:v2");
     assert_error(&image("pushed rm shop:v2"), "namespace default has no pushed image shop:v2");
+
+    // The node still has the image, as it would for a later namespace of this name.
+    start(&format!("heir --image={pinned}"));
+    await_status(cluster, "heir", "has no pushed image");
+
+    assert!(image(push).status.success());
+    only_whole_images_count(cluster);
+}
+
+fn await_status(cluster: &Cluster, pod: &str, part: &str) {
+    cluster.eventually_json(&format!("pod {pod}"), part, |pod| {
+        pod["status"].to_string().contains(part)
+    });
+}
+
+/// Method: variants of the manifest of `shop:v2`, whose layer the node has.
+fn only_whole_images_count(cluster: &Cluster) {
+    let original = cluster.kubectl("get --raw /v2/default/shop/manifests/v2");
+    let parsed: Value = serde_json::from_str(&original).expect("a manifest");
+    let push = |name: &str, manifest: &str, blobs: &[&Value]| {
+        let file = cluster.dir().join("variant.json");
+        std::fs::write(&file, manifest).expect("writes");
+        for digest in blobs.iter().filter_map(|blob| blob["digest"].as_str()) {
+            let mount = format!("/v2/default/{name}/blobs/uploads/?mount={digest}");
+            cluster.kubectl(&format!("create --raw {mount} -f /dev/null"));
+        }
+        let path = format!("/v2/default/{name}/manifests/v1");
+        cluster.kubectl(&format!("replace --raw {path} -f {}", file.display()));
+    };
+    let blobs = [&parsed["config"], &parsed["layers"][0]];
+
+    push("testbox", &original.replace("oci.image.config", "cncf.helm.config"), &blobs);
+    let admitted = cluster.kubectl("run chart --image=testbox:v1 --dry-run=server -o json");
+    assert!(admitted.contains(r#""image": "testbox:v1""#), "{admitted}");
+
+    push("guess", &original.replace("layer.v1", "layer.nondistributable.v1"), &blobs[..1]);
+    cluster.kubectl("run guess --image=guess:v1 --restart=Never -- echo");
+    await_status(cluster, "guess", "non-distributable layer");
+
+    // The pod is Pending, so it follows its tag.
+    push("guess", &original, &blobs);
+    await_status(cluster, "guess", "Succeeded");
 }

@@ -5,6 +5,7 @@
 //! `relay` lets other programs push through a local port, which `hosting` announces.
 
 mod source;
+mod warnings;
 mod registry;
 mod push;
 mod pushed;

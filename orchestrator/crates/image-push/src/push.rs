@@ -65,6 +65,10 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     };
     Progress::clear_line();
     let (sent, export, origin) = outcome?;
+    for warning in crate::warnings::about(&export, &push.registry.client).await {
+        let _ = writeln!(std::io::stderr(), "Warning: {warning}");
+    }
+
     let total = size::decimal(export.blobs.iter().map(|blob| blob.size).sum());
     let (namespace, sent, digest) =
         (push.registry.namespace(), size::decimal(sent), export.digest());

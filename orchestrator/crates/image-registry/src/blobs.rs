@@ -47,7 +47,11 @@ impl ImageRegistry {
     ) -> Result<Response<Body>, Error> {
         let range = requested_range(call.header(RANGE).unwrap_or_default(), blob.size)?;
         let range = range.filter(|_| !call.is_head());
-        let body = self.open(blob, range.clone(), call.head.method.clone()).await?;
+        // A node asks by HEAD whether it may use its own copy, for which the record is enough.
+        let body = match call.user.node() {
+            Some(_) if call.is_head() => Body::default(),
+            _ => self.open(blob, range.clone(), call.head.method.clone()).await?,
+        };
         let reply = match &range {
             Some(Range { start, end }) => Reply::new(StatusCode::PARTIAL_CONTENT)
                 .header(CONTENT_RANGE, format_args!("bytes {start}-{}/{}", end - 1, blob.size))
@@ -86,14 +90,19 @@ impl ImageRegistry {
         blob: Blob,
     ) -> Result<Response<Body>, Error> {
         let namespace = &repository.namespace;
-        let snapshot = self.snapshot(&namespace.prefix).await?;
-        snapshot.check_records(namespace)?;
-        let mut content = snapshot.content();
-        if content.insert(blob.digest.clone(), blob.size).is_none() {
-            namespace.check_bytes(content.values().sum())?;
-        }
+        let admitted = self.with_usage(namespace, |usage| {
+            usage.admit(
+                namespace,
+                if usage.holders.contains_key(&blob.digest) { 0 } else { blob.size },
+            )
+        });
+        admitted.await??;
+
         let key = repository.key(&Name::Blob(blob.digest.clone()));
-        self.objects.store().txn(records::write().put(key, blob.size.to_string())).await?;
+        let value = blob.size.to_string();
+        let record_bytes = key.len() + value.len();
+        let written = self.objects.store().txn(records::write().put(key, value)).await?;
+        self.usages.add(repository, &blob, record_bytes, written.revision);
         Ok(created(repository, "blobs", &blob.digest).empty())
     }
 

@@ -47,6 +47,9 @@ pub(crate) struct ManifestRecord {
     pub(crate) manifests: Vec<Digest>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) subject: Option<Digest>,
+    /// A chart, a signature or the like. Admission reads this and `manifests`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_artifact: bool,
 }
 
 /// The records of one repository.

@@ -25,6 +25,7 @@ mod contents;
 mod limits;
 mod respond;
 mod records;
+mod usage;
 mod disk;
 mod access;
 mod uploads;
@@ -100,6 +101,7 @@ pub struct ImageRegistry {
     objects: Registry,
     disk: Arc<disk::Disk>,
     uploads: uploads::Uploads,
+    usages: usage::Usages,
     replicas: replicas::Replicas,
     garbage: Mutex<garbage::Garbage>,
     shared_layers: shared_layers::SharedLayers,
@@ -142,6 +144,7 @@ impl ImageRegistry {
             objects,
             disk: Arc::new(disk::Disk::open(config.directory, config.reserved_bytes)),
             uploads: uploads::Uploads::default(),
+            usages: usage::Usages::default(),
             replicas: replicas::Replicas::new(tls),
             garbage: Mutex::default(),
             shared_layers: shared_layers::SharedLayers::default(),

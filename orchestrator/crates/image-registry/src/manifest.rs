@@ -16,6 +16,13 @@ pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const DOCKER_INDEX: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
 const DOCKER_MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
+/// The media types that an image's configuration has. Old clients write the last two.
+const IMAGE_CONFIGS: [&str; 4] = [
+    "application/vnd.oci.image.config.v1+json",
+    "application/vnd.docker.container.image.v1+json",
+    "application/octet-stream",
+    "",
+];
 
 /// A manifest or an index.
 #[derive(Debug, Deserialize)]
@@ -86,6 +93,19 @@ impl Manifest {
         self.config.iter().chain(layers).map(Descriptor::blob)
     }
 
+    /// A layer that the repository was not required to have.
+    pub(crate) fn foreign_layer(&self) -> Option<&Digest> {
+        self.layers.iter().flatten().find(|layer| layer.is_foreign()).map(|layer| &layer.digest)
+    }
+
+    /// Whether it is no container image. An index is what its entries are.
+    fn is_artifact(&self) -> bool {
+        let Some(config) = &self.config else { return self.children().next().is_none() };
+        // Signatures and attestations have the configuration of an image, and JSON for layers.
+        !IMAGE_CONFIGS.contains(&config.media_type.as_str())
+            || self.layers.iter().flatten().any(|layer| layer.media_type.ends_with("json"))
+    }
+
     /// The entries of an index, which the repository must have.
     pub(crate) fn children(&self) -> impl Iterator<Item = Blob> {
         self.manifests.iter().flatten().map(Descriptor::blob)
@@ -99,6 +119,7 @@ impl Manifest {
             blobs: self.blobs().map(|blob| blob.digest).collect(),
             manifests: self.children().map(|child| child.digest).collect(),
             subject: self.subject.as_ref().map(|subject| subject.digest.clone()),
+            is_artifact: self.is_artifact(),
         }
     }
 
@@ -135,6 +156,8 @@ mod tests {
         let document = json!({"schemaVersion": 2, "config": blob("c", "chart"), "layers": layers});
         let manifest = parse(&document, &format!("{OCI_MANIFEST}; charset=utf-8")).unwrap();
         assert_eq!(manifest.record(9).blobs, [of("c"), of("a")]);
+        assert_eq!(manifest.foreign_layer(), Some(&of("b")));
+        assert!(manifest.record(9).is_artifact);
         let entry = manifest.as_referrer(&Blob { digest: of(""), size: 9 });
         assert_eq!((&entry["artifactType"], entry.get("annotations")), (&json!("chart"), None));
     }

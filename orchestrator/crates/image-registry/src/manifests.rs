@@ -1,7 +1,8 @@
 //! Manifests and tags. An image exists from the transaction that writes its manifest.
 
 use http::header::CONTENT_TYPE;
-use http::{HeaderName, Response, StatusCode};
+use http::{HeaderName, Method, Response, StatusCode};
+use http_body_util::BodyExt as _;
 
 use crate::blobs::created;
 use crate::contents::{Contents, Name};
@@ -55,7 +56,25 @@ impl ImageRegistry {
         if call.is_head() {
             self.postpone_collection(repository, &Name::Manifest(digest.clone())).await?;
         }
-        self.send(call, &Blob { digest, size: record.size }, &record.media_type).await
+
+        let blob = Blob { digest, size: record.size };
+        if call.user.node().is_some() && !call.is_head() {
+            self.require_own_layers(&blob, &record.media_type).await?;
+        }
+        self.send(call, &blob, &record.media_type).await
+    }
+
+    /// A node reuses the layers that a manifest names, whoever has brought them there. So it gets no
+    /// manifest with a layer that the pusher did not have to upload.
+    async fn require_own_layers(&self, manifest: &Blob, media_type: &str) -> Result<(), Error> {
+        let body = self.open(manifest, None, Method::GET).await?;
+        let _parsing = self.parsing.acquire().await;
+        match Manifest::parse(&body.collect().await?.to_bytes(), media_type)?.foreign_layer() {
+            Some(layer) => Err(Error::denied(format!(
+                "nodes run no pushed image with a non-distributable layer, such as {layer}"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// `PUT manifests/VERSION`
@@ -120,11 +139,10 @@ impl ImageRegistry {
         let parts = Vec::from_iter(blobs.chain(children));
         drop((text, manifest, parsing));
         // A manifest that is sure to be refused is not kept, even for the time of a pin.
-        let mut snapshot = self.snapshot(&repository.namespace.prefix).await?;
-        snapshot.check_records(&repository.namespace)?;
-        let stored: u64 = snapshot.content().values().sum();
-        repository.namespace.check_bytes(stored + writer.size())?;
-        let contents = snapshot.repositories.remove(&repository.path.name).unwrap_or_default();
+        let namespace = &repository.namespace;
+        let size = writer.size();
+        self.with_usage(namespace, |usage| usage.admit(namespace, size)).await??;
+        let (contents, _) = self.contents_with(repository, names(&parts)).await?;
         check_parts(&contents, &parts)?;
         Ok(Received {
             blob: disk::commit(writer, &digest).await?,
@@ -142,11 +160,16 @@ impl ImageRegistry {
         received: &Received,
         tag: Option<&str>,
     ) -> Result<bool, Error> {
-        let (contents, revision) = self.contents(repository).await?;
+        let mut needed = names(&received.parts);
+        needed.extend(tag.map(|tag| Name::Tag(tag.to_owned())));
+        let (contents, revision) = self.contents_with(repository, needed).await?;
         check_parts(&contents, &received.parts)?;
+
         let digest = &received.blob.digest;
+        let key = repository.key(&Name::Manifest(digest.clone()));
+        let mut record_bytes = key.len() + received.record.len();
         let mut txn = records::write_unless_removed(&repository.namespace, revision)
-            .put(repository.key(&Name::Manifest(digest.clone())), received.record.clone());
+            .put(key, received.record.clone());
         if let Some(tag) = tag {
             if contents.tags.get(tag).is_some_and(|former| former != digest) {
                 call.require("update", &repository.path.namespace, &repository.path.name).await?;
@@ -154,12 +177,18 @@ impl ImageRegistry {
             let name = Name::Tag(tag.to_owned());
             let known = contents.revisions.get(&name).copied().unwrap_or(0);
             let key = repository.key(&name);
+            record_bytes += key.len() + digest.as_str().len();
             txn = txn.when_modified_at(key.clone(), known).put(key, digest.to_string());
         }
         // Masters may have joined or lost their disks since the parts were uploaded.
         let parts = received.parts.iter().map(|(_, blob)| blob);
         self.replicate(&Vec::from_iter(parts.chain([&received.blob]).cloned())).await?;
-        Ok(self.objects.store().txn(txn).await?.succeeded)
+
+        let written = self.objects.store().txn(txn).await?;
+        if written.succeeded {
+            self.usages.add(repository, &received.blob, record_bytes, written.revision);
+        }
+        Ok(written.succeeded)
     }
 
     /// `DELETE manifests/VERSION`. With our parameter `cascade` its parts go at once too.
@@ -185,6 +214,10 @@ impl ImageRegistry {
         }
         Err(Error::contended())
     }
+}
+
+fn names(parts: &[(Name, Blob)]) -> Vec<Name> {
+    parts.iter().map(|(name, _)| name.clone()).collect()
 }
 
 /// Refuses a manifest that names what was not uploaded to its own repository.

@@ -81,7 +81,7 @@ impl ImageRegistry {
         let present = store.range(&Range::prefix(heir.prefix.clone())).await?;
         let together = Snapshot::of(&[orphans, &present.entries].concat(), present.revision)?;
         heir.check_bytes(together.content().values().sum())?;
-        Snapshot::of(&present.entries, present.revision)?.check_records(heir)?;
+        heir.check_records(Snapshot::of(&present.entries, present.revision)?.record_bytes)?;
 
         let taken = BTreeSet::from_iter(present.entries.iter().map(|entry| &entry.key[..]));
         let mut copies = Vec::new();

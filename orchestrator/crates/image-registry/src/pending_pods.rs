@@ -6,7 +6,7 @@ use api::kinds::{POD, mirror_pod};
 use api::{FieldSelector, Object, Selector, Status};
 use image_name::Reference;
 use image_name::pushed::{self, PUBLIC_NAMESPACE};
-use registry::{Actor, ListOptions, Subresource};
+use registry::{Actor, ListOptions, Subresource, requested_image, set_pushed_image};
 
 /// The pods that one push updates.
 const PODS_MAX: usize = 500;
@@ -50,8 +50,9 @@ impl ImageRegistry {
         }
         let change = |current: &mut Object| {
             for (pointer, image, pinned) in &changes {
-                if let Some(field) = current.get_mut(pointer).filter(|field| **field == **image) {
-                    *field = pinned.as_str().into();
+                // The container may have started since the pod was listed.
+                if waiting_for(current, repository, tag).contains(&(pointer.clone(), *image)) {
+                    set_pushed_image(current, pointer, pinned);
                 }
             }
             Ok(())
@@ -79,9 +80,13 @@ fn waiting_for<'a>(pod: &'a Object, repository: &str, tag: &str) -> Vec<(String,
             let status =
                 pod.items(statuses).iter().find(|status| status["name"] == container["name"]);
             let has_run = status.is_some_and(|status| status.get("containerID").is_some());
-            let image = container["image"].as_str().filter(is_wanted);
-            let image = image.filter(|_| !has_run && !mirror_pod::is_mirror(pod));
-            found.extend(image.map(|image| (format!("{list}/{nth}/image"), image)));
+            if has_run || mirror_pod::is_mirror(pod) {
+                continue;
+            }
+            let image = container["image"].as_str().map(|image| requested_image(pod, image));
+            found.extend(
+                image.filter(is_wanted).map(|image| (format!("{list}/{nth}/image"), image)),
+            );
         }
     }
     found
@@ -107,5 +112,17 @@ mod tests {
         let pointers =
             Vec::from_iter(waiting_for(&pod, "shop", "v2").into_iter().map(|(at, _)| at));
         assert_eq!(pointers, ["/spec/containers/1/image", "/spec/containers/5/image"]);
+    }
+
+    #[test]
+    fn a_digest_follows_its_tag_only_if_admission_has_chosen_it() {
+        let tagged = format!("{}/a/shop:v2", pushed::REGISTRY);
+        let pinned = format!("{tagged}@{}", crate::digest::of(""));
+        let mut pod =
+            Object::from_value(json!({"spec": {"containers": [{"image": pinned}]}})).unwrap();
+        assert_eq!(waiting_for(&pod, "shop", "v2"), []);
+
+        set_pushed_image(&mut pod, "/spec/containers/0/image", &pinned);
+        assert_eq!(waiting_for(&pod, "shop", "v2")[0].1, tagged);
     }
 }

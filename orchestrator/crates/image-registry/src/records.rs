@@ -21,7 +21,7 @@ use registry::key;
 use store_client::{Entry, Range, Txn};
 
 /// Below etcd's limit on the operations of a transaction.
-const REMOVALS_AT_ONCE: usize = 100;
+const OPERATIONS_MAX: usize = 100;
 
 /// A namespace that exists.
 #[derive(Debug, Clone)]
@@ -44,6 +44,17 @@ impl Namespace {
                 "namespace {name}: {BYTES_ANNOTATION} is not a size such as 20Gi"
             ))
         })
+    }
+
+    /// Refuses one more record, if its records have so many bytes.
+    pub(crate) fn check_records(&self, bytes: usize) -> Result<(), Error> {
+        if bytes < RECORD_BYTES_MAX {
+            return Ok(());
+        }
+        Err(Error::denied(format!(
+            "namespace {} has too many images: remove some with `orchestrator image pushed rm`",
+            self.name
+        )))
     }
 
     /// Refuses content of so many bytes in all.
@@ -90,7 +101,7 @@ pub(crate) struct Snapshot {
     /// By name.
     pub(crate) repositories: BTreeMap<String, Contents>,
     pub(crate) revision: i64,
-    record_bytes: usize,
+    pub(crate) record_bytes: usize,
 }
 
 impl Snapshot {
@@ -115,17 +126,6 @@ impl Snapshot {
     pub(crate) fn content(&self) -> BTreeMap<Digest, u64> {
         let all = self.repositories.values().flat_map(Contents::content);
         all.map(|blob| (blob.digest, blob.size)).collect()
-    }
-
-    /// Refuses one more record in a namespace whose records these are.
-    pub(crate) fn check_records(&self, namespace: &Namespace) -> Result<(), Error> {
-        if self.record_bytes < RECORD_BYTES_MAX {
-            return Ok(());
-        }
-        Err(Error::denied(format!(
-            "namespace {} has too many images: remove some with `orchestrator image pushed rm`",
-            namespace.name
-        )))
     }
 }
 
@@ -168,6 +168,26 @@ impl ImageRegistry {
         Ok((contents, snapshot.revision))
     }
 
+    /// [`Self::contents`], but records other than these may be left out.
+    #[tasks::boxed]
+    pub(crate) async fn contents_with(
+        &self,
+        repository: &Repository,
+        names: Vec<Name>,
+    ) -> Result<(Contents, i64), Error> {
+        if !(1..=OPERATIONS_MAX).contains(&names.len()) {
+            return self.contents(repository).await;
+        }
+        let reads =
+            names.iter().fold(Txn::new(), |txn, name| txn.read(&Range::key(repository.key(name))));
+        let found = self.objects.store().txn(reads).await?;
+        let mut snapshot = Snapshot::of(&found.reads.concat(), found.revision)?;
+        Ok((
+            snapshot.repositories.remove(&repository.path.name).unwrap_or_default(),
+            found.revision,
+        ))
+    }
+
     /// One record, alone in its [`Contents`].
     #[tasks::boxed]
     async fn record(&self, repository: &Repository, name: &Name) -> Result<Contents, Error> {
@@ -207,7 +227,7 @@ impl ImageRegistry {
         revision: i64,
     ) -> Result<bool, Error> {
         let prefix = key::image_repository(&namespace.prefix, repository);
-        for some in names.chunks(REMOVALS_AT_ONCE) {
+        for some in names.chunks(OPERATIONS_MAX) {
             let txn = Txn::new()
                 .when_none_after(&prefix, revision)
                 .put(key::images_removed(&namespace.prefix), "");
@@ -222,7 +242,7 @@ impl ImageRegistry {
     /// Removes some of the records of a namespace that is gone. Returns whether there were any.
     #[tasks::boxed]
     pub(crate) async fn remove_orphans(&self, prefix: &str) -> Result<bool, Error> {
-        let limit = i64::try_from(REMOVALS_AT_ONCE).expect("it is small");
+        let limit = i64::try_from(OPERATIONS_MAX).expect("it is small");
         let range = Range { limit, keys_only: true, ..Range::prefix(prefix.to_owned()) };
         let entries = self.objects.store().range(&range).await?.entries;
         let txn = entries.into_iter().fold(Txn::new(), |txn, entry| txn.delete(entry.key));

@@ -185,10 +185,9 @@ impl ImageRegistry {
     ) -> Result<Writer, Error> {
         let namespace = &repository.namespace;
         let share = self.uploads.share(namespace)?;
-        let snapshot = self.snapshot(&namespace.prefix).await?;
-        snapshot.check_records(namespace)?;
-        let stored_bytes = snapshot.content().values().sum();
-        namespace.check_bytes(expected_bytes.max(1).saturating_add(stored_bytes))?;
+        let stored_bytes = self
+            .with_usage(namespace, |usage| usage.admit(namespace, expected_bytes.max(1)))
+            .await??;
         let writer = self.disk.spool(expected_bytes).await?;
         let upload = Upload {
             repository: repository.prefix(),
@@ -269,11 +268,10 @@ impl ImageRegistry {
         let sources = match call.parameter("from") {
             Some(from) => vec![from],
             None => {
-                let all = self.snapshot(&target.namespace.prefix).await?.repositories;
                 let holders =
-                    all.iter().filter(|(_, contents)| contents.blobs.contains_key(digest));
-                let path = |(name, _)| format!("{}/{name}", target.namespace.name);
-                holders.take(SOURCES_MAX).map(path).collect()
+                    self.with_usage(&target.namespace, |usage| usage.holders.get(digest).cloned());
+                let path = |name| format!("{}/{name}", target.namespace.name);
+                holders.await?.into_iter().flatten().take(SOURCES_MAX).map(path).collect()
             }
         };
         for path in sources.iter().filter_map(|source| RepositoryPath::parse(source).ok()) {

@@ -24,7 +24,7 @@ use super::content::IngestGuard;
 use super::error::{ImageError, at};
 use super::manifest::Descriptor;
 use super::progress::Layer;
-use super::proofs::Claim;
+use super::proofs::{Claim, Origin};
 use super::pull::Failure;
 use super::registry::{RegistryError, Repository, next_piece};
 use super::shared::{PeerLayer, Peers};
@@ -45,6 +45,7 @@ pub(super) struct Download<'a> {
     pub(super) ingest: &'a Arc<IngestGuard>,
     pub(super) repository: &'a Repository,
     pub(super) peers: Option<Peers>,
+    pub(super) origin: Origin,
 }
 
 impl Download<'_> {
@@ -58,7 +59,7 @@ impl Download<'_> {
         let claim = Claim {
             diff_id: diff_id.to_owned(),
             digest: descriptor.digest.clone(),
-            is_pushed: self.repository.is_of_cluster(),
+            origin: self.origin.clone(),
         };
         while let Some(partial) = self.turn(&claim).await? {
             let peer = match &self.peers {
@@ -86,7 +87,7 @@ impl Download<'_> {
     async fn turn(&self, claim: &Claim) -> Result<Option<Partial>, ImageError> {
         let store = self.ingest.store();
         while !store.may_reuse(claim) {
-            if let Some(partial) = Partial::open(store, &claim.digest)? {
+            if let Some(partial) = Partial::open(store, &claim.partial_id())? {
                 // The pull that had the lock may just have ended.
                 return Ok(Some(partial).filter(|_| !store.may_reuse(claim)));
             }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::archive::{DEPTH_MAX, DockerEntry, Files, blob};
 use super::error::{ImageError, at, invalid};
-use super::manifest::{Descriptor, Document, diff_ids, oci_manifest};
+use super::manifest::{Descriptor, Document, Platform, diff_ids, oci_manifest, rank};
 use super::stream::{HashingReader, digest_of};
 use image_name::{Reference, pushed};
 
@@ -25,6 +25,10 @@ pub struct Export {
     pub blobs: Vec<ExportedBlob>,
     /// Each after those that it names. The last is the image.
     pub manifests: Vec<ExportedManifest>,
+    /// The digest in the files. It differs from [`Self::digest`] if platforms were left out.
+    pub source_digest: String,
+    /// What the configurations say that the image is built for.
+    platforms: Vec<Platform>,
 }
 
 #[derive(Debug)]
@@ -63,6 +67,12 @@ impl Export {
         &self.manifests.last().expect("an image has a manifest").digest
     }
 
+    /// Whether it is built for Linux on this architecture, or names no platform.
+    pub fn runs_on(&self, architecture: &str) -> bool {
+        self.platforms.is_empty()
+            || self.platforms.iter().any(|platform| rank(platform, architecture).is_some())
+    }
+
     fn read(files: &Files, name: &Reference) -> Result<Self, ImageError> {
         let mut export = Self::default();
         let ambiguous = || files.invalid_archive("holds no image of that name, and not just one");
@@ -73,6 +83,7 @@ impl Export {
             };
             let entry = entries.iter().find(has_name).or_else(|| only(&entries));
             export.add_docker_image(files, entry.ok_or_else(ambiguous)?)?;
+            export.source_digest = export.digest().to_owned();
             return Ok(export);
         }
         let index = files.document(Path::new("index.json"))?;
@@ -87,6 +98,7 @@ impl Export {
             None if entries.iter().all(is_platform) => index,
             None => return Err(ambiguous()),
         };
+        export.source_digest = digest_of(&text);
         export.add_document(files, text, 0)?;
         Ok(export)
     }
@@ -111,6 +123,9 @@ impl Export {
                         self.add_blob(files, &blob(&part.digest), &part.digest)?;
                     }
                 }
+                self.add_platform(
+                    &files.document(&blob(&manifest.config.digest)).unwrap_or_default(),
+                );
                 OCI_MANIFEST
             }
             Document::Index(entries) => {
@@ -125,8 +140,10 @@ impl Export {
                     as_written["size"] = json!(added.text.len());
                     kept.push(as_written);
                 }
-                if kept.is_empty() {
-                    return Err(files.invalid_archive("holds an index, but none of its images"));
+                if kept.iter().all(is_attestation) {
+                    return Err(
+                        files.invalid_archive("holds an index, but none of its images is whole")
+                    );
                 }
                 if value["manifests"] != json!(kept) {
                     value["manifests"] = json!(kept);
@@ -165,6 +182,7 @@ impl Export {
             layers.push((digest, size));
             suffixes.push(suffix);
         }
+        self.add_platform(&config);
         let digest = digest_of(&config);
         let size = self.add_blob(files, &entry.config, &digest)?;
         let mut manifest = oci_manifest((&digest, size), &layers);
@@ -189,6 +207,11 @@ impl Export {
         Ok(size)
     }
 
+    fn add_platform(&mut self, config: &[u8]) {
+        let platform = serde_json::from_slice::<Platform>(config).ok();
+        self.platforms.extend(platform.filter(|platform| !platform.architecture.is_empty()));
+    }
+
     fn add_manifest(&mut self, media_type: &str, text: Vec<u8>) {
         let (digest, media_type) = (digest_of(&text), media_type.to_owned());
         self.manifests.push(ExportedManifest { digest, media_type, text });
@@ -203,6 +226,12 @@ fn only<T>(items: &[T]) -> Option<&T> {
 fn is_named(text: &str, name: &Reference) -> bool {
     let key = |name: &Reference| (pushed::repository(&name.name()), name.tag().map(str::to_owned));
     name.tag() == Some(text) || Reference::parse(text).is_ok_and(|own| key(&own) == key(name))
+}
+
+/// Whether an entry of an index only describes an image, as BuildKit's provenance does.
+fn is_attestation(entry: &Value) -> bool {
+    entry["platform"]["os"] == "unknown"
+        || entry["annotations"]["vnd.docker.reference.type"].is_string()
 }
 
 fn has_blob(files: &Files, descriptor: &Descriptor) -> bool {
@@ -267,7 +296,11 @@ mod tests {
         };
         let whole = index("docker.io/library/shop:v1", &[&one, &two]);
         let sparse = index("v2", &[&absent, &two, &without_layer]);
-        layout.write("index.json", json!({"manifests": [whole, sparse]}).to_string());
+        let mut attestation = one.clone();
+        attestation["platform"] = json!({"os": "unknown", "architecture": "unknown"});
+        let broken = index("broken", &[&without_layer, &attestation]);
+        layout.write("index.json", json!({"manifests": [whole, sparse, broken]}).to_string());
+        layout.read("shop:broken").expect_err("an attestation is no image");
 
         let export = layout.read("localhost/shop:v1").expect("is there");
         assert_eq!(whole["digest"], export.digest());
@@ -275,6 +308,7 @@ mod tests {
         let export = layout.read("shop:v2").expect("is there");
         assert_eq!(export.manifests[1].text, json!({"manifests": [two]}).to_string().as_bytes());
         assert_eq!(export.manifests[1].media_type, OCI_INDEX);
+        assert_eq!(sparse["digest"], export.source_digest);
         let error = layout.read("shop:v3").expect_err("is not there");
         assert!(error.to_string().contains("no image of that name"), "{error}");
     }
@@ -286,10 +320,13 @@ mod tests {
         layout.write("a.tar", "plain");
         layout.write("b.tar.gz", packed);
         let diff_ids = [digest_of(b"plain"), digest_of(b"unpacked")];
-        layout.write("config", json!({"rootfs": {"diff_ids": diff_ids}}).to_string());
+        let config =
+            json!({"os": "linux", "architecture": "arm64", "rootfs": {"diff_ids": diff_ids}});
+        layout.write("config", config.to_string());
         let entry = json!({"Config": "config", "Layers": ["a.tar", "b.tar.gz"]});
         layout.write("manifest.json", json!([entry]).to_string());
         let export = layout.read("shop").expect("it is the only one");
+        assert!(export.runs_on("arm64") && !export.runs_on("amd64"));
         let manifest: Value = serde_json::from_slice(&export.manifests[0].text).expect("JSON");
         let tar = "application/vnd.oci.image.layer.v1.tar";
         let expected = json!([

@@ -8,7 +8,7 @@
 //!   layers/<hex>/           a layer unpacked, ready to be an overlay lower directory
 //!   implied/<hex>           directories that this layer uses without describing them
 //!   partial/<hex>           a layer's download that is under way, or was
-//!   proofs/                 which images may use a pushed layer: see `proofs`
+//!   proofs/                 which images may use a private layer: see `proofs`
 //!   shared/                 layers as they came, for other nodes: see `shared`
 //!   staging/                what is being unpacked
 //!   boot, unswept            marks: see `settle` and `content`

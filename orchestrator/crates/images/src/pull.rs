@@ -18,6 +18,7 @@ use super::download::Download;
 use super::error::ImageError;
 use super::manifest::{Descriptor, Document, Manifest, architecture, choose, diff_ids};
 use super::progress::Progress;
+use super::proofs::Origin;
 use super::registry::{Credential, Masters, Registries, RegistryError, Repository};
 use super::shared::Peers;
 use super::store::{Image, ImageStore, Parts, check_layers};
@@ -32,7 +33,7 @@ const DEPTH_MAX: usize = 4;
 
 /// Why an image could not be pulled, in containerd's words.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("failed to pull and unpack image \"{image}\": {}", base::text::printable(.reason))]
+#[error("failed to pull and unpack image \"{image}\": {}", base::text::printable(&redact::urls(.reason)))]
 pub struct PullError {
     image: String,
     reason: String,
@@ -300,7 +301,7 @@ impl Pull {
             .map_err(|error| Failure::Invalid(format!("{}: {error}", config.digest)))?;
         // Check before downloading gigabytes in vain.
         check_layers(&self.reference, manifest.layers.len(), &diff_ids)?;
-        self.layers(&ingest, &repository, &manifest.layers, &diff_ids).await?;
+        self.layers(&ingest, &repository, private.clone(), &manifest.layers, &diff_ids).await?;
         let layers = manifest.layers.into_iter().map(|layer| (layer.digest, layer.size)).collect();
         let (config, config_text) = (config.digest, config.text);
         let target = Some(target);
@@ -365,12 +366,18 @@ impl Pull {
         &self,
         ingest: &Arc<IngestGuard>,
         repository: &Repository,
+        secret: Option<String>,
         layers: &[Descriptor],
         diff_ids: &[String],
     ) -> Result<(), Failure> {
         let peers = self.masters.clone().zip(repository.identity());
         let peers = peers.map(|(masters, identity)| Peers::new(masters, &self.reference, identity));
-        let download = &Download { ingest, repository, peers };
+        let origin = match repository.is_of_cluster() {
+            true => Origin::Pushed,
+            false => Origin::Registry { repository: self.reference.name(), secret },
+        };
+        let download = &Download { ingest, repository, peers, origin };
+
         let mut fetches = Vec::new();
         let mut seen = BTreeSet::new();
         for (id, layer) in diff_ids.iter().zip(layers) {

@@ -221,6 +221,8 @@ struct Shared {
     configs: Configs,
     runtime: Box<dyn Runtime>,
     own_images: Arc<Images>,
+    /// Has the Node's status list a new image at once, so that other nodes get its layers.
+    image_pulled: tokio::sync::Notify,
     network: Network,
     host: Host,
     /// On cgroup v2.
@@ -403,6 +405,7 @@ async fn prepare(
         configs,
         runtime,
         own_images,
+        image_pulled: tokio::sync::Notify::new(),
         network,
         host,
         device_filter,

@@ -116,6 +116,9 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
                 Ok(()) = devices.changed() => {}
                 Ok(()) = problem.changed() => break,
                 () = shared.shutting_down.cancelled(), if !shutting_down => {}
+                () = shared.image_pulled.notified() => if list_images(shared).await != images {
+                    break;
+                },
                 now = ticks.tick() => if now >= due || list_images(shared).await != images {
                     break;
                 },

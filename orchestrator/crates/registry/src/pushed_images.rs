@@ -2,10 +2,11 @@
 //!
 //! Such a name is replaced by its full one, with the digest that its tag has now. So no node asks a
 //! public registry for it, whatever its release or runtime, and a pod keeps its image when the tag
-//! moves. A tag that does not exist yet gets the full name too, if its repository does.
+//! moves. A tag that does not exist yet gets the full name too, if its repository has an image.
 //!
 //! Until the first push a new pod reads nothing: its transaction compares that there was none.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use super::{Registry, Subresource, codec, key};
@@ -13,7 +14,7 @@ use api::kinds::{NAMESPACE, POD, mirror_pod};
 use api::{Key, Kind, Object, Status};
 use image_name::Reference;
 use image_name::pushed::{self, PUBLIC_NAMESPACE, REGISTRY};
-use store_client::{Range, Txn};
+use store_client::{Entry, Range, Txn};
 
 /// The lists in a pod whose items name images, and where in an item.
 const FIELDS: [(&str, &str); 4] = [
@@ -22,6 +23,10 @@ const FIELDS: [(&str, &str); 4] = [
     ("/spec/ephemeralContainers", "/image"),
     ("/spec/volumes", "/image/reference"),
 ];
+/// Lists the images of a pod whose digest was taken from a tag, and not given by the user.
+const RESOLVED_ANNOTATION: &str = "orchestrator.local/resolved-images";
+/// The manifests that are read first, in search of an image.
+const FIRST_MANIFESTS: i64 = 8;
 
 /// The images of a pod's containers and volumes, each with its JSON pointer.
 pub fn pod_images(pod: &Object) -> Vec<(String, &str)> {
@@ -33,6 +38,40 @@ pub fn pod_images(pod: &Object) -> Vec<(String, &str)> {
         }
     }
     images
+}
+
+/// An image of a pod without the digest that admission has added, if it has.
+pub fn requested_image<'a>(pod: &Object, image: &'a str) -> &'a str {
+    match image.split_once('@') {
+        Some((tagged, _)) if is_resolved(pod, image) => tagged,
+        _ => image,
+    }
+}
+
+fn is_resolved(pod: &Object, image: &str) -> bool {
+    pod.annotation(RESOLVED_ANNOTATION).is_some_and(|all| all.split(',').any(|one| one == image))
+}
+
+/// Replaces the image at a pointer of [`pod_images`] by a result of [`Registry::pushed_image`].
+pub fn set_pushed_image(pod: &mut Object, pointer: &str, pinned: &str) {
+    *pod.get_mut(pointer).expect("the pod has that image") = pinned.into();
+
+    // Only containers and init containers can be given another image later.
+    let is_mutable = FIELDS[..2].iter().any(|(list, _)| pointer.starts_with(list));
+    let is_from_tag = pinned.split_once('@').is_some_and(|(name, _)| name.contains(':'));
+    if is_mutable && is_from_tag {
+        let images = pod_images(pod).into_iter().map(|(_, image)| image);
+        let resolved =
+            BTreeSet::from_iter(images.filter(|image| *image == pinned || is_resolved(pod, image)));
+        let list = Vec::from_iter(resolved).join(",");
+        pod.set_annotation(RESOLVED_ANNOTATION, &list);
+    }
+}
+
+/// Whether a manifest's record is that of an image. The entries of an index have their own records.
+fn is_image(record: &Entry) -> bool {
+    let record: serde_json::Value = serde_json::from_slice(&record.value).unwrap_or_default();
+    record["isArtifact"] != true && record["manifests"].is_null()
 }
 
 impl Registry {
@@ -94,7 +133,7 @@ impl Registry {
             }
         }
         for (pointer, pinned) in changes {
-            *pod.get_mut(&pointer).expect("it was just read") = pinned.into();
+            set_pushed_image(pod, &pointer, &pinned);
         }
         Ok(())
     }
@@ -122,10 +161,10 @@ impl Registry {
             let manifests = Range::prefix(key::image_record(&prefix, key::IMAGE_MANIFESTS, ""));
             let tag = key::image_record(&prefix, key::IMAGE_TAGS, image.tag().unwrap_or_default());
             let both = Txn::new()
-                .read(&Range { limit: 1, keys_only: true, ..manifests })
+                .read(&Range { limit: FIRST_MANIFESTS, ..manifests.clone() })
                 .read(&Range::key(tag));
             let found = self.store().txn(both).await.map_err(|error| codec::store_error(&error))?;
-            if found.entry(0).is_some() {
+            if self.has_image(&manifests, found.reads.first().map_or(&[], Vec::as_slice)).await? {
                 let tagged = found.entry(1).and_then(|tag| str::from_utf8(&tag.value).ok());
                 let tag = image.tag().map(|tag| format!(":{tag}")).unwrap_or_default();
                 let digest = image.digest().or(tagged).map(|digest| format!("@{digest}"));
@@ -136,5 +175,15 @@ impl Registry {
             }
         }
         Ok(None)
+    }
+
+    /// Whether a repository claims its name: one that holds only charts or signatures does not.
+    async fn has_image(&self, manifests: &Range, first: &[Entry]) -> Result<bool, Status> {
+        if first.is_empty() || first.iter().any(is_image) {
+            return Ok(!first.is_empty());
+        }
+        let all =
+            self.store().range(manifests).await.map_err(|error| codec::store_error(&error))?;
+        Ok(all.entries.iter().any(is_image))
     }
 }

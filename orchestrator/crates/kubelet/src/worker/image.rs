@@ -116,11 +116,13 @@ impl ImagePuller {
     pub(super) async fn ensure(
         &mut self,
         pod: &ManagedPod,
+        state: &State,
         plan_state: &mut PlanState,
         container: &Container,
     ) -> Option<(Reference, Image)> {
         let name = &container.name;
-        let ensured = Box::pin(self.ensure_images(pod, container)).await;
+        let is_restart = latest_attempt(state, name).is_some() && !image_changed(pod, state, name);
+        let ensured = Box::pin(self.ensure_images(pod, container, is_restart)).await;
         match ensured {
             Ok(Some(_)) => self.awaited.remove(name),
             _ => self.awaited.insert(name.clone(), container.image.clone()),
@@ -156,6 +158,7 @@ impl ImagePuller {
         &mut self,
         pod: &ManagedPod,
         container: &Container,
+        is_restart: bool,
     ) -> Result<Option<(Reference, Image)>, StartError> {
         for volume in pod.spec().volumes.iter().flatten() {
             let mounted =
@@ -169,12 +172,13 @@ impl ImagePuller {
                 ..container.clone()
             };
             let images = Arc::clone(&pod.shared().own_images);
-            let Some((_, image)) = self.ensure_image(images, pod, &desired).await? else {
+            let Some((_, image)) = self.ensure_image(images, pod, &desired, is_restart).await?
+            else {
                 return Ok(None);
             };
             self.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
-        self.ensure_image(pod.shared().runtime.images(), pod, container).await
+        self.ensure_image(pod.shared().runtime.images(), pod, container, is_restart).await
     }
 
     /// The image; `None` while it is being pulled.
@@ -183,6 +187,7 @@ impl ImagePuller {
         images: Arc<dyn ImageService>,
         pod: &ManagedPod,
         container: &Container,
+        is_restart: bool,
     ) -> Result<Option<(Reference, Image)>, StartError> {
         let text = container.image.as_deref().unwrap_or("");
         let reference = Reference::parse(text).map_err(|error| {
@@ -205,6 +210,7 @@ impl ImagePuller {
         let usable = found.filter(|image| policy != Some("Always") || !image.is_pulled());
         if let Some(image) = usable
             && may_use(pod, &reference, &image).await
+            && (is_restart || is_of_namespace(pod, &reference, &image).await)
         {
             let text = format!(
                 "Container image \"{text}\" already present on machine and can be accessed by the pod"
@@ -286,6 +292,7 @@ impl ImagePuller {
         match outcome {
             Ok(image) => {
                 self.backoffs.remove(&text);
+                pod.shared().image_pulled.notify_one();
                 let took = base::duration::format(took);
                 let size = image.size;
                 let event = format!(
@@ -305,6 +312,13 @@ impl ImagePuller {
             }
         }
     }
+}
+
+/// Whether a pushed image on this node belongs to the pod's namespace, and not to an earlier one of
+/// that name. Only the masters know. A restart does not ask, so it works while they are away.
+async fn is_of_namespace(pod: &ManagedPod, reference: &Reference, image: &Image) -> bool {
+    pushed::locate(reference).is_none_or(|(owner, _)| owner == pushed::PUBLIC_NAMESPACE)
+        || pod.shared().own_images.is_still_pushed(reference, image).await
 }
 
 /// The container's pull policy. That of a pushed image differs: taking it from the masters is no pull

@@ -83,7 +83,10 @@ impl ContainerStart<'_> {
             .map_err(ConfigError)?;
         grant.edits.device_nodes.extend(volumes::block::device_nodes(&spec, self.container)?);
         // After volumes and devices, or each of their retries would ask the registry again.
-        let found = self.images.ensure(self.pod, self.plan_state, self.container).await;
+        let found = self
+            .images
+            .ensure(self.pod, self.sandbox.state(), self.plan_state, self.container)
+            .await;
         let Some((reference, image)) = found else { return Ok(()) };
         let _volumes = Box::pin(volume_copy::begin_start(self.pod, &spec)).await?;
         let _folders = self.pod.shared().csi.lock_to_start(self.pod.spec()).await;

@@ -123,8 +123,8 @@ async fn the_registry_makes_up_for_a_wrong_or_silent_node() {
     assert_eq!(registry.requests("bytes=100000-"), 2, "what has come is not fetched again");
 }
 
-#[tokio::test]
-async fn a_pushed_layer_is_not_had_by_naming_its_diff_id() {
+/// Three images that name one layer, for which `b/guess` has a wrong blob; and the right blob.
+fn images_of_one_layer() -> (BTreeMap<String, Vec<u8>>, Vec<u8>) {
     let ((secret, diff_id), (other, _)) = (layer("secret"), layer("other"));
     let config = json!({"rootfs": {"diff_ids": [diff_id]}}).to_string().into_bytes();
     let mut content = BTreeMap::new();
@@ -136,6 +136,33 @@ async fn a_pushed_layer_is_not_had_by_naming_its_diff_id() {
         let manifest = json!({"config": config, "layers": [layer]}).to_string();
         content.insert(format!("/v2/{repository}/manifests/1"), manifest.into_bytes());
     }
+    (content, secret)
+}
+
+#[tokio::test]
+async fn a_layer_of_a_pull_secret_is_not_had_by_naming_its_diff_id() {
+    let (content, secret) = images_of_one_layer();
+    let registry = Registry::start(|mock| mock.content = content).await;
+    let (_dir, puller) = puller();
+    let pull = |repository: &str, token: Option<&str>| {
+        let name = Reference::parse(&format!("{}/{repository}:1", registry.host)).expect("a name");
+        let login =
+            token.map(|it| Login { credential: Credential::Identity(it.into()), private: true });
+        puller.pull(&name, Vec::from_iter(login), Arc::default())
+    };
+
+    pull("a/shop", Some("a")).await.expect("is pulled");
+    pull("a/copy", Some("a")).await.expect("is pulled");
+    assert_eq!(registry.requests(&digest_of(&secret)), 1);
+    for token in [None, Some("b")] {
+        let error = pull("b/guess", token).await.expect_err("its blob is another layer");
+        assert!(error.to_string().contains("has diff id"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_pushed_layer_is_not_had_by_naming_its_diff_id() {
+    let (content, secret) = images_of_one_layer();
     let registry = Registry::start(|mock| mock.content = content.clone()).await;
     let node = Node::new(content, None);
     let pull = |host: &str, repository: &str| {

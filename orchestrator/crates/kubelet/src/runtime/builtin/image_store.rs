@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
@@ -22,6 +23,8 @@ use images::{Cause, Image, ImageError, ImageStore, Login, Puller, Reference};
 
 /// Bytes of a layer that are read at once for another node.
 const PIECE_BYTES: usize = 256 << 10;
+/// How long a pod's worker waits for [`Images::is_still_pushed`].
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Images {
     pub(crate) store: ImageStore,
@@ -36,6 +39,17 @@ impl Images {
         let puller =
             Puller::new(store.clone(), config.images.clone()).with_masters(masters.clone());
         Self { store, masters, puller, data_dir: config.data_dir.clone() }
+    }
+
+    /// Whether the masters confirm that the name of a pushed image leads to this copy.
+    pub(crate) async fn is_still_pushed(&self, reference: &Reference, image: &Image) -> bool {
+        let digest = reference.digest().unwrap_or_else(|| image.digest());
+        let path = format!("/v2/{}/manifests/{digest}", reference.repository());
+        let ask = async {
+            let request = http::Request::head(path).body(Bytes::new()).ok()?;
+            Some(self.masters.as_ref()?.send(request).await.ok()?.status())
+        };
+        tokio::time::timeout(CONFIRMATION_TIMEOUT, ask).await == Ok(Some(http::StatusCode::OK))
     }
 
     /// A layer that this node keeps for others.

@@ -165,7 +165,7 @@ impl Images {
         self.last_used.lock().insert(found.id.clone(), Instant::now());
         let mut image = describe(&found, reference);
         if image.is_pulled() {
-            image.private = self.records.fingerprints(&reference.name());
+            image.private = self.records.fingerprints(&reference.name(), &found.id);
         }
         Ok(Some(image))
     }
@@ -174,8 +174,12 @@ impl Images {
         let secret =
             login.filter(|login| login.private).map(|login| login.credential.fingerprint());
         if secret.is_some() {
-            let (records, repository) = (Arc::clone(&self.records), reference.name());
-            run_blocking(move || records.close(&repository)).await?;
+            let repository = reference.name();
+            let mut present = self.all().await?;
+            present.retain(|image| names(image).any(|name| name.name() == repository));
+            let ids = Vec::from_iter(present.into_iter().map(|image| image.id));
+            let records = Arc::clone(&self.records);
+            run_blocking(move || records.close(&repository, &ids)).await?;
         }
         let request = request(&reference.to_string(), login);
         let pulled: Id = self.client.within(PULL_TIMEOUT).call("PullImage", request).await?;

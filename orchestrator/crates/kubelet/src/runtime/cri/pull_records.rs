@@ -10,8 +10,10 @@ use parking_lot::Mutex;
 pub(crate) const PULLS_FILE: &str = "image-pulls.json";
 /// For one repository. A pod whose credential was dropped asks the registry again.
 const FINGERPRINTS_MAX: usize = 100;
+/// Before the id of an image that was here when its repository was closed. It stays open to all.
+const OPEN: &str = "open:";
 
-/// Fingerprints, by repository. One that is not listed is open to all pods.
+/// Fingerprints and [`OPEN`] images, by repository. One that is not listed is open to all pods.
 type Records = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) struct PullRecords {
@@ -27,15 +29,23 @@ impl PullRecords {
     }
 
     /// As [`images::Image::private`].
-    pub(super) fn fingerprints(&self, repository: &str) -> BTreeSet<String> {
-        self.records.lock().get(repository).cloned().unwrap_or_default()
+    pub(super) fn fingerprints(&self, repository: &str, id: &str) -> BTreeSet<String> {
+        let records = self.records.lock();
+        let closed =
+            records.get(repository).filter(|known| !known.contains(&format!("{OPEN}{id}")));
+        closed.cloned().unwrap_or_default()
     }
 
     /// Closes a repository before a Secret's pull, whose image may arrive while no kubelet runs.
-    pub(super) fn close(&self, repository: &str) -> Result<(), String> {
-        // No credential has the empty fingerprint.
+    /// `present` has the ids of its images on this node.
+    pub(super) fn close(&self, repository: &str, present: &[String]) -> Result<(), String> {
         self.change(&|records| {
-            _ = records.entry(repository.to_owned()).or_default().insert(String::new())
+            let open = present.iter().map(|id| format!("{OPEN}{id}"));
+            // No credential has the empty fingerprint.
+            records
+                .entry(repository.to_owned())
+                .or_insert_with(|| open.collect())
+                .insert(String::new());
         })
     }
 
@@ -43,7 +53,8 @@ impl PullRecords {
     pub(super) fn pulled(&self, repository: &str, fingerprint: Option<&str>) -> Result<(), String> {
         self.change(&|records| match (fingerprint, records.get_mut(repository)) {
             (Some(fingerprint), Some(known)) => {
-                if known.len() >= FINGERPRINTS_MAX {
+                if known.iter().filter(|entry| !entry.starts_with(OPEN)).count() >= FINGERPRINTS_MAX
+                {
                     known.pop_last();
                 }
                 known.insert(fingerprint.to_owned());
@@ -78,12 +89,14 @@ mod tests {
     fn a_repository_is_closed_from_before_the_pull_until_one_needs_no_secret() {
         let dir = tempfile::tempdir().expect("a directory");
         let load = || PullRecords::load(dir.path());
-        load().close("r").expect("is written");
-        assert!(!load().fingerprints("r").is_empty());
+        load().close("r", &["old".into()]).expect("is written");
+        load().close("r", &["old".into(), "new".into()]).expect("is written");
+        assert!(load().fingerprints("r", "old").is_empty(), "it came without a Secret");
+        assert!(!load().fingerprints("r", "new").is_empty());
         load().pulled("r", Some("f")).expect("is written");
-        assert!(load().fingerprints("r").contains("f"));
+        assert!(load().fingerprints("r", "new").contains("f"));
         load().pulled("r", None).expect("is written");
         load().pulled("r", Some("f")).expect("is written");
-        assert!(load().fingerprints("r").is_empty());
+        assert!(load().fingerprints("r", "new").is_empty());
     }
 }
