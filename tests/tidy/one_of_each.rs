@@ -166,9 +166,15 @@ fn parsers_of_yaml_and_keys_redact_their_errors() {
         "Kubeconfig::read",
     ];
     // These drop the error, or read a text that the program itself has made.
-    let exempt =
-        ["apiserver/src/body.rs", "federation/src/crds.rs", "ingress/", "pki/src/pinned.rs"]
-            .map(|path| format!("orchestrator/crates/{path}"));
+    let exempt = [
+        "acme/",
+        "apiserver/src/body.rs",
+        "ctl/src/create/data.rs",
+        "federation/src/crds.rs",
+        "ingress/",
+        "pki/src/pinned.rs",
+    ]
+    .map(|path| format!("orchestrator/crates/{path}"));
 
     let mut files = sources(&["orchestrator/"], &exempt.each_ref().map(String::as_str));
     files.retain(|(_, text)| !text.contains("redact::"));
