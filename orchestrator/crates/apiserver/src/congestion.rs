@@ -22,15 +22,31 @@ const MEMORY_MAX: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Congestion {
-    congested_until: Mutex<Option<Instant>>,
+    latest: Mutex<Option<Delays>>,
     asked: Notify,
+}
+
+#[derive(Clone, Copy)]
+struct Delays {
+    /// The longest of the last few probes.
+    peak: Duration,
+    remembered_until: Instant,
 }
 
 impl Congestion {
     /// Whether tasks have lately waited for a thread. Asking starts the probes.
     pub(crate) fn is_present(&self, now: Instant) -> bool {
         self.asked.notify_one();
-        self.congested_until.lock().is_some_and(|until| until > now)
+        self.remembered(now).is_some()
+    }
+
+    /// How long a request that is seen now may have waited.
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        self.remembered(now).map_or(Duration::ZERO, |delays| delays.peak)
+    }
+
+    fn remembered(&self, now: Instant) -> Option<Delays> {
+        self.latest.lock().filter(|delays| delays.remembered_until > now)
     }
 
     /// Never returns. It must run in a task, since only tasks queue for the runtime's threads.
@@ -47,7 +63,11 @@ impl Congestion {
 
     pub(crate) fn record(&self, lateness: Duration, now: Instant) {
         let memory = lateness.saturating_sub(LATENESS_TOLERATED) * MEMORY_FACTOR;
-        let mut until = self.congested_until.lock();
-        *until = Some((until.unwrap_or(now).max(now) + memory).min(now + MEMORY_MAX));
+        let before =
+            self.remembered(now).unwrap_or(Delays { peak: lateness, remembered_until: now });
+        *self.latest.lock() = Some(Delays {
+            peak: lateness.max(before.peak * 7 / 8),
+            remembered_until: (before.remembered_until + memory).min(now + MEMORY_MAX),
+        });
     }
 }

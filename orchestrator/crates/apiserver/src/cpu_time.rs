@@ -38,8 +38,11 @@ const BURST: Duration = Duration::from_secs(4);
 const DEBT_MAX: Duration = Duration::from_secs(10);
 /// A request keeps its team active for this time, and for as long again as it has taken.
 const ACTIVE_PER_REQUEST: Duration = Duration::from_millis(50);
+/// It also counts so many times its wait for a thread. The requests that have delayed it must end
+/// before its team's next one can be faster.
+const ACTIVE_PER_DELAY: u32 = 3;
 /// How far ahead those times add up.
-const ACTIVE_MAX: Duration = Duration::from_millis(500);
+const ACTIVE_MAX: Duration = Duration::from_secs(1);
 /// Estimates for what other tasks do: TLS, HTTP, the store, the writer of a long list.
 const COST_OF_REQUEST: Duration = Duration::from_micros(100);
 const NANOS_PER_BYTE: u64 = 4;
@@ -118,7 +121,8 @@ impl CpuTime {
     fn bucket(&self, owner: &Owner, now: Instant) -> Arc<Bucket> {
         let mut buckets = self.buckets.lock();
         if let Some(bucket) = buckets.get(owner) {
-            bucket.state.lock().prolong_activity(ACTIVE_PER_REQUEST, now);
+            let active = ACTIVE_PER_REQUEST + self.congestion.delay(now) * ACTIVE_PER_DELAY;
+            bucket.state.lock().prolong_activity(active, now);
             return Arc::clone(bucket);
         }
         if buckets.len() >= BUCKETS_MAX {
@@ -140,7 +144,7 @@ impl CpuTime {
         let is_active = |other: &Arc<Bucket>| {
             !Arc::ptr_eq(other, bucket) && other.state.lock().active_until > now
         };
-        if self.buckets.lock().values().any(is_active) && self.congestion.is_present(now) {
+        if self.congestion.is_present(now) && self.buckets.lock().values().any(is_active) {
             return Some(overflow);
         }
         // What it has used so far has delayed nobody.
@@ -291,10 +295,12 @@ mod tests {
     #[test]
     fn a_loop_is_slowed_only_while_a_team_that_needs_little_waits() {
         let little = TICK / 100;
-        assert_eq!(admitted(little, 1, TICK), 260, "a burst, and a quarter of a core");
+        let late = TICK / 10;
+        assert_eq!(admitted(little, 1, late), 260, "a burst, and a quarter of a core");
         assert_eq!(admitted(little, 1, Duration::from_millis(2)), 1000, "threads are free");
-        assert_eq!(admitted(TICK, 1, TICK), 1000, "both need much");
-        assert!(admitted(little, 30, TICK) > 960, "one read in three seconds");
+        assert_eq!(admitted(TICK, 1, late), 1000, "both need much");
+        assert!(admitted(little, 30, late) > 960, "one read in three seconds");
+        assert!(admitted(little, 3, TICK) < 300, "its requests are rare because they wait");
     }
 
     #[tokio::test]
