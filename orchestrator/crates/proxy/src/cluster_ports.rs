@@ -4,14 +4,17 @@
 //! A Service's rules come before any program that listens, and also catch the packets that leave a
 //! node. So each proxy spares the ports of all machines, not only its own. It learns the API
 //! server's port from the slice `kubernetes`, and takes the others to be those of its own machine.
+//! The masters' sockets for Gateways are named in the slices of the Gateways' Services.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 
 use super::plan::{Frontend, Protocol, Service};
 use super::reservations::Port;
 use api::{Cidr, Key};
 use controller_runtime::Cache;
+use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Node;
 use controller_runtime::view::discovery::EndpointSlice;
 
@@ -19,6 +22,10 @@ use controller_runtime::view::discovery::EndpointSlice;
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The port of the Service `kubernetes`.
 const API_SERVICE_PORT: u16 = 443;
+/// The range from which masters take the ports for Gateways, and the label of their slices.
+const GATEWAY_PORTS: Range<u16> = 29_000..30_000;
+const GATEWAY_LABEL: (&str, &str) =
+    ("endpointslice.kubernetes.io/managed-by", "gateway.orchestrator.local");
 
 /// What only this machine's settings tell of the cluster's own ports. `None` is unknown or unused.
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,6 +70,7 @@ pub(super) enum Owner {
     Store,
     Kubelet,
     PodNetwork,
+    Gateway,
 }
 
 impl Owner {
@@ -73,6 +81,7 @@ impl Owner {
             Self::Store => "the masters' store",
             Self::Kubelet => "the kubelet",
             Self::PodNetwork => "the pod network",
+            Self::Gateway => "a Gateway",
         }
     }
 
@@ -89,6 +98,7 @@ pub(super) struct Conflicts {
     api_service: Option<Frontend>,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
+    gateway_slices: KeyIndex<Port>,
     /// The Services that use the number of such a port, whose plans depend on the machines'
     /// addresses.
     pub(super) dependents: BTreeSet<String>,
@@ -104,18 +114,39 @@ impl Conflicts {
     ) -> Self {
         let api_service =
             service_cidr.nth(1).map(|ip| Frontend::new(ip, Protocol::Tcp, API_SERVICE_PORT));
-        Self { ports, is_master, api_service, slices, nodes, dependents: BTreeSet::new() }
+        let gateway_slices = KeyIndex::of(&slices, gateway_ports);
+        Self {
+            ports,
+            is_master,
+            api_service,
+            slices,
+            nodes,
+            gateway_slices,
+            dependents: BTreeSet::new(),
+        }
     }
 
     /// The frontends that the Service must not have. The nodes are visited only if it uses the
     /// number of one of the ports.
     pub(super) fn of(&mut self, name: &str, service: &Service) -> Vec<(Frontend, Owner)> {
+        // A Gateway may take or leave such a port later.
+        let mut frontends = outside_frontends(service).chain(node_frontends(service));
+        if frontends.any(|frontend| GATEWAY_PORTS.contains(&frontend.port)) {
+            self.dependents.insert(name.to_owned());
+        }
+
         let api = self.slices.get(&api_slice());
         let api_port = api.as_deref().and_then(port_of).map(|port| (Protocol::Tcp, port));
         let owned = |frontend: Frontend| {
             let port = (frontend.protocol, frontend.port);
             let is_api = Some(port) == api_port || Some(frontend) == self.api_service;
-            let owner = if is_api { Owner::ApiServer } else { self.ports.owner_of(port)? };
+            let owner = if is_api {
+                Owner::ApiServer
+            } else if !self.gateway_slices.first(&port, 1).is_empty() {
+                Owner::Gateway
+            } else {
+                self.ports.owner_of(port)?
+            };
             Some((frontend, owner))
         };
         let mut found = Vec::from_iter(outside_frontends(service).filter_map(owned));
@@ -162,6 +193,18 @@ pub(super) fn port_of(api: &EndpointSlice) -> Option<u16> {
     u16::try_from(api.ports.first()?["port"].as_u64()?).ok()
 }
 
+/// The ports of a master's sockets, if this is the slice of a Gateway.
+pub(super) fn gateway_ports(slice: &EndpointSlice) -> Vec<Port> {
+    if slice.meta.labels.get(GATEWAY_LABEL.0).is_none_or(|manager| manager != GATEWAY_LABEL.1) {
+        return Vec::new();
+    }
+    let ports = slice.ports.iter().filter_map(|entry| {
+        let number = u16::try_from(entry["port"].as_u64()?).ok()?;
+        Some((Protocol::parse(entry["protocol"].as_str())?, number))
+    });
+    ports.filter(|(_, number)| GATEWAY_PORTS.contains(number)).collect()
+}
+
 pub(super) fn is_master(node: &Node) -> bool {
     node.meta.labels.contains_key(CONTROL_PLANE)
 }
@@ -201,6 +244,12 @@ mod tests {
             "endpoints": [{"addresses": ["192.0.2.3"]}], "ports": [{"port": 6443}],
         });
         slices.put(serde_json::from_value(api).expect("a slice"));
+        let labels = json!({(GATEWAY_LABEL.0): GATEWAY_LABEL.1});
+        let gateway = json!({
+            "metadata": {"namespace": "a", "name": "edge", "labels": labels},
+            "addressType": "IPv4", "endpoints": [], "ports": [{"port": 29001, "protocol": "TCP"}],
+        });
+        slices.put(serde_json::from_value(gateway).expect("a slice"));
         for (ip, labels) in [("192.0.2.1", json!({CONTROL_PLANE: ""})), ("192.0.2.2", json!({}))] {
             let node: Value = json!({
                 "metadata": {"name": ip, "labels": labels},
@@ -230,6 +279,7 @@ mod tests {
             (Protocol::Tcp, 2380, &[1, 3, 4]),
             (Protocol::Tcp, 10250, &[1, 2, 3, 4]),
             (Protocol::Udp, 8472, &[1, 2, 3, 4]),
+            (Protocol::Tcp, 29001, &[1, 3, 4]),
             (Protocol::Udp, 6443, &[]),
             (Protocol::Tcp, 443, &[]),
         ] {
@@ -259,6 +309,9 @@ mod tests {
             (Protocol::Tcp, 2380, None, true, false),
             (Protocol::Tcp, 2379, None, true, false),
             (Protocol::Tcp, 2379, Some([198, 51, 100, 1]), false, false),
+            (Protocol::Tcp, 29001, None, true, false),
+            (Protocol::Tcp, 29001, Some([192, 0, 2, 1]), true, true),
+            (Protocol::Tcp, 29002, None, false, false),
             (Protocol::Tcp, 443, None, false, false),
         ] {
             let (node_port, node_address) = (Some(number), host_ip.map(Ipv4Addr::from));

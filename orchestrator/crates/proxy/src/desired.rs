@@ -125,6 +125,9 @@ impl DesiredState {
             (dirty.clone(), self.services.clone(), cluster_ports::api_slice());
         let host_ports = self.host_ports.clone();
         self.slices.subscribe(move |change| {
+            if change.sides().any(|slice| !cluster_ports::gateway_ports(slice).is_empty()) {
+                marks.add(ADDRESSES.to_owned());
+            }
             if *change.key != api {
                 return;
             }

@@ -7,7 +7,7 @@ use crate::container::{Container, Exit, ExitKind, Fault};
 use crate::messages::kubelet::MissingObject;
 use crate::rules::Cause;
 use crate::volume::{remedy_if_lost, remedy_if_stranded};
-use crate::{field, list, text};
+use crate::{Facts, field, list, text};
 
 pub(super) fn finding(pod: &Object, cause: &Cause<'_>) -> Option<Finding> {
     let node = field(pod, "/spec/nodeName");
@@ -72,6 +72,15 @@ pub(super) fn finding(pod: &Object, cause: &Cause<'_>) -> Option<Finding> {
             "Check that the controllers that remove them run.",
         ),
     })
+}
+
+/// A host port that the node does not forward leaves the pod ready, so only an event tells of it.
+pub(super) fn withheld_port(facts: &Facts) -> Option<Finding> {
+    let warning = facts.warnings.newest_first().find(|warning| warning.reason == "PortInUse")?;
+    let remedy = "Choose another hostPort, or use a Service.";
+    Some(
+        Finding::new("One of its host ports does not lead to it.", remedy).with([&warning.message]),
+    )
 }
 
 fn stopped(pod: &Object, reason: &str) -> Finding {

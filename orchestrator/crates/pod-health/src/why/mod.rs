@@ -92,10 +92,13 @@ pub fn explain(pod: &Object, facts: &Facts, now: Timestamp) -> Explanation {
         Stage::Failed => "has failed and will not run again",
         Stage::Deleting => "is being deleted",
     };
-    let findings = match stage {
+    let mut findings = match stage {
         Stage::Gated | Stage::Unscheduled => unscheduled::findings(pod, facts),
         _ => causes.iter().filter_map(|cause| bound::finding(pod, cause)).collect(),
     };
+    if matches!(stage, Stage::Ready | Stage::Unready) {
+        findings.extend(bound::withheld_port(facts));
+    }
     let waits = !matches!(stage, Stage::Ready | Stage::Completed | Stage::Failed);
     let headline = format!("Pod {} {state}", pod.key());
     let mut crashes = Vec::from_iter(causes.iter().filter_map(crash));

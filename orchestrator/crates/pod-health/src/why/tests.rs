@@ -217,3 +217,12 @@ fn a_lost_volume_is_named_in_place_of_the_exit_before_it() {
     assert!(!explain(&ended(1), &facts).text.contains("Read its log"));
     says(&ended(9), &facts, "Read its log");
 }
+
+#[test]
+fn a_ready_pod_is_told_of_a_host_port_that_it_did_not_get() {
+    let pod =
+        object("p", "nodeName: a", "phase: Running, conditions: [{type: Ready, status: 'True'}]");
+    let mut facts = Facts::default();
+    facts.warnings.add(&yaml("type: Warning, reason: PortInUse, message: port 6443"));
+    says(&pod, &facts, "is ready.\n\nOne of its host ports does not lead to it.\n  port 6443");
+}
