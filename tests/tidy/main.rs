@@ -248,7 +248,7 @@ const LAYERS: [&str; 18] = [
     "gateway volume-mover",
     "apiserver scheduler controllers kubelet proxy dns ingress cloud manifests ctl dashboard \
      image-push simulate federation acme volume-snapshots",
-    "image-registry volume-backup",
+    "host-owners image-registry volume-backup",
     "master-runtime volume-client definitions join backup",
     "registry drain rewind volume-requests",
     "controller-runtime user-client tunnel shim pod-network log-sink",

@@ -16,6 +16,8 @@ const PAGE: &str = include_str!("../../../orchestrator/docs/sharing.md");
 const HELLO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../orchestrator/examples/hello.yaml");
 const TEAM: &str = "--as=ann --as-group=shop -n shop";
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+const AUTH: &str = "create ingress auth --rule=a.shop.example.com/=hello:80 \
+    --annotation=nginx.ingress.kubernetes.io/auth-url";
 const VIOLATES: &str = r#"violates PodSecurity "baseline:latest""#;
 
 #[test]
@@ -25,15 +27,18 @@ fn a_hardened_cluster_is_shared_as_the_manual_says() {
     }
     let mut cluster = Cluster::up("sharing");
     host_ports_spare_those_of_the_cluster(&cluster);
+    an_older_ingress_is_edited_to_name_a_served_host(&cluster);
 
     let config = cluster.dir().join("config.yaml");
     let exempt = "pod-security-exempt-users: [root]\npod-security-exempt-runtime-classes: [nvidia]";
     fs::write(&config, format!("{}{exempt}", blocks("yaml"))).expect("the folder is ours");
     let output = restart(&mut cluster, &format!("--config={}", config.display()));
     assert!(output.contains("pod default/door violates the default level"), "{output}");
+    the_host_has_kept_its_owner_who_can_share_it(&cluster);
     run(&mut shell(&cluster, &blocks("sh")));
 
     a_team_works_within_its_limits(&cluster);
+    the_policy_for_hosts_covers_the_gateway_api(&cluster);
     pods_below_the_default_need_an_exemption(&cluster);
     only_an_administrator_lowers_a_level(&cluster);
     secrets_are_encrypted_and_their_use_is_recorded(&cluster);
@@ -131,12 +136,81 @@ fn a_team_works_within_its_limits(cluster: &Cluster) {
             "Use of external IPs is denied",
         ),
         ("create ingress web --rule=www.bank.example.com/=hello:80", "end in .shop.example.com"),
+        (&format!("{AUTH}=http://api.bank.svc/pay"), "auth-url must"),
+        (&format!("{AUTH}=http://api.shop.svc.example.org/"), "auth-url must"),
         ("create ingress web --default-backend=hello:80", "end in .shop.example.com"),
     ] {
         assert_error(&team(args), refusal);
     }
     cluster
         .kubectl(&format!("{TEAM} create ingress web --rule=www.shop.example.com/=hello:80,tls"));
+    cluster.kubectl(&format!("{TEAM} {AUTH}=http://login.shop.svc.cluster.local:4180/auth"));
+}
+
+fn the_policy_for_hosts_covers_the_gateway_api(cluster: &Cluster) {
+    let file = cluster.dir().join("hosts.json");
+    let mut items = Vec::new();
+    for host in [Some("www.shop.example.com"), Some("www.bank.example.com"), None] {
+        let listeners = json!([{"name": "a", "port": 80, "protocol": "HTTP", "hostname": host}]);
+        for (kind, spec) in [
+            ("Gateway", json!({"gatewayClassName": "orchestrator", "listeners": listeners})),
+            ("HTTPRoute", json!({"hostnames": Vec::from_iter(host)})),
+        ] {
+            items.push(json!({
+                "apiVersion": "gateway.networking.k8s.io/v1", "kind": kind,
+                "metadata": {"name": host.unwrap_or("any")}, "spec": spec,
+            }));
+        }
+    }
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+    fs::write(&file, list.to_string()).expect("the folder is ours");
+
+    let create = format!("{TEAM} create --dry-run=server --validate=false -f {}", file.display());
+    let said = text(&cluster.try_kubectl(&create));
+    let parts = ["www.shop.example.com created", "end in .shop.example.com"];
+    assert_eq!(parts.map(|part| said.matches(part).count()), [2, 4], "{said}");
+}
+
+/// An Ingress that redirects to the name of its namespace.
+fn apply_site(cluster: &Cluster, namespace: &str, host: &str) {
+    let backend = json!({"service": {"name": "none", "port": {"number": 80}}});
+    let redirect = format!("http://{namespace}/");
+    let annotations = json!({"nginx.ingress.kubernetes.io/temporal-redirect": redirect});
+    let ingress = json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+        "metadata": {"name": "site", "namespace": namespace, "annotations": annotations},
+        "spec": {"defaultBackend": backend, "rules": [{"host": host}]},
+    });
+    cluster.apply(&ingress.to_string());
+}
+
+/// The namespace that answers for `pay.test`.
+fn answering(cluster: &Cluster) -> Option<String> {
+    let mut curl = cluster.world.command("curl");
+    curl.args(["-s", "--noproxy", "*", "-HHost:pay.test", "-w%{redirect_url}", "127.0.0.1"]);
+    Some(text(&curl.output().ok()?).split('/').nth(2)?.to_owned())
+}
+
+fn an_older_ingress_is_edited_to_name_a_served_host(cluster: &Cluster) {
+    apply_site(cluster, "default", "other.test");
+    apply_site(cluster, "kube-public", "pay.test");
+    eventually("the host is served", || answering(cluster));
+    apply_site(cluster, "default", "pay.test");
+    eventually("`why` names the owner", || {
+        let why = text(&shell(cluster, "orchestrator why ingress/site").output().ok()?);
+        why.contains("ignored.\n  The host pay.test belongs to namespace kube-public").then_some(())
+    });
+    assert_eq!(answering(cluster).as_deref(), Some("kube-public"));
+}
+
+fn the_host_has_kept_its_owner_who_can_share_it(cluster: &Cluster) {
+    assert_eq!(eventually("the host is served", || answering(cluster)), "kube-public");
+    let share = "orchestrator.local/share-hosts-with=default";
+    cluster.kubectl(&format!("annotate ingress site -n kube-public {share}"));
+    eventually("the older rule wins", || (answering(cluster)? == "default").then_some(()));
+    cluster.eventually_json("ingress site", "its refusal is withdrawn", |ingress| {
+        ingress["metadata"]["annotations"]["orchestrator.local/refused-hosts"].is_null()
+    });
 }
 
 fn pods_below_the_default_need_an_exemption(cluster: &Cluster) {

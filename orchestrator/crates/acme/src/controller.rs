@@ -7,12 +7,14 @@ use std::time::Duration;
 use api::Key;
 use api::kinds::SECRET;
 use controller_runtime::{AnyCache, Api, Controller, Error, Next, Severity, WorkQueue};
+use host_owners::Owners;
 use master_runtime::Context;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::account::AccountStore;
 use crate::certificate::Certificate;
+use crate::gauges::{Deadlines, Gauges};
 use crate::ledger::{HOUR, Ledger};
 use crate::order::Step;
 use crate::plan::{self, Action, Input, Plan, Wanted};
@@ -21,7 +23,12 @@ use crate::sources::{self, Sources};
 use crate::{COMPONENT, Config, issuer, secrets, status};
 
 /// Orders certificates for one term of leadership.
-pub(crate) async fn run(context: &Context, config: &Config, term: CancellationToken) {
+pub(crate) async fn run(
+    context: &Context,
+    config: &Config,
+    owners: &Owners,
+    term: CancellationToken,
+) {
     let (context, work) = (context.separate(), WorkQueue::default());
     let (secrets, queue) = (context.caches.any(&SECRET), work.clone());
     secrets.subscribe_meta(Box::new(move |old, new| {
@@ -31,12 +38,15 @@ pub(crate) async fn run(context: &Context, config: &Config, term: CancellationTo
     let ready = async {
         sources::wait_for_kinds(&context).await;
         context.caches.synced().await;
+        owners.decided().await;
     };
     if term.run_until_cancelled(ready).await.is_none() {
         return;
     }
     let controller = Certificates {
         config,
+        owners,
+        gauges: context.metrics().get(),
         accounts: AccountStore::new(config),
         sources: Sources::follow(&context, work.clone()),
         secrets,
@@ -44,10 +54,13 @@ pub(crate) async fn run(context: &Context, config: &Config, term: CancellationTo
     };
     controller_runtime::controller::run(&controller, &work, &context.plain.api(COMPONENT), term)
         .await;
+    controller.gauges.clear();
 }
 
 struct Certificates<'a> {
     config: &'a Config,
+    owners: &'a Owners,
+    gauges: Arc<Gauges>,
     accounts: AccountStore<'a>,
     sources: Sources,
     secrets: Arc<dyn AnyCache>,
@@ -60,6 +73,18 @@ struct Memory {
     /// The requested Secrets that have our annotation, by name.
     secrets: BTreeMap<String, KnownSecret>,
     poll_at: i64,
+}
+
+impl Memory {
+    fn deadlines(&self) -> Vec<Deadlines> {
+        let ours = self.secrets.iter().filter(|(_, known)| known.is_ours);
+        let deadlines = ours.filter_map(|(secret, known)| {
+            let certificate = known.certificate.as_ref()?;
+            let renewal = certificate.renewal_time(known.window);
+            Some(Deadlines { secret: secret.clone(), renewal, expiration: certificate.not_after })
+        });
+        deadlines.collect()
+    }
 }
 
 struct KnownSecret {
@@ -107,14 +132,14 @@ impl Certificates<'_> {
             self.sources.list(&[Role::IngressClass, Role::GatewayClass], None, api).await?;
         let requests = source::requests(&sources, &classes, self.sources.has_cert_manager());
         let requests = self.read_secrets(namespace, requests, memory, api).await?;
-        let ask_at = self.ask_for_renewal_info(memory, api.now().as_second()).await;
+        self.gauges.set(namespace, memory.deadlines());
 
         let has_ledger = self.secrets.has(&secrets::ledger_key(namespace), &|_| true);
         let is_read = has_ledger || !requests.is_empty();
         let stored = if is_read { secrets::read_ledger(api, namespace).await? } else { None };
         let mut ledger = stored.clone().unwrap_or_default();
         ledger.prune(&self.config.directory, &requests, api.now().as_second());
-        let plan = self.plan(namespace, requests, &ledger, memory, api).await?;
+        let plan = self.plan(namespace, requests, &ledger, memory, api.now().as_second());
 
         let none = BTreeMap::new();
         for source in sources.iter().filter(|source| source.role.terminates_tls()) {
@@ -135,8 +160,16 @@ impl Certificates<'_> {
         } else if plan.action.is_some() || stored.as_ref() != Some(&ledger) {
             secrets::write_ledger(api, namespace, &ledger).await?;
         }
-        // After a step there is a new plan.
-        Ok([plan.wake, ask_at, plan.action.map(|_| 0)].into_iter().flatten().min())
+
+        // After a step there is a new plan. Questions wait, so that slow answers delay no order.
+        if plan.action.is_some() {
+            return Ok(Some(0));
+        }
+        let mut ask_at = None;
+        if ledger.pending.is_none() {
+            ask_at = self.ask_for_renewal_info(memory, api.now().as_second()).await;
+        }
+        Ok(plan.wake.into_iter().chain(ask_at).min())
     }
 
     /// Reads the Secrets that have changed, and leaves out the requests for other people's.
@@ -170,8 +203,8 @@ impl Certificates<'_> {
         Ok(ours)
     }
 
-    /// Asks about one certificate, so that a slow issuer delays orders only so long. Returns when
-    /// the next is due.
+    /// Asks about one certificate, so that a slow issuer delays orders only so long. Returns when to
+    /// run again: at once after an answer, which may change the plan.
     async fn ask_for_renewal_info(&self, memory: &mut Memory, now: i64) -> Option<i64> {
         let transport = self.accounts.transport.as_ref().ok()?;
         let all = memory.secrets.values_mut().filter(|known| known.is_ours);
@@ -187,18 +220,19 @@ impl Certificates<'_> {
                     **ask_at = now + HOUR;
                 }
             }
+            return Some(now);
         }
         all.iter().map(|(.., ask_at)| **ask_at).min()
     }
 
-    async fn plan(
+    fn plan(
         &self,
         namespace: &str,
         requests: Vec<Request>,
         ledger: &Ledger,
         memory: &Memory,
-        api: &Api,
-    ) -> Result<Plan, Error> {
+        now: i64,
+    ) -> Plan {
         let wanted = Vec::from_iter(requests.into_iter().map(|request| {
             let current = memory.secrets.get(&request.secret).and_then(|known| {
                 let certificate = known.certificate.as_ref()?;
@@ -206,20 +240,15 @@ impl Certificates<'_> {
             });
             Wanted { request, current }
         }));
-        let input = Input {
+        plan::plan(&Input {
             namespace,
             wanted: &wanted,
             ledger,
             namespace_limit: self.config.namespace_limit.into(),
             poll_at: memory.poll_at,
-            now: api.now().as_second(),
-        };
-        let mut others = Vec::new();
-        if input.needs_other_namespaces() {
-            let roles = [Role::Ingress, Role::Gateway, Role::ListenerSet, Role::Route];
-            others = self.sources.list(&roles, None, api).await?;
-        }
-        Ok(plan::plan(&input, &others))
+            owners: self.owners,
+            now,
+        })
     }
 
     async fn act(

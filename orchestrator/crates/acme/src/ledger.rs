@@ -3,15 +3,19 @@
 //! The limits are those of Let's Encrypt, or a share of them. The ledger lies outside its namespace,
 //! so deleting an Ingress, a Secret or the namespace itself resets nothing. It knows a set of hosts
 //! by its digest. Times are seconds since 1970.
+//!
+//! No limit or back-off may let a certificate expire. Once half its life has passed, its renewal is
+//! *protected*: it waits at most a 48th of that life between attempts, unless the issuer asks for
+//! more. Only the ledger shows that a renewal is protected, because users can write their Secrets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::source::{Hosts, Request};
 
-const MINUTE: i64 = 60;
+pub(crate) const MINUTE: i64 = 60;
 pub(crate) const HOUR: i64 = 60 * MINUTE;
 pub(crate) const WEEK: i64 = 7 * 24 * HOUR;
 /// The time over which the issuer counts an account's orders.
@@ -21,6 +25,11 @@ const SAME_HOSTS_MAX: usize = 5;
 const BACKOFF_FIRST: Duration = Duration::from_secs(60);
 /// The issuer pauses a host that keeps failing more often than a few times a day.
 const BACKOFF_MAX: Duration = Duration::from_secs(6 * 3600);
+/// The attempts that a protected renewal may make in the time of one certificate's life.
+const ATTEMPTS_PER_LIFETIME: i64 = 48;
+const PAUSE_MIN: i64 = 10;
+/// An issuer that asks for a longer wait is not just busy, but has applied a rate limit.
+const BUSY_MAX: i64 = 5 * MINUTE;
 const MESSAGE_CHARS_MAX: usize = 500;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,9 +48,36 @@ pub(crate) struct Ledger {
 struct Entry {
     at: i64,
     hosts: String,
-    /// Only of the newest certificate for these hosts.
+    /// The name of the Secret. Earlier releases left it empty.
+    secret: String,
+    /// Zero for a certificate that has been replaced.
     expires: i64,
+    /// A short digest of each host of a certificate, which may be renewed for fewer hosts.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    host_digests: BTreeSet<String>,
     is_renewal: bool,
+}
+
+impl Entry {
+    fn new(request: &Request, is_renewal: bool, at: i64) -> Self {
+        Self {
+            at,
+            hosts: id(&request.hosts),
+            secret: request.secret.clone(),
+            is_renewal,
+            ..Self::default()
+        }
+    }
+
+    /// When the renewal of this certificate becomes protected.
+    fn half_life(&self) -> i64 {
+        self.at.midpoint(self.expires)
+    }
+
+    /// The longest wait between two attempts at a protected renewal.
+    fn pause(&self) -> i64 {
+        ((self.expires - self.at) / ATTEMPTS_PER_LIFETIME).max(PAUSE_MIN)
+    }
 }
 
 /// The last of the failures in a row.
@@ -72,6 +108,8 @@ pub(crate) struct Pending {
     pub(crate) is_finalized: bool,
     /// Why the last step failed, if it can be tried again.
     pub(crate) error: String,
+    /// The issuer has asked to be left alone until then.
+    pub(crate) busy_until: i64,
 }
 
 /// What decides the time until the next attempt.
@@ -96,8 +134,10 @@ impl Ledger {
         self.certificates.retain(|entry| is_within(entry.at, WEEK, now) || entry.expires > now);
         let requested = Vec::from_iter(requests.iter().map(|request| id(&request.hosts)));
         self.failures.retain(|hosts, failure| {
+            // A renewal for a part of the hosts is not among the requests, and must back off too.
+            let is_recent = failure.until + HOUR > now;
             // A later time was written by a master with a wrong clock.
-            failure.until <= now + WEEK + HOUR && (failure.until > now || requested.contains(hosts))
+            failure.until <= now + WEEK + HOUR && (is_recent || requested.contains(hosts))
         });
     }
 
@@ -105,11 +145,44 @@ impl Ledger {
         *self == Self { directory: self.directory.clone(), ..Self::default() }
     }
 
-    /// Whether the namespace was given a certificate for exactly these hosts that is still valid.
-    /// Its Secrets are no evidence of that, because its users can write them.
-    pub(crate) fn is_renewal(&self, hosts: &Hosts, now: i64) -> bool {
-        let hosts = id(hosts);
-        self.certificates.iter().any(|entry| entry.hosts == hosts && entry.expires > now)
+    /// Whether the renewal is protected, or the namespace has a valid certificate for exactly these
+    /// hosts.
+    pub(crate) fn is_renewal(&self, request: &Request, now: i64) -> bool {
+        let hosts = id(&request.hosts);
+        self.protected(request, now).is_some()
+            || self.certificates.iter().any(|entry| entry.hosts == hosts && entry.expires > now)
+    }
+
+    /// The last certificate of the request's Secret, if it has all the requested hosts.
+    fn predecessor(&self, request: &Request) -> Option<&Entry> {
+        let hosts = id(&request.hosts);
+        self.certificates.iter().filter(|entry| entry.expires > 0).rfind(|entry| {
+            entry.secret.is_empty() && entry.hosts == hosts
+                || entry.secret == request.secret
+                    && host_digests(&request.hosts).is_subset(&entry.host_digests)
+        })
+    }
+
+    fn protected(&self, request: &Request, now: i64) -> Option<&Entry> {
+        self.predecessor(request).filter(|entry| entry.half_life() <= now)
+    }
+
+    /// For a protected renewal: when the old certificate expires.
+    pub(crate) fn deadline(&self, request: &Request, now: i64) -> Option<i64> {
+        self.protected(request, now).map(|entry| entry.expires)
+    }
+
+    /// For a protected renewal: for how long an order that does not end may hold it up.
+    pub(crate) fn patience(&self, request: &Request, now: i64) -> Option<i64> {
+        self.protected(request, now).map(|entry| (2 * entry.pause()).max(MINUTE))
+    }
+
+    /// From when a renewal may be attempted whatever the limits say.
+    fn exempt_from(&self, request: &Request) -> Option<i64> {
+        let old = self.predecessor(request)?;
+        let last = self.orders.iter().rfind(|it| it.is_renewal && it.secret == request.secret);
+        let next = last.map_or(0, |order| order.at + old.pause().min(ORDERS_WINDOW));
+        Some(old.half_life().max(next))
     }
 
     /// The last failure, unless the user has asked for a new attempt since.
@@ -119,8 +192,14 @@ impl Ledger {
     }
 
     /// The limit that forbids an order for the longest time, and when that ends.
-    pub(crate) fn limit(&self, hosts: &Hosts, new_max: usize, now: i64) -> Option<(i64, String)> {
-        let (id, is_renewal) = (id(hosts), self.is_renewal(hosts, now));
+    pub(crate) fn limit(
+        &self,
+        request: &Request,
+        new_max: usize,
+        now: i64,
+    ) -> Option<(i64, String)> {
+        let id = id(&request.hosts);
+        let is_renewal = self.is_renewal(request, now);
         let same: &dyn Fn(&Entry) -> bool = &|entry| entry.hosts == id;
         let new: &dyn Fn(&Entry) -> bool = &|entry| !entry.is_renewal && !is_renewal;
         let flag = "(--acme-namespace-limit)";
@@ -145,30 +224,45 @@ impl Ledger {
                 let message = format!("The namespace has reached its limit of {max} {what} {flag}");
                 Some((oldest.at + window, format!("{}.", message.trim_end())))
             });
-        reached.max()
+        let (until, message) = reached.max()?;
+        Some((self.exempt_from(request).map_or(until, |from| from.min(until)), message))
     }
 
     /// Counts an order before it is placed, so that no crash can hide it.
-    pub(crate) fn add_order(&mut self, hosts: &Hosts, now: i64) {
-        self.orders.push(Entry { at: now, hosts: id(hosts), ..Entry::default() });
+    pub(crate) fn add_order(&mut self, request: &Request, now: i64) {
+        self.orders.push(Entry::new(request, self.is_renewal(request, now), now));
     }
 
     /// Ends the pending order with a certificate.
     pub(crate) fn add_certificate(&mut self, expires: i64, now: i64) {
-        let Some(Pending { hosts, .. }) = self.pending.take() else { return };
-        let (is_renewal, hosts) = (self.is_renewal(&hosts, now), id(&hosts));
-        for earlier in self.certificates.iter_mut().filter(|entry| entry.hosts == hosts) {
-            earlier.expires = 0;
+        let Some(request) = self.pending.take().as_ref().map(Pending::request) else { return };
+        let new = Entry {
+            expires,
+            host_digests: host_digests(&request.hosts),
+            ..Entry::new(&request, self.is_renewal(&request, now), now)
+        };
+
+        // Protected renewals do not add up: short-lived certificates would fill every limit.
+        if self.protected(&request, now).is_some() {
+            for entries in [&mut self.orders, &mut self.certificates] {
+                entries.retain(|entry| !entry.is_renewal || entry.secret != new.secret);
+            }
         }
-        self.failures.remove(&hosts);
-        self.certificates.push(Entry { at: now, hosts, expires, is_renewal });
+        for old in &mut self.certificates {
+            if old.secret == new.secret || old.secret.is_empty() && old.hosts == new.hosts {
+                old.expires = 0;
+                old.host_digests.clear();
+            }
+        }
+        self.failures.remove(&new.hosts);
+        self.certificates.push(new);
     }
 
     /// Ends the pending order without the issuer's verdict. The issuer may count a certificate.
     pub(crate) fn abandon(&mut self, now: i64) {
-        if let Some(Pending { hosts, is_finalized: true, .. }) = self.pending.take() {
-            let is_renewal = self.is_renewal(&hosts, now);
-            self.certificates.push(Entry { at: now, hosts: id(&hosts), expires: 0, is_renewal });
+        if let Some(pending @ Pending { is_finalized: true, .. }) = self.pending.take() {
+            let request = pending.request();
+            self.certificates.push(Entry::new(&request, self.is_renewal(&request, now), now));
         }
     }
 
@@ -177,7 +271,11 @@ impl Ledger {
         self.pending = None;
         let earlier = self.failure(request).map_or(0, |failure| failure.count);
         let backoff = base::backoff::delay(BACKOFF_FIRST, BACKOFF_MAX, earlier).as_secs();
-        let backoff = now.saturating_add_unsigned(backoff);
+        let mut backoff = now.saturating_add_unsigned(backoff);
+        if let Some(old) = self.predecessor(request) {
+            backoff = backoff.min(old.half_life().max(now + old.pause()));
+        }
+
         let (count, until) = match cause {
             Cause::Account => {
                 self.orders.pop();
@@ -198,6 +296,12 @@ impl Ledger {
 }
 
 impl Pending {
+    /// Whether to keep the order while the issuer asks for a pause. Once it is finalized, its key
+    /// may belong to an issued certificate.
+    pub(crate) fn outlasts_pause(&self, until: i64, now: i64) -> bool {
+        self.is_finalized || until - now <= BUSY_MAX
+    }
+
     pub(crate) fn request(&self) -> Request {
         Request {
             secret: self.secret.clone(),
@@ -209,6 +313,10 @@ impl Pending {
 
 fn id(hosts: &Hosts) -> String {
     crate::digest(&Vec::from_iter(hosts.iter().map(String::as_str)).join(","))
+}
+
+fn host_digests(hosts: &Hosts) -> BTreeSet<String> {
+    hosts.iter().map(|host| crate::digest(host)[..12].to_owned()).collect()
 }
 
 /// A time far in the future was written by a master with a wrong clock.

@@ -16,6 +16,7 @@ mod account;
 mod certificate;
 mod challenges;
 mod controller;
+mod gauges;
 mod issuer;
 mod ledger;
 mod order;
@@ -28,6 +29,7 @@ mod transport;
 
 use std::convert::Infallible;
 
+use host_owners::Owners;
 use master_runtime::Context;
 use sha2::{Digest as _, Sha256};
 
@@ -52,9 +54,9 @@ pub struct Config {
 
 /// Orders and renews certificates while this master is elected, until the context stops.
 #[tasks::boxed]
-pub async fn run(context: Context, config: Config) -> Result<(), Infallible> {
+pub async fn run(context: Context, config: Config, owners: Owners) -> Result<(), Infallible> {
     let lead = |term| {
-        let run = Box::pin(controller::run(&context, &config, term));
+        let run = Box::pin(controller::run(&context, &config, &owners, term));
         async {
             run.await;
             Ok(())

@@ -30,7 +30,7 @@ impl Step<'_> {
         request: &Request,
         replaces: Option<CertificateIdentifier<'static>>,
     ) -> Result<(), StoreError> {
-        self.ledger.add_order(&request.hosts, self.now());
+        self.ledger.add_order(request, self.now());
         secrets::write_ledger(self.api, self.namespace, self.ledger).await?;
         let account = match self.accounts.get(self.api).await {
             Ok(account) => account,
@@ -71,11 +71,21 @@ impl Step<'_> {
                 self.ledger.add_certificate(certificate.not_after, self.now());
                 return Ok(Some(certificate));
             }
-            (Ok(None), _) => self.set_error(String::new()),
-            (Err(error @ Error::Unavailable(_)), _) | (Err(error), Err(_)) => {
-                self.set_error(format!("The order is held up: {error}"));
+            (Ok(None), _) => self.hold(String::new(), 0),
+            (Err(Error::RateLimited { message, until }), _)
+                if pending.outlasts_pause(until, self.now()) =>
+            {
+                self.hold(format!("The issuer is busy: {message}"), until);
             }
-            (Err(error), Ok(account)) => self.refuse(&pending.request(), &account, &error).await?,
+            (Err(error @ Error::Unavailable(_)), _) | (Err(error), Err(_)) => {
+                self.hold(format!("The order is held up: {error}"), 0);
+            }
+            (Err(error), Ok(account)) => {
+                if pending.is_finalized {
+                    self.ledger.abandon(self.now());
+                }
+                self.refuse(&pending.request(), &account, &error).await?;
+            }
         }
         Ok(None)
     }
@@ -84,7 +94,9 @@ impl Step<'_> {
         let Some(pending) = self.ledger.pending.clone() else { return };
         self.ledger.abandon(self.now());
         let message = format!("The order has timed out. {}", pending.error);
-        self.fail(&pending.request(), Cause::Order, message.trim_end());
+        let is_busy = pending.busy_until > self.now();
+        let cause = if is_busy { Cause::RateLimit(pending.busy_until) } else { Cause::Order };
+        self.fail(&pending.request(), cause, message.trim_end());
     }
 
     async fn advance(
@@ -133,9 +145,11 @@ impl Step<'_> {
         self.ledger.add_failure(request, cause, why, self.now());
     }
 
-    fn set_error(&mut self, error: String) {
+    /// Keeps the pending order for another poll.
+    fn hold(&mut self, error: String, busy_until: i64) {
         if let Some(pending) = &mut self.ledger.pending {
             pending.error = error;
+            pending.busy_until = busy_until;
         }
     }
 

@@ -1,4 +1,4 @@
-//! What Ingresses, Gateways and routes say about hosts and certificates. Pure.
+//! What Ingresses and Gateways say about certificates. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,8 +11,6 @@ use serde_json::Value;
 const ENABLED: &str = "orchestrator.local/acme";
 /// A new value ends the back-off of the object's certificates.
 pub(crate) const RETRY: &str = "orchestrator.local/acme-retry";
-/// The other namespaces that may have certificates for the object's hosts, or `*`.
-pub(crate) const SHARE: &str = "orchestrator.local/acme-share-with";
 /// Why the object's Secrets lack a current certificate.
 pub(crate) const STATUS: &str = "orchestrator.local/acme-status";
 
@@ -36,8 +34,6 @@ pub(crate) enum Role {
     Gateway,
     GatewayClass,
     ListenerSet,
-    /// Its hosts count, but it asks for no certificate.
-    Route,
     /// A Certificate of cert-manager.
     Certificate,
 }
@@ -50,7 +46,6 @@ impl Role {
             (GATEWAY_API, "Gateway") => Self::Gateway,
             (GATEWAY_API, "GatewayClass") => Self::GatewayClass,
             (GATEWAY_API, "ListenerSet") => Self::ListenerSet,
-            (GATEWAY_API, "HTTPRoute" | "GRPCRoute" | "TLSRoute") => Self::Route,
             (CERT_MANAGER, "Certificate") => Self::Certificate,
             _ => return None,
         })
@@ -74,8 +69,6 @@ pub(crate) struct Source {
     pub(crate) status: Option<String>,
     /// The Secrets of its own namespace that it names, each with its hosts.
     pub(crate) secrets: BTreeMap<String, Hosts>,
-    /// All hosts that it serves.
-    hosts: Hosts,
     class: Option<String>,
     /// It is a class of ours, or has listeners that we serve.
     has_our_controller: bool,
@@ -84,8 +77,6 @@ pub(crate) struct Source {
     is_delegated: bool,
     has_tls_acme: bool,
     retry: String,
-    /// The other namespaces that may have certificates for its hosts.
-    shared_with: BTreeSet<String>,
 }
 
 /// A Secret that is to hold a certificate.
@@ -106,13 +97,6 @@ impl Source {
         let controller = controller.or_else(|| object.text("/spec/controllerName"));
         let listeners = object.items("/status/listeners").iter();
         let mut conditions = listeners.flat_map(|listener| items(&listener["conditions"]));
-        let secrets = secrets(role, object);
-        let mut hosts = served_hosts(object);
-        hosts.extend(secrets.values().flatten().cloned());
-        let shared_with = annotation(SHARE).split(',').map(str::trim);
-        // Attaching to a Gateway lets that Gateway terminate TLS.
-        let parents = object.items("/spec/parentRefs").iter().chain(object.get("/spec/parentRef"));
-        let parents = parents.filter_map(|parent| parent["namespace"].as_str());
         Self {
             role,
             kind: object.kind().to_owned(),
@@ -120,8 +104,7 @@ impl Source {
             uid: object.uid().to_owned(),
             revision: object.resource_version().unwrap_or_default(),
             status: object.annotation(STATUS).map(str::to_owned),
-            secrets,
-            hosts,
+            secrets: secrets(role, object),
             class: class.or_else(|| object.annotation(CLASS_ANNOTATION)).map(str::to_owned),
             has_our_controller: controller.is_some_and(|name| OUR_CONTROLLERS.contains(&name))
                 || conditions.any(|condition| condition["type"] == OUR_LISTENER_CONDITION),
@@ -131,7 +114,6 @@ impl Source {
                 || CERT_MANAGER_ISSUERS.iter().any(|name| object.annotation(name).is_some()),
             has_tls_acme: annotation(TLS_ACME) == "true",
             retry: annotation(RETRY).to_owned(),
-            shared_with: shared_with.chain(parents).map(str::to_owned).collect(),
         }
     }
 
@@ -149,23 +131,6 @@ impl Source {
             Some(name) => *name == class.key.name,
             None => class.is_default_class,
         })
-    }
-
-    /// The first of `hosts` that it serves, unless it shares them with `namespace`.
-    pub(crate) fn withholds<'a>(&self, namespace: &str, hosts: &'a Hosts) -> Option<&'a str> {
-        let is_shared = self.key.namespace.as_deref() == Some(namespace)
-            || self.shared_with.contains(namespace)
-            || self.shared_with.contains("*");
-        let host = hosts.iter().find(|host| !is_shared && self.serves(host));
-        host.map(String::as_str)
-    }
-
-    /// The wildcard of an Ingress stands for one label, and that of the Gateway API for several.
-    fn serves(&self, host: &str) -> bool {
-        let labels = if self.role == Role::Ingress { 1 } else { usize::MAX };
-        let mut suffixes = host.match_indices('.').take(labels).map(|(dot, _)| &host[dot..]);
-        self.hosts.contains(host)
-            || suffixes.any(|suffix| self.hosts.contains(&format!("*{suffix}")))
     }
 }
 
@@ -206,7 +171,7 @@ fn secrets(role: Role, object: &Object) -> BTreeMap<String, Hosts> {
                 let listed = names(items(&tls["hosts"]));
                 add(
                     &tls["secretName"],
-                    if listed.is_empty() { served_hosts(object) } else { listed },
+                    if listed.is_empty() { rule_hosts(object) } else { listed },
                 );
             }
         }
@@ -220,7 +185,7 @@ fn secrets(role: Role, object: &Object) -> BTreeMap<String, Hosts> {
             }
         }
         Role::Certificate => add(object.get("/spec/secretName").unwrap_or_default(), Hosts::new()),
-        Role::IngressClass | Role::GatewayClass | Role::Route => {}
+        Role::IngressClass | Role::GatewayClass => {}
     }
     secrets
 }
@@ -233,10 +198,8 @@ fn is_own_secret(reference: &Value, gateway: &Object) -> bool {
     is("group", Some("")) && is("kind", Some("Secret")) && is("namespace", gateway.namespace())
 }
 
-fn served_hosts(object: &Object) -> Hosts {
-    let of_rules = object.items("/spec/rules").iter().map(|rule| &rule["host"]);
-    let of_listeners = object.items("/spec/listeners").iter().map(|it| &it["hostname"]);
-    names(of_rules.chain(of_listeners).chain(object.items("/spec/hostnames")))
+fn rule_hosts(ingress: &Object) -> Hosts {
+    names(ingress.items("/spec/rules").iter().map(|rule| &rule["host"]))
 }
 
 fn names<'a>(hosts: impl IntoIterator<Item = &'a Value>) -> Hosts {
@@ -249,17 +212,12 @@ fn items(value: &Value) -> &[Value] {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use serde_json::json;
 
     use super::*;
 
-    pub(crate) fn source(
-        kind: &str,
-        namespace: &str,
-        annotations: Value,
-        spec: Value,
-    ) -> Arc<Source> {
+    fn source(kind: &str, namespace: &str, annotations: Value, spec: Value) -> Arc<Source> {
         let groups = ["networking.k8s.io", GATEWAY_API, CERT_MANAGER];
         let role = groups.iter().find_map(|group| Role::of(group, kind)).expect("a known kind");
         let meta = json!({"name": "one", "namespace": namespace, "annotations": annotations});
@@ -324,26 +282,5 @@ pub(crate) mod tests {
         assert_eq!([true, false].map(|has| requested(&any_issuer, has).len()), [0, 2]);
         let certificate = source("Certificate", "shop", json!({}), json!({"secretName": "rules"}));
         assert_eq!(requested(&[ingress(json!({})), certificate], true), ["listed=a.test"]);
-    }
-
-    #[test]
-    fn a_host_is_withheld_from_other_namespaces_unless_it_is_shared() {
-        let withholds = |source: Arc<Source>, host: &str| {
-            source.withholds("team", &Hosts::from([host.to_owned()])).is_some()
-        };
-        assert!(withholds(ingress(json!({})), "b.test"));
-        assert!(!withholds(ingress(json!({})), "c.test"));
-        assert!(withholds(ingress(json!({SHARE: "teams"})), "b.test"));
-        assert!(!withholds(ingress(json!({SHARE: "api, team"})), "b.test"));
-        assert!(!withholds(ingress(json!({SHARE: "*"})), "b.test"));
-
-        let wildcard =
-            || source("Ingress", "shop", json!({}), json!({"rules": [{"host": "*.test"}]}));
-        assert!(withholds(wildcard(), "a.test") && !withholds(wildcard(), "a.b.test"));
-        let route = |parent| {
-            let spec = json!({"hostnames": ["*.test"], "parentRefs": [{"namespace": parent}]});
-            source("HTTPRoute", "shop", json!({}), spec)
-        };
-        assert!(withholds(route("edge"), "a.b.test") && !withholds(route("team"), "a.b.test"));
     }
 }

@@ -56,7 +56,7 @@ impl Sources {
                 Some(Role::IngressClass | Role::GatewayClass) => {
                     namespaces(all).into_iter().for_each(|namespace| work.add(namespace));
                 }
-                Some(Role::Route) | None => {}
+                None => {}
                 Some(_) => work.add(meta.namespace.clone()),
             }
         });

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 
 use crate::Config;
-use crate::ledger::HOUR;
+use crate::ledger::MINUTE;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -102,7 +102,7 @@ fn overload(response: &Response<Bytes>, now: i64) -> Option<Error> {
         problem.map_or_else(|_| format!("the issuer answers {status}"), |it| describe(&it));
     Some(match until {
         Some(until) => Error::RateLimited { message, until },
-        None if is_limit => Error::RateLimited { message, until: now + HOUR },
+        None if is_limit => Error::RateLimited { message, until: now + MINUTE },
         None => Error::Unavailable(message),
     })
 }
@@ -169,7 +169,7 @@ mod tests {
             |until| Some(Error::RateLimited { message: "too many (rateLimited)".into(), until });
         assert_eq!(answer(429, "20", problem), limited(120));
         assert_eq!(answer(503, "Thu, 01 Jan 1970 02:00:00 GMT", problem), limited(7200));
-        assert_eq!(answer(429, "soon", problem), limited(3700));
+        assert_eq!(answer(429, "soon", problem), limited(160));
         let broken = Error::Unavailable("the issuer answers 502 Bad Gateway".into());
         assert_eq!(answer(502, "", "<html>"), Some(broken));
         assert_eq!(answer(403, "20", problem), None);

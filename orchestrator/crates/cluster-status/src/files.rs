@@ -62,13 +62,19 @@ pub(crate) fn certificates(data_dir: &Path, now: Timestamp) -> Vec<Line> {
 }
 
 fn read_validity(path: &Path) -> io::Result<Validity> {
-    let blocks = x509::blocks(&fs::read(path)?).map_err(io::Error::other)?;
+    let [start, end] = validity_period(&fs::read(path)?)?;
+    Ok((end, start, path.file_name().unwrap_or_default().to_string_lossy().into_owned()))
+}
+
+/// The start and the end of the first certificate in a PEM file.
+pub(crate) fn validity_period(pem: &[u8]) -> io::Result<[Timestamp; 2]> {
+    let blocks = x509::blocks(pem).map_err(io::Error::other)?;
     let first = blocks.first().and_then(|block| {
         let validity = x509::certificate(&block.contents)?.validity().clone();
         // 9999-12-31, which means "never", is beyond the range of a `Timestamp`.
-        let [start, end] = [validity.not_before, validity.not_after]
+        let period = [validity.not_before, validity.not_after]
             .map(|time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX));
-        Some((end, start, path.file_name()?.to_string_lossy().into_owned()))
+        Some(period)
     });
     first.ok_or_else(|| io::Error::other("it holds no certificate"))
 }

@@ -21,6 +21,7 @@ mod probes;
 mod readiness;
 mod security;
 mod shipping;
+mod sites;
 mod volumes;
 pub mod watchdog;
 

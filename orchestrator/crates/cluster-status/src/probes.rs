@@ -95,6 +95,7 @@ async fn stored(
         within(LIST_TIMEOUT, volumes(registry))
     );
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
+    let sites = within(LIST_TIMEOUT, crate::sites::all(registry, data_dir)).await;
     let backups = within(LIST_TIMEOUT, crate::backup::all(registry, data_dir, clocks)).await;
     [
         ("settings", settings),
@@ -103,6 +104,7 @@ async fn stored(
         ("node", nodes),
         ("pods", pods),
         ("webhooks", webhooks),
+        (crate::sites::SUBJECT, sites),
         ("volumes", volumes),
         ("backup", backups),
     ]

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! Two Gateways may give different answers on the same port, so each needs an address of its own.
-//! That is the ClusterIP of a Service whose endpoints are `sockets` on the masters. Where it takes
-//! nothing from an older Gateway, a listener is also reached at the machines' addresses.
+//! That is the ClusterIP of a Service whose endpoints are `sockets` on the masters. A listener is also
+//! reached at the machines' addresses, for the hosts that `host_owners` allows its namespace.
 
 mod objects;
 mod plan;

@@ -1,11 +1,13 @@
 //! The kinds of the Gateway API, and their objects as the controller keeps them. Pure.
 
 use std::fmt;
+use std::sync::Arc;
 
 use serde_json::Value;
 
 use api::{Key, Kind, Kinds, Object};
 use definitions::GATEWAY_API;
+use host_owners::{Claimant, Sharing};
 use ingress::model::RouteKind;
 
 pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
@@ -144,6 +146,7 @@ impl Version {
 pub(crate) struct Stored {
     pub(crate) version: Version,
     pub(crate) is_deleting: bool,
+    pub(crate) sharing: Sharing,
     spec: Box<str>,
     status: Box<str>,
 }
@@ -151,7 +154,24 @@ pub(crate) struct Stored {
 impl Stored {
     pub(crate) fn of(object: &Object) -> Self {
         let [spec, status] = ["spec", "status"].map(|part| object[part].to_string().into());
-        Self { version: Version::of(object), is_deleting: object.is_deleting(), spec, status }
+        let sharing = Sharing::from_annotations(|name| object.annotation(name));
+        Self {
+            version: Version::of(object),
+            is_deleting: object.is_deleting(),
+            sharing,
+            spec,
+            status,
+        }
+    }
+
+    pub(crate) fn claimant(&self, id: &Id) -> Arc<Claimant> {
+        Arc::new(Claimant {
+            created: self.version.created,
+            namespace: id.namespace().to_owned(),
+            kind: id.kind.name(),
+            name: id.key.name.clone(),
+            sharing: self.sharing.clone(),
+        })
     }
 
     pub(crate) fn spec(&self) -> Value {

@@ -23,8 +23,9 @@ use controller_runtime::backend::{Record, Scope};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::reflector::Update;
 use controller_runtime::view::Ingress;
+use host_owners::Source;
 use ingress::model::Scheme;
-use ingress::{Classified, Router};
+use ingress::{Classified, Router, claimed_hosts};
 use master_runtime::Context;
 
 /// Routes that are compiled before other tasks get their turn, and updates that are taken together.
@@ -81,7 +82,8 @@ impl<'a> Server<'a> {
             services: context.caches.get(),
             namespaces: context.caches.get(),
             ingresses: Classified::new(context),
-            ingresses_by_host: KeyIndex::of(&context.caches.get(), hosts_of),
+            ingresses_by_host: KeyIndex::of(&context.caches.get(), claimed_hosts),
+            owners: router.owners().clone(),
         };
         let updates = stream::select_all(ObjectKind::ALL.map(|kind| watch(context, kind)));
         Self {
@@ -91,7 +93,7 @@ impl<'a> Server<'a> {
                 plan: Mutex::new(Plan::new(cluster)),
                 publisher: Mutex::default(),
             }),
-            sockets: Sockets::new(router.clone(), config.address, slices),
+            sockets: Sockets::new(router.clone(), config, slices),
             router,
             updates: updates.ready_chunks(BATCH),
         }
@@ -104,6 +106,7 @@ impl<'a> Server<'a> {
     /// Returns once the proxy has all that exists.
     pub(crate) async fn start(&mut self) {
         self.context.caches.synced().await;
+        self.router.owners().loaded().await;
         let mut unlisted = BTreeSet::from(ObjectKind::ALL);
         while !unlisted.is_empty() {
             for update in self.updates.next().await.unwrap_or_default() {
@@ -162,6 +165,12 @@ impl<'a> Server<'a> {
         while self.shared.plan.lock().compile_routes(BATCH, &mut set_route) {
             tokio::task::yield_now().await;
         }
+        self.router.owners().mark_listed(Source::Gateways);
+        self.router.owners().settle();
+
+        if self.sockets.needs_new_port(&self.shared.plan.lock(), &changed) {
+            self.sockets.read_host_ports(self.context).await;
+        }
         let mut plan = self.shared.plan.lock();
         if !changed.is_empty() {
             for scheme in [Scheme::Http, Scheme::Https] {
@@ -169,6 +178,13 @@ impl<'a> Server<'a> {
             }
         }
         self.sockets.update(&plan, &changed);
+
+        // An object whose claims have just changed a decision gets its status after the next update.
+        for input in self.changes.inputs.lock().iter() {
+            if matches!(input, Input::HostOwner(_)) {
+                plan.note(input);
+            }
+        }
         let outdated = plan.take_outdated();
         if let Some(work) = &*self.shared.publisher.lock() {
             for id in outdated {
@@ -230,13 +246,14 @@ fn parse(record: Record) -> (Key, Option<Stored>) {
 
 fn subscribe(context: &Context, cluster: &Cluster) -> Arc<Changes> {
     let changes = Arc::<Changes>::default();
-    let [services, namespaces, ingresses] = [(); 3].map(|()| Arc::clone(&changes));
+    let [services, namespaces, ingresses, owners] = [(); 4].map(|()| Arc::clone(&changes));
+    cluster.owners.subscribe(move |key| owners.add(Input::HostOwner(key.to_owned())));
     cluster.services.subscribe(move |change| services.add(Input::Service(change.key.clone())));
     cluster
         .namespaces
         .subscribe(move |change| namespaces.add(Input::Namespace(change.key.name.clone())));
     context.caches.get::<Ingress>().subscribe(move |change| {
-        let hosts = change.sides().flat_map(|ingress| hosts_of(ingress));
+        let hosts = change.sides().flat_map(|ingress| claimed_hosts(ingress));
         hosts.for_each(|host| ingresses.add(Input::IngressHost(host)));
     });
     for (kind, input) in
@@ -248,8 +265,4 @@ fn subscribe(context: &Context, cluster: &Cluster) -> Arc<Changes> {
         }));
     }
     changes
-}
-
-fn hosts_of(ingress: &Ingress) -> BTreeSet<String> {
-    ingress.spec.rules.iter().flatten().filter_map(|rule| rule.host.clone()).collect()
 }

@@ -5,11 +5,16 @@ use std::io;
 use std::net::IpAddr;
 use std::ops::Range;
 
+use crate::Config;
 use crate::plan::{Gateway, PORTS_MAX, Plan, Port, digest};
 use crate::slices::Slices;
 use api::Key;
+use api::kinds::POD;
+use controller_runtime::backend::{Record, Scope};
+use controller_runtime::view::Pod;
 use ingress::Router;
 use ingress::model::Listener;
+use master_runtime::Context;
 
 /// A fixed range, which a firewall can open. It lies below the node ports.
 const RANGE: Range<u16> = 29_000..29_000 + PORTS_MAX;
@@ -17,6 +22,9 @@ const RANGE: Range<u16> = 29_000..29_000 + PORTS_MAX;
 pub(crate) struct Sockets<'a> {
     router: Router,
     address: IpAddr,
+    node_name: String,
+    /// The host ports of this node's pods. A socket there would take the port from its pod.
+    host_ports: BTreeSet<i32>,
     /// Knows the port of each open socket.
     slices: &'a Slices,
     /// The Gateways that lack a socket.
@@ -24,8 +32,35 @@ pub(crate) struct Sockets<'a> {
 }
 
 impl<'a> Sockets<'a> {
-    pub(crate) fn new(router: Router, address: IpAddr, slices: &'a Slices) -> Self {
-        Self { router, address, slices, failed: BTreeSet::new() }
+    pub(crate) fn new(router: Router, config: &Config, slices: &'a Slices) -> Self {
+        Self {
+            router,
+            address: config.address,
+            node_name: config.node_name.clone(),
+            host_ports: BTreeSet::new(),
+            slices,
+            failed: BTreeSet::new(),
+        }
+    }
+
+    /// Whether one of the `changed` Gateways has a port for which no number is announced yet.
+    pub(crate) fn needs_new_port(&self, plan: &Plan, changed: &BTreeSet<Key>) -> bool {
+        changed.iter().filter_map(|key| plan.gateway(key)).any(|gateway| {
+            let mut ports = gateway.sockets().into_keys();
+            ports.any(|port| self.slices.announced(gateway.key(), port).is_none())
+        })
+    }
+
+    /// After a failure, which the reflector logs, the last list stays.
+    pub(crate) async fn read_host_ports(&mut self, context: &Context) {
+        let ports_of = |record: Record| {
+            let pod: Pod = record.object()?.ok()?.typed().ok()?;
+            Some(Vec::from_iter(pod.spec.host_ports.iter().map(|port| port.host_port)))
+        };
+        let mut pods = context.backend().reflector(&POD, Scope::Node(self.node_name.clone()));
+        if let Ok(list) = pods.next(ports_of).await {
+            self.host_ports = list.items.into_iter().flatten().flatten().collect();
+        }
     }
 
     pub(crate) fn is_complete(&self) -> bool {
@@ -76,7 +111,12 @@ impl<'a> Sockets<'a> {
     fn listen(&self, name: &str, last: Option<u16>, listeners: &[Listener]) -> io::Result<u16> {
         let by_name = || usize::try_from(digest(name) % u64::from(PORTS_MAX)).unwrap_or_default();
         let skipped = last.map_or_else(by_name, |last| usize::from(last - RANGE.start));
-        for port in RANGE.cycle().skip(skipped).take(RANGE.len()) {
+        let all = RANGE.cycle().skip(skipped).take(RANGE.len());
+
+        // Host ports are tried last, so pods that hold the whole range stop no Gateway.
+        let is_of_pod =
+            |port: &u16| Some(*port) != last && self.host_ports.contains(&(*port).into());
+        for port in all.clone().filter(|port| !is_of_pod(port)).chain(all.filter(is_of_pod)) {
             match self.router.listen(name, (self.address, port).into(), listeners.to_vec()) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
                 result => return result,

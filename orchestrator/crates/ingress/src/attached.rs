@@ -9,14 +9,13 @@ use std::sync::{Arc, OnceLock};
 
 use super::matching::Handler;
 use super::model::{ListenerId, Match, Origin, Route};
+use host_owners::{Access, covering_keys, host_key};
 
 /// A route counts its matches times its hosts.
 const NAMESPACE_ENTRIES_MAX: usize = 50_000;
 const ENTRIES_MAX: usize = 200_000;
 /// What a namespace gets even if others have taken the total.
 const NAMESPACE_ENTRIES_MIN: usize = 100;
-/// Of a name in the DNS.
-const NAME_BYTES_MAX: usize = 253;
 
 /// The handlers of a host, in the order in which they are tried.
 pub(super) type Handlers = Arc<[Arc<Handler>]>;
@@ -126,30 +125,30 @@ impl Attached {
         }
     }
 
-    /// The handlers for the first of the `keys` that has any. It takes the keys up to that one.
+    /// The first of the `keys` that has handlers, and those. It takes the keys up to that one.
     pub(super) fn next<'a>(
         &self,
         listener: &str,
         keys: &mut impl Iterator<Item = &'a str>,
-    ) -> Option<Handlers> {
+    ) -> Option<(&'a str, Handlers)> {
         let hosts = self.listeners.get(listener)?;
-        let host = keys.find_map(|key| hosts.get(key))?;
-        Some(Arc::clone(host.list.get_or_init(|| host.handlers.values().cloned().collect())))
+        let (key, host) = keys.find_map(|key| Some((key, hosts.get(key)?)))?;
+        Some((key, Arc::clone(host.list.get_or_init(|| host.handlers.values().cloned().collect()))))
     }
 
-    /// Whether a route names the host, or a wildcard that covers it.
-    pub(super) fn names(&self, listener: &str, host: &str) -> bool {
-        self.next(listener, &mut covering_keys(host).filter(|key| !key.is_empty())).is_some()
+    /// The length of the most specific key under which an allowed route covers the host.
+    pub(super) fn specificity(&self, listener: &str, host: &str, access: &Access) -> Option<usize> {
+        let mut keys = covering_keys(host);
+        loop {
+            let (key, handlers) = self.next(listener, &mut keys)?;
+            if handlers.iter().any(|handler| is_allowed(handler, key, access)) {
+                return Some(key.len());
+            }
+        }
     }
 }
 
-/// A wildcard host is keyed without its `*`.
-pub(super) fn host_key(host: &str) -> &str {
-    host.trim_start_matches('*')
-}
-
-/// The keys of a host, of all wildcards that cover it, and of any host: the most specific first.
-pub(super) fn covering_keys(host: &str) -> impl Iterator<Item = &str> {
-    let wildcards = host.match_indices('.').map(|(dot, _)| &host[dot..]);
-    [host].into_iter().chain(wildcards).filter(|key| key.len() <= NAME_BYTES_MAX).chain([""])
+/// Whether a handler that is attached under `key` may answer.
+pub(super) fn is_allowed(handler: &Handler, key: &str, access: &Access) -> bool {
+    access.allows(handler.origin.key.namespace.as_deref().unwrap_or_default(), key)
 }

@@ -18,9 +18,11 @@ use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::{Key, Status};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Ingress;
+use host_owners::{Owners, Source};
 
 pub(super) struct Builder {
     pub(super) table: watch::Sender<Table>,
+    owners: Owners,
     objects: Classified,
     backends: Backends,
     secrets: Secrets,
@@ -40,11 +42,10 @@ impl Builder {
         objects: Classified,
         backends: Backends,
         secrets: Secrets,
-        https_port: u16,
+        table: Table,
     ) -> Self {
-        let mut table = Table::default();
-        table.https_port = https_port;
         Self {
+            owners: table.owners.clone(),
             table: watch::Sender::new(table),
             by_class: KeyIndex::of(&objects.ingresses, |ingress| {
                 Some(class_of(ingress).map(str::to_owned))
@@ -62,6 +63,8 @@ impl Builder {
     /// Has the caches report their changes.
     pub(super) fn subscribe(&self, changes: &Changes) {
         let [ingresses, classes, services, slices, secrets] = [(); 5].map(|()| changes.clone());
+        let hosts = changes.clone();
+        self.owners.subscribe(move |key| hosts.add(Changed::Host(key.to_owned())));
         self.objects.ingresses.subscribe(move |change| {
             if change.old.zip(change.new).is_none_or(|(old, new)| !routes_alike(old, new)) {
                 ingresses.add(Changed::Ingress(change.key.clone()));
@@ -95,6 +98,7 @@ impl Builder {
             Changed::Service(_) | Changed::Secret(_) => {
                 self.dirty.extend(self.by_reference.get(object))
             }
+            Changed::Host(key) => self.dirty.extend(self.table.borrow().naming(key).cloned()),
             Changed::Slices(service) => self.backends.update_endpoints(service),
             Changed::NodeAddress(_) | Changed::OwnNode | Changed::Ports => {}
         }
@@ -122,6 +126,9 @@ impl Builder {
         if !entries.is_empty() {
             self.table.send_modify(|table| affected = table.update(entries));
         }
+        self.owners.mark_listed(Source::Ingresses);
+        self.owners.settle();
+
         for object in std::mem::take(&mut self.maybe_unused) {
             match &object {
                 _ if !self.by_reference.first(&object, 1).is_empty() => {}

@@ -18,6 +18,8 @@ pub(super) enum Changed {
     /// The slices of this Service.
     Slices(Key),
     Secret(Key),
+    /// The namespaces that may use the host with this key.
+    Host(String),
     /// A node has gained or lost this address.
     NodeAddress(IpAddr),
     /// The proxy's Node is made, which is to own its slice.

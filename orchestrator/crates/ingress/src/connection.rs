@@ -183,7 +183,7 @@ async fn relay(
     mut client: Box<dyn Stream>,
     read: Vec<u8>,
 ) -> io::Result<()> {
-    let handler = port.shared.find(&listener.listener.id, name, |handler| {
+    let handler = port.find(&listener.listener.id, name, |handler| {
         matches!(handler.origin.kind, RouteKind::Tls | RouteKind::Tcp)
     });
     let handler = handler.ok_or_else(unserved)?;

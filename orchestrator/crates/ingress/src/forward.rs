@@ -84,7 +84,7 @@ fn find<'a>(
     let target = head.uri.path_and_query().ok_or(BAD)?.clone();
     let path = Normalized::new(target.path()).ok_or(BAD)?;
     let (handler, port, https_port, has_tls) =
-        match client.port.owner(&name).ok_or(StatusCode::NOT_FOUND)? {
+        match client.port.owner_of_request(&name, &path.bytes).ok_or(StatusCode::NOT_FOUND)? {
             Owner::Ingresses(_) if client.listener.is_some() => {
                 return Err(StatusCode::MISDIRECTED_REQUEST);
             }
@@ -104,7 +104,7 @@ fn find<'a>(
                 if !is_meant {
                     return Err(StatusCode::MISDIRECTED_REQUEST);
                 }
-                let handler = client.port.shared.find(&owner.listener.id, &name, |handler| {
+                let handler = client.port.find(&owner.listener.id, &name, |handler| {
                     matches!(handler.origin.kind, RouteKind::Http | RouteKind::Grpc)
                         && handler.condition.holds(head, &path.bytes)
                 });

@@ -42,6 +42,7 @@ mod body;
 mod budget;
 mod builder;
 mod changes;
+mod claims;
 mod classes;
 mod compiled;
 mod cors;
@@ -53,6 +54,7 @@ mod path;
 mod publish;
 mod secrets;
 mod server;
+mod simulation;
 mod table;
 mod tls;
 mod upstream;
@@ -85,11 +87,16 @@ use port::{Ingresses, Port};
 use publish::Publisher;
 use secrets::Secrets;
 use server::{Scheme, Socket};
-use table::Warning;
+use table::{Table, Warning};
 
 pub use addresses::Addresses;
+pub use claims::{claimed_hosts, is_challenge_path};
 pub use classes::Classified;
+pub use host_owners::Owners;
+pub use port::SharedListener;
 pub use router::{Challenges, Hold, Router, Settings};
+#[doc(hidden)]
+pub use simulation::Simulation;
 pub use traffic::Traffic;
 
 /// Bounds of the delay between two updates, which batches the changes in between.
@@ -129,8 +136,10 @@ pub async fn run(
     let backends = Backends::new(caches.get(), caches.get());
     let secrets = Secrets::new(caches.any(&SECRET), context.registry.clone());
     let objects = Classified::new(&context);
+    let owners = router.owners().clone();
+    let table = Table::new(owners.clone(), config.https_port);
     let mut proxy = Proxy {
-        builder: Builder::new(objects.clone(), backends, secrets, config.https_port),
+        builder: Builder::new(objects.clone(), backends, secrets, table),
         context: &context,
         objects,
         nodes: caches.get(),
@@ -151,7 +160,7 @@ pub async fn run(
         return Ok(());
     }
     let publishing = context.lead(Publisher::NAME, |term| {
-        let run = Box::pin(Publisher::run(&context, routed.clone(), term));
+        let run = Box::pin(Publisher::run(&context, routed.clone(), owners.clone(), term));
         async {
             run.await;
             Ok(())
@@ -165,7 +174,8 @@ pub async fn run(
         drained.cancel();
         Ok(())
     };
-    tokio::try_join!(publishing, serving, logging).map(drop)
+    let deciding = host_owners::run(&context, &owners).map(Ok);
+    tokio::try_join!(publishing, deciding, serving, logging).map(drop)
 }
 
 /// Removes what an earlier run has published. The class and the status of Ingresses are left to
@@ -213,6 +223,7 @@ impl Proxy<'_> {
     async fn follow(&mut self, bound: oneshot::Sender<()>) -> Infallible {
         let (changes, mut bound) = (self.subscribe(), Some(bound));
         let mut challenges = self.router.shared().settings.challenges.clone();
+        self.router.owners().loaded().await;
         self.router.released().await;
         loop {
             let began = Instant::now();

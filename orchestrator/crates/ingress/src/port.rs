@@ -1,8 +1,10 @@
 //! What one socket serves: the listeners of Gateways and, on the two ports of the host, Ingresses.
 //!
-//! Where both are served, a host goes to the first of: the Ingresses that name it, the listener or
-//! routes that name it, the Ingresses without a host, the listener without one.
+//! On those two ports, only the namespaces that the owner of a host admits take part. Among them
+//! the most specific name wins, whether an Ingress, a listener or a route has it. Of equal names
+//! that of an Ingress wins, and then that of the older Gateway.
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
@@ -12,12 +14,15 @@ use http::HeaderValue;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use super::attached::{covering_keys, host_key};
+use super::attached::is_allowed;
+use super::filters::ACME;
+use super::matching::Handler;
 use super::model::{ClientValidation, Listener, ListenerProtocol, Termination};
 use super::router::Shared;
 use super::server::Scheme;
 use super::table::Table;
 use super::tls;
+use host_owners::{Access, covering_keys, host_key};
 
 pub(super) struct Port {
     pub(super) shared: Arc<Shared>,
@@ -41,20 +46,101 @@ pub(super) enum Owner<'a> {
 
 impl Port {
     pub(super) fn owner(&self, host: &str) -> Option<Owner<'_>> {
-        let listener = self.listeners.select(host);
-        let (Some(listener), Some(ingresses)) = (&listener, &self.ingresses) else {
-            let ingresses = self.ingresses.as_ref().map(Owner::Ingresses);
-            return listener.map(Owner::Listener).or(ingresses);
+        let Some(ingresses) = &self.ingresses else {
+            return self.listeners.select(host).map(Owner::Listener);
         };
-        let (is_named, has_default) = ingresses.table.borrow().serves(host);
-        let Listener { id, hostname, .. } = &listener.listener;
-        let is_of_ingresses = is_named
-            || has_default && hostname.is_empty() && !self.shared.attached.read().names(id, host);
-        Some(if is_of_ingresses {
-            Owner::Ingresses(ingresses)
-        } else {
-            Owner::Listener(Arc::clone(listener))
+        let of_ingresses = || ingresses.table.borrow().routes(host).specificity();
+        Some(match self.shared_listener(host) {
+            Some((specificity, listener)) if Some(specificity) > of_ingresses() => {
+                Owner::Listener(listener)
+            }
+            _ => Owner::Ingresses(ingresses),
         })
+    }
+
+    /// Like [`Self::owner`], but an Ingress answers its ACME challenges on a Gateway's host too.
+    pub(super) fn owner_of_request(&self, host: &str, path: &[u8]) -> Option<Owner<'_>> {
+        if let Some(ingresses) = &self.ingresses
+            && ingresses.scheme == Scheme::Http
+            && path.starts_with(ACME.as_bytes())
+        {
+            let routes = ingresses.table.borrow().routes(host);
+            if routes.find(path).is_some_and(|route| route.is_challenge()) {
+                return Some(Owner::Ingresses(ingresses));
+            }
+        }
+        self.owner(host)
+    }
+
+    /// The best listener of all Gateways for a host, with the length of the most specific key by
+    /// which it or one of its routes covers the host.
+    fn shared_listener(&self, host: &str) -> Option<(usize, Arc<Prepared>)> {
+        let all = self.listeners.0.read();
+        if all.is_empty() {
+            return None;
+        }
+        let access = self.access(host);
+        let attached = self.shared.attached.read();
+        let allowed = || {
+            let covering = covering_keys(host).filter_map(|key| all.get(key)).flatten();
+            covering.filter(|it| access.allows(&it.namespace, &it.listener.hostname))
+        };
+
+        // Within a Gateway, a listener hides the routes of the less specific ones.
+        let visible = allowed().filter(|listener| {
+            let mut narrower = allowed().take_while(|it| it.specificity() > listener.specificity());
+            narrower.all(|other| other.gateway != listener.gateway)
+        });
+        let scored = visible.map(|it| {
+            let of_routes = attached.specificity(&it.listener.id, host, &access);
+            (of_routes.unwrap_or(0).max(it.specificity()), of_routes.is_some(), it)
+        });
+        let (specificity, _, best) = scored.max_by_key(|(specificity, has_routes, it)| {
+            (*specificity, *has_routes, Reverse(it.nth))
+        })?;
+        Some((specificity, Arc::clone(best)))
+    }
+
+    /// On a Gateway's own socket, only its `allowedRoutes` decide who takes part.
+    fn access(&self, host: &str) -> Access {
+        match self.ingresses {
+            Some(_) => self.shared.settings.owners.access(host),
+            None => Access::default(),
+        }
+    }
+
+    /// The first allowed handler of a listener that `accepts`. It runs without the lock, since an
+    /// expression may take long.
+    pub(super) fn find(
+        &self,
+        listener: &str,
+        host: &str,
+        accepts: impl Fn(&Handler) -> bool,
+    ) -> Option<Arc<Handler>> {
+        let access = self.access(host);
+        let mut keys = covering_keys(host);
+        loop {
+            let (key, handlers) = self.shared.attached.read().next(listener, &mut keys)?;
+            let mut allowed = handlers.iter().filter(|handler| is_allowed(handler, key, &access));
+            if let Some(found) = allowed.find(|handler| accepts(handler)) {
+                return Some(Arc::clone(found));
+            }
+        }
+    }
+}
+
+/// A listener on a port that all Gateways share.
+pub struct SharedListener {
+    pub listener: Listener,
+    /// The namespace of the Gateway or ListenerSet that declares it.
+    pub namespace: String,
+    /// A number that only the listeners of one Gateway have in common.
+    pub gateway: usize,
+}
+
+impl From<Listener> for SharedListener {
+    fn from(listener: Listener) -> Self {
+        Self { listener, namespace: String::new(), gateway: 0 }
     }
 }
 
@@ -63,12 +149,20 @@ pub(super) struct Prepared {
     pub(super) listener: Listener,
     pub(super) port_header: HeaderValue,
     pub(super) acceptor: Option<Acceptor>,
+    namespace: String,
+    gateway: usize,
+    /// Its place among the socket's listeners, by age.
+    nth: usize,
 }
 
 impl Prepared {
     /// Whether a connection that `earlier` has accepted may send requests to this listener.
     pub(super) fn admits_clients_of(&self, earlier: &Self) -> bool {
         self.listener.id == earlier.listener.id && self.validation() == earlier.validation()
+    }
+
+    fn specificity(&self) -> usize {
+        host_key(&self.listener.hostname).len()
     }
 
     fn validation(&self) -> Option<&ClientValidation> {
@@ -78,19 +172,28 @@ impl Prepared {
 
 /// The listeners of a socket, by the key of their host name. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Listeners(Arc<RwLock<HashMap<String, Arc<Prepared>>>>);
+pub(super) struct Listeners(Arc<RwLock<ByKey>>);
+
+type ByKey = HashMap<String, Vec<Arc<Prepared>>>;
 
 impl Listeners {
-    /// Of those with one host name the first counts. One whose TLS cannot be set up refuses every
-    /// handshake, and the error names it.
+    /// Sets the listeners of one Gateway. Of those with one host name the first counts.
     pub(super) fn replace(&self, listeners: Vec<Listener>) -> io::Result<()> {
-        let (old, mut new, mut result) = (self.0.read().clone(), HashMap::new(), Ok(()));
-        for listener in listeners.into_iter().rev() {
+        self.replace_shared(listeners.into_iter().map(SharedListener::from).collect())
+    }
+
+    /// A listener whose TLS cannot be set up refuses every handshake, and the error names it.
+    pub(super) fn replace_shared(&self, listeners: Vec<SharedListener>) -> io::Result<()> {
+        let old = self.0.read().clone();
+        let mut new = ByKey::new();
+        let mut result = Ok(());
+        for (nth, SharedListener { listener, namespace, gateway }) in (0..).zip(listeners) {
             let key = host_key(&listener.hostname).to_owned();
             // An unchanged acceptor stays, so that its clients can resume their sessions.
-            let kept = old.get(&key).filter(|old| {
+            let kept = old.get(&key).into_iter().flatten().find(|old| {
                 let both = termination(&old.listener).zip(termination(&listener));
-                both.is_some_and(|(old, new)| terminate_alike(old, new))
+                old.namespace == namespace
+                    && both.is_some_and(|(old, new)| terminate_alike(old, new))
             });
             let acceptor = match (kept.and_then(|old| old.acceptor.clone()), termination(&listener))
             {
@@ -101,22 +204,20 @@ impl Listeners {
                 (kept, _) => kept,
             };
             let port_header = listener.port.into();
-            new.insert(key, Arc::new(Prepared { listener, port_header, acceptor }));
+            let prepared = Prepared { listener, port_header, acceptor, namespace, gateway, nth };
+            new.entry(key).or_default().push(Arc::new(prepared));
         }
         *self.0.write() = new;
         result
     }
 
-    pub(super) fn select(&self, host: &str) -> Option<Arc<Prepared>> {
+    fn select(&self, host: &str) -> Option<Arc<Prepared>> {
         let all = self.0.read();
-        if all.is_empty() {
-            return None;
-        }
-        covering_keys(host).find_map(|key| all.get(key)).cloned()
+        covering_keys(host).find_map(|key| all.get(key)?.first()).cloned()
     }
 
     pub(super) fn any(&self) -> Option<Arc<Prepared>> {
-        self.0.read().values().next().cloned()
+        self.0.read().values().flatten().next().cloned()
     }
 }
 

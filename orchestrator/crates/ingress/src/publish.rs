@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::addresses::Addresses;
+use super::claims;
 use super::classes::{CONTROLLER, Classified, class_of, is_ours};
 use super::scheme_of;
 use super::server::Scheme;
@@ -20,6 +21,7 @@ use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Ingress, ObjectRef};
 use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue, controller};
+use host_owners::Owners;
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
@@ -27,6 +29,8 @@ const CLASS: &str = "orchestrator";
 /// The default-class annotation as this controller last wrote it. A different value was set by the
 /// user, and is kept.
 const LAST_DEFAULT: &str = "orchestrator.local/last-default";
+/// Says which hosts belong to other namespaces. Events expire, and the status has no field for it.
+const REFUSED_HOSTS: &str = "orchestrator.local/refused-hosts";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
@@ -37,6 +41,7 @@ pub(super) enum Item {
 
 pub(super) struct Publisher {
     objects: Classified,
+    owners: Owners,
     work: WorkQueue<Item>,
     /// The scheme that each Ingress of the routing table needs, and `None` for one that has left the
     /// table and is to lose its addresses. The status of other Ingresses is left alone.
@@ -47,9 +52,15 @@ pub(super) struct Publisher {
 
 impl Publisher {
     /// Publishes the `routed` Ingresses for one term of leadership.
-    pub(super) async fn run(context: &Context, routed: Cache<Ingress>, term: CancellationToken) {
+    pub(super) async fn run(
+        context: &Context,
+        routed: Cache<Ingress>,
+        owners: Owners,
+        term: CancellationToken,
+    ) {
         let this = Self {
             objects: Classified::new(context),
+            owners,
             work: WorkQueue::default(),
             served: Arc::default(),
             addresses: Addresses::new(context.caches.get(), context.caches.get()),
@@ -95,6 +106,8 @@ impl Publisher {
         if let Some((ingress, scheme)) = ingress.zip(served) {
             let wanted = scheme.map(|scheme| self.addresses_of(scheme)).unwrap_or_default();
             write_status(&ingress, &wanted, api).await?;
+            let refusals = scheme.map(|_| claims::refusals(&ingress, &self.owners));
+            write_refusals(&ingress, &refusals.unwrap_or_default().join("\n"), api).await?;
         }
         let mut all = self.served.lock();
         if served == Some(None) && all.get(key) == Some(&None) {
@@ -181,6 +194,20 @@ async fn write_status(ingress: &Ingress, addresses: &[IpAddr], api: &Api) -> Res
     }
     let set = |object: &mut Object| object.set("/status/loadBalancer", status.clone());
     api.update(ingress, Subresource::Status, set).await
+}
+
+async fn write_refusals(ingress: &Ingress, text: &str, api: &Api) -> Result<(), Error> {
+    if ingress.meta.annotation(REFUSED_HOSTS).unwrap_or_default() == text {
+        return Ok(());
+    }
+    let set = |object: &mut Object| {
+        if text.is_empty() {
+            object.remove(&format!("/metadata/annotations/{}", api::object::escape(REFUSED_HOSTS)));
+        } else {
+            object.set_annotation(REFUSED_HOSTS, text);
+        }
+    };
+    api.update(ingress, Subresource::Main, set).await
 }
 
 impl Controller<Api> for Publisher {

@@ -15,12 +15,11 @@ use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::access_log::AccessLog;
-use super::attached::{Attached, Ranked, covering_keys};
+use super::attached::{Attached, Ranked};
 use super::changes::{Changed, Changes};
-use super::matching::Handler;
 use super::mirror::Mirrors;
 use super::model::{Listener, ListenerProtocol, Origin, Route};
-use super::port::{Listeners, Port};
+use super::port::{Listeners, Port, SharedListener};
 use super::server::{Scheme, Server, Socket};
 use super::targets::Targets;
 use super::traffic::{Series, Traffic};
@@ -28,6 +27,7 @@ use api::{Cidr, Key};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Namespace, Node};
 use controller_runtime::{Cache, exposure};
+use host_owners::Owners;
 use master_runtime::Context;
 use streams::shares::is_within_share;
 
@@ -44,6 +44,7 @@ pub type Challenges = watch::Receiver<BTreeMap<(String, String), String>>;
 #[derive(Clone, Default)]
 pub struct Settings {
     pub challenges: Option<Challenges>,
+    pub owners: Owners,
     /// The proxies that may say who their client is.
     pub trusted_proxies: Vec<Cidr>,
     /// Their connections to the host's ports begin with a header of the PROXY protocol.
@@ -94,23 +95,6 @@ impl Shared {
     pub(super) fn series(&self, origin: &Origin, now: i64) -> Arc<Series> {
         let uid = origin.key.namespace.as_ref().and_then(|name| self.namespace_uid(name));
         self.settings.traffic.series(origin, uid.unwrap_or_default(), now)
-    }
-
-    /// The first handler of a listener that `accepts`. It runs without the lock, since an
-    /// expression may take long.
-    pub(super) fn find(
-        &self,
-        listener: &str,
-        host: &str,
-        accepts: impl Fn(&Handler) -> bool,
-    ) -> Option<Arc<Handler>> {
-        let mut keys = covering_keys(host);
-        loop {
-            let handlers = self.attached.read().next(listener, &mut keys)?;
-            if let Some(found) = handlers.iter().find(|handler| accepts(handler)) {
-                return Some(Arc::clone(found));
-            }
-        }
     }
 }
 
@@ -236,8 +220,9 @@ impl Router {
     }
 
     /// Sets the listeners that are served beside the Ingresses, on the host's port for a scheme.
-    pub fn share(&self, scheme: Scheme, listeners: Vec<Listener>) {
-        if let Err(error) = self.listeners(scheme).replace(listeners) {
+    /// The oldest comes first.
+    pub fn share(&self, scheme: Scheme, listeners: Vec<SharedListener>) {
+        if let Err(error) = self.listeners(scheme).replace_shared(listeners) {
             logging::warn!(%error, "cannot set up TLS");
         }
         self.0.changes.add(Changed::Ports);
@@ -245,7 +230,12 @@ impl Router {
 
     /// To be taken before `run`, and dropped once all listeners and routes are handed over.
     pub fn hold(&self) -> Hold {
+        self.owners().expect_gateways();
         Hold { _token: self.0.holds.token() }
+    }
+
+    pub fn owners(&self) -> &Owners {
+        &self.0.shared.settings.owners
     }
 
     /// Is cancelled when the proxy begins to stop. It accepts connections for another moment.

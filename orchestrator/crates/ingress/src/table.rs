@@ -1,7 +1,8 @@
 //! The routing table: maps a host and a path to a backend, and a host to a certificate. Pure.
 //!
 //! It keeps the rules that have lost a conflict too. So an Ingress is added or removed alone, and
-//! the order of changes makes no difference.
+//! the order of changes makes no difference. Each lookup leaves out the namespaces that the owner of
+//! the host does not admit, also their wildcards and their rules without a host.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Deref;
@@ -10,8 +11,8 @@ use std::sync::{Arc, OnceLock};
 use rustls::sign::CertifiedKey;
 
 use super::actions;
-use super::attached::host_key;
 use super::basic_auth::Users;
+use super::claims::{self, is_challenge_path};
 use super::compiled::{Compiled, Rule};
 use super::matching::Handler;
 use super::path::Precedence;
@@ -21,6 +22,7 @@ use super::upstream::SharedBackend;
 use api::Key;
 use controller_runtime::view::Ingress;
 use controller_runtime::visits;
+use host_owners::{Access, Owners, host_key};
 
 /// The warning about a shared host names so many other namespaces.
 const NAMED_MAX: usize = 3;
@@ -38,7 +40,13 @@ pub(super) struct Route {
     pub(super) canary: Option<Box<Self>>,
 }
 
-/// The route that serves a host and path.
+impl Route {
+    pub(super) fn is_challenge(&self) -> bool {
+        is_challenge_path(&self.rule.path.text)
+    }
+}
+
+/// The route by which one namespace serves a host and path.
 pub(super) struct Chosen {
     route: Route,
     /// Made for the first request.
@@ -64,6 +72,9 @@ impl Deref for Chosen {
 pub(super) struct Routes {
     /// Of the host itself, its wildcard, and any host.
     lists: [Option<Arc<[Arc<Chosen>]>>; 3],
+    access: Access,
+    /// The length of the host, if an allowed Ingress lists it for TLS.
+    listed_specificity: Option<usize>,
     has_own_tls: bool,
     has_wildcard_tls: bool,
 }
@@ -75,8 +86,20 @@ impl Routes {
     }
 
     pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Chosen>> {
-        let mut routes = self.lists.iter().flatten().flat_map(|routes| routes.iter());
-        routes.find(|route| route.rule.path.matches(path)).cloned()
+        self.allowed().find(|route| route.rule.path.matches(path)).cloned()
+    }
+
+    /// The length of the most specific key by which an Ingress serves the host.
+    pub(super) fn specificity(&self) -> Option<usize> {
+        let first = self.allowed().find(|route| !route.is_challenge());
+        first.map(|route| {
+            self.listed_specificity.unwrap_or_else(|| host_key(&route.rule.host).len())
+        })
+    }
+
+    fn allowed(&self) -> impl Iterator<Item = &Arc<Chosen>> {
+        let all = self.lists.iter().flatten().flat_map(|routes| routes.iter());
+        all.filter(|it| self.access.allows(&it.ingress.source.meta.namespace, &it.rule.host))
     }
 }
 
@@ -99,6 +122,12 @@ struct Rank {
     is_canary: bool,
     created: Option<i64>,
     key: Key,
+}
+
+impl Rank {
+    fn namespace(&self) -> &str {
+        self.key.namespace.as_deref().unwrap_or_default()
+    }
 }
 
 impl Entry {
@@ -131,24 +160,31 @@ type Claim = (Arc<Rank>, usize);
 #[derive(Default)]
 struct Path {
     claims: BTreeSet<Claim>,
-    /// The winner, and its canary.
-    chosen: [Option<Claim>; 2],
-    route: Option<Arc<Chosen>>,
+    /// The winner within each namespace and its canary, by rank.
+    chosen: Vec<(Claim, Option<Claim>)>,
+    routes: Vec<Arc<Chosen>>,
 }
 
 impl Path {
     /// Returns whether other rules than before are chosen.
     fn choose(&mut self, entries: &BTreeMap<Key, Entry>) -> bool {
-        let winner = self.claims.first().filter(|(rank, _)| !rank.is_canary);
-        let canary = winner.and_then(|(winner, _)| {
-            let canaries = self.claims.iter().rev().take_while(|(rank, _)| rank.is_canary);
-            canaries.filter(|(rank, _)| rank.key.namespace == winner.key.namespace).last()
-        });
-        let chosen = [winner.cloned(), canary.cloned()];
+        let mut by_namespace = BTreeMap::new();
+        for claim @ (rank, _) in &self.claims {
+            if !rank.is_canary {
+                by_namespace.entry(rank.namespace()).or_insert_with(|| (claim.clone(), None));
+            } else if let Some((_, canary @ None)) = by_namespace.get_mut(rank.namespace()) {
+                *canary = Some(claim.clone());
+            }
+        }
+        let mut chosen = Vec::from_iter(by_namespace.into_values());
+        chosen.sort();
+
         let route = |(rank, nth): &Claim| entries[&rank.key].routes[*nth].clone();
-        let canary = canary.map(route).map(Box::new);
-        let route = winner.map(|winner| Route { canary, ..route(winner) });
-        self.route = route.map(|route| Arc::new(Chosen { route, handler: OnceLock::new() }));
+        let routes = chosen.iter().map(|(winner, canary)| {
+            let route = Route { canary: canary.as_ref().map(route).map(Box::new), ..route(winner) };
+            Arc::new(Chosen { route, handler: OnceLock::new() })
+        });
+        self.routes = routes.collect();
         std::mem::replace(&mut self.chosen, chosen) != self.chosen
     }
 }
@@ -168,21 +204,39 @@ struct Host {
     namespaces: BTreeMap<String, BTreeSet<Key>>,
 }
 
+impl Host {
+    /// The oldest allowed Ingress that lists this host, whose key is `key`, for TLS.
+    fn first_listed(&self, key: &str, access: &Access) -> Option<&Arc<Rank>> {
+        if key.is_empty() {
+            return None;
+        }
+        self.listed.iter().find(|rank| access.allows(rank.namespace(), key))
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Table {
     entries: BTreeMap<Key, Entry>,
     hosts: HashMap<String, Host>,
+    pub(super) owners: Owners,
     pub(super) https_port: u16,
 }
 
 impl Table {
-    /// Adds, replaces or removes Ingresses. Returns those whose warnings may have changed.
+    pub(super) fn new(owners: Owners, https_port: u16) -> Self {
+        Self { owners, https_port, ..Self::default() }
+    }
+
+    /// Adds, replaces or removes Ingresses and their claims to hosts. Returns the Ingresses whose
+    /// warnings may have changed.
     pub(super) fn update(&mut self, changes: Vec<(Key, Option<Entry>)>) -> BTreeSet<Key> {
         let mut affected = BTreeSet::new();
         let mut paths = BTreeSet::new();
         let mut left = Vec::new();
         let mut sharers = BTreeMap::new();
         for (key, new) in changes {
+            let claimed = new.as_ref().map(|new| claims::claims(&new.ingress.source));
+            self.owners.set_claims("Ingress", &key, claimed.unwrap_or_default());
             let old = self.entries.remove(&key);
             for host in old.iter().chain(&new).flat_map(Entry::hosts) {
                 sharers.entry(host.clone()).or_insert_with(|| self.sharers(host));
@@ -285,6 +339,11 @@ impl Table {
         self.entries.keys().inspect(|_| visits::add(1))
     }
 
+    /// The Ingresses that name the host with this key.
+    pub(super) fn naming(&self, key: &str) -> impl Iterator<Item = &Key> {
+        self.hosts.get(key).into_iter().flat_map(|host| host.namespaces.values().flatten())
+    }
+
     /// Each backend once.
     pub(super) fn backends(&self) -> Vec<Arc<SharedBackend>> {
         let routes = self.entries.values().flat_map(|entry| &entry.routes);
@@ -295,25 +354,46 @@ impl Table {
     }
 
     /// The warnings of one of the table's entries, with the conflicts that it has lost and the hosts
-    /// that it shares.
+    /// that it shares or is refused.
     pub(super) fn warnings(&self, entry: &Entry) -> BTreeSet<Warning> {
-        let conflicts = entry.claims().filter_map(|(claim, Route { rule, .. })| {
-            let chosen = &self.hosts[host_key(&rule.host)].paths[&rule.path.precedence()].chosen;
-            let name = format!("host {:?} and path {:?}", rule.host, rule.path.text);
-            (!chosen.contains(&Some(claim))).then(|| match &chosen[0] {
-                Some((owner, _)) => format!("{name} is already defined in ingress {}", owner.key),
-                None => format!("no other Ingress has {name}"),
-            })
-        });
-        let shared = entry.hosts().filter_map(|host| self.shared_host(entry, host));
-        let conflicts = conflicts.map(|why| ("RuleIgnored", why));
-        conflicts.chain(shared).chain(entry.warnings.iter().cloned()).collect()
+        let conflicts = entry.claims().filter_map(|(claim, route)| self.conflict(&claim, route));
+        let refusals = claims::refusals(&entry.ingress.source, &self.owners);
+
+        let mut warnings = BTreeSet::from_iter(entry.warnings.iter().cloned());
+        warnings.extend(conflicts.map(|why| ("RuleIgnored", why)));
+        warnings.extend(refusals.into_iter().map(|why| ("HostInUse", why)));
+        warnings.extend(entry.hosts().filter_map(|host| self.shared_host(entry, host)));
+        warnings
     }
 
-    /// Any namespace can take paths of any host, as with ingress-nginx. Both sides are told.
+    fn is_admitted(&self, host: &str, namespace: &str) -> bool {
+        self.owners.refusal(host, namespace).is_none()
+    }
+
+    /// Why a rule for an admitted host gets no requests.
+    fn conflict(&self, claim: &Claim, Route { rule, .. }: &Route) -> Option<String> {
+        let is_admitted = |(rank, _): &Claim| self.is_admitted(&rule.host, rank.namespace());
+        if !is_admitted(claim) {
+            return None;
+        }
+        let chosen = &self.hosts[host_key(&rule.host)].paths[&rule.path.precedence()].chosen;
+        let name = format!("host {:?} and path {:?}", rule.host, rule.path.text);
+        match chosen.iter().find(|(winner, _)| is_admitted(winner)) {
+            Some((winner, canary)) if winner == claim || canary.as_ref() == Some(claim) => None,
+            Some(((rank, _), _)) => {
+                Some(format!("{name} is already defined in ingress {}", rank.key))
+            }
+            None => Some(format!("no other Ingress has {name}")),
+        }
+    }
+
+    /// Namespaces that share a host can take each other's paths, so all of them are told.
     fn shared_host(&self, entry: &Entry, host: &str) -> Option<Warning> {
+        if !self.is_admitted(host, entry.namespace()) {
+            return None;
+        }
         let mut others = self.sharers(host);
-        others.retain(|namespace| namespace != entry.namespace());
+        others.retain(|other| other != entry.namespace() && self.is_admitted(host, other));
         let more = if others.len() > NAMED_MAX { " and more" } else { "" };
         others.truncate(NAMED_MAX);
         (!others.is_empty()).then(|| {
@@ -323,15 +403,17 @@ impl Table {
     }
 
     pub(super) fn routes(&self, host: &str) -> Routes {
-        let mut routes = Routes::default();
+        let mut routes = Routes { access: self.owners.access(host), ..Routes::default() };
         for (name, list) in names(host).zip(&mut routes.lists) {
             let Some(found) = self.hosts.get(name) else { continue };
-            let make =
-                || found.paths.values().rev().filter_map(|path| path.route.clone()).collect();
+            let make = || found.paths.values().rev().flat_map(|it| &it.routes).cloned().collect();
             *list = Some(Arc::clone(found.routes.get_or_init(make)));
-            let is_listed = !name.is_empty() && !found.listed.is_empty();
+
+            let is_listed = found.first_listed(name, &routes.access).is_some();
             if name == host {
-                routes.has_own_tls = is_listed || self.implied_certificate(host).is_some();
+                routes.listed_specificity = is_listed.then_some(host.len());
+                routes.has_own_tls =
+                    is_listed || self.implied_certificate(host, &routes.access).is_some();
             } else {
                 routes.has_wildcard_tls |= is_listed;
             }
@@ -339,25 +421,27 @@ impl Table {
         routes
     }
 
-    /// Whether an Ingress names the host or its wildcard, and whether one has rules for any host.
-    pub(super) fn serves(&self, host: &str) -> (bool, bool) {
-        let is_named = names(host).any(|name| !name.is_empty() && self.hosts.contains_key(name));
-        (is_named, self.hosts.contains_key(""))
-    }
-
     pub(super) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        let listed = |name| self.hosts.get(name)?.certificates.values().next();
-        self.implied_certificate(host).or_else(|| names(host).find_map(listed)).cloned()
-    }
+        let listed = |name, access: &Access| {
+            let mut all = self.hosts.get(name)?.certificates.iter();
+            Some(all.find(|(rank, _)| access.allows(rank.namespace(), name))?.1)
+        };
+        let access = self.owners.access(host);
+        let allowed = || names(host).find_map(|name| listed(name, &access));
 
-    fn first_listed(&self, name: &str) -> Option<&Arc<Rank>> {
-        self.hosts.get(name).filter(|_| !name.is_empty())?.listed.first()
+        // Another namespace's wildcard certificate only replaces the self-signed one. It changes
+        // no route, and lets a cluster keep one such certificate for all teams.
+        let foreign = || names(host).skip(1).find_map(|name| listed(name, &Access::default()));
+        self.implied_certificate(host, &access).or_else(allowed).or_else(foreign).cloned()
     }
 
     /// It counts only if neither its Ingress nor an older one lists the host or its wildcard.
-    fn implied_certificate(&self, host: &str) -> Option<&Arc<CertifiedKey>> {
-        let (rank, certificate) = self.hosts.get(host)?.implied.first_key_value()?;
-        let mut listed = names(host).filter_map(|name| self.first_listed(name));
+    fn implied_certificate(&self, host: &str, access: &Access) -> Option<&Arc<CertifiedKey>> {
+        let mut implied = self.hosts.get(host)?.implied.iter();
+        let (rank, certificate) =
+            implied.find(|(rank, _)| access.allows(rank.namespace(), host))?;
+        let mut listed =
+            names(host).filter_map(|name| self.hosts.get(name)?.first_listed(name, access));
         listed.all(|other| rank < other).then_some(certificate)
     }
 }

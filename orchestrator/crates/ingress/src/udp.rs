@@ -67,7 +67,7 @@ impl Relay {
     fn flow(&mut self, client: SocketAddr) -> Option<&Flow> {
         let listener = self.port.listeners.any()?;
         let is_udp = |handler: &Handler| handler.origin.kind == RouteKind::Udp;
-        let handler = self.port.shared.find(&listener.listener.id, "", is_udp)?;
+        let handler = self.port.find(&listener.listener.id, "", is_udp)?;
         let leads_to = |flow: &Flow| {
             let backends = handler.action.backends.iter().filter(|backend| backend.weight > 0);
             backends.flat_map(|it| &it.target).any(|target| target.current().has(flow.endpoint))

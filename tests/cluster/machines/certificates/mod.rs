@@ -157,7 +157,7 @@ fn nothing_is_ordered_for_what_is_someone_elses(cluster: &Machines, pebble: &Peb
     }
     cluster.kubectl("create namespace rival");
     cluster.apply(&ingress("rival", "gate", "gate.test"));
-    wait_for_status(cluster, "ingress gate -n rival", "Gateway default/gate of another namespace");
+    wait_for_status(cluster, "ingress gate -n rival", "belongs to namespace default");
     assert_eq!((pebble.count(ORDERED), cluster.items("secrets")), (orders, before));
 
     cluster.kubectl("annotate gateway gate orchestrator.local/acme-share-with=rival");
@@ -166,8 +166,8 @@ fn nothing_is_ordered_for_what_is_someone_elses(cluster: &Machines, pebble: &Peb
 
 /// Certificates of eight seconds are renewed by the controller's timers alone.
 #[test]
-fn renewals_end_at_the_issuers_limit_also_after_a_restart() {
-    let test = "certificates::renewals_end_at_the_issuers_limit_also_after_a_restart";
+fn renewals_pass_the_limits_which_outlast_a_restart() {
+    let test = "certificates::renewals_pass_the_limits_which_outlast_a_restart";
     let settings = json!({"profiles": {"default": {"validityPeriod": 8}}});
     let Some(pebble) = &Pebble::start(test, "acme-limit", &settings) else { return };
     let cluster = &Machines::up_in(Arc::clone(&pebble.world), 1, 0, &[]);
@@ -182,22 +182,22 @@ fn renewals_end_at_the_issuers_limit_also_after_a_restart() {
     assert!(!master.log().contains("acme-controller"), "nothing runs without an issuer");
 
     let [directory, ca] = pebble.flags();
-    restart(&[EMAIL, &directory, &ca]);
-    for count in 1..=5 {
+    let flags = [EMAIL, &directory, &ca, "--acme-namespace-limit=1"];
+    restart(&flags);
+    for count in 1..=6 {
         eventually(&format!("certificate {count}"), || {
             (pebble.count(ISSUED) >= count).then_some(())
         });
     }
-    let limit = "limit of 5 certificates for these hosts in a week";
-    wait_for_status(cluster, "ingress shop", limit);
+    let limit = "limit of 1 new certificates in a week";
+    cluster.apply(&ingress("default", "blog", "blog.test"));
+    wait_for_status(cluster, "ingress blog", limit);
 
     restart(&[]);
-    wait_for_no_status(cluster, "ingress shop");
+    wait_for_no_status(cluster, "ingress blog");
     cluster.kubectl("delete ingress,secret shop");
-    restart(&[EMAIL, &directory, &ca]);
-    cluster.apply(&ingress("default", "again", "shop.test"));
-    wait_for_status(cluster, "ingress again", limit);
-    assert_eq!(pebble.count(ORDERED), 5);
+    restart(&flags);
+    wait_for_status(cluster, "ingress blog", limit);
 }
 
 /// An Ingress for one host, whose Secret has its name.

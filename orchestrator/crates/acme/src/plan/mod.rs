@@ -1,17 +1,18 @@
 //! The next step for the certificates of one namespace, and the status of each. Pure.
 //!
 //! A namespace has one order at a time, and renewals go first. Namespaces do not wait for each other.
+//! Of other namespaces, the plan knows only which hosts they own.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
+use host_owners::Owners;
 use serde::{Deserialize, Serialize};
 
 use crate::ledger::{HOUR, Ledger, Pending};
-use crate::source::{Hosts, Request, SHARE, Source};
+use crate::source::{Hosts, Request};
 
 /// The most hosts that Let's Encrypt puts into a certificate.
 const HOSTS_MAX: usize = 100;
@@ -38,6 +39,7 @@ pub(crate) struct Input<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) wanted: &'a [Wanted],
     pub(crate) ledger: &'a Ledger,
+    pub(crate) owners: &'a Owners,
     pub(crate) namespace_limit: usize,
     /// When the pending order may next be polled.
     pub(crate) poll_at: i64,
@@ -87,25 +89,29 @@ impl Wanted {
         let (hosts, renewal_time) = self.current.as_ref()?;
         self.request.hosts.is_subset(hosts).then_some(*renewal_time)
     }
-
-    fn is_due(&self, now: i64) -> bool {
-        self.renewal_time().is_none_or(|time| time <= now)
-    }
 }
 
 impl Input<'_> {
-    /// Whether [`plan`] looks at the objects of other namespaces, which are costly to read.
-    pub(crate) fn needs_other_namespaces(&self) -> bool {
-        let mut due = self.wanted.iter().filter(|wanted| wanted.is_due(self.now));
-        due.any(|Wanted { request, .. }| {
-            !self.is_renewal(request)
-                && unsupported(&request.hosts).is_none()
-                && (self.pending(request).is_some() || self.delay(request).is_none())
-        })
+    /// A renewal for only the hosts that the certificate has and the namespace may use, while
+    /// another host of the Secret keeps the whole request from succeeding.
+    fn partial_renewal(&self, Wanted { request, current }: &Wanted) -> Option<Request> {
+        let (certified, renewal_time) = current.as_ref()?;
+        let kept = request.hosts.intersection(certified);
+        let kept = kept.filter(|host| self.owners.refusal(host, self.namespace).is_none());
+        let partial = Request { hosts: kept.cloned().collect(), ..request.clone() };
+        if partial.hosts.is_empty() || partial.hosts == request.hosts {
+            return None;
+        }
+
+        let is_held_up = self.ledger.failure(request).is_some() || self.obstacle(request).is_some();
+        (*renewal_time <= self.now && is_held_up || self.pending(&partial).is_some())
+            .then_some(partial)
     }
 
-    fn is_renewal(&self, request: &Request) -> bool {
-        self.ledger.is_renewal(&request.hosts, self.now)
+    /// Sorts the pending order first, and then the renewals by their urgency.
+    fn precedence(&self, request: &Request) -> (bool, i64, bool) {
+        let deadline = self.ledger.deadline(request, self.now).unwrap_or(i64::MAX);
+        (self.pending(request).is_none(), deadline, !self.ledger.is_renewal(request, self.now))
     }
 
     fn pending(&self, request: &Request) -> Option<&Pending> {
@@ -116,7 +122,7 @@ impl Input<'_> {
     /// The back-off or the limit that keeps a request from being ordered now, and its end.
     fn delay(&self, request: &Request) -> Option<(Status, i64)> {
         let failure = self.ledger.failure(request);
-        let limit = self.ledger.limit(&request.hosts, self.namespace_limit, self.now);
+        let limit = self.ledger.limit(request, self.namespace_limit, self.now);
         let ends = failure.map(|it| it.until).into_iter().chain(limit.as_ref().map(|it| it.0));
         let until = ends.max().filter(|until| *until > self.now)?;
         // A failure says more than the limit that it has led to.
@@ -133,21 +139,8 @@ impl Input<'_> {
         Some(Status::new(reason, failure.message.clone()))
     }
 
-    /// Another namespace cannot stop a renewal by naming the host.
-    fn host_in_use(&self, request: &Request, others: &[Arc<Source>]) -> Option<Status> {
-        let mut others = if self.is_renewal(request) { &[] } else { others }.iter();
-        let (other, host) = others
-            .find_map(|other| Some((other, other.withholds(self.namespace, &request.hosts)?)))?;
-        let message = format!(
-            "{} {} of another namespace serves {host}. It can allow this certificate with the \
-             annotation {SHARE}={}.",
-            other.kind, other.key, self.namespace
-        );
-        Some(Status::new(Reason::HostInUse, message))
-    }
-
     /// Why a request that is due cannot be ordered, and when to look again.
-    fn obstacle(&self, request: &Request, others: &[Arc<Source>]) -> Option<(Status, Option<i64>)> {
+    fn obstacle(&self, request: &Request) -> Option<(Status, Option<i64>)> {
         if let Some(message) = unsupported(&request.hosts) {
             return Some((Status::new(Reason::UnsupportedHosts, message), None));
         }
@@ -156,28 +149,33 @@ impl Input<'_> {
         {
             return Some((status, Some(until)));
         }
-        Some((self.host_in_use(request, others)?, Some(self.now + HOST_IN_USE_RECHECK)))
+        let refusal =
+            request.hosts.iter().find_map(|host| self.owners.refusal(host, self.namespace))?;
+        Some((Status::new(Reason::HostInUse, refusal), Some(self.now + HOST_IN_USE_RECHECK)))
     }
 }
 
-/// `others` are the objects of all namespaces, if the input needs them.
-pub(crate) fn plan(input: &Input<'_>, others: &[Arc<Source>]) -> Plan {
+pub(crate) fn plan(input: &Input<'_>) -> Plan {
     let mut plan = Plan::default();
-    let mut due = Vec::new();
+    let partial = Vec::from_iter(input.wanted.iter().filter_map(|it| input.partial_renewal(it)));
+    let mut due = Vec::from_iter(&partial);
     for wanted in input.wanted {
-        match wanted.renewal_time().filter(|time| *time > input.now) {
-            // The last leader may have written the Secret, but not the ledger.
-            Some(time) if input.pending(&wanted.request).is_none() => plan.wake_at(Some(time)),
-            _ => due.push(&wanted.request),
+        let is_current = wanted.renewal_time().is_some_and(|time| time > input.now);
+        // The last leader may have written the Secret, but not the ledger.
+        if !is_current || input.pending(&wanted.request).is_some() {
+            due.push(&wanted.request);
         }
+        let renewal_time = wanted.current.as_ref().map(|(_, time)| *time);
+        plan.wake_at(renewal_time.filter(|time| *time > input.now));
     }
-    due.sort_by_cached_key(|it| (input.pending(it).is_none(), !input.is_renewal(it)));
+    due.sort_by_cached_key(|request| input.precedence(request));
+
     let mut ready = Vec::new();
     for (nth, request) in due.into_iter().enumerate() {
         let (status, wake) = if nth >= WAITING_MAX {
             let message = format!("{WAITING_MAX} other Secrets of the namespace are before it.");
             (Status::new(Reason::RateLimited, message), None)
-        } else if let Some(obstacle) = input.obstacle(request, others) {
+        } else if let Some(obstacle) = input.obstacle(request) {
             obstacle
         } else {
             ready.push(request);
@@ -186,11 +184,12 @@ pub(crate) fn plan(input: &Input<'_>, others: &[Arc<Source>]) -> Plan {
         plan.statuses.insert(request.secret.clone(), status);
         plan.wake_at(wake);
     }
+
     let first = ready.first().copied();
     plan.action = match (&input.ledger.pending, first.and_then(|first| input.pending(first))) {
         (None, _) => first.cloned().map(Action::Order),
         (Some(_), None) => Some(Action::Abandon),
-        (Some(_), Some(pending)) => plan.advance(pending, input),
+        (Some(_), Some(pending)) => plan.advance(pending, &ready, input),
     };
     plan
 }
@@ -228,15 +227,23 @@ impl Plan {
         self.wake = self.wake.into_iter().chain(time).min();
     }
 
-    fn advance(&mut self, pending: &Pending, input: &Input<'_>) -> Option<Action> {
+    fn advance(
+        &mut self,
+        pending: &Pending,
+        ready: &[&Request],
+        input: &Input<'_>,
+    ) -> Option<Action> {
         let timeout = if pending.is_finalized { FINALIZED_TIMEOUT } else { ORDER_TIMEOUT };
-        let poll_at = input.poll_at.max(pending.started + SETTLE);
+        let patience = ready.iter().filter_map(|request| input.ledger.patience(request, input.now));
+        let timeout = patience.fold(timeout, i64::min);
+
+        let poll_at = input.poll_at.max(pending.started + SETTLE).max(pending.busy_until);
         if (input.now - pending.started).abs() > timeout {
             Some(Action::TimeOut)
         } else if poll_at <= input.now {
             Some(Action::Poll)
         } else {
-            self.wake_at(Some(poll_at));
+            self.wake_at(Some(poll_at.min(pending.started + timeout + 1)));
             None
         }
     }

@@ -1,17 +1,17 @@
 //! A namespace's orders over time, with an issuer that answers as each test says.
 
-use serde_json::json;
+use host_owners::{Claim, Claimant, Source};
 
 use super::*;
 use crate::ledger::{Cause, WEEK};
-use crate::source::tests::source;
 
 const DIRECTORY: &str = "https://issuer.test/dir";
 const LIFETIME: i64 = 12 * WEEK;
 
 struct Namespace {
     wanted: Vec<Wanted>,
-    others: Vec<Arc<Source>>,
+    owners: Owners,
+    lifetime: i64,
     ledger: Ledger,
     now: i64,
 }
@@ -24,8 +24,25 @@ impl Namespace {
             let request = Request { secret: (*host).to_owned(), hosts, retry: String::new() };
             Wanted { request, current: None }
         });
-        let (wanted, others) = (wanted.collect(), Vec::new());
-        Self { wanted, others, ledger: Ledger::default(), now: 1_800_000_000 }
+        let owners = Owners::default().restarted();
+        owners.mark_listed(Source::Ingresses);
+        owners.settle();
+        Self {
+            wanted: wanted.collect(),
+            owners,
+            lifetime: LIFETIME,
+            ledger: Ledger::default(),
+            now: 1_800_000_000,
+        }
+    }
+
+    fn claim(&self, namespace: &str, hosts: &[&str]) {
+        let claimant =
+            Claimant { namespace: namespace.to_owned(), kind: "Ingress", ..Claimant::default() }
+                .into();
+        let claims = hosts.iter().map(|host| Claim::new(host, &claimant));
+        self.owners.set_claims("Ingress", &namespace, claims.collect());
+        self.owners.settle();
     }
 
     /// Plans as a new leader would: from the stored text of the ledger.
@@ -38,18 +55,19 @@ impl Namespace {
             namespace: "shop",
             wanted: &self.wanted,
             ledger: &self.ledger,
+            owners: &self.owners,
             namespace_limit: 3,
             poll_at: 0,
             now: self.now,
         };
-        plan(&input, if input.needs_other_namespaces() { &self.others } else { &[] })
+        plan(&input)
     }
 
     #[track_caller]
     fn order(&mut self) -> Request {
         let plan = self.plan();
         let Some(Action::Order(request)) = plan.action else { panic!("no order: {plan:?}") };
-        self.ledger.add_order(&request.hosts, self.now);
+        self.ledger.add_order(&request, self.now);
         let Request { secret, hosts, retry } = request.clone();
         let pending = Pending { secret, hosts, retry, started: self.now, ..Pending::default() };
         self.ledger.pending = Some(pending);
@@ -60,9 +78,10 @@ impl Namespace {
     #[track_caller]
     fn issue(&mut self) -> String {
         let request = self.order();
-        self.ledger.add_certificate(self.now + LIFETIME, self.now);
-        let wanted = self.wanted.iter_mut().find(|wanted| wanted.request == request);
-        wanted.expect("it was wanted").current = Some((request.hosts, self.now + LIFETIME / 3 * 2));
+        self.ledger.add_certificate(self.now + self.lifetime, self.now);
+        let wanted = self.wanted.iter_mut().find(|wanted| wanted.request.secret == request.secret);
+        wanted.expect("it was wanted").current =
+            Some((request.hosts, self.now + self.lifetime / 3 * 2));
         request.secret
     }
 
@@ -226,23 +245,95 @@ fn failing_orders_for_ever_new_hosts_reach_the_limit_of_the_namespace() {
 
 #[test]
 fn a_host_of_another_namespace_gets_no_first_certificate() {
-    let theirs = || source("Ingress", "bank", json!({}), json!({"rules": [{"host": "a.test"}]}));
     let mut shop = Namespace::wanting(&["a.test"]);
     shop.order();
-    shop.others.push(theirs());
+    shop.claim("bank", &["a.test"]);
     assert_eq!(shop.plan().action, Some(Action::Abandon));
     shop.ledger.abandon(shop.now);
-    shop.assert_status("a.test", Reason::HostInUse, "Ingress bank/one of another namespace");
+    shop.assert_status("a.test", Reason::HostInUse, "belongs to namespace bank");
     assert_eq!(shop.idle(), HOST_IN_USE_RECHECK);
     // A Secret that its users have made look like ours, and due.
     shop.wanted[0].current = Some((shop.wanted[0].request.hosts.clone(), 0));
     shop.assert_status("a.test", Reason::HostInUse, "");
+}
 
-    shop.others.clear();
+#[test]
+fn a_certificate_is_renewed_whatever_others_name_later() {
+    let mut shop = Namespace::wanting(&["a.test,old.test"]);
+    shop.claim("shop", &["a.test"]);
     shop.issue();
-    shop.others.push(theirs());
+    shop.wanted[0].request.hosts.remove("old.test");
+    shop.claim("bank", &["a.test", "old.test", "*.test"]);
     shop.now += 8 * WEEK;
     shop.issue();
+}
+
+/// Two Secrets have the same host, one drops a host, and four of five orders fail.
+#[test]
+fn no_limit_or_back_off_lets_a_certificate_of_any_lifetime_expire() {
+    for lifetime in [600, HOUR, 24 * HOUR, 160 * HOUR, LIFETIME] {
+        let mut shop = Namespace { lifetime, ..Namespace::wanting(&["a", "a,", "b,c"]) };
+        let mut issued = BTreeMap::from([(); 3].map(|()| (shop.issue(), shop.now)));
+        shop.wanted[2].request.hosts.remove("c");
+        for attempt in 0..100 {
+            while shop.plan().action.is_none() {
+                shop.now += shop.idle();
+            }
+            assert!(issued.values().all(|at| at + lifetime > shop.now), "{lifetime}, {attempt}");
+            if attempt % 15 < 12 {
+                shop.fail(Cause::Order);
+            } else {
+                issued.insert(shop.issue(), shop.now);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_protected_renewal_cannot_be_retried_without_end() {
+    let mut shop = Namespace::wanting(&["a.test"]);
+    shop.issue();
+    shop.now += 8 * WEEK;
+    for attempt in 0..5 {
+        shop.fail(Cause::Order);
+        shop.wanted[0].request.retry = attempt.to_string();
+    }
+    assert_eq!(shop.idle(), HOUR);
+}
+
+#[test]
+fn an_added_host_that_gets_no_certificate_does_not_stop_the_renewal_of_the_others() {
+    for added in ["no-dns.test", "bank.test", "*.test"] {
+        let mut shop = Namespace::wanting(&["a.test"]);
+        shop.claim("bank", &["bank.test"]);
+        shop.issue();
+        shop.wanted[0].request.hosts.insert(added.to_owned());
+        if added == "no-dns.test" {
+            shop.fail(Cause::Order);
+        }
+        assert!(shop.idle() <= 8 * WEEK);
+        shop.now += 8 * WEEK;
+        assert_eq!(Vec::from_iter(shop.order().hosts), ["a.test"], "{added}");
+        shop.now += SETTLE;
+        assert_eq!(shop.plan().action, Some(Action::Poll));
+    }
+}
+
+#[test]
+fn an_order_waits_for_a_busy_issuer_but_not_until_another_certificate_expires() {
+    let mut shop = Namespace { lifetime: 3 * HOUR, ..Namespace::wanting(&["a.test", "b.test"]) };
+    shop.issue();
+    shop.order();
+    let pending = shop.ledger.pending.as_mut().expect("an order");
+    assert_eq!([2, HOUR].map(|until| pending.outlasts_pause(until, 0)), [true, false]);
+    pending.is_finalized = true;
+    assert!(pending.outlasts_pause(HOUR, 0));
+    pending.busy_until = shop.now + HOUR;
+    assert_eq!(shop.idle(), HOUR);
+    shop.now += HOUR;
+    assert_eq!(shop.plan().action, Some(Action::Poll));
+    shop.now += HOUR;
+    assert_eq!(shop.plan().action, Some(Action::TimeOut));
 }
 
 #[test]

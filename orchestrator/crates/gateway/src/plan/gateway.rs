@@ -14,6 +14,7 @@ use crate::objects::{Id, ObjectKind, Stored, Version};
 use crate::{CLASS, CONTROLLER};
 use api::Key;
 use api::validate::error::{list, text};
+use host_owners::{Claim, Claimant};
 use ingress::model;
 
 /// A change of one of them compiles all that have the same Gateway.
@@ -39,6 +40,7 @@ pub(crate) struct Gateway {
 pub(super) struct Owner {
     pub(super) id: Id,
     pub(super) version: Version,
+    claimant: Arc<Claimant>,
     /// Why it is not accepted. It has no listeners then.
     pub(super) fault: Option<Fault>,
     pub(super) listeners: Vec<Listener>,
@@ -49,6 +51,7 @@ pub(super) struct Owner {
 pub(super) struct Parent {
     pub(super) gateway: Key,
     pub(super) is_accepted: bool,
+    pub(super) is_internal: bool,
     pub(super) sections: Vec<Arc<Section>>,
     pub(super) client_certificate: ClientCertificate,
 }
@@ -87,7 +90,13 @@ impl Gateway {
             let spec = if fault.is_none() { stored.spec() } else { Value::Null };
             let compile = |spec| Listener::compile(reader, [id, own], spec, frontend);
             let listeners = list(&spec["listeners"]).iter().map(compile).collect();
-            Owner { id: own.clone(), version: stored.version.clone(), fault, listeners }
+            Owner {
+                id: own.clone(),
+                version: stored.version.clone(),
+                claimant: stored.claimant(own),
+                fault,
+                listeners,
+            }
         };
         let mut owners = vec![owner(reader, id, stored, fault.or(of_addresses))];
         let mut allowed = 0;
@@ -96,7 +105,6 @@ impl Gateway {
             allowed += usize::from(fault.is_none());
             owners.push(owner(reader, set, stored, fault));
         }
-        mark_conflicts(&mut owners);
         let of_ports = list(&frontend["perPort"]).iter().map(|entry| &entry["tls"]);
         let in_range = |address: &IpAddr| match address {
             IpAddr::V4(address) => {
@@ -104,7 +112,7 @@ impl Gateway {
             }
             IpAddr::V6(_) => None,
         };
-        Some(Self {
+        let mut this = Self {
             owners,
             cluster_ip: requested.iter().find_map(in_range),
             requested,
@@ -113,7 +121,28 @@ impl Gateway {
                 .any(|tls| listener::is_insecure(&tls["validation"])),
             client_certificate: client_certificate(reader, id, &spec),
             infrastructure: spec["infrastructure"].clone(),
-        })
+        };
+        if !this.is_internal() {
+            mark_foreign_hosts(reader, &mut this.owners);
+        }
+        mark_conflicts(&mut this.owners, reader.cluster.shared_ports);
+        Some(this)
+    }
+
+    /// The claims of the listeners of the Gateway or one of its ListenerSets. Listeners in conflict
+    /// claim too, because the owner of their name decides the conflict.
+    pub(super) fn claims(&self, owner: &Owner) -> Vec<Claim> {
+        let claiming = owner.listeners.iter().filter(|listener| {
+            // An internal Gateway needs a name only for its certificate.
+            let may_get_certificate = listener.wire == Wire::Tls && listener.section.is_exact();
+            listener.wire != Wire::Opaque && (!self.is_internal() || may_get_certificate)
+        });
+        let claims = claiming.map(|listener| {
+            let mut claim = Claim::new(&listener.section.hostname, &owner.claimant);
+            claim.parents.push(self.own().id.namespace().to_owned());
+            claim
+        });
+        claims.collect()
     }
 
     pub(super) fn own(&self) -> &Owner {
@@ -141,6 +170,7 @@ impl Gateway {
         Parent {
             gateway: self.key().clone(),
             is_accepted: owner.fault.is_none(),
+            is_internal: self.is_internal(),
             sections: owner
                 .listeners
                 .iter()
@@ -258,15 +288,40 @@ impl Taken {
     }
 }
 
-fn mark_conflicts(owners: &mut [Owner]) {
+fn mark_foreign_hosts(reader: &mut Reader<'_>, owners: &mut [Owner]) {
+    for listener in owners.iter_mut().flat_map(|owner| &mut owner.listeners) {
+        if let Section { shared_scheme: Some(_), hostname, namespace, .. } = &*listener.section {
+            listener.foreign_host = reader.host_refusal(hostname, namespace);
+        }
+    }
+}
+
+/// Age alone would let a team edit its older ListenerSet to displace another team's listener. So a
+/// listener comes last if it names another's host, or brings another protocol to a shared port of
+/// another's Gateway.
+fn mark_conflicts(owners: &mut [Owner], shared_ports: [u16; 2]) {
+    let comes_last = |listener: &Listener| {
+        let Section { gateway, namespace, port, shared_scheme, .. } = &*listener.section;
+        let blocks_port = shared_scheme.is_none() && shared_ports.contains(&port.number);
+        listener.foreign_host.is_some()
+            || blocks_port && gateway.namespace.as_ref() != Some(namespace)
+    };
     let mut taken = Taken::default();
-    for Owner { listeners, .. } in owners {
-        let conflicts = Vec::from_iter(listeners.iter().map(|one| taken.conflict(one, listeners)));
-        for (listener, conflict) in listeners.iter_mut().zip(conflicts) {
-            listener.conflict = conflict.filter(|_| listener.invalid.is_none());
-            if listener.refusal().is_none() {
-                taken.wires.insert(listener.section.port, listener.wire);
-                taken.hostnames.insert((listener.section.port, listener.section.hostname.clone()));
+    for is_last_pass in [false, true] {
+        for Owner { listeners, .. } in owners.iter_mut() {
+            let of_pass = (0..).zip(&*listeners).filter(|(_, it)| comes_last(it) == is_last_pass);
+            let conflicts: Vec<(usize, _)> =
+                of_pass.map(|(nth, it)| (nth, taken.conflict(it, listeners))).collect();
+            for (nth, conflict) in conflicts {
+                let listener = &mut listeners[nth];
+                if listener.invalid.is_none() {
+                    listener.conflict = conflict;
+                }
+                if listener.refusal().is_none() {
+                    let Section { port, hostname, .. } = &*listener.section;
+                    taken.wires.insert(*port, listener.wire);
+                    taken.hostnames.insert((*port, hostname.clone()));
+                }
             }
         }
     }

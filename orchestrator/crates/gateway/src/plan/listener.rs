@@ -10,7 +10,7 @@ use super::reader::Reader;
 use crate::objects::{GROUP, Id, ObjectKind};
 use api::Key;
 use api::validate::error::{list, text};
-use ingress::model::{self, ClientValidation, ListenerId, ListenerProtocol, Termination};
+use ingress::model::{self, ClientValidation, ListenerId, ListenerProtocol, Scheme, Termination};
 
 /// A port of a Gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,17 +39,38 @@ pub(super) enum Wire {
     Opaque,
 }
 
+impl Wire {
+    fn shared_scheme(self, port: u16, [http, https]: [u16; 2]) -> Option<Scheme> {
+        match self {
+            Self::Http if port == http => Some(Scheme::Http),
+            Self::Tls if port == https => Some(Scheme::Https),
+            Self::Http | Self::Tls | Self::Opaque => None,
+        }
+    }
+}
+
 /// What decides whether a route attaches to a listener.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Section {
     pub(super) id: ListenerId,
     pub(super) gateway: Key,
+    /// The namespace of the Gateway or ListenerSet that declares the listener.
+    pub(super) namespace: String,
     pub(super) name: String,
     pub(super) port: Port,
+    /// Set if port and protocol are those of the Ingresses.
+    pub(super) shared_scheme: Option<Scheme>,
     pub(super) hostname: String,
     pub(super) kinds: Vec<ObjectKind>,
     /// `allowedRoutes.namespaces`
     pub(super) namespaces: Value,
+}
+
+impl Section {
+    /// Whether its host name is neither a wildcard nor absent.
+    pub(super) fn is_exact(&self) -> bool {
+        !self.hostname.is_empty() && !self.hostname.starts_with('*')
+    }
 }
 
 pub(super) struct Listener {
@@ -59,6 +80,8 @@ pub(super) struct Listener {
     pub(super) invalid: Option<Fault>,
     pub(super) conflict: Option<Fault>,
     pub(super) unresolved: Option<Fault>,
+    /// Why its namespace may not use its host name at the machines' addresses.
+    pub(super) foreign_host: Option<Fault>,
     /// `None` if a certificate is missing.
     protocol: Option<ListenerProtocol>,
     /// `None` for a listener that is invalid or in conflict.
@@ -83,20 +106,28 @@ impl Listener {
         };
         let (kinds, unresolved) = allowed_kinds(spec, possible);
         let name = text(spec, "name");
+        let number = super::port(spec).unwrap_or_default();
         let section = Arc::new(Section {
             id: format!("{}/{}/{name}", owner.kind.name(), owner.key).into(),
             gateway: gateway.key.clone(),
+            namespace: owner.namespace().to_owned(),
             name: name.to_owned(),
-            port: Port {
-                is_udp: spec["protocol"] == "UDP",
-                number: super::port(spec).unwrap_or_default(),
-            },
+            port: Port { is_udp: spec["protocol"] == "UDP", number },
+            shared_scheme: wire.shared_scheme(number, reader.cluster.shared_ports),
             hostname: text(spec, "hostname").to_owned(),
             kinds,
             namespaces: spec["allowedRoutes"]["namespaces"].clone(),
         });
-        let (invalid, conflict, protocol, placement) = (None, None, None, None);
-        let mut this = Self { section, wire, invalid, conflict, unresolved, protocol, placement };
+        let mut this = Self {
+            section,
+            wire,
+            unresolved,
+            invalid: None,
+            conflict: None,
+            foreign_host: None,
+            protocol: None,
+            placement: None,
+        };
         this.protocol = match text(spec, "protocol") {
             "HTTP" => Some(ListenerProtocol::Http),
             "HTTPS" => {

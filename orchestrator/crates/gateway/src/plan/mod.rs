@@ -42,6 +42,7 @@ pub(crate) use self::services::{DesiredService, digest, gateway_of, service_key}
 pub(crate) use self::status::Exposure;
 use crate::objects::{Id, ObjectKind, Stored};
 use api::{Key, Object};
+use ingress::SharedListener;
 use ingress::model::{self, Budget, ListenerId, Origin, Scheme};
 
 /// The reason and the message of a condition that reports a problem.
@@ -126,11 +127,12 @@ impl Plan {
         self.dirty.contains(id)
     }
 
-    /// Adds, replaces or removes an object. A change outside its spec compiles nothing.
+    /// Adds, replaces or removes an object. Only its spec and its sharing of hosts are compiled.
     pub(crate) fn put(&mut self, id: Id, new: Option<Stored>) {
         let old = self.sources.objects.remove(&id);
         let sides = [old.as_ref(), new.as_ref()];
-        let has_changed = sides[0].map(|old| &old.version) != sides[1].map(|new| &new.version);
+        let [before, after] = sides.map(|side| side.map(|it| (&it.version, &it.sharing)));
+        let has_changed = before != after;
         match id.kind {
             ObjectKind::ListenerSet => {
                 let [old, new] = sides.map(|set| {
@@ -199,7 +201,7 @@ impl Plan {
             }
         }
         if !changed.is_empty() {
-            changed.extend(placement::place(&mut self.gateways, self.sources.cluster.shared_ports));
+            changed.extend(placement::place(&mut self.gateways));
             self.outdated
                 .extend(changed.iter().map(|key| Id::new(ObjectKind::Gateway, key.clone())));
         }
@@ -216,7 +218,11 @@ impl Plan {
         let mut parents = BTreeMap::from_iter(
             old.into_iter().flat_map(|old| old.owners).map(|owner| (owner.id, None)),
         );
+        let owners = self.sources.cluster.owners.clone();
         if let Some(gateway) = gateway {
+            for owner in &gateway.owners {
+                owners.set_claims(owner.id.kind.name(), &owner.id.key, gateway.claims(owner));
+            }
             parents.extend(
                 gateway.owners.iter().map(|owner| (owner.id.clone(), Some(gateway.parent(owner)))),
             );
@@ -226,6 +232,9 @@ impl Plan {
             let old = self.sources.parents.get(&id);
             // A ListenerSet may have moved to a Gateway that was compiled first.
             let has_moved = new.is_none() && old.is_some_and(|old| old.gateway != *key);
+            if new.is_none() && !has_moved {
+                owners.set_claims(id.kind.name(), &id.key, Vec::new());
+            }
             if old != new.as_ref() && !has_moved {
                 self.sources.parents.remove(&id);
                 self.sources.parents.extend(new.map(|new| (id.clone(), new)));
@@ -269,6 +278,9 @@ impl Plan {
         self.dependencies.replace(&id, reader.inputs);
         self.regex_budget.record(&charged, compiled.as_ref().map(|_| &allowance));
         let (mut new, served) = compiled.unzip();
+        let claims = new.as_mut().map(|new| std::mem::take(&mut new.claims)).unwrap_or_default();
+        self.sources.cluster.owners.set_claims(id.kind.name(), &id.key, claims);
+
         let (old, served) =
             (self.routes.remove(&id).unwrap_or_default(), served.unwrap_or_default());
         let origin = |nth| {
@@ -329,11 +341,23 @@ impl Plan {
         self.dirty.append(&mut self.refused);
     }
 
-    /// The listeners on the port that Gateways share with Ingresses.
-    pub(crate) fn shared_listeners(&self, scheme: Scheme) -> Vec<model::Listener> {
-        let all = self.gateways.values().flat_map(Gateway::listeners);
-        let shared = all.filter(|listener| listener.placement == Some(Placement::Shared(scheme)));
-        shared.filter_map(|listener| listener.served()).collect()
+    /// The listeners on the port that Gateways share with Ingresses, by the age of their Gateways.
+    pub(crate) fn shared_listeners(&self, scheme: Scheme) -> Vec<SharedListener> {
+        let mut gateways = Vec::from_iter(self.gateways.values());
+        gateways.sort_by_key(|gateway| gateway.version().created);
+
+        let mut shared = Vec::new();
+        for (nth, gateway) in gateways.into_iter().enumerate() {
+            for listener in gateway.listeners() {
+                if matches!(listener.placement, Some(Placement::Shared(own, _)) if own == scheme)
+                    && let Some(served) = listener.served()
+                {
+                    let namespace = listener.section.namespace.clone();
+                    shared.push(SharedListener { listener: served, namespace, gateway: nth });
+                }
+            }
+        }
+        shared
     }
 
     /// The objects whose status may have to change since the last call.

@@ -1,14 +1,15 @@
 //! Decides which listeners are reached at the machines' own addresses.
 //!
-//! All Gateways share the ports of Ingresses, so a host name there goes to the oldest that asks for
-//! it. No other Gateway gets a name that overlaps: `*.example.org` covers `shop.example.org`, and a
-//! listener without a name covers all. Any other port is asked for by a load balancer.
+//! All Gateways share the ports of Ingresses. Between namespaces, the owner of each host decides
+//! which listener gets its requests. Within a namespace a name goes to the oldest Gateway, and no
+//! other gets one that overlaps: `*.example.org` covers `shop.example.org`, and a listener without a
+//! name covers all. Any other port is asked for by a load balancer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Fault;
 use super::gateway::Gateway;
-use super::listener::{Listener, Port, Section, Wire};
+use super::listener::{Listener, Port, Section};
 use api::Key;
 use ingress::model::Scheme;
 
@@ -20,7 +21,8 @@ const GATEWAY_PORTS_MAX: usize = 64;
 /// Where a listener is reached, besides the ClusterIP of its Gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Placement {
-    Shared(Scheme),
+    /// With a warning if the listener gets only the hosts that its routes name.
+    Shared(Scheme, Option<Fault>),
     LoadBalancer,
     /// Nowhere else, for this reason.
     Internal(Fault),
@@ -29,10 +31,7 @@ pub(super) enum Placement {
 }
 
 /// Places all listeners anew, and returns the Gateways for which that changes something.
-pub(super) fn place(
-    gateways: &mut BTreeMap<Key, Gateway>,
-    shared_ports: [u16; 2],
-) -> BTreeSet<Key> {
+pub(super) fn place(gateways: &mut BTreeMap<Key, Gateway>) -> BTreeSet<Key> {
     let mut owners = Vec::new();
     for (key, gateway) in gateways {
         let (is_internal, created) = (gateway.is_internal(), gateway.version().created);
@@ -46,7 +45,7 @@ pub(super) fn place(
     for (_, key, is_internal, owner) in owners {
         for listener in &mut owner.listeners {
             let is_valid = listener.invalid.is_none() && listener.conflict.is_none();
-            let placement = is_valid.then(|| claims.place(listener, is_internal, shared_ports));
+            let placement = is_valid.then(|| claims.place(listener, is_internal));
             if placement != listener.placement {
                 listener.placement = placement;
                 changed.insert(key.clone());
@@ -56,22 +55,21 @@ pub(super) fn place(
     changed
 }
 
+/// The oldest Gateway with each host name on a shared port, by [`reversed`] name.
+type Hostnames = BTreeMap<(u16, String), Key>;
+
 #[derive(Default)]
 struct Claims {
     ports: BTreeMap<Key, BTreeSet<Port>>,
     ports_by_namespace: BTreeMap<Option<String>, usize>,
     ports_total: u16,
-    /// The Gateway of each host name on a shared port, by [`reversed`] name.
-    hostnames: BTreeMap<(u16, String), Key>,
+    hostnames_by_namespace: BTreeMap<String, Hostnames>,
+    /// The names of all namespaces.
+    hostnames: Hostnames,
 }
 
 impl Claims {
-    fn place(
-        &mut self,
-        listener: &Listener,
-        is_internal: bool,
-        [http, https]: [u16; 2],
-    ) -> Placement {
+    fn place(&mut self, listener: &Listener, is_internal: bool) -> Placement {
         let section = &*listener.section;
         if let Err(limit) = self.claim_port(section) {
             let why = format!("{limit}. Let listeners share a port, or delete some.");
@@ -81,23 +79,50 @@ impl Claims {
             let why = "The Gateway asks only for a ClusterIP.";
             return Placement::Internal(Fault::new("NotRequested", why));
         }
-        let scheme = match listener.wire {
-            Wire::Http if section.port.number == http => Scheme::Http,
-            Wire::Tls if section.port.number == https => Scheme::Https,
-            Wire::Http | Wire::Tls | Wire::Opaque => return Placement::LoadBalancer,
-        };
-        let name = (section.port.number, reversed(&section.hostname));
-        let Some(holder) = self.holder(&name, &section.gateway) else {
-            self.hostnames.insert(name, section.gateway.clone());
-            return Placement::Shared(scheme);
-        };
-        let why = format!(
-            "The older Gateway {holder} has an overlapping host name on port {} of the machines, \
-             so this listener is reached only at the ClusterIP. Attach the routes to that Gateway, \
-             or give the listeners of both distinct host names.",
-            name.0,
-        );
-        Placement::Internal(Fault::new("HostnameInUse", why))
+        match section.shared_scheme {
+            Some(scheme) => match self.claim_hostname(listener) {
+                Ok(warning) => Placement::Shared(scheme, warning),
+                Err(fault) => Placement::Internal(fault),
+            },
+            None => Placement::LoadBalancer,
+        }
+    }
+
+    /// Returns a warning if another namespace has the same wildcard, or also a listener without a
+    /// name. Such a listener still serves the narrower names of its routes.
+    fn claim_hostname(&mut self, listener: &Listener) -> Result<Option<Fault>, Fault> {
+        let section = &*listener.section;
+        if let Some(fault) = &listener.foreign_host
+            && section.is_exact()
+        {
+            return Err(fault.clone());
+        }
+
+        let port = section.port.number;
+        let name = (port, reversed(&section.hostname));
+        let own = self.hostnames_by_namespace.entry(section.namespace.clone()).or_default();
+        let equal = if section.is_exact() { self.hostnames.get(&name) } else { None };
+        if let Some(holder) = overlapping(own, &name, &section.gateway).or(equal) {
+            let why = format!(
+                "The older Gateway {holder} has an overlapping host name on port {port} of the \
+                 machines, so this listener is reached only at the ClusterIP. Attach the routes to \
+                 that Gateway, or give the listeners of both distinct host names."
+            );
+            return Err(Fault::new("HostnameInUse", why));
+        }
+        own.insert(name.clone(), section.gateway.clone());
+        if listener.foreign_host.is_some() {
+            return Ok(listener.foreign_host.clone());
+        }
+
+        let oldest = self.hostnames.entry(name).or_insert_with(|| section.gateway.clone());
+        Ok((*oldest != section.gateway).then(|| {
+            let why = format!(
+                "On port {port} of the machines, the older Gateway {oldest} comes first for the \
+                 hosts that no route names. Give each route its hostnames."
+            );
+            Fault::new("Gateway", why)
+        }))
     }
 
     fn claim_port(&mut self, Section { gateway, port, .. }: &Section) -> Result<(), String> {
@@ -118,16 +143,16 @@ impl Claims {
             Ok(())
         }
     }
+}
 
-    /// Another Gateway whose name covers this one, or is covered by it.
-    fn holder(&self, claim: &(u16, String), gateway: &Key) -> Option<&Key> {
-        let (port, name) = claim;
-        let ends = name.match_indices('.').map(|(at, _)| at + 1).chain([0]);
-        let wider = ends.filter_map(|end| self.hostnames.get(&(*port, name[..end].to_owned())));
-        let later = self.hostnames.range(claim..);
-        let narrower = later.take_while(|((of, other), _)| of == port && other.starts_with(name));
-        wider.chain(narrower.map(|(_, holder)| holder)).find(|holder| *holder != gateway)
-    }
+/// Another Gateway whose name covers this one, or is covered by it.
+fn overlapping<'a>(taken: &'a Hostnames, claim: &(u16, String), gateway: &Key) -> Option<&'a Key> {
+    let (port, name) = claim;
+    let ends = name.match_indices('.').map(|(at, _)| at + 1).chain([0]);
+    let wider = ends.filter_map(|end| taken.get(&(*port, name[..end].to_owned())));
+    let later = taken.range(claim..);
+    let narrower = later.take_while(|((of, other), _)| of == port && other.starts_with(name));
+    wider.chain(narrower.map(|(_, holder)| holder)).find(|holder| *holder != gateway)
 }
 
 /// A form of a host name that begins with the form of each name that covers it: `*.a.org` becomes

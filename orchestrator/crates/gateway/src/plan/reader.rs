@@ -20,6 +20,7 @@ use api::{Cidr, Key, Object};
 use controller_runtime::Cache;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Namespace, Service};
+use host_owners::{Owners, host_key};
 use ingress::Classified;
 use ingress::model::certificate;
 
@@ -40,6 +41,8 @@ pub(crate) enum Input {
     ConfigMap(Key),
     /// Which Ingresses have this host.
     IngressHost(String),
+    /// Which namespaces may use the host with this key.
+    HostOwner(String),
 }
 
 impl Input {
@@ -85,6 +88,7 @@ pub(crate) struct Cluster {
     pub(crate) namespaces: Cache<Namespace>,
     pub(crate) ingresses: Classified,
     pub(crate) ingresses_by_host: KeyIndex<String>,
+    pub(crate) owners: Owners,
 }
 
 /// All that a compilation can read.
@@ -188,7 +192,16 @@ impl<'a> Reader<'a> {
     pub(super) fn ingress_with_host(&mut self, host: &str) -> Option<Key> {
         self.record(&Input::IngressHost(host.to_owned()));
         let mut all = self.cluster.ingresses_by_host.get(&host.to_owned()).into_iter();
-        all.find(|key| self.cluster.ingresses.ours(key).is_some())
+        all.find(|key| {
+            self.cluster.ingresses.ours(key).is_some()
+                && self.host_refusal(host, key.namespace.as_deref().unwrap_or_default()).is_none()
+        })
+    }
+
+    /// Why a namespace may not use a host name on the ports that all Gateways share.
+    pub(super) fn host_refusal(&mut self, host: &str, namespace: &str) -> Option<Fault> {
+        self.record(&Input::HostOwner(host_key(host).to_owned()));
+        self.cluster.owners.refusal(host, namespace).map(|why| Fault::new("HostInUse", why))
     }
 
     /// Whether `namespaces`, of `allowedRoutes` or `allowedListeners` in the namespace `own`,

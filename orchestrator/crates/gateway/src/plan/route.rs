@@ -10,9 +10,11 @@ use super::gateway::{ClientCertificate, Parent};
 use super::listener::Section;
 use super::reader::Reader;
 use super::rules::Rules;
-use crate::objects::{Id, Stored};
+use crate::objects::{Id, ObjectKind, Stored};
 use api::Key;
-use api::validate::error::list;
+use api::validate::error::{list, text};
+use host_owners::{Claim, Claimant};
+use ingress::is_challenge_path;
 use ingress::model::{self, Allowance, ListenerId};
 
 /// Of one route, counting each on each of its listeners.
@@ -31,6 +33,8 @@ pub(super) struct Route {
     pub(super) ancestors: Vec<(Key, Key)>,
     /// How many routes the proxy has for it: one for each client certificate of its Gateways.
     pub(super) variants: usize,
+    /// Its claims to host names, until the plan hands them over.
+    pub(super) claims: Vec<Claim>,
 }
 
 /// The outcome of one `parentRef`.
@@ -38,6 +42,8 @@ pub(super) struct Attachment {
     /// Its place in the list.
     pub(super) index: usize,
     pub(super) refusal: Option<Fault>,
+    /// One of the host names belongs to another namespace.
+    pub(super) foreign_host: Option<Fault>,
     /// An Ingress has one of the host names.
     pub(super) shared_host: Option<Fault>,
 }
@@ -53,7 +59,7 @@ impl Route {
         allowance: &mut Allowance,
     ) -> Option<(Self, Vec<model::Route>)> {
         let (spec, mut this) = (stored.spec(), Self::default());
-        let (variants, gateways) = this.attach(reader, id, &spec);
+        let (variants, gateways) = this.attach(reader, id, &spec, &stored.claimant(id));
         if this.parents.is_empty() {
             return None;
         }
@@ -81,7 +87,7 @@ impl Route {
         Some((this, served))
     }
 
-    /// Has all parents refuse it.
+    /// Has all parents refuse it. Its claims stay, so that a mistake in a rule gives no host away.
     pub(super) fn refuse(&mut self, why: String) {
         self.invalid = Some(Fault::new("UnsupportedValue", why));
         self.sections.clear();
@@ -94,15 +100,21 @@ impl Route {
         reader: &mut Reader<'_>,
         id: &Id,
         spec: &Value,
+        claimant: &Arc<Claimant>,
     ) -> (BTreeMap<ClientCertificate, Hosts>, BTreeSet<Key>) {
         let hostnames = Vec::from_iter(list(&spec["hostnames"]).iter().filter_map(Value::as_str));
         let (mut variants, mut gateways) = (BTreeMap::<_, Hosts>::new(), BTreeSet::new());
+        let is_claiming = claims_hosts(id.kind, spec);
         for (index, reference) in list(&spec["parentRefs"]).iter().enumerate() {
             let Some(name) = id.parent(reference) else { continue };
             let Some(parent) = reader.parent(&name) else { continue };
             let found = listeners(reader, id, (&name, parent), reference, &hostnames);
-            let mut attachment =
-                Attachment { index, refusal: found.clone().err(), shared_host: None };
+            let mut attachment = Attachment {
+                index,
+                refusal: found.clone().err(),
+                foreign_host: None,
+                shared_host: None,
+            };
             for section in found.unwrap_or_default() {
                 if variants.values().map(Hosts::len).sum::<usize>() > HOSTNAMES_MAX {
                     break;
@@ -110,8 +122,9 @@ impl Route {
                 let hosts = variants.entry(parent.client_certificate.clone()).or_default();
                 for host in intersection(&section.hostname, &hostnames) {
                     hosts.insert((Arc::clone(&section.id), host.to_owned()));
-                    if attachment.shared_host.is_none() {
-                        attachment.shared_host = shared_host(reader, section, host);
+                    if !parent.is_internal {
+                        self.claims.extend(is_claiming.then(|| claim(host, claimant, section)));
+                        attachment.check_host(reader, id, section, host);
                     }
                 }
                 if !self.sections.iter().any(|known| known.id == section.id) {
@@ -131,6 +144,39 @@ impl Route {
         }
         (variants, gateways)
     }
+}
+
+impl Attachment {
+    /// Notes the first host that the route does not get at the machines' addresses.
+    fn check_host(&mut self, reader: &mut Reader<'_>, route: &Id, section: &Section, host: &str) {
+        if host.is_empty() || section.shared_scheme.is_none() {
+            return;
+        }
+        if let Some(refusal) = reader.host_refusal(host, route.namespace()) {
+            self.foreign_host.get_or_insert(refusal);
+        } else if self.shared_host.is_none() {
+            self.shared_host = shared_host(reader, section, host);
+        }
+    }
+}
+
+/// False for TCP and UDP, and for a route that only answers ACME challenges.
+fn claims_hosts(kind: ObjectKind, spec: &Value) -> bool {
+    let is_solver = |rule: &Value| {
+        let matches = list(&rule["matches"]);
+        !matches.is_empty()
+            && matches.iter().all(|it| is_challenge_path(text(&it["path"], "value")))
+    };
+    !matches!(kind, ObjectKind::TcpRoute | ObjectKind::UdpRoute)
+        && !list(&spec["rules"]).iter().all(is_solver)
+}
+
+fn claim(host: &str, claimant: &Arc<Claimant>, section: &Section) -> Claim {
+    let mut claim = Claim::new(host, claimant);
+    claim.invited_by = (host == section.hostname).then(|| section.namespace.clone());
+    let parents = section.gateway.namespace.iter().chain([&section.namespace]);
+    claim.parents.extend(parents.filter(|parent| **parent != claimant.namespace).cloned());
+    claim
 }
 
 /// The listeners of a parent that accept a route, or why none does.
@@ -193,8 +239,7 @@ fn intersection<'a>(listener: &'a str, route: &[&'a str]) -> Vec<&'a str> {
 
 fn shared_host(reader: &mut Reader<'_>, section: &Section, host: &str) -> Option<Fault> {
     let port = section.port.number;
-    let is_shared = !host.is_empty() && reader.cluster.shared_ports.contains(&port);
-    let ingress = is_shared.then(|| reader.ingress_with_host(host))??;
+    let ingress = reader.ingress_with_host(host)?;
     let why = format!(
         "Ingress {ingress} has the host {host} too, and gets its requests on port {port} of the \
          machines. Delete that Ingress, or use another name."

@@ -73,7 +73,7 @@ impl Exposure {
             _ if listener.fault().is_some() => {
                 return Some(Err(Fault::new("Pending", "The listener is not programmed.")));
             }
-            Placement::Shared(scheme) => {
+            Placement::Shared(scheme, _) => {
                 let why = "Another program or a load balancer has it. Stop that, or choose another \
                            port with --ingress-http-port or --ingress-https-port.";
                 (self.shared.get(scheme), why.to_owned())
@@ -191,11 +191,12 @@ impl Plan {
 
     fn route_parents(&self, id: &Id, spec: &Value) -> Value {
         let Some(route) = self.routes.get(id) else { return json!([]) };
-        let entry = |Attachment { index, refusal, shared_host }: &Attachment| {
+        let entry = |Attachment { index, refusal, foreign_host, shared_host }: &Attachment| {
             let mut conditions = vec![
                 condition("Accepted", refusal.as_ref().or(route.invalid.as_ref())),
                 condition("ResolvedRefs", route.unresolved.as_ref()),
             ];
+            conditions.extend(foreign_host.iter().map(|why| explained(HOST_PORT, false, why)));
             conditions.extend(shared_host.iter().map(|why| explained(HOST_SHARED, true, why)));
             json!({
                 "parentRef": spec["parentRefs"][*index], "controllerName": CONTROLLER,
@@ -282,6 +283,9 @@ impl Plan {
             Ok(_) => explained(HOST_PORT, true, &Fault::new("Assigned", "")),
             Err(fault) => explained(HOST_PORT, false, &fault),
         }));
+        if let Some(Placement::Shared(_, Some(warning))) = &listener.placement {
+            conditions.push(explained(HOST_SHARED, true, warning));
+        }
         let section = &listener.section;
         let kinds = section.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()}));
         json!({

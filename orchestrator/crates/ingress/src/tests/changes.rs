@@ -16,7 +16,7 @@ use crate::classes::{CONTROLLER, Classified};
 use crate::load_balancers::LoadBalancers;
 use crate::secrets::Secrets;
 use crate::server::Scheme;
-use crate::table::{Route, Warning};
+use crate::table::{Entry, Route, Table, Warning};
 use api::{Key, Object};
 use controller_runtime::exposure::{ADDRESSES_MAX, IngressServer};
 use controller_runtime::view::{self, Ingress, IngressClass, Node, Service, View};
@@ -36,8 +36,10 @@ impl Follower {
         let registry = Registry::new(store_client::Store::absent(), registry::Config::default());
         let secrets = Secrets::new(Arc::new(Cache::<view::Object>::default()), registry);
         let backends = Backends::new(services.clone(), Cache::default());
-        let (builder, changes) =
-            (Builder::new(objects.clone(), backends, secrets, 443), Changes::default());
+        let (builder, changes) = (
+            Builder::new(objects.clone(), backends, secrets, Table::default()),
+            Changes::default(),
+        );
         builder.subscribe(&changes);
         Self { builder, changes, warnings: BTreeMap::new() }
     }
@@ -203,6 +205,44 @@ async fn namespaces_that_share_a_host_are_told_of_each_other() {
     assert_eq!(others(&follower, "a", 0).as_deref(), Some("n10, n11, n12 and more"));
     add("n20", "a.test", 20);
     assert!(follower.update().await < 10, "one more namespace visits none of the others");
+}
+
+#[tokio::test]
+async fn a_refused_ingress_is_told_and_its_certificate_is_not_served() {
+    let objects = Classified::default();
+    let mut follower = Follower::new(&objects, &Cache::default());
+    follower.builder.table.borrow().owners.mark_listed(host_owners::Source::Store);
+    objects.classes.put(class());
+    for namespace in ["owner", "older"] {
+        let mut ingress = ingress(0, "a.test", 0);
+        ingress.meta.namespace = namespace.to_owned();
+        objects.ingresses.put(ingress);
+        follower.update().await;
+    }
+    let reasons = |namespace: &str| {
+        Vec::from_iter(follower.warnings[&Key::namespaced(namespace, "0")].iter().map(|it| it.0))
+    };
+    assert_eq!(reasons("owner"), ["Unavailable"]);
+    assert_eq!(reasons("older"), ["HostInUse", "Unavailable"]);
+
+    let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("a key");
+    let mut table = follower.builder.table.send_replace(Table::default());
+    for (namespace, listed, is_served) in [
+        ("older", "a.test", false),
+        ("older", "*.test", true),
+        ("owner", "*.test", true),
+        ("older", "*.test", false),
+    ] {
+        let certificate =
+            crate::tls::certificate(&made.cert.pem(), &made.signing_key.serialize_pem());
+        let certificate = certificate.expect("valid");
+        let key = Key::namespaced(namespace, "0");
+        let mut entry = Entry::new(Arc::clone(&table.get(&key).expect("added").ingress));
+        entry.listed.push((listed.to_owned(), Some(Arc::clone(&certificate))));
+        table.update(vec![(key, Some(entry))]);
+        let served = table.certificate("a.test").is_some_and(|it| Arc::ptr_eq(&it, &certificate));
+        assert_eq!(served, is_served, "{namespace} lists {listed}");
+    }
 }
 
 #[tokio::test]

@@ -170,7 +170,7 @@ async fn on_a_shared_port_no_gateway_hides_the_host_of_an_ingress() {
     let mut proxy = Harness::new();
     let (of_route, of_ingress) = (proxy.backend("route").await, proxy.backend("ingress").await);
     let address = proxy.listen_for_ingresses();
-    proxy.router.share(Scheme::Http, vec![listener("", Http)]);
+    proxy.router.share(Scheme::Http, vec![listener("", Http).into()]);
     for host in ["", "both.test", "route.test"] {
         attach(&proxy, RouteKind::Http, ["", host], of_route);
     }

@@ -90,7 +90,7 @@ impl Ingress {
     /// The receiver resolves once it holds the ports that the present Ingresses need.
     pub(crate) fn start(&self, stage: &Stage, context: Context) -> oneshot::Receiver<()> {
         let (bound, has_ports) = oneshot::channel();
-        let challenges = start_acme(stage, &context, &self.acme);
+        let challenges = start_acme(stage, &context, &self.acme, &self.settings.owners);
         let settings = ingress::Settings { challenges, ..self.settings.clone() };
         let router = ingress::Router::new(&context, settings);
         if let Some(config) = self.gateway_config() {
@@ -129,14 +129,19 @@ impl Ingress {
 }
 
 /// Orders certificates if the flags name an issuer. Returns the answers to its challenges.
-fn start_acme(stage: &Stage, context: &Context, flags: &AcmeFlags) -> Option<ingress::Challenges> {
+fn start_acme(
+    stage: &Stage,
+    context: &Context,
+    flags: &AcmeFlags,
+    owners: &ingress::Owners,
+) -> Option<ingress::Challenges> {
     let config = acme::Config {
         email: flags.acme_email.clone()?,
         directory: flags.directory().to_owned(),
         ca: flags.ca.clone(),
         namespace_limit: flags.namespace_limit(),
     };
-    stage.spawn("acme", acme::run(context.clone(), config));
+    stage.spawn("acme", acme::run(context.clone(), config, owners.clone()));
     Some(acme::follow_challenges(context))
 }
 

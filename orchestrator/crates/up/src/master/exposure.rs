@@ -76,6 +76,7 @@ fn ingress_settings(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingres
     }
     ingress::Settings {
         challenges: None,
+        owners: ingress::Owners::default(),
         trusted_proxies: flags.ingress_trusted_proxies.clone(),
         proxy_protocol: flags.ingress_proxy_protocol,
         accepts_relays: flags.ingress_preserve_client_ip && !has_plugin,

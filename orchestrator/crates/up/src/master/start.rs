@@ -112,7 +112,8 @@ impl Setup<'_> {
         let Some(listener) = &listeners.kubelet else {
             return exposure::start_for_other_nodes(self, &context, control);
         };
-        let routes = exposure::start(self, &context, control, of_controllers.metrics().get());
+        let traffic = of_controllers.metrics().get();
+        let routes = exposure::start(self, &of_controllers, control, traffic);
         let masters = tunnels::client_of_node(&stages.edge, self.keys.pki.subscribe())?;
         masters.set_servers(vec![pushed_images::own_server(api)]);
         let node = NodeSetup { masters: Some(masters), routes: Some(routes), ..self.node()? };

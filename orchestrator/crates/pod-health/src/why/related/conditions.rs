@@ -44,7 +44,7 @@ pub(super) fn finding(subject: &str, condition: &Value) -> Finding {
     Finding::new(cause, remedy(text(&condition["reason"]))).with(message)
 }
 
-fn remedy(reason: &str) -> &'static str {
+pub(super) fn remedy(reason: &str) -> &'static str {
     match reason {
         "NotAllowedByListeners" => "Admit its namespace and kind in allowedRoutes of a listener.",
         "NoMatchingListenerHostname" => "Give it a hostname that one of the listeners covers.",
@@ -60,6 +60,7 @@ fn remedy(reason: &str) -> &'static str {
         "HostnameConflict" | "ProtocolConflict" | "HostnameInUse" => {
             "Give one of the two listeners another port or hostname."
         }
+        "HostInUse" => "Use another host name, or ask its owner to share it.",
         "PortUnavailable" => "Free the port, or choose another.",
         "Pending" => "Wait, and check that the controller of its class runs.",
         _ => "Correct what the message names.",

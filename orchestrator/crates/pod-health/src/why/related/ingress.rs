@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use object_model::Object;
 use serde_json::Value;
 
-use super::{Related, title, tls};
+use super::{Related, conditions, title, tls};
 use crate::why::{Explanation, Finding};
 use crate::{field, items, list, text};
 
 /// The most Services of one Ingress whose pods are looked at.
 const SERVICES_MAX: usize = 20;
+/// The ingress controller keeps a line here for each host that belongs to another namespace.
+const REFUSED_HOSTS: &str = "orchestrator.local/refused-hosts";
 
 /// The Secrets that hold its certificates.
 pub fn secret_names(ingress: &Object) -> BTreeSet<&str> {
@@ -23,6 +25,10 @@ pub(super) fn explain(ingress: &Object, related: &Related) -> Explanation {
     let addresses =
         list(addresses.filter_map(|it| it.get("ip").or_else(|| it.get("hostname"))?.as_str()));
     let mut findings = Vec::from_iter(addresses.is_empty().then(|| unclaimed(ingress, related)));
+    if let Some(refusals) = ingress.annotation(REFUSED_HOSTS) {
+        let cause = "Its rules for another namespace's host are ignored.";
+        findings.push(Finding::new(cause, conditions::remedy("HostInUse")).with([refusals]));
+    }
     let mut blockers: Vec<Object> = Vec::new();
     if let Some(services) = &related.services {
         for (name, port) in backends(ingress) {

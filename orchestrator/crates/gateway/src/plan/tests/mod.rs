@@ -1,5 +1,7 @@
 //! Objects in YAML go through their definitions and the plan; the tests read statuses and routes.
 
+mod teams;
+
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -57,6 +59,7 @@ impl World {
             namespaces: Cache::default(),
             ingresses: Default::default(),
             ingresses_by_host: Default::default(),
+            owners: Default::default(),
         });
         let (contents, served) = Default::default();
         let mut this = Self { plan, clock: 0, contents, served, calls: 0, is_proxy_full: false };
@@ -117,12 +120,16 @@ impl World {
         self.compile();
     }
 
-    fn compile(&mut self) {
+    fn compile_gateways(&mut self) {
         while let Err(unloaded) = self.plan.compile_gateways() {
             for input in unloaded {
                 self.plan.load(input.clone(), self.contents.get(&input));
             }
         }
+    }
+
+    fn compile(&mut self) {
+        self.compile_gateways();
         self.calls = 0;
         let mut set_route = |origin: &Origin, route: Option<model::Route>| {
             self.calls += 1;
@@ -207,25 +214,25 @@ fn named(name: &str, hostname: &str) -> String {
 }
 
 #[test]
-fn a_host_name_on_the_machines_goes_to_the_oldest_gateway() {
+fn within_a_namespace_a_host_name_on_the_machines_goes_to_the_oldest_gateway() {
     let mut world = World::new();
     for (gateway, hostname, address) in [
-        ("z/first", "*.shop.test", HOST),
+        ("b/first", "*.shop.test", HOST),
         ("b/apex", "shop.test", HOST),
         ("b/similar", "*.myshop.test", HOST),
         ("b/below", "a.b.shop.test", CLUSTER_IP),
         ("b/above", "*.test", CLUSTER_IP),
-        ("c/equal", "shop.test", CLUSTER_IP),
+        ("b/equal", "shop.test", CLUSTER_IP),
     ] {
         world.gateway(gateway, &named("http", hostname), "");
         assert_eq!(world.address(gateway), address, "{gateway}");
     }
-    world.gateway("a/all", HTTP, "");
-    assert_eq!(world.problems("Gateway a/all"), "http HostnameInUse");
+    world.gateway("b/all", HTTP, "");
+    assert_eq!(world.problems("Gateway b/all"), "http HostnameInUse");
     assert_eq!(world.plan.shared_listeners(Scheme::Http).len(), 3);
 
     world.plan.take_outdated();
-    world.delete("Gateway z/first");
+    world.delete("Gateway b/first");
     assert!(world.plan.take_outdated().contains(&id("Gateway b/below")));
     assert_eq!(world.address("b/below"), HOST);
 }
@@ -432,7 +439,7 @@ fn a_change_compiles_only_the_routes_that_read_it() {
     world.certificate("a", "tls");
     assert_eq!((world.calls, world.problems("Gateway a/edge")), (0, String::new()));
     assert!(matches!(
-        world.plan.shared_listeners(Scheme::Https)[0].protocol,
+        world.plan.shared_listeners(Scheme::Https)[0].listener.protocol,
         ListenerProtocol::Https(_)
     ));
 

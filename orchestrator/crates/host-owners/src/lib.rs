@@ -1,0 +1,122 @@
+//! Decides which namespace owns each host name. Routing, TLS, statuses and ACME read the decision.
+//!
+//! ```text
+//! Ingresses, listeners, accepted routes ── claims ──▶ plan ──▶ records ──▶ ingress, gateway, acme
+//!                                                       ▲         │ elected master
+//!                                                       └─ store ◀┘
+//! ```
+//!
+//! The age of objects cannot tell who was first, because an old object can be edited. So the owner
+//! is recorded in the store. Every master runs the same `plan`, and serves a new host without
+//! waiting for that write. Where masters differ, the stored record wins.
+
+mod claim;
+mod plan;
+mod record;
+mod store;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+
+pub use self::claim::{Claim, Claimant, Sharing, covering_keys, host_key};
+use self::plan::Plan;
+pub use self::plan::{RELEASE_SECONDS, Source};
+pub use self::record::Access;
+pub use self::store::run;
+
+type Subscriber = Box<dyn Fn(&str) + Send + Sync>;
+
+/// The claims and the owners as this process knows them. Clones share everything.
+#[derive(Clone, Default)]
+pub struct Owners(Arc<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    plan: RwLock<Plan>,
+    subscribers: Mutex<Vec<Subscriber>>,
+    settled: watch::Sender<()>,
+}
+
+impl Owners {
+    /// Which namespaces may answer a request for this host.
+    pub fn access(&self, host: &str) -> Access {
+        self.0.plan.read().access(host)
+    }
+
+    /// Why a namespace may not use a name or a wildcard, with the remedy.
+    pub fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
+        self.0.plan.read().refusal(host, namespace)
+    }
+
+    /// Replaces the claims of an object. They take effect with [`Self::settle`].
+    pub fn set_claims(&self, kind: &str, object: &impl std::fmt::Display, claims: Vec<Claim>) {
+        self.0.plan.write().set_claims(format!("{kind} {object}"), claims);
+    }
+
+    /// Decides the hosts whose claims or records have changed. Returns whether it has called the
+    /// subscribers.
+    pub fn settle(&self) -> bool {
+        let Some(changed) = self.0.plan.write().settle() else { return false };
+        for subscriber in self.0.subscribers.lock().iter() {
+            changed.iter().for_each(|key| subscriber(key));
+        }
+        self.0.settled.send_replace(());
+        !changed.is_empty()
+    }
+
+    /// Calls `subscriber` with the [`host_key`] of each host for which a claimant's
+    /// [`Self::refusal`] may have changed.
+    pub fn subscribe(&self, subscriber: impl Fn(&str) + Send + Sync + 'static) {
+        self.0.subscribers.lock().push(Box::new(subscriber));
+    }
+
+    /// Declares that this process serves Gateways, so that decisions wait for their claims.
+    pub fn expect_gateways(&self) {
+        self.0.plan.write().sees_gateways = true;
+    }
+
+    /// Notes that a source has delivered its initial list. Nothing is decided before all have.
+    pub fn mark_listed(&self, source: Source) {
+        if self.0.plan.write().listed.insert(source) {
+            self.0.settled.send_replace(());
+        }
+    }
+
+    /// Returns once the stored records are in force.
+    #[tasks::boxed]
+    pub async fn loaded(&self) {
+        self.wait_for(&|plan| plan.listed.contains(&Source::Store)).await;
+    }
+
+    /// Returns once the hosts of all existing objects are decided.
+    #[tasks::boxed]
+    pub async fn decided(&self) {
+        self.wait_for(&Plan::has_started).await;
+    }
+
+    /// Counts one second for the hosts that their owners no longer name.
+    pub fn tick(&self) {
+        self.0.plan.write().tick();
+        self.settle();
+    }
+
+    /// For simulations: the state of a new process that has loaded this one's records.
+    #[must_use]
+    pub fn restarted(&self) -> Self {
+        let stored = BTreeMap::from_iter(self.0.plan.read().encoded());
+        let restarted = Self::default();
+        restarted.0.plan.write().replace_stored(stored);
+        restarted.mark_listed(Source::Store);
+        restarted
+    }
+
+    async fn wait_for(&self, condition: &(dyn Fn(&Plan) -> bool + Sync)) {
+        let mut settled = self.0.settled.subscribe();
+        while !condition(&self.0.plan.read()) {
+            settled.changed().await.expect("the sender is in `self`");
+        }
+    }
+}
