@@ -22,7 +22,8 @@ pub(super) fn compile(route: &Route) -> Handler {
         ..Backend::new(0, Some(target(canary, options)), Vec::new())
     }));
     let own = path.text.as_str();
-    let cookie_path = if options.is_regex(own) || own.is_empty() { "/" } else { own };
+    let cookie_path =
+        if options.is_regex(own) || path.is_expression() || own.is_empty() { "/" } else { own };
     let action = Action {
         filters: filters(route),
         backends,
@@ -33,6 +34,7 @@ pub(super) fn compile(route: &Route) -> Handler {
         },
         retry: None,
         body_bytes_max: options.body_bytes_max,
+        buffering: options.buffering,
         affinity: options.affinity.clone().map(|affinity| Affinity {
             path: affinity.path.or_else(|| Some(cookie_path.to_owned())),
             ..affinity
@@ -64,6 +66,7 @@ fn filters(route: &Route) -> Vec<Filter> {
     let filters = [
         options.source_ranges.clone().map(Filter::SourceRanges),
         (is_forced || options.ssl_redirect).then_some(Filter::HttpsRedirect { is_forced }),
+        options.hsts.then_some(Filter::StrictTransport),
         options.redirect.clone().map(|(status, to)| Filter::RedirectTo(status, to)),
         options.app_root.clone().map(Filter::AppRoot),
         options.forwarded_prefix.clone().map(Filter::ForwardedPrefix),

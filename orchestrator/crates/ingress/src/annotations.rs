@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use base::regex::Regex;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use ipnet::IpNet;
 
 use super::budget::Allowance;
 use super::cors::Cors;
 use super::external_auth::ExternalAuth;
 use super::headers::cookie;
+use super::model::Buffering;
 use super::server::Scheme;
 use super::upstream::Protocol;
-use api::Cidr;
 
 const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// Marks the annotations of ingress controllers, Traefik's among them.
@@ -31,11 +32,15 @@ const RESTRICTING: [&str; 7] =
 #[derive(Debug, Default)]
 pub(super) struct Options {
     regex: bool,
+    /// It has annotations that may restrict access.
+    is_guarded: bool,
     pub(super) rewrite: Option<String>,
     pub(super) app_root: Option<HeaderValue>,
     pub(super) redirect: Option<(StatusCode, HeaderValue)>,
     pub(super) ssl_redirect: bool,
     pub(super) force_ssl_redirect: bool,
+    pub(super) hsts: bool,
+    pub(super) buffering: Buffering,
     pub(super) protocol: Option<Protocol>,
     pub(super) body_bytes_max: Option<u64>,
     pub(super) connect_timeout: Duration,
@@ -55,11 +60,11 @@ pub(super) struct Options {
     pub(super) ignored: Vec<String>,
 }
 
-/// The clients that are admitted. One of IPv6 never is.
+/// The clients that are admitted.
 #[derive(Debug, Clone)]
 pub struct SourceRanges {
-    allowed: Option<Arc<[Cidr]>>,
-    denied: Option<Arc<[Cidr]>>,
+    allowed: Option<Arc<[IpNet]>>,
+    denied: Option<Arc<[IpNet]>>,
 }
 
 /// Basic authentication.
@@ -99,6 +104,11 @@ impl<'a> Reader<'a> {
         Self(all.filter(|(name, _)| name.contains(ANY_CONTROLLER)).collect())
     }
 
+    /// The names of the annotations that may restrict access.
+    fn guards(&self) -> Vec<String> {
+        self.0.keys().filter(|name| restricts(name)).map(ToString::to_string).collect()
+    }
+
     pub(super) fn text(&mut self, name: &str) -> Option<&'a str> {
         self.0
             .remove(format!("{PREFIX}{name}").as_str())
@@ -111,7 +121,14 @@ impl<'a> Reader<'a> {
         name: &str,
         parse: impl FnOnce(&'a str) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        let invalid = |text| format!("annotation {PREFIX}{name} cannot be {text:?}");
+        let invalid = |text: &str| {
+            // A URL may hold a password or a token, and the message becomes an event.
+            if text.contains("://") {
+                format!("annotation {PREFIX}{name} has a URL that is invalid or not supported")
+            } else {
+                format!("annotation {PREFIX}{name} cannot be {text:?}")
+            }
+        };
         self.text(name).map(|text| parse(text).ok_or_else(|| invalid(text))).transpose()
     }
 
@@ -138,6 +155,16 @@ impl Options {
         self.regex || self.rewrite.as_ref().is_some_and(|to| to != path)
     }
 
+    /// In ingress-nginx, `use-regex` of one Ingress applies to all of its host. A guarded path that
+    /// relies on this must not be taken literally: it would guard nothing.
+    pub(super) fn is_expression(&self, path: &str, path_type: &str) -> bool {
+        match path_type {
+            "Exact" => false,
+            "Prefix" => self.is_regex(path),
+            _ => self.is_regex(path) || self.is_guarded && path.contains(['*', '+', '(', '[']),
+        }
+    }
+
     pub(super) fn parse(
         annotations: &BTreeMap<String, String>,
         allowance: &mut Allowance,
@@ -146,13 +173,22 @@ impl Options {
         let rewrite = read.with("rewrite-target", rewrite_target)?;
         let timeout = read.seconds("proxy-read-timeout")?.unwrap_or(Duration::from_secs(60));
         let connect_timeout = read.seconds("proxy-connect-timeout")?;
-        let options = Self {
+        let ssl_redirect = read.flag("ssl-redirect", true)?;
+        let force_ssl_redirect = read.flag("force-ssl-redirect", false)?;
+        let guards = read.guards();
+        let mut options = Self {
+            is_guarded: !guards.is_empty(),
             regex: read.flag("use-regex", false)?,
             rewrite,
             app_root: read.value("app-root")?,
             redirect: redirect(read)?,
-            ssl_redirect: read.flag("ssl-redirect", true)?,
-            force_ssl_redirect: read.flag("force-ssl-redirect", false)?,
+            ssl_redirect,
+            force_ssl_redirect,
+            hsts: read.text("hsts").and_then(boolean).unwrap_or(ssl_redirect || force_ssl_redirect),
+            buffering: read
+                .text("proxy-request-buffering")
+                .and_then(buffering)
+                .unwrap_or(Buffering::Always),
             protocol: read.with("backend-protocol", Protocol::parse)?,
             body_bytes_max: read.with("proxy-body-size", size)?.filter(|bytes| *bytes > 0),
             connect_timeout: connect_timeout.unwrap_or(Duration::from_secs(5)),
@@ -168,23 +204,27 @@ impl Options {
             canary: Canary::read(read, allowance)?.map(Arc::new),
             ignored: read.0.keys().map(ToString::to_string).collect(),
         };
-        let restricts = |name: &&String| RESTRICTING.iter().any(|part| name.contains(part));
-        match options.ignored.iter().find(restricts) {
-            Some(name) => Err(format!("annotation {name} is not supported")),
-            None => Ok(options),
+
+        if let Some(name) = read.guards().first() {
+            return Err(format!("annotation {name} is not supported"));
         }
+        // A canary is behind the guards of its main Ingress, and its own have no effect.
+        if options.canary.is_some() {
+            options.ignored.extend(guards);
+        }
+        Ok(options)
     }
 
     /// Parses only the options that decide which requests an Ingress matches.
-    pub(super) fn matching_only(
-        annotations: &BTreeMap<String, String>,
-        allowance: &mut Allowance,
-    ) -> Self {
+    pub(super) fn matching_only(annotations: &BTreeMap<String, String>) -> Self {
         let read = &mut Reader::new(annotations);
         let regex = read.flag("use-regex", false) != Ok(false);
         let regex = regex || read.text("rewrite-target").is_some();
-        let canary = Canary::read(read, allowance).unwrap_or_else(|_| Some(Canary::default()));
-        Self { regex, canary: canary.map(Arc::new), ..Self::default() }
+        let is_guarded = !read.guards().is_empty();
+
+        // A canary claims no path, so a guarded Ingress does not become one by an invalid value.
+        let is_canary = read.flag("canary", false).unwrap_or(!is_guarded);
+        Self { regex, is_guarded, canary: is_canary.then(Arc::default), ..Self::default() }
     }
 }
 
@@ -197,8 +237,7 @@ impl SourceRanges {
     }
 
     pub(super) fn admit(&self, client: IpAddr) -> bool {
-        let IpAddr::V4(client) = client else { return false };
-        let lists = |ranges: &Arc<[Cidr]>| ranges.iter().any(|range| range.contains(client));
+        let lists = |ranges: &Arc<[IpNet]>| ranges.iter().any(|range| range.contains(&client));
         self.allowed.as_ref().is_none_or(lists) && !self.denied.as_ref().is_some_and(lists)
     }
 }
@@ -231,9 +270,25 @@ fn size(text: &str) -> Option<u64> {
     digits.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }
 
-/// The IPv4 ranges and addresses of a list.
-fn ranges(text: &str) -> Option<Arc<[Cidr]>> {
-    text.split(',').filter(|range| !range.contains(':')).map(Cidr::lenient).collect()
+/// The ranges and addresses of a list.
+fn ranges(text: &str) -> Option<Arc<[IpNet]>> {
+    let range = |item: &str| match item.split_once('/') {
+        Some((address, bits)) => {
+            IpNet::new(address.trim().parse().ok()?, bits.trim().parse().ok()?).ok()
+        }
+        None => item.trim().parse::<IpAddr>().ok().map(IpNet::from),
+    };
+    text.split(',').map(range).collect()
+}
+
+fn buffering(text: &str) -> Option<Buffering> {
+    let is_off = text.eq_ignore_ascii_case("off") || boolean(text) == Some(false);
+    is_off.then_some(Buffering::Never)
+}
+
+/// Whether an annotation may restrict access.
+fn restricts(name: &str) -> bool {
+    RESTRICTING.iter().any(|part| name.contains(part))
 }
 
 impl Auth {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use base::regex::Error;
 use k8s_openapi::api::networking::v1::IngressBackend;
 
 use super::annotations::Options;
@@ -35,7 +34,7 @@ impl Compiled {
         let (options, mut error) = match Options::parse(annotations, &mut allowance) {
             Ok(options) => (options, None),
             // Its paths must still match, or a less guarded rule would take their requests.
-            Err(why) => (Options::matching_only(annotations, &mut allowance), Some(why)),
+            Err(why) => (Options::matching_only(annotations), Some(why)),
         };
         let (mut rules, mut hosts) = (Vec::new(), Vec::new());
         let mut add = |host: &str, path, backend| {
@@ -48,17 +47,16 @@ impl Compiled {
             }
             for path in rule.http.iter().flat_map(|http| &http.paths) {
                 let text = path.path.as_deref().unwrap_or_default();
-                let pattern = if path.path_type != "Exact" && options.is_regex(text) {
+                let pattern = if options.is_expression(text, &path.path_type) {
                     Pattern::regex(text, &mut allowance)
                 } else {
                     Ok(Pattern::new(text, &path.path_type))
                 };
-                let backend = Arc::new(path.backend.clone());
-                match pattern.inspect_err(|why| error = Some(format!("path {text:?}: {why}"))) {
-                    Ok(pattern) => add(host, pattern, backend),
-                    Err(Error::TooLarge) => add(host, Pattern::uncompiled(text), backend),
-                    Err(Error::Syntax(_)) => {}
-                }
+                let pattern = pattern.unwrap_or_else(|why| {
+                    error = Some(format!("path {text:?}: {why}"));
+                    Pattern::uncompiled(text)
+                });
+                add(host, pattern, Arc::new(path.backend.clone()));
             }
         }
         if hosts.is_empty() {

@@ -2,43 +2,52 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base::tls::Acceptor;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use http::request::Parts;
+use http::{Request, Version};
+use hyper::body::Incoming;
+use hyper::rt::Executor;
 use hyper::service::service_fn;
 use hyper::upgrade::{OnUpgrade, Upgraded};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use rustls::server::Accepted;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::StartHandshake;
 use tokio_util::sync::CancellationToken;
 
-use super::balance;
-use super::forward;
+use super::body::Upload;
+use super::capacity::{Account, Charge, Cost, costs};
+use super::client_socket::{ClientSocket, Meter, UPLOAD_WINDOW};
+use super::delivery::{Activity, CHECKS_PER_TIMEOUT, Deliveries, Delivery};
+use super::headers::{HEAD_BYTES_MAX, HEADERS_MAX};
 use super::model::{ListenerProtocol, RouteKind};
 use super::port::{Owner, Port, Prepared};
 use super::remote::{self, Remote};
 use super::server::Scheme;
 use super::upstream::Stream;
+use super::{balance, forward, relay};
 
 const STREAMS_MAX: u32 = 128;
-const HEADER_BYTES_MAX: u32 = 64 << 10;
-const HELLO_BYTES_MAX: usize = 128 << 10;
+const HELLO_BYTES_MAX: usize = 64 << 10;
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// A connection that is idle for one period is shut down gracefully, and closed after a second.
-const IDLE: Duration = Duration::from_secs(60);
+/// Encrypted bytes that wait for the socket.
+const TLS_BUFFER_BYTES_MAX: usize = 32 << 10;
+/// A connection without a request is shut down at this check, 75 to 90 s after the last one. That is
+/// later than most load balancers give up theirs.
+const IDLE_CHECKS: u32 = CHECKS_PER_TIMEOUT + 2;
 
-/// A connection that speaks HTTP. Each request holds a reference until its response has ended.
+/// A connection that speaks HTTP.
 pub(super) struct Client {
     pub(super) port: Arc<Port>,
     /// The listener that has made the TLS handshake, unless the Ingresses have.
@@ -46,10 +55,17 @@ pub(super) struct Client {
     pub(super) remote: Remote,
     /// It is a proxy whose headers say who its client is.
     pub(super) is_trusted: bool,
-    /// Both sides, once they have agreed to switch protocols.
-    pub(super) tunnel: Mutex<Option<(OnUpgrade, Upgraded)>>,
-    /// A request has begun in this period.
-    active: AtomicBool,
+    pub(super) meter: Arc<Meter>,
+    pub(super) tunnel: Mutex<Option<Tunnel>>,
+    deliveries: Mutex<Deliveries>,
+}
+
+/// Both sides, once they have agreed to switch protocols.
+pub(super) struct Tunnel {
+    pub(super) client: OnUpgrade,
+    pub(super) backend: Upgraded,
+    pub(super) backend_charge: Charge,
+    pub(super) rule_idle: Option<Duration>,
 }
 
 /// What follows the handshake.
@@ -62,41 +78,54 @@ enum Opened {
 pub(super) async fn serve(
     port: Arc<Port>,
     mut stream: TcpStream,
-    peer: SocketAddr,
+    mut address: IpAddr,
+    account: &Arc<Account>,
     closed: CancellationToken,
 ) -> io::Result<()> {
-    let mut address = peer.ip().to_canonical();
+    let meter = Meter::new(account);
+    let mut tls_charge = account.charge(Cost::NONE);
     let opening = async {
         if port.ingresses.is_some() {
             address = remote::source(&port.shared, &mut stream, address).await?;
+            account.set_client(address);
         }
-        open(&port, stream).await
+        open(&port, ClientSocket::new(stream, Arc::clone(&meter)), &mut tls_charge).await
     };
-    // Boxed, or the task of each connection would keep kilobytes for it.
+    // Each stage is boxed, or the task would keep the memory of the largest throughout.
     let (stream, opened) = Box::pin(timeout(HANDSHAKE, opening)).await??;
     let (scheme, listener) = match opened {
         Opened::Http(scheme, listener) => (scheme, listener),
         Opened::Relay(listener, name, read) => {
-            return Box::pin(relay(&port, &listener, &name, stream, read)).await;
+            return Box::pin(relay(&port, &listener, &name, stream, read, &meter)).await;
         }
     };
+
     let client = Arc::new(Client {
         is_trusted: port.shared.settings.trusts(address),
         port,
         listener,
         remote: Remote::new(address, scheme),
+        meter,
         tunnel: Mutex::default(),
-        active: AtomicBool::new(false),
+        deliveries: Mutex::default(),
     });
-    serve_http(stream, &client, closed).await?;
-    let Some((client_side, backend_side)) = client.tunnel.lock().take() else { return Ok(()) };
-    let client_side = client_side.await.map_err(io::Error::other)?;
-    copy_bidirectional(&mut TokioIo::new(client_side), &mut TokioIo::new(backend_side))
-        .await
-        .map(drop)
+    // The costlier protocol is assumed until the first request tells.
+    client.meter.set_protocol(costs::HTTP2);
+    Box::pin(serve_http(stream, &client, closed)).await?;
+
+    let Some(tunnel) = client.tunnel.lock().take() else { return Ok(()) };
+    client.meter.set_protocol(Cost::NONE);
+    let _backend_charge = tunnel.backend_charge;
+    let client_side = Box::new(TokioIo::new(tunnel.client.await.map_err(io::Error::other)?));
+    let backend_side = Box::new(TokioIo::new(tunnel.backend));
+    Box::pin(relay::run(client_side, backend_side, &client.meter, tunnel.rule_idle)).await
 }
 
-async fn open(port: &Port, mut stream: TcpStream) -> io::Result<(Box<dyn Stream>, Opened)> {
+async fn open(
+    port: &Port,
+    stream: ClientSocket,
+    tls_charge: &mut Charge,
+) -> io::Result<(Box<dyn Stream>, Opened)> {
     let is_plain_http = match (&port.ingresses, port.listeners.any()) {
         (Some(ingresses), _) => ingresses.scheme == Scheme::Http,
         (None, Some(any)) if matches!(any.listener.protocol, ListenerProtocol::Tcp) => {
@@ -109,6 +138,13 @@ async fn open(port: &Port, mut stream: TcpStream) -> io::Result<(Box<dyn Stream>
     if is_plain_http {
         return Ok((Box::new(stream), Opened::Http(Scheme::Http, None)));
     }
+
+    stream.readable().await?;
+    tls_charge.set(costs::TLS);
+    Box::pin(open_tls(port, stream)).await
+}
+
+async fn open_tls(port: &Port, mut stream: ClientSocket) -> io::Result<(Box<dyn Stream>, Opened)> {
     let (hello, read) = read_hello(&mut stream).await?;
     let name = hello.client_hello().server_name().unwrap_or_default().to_owned();
     let listener = match port.owner(&name).ok_or_else(unserved)? {
@@ -140,7 +176,7 @@ fn unserved() -> io::Error {
 }
 
 /// Returns the ClientHello, and all bytes that were read for it.
-async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
+async fn read_hello(stream: &mut ClientSocket) -> io::Result<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut read) = (rustls::server::Acceptor::default(), Vec::new());
     let mut buffer = [0; 4096];
     while read.len() < HELLO_BYTES_MAX {
@@ -165,14 +201,16 @@ async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
 async fn terminate(
     acceptor: &Acceptor,
     hello: Accepted,
-    stream: TcpStream,
+    stream: ClientSocket,
     is_http: bool,
 ) -> io::Result<Box<dyn Stream>> {
     let mut config = acceptor.config(hello.client_hello().named_groups().unwrap_or_default());
     if !is_http {
         Arc::make_mut(&mut config).alpn_protocols.clear();
     }
-    Ok(Box::new(StartHandshake::from_parts(hello, stream).into_stream(config).await?))
+    let mut stream = StartHandshake::from_parts(hello, stream).into_stream(config).await?;
+    stream.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_BYTES_MAX));
+    Ok(Box::new(stream))
 }
 
 /// Copies bytes between the client and one backend of the oldest route for its server name.
@@ -180,8 +218,9 @@ async fn relay(
     port: &Port,
     listener: &Prepared,
     name: &str,
-    mut client: Box<dyn Stream>,
+    client: Box<dyn Stream>,
     read: Vec<u8>,
+    meter: &Meter,
 ) -> io::Result<()> {
     let handler = port.shared.find(&listener.listener.id, name, |handler| {
         matches!(handler.origin.kind, RouteKind::Tls | RouteKind::Tcp)
@@ -190,11 +229,15 @@ async fn relay(
     let backend = balance::by_weight(&handler.action.backends, rand::random());
     let backend = backend.and_then(|backend| backend.target.as_ref()).ok_or_else(unserved)?;
     let is_passthrough = matches!(listener.listener.protocol, ListenerProtocol::TlsPassthrough);
-    let (backend, within) = (backend.current(), handler.action.timeouts.connect);
-    let mut backend = backend.open_stream(is_passthrough, within).await?;
-    backend.write_all(&read).await?;
-    drop((handler, read));
-    copy_bidirectional(&mut client, &mut backend).await.map(drop)
+
+    let endpoints = backend.current();
+    let within = handler.action.timeouts.connect;
+    let _backend_charge = meter.account.charge(costs::backend_socket(endpoints.tls.is_some()));
+    let mut backend = endpoints.open_stream(is_passthrough, within).await?;
+    timeout(within, backend.write_all(&read)).await??;
+    drop((handler, endpoints, read));
+
+    relay::run(client, backend, meter, None).await
 }
 
 /// Speaks HTTP until the client leaves, idles, or switches protocols.
@@ -203,34 +246,72 @@ async fn serve_http(
     client: &Arc<Client>,
     closed: CancellationToken,
 ) -> io::Result<()> {
-    let shared = Arc::clone(client);
-    let references_when_idle = Arc::strong_count(client);
-    let service = service_fn(move |request| {
-        shared.active.store(true, Ordering::Relaxed);
-        forward::handle(Arc::clone(&shared), request).map(Ok::<_, Infallible>)
+    let service = service_fn(|request: Request<Incoming>| {
+        let (head, body) = request.into_parts();
+        let delivery = client.begin_request(&head);
+        let upload = Upload::new(client, &head, body);
+        // Boxed, so that its memory is free while the response's body is sent.
+        Box::pin(forward::handle(Arc::clone(client), head, upload, delivery))
+            .map(Ok::<_, Infallible>)
     });
-    let mut builder = auto::Builder::new(TokioExecutor::new());
-    builder.http1().header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX as usize);
-    builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEADER_BYTES_MAX);
+    let mut builder = auto::Builder::new(StreamSpawner(Arc::clone(client)));
+    builder.http1().header_read_timeout(None);
+    builder.http1().max_buf_size(HEAD_BYTES_MAX as usize).max_headers(HEADERS_MAX);
+    builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX);
+    builder.http2().initial_connection_window_size(UPLOAD_WINDOW);
     let mut connection =
         pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
-    let idle = || async {
-        let is_running = || Arc::strong_count(client) > references_when_idle;
-        sleep(IDLE).await;
-        while client.active.swap(is_running(), Ordering::Relaxed) {
-            sleep(IDLE).await;
-        }
-    };
+
     // In this set it is polled only when it is woken itself, and not with every request.
-    let mut due =
-        FuturesUnordered::from_iter([closed.child_token().run_until_cancelled_owned(idle())]);
+    let supervision = closed.child_token().run_until_cancelled_owned(client.supervise());
+    let mut supervision = FuturesUnordered::from_iter([supervision]);
     tokio::select! {
         biased;
         ended = connection.as_mut() => return ended.map_err(io::Error::other),
-        _ = due.next() => connection.as_mut().graceful_shutdown(),
+        outcome = supervision.next() => outcome.flatten().unwrap_or(Ok(()))?,
     }
+
+    connection.as_mut().graceful_shutdown();
     tokio::select! {
         ended = connection => ended.map_err(io::Error::other),
-        () = idle() => Err(io::ErrorKind::TimedOut.into()),
+        _ = client.supervise() => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+impl Client {
+    fn begin_request(&self, head: &Parts) -> Arc<Delivery> {
+        let protocol = if head.version == Version::HTTP_2 { costs::HTTP2 } else { costs::HTTP1 };
+        let head_bytes = costs::head_bytes(head);
+        self.meter.note_request(protocol, head_bytes);
+        self.deliveries.lock().begin(&self.meter.account, costs::request(head_bytes))
+    }
+
+    /// Returns when the connection is idle, and fails when its client has stopped reading.
+    async fn supervise(&self) -> io::Result<()> {
+        let account = &self.meter.account;
+        loop {
+            sleep(account.capacity.limits.client_timeout / CHECKS_PER_TIMEOUT).await;
+            account.assess(Instant::now());
+            match self.deliveries.lock().check() {
+                Activity::Stalled => return Err(io::ErrorKind::TimedOut.into()),
+                Activity::Idle(IDLE_CHECKS..) => return Ok(()),
+                Activity::Idle(_) | Activity::Busy => {}
+            }
+        }
+    }
+}
+
+/// Starts the task of an HTTP/2 stream, which hyper hands over right after the stream's request.
+/// The task ends with its connection at the latest.
+#[derive(Clone)]
+struct StreamSpawner(Arc<Client>);
+
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamSpawner {
+    fn execute(&self, stream: F) {
+        let Self(client) = self;
+        if !client.meter.account.is_shed() {
+            let task = client.port.shared.connections.spawn(stream);
+            client.deliveries.lock().set_task(task.abort_handle());
+        }
     }
 }

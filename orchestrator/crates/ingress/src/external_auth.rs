@@ -17,17 +17,22 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::annotations::Reader;
+use super::attempts::Attempts;
 use super::backend_tls::VerifiedTls;
 use super::backends::is_routable;
 use super::body::RequestBody;
-use super::filters::Exchange;
-use super::forward::{self, Reply, host_name, plain, with};
+use super::capacity::costs;
+use super::failure::Failure;
+use super::filters::{AUTH_TIMEOUT, Exchange};
+use super::forward::{self, Reply, failed, plain, with};
 use super::headers;
-use super::model::{BackendTls, Filter, RouteKind, Target, Timeouts};
-use super::path::{IN_QUERY, Normalized};
+use super::model::{BackendTls, Filter, RouteKind, Target};
+use super::path::IN_QUERY;
 use super::remote::Remote;
+use super::request_target::{RequestTarget, with_query};
 use super::server::Scheme;
 use super::upstream::{Endpoints, Protocol, SharedBackend};
+use super::validation::host_name;
 use api::Key;
 
 const VARIABLES: [&str; 7] = [
@@ -40,7 +45,16 @@ const VARIABLES: [&str; 7] = [
     "request_method",
 ];
 const VARIABLES_MAX: usize = 8;
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// What the server is told about the request.
+const ORIGINAL: [(&str, &str); 4] = [
+    ("x-original-url", "$scheme://$http_host$request_uri"),
+    ("x-original-uri", "$request_uri"),
+    ("x-original-method", "$request_method"),
+    ("x-auth-request-redirect", "$request_uri"),
+];
+const ERROR: StatusCode = StatusCode::INTERNAL_SERVER_ERROR;
+/// The pause after a look-up that has failed or was given up. Each occupies a thread.
+const LOOKUP_RETRY: Duration = Duration::from_secs(1);
 /// For how long the addresses of a name are used.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
 
@@ -66,7 +80,7 @@ struct Named {
     name: String,
     port: u16,
     is_tls: bool,
-    /// Made for the first request. For a name outside the cluster, with the time of its last look-up.
+    /// Made for the first request. For a name outside the cluster, with the time of its next look-up.
     backend: Mutex<Option<(Arc<SharedBackend>, Option<Instant>)>>,
 }
 
@@ -85,7 +99,7 @@ impl ExternalAuth {
             let has_parameter =
                 query.split('&').any(|pair| pair.split('=').next() == Some(parameter));
             let back = format!("{parameter}=$scheme://$http_host$escaped_request_uri");
-            let url = forward::with_query(url.to_owned(), (!has_parameter).then_some(&back));
+            let url = with_query(url.to_owned(), (!has_parameter).then_some(&back));
             has_known_variables(&url).then_some(url)
         })?;
         let response_headers = read.with("auth-response-headers", |list| {
@@ -104,18 +118,13 @@ impl ExternalAuth {
         head: &mut Parts,
         cookies: &mut Vec<HeaderValue>,
     ) -> Option<Reply> {
-        // CGI and its successors read `_` as `-`.
-        let is_reserved = |name: &&HeaderName| {
-            let name = name.as_str().replace('_', "-");
-            self.response_headers.iter().any(|own| own.as_str().replace('_', "-") == name)
+        let asked = timeout(AUTH_TIMEOUT, self.ask(exchange, head)).await;
+        let (answer, body) = match asked.unwrap_or(const { Err(Failure::new(ERROR, "timed out")) })
+        {
+            Ok(answer) => answer.into_parts(),
+            Err(failure) => return Some(server_failed(failure.endpoint, &failure.cause)),
         };
-        for name in Vec::from_iter(head.headers.keys().filter(is_reserved).cloned()) {
-            head.headers.remove(name);
-        }
-        let Ok(Some(answer)) = timeout(TIMEOUT, self.ask(exchange, head)).await else {
-            return Some(plain(StatusCode::INTERNAL_SERVER_ERROR));
-        };
-        let (answer, body) = answer.into_parts();
+        let endpoint = body.endpoint();
         body.discard().await;
         cookies.extend(answer.headers.get_all(header::SET_COOKIE).iter().cloned());
         let copy = |name: &HeaderName, to: &mut HeaderMap| {
@@ -128,6 +137,11 @@ impl ExternalAuth {
         let signin = self.signin.as_ref().map(|url| fill(url, exchange, &head.method));
         match (answer.status, signin.and_then(|url| url.parse().ok())) {
             (status, _) if status.is_success() => {
+                // Only now: the server may need the client's own, such as `Authorization`.
+                remove_aliases(
+                    &mut head.headers,
+                    self.response_headers.iter().map(HeaderName::as_str),
+                );
                 self.response_headers.iter().for_each(|name| copy(name, &mut head.headers));
                 None
             }
@@ -139,25 +153,36 @@ impl ExternalAuth {
                 copy(&header::WWW_AUTHENTICATE, refusal.headers_mut());
                 Some(refusal)
             }
-            _ => Some(plain(StatusCode::INTERNAL_SERVER_ERROR)),
+            (status, _) => Some(server_failed(endpoint, &format!("it answered {status}"))),
         }
     }
 
-    async fn ask(&self, exchange: &Exchange<'_>, original: &Parts) -> Option<Reply> {
+    async fn ask(&self, exchange: &Exchange<'_>, original: &Parts) -> Result<Reply, Failure> {
+        let Some((head, endpoints, protocol)) = self.subrequest(exchange, original).await else {
+            return Err(Failure::new(ERROR, "its URL leads to no backend"));
+        };
+        let account = &exchange.client.meter.account;
+        let _charge = account.charge(costs::request(costs::head_bytes(&head)));
+        let attempts = Attempts::new(&endpoints, protocol, account);
+        Ok(attempts.send(Request::from_parts(head, RequestBody::default())).await?.0)
+    }
+
+    async fn subrequest(
+        &self,
+        exchange: &Exchange<'_>,
+        original: &Parts,
+    ) -> Option<(Parts, Arc<Endpoints>, Protocol)> {
         let (mut head, ()) = Request::new(()).into_parts();
         let filled = |text| fill(text, exchange, &original.method);
-        (head.method, head.uri) = (self.method.clone(), filled(&self.target).parse().ok()?);
+        head.method = self.method.clone();
+        head.uri = filled(&self.target).parse().ok()?;
         head.headers = original.headers.clone();
         head.headers.remove(header::CONTENT_LENGTH);
-        for (name, value) in [
-            ("x-original-url", "$scheme://$http_host$request_uri"),
-            ("x-original-method", "$request_method"),
-            ("x-auth-request-redirect", "$request_uri"),
-        ] {
+        remove_aliases(&mut head.headers, ORIGINAL.iter().map(|(name, _)| *name));
+        for (name, value) in ORIGINAL {
             head.headers.insert(name, filled(value).parse().ok()?);
         }
-        // Some servers read these in place of the above, so the client must not set them.
-        head.headers.remove("x-original-uri");
+
         let (endpoints, declared) = match &self.server {
             Server::OwnHost => route_to_own_host(exchange, &mut head)?,
             Server::Named(server) => {
@@ -167,9 +192,21 @@ impl ExternalAuth {
             }
         };
         let protocol = forward::protocol(RouteKind::Ingress, declared, &endpoints, &head);
-        headers::for_protocol(&mut head, protocol, false)?;
-        let request = Request::from_parts(head, RequestBody::default());
-        Some(endpoints.send(request, None, protocol, &Timeouts::default(), None).await.ok()?.0)
+        headers::for_protocol(&mut head, protocol, Some(0))?;
+        Some((head, endpoints, protocol))
+    }
+}
+
+fn server_failed(endpoint: Option<SocketAddr>, cause: &str) -> Reply {
+    let cause = format!("authentication server: {cause}").into();
+    failed(Failure { status: ERROR, endpoint, cause })
+}
+
+/// Removes the headers that a server may take for one of `names`.
+fn remove_aliases<'a>(headers: &mut HeaderMap, names: impl Iterator<Item = &'a str> + Clone) {
+    let is_alias = |key: &&HeaderName| names.clone().any(|it| headers::is_alias(key.as_str(), it));
+    for key in Vec::from_iter(headers.keys().filter(is_alias).cloned()) {
+        headers.remove(key);
     }
 }
 
@@ -178,10 +215,14 @@ fn route_to_own_host(
     exchange: &Exchange<'_>,
     head: &mut Parts,
 ) -> Option<(Arc<Endpoints>, Option<Protocol>)> {
-    let (name, target) = (host_name(&exchange.host)?, head.uri.path_and_query()?.clone());
+    let name = host_name(&exchange.host)?;
     let routes = exchange.client.port.ingresses.as_ref()?.table.borrow().routes(&name);
-    let path = Normalized::new(target.path()).filter(|path| !path.has_dot_dot)?;
-    let handler = routes.find(&path.bytes)?.handler();
+    let target = RequestTarget::decide(&head.uri)?;
+    // A `..` from the client's query must not lead to a path that admits everybody.
+    if target.spelled().path() != head.uri.path() {
+        return None;
+    }
+    let handler = routes.find(target.path())?.handler();
     let remote = Remote { scheme: Scheme::Https, ..exchange.remote.clone() };
     let inner = Exchange { remote: &remote, target, ..exchange.clone() };
     head.headers.insert(header::HOST, exchange.host.clone());
@@ -196,21 +237,28 @@ impl Named {
     async fn endpoints(&self, exchange: &Exchange<'_>) -> Option<Arc<Endpoints>> {
         let shared = &exchange.client.port.shared;
         let mut known = self.backend.lock().await;
-        let (backend, looked_up) = known.get_or_insert_with(|| {
+        let (backend, next_lookup) = known.get_or_insert_with(|| {
             match service_of(&self.name, &shared.settings.cluster_domain) {
                 Some(service) => {
                     let target = Target::new(service, self.port, None);
                     (shared.targets.lock().resolve(&target, "TCP"), None)
                 }
-                None => (Arc::new(self.outside_cluster()), Some(Instant::now() - LOOKUP_PERIOD)),
+                None => {
+                    let backend = Arc::new(self.outside_cluster());
+                    shared.targets.lock().external.push(Arc::downgrade(&backend));
+                    (backend, Some(Instant::now()))
+                }
             }
         });
-        if let Some(at) = looked_up.as_mut().filter(|at| at.elapsed() >= LOOKUP_PERIOD)
-            && let Ok(found) = tokio::net::lookup_host((self.name.as_str(), self.port)).await
-        {
-            let is_usable = |it: &SocketAddr| it.is_ipv4() && is_routable(it.ip());
-            backend.set(None, BTreeSet::from_iter(found.filter(is_usable)));
-            *at = Instant::now();
+
+        if let Some(due) = next_lookup.as_mut().filter(|due| **due <= Instant::now()) {
+            *due = Instant::now() + LOOKUP_RETRY;
+            let found = tokio::net::lookup_host((self.name.as_str(), self.port)).await;
+            *due = Instant::now() + if found.is_ok() { LOOKUP_PERIOD } else { LOOKUP_RETRY };
+            if let Ok(found) = found {
+                let is_usable = |it: &SocketAddr| it.is_ipv4() && is_routable(it.ip());
+                backend.set(None, BTreeSet::from_iter(found.filter(is_usable)));
+            }
         }
         Some(backend.current())
     }
@@ -271,7 +319,7 @@ fn has_known_variables(text: &str) -> bool {
 
 fn fill(text: &str, exchange: &Exchange<'_>, method: &Method) -> String {
     let mut filled = text.split('$').next().unwrap_or_default().to_owned();
-    let target = exchange.target.as_str();
+    let target = exchange.target.spelled().as_str();
     for (name, rest) in variables(text) {
         match name {
             "scheme" => filled += exchange.remote.scheme.name(),

@@ -1,29 +1,35 @@
 //! What each filter does to a request.
 
+use std::time::Duration;
+
 use http::header::{self, HeaderValue};
 use http::request::Parts;
-use http::uri::PathAndQuery;
 use http::{HeaderMap, StatusCode};
+use tokio::time::timeout;
 
 use super::connection::Client;
-use super::forward::{Reply, host_name, plain, with, with_query};
+use super::failure::Failure;
+use super::forward::{Reply, failed, plain, with};
 use super::headers::is_end_to_end;
 use super::model::{Filter, HeaderModifier, PathModifier, Redirect};
-use super::path::{Normalized, Pattern, redirect_target};
+use super::path::{Pattern, redirect_target};
 use super::remote::Remote;
+use super::request_target::{RequestTarget, with_query};
 use super::server::Scheme;
+use super::validation::host_name;
 
 /// The path of ACME's HTTP-01 challenges, which are answered before a certificate exists.
 pub(super) const ACME: &str = "/.well-known/acme-challenge/";
+pub(super) const AUTH_TIMEOUT: Duration = Duration::from_secs(30);
 const BAD: StatusCode = StatusCode::BAD_REQUEST;
 
-/// A request as the client has sent it.
+/// What is decided about a request before any filter changes it.
 #[derive(Clone)]
 pub(super) struct Exchange<'a> {
     pub(super) client: &'a Client,
     pub(super) remote: &'a Remote,
     pub(super) host: HeaderValue,
-    pub(super) target: PathAndQuery,
+    pub(super) target: RequestTarget,
     /// The port that it was sent to.
     pub(super) port: HeaderValue,
     /// Where an Ingress redirects to, and whether its host is meant for HTTPS.
@@ -32,6 +38,11 @@ pub(super) struct Exchange<'a> {
 }
 
 impl Filter {
+    /// Whether the backend's path is made from the normalized one, so that guards must see that too.
+    pub(super) fn rewrites_normalized_path(&self) -> bool {
+        matches!(self, Self::Rewrite { path: Some(PathModifier::Groups(_)), .. })
+    }
+
     /// Whether it has a part in [`Exchange::authenticate`].
     pub(super) fn waits(&self) -> bool {
         matches!(self, Self::BasicAuth(_) | Self::ExternalAuth(_))
@@ -54,18 +65,22 @@ impl Exchange<'_> {
             Filter::HttpsRedirect { is_forced }
                 if self.remote.scheme == Scheme::Http
                     && (*is_forced || self.has_tls)
-                    && !self.path()?.bytes.starts_with(ACME.as_bytes()) =>
+                    && !self.target.path().starts_with(ACME.as_bytes()) =>
             {
-                let (name, target) = (host_name(&self.host).ok_or(BAD)?, self.target.as_str());
+                let (name, target) =
+                    (host_name(&self.host).ok_or(BAD)?, self.target.spelled().as_str());
                 let location = url(Scheme::Https, &name, self.https_port, target);
                 return redirect(StatusCode::PERMANENT_REDIRECT, &location);
             }
             Filter::Redirect(to) => return redirect(to.status, &self.location(to, pattern)?),
             Filter::RedirectTo(status, to) => {
                 let to = String::from_utf8_lossy(to.as_bytes());
-                return redirect(*status, &redirect_target(&to, self.target.as_str()).ok_or(BAD)?);
+                return redirect(
+                    *status,
+                    &redirect_target(&to, self.target.spelled().as_str()).ok_or(BAD)?,
+                );
             }
-            Filter::AppRoot(root) if *self.path()?.bytes == *b"/" => {
+            Filter::AppRoot(root) if self.target.path() == b"/" => {
                 return Ok(Some(with(plain(StatusCode::FOUND), header::LOCATION, root.clone())));
             }
             Filter::Cors(cors) => {
@@ -87,7 +102,7 @@ impl Exchange<'_> {
             Filter::ForwardedPrefix(to) => {
                 let prefix = match to.to_str().ok().filter(|to| to.contains('$')) {
                     Some(to) => {
-                        pattern.rewrite(&self.path()?.bytes, to).and_then(|it| it.parse().ok())
+                        pattern.rewrite(self.target.path(), to).and_then(|it| it.parse().ok())
                     }
                     None => Some(to.clone()),
                 };
@@ -95,6 +110,7 @@ impl Exchange<'_> {
             }
             Filter::SourceRanges(_)
             | Filter::HttpsRedirect { .. }
+            | Filter::StrictTransport
             | Filter::AppRoot(_)
             | Filter::ResponseHeaders(_)
             | Filter::Mirror { .. }
@@ -116,24 +132,40 @@ impl Exchange<'_> {
             Filter::ExternalAuth(auth) => return auth.check(self, head, cookies).await,
             _ => return None,
         };
-        let is_admitted = auth.users.admit(head.headers.remove(header::AUTHORIZATION)).await;
+        let checking = auth.users.admit(head.headers.remove(header::AUTHORIZATION));
+        let Ok(is_admitted) = timeout(AUTH_TIMEOUT, checking).await else {
+            let cause = "timed out waiting to check the password";
+            return Some(failed(Failure::new(StatusCode::SERVICE_UNAVAILABLE, cause)));
+        };
         let challenge = auth.challenge.clone();
         (!is_admitted)
             .then(|| with(plain(StatusCode::UNAUTHORIZED), header::WWW_AUTHENTICATE, challenge))
     }
 
-    fn path(&self) -> Result<Normalized<'_>, StatusCode> {
-        Normalized::new(self.target.path()).ok_or(BAD)
+    pub(super) fn apply_to_response(&self, filter: &Filter, headers: &mut HeaderMap) {
+        match filter {
+            Filter::ResponseHeaders(modifier) => modifier.apply(headers),
+            // With other ports than 80 and 443, a browser would try TLS at the port for HTTP.
+            Filter::StrictTransport
+                if self.remote.scheme == Scheme::Https
+                    && self.has_tls
+                    && self.https_port == 443 =>
+            {
+                let one_year = HeaderValue::from_static("max-age=31536000");
+                headers.entry(header::STRICT_TRANSPORT_SECURITY).or_insert(one_year);
+            }
+            _ => {}
+        }
     }
 
     fn modified_target(&self, to: &PathModifier, pattern: &Pattern) -> Result<String, StatusCode> {
         let path = match to {
             PathModifier::Full(path) if path.starts_with('/') => Some(path.clone()),
             PathModifier::Full(path) => Some(format!("/{path}")),
-            PathModifier::Prefix(prefix) => pattern.replace_prefix(self.target.path(), prefix),
-            PathModifier::Groups(to) => pattern.rewrite(&self.path()?.bytes, to),
+            PathModifier::Prefix(prefix) => pattern.replace_prefix(&self.target, prefix),
+            PathModifier::Groups(to) => pattern.rewrite(self.target.path(), to),
         };
-        Ok(with_query(path.ok_or(BAD)?, self.target.query()))
+        Ok(with_query(path.ok_or(BAD)?, self.target.spelled().query()))
     }
 
     fn location(&self, to: &Redirect, pattern: &Pattern) -> Result<String, StatusCode> {
@@ -142,7 +174,7 @@ impl Exchange<'_> {
         let own_name = host_name(&self.host).ok_or(BAD)?;
         let target = match &to.path {
             Some(path) => self.modified_target(path, pattern)?,
-            None => self.target.to_string(),
+            None => self.target.spelled().to_string(),
         };
         let scheme = to.scheme.unwrap_or(self.remote.scheme);
         Ok(url(scheme, to.hostname.as_deref().unwrap_or(&own_name), port.ok_or(BAD)?, &target))

@@ -1,36 +1,47 @@
 //! Handles one request: finds its rule, applies the filters, and proxies it.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
-use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
+use tokio::time::{Instant, timeout_at};
 
+use super::attempts::Attempts;
 use super::balance::Choice;
-use super::body::{RequestBody, ResponseBody};
-use super::connection::Client;
+use super::body::{Outgoing, RequestBody, ResponseBody, Upload};
+use super::capacity::costs;
+use super::connection::{Client, Tunnel};
+use super::delivery::Delivery;
+use super::failure::Failure;
 use super::filters::{ACME, Exchange};
 use super::matching::Handler;
-use super::model::{Filter, ListenerProtocol, RouteKind};
-use super::path::Normalized;
+use super::model::{Buffering, Filter, ListenerProtocol, RouteKind};
 use super::port::Owner;
 use super::record::Record;
 use super::remote::Remote;
+use super::request_target::RequestTarget;
 use super::server::Scheme;
 use super::upstream::{Endpoints, Protocol};
-use super::{attempts, headers, mirror};
+use super::validation::{self, host, host_name};
+use super::{headers, mirror};
 
 const BAD: StatusCode = StatusCode::BAD_REQUEST;
+/// Added to the deadline of a gRPC call, so that its own ends report that it has passed.
+const GRPC_GRACE: Duration = Duration::from_secs(1);
 
 pub(super) type Reply = Response<ResponseBody>;
 
-pub(super) async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Reply {
-    let (mut head, body) = request.into_parts();
+pub(super) async fn handle(
+    client: Arc<Client>,
+    mut head: Parts,
+    body: Option<Upload>,
+    delivery: Arc<Delivery>,
+) -> Response<Outgoing> {
     let shared = &client.port.shared;
     let behind = client.is_trusted.then(|| client.remote.behind(&head.headers, &shared.settings));
     let remote = behind.as_ref().unwrap_or(&client.remote);
@@ -41,13 +52,24 @@ pub(super) async fn handle(client: Arc<Client>, request: Request<Incoming>) -> R
             Err(status) => (None, Err(plain(status))),
         },
     };
-    let (mut record, version) = (Record::new(&client, remote, &head, handler), head.version);
+
+    headers::identify(&mut head.headers);
+    let mut record = Record::new(&client, remote, &head, handler, delivery);
+    let version = head.version;
+    let is_head = head.method == Method::HEAD;
     let mut response = match found {
         Ok(exchange) => {
             respond(record.handler().expect("it was found"), &exchange, head, body).await
         }
         Err(answer) => answer,
     };
+
+    if is_head && let Some(length) = response.body_mut().omit_text() {
+        response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+    }
+    if version == Version::HTTP_2 {
+        client.meter.note_response();
+    }
     // A client that is told to close loses no request, unlike one whose connection is closed.
     if shared.is_draining.load(Ordering::Relaxed)
         && version != Version::HTTP_2
@@ -55,9 +77,10 @@ pub(super) async fn handle(client: Arc<Client>, request: Request<Incoming>) -> R
     {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
+
+    record.failure = response.body_mut().failure.take();
     record.answered(response.status(), response.body().endpoint());
-    response.body_mut().record = Some(record);
-    response
+    response.map(|body| Outgoing::new(body, record))
 }
 
 /// The answer to an ACME challenge of the cluster's own orders.
@@ -70,19 +93,17 @@ fn challenge(client: &Client, head: &Parts) -> Option<Reply> {
     Some(plain(StatusCode::OK).map(|_| ResponseBody::text(Some(answer.into()))))
 }
 
-/// Finds the rule, and gives the request a target without scheme, host and `..`.
+/// Decides the request's host and target, puts them in place of the client's, and finds the rule.
 fn find<'a>(
     client: &'a Client,
     remote: &'a Remote,
     head: &mut Parts,
 ) -> Result<(Arc<Handler>, Exchange<'a>), StatusCode> {
-    if head.method == Method::CONNECT {
-        return Err(StatusCode::METHOD_NOT_ALLOWED);
-    }
+    validation::check(head)?;
     let host = host(head).ok_or(BAD)?;
     let name = host_name(&host).ok_or(BAD)?;
-    let target = head.uri.path_and_query().ok_or(BAD)?.clone();
-    let path = Normalized::new(target.path()).ok_or(BAD)?;
+    let mut target = RequestTarget::decide(&head.uri).ok_or(BAD)?;
+
     let (handler, port, https_port, has_tls) =
         match client.port.owner(&name).ok_or(StatusCode::NOT_FOUND)? {
             Owner::Ingresses(_) if client.listener.is_some() => {
@@ -92,7 +113,7 @@ fn find<'a>(
                 let table = ingresses.table.borrow();
                 let (routes, https_port) = (table.routes(&name), table.https_port);
                 drop(table);
-                let route = routes.find(&path.bytes).ok_or(StatusCode::NOT_FOUND)?;
+                let route = routes.find(target.path()).ok_or(StatusCode::NOT_FOUND)?;
                 let has_tls = routes.has_tls(&route.ingress.source);
                 (route.handler(), ingresses.port_header.clone(), https_port, has_tls)
             }
@@ -106,16 +127,24 @@ fn find<'a>(
                 }
                 let handler = client.port.shared.find(&owner.listener.id, &name, |handler| {
                     matches!(handler.origin.kind, RouteKind::Http | RouteKind::Grpc)
-                        && handler.condition.holds(head, &path.bytes)
+                        && handler.condition.holds(head, target.path())
                 });
                 (handler.ok_or(StatusCode::NOT_FOUND)?, owner.port_header.clone(), 443, false)
             }
         };
-    if path.has_dot_dot {
-        head.uri = with_query(path.encode(), target.query()).parse().map_err(|_| BAD)?;
-    } else if head.uri.authority().is_some() {
-        head.uri = target.clone().into();
+
+    // Its echo would show the client what the authentication server has added.
+    if head.method == Method::TRACE && handler.origin.kind == RouteKind::Ingress {
+        return Err(StatusCode::METHOD_NOT_ALLOWED);
     }
+    if handler.action.filters.iter().any(Filter::rewrites_normalized_path) {
+        target = target.into_canonical().ok_or(BAD)?;
+    }
+    if head.uri.authority().is_some() {
+        head.headers.insert(header::HOST, host.clone());
+    }
+    head.uri = target.to_uri();
+
     let (port, https_port) = match remote.port {
         // A trusted proxy that takes HTTP at the usual port takes HTTPS at the usual one too.
         Some(80) => (80.into(), 443),
@@ -125,41 +154,11 @@ fn find<'a>(
     Ok((handler, Exchange { client, remote, host, target, port, https_port, has_tls }))
 }
 
-pub(super) fn with_query(mut path: String, query: Option<&str>) -> String {
-    if let Some(query) = query {
-        path.push(if path.contains('?') { '&' } else { '?' });
-        path.push_str(query);
-    }
-    path
-}
-
-fn host(head: &Parts) -> Option<HeaderValue> {
-    let mut hosts = head.headers.get_all(header::HOST).iter();
-    match (head.uri.authority(), hosts.next(), hosts.next()) {
-        (Some(authority), _, None) => authority.as_str().parse().ok(),
-        (None, Some(host), None) => Some(host.clone()),
-        (None, None, _) if head.version == Version::HTTP_10 => Some(HeaderValue::from_static("")),
-        _ => None,
-    }
-}
-
-/// The host in lower case, without port and final dot.
-pub(super) fn host_name(host: &HeaderValue) -> Option<Cow<'_, str>> {
-    let host = host.to_str().ok()?;
-    let end = if host.starts_with('[') { Some(host.find(']')? + 1) } else { host.find(':') };
-    let (name, port) = host.split_at(end.unwrap_or(host.len()));
-    let valid = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_[:]".contains(&byte))
-        && port.strip_prefix(':').unwrap_or(port).bytes().all(|byte| byte.is_ascii_digit());
-    let name = valid.then(|| name.trim_end_matches('.'))?;
-    let has_capitals = name.bytes().any(|byte| byte.is_ascii_uppercase());
-    Some(if has_capitals { name.to_ascii_lowercase().into() } else { name.into() })
-}
-
 async fn respond(
     handler: &Handler,
     exchange: &Exchange<'_>,
     mut head: Parts,
-    body: Incoming,
+    body: Option<Upload>,
 ) -> Reply {
     let choice = Choice::new(&handler.action, &head.headers, rand::random);
     let of_backend = choice.as_ref().map_or(&[][..], |choice| &choice.backend.filters);
@@ -186,7 +185,7 @@ async fn respond(
     let mut response = match (answer, &choice) {
         (Some(answer), _) => answer,
         (None, Some(choice)) => {
-            proxy(handler, exchange, choice, upgrade, head, body).await.unwrap_or_else(plain)
+            proxy(handler, exchange, choice, upgrade, head, body).await.unwrap_or_else(failed)
         }
         // gRPC reads it as UNAVAILABLE.
         _ if handler.origin.kind == RouteKind::Grpc => plain(StatusCode::SERVICE_UNAVAILABLE),
@@ -199,9 +198,7 @@ async fn respond(
         cors.apply(origin, response.headers_mut());
     }
     for filter in filters() {
-        if let Filter::ResponseHeaders(modifier) = filter {
-            modifier.apply(response.headers_mut());
-        }
+        exchange.apply_to_response(filter, response.headers_mut());
     }
     response
 }
@@ -212,36 +209,58 @@ async fn proxy(
     choice: &Choice<'_>,
     upgrade: Option<HeaderValue>,
     mut head: Parts,
-    body: Incoming,
-) -> Result<Reply, StatusCode> {
-    let (action, client) = (&*handler.action, exchange.client);
-    if action.body_bytes_max.is_some_and(|max| body.size_hint().lower() > max) {
-        return Err(StatusCode::PAYLOAD_TOO_LARGE);
+    body: Option<Upload>,
+) -> Result<Reply, Failure> {
+    let action = &*handler.action;
+    let client = exchange.client;
+    let account = &client.meter.account;
+    let protocol = protocol(handler.origin.kind, choice.target.protocol, &choice.endpoints, &head);
+    let deadline = deadline(handler, &head);
+
+    let mut body = RequestBody::new(body, action.body_bytes_max, account)?;
+    if is_buffered(handler, protocol, &body) {
+        let buffering = Box::pin(body.buffer(account));
+        match deadline {
+            Some(end) => timeout_at(end, buffering).await.map_err(|_| Failure::SLOW_UPLOAD)??,
+            None => buffering.await?,
+        }
+        if body.is_end_stream() {
+            head.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
     }
-    let mut body = RequestBody::new(body, action.body_bytes_max);
     for filter in action.filters.iter().chain(&choice.backend.filters) {
         if let Filter::Mirror { target, numerator, denominator } = filter
             && rand::random::<u32>().checked_rem(*denominator).is_some_and(|it| it < *numerator)
         {
-            mirror::send(&client.port.shared.mirrors, &handler.origin, target, &head, &mut body);
+            mirror::send(&client.port.shared, &handler.origin, target, &head, &mut body);
         }
     }
-    let protocol = protocol(handler.origin.kind, choice.target.protocol, &choice.endpoints, &head);
-    let upgrade = upgrade.filter(|_| !protocol.http2);
+
+    let upgrade = if protocol.http2 { None } else { upgrade };
     let upgrade = upgrade.and_then(|wanted| Some((wanted, head.extensions.remove::<OnUpgrade>()?)));
     if let Some((wanted, _)) = &upgrade {
         head.headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         head.headers.insert(header::UPGRADE, wanted.clone());
     }
-    headers::for_protocol(&mut head, protocol, !body.is_end_stream()).ok_or(BAD)?;
+    headers::for_protocol(&mut head, protocol, body.size_hint().exact())
+        .ok_or(const { Failure::new(BAD, "HTTP/2 needs a host") })?;
     let request = Request::from_parts(head, body);
-    let (mut response, nth) = attempts::send(choice, request, protocol, action).await?;
+
+    let attempts = Attempts::new(&choice.endpoints, protocol, account);
+    let attempts =
+        Attempts { sticky: choice.sticky, timeouts: action.timeouts, deadline, ..attempts };
+    let (mut response, nth) = match &action.retry {
+        Some(retry) => Box::pin(attempts.send_with(request, retry)).await?,
+        None => attempts.send(request).await?,
+    };
+
     *response.version_mut() = Version::HTTP_11;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let (_, client_side) = upgrade.ok_or(StatusCode::BAD_GATEWAY)?;
-        let backend_side = hyper::upgrade::on(&mut response);
-        let backend_side = Box::pin(response.body_mut().upgraded(backend_side)).await;
-        *client.tunnel.lock() = Some((client_side, backend_side.ok_or(StatusCode::BAD_GATEWAY)?));
+        let client_side = upgrade.map(|(_, client_side)| client_side);
+        let tunnel = Box::pin(tunnel(client_side, &mut response, &attempts)).await;
+        let failure = Failure::new(StatusCode::BAD_GATEWAY, "an invalid switch of protocols");
+        let failure = failure.at(choice.endpoints.endpoints[nth].address);
+        *client.tunnel.lock() = Some(tunnel.ok_or(failure)?);
     } else {
         headers::strip(response.headers_mut(), |_| false);
     }
@@ -252,6 +271,42 @@ async fn proxy(
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
+}
+
+/// A GRPCRoute has no timeouts of its own, so the call's deadline applies.
+fn deadline(handler: &Handler, head: &Parts) -> Option<Instant> {
+    let timeout = match handler.origin.kind {
+        RouteKind::Grpc => headers::grpc_timeout(&head.headers)? + GRPC_GRACE,
+        _ => handler.action.timeouts.request?,
+    };
+    Instant::now().checked_add(timeout)
+}
+
+/// Whether the body is read before the backend is asked. gRPC streams both ways at once.
+fn is_buffered(handler: &Handler, protocol: Protocol, body: &RequestBody) -> bool {
+    let has_length = body.size_hint().exact().is_some();
+    match handler.action.buffering {
+        _ if body.is_end_stream() => false,
+        _ if protocol.http2 => has_length && handler.action.retry.is_some(),
+        Buffering::KnownLength => has_length,
+        Buffering::Always => true,
+        Buffering::Never => false,
+    }
+}
+
+/// `None` if the client has not asked to switch protocols, or the backend does not follow through.
+async fn tunnel(
+    client_side: Option<OnUpgrade>,
+    response: &mut Reply,
+    attempts: &Attempts<'_>,
+) -> Option<Tunnel> {
+    let backend_side = hyper::upgrade::on(&mut *response);
+    Some(Tunnel {
+        client: client_side?,
+        backend: response.body_mut().upgraded(backend_side).await?,
+        backend_charge: attempts.account.charge(costs::backend_socket(attempts.protocol.tls)),
+        rule_idle: attempts.timeouts.idle,
+    })
 }
 
 /// gRPC needs HTTP/2, and a policy for TLS needs TLS, whatever was declared.
@@ -279,6 +334,13 @@ pub(super) fn plain(status: StatusCode) -> Reply {
     let mut response = Response::new(ResponseBody::text(text));
     *response.status_mut() = status;
     with(response, header::CONTENT_TYPE, HeaderValue::from_static("text/plain"))
+}
+
+/// The client gets only the status. The cause goes to the logs.
+pub(super) fn failed(failure: Failure) -> Reply {
+    let mut response = plain(failure.status);
+    response.body_mut().failure = Some(Box::new(failure));
+    response
 }
 
 pub(super) fn with(mut response: Reply, name: header::HeaderName, value: HeaderValue) -> Reply {

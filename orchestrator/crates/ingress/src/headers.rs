@@ -1,5 +1,7 @@
 //! The headers that the proxy removes and adds.
 
+use std::time::Duration;
+
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::{self, Uri};
@@ -7,6 +9,45 @@ use http::{HeaderMap, HeaderName, HeaderValue, Version};
 
 use super::filters::Exchange;
 use super::upstream::Protocol;
+
+/// The limits of a message's head, from a client or from a backend.
+pub(super) const HEAD_BYTES_MAX: u32 = 64 << 10;
+pub(super) const HEADERS_MAX: usize = 256;
+pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+
+/// Whether a server may take two names for the same: CGI reads `_` as `-`, and PHP also `.`.
+pub(super) fn is_alias(name: &str, other: &str) -> bool {
+    let fold = |byte| if matches!(byte, b'_' | b'.') { b'-' } else { byte };
+    name.len() == other.len() && name.bytes().map(fold).eq(other.bytes().map(fold))
+}
+
+/// Gives a request an ID of 32 hexadecimal digits, unless it has one.
+pub(super) fn identify(headers: &mut HeaderMap) {
+    if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty) {
+        let id: u128 = rand::random();
+        let digits: [u8; 32] =
+            std::array::from_fn(|nth| b"0123456789abcdef"[((id >> (4 * nth)) & 15) as usize]);
+        headers
+            .insert(REQUEST_ID, HeaderValue::from_bytes(&digits).expect("digits are plain text"));
+    }
+}
+
+/// The time that a gRPC client gives its call.
+pub(super) fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let (unit, digits) = headers.get("grpc-timeout")?.as_bytes().split_last()?;
+    let count: u32 = str::from_utf8(digits).ok()?.parse().ok()?;
+    let unit = match unit {
+        b'H' => Duration::from_secs(3600),
+        b'M' => Duration::from_secs(60),
+        b'S' => Duration::from_secs(1),
+        b'm' => Duration::from_millis(1),
+        b'u' => Duration::from_micros(1),
+        b'n' => Duration::from_nanos(1),
+        _ => return None,
+    };
+    Some(unit * count)
+}
 
 /// The value of a cookie.
 pub(super) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -63,14 +104,17 @@ pub(super) fn strip(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
 /// Rewrites a client's headers for the backend. Its own forwarding headers are not trusted.
 pub(super) fn forward(headers: &mut HeaderMap, Exchange { remote, host, port, .. }: &Exchange<'_>) {
     let trailers = items(headers, TE, b',').any(|item| item == "trailers");
+    let claimed_hops = headers.get(FORWARDED_FOR).cloned();
     strip(headers, |name| {
-        // CGI and its successors read `_` as `-`, and `Proxy` as HTTP_PROXY.
-        name.starts_with("x-forwarded")
-            || name.starts_with("x_forwarded")
-            || matches!(name, "x_real_ip" | "x-real_ip" | "x_real-ip")
-            || matches!(name, "forwarded" | "proxy" | "proxy-authorization" | "expect")
+        // CGI turns `Proxy` into the variable HTTP_PROXY.
+        matches!(name, "forwarded" | "proxy" | "proxy-authorization" | "expect")
+            || name.starts_with('x') && describes_client(name)
     });
-    headers.reserve(6);
+
+    headers.reserve(8);
+    if let Some(hops) = claimed_hops {
+        headers.insert("x-original-forwarded-for", hops);
+    }
     if trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
@@ -78,14 +122,29 @@ pub(super) fn forward(headers: &mut HeaderMap, Exchange { remote, host, port, ..
     let scheme = HeaderValue::from_static(remote.scheme.name());
     let address = &remote.address_header;
     headers.insert(const { HeaderName::from_static("x-real-ip") }, address.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-for") }, address.clone());
+    headers.insert(FORWARDED_FOR, address.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-port") }, port.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-proto") }, scheme);
+    headers.insert(const { HeaderName::from_static("x-forwarded-proto") }, scheme.clone());
+    headers.insert(const { HeaderName::from_static("x-forwarded-scheme") }, scheme.clone());
+    headers.insert(const { HeaderName::from_static("x-scheme") }, scheme);
+}
+
+/// Whether backends take a header for the proxy's word on who the client is.
+fn describes_client(name: &str) -> bool {
+    let begins_with = |start: &str| name.get(..start.len()).is_some_and(|it| is_alias(it, start));
+    begins_with("x-forwarded")
+        || begins_with("x-original-forwarded")
+        || is_alias(name, "x-real-ip")
+        || is_alias(name, "x-scheme")
 }
 
 /// Gives a request the form of its backend's protocol. HTTP/2 has scheme and host in the target.
-pub(super) fn for_protocol(head: &mut Parts, protocol: Protocol, has_body: bool) -> Option<()> {
+pub(super) fn for_protocol(
+    head: &mut Parts,
+    protocol: Protocol,
+    body_length: Option<u64>,
+) -> Option<()> {
     if protocol.http2 {
         let mut parts = head.uri.clone().into_parts();
         parts.scheme = Some(if protocol.tls { uri::Scheme::HTTPS } else { uri::Scheme::HTTP });
@@ -93,19 +152,23 @@ pub(super) fn for_protocol(head: &mut Parts, protocol: Protocol, has_body: bool)
         (head.version, head.uri) = (Version::HTTP_2, Uri::from_parts(parts).ok()?);
     } else {
         head.version = Version::HTTP_11;
-        for_http1(&mut head.headers, has_body);
+        for_http1(&mut head.headers, body_length);
     }
     Some(())
 }
 
 /// HTTP/1 has all cookies in one header, and must announce a body.
-fn for_http1(headers: &mut HeaderMap, has_body: bool) {
+fn for_http1(headers: &mut HeaderMap, body_length: Option<u64>) {
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
         let all: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         let joined = HeaderValue::from_bytes(&all.join(&b"; "[..]));
         headers.insert(COOKIE, joined.expect("made of header values"));
     }
-    if has_body && !headers.contains_key(CONTENT_LENGTH) {
-        headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+
+    match body_length {
+        Some(0) => {}
+        Some(length) => _ = headers.insert(CONTENT_LENGTH, length.into()),
+        None if headers.contains_key(CONTENT_LENGTH) => {}
+        None => _ = headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked")),
     }
 }

@@ -7,6 +7,8 @@
 //!    client ──▶ server ──▶ connection ──▶ forward, filters ──▶ upstream ──▶ pod
 //! ```
 //!
+//! All that traffic holds on this way is charged to one budget, the `capacity`.
+//!
 //! A change replaces the routes of the Ingresses that it concerns; connections on both sides stay.
 //! Ports are bound only while an object needs them, and the proxy's threads start with the first one.
 //!
@@ -25,7 +27,16 @@ mod traffic;
 mod attached;
 mod attempts;
 mod backend_tls;
+mod backend_socket;
 mod balance;
+mod capacity;
+mod client_socket;
+mod delivery;
+mod failure;
+mod http2;
+mod relay;
+mod request_target;
+mod validation;
 mod connection;
 mod filters;
 mod matching;

@@ -50,6 +50,7 @@ impl Text {
         match self {
             Self::Exact(text) => text.as_bytes() == value,
             Self::Regex(regex) => regex.is_match(value),
+            Self::Any => true,
         }
     }
 }

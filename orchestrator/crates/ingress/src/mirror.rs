@@ -1,8 +1,6 @@
 //! Sends copies of requests to a second backend. A copy never delays its original: it is given up
 //! if its namespace has too many, or if its backend reads the body more slowly.
 
-use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,8 +11,11 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::attempts::Attempts;
 use super::body::RequestBody;
-use super::model::{Origin, Target, Timeouts};
+use super::capacity::{ANONYMOUS, costs};
+use super::model::{Origin, Target};
+use super::router::Shared;
 use super::{forward, headers};
 use streams::shares::{Owner, Pool};
 
@@ -34,31 +35,37 @@ impl Default for Mirrors {
 }
 
 pub(super) fn send(
-    Mirrors { pool, tasks }: &Mirrors,
+    shared: &Shared,
     origin: &Origin,
     target: &Target,
     head: &Parts,
     body: &mut RequestBody,
 ) {
+    let Mirrors { pool, tasks } = &shared.mirrors;
     let owner = Owner::Namespace(origin.key.namespace.clone().unwrap_or_default());
     let Ok(share) = pool.take(&owner, 1) else { return };
     let (backend, mut head) = (target.current(), head.clone());
     let protocol = forward::protocol(origin.kind, target.protocol, &backend, &head);
     head.extensions.clear();
-    if headers::for_protocol(&mut head, protocol, !body.is_end_stream()).is_none() {
+    if headers::for_protocol(&mut head, protocol, body.size_hint().exact()).is_none() {
         return;
     }
-    let request = Request::from_parts(head, body.tee());
-    let mut tasks = tasks.lock();
-    while tasks.try_join_next().is_some() {}
-    tasks.spawn(async move {
-        let _share = share;
-        let exchange = async {
-            let sent = backend.send(request, None, protocol, &Timeouts::default(), None).await;
-            let Ok((mut response, _)) = sent else { return };
-            // Read to its end, so that the connection can be used again.
-            while let Some(Ok(_)) = poll_fn(|cx| Pin::new(&mut response).poll_frame(cx)).await {}
-        };
-        let _ = timeout(TIMEOUT, exchange).await;
+
+    // A copy has an account of its own, since it may outlive its client's connection.
+    shared.capacity().admit(ANONYMOUS, costs::request(costs::head_bytes(&head)), |admission| {
+        let request = Request::from_parts(head, body.tee(admission.account()));
+        let mut tasks = tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn(async move {
+            let _share = share;
+            let exchange = async {
+                let attempts = Attempts::new(&backend, protocol, admission.account());
+                if let Ok((mut response, _)) = attempts.send(request).await {
+                    // Only then can the connection be used again.
+                    response.body_mut().read_to_end().await;
+                }
+            };
+            let _ = timeout(TIMEOUT, exchange).await;
+        })
     });
 }

@@ -130,6 +130,8 @@ pub struct Match {
 pub enum Text {
     Exact(String),
     Regex(Box<Regex>),
+    /// Stands in for an expression that could not be compiled.
+    Any,
 }
 
 impl Text {
@@ -149,7 +151,18 @@ pub struct Action {
     pub timeouts: Timeouts,
     pub retry: Option<Retry>,
     pub body_bytes_max: Option<u64>,
+    pub buffering: Buffering,
     pub affinity: Option<Affinity>,
+}
+
+/// Which request bodies are read before a backend of HTTP/1 is asked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Buffering {
+    /// A body without a length may be a stream that waits for the response.
+    #[default]
+    KnownLength,
+    Always,
+    Never,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -257,6 +270,8 @@ pub enum Filter {
     HttpsRedirect {
         is_forced: bool,
     },
+    /// Adds `Strict-Transport-Security`, if the host has a certificate.
+    StrictTransport,
     /// Redirects to a URL, in which `$request_uri` is filled in.
     RedirectTo(StatusCode, HeaderValue),
     /// Redirects the path `/`.

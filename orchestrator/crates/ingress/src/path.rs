@@ -1,12 +1,14 @@
 //! Request paths: normalized, matched, rewritten. Pure.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 use base::regex::{Error, Regex};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use super::budget::Allowance;
+use super::request_target::RequestTarget;
 
 /// The longest URL that a rewrite or a redirect makes: as long as that of a request can be.
 const TARGET_BYTES_MAX: usize = 64 << 10;
@@ -28,10 +30,12 @@ pub(super) struct Normalized<'a> {
 }
 
 impl<'a> Normalized<'a> {
-    /// `None` if `raw` is not a path or escapes the root.
+    /// `None` if `raw` is not a path, has a broken escape, or leaves the root.
     pub(super) fn new(raw: &'a str) -> Option<Self> {
         let decoded: Cow<'a, [u8]> = percent_decode_str(raw).into();
-        if !raw.starts_with('/') || decoded.contains(&0) {
+        let escapes = raw.bytes().filter(|byte| *byte == b'%').count();
+        let has_broken_escape = decoded.len() + 2 * escapes != raw.len();
+        if !raw.starts_with('/') || has_broken_escape || decoded.contains(&0) {
             return None;
         }
         if !decoded.windows(2).any(|pair| pair == b"//" || pair == b"/.") {
@@ -53,10 +57,11 @@ impl<'a> Normalized<'a> {
         bytes.extend(directory.then_some(b'/'));
         Some(Self { bytes: bytes.into(), has_dot_dot })
     }
+}
 
-    pub(super) fn encode(&self) -> String {
-        percent_encode(&self.bytes, IN_PATH).to_string()
-    }
+/// Escapes a decoded path.
+pub(super) fn encode(path: &[u8]) -> String {
+    percent_encode(path, IN_PATH).to_string()
 }
 
 /// Whether a path is exact, its length, and its text.
@@ -79,8 +84,8 @@ enum Kind {
     /// A method of gRPC, in any service.
     End,
     Regex(Arc<Regex>),
-    /// An expression that is not compiled. So many bytes of its text begin all that it would match.
-    Uncompiled(usize),
+    /// An expression that is not compiled. This part of its text begins all that it would match.
+    Uncompiled(Range<usize>),
 }
 
 impl Default for Pattern {
@@ -134,12 +139,17 @@ impl Pattern {
     }
 
     /// Matches all that the expression would, and maybe more.
-    pub(super) fn uncompiled(path: &str) -> Self {
-        Self::of(path, Kind::Uncompiled(literal_start(path)))
+    pub fn uncompiled(path: &str) -> Self {
+        let start = usize::from(path.starts_with('^'));
+        Self::of(path, Kind::Uncompiled(start..start + literal_start(&path[start..])))
     }
 
     fn of(text: &str, kind: Kind) -> Self {
         Self { text: if text.is_empty() { "/" } else { text }.to_owned(), kind }
+    }
+
+    pub(super) fn is_expression(&self) -> bool {
+        matches!(self.kind, Kind::Regex(_) | Kind::Uncompiled(_))
     }
 
     /// Higher values are tried first; equal values mean the same path.
@@ -159,13 +169,17 @@ impl Pattern {
         (kind, self.text.len())
     }
 
-    /// Replaces the prefix that has matched the path `raw`. The rest keeps its spelling, unless
-    /// the prefix was spelled otherwise or the path has `..`.
-    pub(super) fn replace_prefix(&self, raw: &str, replacement: &str) -> Option<String> {
-        let (path, prefix) = (Normalized::new(raw)?, self.text.trim_end_matches('/'));
-        let rest = match raw.strip_prefix(prefix) {
-            Some(rest) if !path.has_dot_dot && (rest.is_empty() || rest.starts_with('/')) => rest,
-            _ => &percent_encode(path.bytes.strip_prefix(prefix.as_bytes())?, IN_PATH).to_string(),
+    /// Replaces the prefix that has matched. The rest keeps its spelling, unless the prefix was
+    /// spelled otherwise.
+    pub(super) fn replace_prefix(
+        &self,
+        target: &RequestTarget,
+        replacement: &str,
+    ) -> Option<String> {
+        let prefix = self.text.trim_end_matches('/');
+        let rest = match target.spelled().path().strip_prefix(prefix) {
+            Some(rest) if rest.is_empty() || rest.starts_with('/') => rest,
+            _ => &encode(target.path().strip_prefix(prefix.as_bytes())?),
         };
         let start = if rest.is_empty() { replacement } else { replacement.trim_end_matches('/') };
         let made = format!("{start}{rest}");
@@ -182,9 +196,9 @@ impl Pattern {
             Kind::Prefix | Kind::Start => path.starts_with(text),
             Kind::End => path.ends_with(text),
             Kind::Regex(regex) => regex.is_match(path),
-            Kind::Uncompiled(length) => path
-                .get(..*length)
-                .is_some_and(|start| start.eq_ignore_ascii_case(&text[..*length])),
+            Kind::Uncompiled(literal) => path
+                .get(..literal.len())
+                .is_some_and(|start| start.eq_ignore_ascii_case(&text[literal.clone()])),
         }
     }
 
@@ -222,6 +236,12 @@ pub(super) fn redirect_target(to: &str, request_uri: &str) -> Option<String> {
 
 /// The length of the plain text with which every match of an expression begins.
 fn literal_start(expression: &str) -> usize {
+    // In these constructs of PCRE, brackets do not nest as they are counted below.
+    let hides_brackets = [r"\Q", r"\c", "(?#", "[]", "[^]", "[:"];
+    if expression.contains('|') && hides_brackets.iter().any(|it| expression.contains(it)) {
+        return 0;
+    }
+
     let mut depth = 0;
     let mut in_class = false;
     let mut bytes = expression.bytes();

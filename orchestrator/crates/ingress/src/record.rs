@@ -1,5 +1,6 @@
 //! What is noted of a request for the metrics and the access log.
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,6 +11,9 @@ use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 
 use super::connection::Client;
+use super::delivery::Delivery;
+use super::failure::Failure;
+use super::headers::REQUEST_ID;
 use super::matching::Handler;
 use super::remote::Remote;
 
@@ -22,7 +26,6 @@ const SYSTEM_NAMESPACE: &str = "kube-system";
 
 /// It is written when it is dropped: with the response's body, or when the client leaves.
 pub(super) struct Record {
-    /// Keeps the client's connection from counting as idle.
     client: Arc<Client>,
     began: Instant,
     handler: Option<Arc<Handler>>,
@@ -31,6 +34,10 @@ pub(super) struct Record {
     status: u16,
     endpoint: Option<SocketAddr>,
     pub(super) bytes: u64,
+    pub(super) delivery: Arc<Delivery>,
+    pub(super) failure: Option<Box<Failure>>,
+    /// The whole response was handed to the client's connection.
+    pub(super) is_complete: bool,
 }
 
 impl Record {
@@ -39,6 +46,7 @@ impl Record {
         remote: &Remote,
         head: &Parts,
         handler: Option<Arc<Handler>>,
+        delivery: Arc<Delivery>,
     ) -> Self {
         let is_logged = handler.as_ref().and_then(|handler| handler.is_logged);
         let is_logged = is_logged.unwrap_or(client.port.shared.settings.logs_by_default);
@@ -50,6 +58,9 @@ impl Record {
             status: CLIENT_LEFT,
             endpoint: None,
             bytes: 0,
+            delivery,
+            failure: None,
+            is_complete: false,
         }
     }
 
@@ -58,7 +69,27 @@ impl Record {
     }
 
     pub(super) fn answered(&mut self, status: StatusCode, endpoint: Option<SocketAddr>) {
-        (self.status, self.endpoint) = (status.as_u16(), endpoint);
+        self.status = status.as_u16();
+        self.endpoint = endpoint.or_else(|| self.failure.as_ref()?.endpoint);
+    }
+
+    /// Why the client has not got a whole response from the backend.
+    fn cause(&self) -> Option<Cow<'_, str>> {
+        match &self.failure {
+            Some(failure) => Some(Cow::Borrowed(&failure.cause)),
+            None if self.is_complete => None,
+            None if self.client.meter.account.is_shed() => Some(Failure::SHED.cause),
+            None if self.delivery.has_timed_out() => Some("timed out sending to the client".into()),
+            None => Some("the client left".into()),
+        }
+    }
+
+    /// The access log is off by default, so an endpoint's failure goes to the master's log too.
+    fn warn(&self, Failure { cause, .. }: &Failure) {
+        if let Some((handler, endpoint)) = self.handler.as_ref().zip(self.endpoint) {
+            let route = format!("{}/{}", handler.origin.kind.name(), handler.origin.key);
+            logging::warn!(%route, %endpoint, status = self.status, %cause, "a backend has failed");
+        }
     }
 }
 
@@ -72,8 +103,14 @@ impl Drop for Record {
             handler.series.get_or_init(|| shared.series(&handler.origin, now))
         });
         series.observe(now, *status, seconds);
+
+        let of_backend = self.failure.as_ref().filter(|failure| failure.status.is_server_error());
+        if let Some(failure) = of_backend {
+            self.warn(failure);
+        }
+
         let Some(request) = &self.line else { return };
-        let level = if *status >= 500 { "error" } else { "info" };
+        let level = if *status >= 500 || of_backend.is_some() { "error" } else { "info" };
         let mut line = format!("level={level} status={status} seconds={seconds:.4} bytes={bytes}");
         let origin = self.handler.as_ref().map(|handler| &handler.origin);
         if let Some(origin) = origin {
@@ -81,6 +118,9 @@ impl Drop for Record {
         }
         if let Some(endpoint) = self.endpoint {
             let _ = write!(line, " endpoint={endpoint}");
+        }
+        if let Some(cause) = self.cause() {
+            let _ = write!(line, " cause=\"{}\"", cause.as_bytes().escape_ascii());
         }
         line += request;
         let namespace = origin.and_then(|origin| origin.key.namespace.as_deref());
@@ -101,6 +141,7 @@ fn describe(remote: &Remote, head: &Parts) -> String {
         ("host", host, FIELD_BYTES_MAX),
         ("path", head.uri.path().as_bytes(), PATH_BYTES_MAX),
         ("agent", header(USER_AGENT), FIELD_BYTES_MAX),
+        ("id", header(REQUEST_ID), FIELD_BYTES_MAX),
     ] {
         let value = &value[..value.len().min(bytes_max)];
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && !br#""'\="#.contains(byte);

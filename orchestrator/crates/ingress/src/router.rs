@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::access_log::AccessLog;
 use super::attached::{Attached, Ranked, covering_keys};
+use super::capacity::Capacity;
 use super::changes::{Changed, Changes};
 use super::matching::Handler;
 use super::mirror::Mirrors;
@@ -29,11 +30,9 @@ use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Namespace, Node};
 use controller_runtime::{Cache, exposure};
 use master_runtime::Context;
-use streams::shares::is_within_share;
 
-/// The sockets of Gateways, and their connections and UDP flows together.
+/// The sockets of Gateways.
 const SOCKETS_MAX: usize = 1024;
-const CONNECTIONS_MAX: usize = 32_768;
 /// How long the Ingresses wait for a [`Hold`].
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
@@ -69,17 +68,13 @@ pub(super) struct Shared {
     /// The nodes, by the address from which they relay.
     relays: KeyIndex<Ipv4Addr>,
     pub(super) mirrors: Mirrors,
-    /// For the connections and flows of the sockets that Gateways have to themselves.
-    permits: Arc<Semaphore>,
     pub(super) is_draining: AtomicBool,
     pub(super) connections: TaskTracker,
 }
 
 impl Shared {
-    /// For one more connection or flow of a socket that has `held`. No socket can take them all.
-    pub(super) fn permit(&self, held: usize) -> Option<OwnedSemaphorePermit> {
-        let has_room = is_within_share(held, 1, self.permits.available_permits());
-        has_room.then(|| Arc::clone(&self.permits).try_acquire_owned().ok())?
+    pub(super) fn capacity(&self) -> &Arc<Capacity> {
+        &self.settings.traffic.capacity
     }
 
     pub(super) fn is_node(&self, peer: IpAddr) -> bool {
@@ -169,7 +164,6 @@ impl Router {
             namespaces,
             attached: RwLock::default(),
             mirrors: Mirrors::default(),
-            permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             is_draining: AtomicBool::new(false),
             connections: TaskTracker::new(),
         };

@@ -13,16 +13,20 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::capacity::costs;
 use super::port::Port;
 use super::upstream::SharedBackend;
 use super::{connection, udp};
 
-/// Connections of one socket; further ones are reset at once.
-const CONNECTIONS_MAX: usize = 16_384;
 const BACKLOG: u32 = 4096;
 /// `TCP_USER_TIMEOUT`: the kernel drops a peer that neither reads nor answers keep-alive probes.
 const UNRESPONSIVE_MS: u32 = 120_000;
 const KEEP_ALIVE_S: u32 = 60;
+const KEEP_ALIVE_INTERVAL_S: u32 = 10;
+/// `TCP_NOTSENT_LOWAT`: without it the kernel queues megabytes for a peer that does not read.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+/// The pause between two connections while the tasks of shed clients have yet to end.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(1);
 /// How often idle connections to backends are looked at.
 const SWEEP: Duration = Duration::from_secs(5);
 
@@ -121,6 +125,9 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<TcpSocket> {
     socket.set_nodelay(true)?;
     socket.set_keepalive(true)?;
     setsockopt(&socket, sockopt::TcpKeepIdle, &KEEP_ALIVE_S)?;
+    setsockopt(&socket, sockopt::TcpKeepInterval, &KEEP_ALIVE_INTERVAL_S)?;
+    // Some sandboxed kernels lack the option, and must serve all the same.
+    let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     Ok(socket)
 }
 
@@ -133,21 +140,20 @@ async fn accept(socket: TcpListener, port: Arc<Port>, closed: CancellationToken)
             () = closed.cancelled() => break,
             accepted = base::accept::next(&socket) => accepted,
         };
-        // Gateways cannot use up the connections of the host's ports.
-        let permit = port.ingresses.is_none().then(|| port.shared.permit(connections.len()));
-        match permit.map(|permit| permit.ok_or(())).transpose() {
-            Ok(permit) if connections.len() < CONNECTIONS_MAX => {
-                let serving = connection::serve(Arc::clone(&port), stream, peer, closed.clone());
-                let held = (permit, port.shared.connections.token());
-                connections.spawn(async move {
-                    let _held = held;
-                    let _ = serving.await;
-                });
-            }
-            _ => {
-                let _ = stream.set_zero_linger();
-                port.shared.settings.traffic.connections_refused.inc();
-            }
+
+        let capacity = port.shared.capacity();
+        let peer = peer.ip().to_canonical();
+        capacity.admit(peer, costs::SOCKET, |admission| {
+            let port = Arc::clone(&port);
+            let closed = closed.clone();
+            let tracked = port.shared.connections.token();
+            connections.spawn(async move {
+                let _tracked = tracked;
+                let _ = connection::serve(port, stream, peer, admission.account(), closed).await;
+            })
+        });
+        if capacity.is_backed_up() {
+            sleep(ACCEPT_PAUSE).await;
         }
     }
     drop(socket);

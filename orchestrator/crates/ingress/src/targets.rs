@@ -26,11 +26,13 @@ pub(super) struct Targets {
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
     used: BTreeMap<Key, BTreeMap<PortId, Weak<SharedBackend>>>,
+    /// Authentication servers outside the cluster, whose idle connections must be closed too.
+    pub(super) external: Vec<Weak<SharedBackend>>,
 }
 
 impl Targets {
     pub(super) fn new(services: Cache<Service>, slices: Cache<EndpointSlice>) -> Self {
-        Self { services, slices, used: BTreeMap::new() }
+        Self { services, slices, used: BTreeMap::new(), external: Vec::new() }
     }
 
     /// Resolves the backends and the mirrors of a rule.
@@ -77,7 +79,8 @@ impl Targets {
 
     /// Returns the backends that routes lead to, and forgets the others.
     pub(super) fn in_use(&mut self) -> Vec<Arc<SharedBackend>> {
-        let mut all = Vec::new();
+        self.external.retain(|backend| backend.strong_count() > 0);
+        let mut all = Vec::from_iter(self.external.iter().filter_map(Weak::upgrade));
         self.used.retain(|_, ports| {
             ports.retain(|_, backend| backend.upgrade().map(|backend| all.push(backend)).is_some());
             !ports.is_empty()

@@ -10,6 +10,7 @@ use metrics::{Collect, Counter, Histogram, Page};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
+use super::capacity::Capacity;
 use super::model::{Origin, RouteKind};
 
 /// The routes that are counted apart.
@@ -30,7 +31,7 @@ pub struct Traffic {
     routes: Mutex<BTreeMap<Origin, Counted>>,
     /// Those without a route, or of a route beyond the limits.
     pub(super) other: Arc<Series>,
-    pub(super) connections_refused: Counter,
+    pub(super) capacity: Arc<Capacity>,
     pub(super) lines_dropped: Counter,
 }
 
@@ -219,8 +220,7 @@ impl Collect for Traffic {
                 page.histogram("ingress_request_duration_seconds", help, &route, &series.durations);
             }
         }
-        let help = "Connections that were reset because there were too many";
-        page.include("ingress_connections_refused", help, self.connections_refused.clone());
+        self.capacity.collect(page);
         let help = "Lines that the access log had no room for";
         page.include("ingress_access_log_dropped_lines", help, self.lines_dropped.clone());
     }

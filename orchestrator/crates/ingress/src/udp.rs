@@ -4,35 +4,35 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::interval;
 
 use super::balance;
+use super::capacity::{ANONYMOUS, Account, costs};
 use super::matching::Handler;
 use super::model::RouteKind;
 use super::port::Port;
 
-/// Flows of one socket. The datagrams of further clients are dropped.
-const FLOWS_MAX: usize = 16_384;
 /// A flow ends when its client has been silent for a whole period.
 const IDLE: Duration = Duration::from_secs(60);
 const DATAGRAM_BYTES_MAX: usize = 64 << 10;
 
 struct Flow {
-    backend: Arc<UdpSocket>,
+    /// The task for the replies owns it, so that shedding the flow closes it.
+    backend: Weak<UdpSocket>,
     endpoint: SocketAddr,
     is_active: bool,
-    replies: AbortHandle,
+    account: Arc<Account>,
 }
 
 impl Drop for Flow {
     fn drop(&mut self) {
-        self.replies.abort();
+        self.account.abort();
     }
 }
 
@@ -49,13 +49,14 @@ pub(super) async fn serve(socket: UdpSocket, port: Port) {
     let (mut buffer, mut periods) = (vec![0; DATAGRAM_BYTES_MAX], interval(IDLE));
     loop {
         tokio::select! {
-            Some(_) = relay.replies.join_next() => {}
+            Some(_) = relay.replies.join_next() => relay.forget_shed_flows(),
             _ = periods.tick() => relay.flows.retain(|_, flow| std::mem::take(&mut flow.is_active)),
             received = relay.socket.recv_from(&mut buffer) => {
                 let Ok((length, client)) = received else { continue };
-                if let Some(flow) = relay.flow(client) {
+                if let Some(flow) = relay.flow(client) && let Some(backend) = flow.backend.upgrade() {
+                    flow.account.note_progress(length);
                     // A datagram may be lost, and the client knows that.
-                    let _ = flow.backend.send(&buffer[..length]).await;
+                    let _ = backend.send(&buffer[..length]).await;
                 }
             }
         }
@@ -63,6 +64,13 @@ pub(super) async fn serve(socket: UdpSocket, port: Port) {
 }
 
 impl Relay {
+    /// Waits until they are half of all flows, so that a flood costs constant work for each.
+    fn forget_shed_flows(&mut self) {
+        if self.flows.len() > 2 * self.replies.len() {
+            self.flows.retain(|_, flow| !flow.account.is_shed());
+        }
+    }
+
     /// The flow of a client. It gets a new one if the route no longer leads to its endpoint.
     fn flow(&mut self, client: SocketAddr) -> Option<&Flow> {
         let listener = self.port.listeners.any()?;
@@ -72,7 +80,7 @@ impl Relay {
             let backends = handler.action.backends.iter().filter(|backend| backend.weight > 0);
             backends.flat_map(|it| &it.target).any(|target| target.current().has(flow.endpoint))
         };
-        if !self.flows.get(&client).is_some_and(leads_to) {
+        if !self.flows.get(&client).is_some_and(|flow| !flow.account.is_shed() && leads_to(flow)) {
             self.flows.remove(&client);
             let backend = balance::by_weight(&handler.action.backends, rand::random())?;
             let endpoint = backend.target.as_ref()?.current().next_address()?;
@@ -85,24 +93,31 @@ impl Relay {
     }
 
     fn open(&mut self, client: SocketAddr, endpoint: SocketAddr) -> io::Result<Flow> {
-        let permit = self.port.shared.permit(self.flows.len());
-        let permit = permit.filter(|_| self.flows.len() < FLOWS_MAX);
-        let permit = permit.ok_or(io::ErrorKind::QuotaExceeded)?;
+        let capacity = self.port.shared.capacity();
+        if capacity.is_backed_up() {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
+
         let backend = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         backend.connect(endpoint)?;
         backend.set_nonblocking(true)?;
         let backend = Arc::new(UdpSocket::from_std(backend)?);
-        let (from, to) = (Arc::clone(&backend), Arc::clone(&self.socket));
-        let replies = self.replies.spawn(async move {
-            let _permit = permit;
-            while from.ready(Interest::READABLE).await.is_ok() {
-                // The buffer is held only for a moment: most flows are idle.
-                let mut reply = Vec::with_capacity(DATAGRAM_BYTES_MAX);
-                if from.try_recv_buf(&mut reply).is_ok() {
-                    let _ = to.send_to(&reply, client).await;
+
+        let account = capacity.admit(ANONYMOUS, costs::SOCKET, |admission| {
+            let from = Arc::clone(&backend);
+            let to = Arc::clone(&self.socket);
+            self.replies.spawn(async move {
+                // The buffer is held only for a moment, and never while waiting.
+                while from.ready(Interest::READABLE).await.is_ok() && to.writable().await.is_ok() {
+                    tokio::task::coop::consume_budget().await;
+                    let mut reply = Vec::with_capacity(DATAGRAM_BYTES_MAX);
+                    if let Ok(length) = from.try_recv_buf(&mut reply) {
+                        admission.account().note_progress(length);
+                        let _ = to.try_send_to(&reply, client);
+                    }
                 }
-            }
+            })
         });
-        Ok(Flow { backend, endpoint, is_active: true, replies })
+        Ok(Flow { backend: Arc::downgrade(&backend), endpoint, is_active: true, account })
     }
 }

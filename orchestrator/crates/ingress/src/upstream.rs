@@ -1,7 +1,7 @@
-//! Connections to backends: round robin, pools, retries.
+//! Connections to backends: round robin and pools.
 //!
 //! An HTTP/1 connection has no task. The request that borrows it polls it, which saves two hand-overs
-//! between tasks for each request. An endpoint's one HTTP/2 connection is shared and has a task.
+//! between tasks for each request. HTTP/2 connections are shared, and each has a task.
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -16,33 +16,33 @@ use std::{fmt, io};
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Fuse};
-use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
-use hyper::client::conn::{TrySendError, http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use http::{Request, Response};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+use super::backend_socket::BackendSocket;
 use super::backend_tls::VerifiedTls;
-use super::body::{RequestBody, ResponseBody, Timer, Watchdog};
-use super::model::Timeouts;
-use super::server;
+use super::body::{RequestBody, Source, Timer};
+use super::capacity::{Account, Charge, Cost, Pooled, costs};
+use super::failure::AnyError;
+use super::headers::{HEAD_BYTES_MAX, HEADERS_MAX};
+use super::{http2, server};
 use base::tls::unverified;
 
 /// Attempts for one request, as in ingress-nginx.
-const ATTEMPTS: usize = 3;
-/// How long a request waits for a route to any of its endpoints. The proxy of a machine that has
-/// just booted listens before the pod network leads to the other nodes.
-const ROUTE_TIMEOUT: Duration = Duration::from_secs(3);
-const ROUTE_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const ATTEMPTS: usize = 3;
+/// `TCP_USER_TIMEOUT` for HTTP/2, where a vanished pod would swallow one request after another.
+const UNRESPONSIVE_MS: u32 = 30_000;
 /// Idle connections to one endpoint.
 const IDLE_MAX: usize = 320;
 /// How many calls of [`Endpoint::close_idle`] an unused connection survives.
-const SWEEPS_MAX: u8 = 12;
+pub(super) const SWEEPS_MAX: u8 = 12;
 
 /// TCP, with TLS or without.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -122,8 +122,13 @@ impl Endpoints {
         self.endpoints.binary_search_by_key(&address, |endpoint| endpoint.address).is_ok()
     }
 
+    /// Advances the round robin. The result is an index modulo the number of endpoints.
+    pub(super) fn next_turn(&self) -> usize {
+        self.next_index.fetch_add(1, Ordering::Relaxed)
+    }
+
     pub(super) fn next_address(&self) -> Option<SocketAddr> {
-        let nth = self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(self.endpoints.len());
+        let nth = self.next_turn().checked_rem(self.endpoints.len());
         Some(self.endpoints[nth?].address)
     }
 
@@ -134,104 +139,17 @@ impl Endpoints {
         within: Duration,
     ) -> io::Result<Box<dyn Stream>> {
         let protocol = Protocol { tls: self.tls.is_some() && !is_passthrough, http2: false };
-        let first =
-            self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(self.endpoints.len());
+        let first = self.next_turn().checked_rem(self.endpoints.len());
         for endpoint in self.endpoints.iter().cycle().skip(first.unwrap_or(0)).take(ATTEMPTS) {
-            if let Ok(Ok(stream)) = timeout(within, endpoint.dial(protocol)).await {
-                return Ok(stream.into_inner());
-            }
+            let error = match timeout(within, endpoint.dial(protocol)).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(error)) => error,
+                Err(elapsed) => elapsed.into(),
+            };
+            logging::warn!(endpoint = %endpoint.address, %error, "cannot relay a connection");
         }
         Err(io::ErrorKind::ConnectionRefused.into())
     }
-
-    /// Returns the response and the index of its endpoint. A request is repeated if it was not sent,
-    /// or is idempotent and its body is empty or kept.
-    pub(super) async fn send(
-        &self,
-        mut request: Request<RequestBody>,
-        first: Option<usize>,
-        protocol: Protocol,
-        timeouts: &Timeouts,
-        deadline: Option<Instant>,
-    ) -> Result<(Response<ResponseBody>, usize), StatusCode> {
-        let mut next_index =
-            first.unwrap_or_else(|| self.next_index.fetch_add(1, Ordering::Relaxed));
-        let mut status = StatusCode::SERVICE_UNAVAILABLE;
-        let mut attempt = 0;
-        let began = Instant::now();
-        while attempt < ATTEMPTS {
-            let nth = next_index.checked_rem(self.endpoints.len()).ok_or(status)?;
-            let endpoint = &self.endpoints[nth];
-            let mut idle = if attempt == 0 { endpoint.take_idle(protocol) } else { None };
-            let timer = idle.as_mut().and_then(|idle| idle.timer.take());
-            attempt += 1;
-            // The failure of a pooled connection says nothing about its endpoint: retry the same
-            // one.
-            next_index = nth + usize::from(idle.is_none());
-            let connection = match idle {
-                Some(idle) => Ok(Connection::Http1(idle)),
-                None => {
-                    let left = deadline.map_or(Duration::MAX, |end| end - Instant::now());
-                    Box::pin(endpoint.connect(protocol, timeouts.connect.min(left))).await
-                }
-            };
-            let mut connection = match connection {
-                Ok(connection) => connection,
-                Err(error) => {
-                    logging::debug!(address = %endpoint.address, %error, "cannot reach a backend");
-                    status = match error.kind() {
-                        io::ErrorKind::TimedOut => StatusCode::GATEWAY_TIMEOUT,
-                        _ => StatusCode::BAD_GATEWAY,
-                    };
-                    if lacks_route(&error) && began.elapsed() < ROUTE_TIMEOUT {
-                        attempt -= 1;
-                        sleep(ROUTE_PAUSE).await;
-                    }
-                    continue;
-                }
-            };
-            let copy = if request.method().is_idempotent() { copy(&request) } else { None };
-            let mut watchdog = Watchdog::new(&request, timeouts.idle, deadline, timer);
-            let sent = tokio::select! {
-                biased;
-                sent = connection.send(request) => sent,
-                () = poll_fn(|cx| watchdog.poll(cx)) => return Err(StatusCode::GATEWAY_TIMEOUT),
-            };
-            match sent {
-                Ok(response) => {
-                    let lease = Lease { endpoint: Arc::clone(endpoint), connection };
-                    return Ok((
-                        response.map(|body| ResponseBody::new(body, lease, watchdog)),
-                        nth,
-                    ));
-                }
-                Err(_) if watchdog.too_large() => return Err(StatusCode::PAYLOAD_TOO_LARGE),
-                Err(mut failed) => {
-                    let (address, error) = (endpoint.address, failed.error());
-                    logging::debug!(%address, %error, "a backend did not answer");
-                    status = StatusCode::BAD_GATEWAY;
-                    request = failed.take_message().or(copy).ok_or(status)?;
-                }
-            }
-        }
-        Err(status)
-    }
-}
-
-fn lacks_route(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable)
-}
-
-/// A copy of the request, if its body is empty or kept.
-pub(super) fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
-    request.body().copy().map(|body| {
-        let mut copy = Request::new(body);
-        *copy.method_mut() = request.method().clone();
-        *copy.uri_mut() = request.uri().clone();
-        *copy.version_mut() = request.version();
-        *copy.headers_mut() = request.headers().clone();
-        copy
-    })
 }
 
 /// An address with its connection pools: one for plain text and one for TLS.
@@ -241,8 +159,8 @@ pub(super) struct Endpoint {
     tls: Option<Arc<VerifiedTls>>,
     /// The endpoint's ID in affinity cookies.
     pub(super) id: String,
-    idle: [Mutex<Vec<Http1>>; 2],
-    shared: [tokio::sync::Mutex<Option<Http2>>; 2],
+    idle: [Mutex<Vec<(Box<Http1>, Pooled)>>; 2],
+    shared: [Arc<http2::Pool>; 2],
 }
 
 impl Endpoint {
@@ -256,75 +174,113 @@ impl Endpoint {
     /// Drops the pooled connections that the backend has closed or that have been idle too long.
     pub(super) fn close_idle(&self) {
         for pool in &self.idle {
-            pool.lock().retain_mut(|connection| {
+            pool.lock().retain_mut(|(connection, _)| {
                 connection.sweeps += 1;
                 connection.sweeps <= SWEEPS_MAX && connection.is_usable()
             });
         }
+        self.shared.iter().for_each(|pool| pool.close_idle());
     }
 
-    fn take_idle(&self, protocol: Protocol) -> Option<Http1> {
-        if protocol.http2 { None } else { self.idle[usize::from(protocol.tls)].lock().pop() }
-    }
-
-    async fn connect(&self, protocol: Protocol, within: Duration) -> io::Result<Connection> {
+    pub(super) fn take_pooled(
+        self: &Arc<Self>,
+        protocol: Protocol,
+        account: &Arc<Account>,
+    ) -> Option<Connection> {
         if protocol.http2 {
-            return timeout(within, self.multiplexed(protocol)).await?.map(Connection::Http2);
+            return self.shared[usize::from(protocol.tls)].take().map(Connection::Http2);
         }
-        let stream = timeout(within, self.dial(protocol)).await??;
-        let (sender, driver) = http1::handshake(stream).await.map_err(io::Error::other)?;
-        let driver = driver.with_upgrades().boxed().fuse();
-        Ok(Connection::Http1(Http1 { sender, driver, tls: protocol.tls, sweeps: 0, timer: None }))
+        let (connection, _) = self.idle[usize::from(protocol.tls)].lock().pop()?;
+        let charge = account.charge(connection.cost());
+        Some(Connection::Http1(Lease { endpoint: Arc::clone(self), connection, charge }))
     }
 
-    async fn multiplexed(&self, protocol: Protocol) -> io::Result<Http2> {
-        let mut shared = self.shared[usize::from(protocol.tls)].lock().await;
-        if let Some(open) = shared.as_ref().filter(|open| !open.sender.is_closed()) {
-            return Ok(open.clone());
+    pub(super) async fn connect(
+        self: &Arc<Self>,
+        protocol: Protocol,
+        account: &Arc<Account>,
+    ) -> io::Result<Connection> {
+        let capacity = &account.capacity;
+        let socket_cost = costs::backend_socket(protocol.tls);
+        if protocol.http2 {
+            let pool = &self.shared[usize::from(protocol.tls)];
+            let slot = pool.open(self.dial(protocol), capacity, socket_cost + costs::HTTP2).await?;
+            return Ok(Connection::Http2(slot));
         }
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        // Clients that do not read must not use up the window that all streams share.
-        builder.initial_stream_window_size(256 << 10).initial_connection_window_size(1 << 30);
-        let handshake_result = builder.handshake(self.dial(protocol).await?).await;
-        let (sender, driver) = handshake_result.map_err(io::Error::other)?;
-        let mut task = JoinSet::new();
-        task.spawn(driver);
-        Ok(shared.insert(Http2 { sender, _task: Arc::new(task) }).clone())
+
+        if capacity.is_backed_up() {
+            tokio::task::yield_now().await;
+        }
+        let charge = account.charge(socket_cost + costs::HTTP1);
+        if account.is_shed() {
+            return Err(io::ErrorKind::QuotaExceeded.into());
+        }
+
+        let socket = BackendSocket::new(self.dial(protocol).await?, Arc::clone(capacity));
+        let buffer_growth = Arc::clone(&socket.growth);
+        let mut builder = http1::Builder::new();
+        builder.max_buf_size(HEAD_BYTES_MAX as usize).max_headers(HEADERS_MAX);
+        let (sender, driver) =
+            builder.handshake(TokioIo::new(socket)).await.map_err(io::Error::other)?;
+        let connection = Box::new(Http1 {
+            sender,
+            driver: driver.with_upgrades().boxed().fuse(),
+            buffer_growth,
+            tls: protocol.tls,
+            sweeps: 0,
+            timer: None,
+        });
+        Ok(Connection::Http1(Lease { endpoint: Arc::clone(self), connection, charge }))
     }
 
-    async fn dial(&self, protocol: Protocol) -> io::Result<TokioIo<Box<dyn Stream>>> {
+    async fn dial(&self, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
         let stream = server::socket(self.address)?.connect(self.address).await?;
-        if !protocol.tls {
-            return Ok(TokioIo::new(Box::new(stream)));
+        if protocol.http2 {
+            setsockopt(&stream, sockopt::TcpUserTimeout, &UNRESPONSIVE_MS)?;
         }
+        if !protocol.tls {
+            return Ok(Box::new(stream));
+        }
+
         let (mut config, name) = match &self.tls {
             Some(verified) => verified.client()?,
             None => (unverified::client(), self.address.ip().into()),
         };
         Arc::make_mut(&mut config).alpn_protocols.extend(protocol.http2.then(|| b"h2".to_vec()));
-        let connecting = TlsConnector::from(config).connect(name, stream);
-        Ok(TokioIo::new(Box::new(Box::pin(connecting).await?)))
+        Ok(Box::new(Box::pin(TlsConnector::from(config).connect(name, stream)).await?))
     }
 }
 
-enum Connection {
-    Http1(Http1),
-    Http2(Http2),
+/// What one request needs of a connection: all of it, or one stream.
+pub(super) enum Connection {
+    Http1(Lease),
+    Http2(http2::Slot),
+}
+
+/// A request has got no response.
+pub(super) struct Unanswered {
+    pub(super) error: AnyError,
+    /// The request, if the backend has certainly not acted on it.
+    pub(super) unprocessed: Option<Box<Request<RequestBody>>>,
+}
+
+impl Unanswered {
+    pub(super) fn new(
+        error: impl Into<AnyError>,
+        unprocessed: Option<Request<RequestBody>>,
+    ) -> Self {
+        Self { error: error.into(), unprocessed: unprocessed.map(Box::new) }
+    }
 }
 
 struct Http1 {
     sender: http1::SendRequest<RequestBody>,
     /// Its errors reach the request or the body that they concern.
     driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
+    buffer_growth: Arc<AtomicUsize>,
     tls: bool,
     sweeps: u8,
     timer: Option<Timer>,
-}
-
-#[derive(Clone)]
-struct Http2 {
-    sender: http2::SendRequest<RequestBody>,
-    _task: Arc<JoinSet<hyper::Result<()>>>,
 }
 
 /// A context without a waker, for polls whose outcome only the current task can change.
@@ -333,6 +289,11 @@ pub(super) fn without_waker() -> Context<'static> {
 }
 
 impl Http1 {
+    fn cost(&self) -> Cost {
+        let growth = Cost::bytes(self.buffer_growth.load(Ordering::Relaxed));
+        costs::backend_socket(self.tls) + costs::HTTP1 + growth
+    }
+
     fn is_usable(&mut self) -> bool {
         let _ = unconstrained(&mut self.driver).poll_unpin(&mut without_waker());
         self.sender.is_ready()
@@ -340,52 +301,68 @@ impl Http1 {
 }
 
 impl Connection {
-    async fn send(
-        &mut self,
-        request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+    pub(super) fn take_timer(&mut self) -> Option<Timer> {
         match self {
-            Self::Http2(Http2 { sender, .. }) => sender.try_send_request(request).await,
-            Self::Http1(Http1 { sender, driver, .. }) => {
-                let mut response = pin!(unconstrained(sender.try_send_request(request)));
-                poll_fn(|cx| {
-                    let _ = driver.poll_unpin(cx);
-                    response.as_mut().poll(&mut without_waker())
-                })
-                .await
+            Self::Http1(lease) => lease.connection.timer.take(),
+            Self::Http2(_) => None,
+        }
+    }
+
+    pub(super) async fn send(
+        self,
+        request: Request<RequestBody>,
+        account: &Arc<Account>,
+    ) -> Result<Response<Source>, Unanswered> {
+        let mut lease = match self {
+            Self::Http1(lease) => lease,
+            Self::Http2(slot) => {
+                return Ok(Box::pin(http2::send(slot, request, account)).await?.map(Source::Http2));
+            }
+        };
+
+        let mut response = pin!(unconstrained(lease.connection.sender.try_send_request(request)));
+        let answered = poll_fn(|cx| {
+            lease.drive(cx);
+            response.as_mut().poll(&mut without_waker())
+        });
+        match answered.await {
+            Ok(response) => Ok(response.map(|body| Source::Http1(body, lease))),
+            Err(mut failed) => {
+                let unsent = failed.take_message();
+                Err(Unanswered::new(failed.into_error(), unsent))
             }
         }
     }
 }
 
-/// A connection that is checked out of its pool while a response arrives.
+/// An HTTP/1 connection that is checked out of its pool, at the expense of a client.
 pub(super) struct Lease {
     endpoint: Arc<Endpoint>,
-    connection: Connection,
+    connection: Box<Http1>,
+    charge: Charge,
 }
 
 impl Lease {
-    pub(super) fn address(&self) -> SocketAddr {
-        self.endpoint.address
-    }
-
     /// Lets the connection read and write.
     pub(super) fn drive(&mut self, cx: &mut Context<'_>) {
-        if let Connection::Http1(connection) = &mut self.connection {
-            let _ = connection.driver.poll_unpin(cx);
-        }
+        let _ = self.connection.driver.poll_unpin(cx);
+        self.charge.set(self.connection.cost());
     }
 
     /// Keeps the connection for another request. Both bodies must have ended.
     pub(super) fn return_to_pool(self, timer: Option<Timer>) {
-        if let Connection::Http1(mut connection) = self.connection
-            && connection.is_usable()
-        {
-            (connection.sweeps, connection.timer) = (0, timer);
-            let mut pool = self.endpoint.idle[usize::from(connection.tls)].lock();
-            if pool.len() < IDLE_MAX {
-                pool.push(connection);
-            }
+        let Self { endpoint, mut connection, charge } = self;
+        let capacity = &charge.account.capacity;
+        if !capacity.has_room_for_idle() || !connection.is_usable() {
+            return;
+        }
+
+        connection.sweeps = 0;
+        connection.timer = timer;
+        let pooled = capacity.pool(connection.cost());
+        let mut pool = endpoint.idle[usize::from(connection.tls)].lock();
+        if pool.len() < IDLE_MAX {
+            pool.push((connection, pooled));
         }
     }
 }

@@ -69,7 +69,7 @@ fn requests_arrive_whole(cluster: &Cluster) {
 fn certificates_are_reloaded(cluster: &Cluster) {
     ingress(cluster, "safe --rule=safe.test/*=echo:80,tls=safe --rule=unlisted.test/*=echo:80", "");
     answers(cluster, "safe.test/a?b", &["308", "location: https://safe.test/a?b"]);
-    answers(cluster, "--insecure https://safe.test", &["HTTP/2 200"]);
+    answers(cluster, "--insecure https://safe.test", &["HTTP/2 200", "security: max-age="]);
     shows(cluster, "events --for ingress/safe", "Secret \"safe\": not found");
     for authority in ["first.pem", "second.pem"] {
         let dir = cluster.dir();

@@ -66,13 +66,13 @@ impl Route {
                 this.ancestors
                     .extend(gateways.iter().map(|gateway| (policy.clone(), gateway.clone())));
             }
-            match compiled {
-                Ok(_) if hosts.is_empty() => {}
-                Ok(rules) => {
-                    let (created, hosts) = (stored.version.created, hosts.into_iter().collect());
-                    served.push(model::Route { created, hosts, rules });
-                }
-                Err(why) => this.refuse(why),
+            if !hosts.is_empty() {
+                let hosts = hosts.into_iter().collect();
+                served.push(model::Route {
+                    created: stored.version.created,
+                    hosts,
+                    rules: compiled,
+                });
             }
         }
         if this.invalid.is_some() {

@@ -1,7 +1,8 @@
 //! The rules of a route: matches, filters and backends.
 //!
-//! An invalid reference costs only the requests that would have used it. A value that the proxy
-//! cannot follow is an error, and voids the route.
+//! An invalid reference costs only the requests that would have used it. A rule that the proxy
+//! cannot follow answers 500 to all that it might match. Were it dropped, a wider rule would take its
+//! requests, past the backend that was to guard them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,7 +31,9 @@ pub(super) struct Rules<'r, 'a> {
     route: &'r Id,
     allowance: &'r mut Allowance,
     client_certificate: ClientCertificate,
-    /// The first invalid reference.
+    /// Why a match of the present rule is wider than it was written.
+    widened: Option<String>,
+    /// The first invalid reference or rule.
     pub(super) unresolved: Option<Fault>,
     /// The BackendTLSPolicies that name its Services.
     pub(super) policies: BTreeSet<Key>,
@@ -44,71 +47,102 @@ impl<'r, 'a> Rules<'r, 'a> {
         client_certificate: ClientCertificate,
     ) -> Self {
         let (unresolved, policies) = (None, BTreeSet::new());
-        Self { reader, route, allowance, client_certificate, unresolved, policies }
+        Self { reader, route, allowance, client_certificate, widened: None, unresolved, policies }
     }
 
-    pub(super) fn compile(&mut self, spec: &Value) -> Result<Vec<Rule>, String> {
-        let rule =
-            |(nth, rule)| self.rule(rule).map_err(|why| format!("spec.rules[{nth}]: {why}."));
-        list(&spec["rules"]).iter().enumerate().map(rule).collect()
+    pub(super) fn compile(&mut self, spec: &Value) -> Vec<Rule> {
+        let rules = list(&spec["rules"]).iter().enumerate();
+        rules.map(|(nth, rule)| self.rule(nth, rule)).collect()
     }
 
-    fn rule(&mut self, rule: &Value) -> Result<Rule, String> {
+    fn rule(&mut self, nth: usize, rule: &Value) -> Rule {
+        let matches = list(&rule["matches"]).iter().map(|spec| self.matcher(spec)).collect();
+        let action = match self.widened.take() {
+            Some(why) => Err(why),
+            None => self.action(rule),
+        };
+
+        let action = action.unwrap_or_else(|why| {
+            let why = format!("The requests of spec.rules[{nth}] get 500: {why}.");
+            self.unresolved.get_or_insert_with(|| Fault::new("UnsupportedValue", why));
+            let filters = vec![Filter::Respond(StatusCode::INTERNAL_SERVER_ERROR)];
+            Action { filters, ..Action::default() }
+        });
+        Rule { matches, action }
+    }
+
+    fn action(&mut self, rule: &Value) -> Result<Action, String> {
         if let Some(field) = EXPERIMENTAL.iter().find(|field| rule.get(field).is_some()) {
             return Err(format!("{field} is not supported"));
         }
-        let (mut matches, mut backends) = (Vec::new(), Vec::new());
-        for spec in list(&rule["matches"]) {
-            matches.push(self.matcher(spec)?);
-        }
+
+        let mut backends = Vec::new();
         for reference in list(&rule["backendRefs"]) {
             let weight = number(&reference["weight"]).unwrap_or(1);
             backends.push(Backend::new(weight, self.target(reference), self.filters(reference)?));
         }
-        let (filters, timeouts) = (self.filters(rule)?, timeouts(&rule["timeouts"])?);
-        Ok(Rule { matches, action: Action { filters, backends, timeouts, ..Action::default() } })
+
+        let mut timeouts = timeouts(&rule["timeouts"])?;
+        // A stream may be quiet for as long as its call's deadline allows.
+        if self.route.kind == ObjectKind::GrpcRoute {
+            timeouts.idle = None;
+        }
+        Ok(Action { filters: self.filters(rule)?, backends, timeouts, ..Action::default() })
     }
 
-    fn matcher(&mut self, spec: &Value) -> Result<Match, String> {
+    /// `None` for an invalid condition, which the caller replaces by a wider one.
+    fn condition<T>(&mut self, compiled: Result<T, String>) -> Option<T> {
+        compiled.map_err(|why| _ = self.widened.get_or_insert(why)).ok()
+    }
+
+    fn matcher(&mut self, spec: &Value) -> Match {
         let mut matcher = Match::default();
         if self.route.kind == ObjectKind::GrpcRoute {
-            matcher.path = self.grpc_method(&spec["method"])?;
+            matcher.path = self.grpc_method(&spec["method"]);
         } else {
             let path = spec["path"]["value"].as_str().unwrap_or("/");
             matcher.path = match text(&spec["path"], "type") {
                 "Exact" => Pattern::exact(path),
-                "RegularExpression" => Pattern::whole_regex(path, self.allowance)?,
+                "RegularExpression" => self.path_expression(path),
                 _ => Pattern::prefix(path),
             };
-            matcher.method = spec["method"].as_str().map(parsed).transpose()?;
+            matcher.method = spec["method"].as_str().and_then(|name| self.condition(parsed(name)));
         }
         for header in list(&spec["headers"]) {
             // Of names that differ only in case, the first counts.
-            let name: HeaderName = parsed(text(header, "name"))?;
+            let Some(name) = self.condition::<HeaderName>(parsed(text(header, "name"))) else {
+                continue;
+            };
             if matcher.headers.iter().all(|(known, _)| *known != name) {
-                matcher.headers.push((name, self.value(header)?));
+                matcher.headers.push((name, self.value(header)));
             }
         }
         for parameter in list(&spec["queryParams"]) {
-            matcher.query.push((text(parameter, "name").to_owned(), self.value(parameter)?));
+            matcher.query.push((text(parameter, "name").to_owned(), self.value(parameter)));
         }
-        Ok(matcher)
+        matcher
     }
 
-    fn grpc_method(&mut self, spec: &Value) -> Result<Pattern, String> {
+    fn grpc_method(&mut self, spec: &Value) -> Pattern {
         let [service, method] = ["service", "method"].map(|field| spec[field].as_str());
         if spec["type"] != "RegularExpression" {
-            return Ok(Pattern::grpc(service, method));
+            return Pattern::grpc(service, method);
         }
         let [service, method] = [service, method].map(|part| part.unwrap_or("[^/]+"));
-        Pattern::whole_regex(&format!("/(?:{service})/(?:{method})"), self.allowance)
+        self.path_expression(&format!("/(?:{service})/(?:{method})"))
     }
 
-    fn value(&mut self, spec: &Value) -> Result<Text, String> {
-        match text(spec, "type") {
-            "RegularExpression" => Text::regex(text(spec, "value"), self.allowance),
-            _ => Ok(Text::Exact(text(spec, "value").to_owned())),
+    fn path_expression(&mut self, expression: &str) -> Pattern {
+        let compiled = Pattern::whole_regex(expression, self.allowance);
+        self.condition(compiled).unwrap_or_else(|| Pattern::uncompiled(expression))
+    }
+
+    fn value(&mut self, spec: &Value) -> Text {
+        if spec["type"] != "RegularExpression" {
+            return Text::Exact(text(spec, "value").to_owned());
         }
+        let compiled = Text::regex(text(spec, "value"), self.allowance);
+        self.condition(compiled).unwrap_or(Text::Any)
     }
 
     /// Those of a rule or of a backend.

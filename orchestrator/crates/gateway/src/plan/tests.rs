@@ -382,6 +382,14 @@ fn a_reference_to_another_namespace_holds_while_it_is_granted() {
 }
 
 #[test]
+fn a_grpc_stream_may_be_quiet() {
+    let mut world = World::new();
+    world.gateway("a/edge", HTTP, "");
+    world.put("GRPCRoute a/r", "parentRefs: [{name: edge}], rules: [{}]");
+    assert_eq!(world.route("GRPCRoute a/r").rules[0].action.timeouts.idle, None);
+}
+
+#[test]
 fn what_the_proxy_cannot_do_is_refused() {
     let mut world = World::new();
     world.gateway("a/edge", HTTP, "");
@@ -402,7 +410,8 @@ fn what_the_proxy_cannot_do_is_refused() {
     {
         put(&mut world, rule);
         assert_eq!(world.problems("HTTPRoute a/r"), "UnsupportedValue");
-        assert!(world.served.is_empty() && world.plan.attached.is_empty());
+        let action = &world.route("HTTPRoute a/r").rules[0].action;
+        assert!(matches!(action.filters[..], [Filter::Respond(_)]) && action.backends.is_empty());
     }
 
     world.is_proxy_full = true;

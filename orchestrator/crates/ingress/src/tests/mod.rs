@@ -1,8 +1,12 @@
 //! Routing, annotations and passwords, without sockets.
 
+mod backends;
 mod changes;
 mod edge;
+mod guards;
 mod harness;
+mod overload;
+mod peers;
 mod requests;
 mod transports;
 

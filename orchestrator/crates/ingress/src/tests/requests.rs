@@ -14,6 +14,7 @@ use crate::model::{
     Action, Backend, Cors, CorsPolicy, Filter, HeaderModifier, ListenerProtocol, Match,
     PathModifier, Pattern, Redirect, Retry, Route, RouteKind, Rule, Scheme, Text, Timeouts,
 };
+use crate::request_target::RequestTarget;
 
 fn header(name: &'static str, value: &'static str) -> (HeaderName, HeaderValue) {
     (HeaderName::from_static(name), HeaderValue::from_static(value))
@@ -124,7 +125,8 @@ fn a_prefix_is_replaced_by_whole_segments() {
         ("/foo", "/xyz", "//%66oo/a%20b", "/xyz/a%20b"),
         ("/foo", "/xyz", "/foo/%2e%2e/foo/bar", "/xyz/bar"),
     ] {
-        let made = Pattern::prefix(prefix).replace_prefix(path, replacement);
+        let target = RequestTarget::decide(&path.parse().expect("a URI")).expect("a path");
+        let made = Pattern::prefix(prefix).replace_prefix(&target, replacement);
         assert_eq!(made.as_deref(), Some(wanted), "{prefix} {replacement} {path}");
     }
 }

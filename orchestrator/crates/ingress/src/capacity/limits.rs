@@ -1,0 +1,59 @@
+//! Sizes the budget from what the machine, the cgroup and the resource limits allow this process.
+
+use std::fs::read_to_string;
+use std::path::Path;
+use std::time::Duration;
+
+use nix::sys::resource::{Resource, getrlimit};
+
+use super::Cost;
+
+/// Bounds the number of accounts, and so the time that ranking them takes.
+const BUDGET_MAX: Cost = Cost { bytes: 2 << 30, sockets: 1 << 17 };
+
+pub(crate) struct Limits {
+    pub(crate) budget: Cost,
+    /// For how long a client may send nothing of a request, or read nothing of a response.
+    pub(crate) client_timeout: Duration,
+}
+
+impl Default for Limits {
+    /// A quarter of the memory and half of the file descriptors.
+    fn default() -> Self {
+        let memory = [machine_memory(), cgroup_memory(), soft_limit(Resource::RLIMIT_DATA)];
+        let memory = memory.into_iter().flatten().min().unwrap_or(usize::MAX);
+        let descriptors = soft_limit(Resource::RLIMIT_NOFILE).unwrap_or(usize::MAX);
+        let budget = Cost {
+            bytes: BUDGET_MAX.bytes.min(memory / 4),
+            sockets: BUDGET_MAX.sockets.min(descriptors / 2),
+        };
+        Self { budget, client_timeout: Duration::from_secs(60) }
+    }
+}
+
+fn soft_limit(resource: Resource) -> Option<usize> {
+    getrlimit(resource).ok()?.0.try_into().ok()
+}
+
+fn machine_memory() -> Option<usize> {
+    let text = read_to_string("/proc/meminfo").ok()?;
+    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total.split_whitespace().next()?.parse::<usize>().ok()?.checked_mul(1024)
+}
+
+/// The lowest limit of the process's cgroup and its ancestors, in either version of cgroups.
+fn cgroup_memory() -> Option<usize> {
+    let memberships = read_to_string("/proc/self/cgroup").ok()?;
+    let limits = memberships.lines().filter_map(|line| {
+        let (controller, cgroup) = line.split_once(':')?.1.split_once(":/")?;
+        let file = match controller {
+            "" => "memory.max",
+            "memory" => "memory.limit_in_bytes",
+            _ => return None,
+        };
+        let root = Path::new("/sys/fs/cgroup").join(controller);
+        let limit = |dir| read_to_string(root.join(dir).join(file)).ok()?.trim().parse().ok();
+        Path::new(cgroup).ancestors().filter_map(limit).min()
+    });
+    limits.min()
+}

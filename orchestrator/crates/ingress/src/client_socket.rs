@@ -1,0 +1,227 @@
+//! A client's socket, which charges for the buffers that the layers above it fill.
+//!
+//! rustls, hyper and h2 do not tell how much they hold. The [`Meter`] infers it from the bytes that
+//! have gone into them and have not come out as a request or as a part of its body.
+
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::capacity::{Account, Charge, Cost, costs};
+use super::headers::HEAD_BYTES_MAX;
+
+/// The HTTP/2 window that all uploads of one connection share.
+pub(super) const UPLOAD_WINDOW: u32 = 1 << 20;
+/// For how long input is discarded so that a client can finish sending and read its answer.
+pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);
+const LINGER_SILENCE: Duration = Duration::from_secs(1);
+
+pub(super) struct Meter {
+    pub(super) account: Arc<Account>,
+    state: Mutex<(Buffers, Charge)>,
+}
+
+/// All in bytes.
+#[derive(Default)]
+struct Buffers {
+    /// The fixed cost of the connection's version of HTTP.
+    protocol: usize,
+    /// Read since the last request or body frame came out.
+    unparsed: usize,
+    /// The peak of `unparsed`. A read buffer doubles as it grows, and does not shrink.
+    unparsed_peak: usize,
+    /// Read, and not passed on as payload. It is one upper bound of the queued uploads.
+    unconsumed: usize,
+    /// The other bound: the remaining lengths of the uploads that nobody reads just now.
+    paused_uploads: usize,
+    /// Waiting for the socket to become writable.
+    unsent: usize,
+}
+
+impl Meter {
+    pub(super) fn new(account: &Arc<Account>) -> Arc<Self> {
+        let state = Mutex::new((Buffers::default(), account.charge(Cost::NONE)));
+        Arc::new(Self { account: Arc::clone(account), state })
+    }
+
+    pub(super) fn set_protocol(&self, cost: Cost) {
+        self.update(|buffers| buffers.protocol = cost.bytes);
+    }
+
+    pub(super) fn note_request(&self, protocol: Cost, head_bytes: usize) {
+        self.account.note_progress(costs::STREAM.bytes);
+        self.update(|buffers| {
+            buffers.protocol = protocol.bytes;
+            buffers.unparsed = 0;
+            buffers.unparsed_peak = buffers.unparsed_peak.max(head_bytes);
+        });
+    }
+
+    /// HTTP/2 queues the heads of responses while the socket is blocked.
+    pub(super) fn note_response(&self) {
+        self.update(|buffers| {
+            if buffers.unsent > 0 {
+                buffers.unsent += costs::STREAM.bytes;
+            }
+        });
+    }
+
+    pub(super) fn note_payload(&self, bytes: usize) {
+        self.account.note_progress(bytes);
+        self.update(|buffers| {
+            buffers.unparsed = 0;
+            buffers.unconsumed = buffers.unconsumed.saturating_sub(bytes);
+        });
+    }
+
+    /// Replaces the number of bytes that may queue up for one upload.
+    pub(super) fn replace_paused(&self, old: usize, new: usize) {
+        self.update(|buffers| buffers.paused_uploads = buffers.paused_uploads - old + new);
+    }
+
+    /// Has the socket linger when it is closed.
+    pub(super) fn expect_more_input(&self) {
+        self.note_read(1);
+    }
+
+    fn note_read(&self, bytes: usize) {
+        self.update(|buffers| {
+            buffers.unconsumed = buffers.unconsumed.saturating_add(bytes);
+            buffers.unparsed = (buffers.unparsed + bytes).min(HEAD_BYTES_MAX as usize);
+            buffers.unparsed_peak = buffers.unparsed_peak.max(buffers.unparsed);
+        });
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Buffers)) {
+        let (buffers, charge) = &mut *self.state.lock();
+        change(buffers);
+        let uploads = buffers.unconsumed.min(buffers.paused_uploads).min(UPLOAD_WINDOW as usize);
+        let input = 2 * (buffers.unparsed_peak + uploads);
+        // hyper allocates nothing before the first byte.
+        let protocol = if input > 0 { buffers.protocol } else { 0 };
+        charge.set(Cost::bytes(protocol + input + buffers.unsent));
+    }
+}
+
+pub(super) struct ClientSocket {
+    stream: TcpStream,
+    meter: Arc<Meter>,
+    is_blocked: bool,
+    has_yielded: bool,
+    /// After the shutdown: the timer for silence, and the latest end.
+    linger: Option<(Pin<Box<Sleep>>, Instant)>,
+}
+
+impl ClientSocket {
+    pub(super) fn new(stream: TcpStream, meter: Arc<Meter>) -> Self {
+        Self { stream, meter, is_blocked: false, has_yielded: false, linger: None }
+    }
+
+    /// Waits for input without a buffer.
+    pub(super) async fn readable(&self) -> io::Result<()> {
+        self.stream.readable().await
+    }
+
+    fn note_write<T>(&mut self, written: Poll<T>) -> Poll<T> {
+        if self.is_blocked != written.is_pending() {
+            self.is_blocked = written.is_pending();
+            let unsent = if self.is_blocked { costs::UNSENT.bytes } else { 0 };
+            self.meter.update(|buffers| buffers.unsent = unsent);
+        }
+        written
+    }
+
+    /// Closing a socket with unread input resets it, which can destroy the response on its way
+    /// (RFC 9112, section 9.6).
+    fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some((silence, end)) = &mut self.linger else { return Poll::Ready(()) };
+        let mut space = [MaybeUninit::uninit(); 16 << 10];
+        while silence.as_mut().poll(cx).is_pending() {
+            let mut discarded = ReadBuf::uninit(&mut space);
+            let read = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut discarded));
+            let now = Instant::now();
+            if read.is_err() || discarded.filled().is_empty() || now > *end {
+                break;
+            }
+            silence.as_mut().reset(now + LINGER_SILENCE);
+        }
+        Poll::Ready(())
+    }
+}
+
+impl AsyncRead for ClientSocket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if !self.has_yielded && self.meter.account.capacity.is_backed_up() {
+            self.has_yielded = true;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+
+        let before = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        self.has_yielded = false;
+        self.meter.note_read(buffer.filled().len() - before);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write(cx, bytes);
+        self.note_write(written)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        self.note_write(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.linger.is_none() {
+            ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
+            // A relay, which has no protocol, goes on reading after it has closed this direction.
+            let Buffers { protocol, unparsed, .. } = self.meter.state.lock().0;
+            if protocol > 0 && unparsed > 0 {
+                self.linger = Some((Box::pin(sleep(LINGER_SILENCE)), Instant::now() + LINGER_MAX));
+            }
+        }
+        self.poll_linger(cx).map(Ok)
+    }
+}
+
+impl Drop for ClientSocket {
+    fn drop(&mut self) {
+        // After an orderly close the kernel would keep the unsent data, outside of the budget.
+        if self.is_blocked || self.meter.account.is_shed() {
+            let _ = self.stream.set_zero_linger();
+        }
+    }
+}
