@@ -156,13 +156,9 @@ impl Options {
     }
 
     /// In ingress-nginx, `use-regex` of one Ingress applies to all of its host. A guarded path that
-    /// relies on this must not be taken literally: it would guard nothing.
-    pub(super) fn is_expression(&self, path: &str, path_type: &str) -> bool {
-        match path_type {
-            "Exact" => false,
-            "Prefix" => self.is_regex(path),
-            _ => self.is_regex(path) || self.is_guarded && path.contains(['*', '+', '(', '[']),
-        }
+    /// relies on this must not be taken only literally: it would guard nothing.
+    pub(super) fn may_be_regex(&self, path: &str) -> bool {
+        self.is_guarded && path.contains(['*', '+', '(', '['])
     }
 
     pub(super) fn parse(

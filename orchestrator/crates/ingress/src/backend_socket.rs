@@ -1,6 +1,7 @@
 //! The stream below an HTTP/1 connection to a backend. It keeps hyper's read buffer small while the
 //! proxy is crowded, and lets a response through although the backend has refused the upload.
 
+use std::any::Any;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,8 +9,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
 
 use super::capacity::Capacity;
+use super::server::has_unsent;
 use super::upstream::Stream;
 
 /// hyper's first read buffer, which it doubles whenever one read fills it.
@@ -110,5 +114,18 @@ impl AsyncWrite for BackendSocket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+impl Drop for BackendSocket {
+    /// Resets the connection if the backend has left an upload unread.
+    fn drop(&mut self) {
+        let stream: &dyn Any = &*self.stream;
+        let below_tls = stream.downcast_ref::<TlsStream<TcpStream>>().map(|tls| tls.get_ref().0);
+        if let Some(socket) = below_tls.or_else(|| stream.downcast_ref())
+            && has_unsent(socket)
+        {
+            let _ = socket.set_zero_linger();
+        }
     }
 }

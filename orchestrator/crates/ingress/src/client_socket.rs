@@ -11,12 +11,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::capacity::{Account, Charge, Cost, costs};
 use super::headers::HEAD_BYTES_MAX;
+use super::server::has_unsent;
 
 /// The HTTP/2 window that all uploads of one connection share.
 pub(super) const UPLOAD_WINDOW: u32 = 1 << 20;
@@ -38,9 +39,9 @@ struct Buffers {
     unparsed: usize,
     /// The peak of `unparsed`. A read buffer doubles as it grows, and does not shrink.
     unparsed_peak: usize,
-    /// Read, and not passed on as payload. It is one upper bound of the queued uploads.
+    /// Read, and not passed on as payload. Heads and framing stay in it.
     unconsumed: usize,
-    /// The other bound: the remaining lengths of the uploads that nobody reads just now.
+    /// The remaining lengths of the uploads that nobody reads just now.
     paused_uploads: usize,
     /// Waiting for the socket to become writable.
     unsent: usize,
@@ -87,9 +88,9 @@ impl Meter {
         self.update(|buffers| buffers.paused_uploads = buffers.paused_uploads - old + new);
     }
 
-    /// Has the socket linger when it is closed.
+    /// Marks the input as unfinished, so that the socket lingers when it is closed.
     pub(super) fn expect_more_input(&self) {
-        self.note_read(1);
+        self.update(|buffers| buffers.unparsed = buffers.unparsed.max(1));
     }
 
     fn note_read(&self, bytes: usize) {
@@ -103,6 +104,8 @@ impl Meter {
     fn update(&self, change: impl FnOnce(&mut Buffers)) {
         let (buffers, charge) = &mut *self.state.lock();
         change(buffers);
+
+        // h2 queues no more than has arrived, than the paused uploads have left, or than its window.
         let uploads = buffers.unconsumed.min(buffers.paused_uploads).min(UPLOAD_WINDOW as usize);
         let input = 2 * (buffers.unparsed_peak + uploads);
         // hyper allocates nothing before the first byte.
@@ -116,13 +119,21 @@ pub(super) struct ClientSocket {
     meter: Arc<Meter>,
     is_blocked: bool,
     has_yielded: bool,
+    is_shut_down: bool,
     /// After the shutdown: the timer for silence, and the latest end.
     linger: Option<(Pin<Box<Sleep>>, Instant)>,
 }
 
 impl ClientSocket {
     pub(super) fn new(stream: TcpStream, meter: Arc<Meter>) -> Self {
-        Self { stream, meter, is_blocked: false, has_yielded: false, linger: None }
+        Self {
+            stream,
+            meter,
+            is_blocked: false,
+            has_yielded: false,
+            is_shut_down: false,
+            linger: None,
+        }
     }
 
     /// Waits for input without a buffer.
@@ -137,6 +148,17 @@ impl ClientSocket {
             self.meter.update(|buffers| buffers.unsent = unsent);
         }
         written
+    }
+
+    /// Ready once the kernel has sent all that was written.
+    fn poll_sent(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let check = || {
+            if has_unsent(&self.stream) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
+        };
+        while self.stream.try_io(Interest::WRITABLE, check).is_err() {
+            ready!(self.stream.poll_write_ready(cx))?;
+        }
+        Poll::Ready(Ok(()))
     }
 
     /// Closing a socket with unread input resets it, which can destroy the response on its way
@@ -205,8 +227,12 @@ impl AsyncWrite for ClientSocket {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.linger.is_none() {
+        if !self.is_shut_down {
+            let sent = self.poll_sent(cx);
+            ready!(self.note_write(sent))?;
             ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
+            self.is_shut_down = true;
+
             // A relay, which has no protocol, goes on reading after it has closed this direction.
             let Buffers { protocol, unparsed, .. } = self.meter.state.lock().0;
             if protocol > 0 && unparsed > 0 {
@@ -219,8 +245,7 @@ impl AsyncWrite for ClientSocket {
 
 impl Drop for ClientSocket {
     fn drop(&mut self) {
-        // After an orderly close the kernel would keep the unsent data, outside of the budget.
-        if self.is_blocked || self.meter.account.is_shed() {
+        if self.meter.account.is_shed() || !self.is_shut_down && has_unsent(&self.stream) {
             let _ = self.stream.set_zero_linger();
         }
     }

@@ -47,8 +47,10 @@ impl Compiled {
             }
             for path in rule.http.iter().flat_map(|http| &http.paths) {
                 let text = path.path.as_deref().unwrap_or_default();
-                let pattern = if options.is_expression(text, &path.path_type) {
+                let pattern = if path.path_type != "Exact" && options.is_regex(text) {
                     Pattern::regex(text, &mut allowance)
+                } else if path.path_type == "ImplementationSpecific" && options.may_be_regex(text) {
+                    Pattern::regex_or_literal(text, &mut allowance)
                 } else {
                     Ok(Pattern::new(text, &path.path_type))
                 };

@@ -67,8 +67,8 @@ impl Exchange<'_> {
                     && (*is_forced || self.has_tls)
                     && !self.target.path().starts_with(ACME.as_bytes()) =>
             {
-                let (name, target) =
-                    (host_name(&self.host).ok_or(BAD)?, self.target.spelled().as_str());
+                let name = host_name(&self.host).ok_or(BAD)?;
+                let target = self.target.spelled().as_str();
                 let location = url(Scheme::Https, &name, self.https_port, target);
                 return redirect(StatusCode::PERMANENT_REDIRECT, &location);
             }

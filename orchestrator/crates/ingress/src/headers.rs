@@ -86,7 +86,8 @@ pub(super) fn strip(headers: &mut HeaderMap, also: impl Fn(&str) -> bool) {
     for name in headers.keys() {
         match name.as_str() {
             "connection" => {
-                let named = items(headers, CONNECTION, b',').filter(|item| *item != "keep-alive");
+                let named = items(headers, CONNECTION, b',')
+                    .filter(|item| *item != "keep-alive" && REQUEST_ID != *item);
                 to_remove.extend(named.filter_map(|item| item.parse::<HeaderName>().ok()));
             }
             "transfer-encoding" => to_remove.push(CONTENT_LENGTH),

@@ -138,6 +138,12 @@ impl Pattern {
         Ok(Self::of(path, Kind::Regex(Arc::new(regex))))
     }
 
+    /// For a path that may be meant either way.
+    pub(super) fn regex_or_literal(path: &str, allowance: &mut Allowance) -> Result<Self, Error> {
+        let either = Self::regex(&format!("{}|{path}", regex::escape(path)), allowance)?;
+        Ok(Self::of(path, either.kind))
+    }
+
     /// Matches all that the expression would, and maybe more.
     pub fn uncompiled(path: &str) -> Self {
         let start = usize::from(path.starts_with('^'));

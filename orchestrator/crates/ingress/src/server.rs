@@ -3,11 +3,13 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::net::{TcpListener, TcpSocket, UdpSocket};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -24,7 +26,7 @@ const UNRESPONSIVE_MS: u32 = 120_000;
 const KEEP_ALIVE_S: u32 = 60;
 const KEEP_ALIVE_INTERVAL_S: u32 = 10;
 /// `TCP_NOTSENT_LOWAT`: without it the kernel queues megabytes for a peer that does not read.
-const UNSENT_BYTES_MAX: u32 = 64 << 10;
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
 /// The pause between two connections while the tasks of shed clients have yet to end.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(1);
 /// How often idle connections to backends are looked at.
@@ -129,6 +131,13 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<TcpSocket> {
     // Some sandboxed kernels lack the option, and must serve all the same.
     let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     Ok(socket)
+}
+
+/// Whether data waits for the peer's window. After an orderly close the kernel would keep it,
+/// outside of the budget. From this call on, the socket is writable only when all is sent.
+pub(super) fn has_unsent(stream: &TcpStream) -> bool {
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(1);
+    poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(0)
 }
 
 async fn accept(socket: TcpListener, port: Arc<Port>, closed: CancellationToken) {

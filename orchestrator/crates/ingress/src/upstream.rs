@@ -3,6 +3,7 @@
 //! An HTTP/1 connection has no task. The request that borrows it polls it, which saves two hand-overs
 //! between tasks for each request. HTTP/2 connections are shared, and each has a task.
 
+use std::any::Any;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -45,9 +46,9 @@ const IDLE_MAX: usize = 320;
 pub(super) const SWEEPS_MAX: u8 = 12;
 
 /// TCP, with TLS or without.
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(super) trait Stream: AsyncRead + AsyncWrite + Any + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Any + Send + Unpin> Stream for T {}
 
 /// The protocol of a backend.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -204,7 +205,7 @@ impl Endpoint {
         let socket_cost = costs::backend_socket(protocol.tls);
         if protocol.http2 {
             let pool = &self.shared[usize::from(protocol.tls)];
-            let slot = pool.open(self.dial(protocol), capacity, socket_cost + costs::HTTP2).await?;
+            let slot = pool.open(self.dial(protocol), account, socket_cost + costs::HTTP2).await?;
             return Ok(Connection::Http2(slot));
         }
 
@@ -234,10 +235,14 @@ impl Endpoint {
     }
 
     async fn dial(&self, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
-        let stream = server::socket(self.address)?.connect(self.address).await?;
+        let socket = server::socket(self.address)?;
         if protocol.http2 {
-            setsockopt(&stream, sockopt::TcpUserTimeout, &UNRESPONSIVE_MS)?;
+            setsockopt(&socket, sockopt::TcpUserTimeout, &UNRESPONSIVE_MS)?;
+        } else {
+            // Left alone, the buffer grows to megabytes. The kernel doubles the given size.
+            setsockopt(&socket, sockopt::RcvBuf, &(costs::UNREAD.bytes / 2))?;
         }
+        let stream = socket.connect(self.address).await?;
         if !protocol.tls {
             return Ok(Box::new(stream));
         }

@@ -129,7 +129,9 @@ impl<'r, 'a> Rules<'r, 'a> {
             return Pattern::grpc(service, method);
         }
         let [service, method] = [service, method].map(|part| part.unwrap_or("[^/]+"));
-        self.path_expression(&format!("/(?:{service})/(?:{method})"))
+        let compiled =
+            Pattern::whole_regex(&format!("/(?:{service})/(?:{method})"), self.allowance);
+        self.condition(compiled).unwrap_or_else(|| Pattern::uncompiled(&format!("/{service}")))
     }
 
     fn path_expression(&mut self, expression: &str) -> Pattern {

@@ -15,9 +15,8 @@ pub(crate) const HTTP1: Cost = Cost::bytes(20 << 10);
 pub(crate) const HTTP2: Cost = Cost::bytes(64 << 10);
 /// A stream with its task, or a response head that waits to be written.
 pub(crate) const STREAM: Cost = Cost::bytes(8 << 10);
-/// What a sender queues up while the proxy does not read: a socket's receive buffer, or the window
-/// of an HTTP/2 stream.
-pub(crate) const UNREAD: Cost = Cost::bytes(128 << 10);
+/// A socket's receive buffer, which fills while the proxy does not read.
+pub(crate) const UNREAD: Cost = Cost::bytes(192 << 10);
 /// What the kernel and TLS hold for a peer that does not read.
 pub(crate) const UNSENT: Cost = Cost::bytes(128 << 10);
 /// An entry of a header map, without its text.

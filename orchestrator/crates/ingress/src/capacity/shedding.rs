@@ -31,18 +31,19 @@ pub(super) fn stall(waited: Duration, moved_bytes: usize, held_bytes: usize) -> 
 
 /// The IDs of the worst candidates that together hold `excess`.
 pub(super) fn victims(candidates: Vec<Candidate>, mut excess: usize) -> Vec<usize> {
-    let mut ranks = Vec::from_iter(candidates.iter().enumerate().map(|(nth, candidate)| {
+    let mut scores = Vec::from_iter(candidates.iter().enumerate().map(|(nth, candidate)| {
         let score = candidate.held as u128 * (candidate.stall + STALL_MIN).as_millis().pow(2);
         (network(candidate.client).to_bits(), score, nth)
     }));
 
-    // Replace each client by the sum that it has left when this connection is its worst.
-    ranks.sort_unstable();
-    for of_client in ranks.chunk_by_mut(|left, right| left.0 == right.0) {
-        let mut sum = 0;
-        for (key, score, _) in of_client {
-            sum += *score;
-            *key = sum;
+    // A connection's rank is its score plus the lower scores of the same client.
+    scores.sort_unstable();
+    let mut ranks = Vec::with_capacity(scores.len());
+    for of_client in scores.chunk_by(|left, right| left.0 == right.0) {
+        let mut rank = 0;
+        for &(_, score, nth) in of_client {
+            rank += score;
+            ranks.push((rank, score, nth));
         }
     }
     ranks.sort_unstable();

@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::capacity::{Capacity, Cost, Pooled};
+use crate::capacity::{Account, Capacity, Charge, Cost, Pooled};
 use crate::headers::HEAD_BYTES_MAX;
 use crate::upstream::{SWEEPS_MAX, Stream, without_waker};
 
@@ -60,6 +60,9 @@ struct Connection {
 pub(crate) struct Slot {
     pool: Arc<Pool>,
     connection: Arc<Connection>,
+    /// The stream that has needed a new connection is charged for it too, so that a client with
+    /// many such streams is shed before others.
+    _opener: Option<Charge>,
 }
 
 impl Pool {
@@ -73,14 +76,18 @@ impl Pool {
         })?;
         member.streams += 1;
         member.idle_sweeps = 0;
-        Some(Slot { pool: Arc::clone(self), connection: Arc::clone(&member.connection) })
+        Some(Slot {
+            pool: Arc::clone(self),
+            connection: Arc::clone(&member.connection),
+            _opener: None,
+        })
     }
 
     /// Opens a connection, unless a slot has become free in the meantime.
     pub(crate) async fn open(
         self: &Arc<Self>,
         dial: impl Future<Output = io::Result<Box<dyn Stream>>>,
-        capacity: &Arc<Capacity>,
+        account: &Arc<Account>,
         cost: Cost,
     ) -> io::Result<Slot> {
         let _opening = self.opening.lock().await;
@@ -88,6 +95,8 @@ impl Pool {
             return Ok(slot);
         }
 
+        let capacity = &account.capacity;
+        let charge = account.charge(cost);
         let pooled = capacity.pool(cost);
         let (sender, driver) = Box::pin(handshake(dial.await?)).await.map_err(io::Error::other)?;
         let unused = CancellationToken::new();
@@ -100,7 +109,7 @@ impl Pool {
         });
         let member = Member { connection: Arc::clone(&connection), streams: 1, idle_sweeps: 0 };
         self.members.lock().push(member);
-        Ok(Slot { pool: Arc::clone(self), connection })
+        Ok(Slot { pool: Arc::clone(self), connection, _opener: Some(charge) })
     }
 
     pub(crate) fn close_idle(&self) {

@@ -68,6 +68,9 @@ fn a_guarded_path_is_never_left_to_a_wider_rule() {
         assert!(ingress.options.canary.is_none() && ingress.error.is_some() == is_broken, "{path}");
     }
 
+    let literal = compile(&[guard], "", "ImplementationSpecific", "/a_(b)");
+    assert!(literal.rules[0].path.matches(b"/a_(b)/c"));
+
     let canary = compile(&[guard, ("canary", "true")], "", "Prefix", "/");
     check(&canary.options.ignored.concat(), &[guard.0]);
     let with_password = compile(&[("auth-url", "http://ann:secret@a.test/")], "", "Prefix", "/");
