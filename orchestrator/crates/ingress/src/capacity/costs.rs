@@ -17,8 +17,9 @@ pub(crate) const HTTP2: Cost = Cost::bytes(64 << 10);
 pub(crate) const STREAM: Cost = Cost::bytes(8 << 10);
 /// A socket's receive buffer, which fills while the proxy does not read.
 pub(crate) const UNREAD: Cost = Cost::bytes(192 << 10);
-/// What the kernel and TLS hold for a peer that does not read.
-pub(crate) const UNSENT: Cost = Cost::bytes(128 << 10);
+/// What the kernel and TLS hold for a peer that does not read, with the data in flight. Shedding
+/// knows a connection with full buffers by its holding more than one of these two.
+pub(crate) const UNSENT: Cost = UNREAD;
 /// An entry of a header map, without its text.
 const HEADER_ENTRY_BYTES: usize = 128;
 

@@ -201,8 +201,9 @@ impl Account {
     /// Updates and returns the time for which the account counts as stalled.
     pub(super) fn assess(&self, now: Instant) -> Duration {
         let mut state = self.state.lock();
-        let waited = state.stall + now.saturating_duration_since(state.assessed);
-        state.stall = shedding::stall(waited, self.moved.swap(0, Relaxed), state.held.bytes);
+        let elapsed = now.saturating_duration_since(state.assessed);
+        let moved = self.moved.swap(0, Relaxed);
+        state.stall = shedding::stall(state.stall, elapsed, moved, state.held.bytes);
         state.assessed = now;
         state.stall
     }

@@ -8,12 +8,18 @@
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
+use super::costs;
+
 /// A connection does not stall while it moves as many bytes as it holds in this time.
 const TURNOVER: Duration = Duration::from_secs(10);
 /// A longer stall counts no more, or a quiet WebSocket would outrank a flood from one address.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// Added to each stall, so that busy connections rank by what they hold.
 const STALL_MIN: Duration = Duration::from_millis(250);
+
+/// Time counts so many times for a connection with full buffers. Few of those fill the budget, so in
+/// a flood all of them are younger than an ordinary request that waits for a slow backend.
+const BACKLOG_FACTOR: u32 = 16;
 
 pub(super) struct Candidate {
     pub(super) id: usize,
@@ -23,10 +29,16 @@ pub(super) struct Candidate {
     pub(super) stall: Duration,
 }
 
-/// The part of `waited` that progress has not made up for. A trickle makes up for next to nothing.
-pub(super) fn stall(waited: Duration, moved_bytes: usize, held_bytes: usize) -> Duration {
+/// The stall after `elapsed` more time. Progress makes up for time, and a trickle for next to none.
+pub(super) fn stall(
+    before: Duration,
+    elapsed: Duration,
+    moved_bytes: usize,
+    held_bytes: usize,
+) -> Duration {
+    let factor = if held_bytes > costs::UNREAD.bytes { BACKLOG_FACTOR } else { 1 };
     let earned = TURNOVER.mul_f64(moved_bytes as f64 / held_bytes.max(1) as f64);
-    waited.saturating_sub(earned).min(STALL_MAX)
+    (before + elapsed * factor).saturating_sub(earned * factor).min(STALL_MAX)
 }
 
 /// The IDs of the worst candidates that together hold `excess`.
@@ -92,8 +104,21 @@ mod tests {
     }
 
     #[test]
+    fn a_young_unread_download_goes_before_a_long_wait_and_a_busy_download_after_it() {
+        let states = [(300, 0, 380_000), (60_000, 0, 140_000), (300, 20_000, 380_000)];
+        let all = states.into_iter().enumerate().map(|(id, (elapsed_ms, moved, held))| Candidate {
+            stall: stall(Duration::ZERO, Duration::from_millis(elapsed_ms), moved, held),
+            ..candidate(id, "192.0.2.1", held, 0)
+        });
+        assert_eq!(victims(all.collect(), usize::MAX), [0, 1, 2]);
+    }
+
+    #[test]
     fn a_trickle_counts_as_a_stall() {
         let waited = Duration::from_secs(4);
-        assert_eq!([10, 50_000].map(|moved| stall(waited, moved, 100_000).as_secs()), [3, 0]);
+        assert_eq!(
+            [10, 50_000].map(|moved| stall(Duration::ZERO, waited, moved, 100_000).as_secs()),
+            [3, 0]
+        );
     }
 }

@@ -22,7 +22,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::capacity::{Account, Capacity, Charge, Cost, Pooled};
+use crate::capacity::{Account, Capacity, Charge, Cost, Pooled, costs};
 use crate::headers::HEAD_BYTES_MAX;
 use crate::upstream::{SWEEPS_MAX, Stream, without_waker};
 
@@ -60,8 +60,8 @@ struct Connection {
 pub(crate) struct Slot {
     pool: Arc<Pool>,
     connection: Arc<Connection>,
-    /// The stream that has needed a new connection is charged for it too, so that a client with
-    /// many such streams is shed before others.
+    /// The stream that has needed a new connection is charged for its socket too, so that a client
+    /// with many such streams is shed before others.
     _opener: Option<Charge>,
 }
 
@@ -96,7 +96,7 @@ impl Pool {
         }
 
         let capacity = &account.capacity;
-        let charge = account.charge(cost);
+        let charge = account.charge(costs::SOCKET);
         let pooled = capacity.pool(cost);
         let (sender, driver) = Box::pin(handshake(dial.await?)).await.map_err(io::Error::other)?;
         let unused = CancellationToken::new();
