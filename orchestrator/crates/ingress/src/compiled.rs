@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use base::regex::Error;
 use k8s_openapi::api::networking::v1::IngressBackend;
 
 use super::annotations::Options;
@@ -35,7 +34,7 @@ impl Compiled {
         let (options, mut error) = match Options::parse(annotations, &mut allowance) {
             Ok(options) => (options, None),
             // Its paths must still match, or a less guarded rule would take their requests.
-            Err(why) => (Options::matching_only(annotations, &mut allowance), Some(why)),
+            Err(why) => (Options::matching_only(annotations), Some(why)),
         };
         let (mut rules, mut hosts) = (Vec::new(), Vec::new());
         let mut add = |host: &str, path, backend| {
@@ -50,15 +49,16 @@ impl Compiled {
                 let text = path.path.as_deref().unwrap_or_default();
                 let pattern = if path.path_type != "Exact" && options.is_regex(text) {
                     Pattern::regex(text, &mut allowance)
+                } else if path.path_type == "ImplementationSpecific" && options.may_be_regex(text) {
+                    Pattern::regex_or_literal(text, &mut allowance)
                 } else {
                     Ok(Pattern::new(text, &path.path_type))
                 };
-                let backend = Arc::new(path.backend.clone());
-                match pattern.inspect_err(|why| error = Some(format!("path {text:?}: {why}"))) {
-                    Ok(pattern) => add(host, pattern, backend),
-                    Err(Error::TooLarge) => add(host, Pattern::uncompiled(text), backend),
-                    Err(Error::Syntax(_)) => {}
-                }
+                let pattern = pattern.unwrap_or_else(|why| {
+                    error = Some(format!("path {text:?}: {why}"));
+                    Pattern::uncompiled(text)
+                });
+                add(host, pattern, Arc::new(path.backend.clone()));
             }
         }
         if hosts.is_empty() {

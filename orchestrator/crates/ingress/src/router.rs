@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::access_log::AccessLog;
-use super::attached::{Attached, Ranked, covering_keys};
+use super::attached::{Attached, Ranked};
+use super::capacity::Capacity;
 use super::changes::{Changed, Changes};
-use super::matching::Handler;
 use super::mirror::Mirrors;
 use super::model::{Listener, ListenerProtocol, Origin, Route};
-use super::port::{Listeners, Port};
+use super::port::{Listeners, Port, SharedListener};
 use super::server::{Scheme, Server, Socket};
 use super::targets::Targets;
 use super::traffic::{Series, Traffic};
@@ -28,12 +28,11 @@ use api::{Cidr, Key};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Namespace, Node};
 use controller_runtime::{Cache, exposure};
+use host_owners::Owners;
 use master_runtime::Context;
-use streams::shares::is_within_share;
 
-/// The sockets of Gateways, and their connections and UDP flows together.
+/// The sockets of Gateways.
 const SOCKETS_MAX: usize = 1024;
-const CONNECTIONS_MAX: usize = 32_768;
 /// How long the Ingresses wait for a [`Hold`].
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
@@ -44,6 +43,7 @@ pub type Challenges = watch::Receiver<BTreeMap<(String, String), String>>;
 #[derive(Clone, Default)]
 pub struct Settings {
     pub challenges: Option<Challenges>,
+    pub owners: Owners,
     /// The proxies that may say who their client is.
     pub trusted_proxies: Vec<Cidr>,
     /// Their connections to the host's ports begin with a header of the PROXY protocol.
@@ -69,17 +69,13 @@ pub(super) struct Shared {
     /// The nodes, by the address from which they relay.
     relays: KeyIndex<Ipv4Addr>,
     pub(super) mirrors: Mirrors,
-    /// For the connections and flows of the sockets that Gateways have to themselves.
-    permits: Arc<Semaphore>,
     pub(super) is_draining: AtomicBool,
     pub(super) connections: TaskTracker,
 }
 
 impl Shared {
-    /// For one more connection or flow of a socket that has `held`. No socket can take them all.
-    pub(super) fn permit(&self, held: usize) -> Option<OwnedSemaphorePermit> {
-        let has_room = is_within_share(held, 1, self.permits.available_permits());
-        has_room.then(|| Arc::clone(&self.permits).try_acquire_owned().ok())?
+    pub(super) fn capacity(&self) -> &Arc<Capacity> {
+        &self.settings.traffic.capacity
     }
 
     pub(super) fn is_node(&self, peer: IpAddr) -> bool {
@@ -94,23 +90,6 @@ impl Shared {
     pub(super) fn series(&self, origin: &Origin, now: i64) -> Arc<Series> {
         let uid = origin.key.namespace.as_ref().and_then(|name| self.namespace_uid(name));
         self.settings.traffic.series(origin, uid.unwrap_or_default(), now)
-    }
-
-    /// The first handler of a listener that `accepts`. It runs without the lock, since an
-    /// expression may take long.
-    pub(super) fn find(
-        &self,
-        listener: &str,
-        host: &str,
-        accepts: impl Fn(&Handler) -> bool,
-    ) -> Option<Arc<Handler>> {
-        let mut keys = covering_keys(host);
-        loop {
-            let handlers = self.attached.read().next(listener, &mut keys)?;
-            if let Some(found) = handlers.iter().find(|handler| accepts(handler)) {
-                return Some(Arc::clone(found));
-            }
-        }
     }
 }
 
@@ -169,7 +148,6 @@ impl Router {
             namespaces,
             attached: RwLock::default(),
             mirrors: Mirrors::default(),
-            permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             is_draining: AtomicBool::new(false),
             connections: TaskTracker::new(),
         };
@@ -236,8 +214,9 @@ impl Router {
     }
 
     /// Sets the listeners that are served beside the Ingresses, on the host's port for a scheme.
-    pub fn share(&self, scheme: Scheme, listeners: Vec<Listener>) {
-        if let Err(error) = self.listeners(scheme).replace(listeners) {
+    /// The oldest comes first.
+    pub fn share(&self, scheme: Scheme, listeners: Vec<SharedListener>) {
+        if let Err(error) = self.listeners(scheme).replace_shared(listeners) {
             logging::warn!(%error, "cannot set up TLS");
         }
         self.0.changes.add(Changed::Ports);
@@ -245,7 +224,12 @@ impl Router {
 
     /// To be taken before `run`, and dropped once all listeners and routes are handed over.
     pub fn hold(&self) -> Hold {
+        self.owners().expect_gateways();
         Hold { _token: self.0.holds.token() }
+    }
+
+    pub fn owners(&self) -> &Owners {
+        &self.0.shared.settings.owners
     }
 
     /// Is cancelled when the proxy begins to stop. It accepts connections for another moment.
