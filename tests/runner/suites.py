@@ -37,6 +37,7 @@ API = tuple(
 RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
 MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
 RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
+NGINX = 'python3 -B tests/suites/nginx/run --binaries "$BINARIES"'
 
 SEEDED_BUGS = Suite(
     "seeded-bugs",
@@ -250,6 +251,28 @@ ALL = (
             *(f"{CRATES}kubelet/src/{name}/" for name in ("pod", "runtime", "volumes")),
         ),
         minutes=7,
+    ),
+    Suite(
+        "nginx",
+        "clients and backends see the same behind our proxy as behind nginx; h2spec",
+        commands=(
+            "python3 -B tests/suites/nginx/test_known.py",
+            f"{NGINX} differential",
+            f"{NGINX} h2spec",
+        ),
+        needs="root, Debian's nginx, Go and 20,000 open files",
+        tools="nginx hpack h2spec",
+        paths=("tests/suites/nginx/", f"{CRATES}ingress/", "orchestrator/docs/nginx.md"),
+        minutes=3,
+    ),
+    Suite(
+        "overload",
+        "within 512 MB, the API and a visitor are served beside 10,000 stalled requests",
+        commands=(f"{NGINX} overload",),
+        needs="root, Debian's nginx and 20,000 open files",
+        tools="nginx hpack",
+        paths=("tests/suites/nginx/", f"{CRATES}ingress/"),
+        minutes=8,
     ),
     Suite(
         "pushed-images",

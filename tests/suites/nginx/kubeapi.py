@@ -1,0 +1,1 @@
+../../tools/kubeapi.py

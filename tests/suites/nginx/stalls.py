@@ -1,0 +1,135 @@
+"""Crowds of clients that stall, one kind for each state in which a request can be held."""
+
+import contextlib
+import ipaddress
+import socket
+import ssl
+import struct
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+import http2
+from cases import CALL, Case
+from client import http1_head, http2_head, new_tls_context
+from proxies import CROWD_NETWORK
+from replies import CLOSE
+
+STREAMS = 100
+FIRST_ADDRESS = ipaddress.ip_network(CROWD_NETWORK)[1]
+
+
+@dataclass(frozen=True)
+class Stall:
+    # What the client sends at first. It never reads, unless it is slow rather than stalled.
+    data: bytes
+    protocol: str = "http"
+    requests: int = 1
+    # What a slow client sends and reads at each step.
+    step_data: bytes = b""
+    step_read_bytes: int = 0
+
+
+def multiplexed(case: Case, window: int = http2.WINDOW_BYTES) -> Stall:
+    data = http2.PREFACE + http2.settings_frame({http2.INITIAL_WINDOW_SIZE: window})
+    data += http2.window_frame(0, window) + http2.frame(http2.SETTINGS, http2.ACK, 0)
+    for stream in range(1, 2 * STREAMS, 2):
+        data += http2.header_frames(stream, http2_head(case), end=not case.body)
+        if case.body:
+            data += http2.frame(http2.DATA, 0, stream, case.body[: http2.WINDOW_BYTES // STREAMS])
+    return Stall(data, "h2", STREAMS)
+
+
+GET = Case("")
+DOWNLOAD = Case("", reply="download")
+UPLOAD = Case("", method="POST", body=bytes(1_000_000))
+DEAF_UPLOAD = replace(UPLOAD, host="large.test", body=bytes(2_000_000), reply="deaf")
+UNANSWERED = Case("", reply="silent")
+LARGE_HEAD = replace(UNANSWERED, headers=[(f"X-{nth}", "a" * 7500) for nth in range(8)])
+UPGRADE = [("Connection", "upgrade"), ("Upgrade", "websocket")]
+# A record of 16,000 bytes that begins a ClientHello of 60,000.
+HALF_HELLO = b"\x16\x03\x01\x3e\x80\x01\x00\xea\x60" + bytes(15_000)
+
+KINDS = {
+    "silent client": Stall(b""),
+    "half a ClientHello": Stall(HALF_HELLO, "handshake"),
+    "unread page, kept alive": Stall(http1_head(Case("", reply="page"))),
+    "slow head": Stall(http1_head(GET)[:-4], step_data=b"a"),
+    "unfinished head of 60 kB": Stall(http1_head(LARGE_HEAD)[:-4]),
+    "slow upload": Stall(http1_head(UPLOAD) + bytes(4000), step_data=b"a"),
+    "unread upload": Stall(http1_head(DEAF_UPLOAD) + bytes(70_000), step_data=bytes(100_000)),
+    "refused upload": Stall(http1_head(replace(UPLOAD, host="small.test")), step_data=b"a"),
+    "slow download": Stall(http1_head(DOWNLOAD), step_read_bytes=4096),
+    "unread download": Stall(http1_head(DOWNLOAD)),
+    "unread download, TLS": Stall(http1_head(DOWNLOAD), "https"),
+    "unread last page": Stall(http1_head(Case("", headers=[CLOSE], reply="page"))),
+    "pipelined requests": Stall(http1_head(UNANSWERED), step_data=http1_head(GET) * 1000),
+    "silent backend": Stall(http1_head(UNANSWERED)),
+    "silent auth server": Stall(http1_head(Case("", "auth.test", headers=[("Cookie", "silent")]))),
+    "idle WebSocket": Stall(http1_head(Case("", headers=UPGRADE, reply="websocket"))),
+    "HTTP/2 download, no window": multiplexed(DOWNLOAD),
+    "HTTP/2 download, unread": multiplexed(DOWNLOAD, window=1 << 30),
+    "HTTP/2 stalled upload": multiplexed(UPLOAD),
+    "HTTP/2 heads of 60 kB": multiplexed(LARGE_HEAD),
+    "gRPC quiet stream": multiplexed(replace(CALL, body=b"", reply="stalled")),
+    "gRPC unread stream": multiplexed(replace(CALL, body=b"", reply="large")),
+}
+
+
+class Crowd:
+    def __init__(self, proxy_address: str, source_addresses: int) -> None:
+        self.proxy_address = proxy_address
+        self.source_addresses = source_addresses
+        self.clients: list[tuple[socket.socket, Stall]] = []
+        # Resumed sessions of TLS 1.2 need no key exchange, which would take most of the run.
+        self.contexts = {protocol: new_tls_context(protocol) for protocol in ("https", "h2")}
+        self.contexts["https"].maximum_version = ssl.TLSVersion.TLSv1_2
+        self.sessions: dict[str, ssl.SSLSession | None] = {}
+
+    def add(self, stall: Stall, requests: int) -> None:
+        for _ in range(requests // stall.requests):
+            self.clients.append((self.connect(stall, len(self.clients)), stall))
+
+    def connect(self, stall: Stall, nth: int) -> socket.socket:
+        client = socket.socket()
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        # Closing resets the connection, so that no port stays in TIME_WAIT.
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        client.bind((str(FIRST_ADDRESS + nth % self.source_addresses), 0))
+        client.settimeout(10)
+
+        # The proxy may shed a client at any moment.
+        with contextlib.suppress(OSError):
+            client.connect((self.proxy_address, 80 if stall.protocol == "http" else 443))
+            if context := self.contexts.get(stall.protocol):
+                client = context.wrap_socket(client, session=self.sessions.get(stall.protocol))
+                if not client.session_reused:
+                    self.sessions[stall.protocol] = client.session
+            client.sendall(stall.data)
+        with contextlib.suppress(OSError):
+            client.setblocking(False)
+        return client
+
+    def step(self) -> None:
+        for client, stall in self.clients:
+            with contextlib.suppress(OSError):
+                if stall.step_data:
+                    client.send(stall.step_data)
+                if stall.step_read_bytes:
+                    client.recv(stall.step_read_bytes)
+
+    def connected_requests(self) -> int:
+        return sum(stall.requests for client, stall in self.clients if is_established(client))
+
+
+def is_established(client: socket.socket) -> bool:
+    return client.fileno() >= 0 and client.getsockopt(socket.SOL_TCP, socket.TCP_INFO, 1) == b"\1"
+
+
+@contextlib.contextmanager
+def crowd(proxy_address: str, source_addresses: int) -> Iterator[Crowd]:
+    made = Crowd(proxy_address, source_addresses)
+    try:
+        yield made
+    finally:
+        for client, _ in made.clients:
+            client.close()
