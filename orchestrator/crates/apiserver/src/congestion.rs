@@ -49,7 +49,7 @@ impl Congestion {
         self.latest.lock().filter(|delays| delays.remembered_until > now)
     }
 
-    /// Never returns. It must run in a task, since only tasks queue for the runtime's threads.
+    /// Never returns. It needs a task of its own: other work in that task would make it late.
     pub(crate) async fn probe(&self) {
         loop {
             self.asked.notified().await;

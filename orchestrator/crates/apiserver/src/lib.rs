@@ -255,10 +255,9 @@ async fn serve(
     let monitoring = stop.run_until_cancelled(futures_util::future::join(monitoring, repairing));
     let renewing = stop.run_until_cancelled(credentials.follow_identity(config.identities));
     let following = definitions.follow(stop.clone());
-    let probing = server.cpu_time.congestion.probe();
-    let prioritizing =
-        futures_util::future::join(server.flow_control.run(&config.registry), probing);
-    let prioritizing = stop.run_until_cancelled(prioritizing);
+    let probed = Arc::clone(&server);
+    tasks.spawn_transient(Box::pin(async move { probed.cpu_time.congestion.probe().await }));
+    let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
     let following = futures_util::future::join3(following, prioritizing, aggregator::run(&server));
     let images = images::maintain(&server);
     tokio::join!(serving, bootstrapping, compacting, following, monitoring, renewing, images);

@@ -21,6 +21,8 @@ pub(crate) const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 pub(crate) const DESCRIPTORS_MAX: usize = 1024;
 /// Manifests that are parsed at once. Others wait.
 pub(crate) const MANIFESTS_AT_ONCE: usize = 2;
+/// A manifest up to this size is parsed for a node without that wait.
+pub(crate) const SMALL_MANIFEST_BYTES: u64 = 32 << 10;
 
 /// Bytes of a namespace's content, unless it has [`BYTES_ANNOTATION`]. 403.
 pub(crate) const NAMESPACE_BYTES: u64 = 50 << 30;

@@ -8,7 +8,7 @@ use crate::blobs::created;
 use crate::contents::{Contents, Name};
 use crate::digest::{Blob, Digest};
 use crate::disk::{self, Writer};
-use crate::limits::{ATTEMPTS_MAX, MANIFEST_BYTES_MAX};
+use crate::limits::{ATTEMPTS_MAX, MANIFEST_BYTES_MAX, SILENCE_MAX, SMALL_MANIFEST_BYTES};
 use crate::manifest::Manifest;
 use crate::records::{self, Repository};
 use crate::respond::{Body, Error, Reply};
@@ -58,18 +58,32 @@ impl ImageRegistry {
         }
 
         let blob = Blob { digest, size: record.size };
-        if call.user.node().is_some() && !call.is_head() {
-            self.require_own_layers(&blob, &record.media_type).await?;
+        if call.user.node().is_some() {
+            self.require_own_layers(call, &blob, &record.media_type).await?;
         }
         self.send(call, &blob, &record.media_type).await
     }
 
     /// A node reuses the layers that a manifest names, whoever has brought them there. So it gets no
     /// manifest with a layer that the pusher did not have to upload.
-    async fn require_own_layers(&self, manifest: &Blob, media_type: &str) -> Result<(), Error> {
-        let body = self.open(manifest, None, Method::GET).await?;
-        let _parsing = self.parsing.acquire().await;
-        match Manifest::parse(&body.collect().await?.to_bytes(), media_type)?.foreign_layer() {
+    async fn require_own_layers(
+        &self,
+        call: &Call<'_>,
+        manifest: &Blob,
+        media_type: &str,
+    ) -> Result<(), Error> {
+        let body = match self.disk.read(manifest, None).await? {
+            Some(body) => body,
+            // The node's own copy stays usable while the masters lack the content.
+            None if call.is_head() => return Ok(()),
+            None => self.open(manifest, None, Method::GET).await?,
+        };
+
+        let is_large = manifest.size > SMALL_MANIFEST_BYTES;
+        let _parsing = if is_large { Some(self.parsing.acquire().await) } else { None };
+        let text = tokio::time::timeout(SILENCE_MAX, body.collect()).await;
+        let text = text.map_err(std::io::Error::from)??.to_bytes();
+        match Manifest::parse(&text, media_type)?.foreign_layer() {
             Some(layer) => Err(Error::denied(format!(
                 "nodes run no pushed image with a non-distributable layer, such as {layer}"
             ))),
@@ -98,7 +112,7 @@ impl ImageRegistry {
             if self.add_manifest(call, repository, &received, tag).await? {
                 self.objects.expect_pushed_images();
                 if let Some(tag) = tag {
-                    self.update_pending_pods(repository, tag).await;
+                    self.update_pending_pods(repository, tag, &received.blob.digest).await;
                 }
                 let reply = created(repository, "manifests", &received.blob.digest);
                 return Ok(match received.subject {

@@ -1,6 +1,7 @@
 //! Gives a tag that was just pushed to the pods that were created before it, and wait for it.
 
 use crate::ImageRegistry;
+use crate::digest::Digest;
 use crate::records::Repository;
 use api::kinds::{POD, mirror_pod};
 use api::{FieldSelector, Object, Selector, Status};
@@ -14,8 +15,13 @@ const PODS_MAX: usize = 500;
 impl ImageRegistry {
     /// The push has succeeded, whatever becomes of this.
     #[tasks::boxed]
-    pub(crate) async fn update_pending_pods(&self, repository: &Repository, tag: &str) {
-        let pods = self.pods_waiting_for(repository, tag).await.unwrap_or_else(|error| {
+    pub(crate) async fn update_pending_pods(
+        &self,
+        repository: &Repository,
+        tag: &str,
+        digest: &Digest,
+    ) {
+        let pods = self.pods_waiting_for(repository, tag, digest).await.unwrap_or_else(|error| {
             logging::warn!(%error, "the pods that wait for a pushed image cannot be listed");
             Vec::new()
         });
@@ -26,7 +32,12 @@ impl ImageRegistry {
         }
     }
 
-    async fn pods_waiting_for(&self, of: &Repository, tag: &str) -> Result<Vec<Object>, Status> {
+    async fn pods_waiting_for(
+        &self,
+        of: &Repository,
+        tag: &str,
+        digest: &Digest,
+    ) -> Result<Vec<Object>, Status> {
         let scope = Some(&*of.path.namespace).filter(|name| *name != PUBLIC_NAMESPACE);
         let fields = FieldSelector::parse(&POD, "status.phase=Pending")?;
         let selector = Selector { fields, ..Selector::default() };
@@ -34,7 +45,9 @@ impl ImageRegistry {
         let mut listing = self.objects.listing(&POD, scope, &options).await?;
         let mut pods = Vec::new();
         while let Some(pod) = listing.next().await?.filter(|_| pods.len() < PODS_MAX) {
-            if !waiting_for(&pod, &of.path.name, tag).is_empty() {
+            let is_current =
+                |at: &str| pod.text(at).is_some_and(|it| it.ends_with(digest.as_str()));
+            if !waiting_for(&pod, &of.path.name, tag).iter().all(|(at, _)| is_current(at)) {
                 pods.push(pod);
             }
         }
@@ -51,9 +64,17 @@ impl ImageRegistry {
         let change = |current: &mut Object| {
             for (pointer, image, pinned) in &changes {
                 // The container may have started since the pod was listed.
-                if waiting_for(current, repository, tag).contains(&(pointer.clone(), *image)) {
-                    set_pushed_image(current, pointer, pinned);
+                if !waiting_for(current, repository, tag).contains(&(pointer.clone(), *image)) {
+                    continue;
                 }
+                // A former digest is only dropped. Admission then reads the tag within this write,
+                // so the later of two pushes wins.
+                let has_digest = current.text(pointer) != Some(*image);
+                set_pushed_image(
+                    current,
+                    pointer,
+                    if has_digest { image } else { pinned.as_str() },
+                );
             }
             Ok(())
         };
@@ -72,6 +93,7 @@ fn waiting_for<'a>(pod: &'a Object, repository: &str, tag: &str) -> Vec<(String,
         })
     };
     let mut found = Vec::new();
+    let mut started = Vec::new();
     for (list, statuses) in [
         ("/spec/initContainers", "/status/initContainerStatuses"),
         ("/spec/containers", "/status/containerStatuses"),
@@ -81,6 +103,7 @@ fn waiting_for<'a>(pod: &'a Object, repository: &str, tag: &str) -> Vec<(String,
                 pod.items(statuses).iter().find(|status| status["name"] == container["name"]);
             let has_run = status.is_some_and(|status| status.get("containerID").is_some());
             if has_run || mirror_pod::is_mirror(pod) {
+                started.extend(container["image"].as_str().filter(|image| image.contains('@')));
                 continue;
             }
             let image = container["image"].as_str().map(|image| requested_image(pod, image));
@@ -89,6 +112,9 @@ fn waiting_for<'a>(pod: &'a Object, repository: &str, tag: &str) -> Vec<(String,
             );
         }
     }
+
+    // An init container and the containers after it must not run two builds of one tag.
+    found.retain(|(at, _)| pod.text(at).is_none_or(|image| !started.contains(&image)));
     found
 }
 
@@ -124,5 +150,9 @@ mod tests {
 
         set_pushed_image(&mut pod, "/spec/containers/0/image", &pinned);
         assert_eq!(waiting_for(&pod, "shop", "v2")[0].1, tagged);
+
+        pod.set("/spec/initContainers", json!([{"name": "i", "image": pinned}]));
+        pod.set("/status/initContainerStatuses", json!([{"name": "i", "containerID": "c"}]));
+        assert_eq!(waiting_for(&pod, "shop", "v2"), [], "that build has begun to run");
     }
 }

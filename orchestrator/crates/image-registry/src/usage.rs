@@ -17,8 +17,9 @@ use crate::respond::Error;
 use registry::key;
 use store_client::{Range, Txn, TxnResponse};
 
-/// The namespaces whose sums are kept.
-const NAMESPACES_MAX: usize = 4;
+/// The namespaces whose sums are kept, and the bytes of all their records.
+const NAMESPACES_MAX: usize = 64;
+const KEPT_BYTES_MAX: usize = 2 * RECORD_BYTES_MAX;
 
 /// By the prefix of the namespace's records.
 #[derive(Default)]
@@ -105,8 +106,11 @@ impl ImageRegistry {
         let usage = self.read_usage(namespace).await?;
         let mut usages = self.usages.0.lock();
         usages.remove(&namespace.prefix);
-        if usages.len() >= NAMESPACES_MAX {
-            usages.clear();
+        while usages.len() >= NAMESPACES_MAX
+            || usages.values().map(|kept| kept.record_bytes).sum::<usize>() > KEPT_BYTES_MAX
+        {
+            let oldest = usages.values().map(|kept| kept.read_at).min();
+            usages.retain(|_, kept| Some(kept.read_at) != oldest);
         }
         Ok(read(usages.entry(namespace.prefix.clone()).or_insert(usage)))
     }

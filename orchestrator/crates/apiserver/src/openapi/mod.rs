@@ -8,7 +8,7 @@
 //! A document is joined from compressed fragments, one for each kind. So a build holds the JSON tree
 //! of one custom resource at a time, and a changed definition costs only its own fragment.
 //!
-//! The index gives each document's address with a hash of its content. A document asked for by
+//! The index gives each document's address with a hash of its inputs. A document asked for by
 //! that hash never changes, so clients are told to keep it for ever.
 
 mod paths;
@@ -41,7 +41,7 @@ pub(crate) enum Format {
 /// One document. Clones are cheap.
 #[derive(Clone, Default)]
 pub(crate) struct Compressed {
-    /// The content hash, used in the index's links and as the `ETag`.
+    /// The hash of its inputs, used in the index's links and as the `ETag`.
     pub(crate) hash: String,
     pub(crate) gzip: Bytes,
     pub(crate) text_bytes: u32,
