@@ -221,7 +221,7 @@ struct Shared {
     configs: Configs,
     runtime: Box<dyn Runtime>,
     own_images: Arc<Images>,
-    /// Has the Node's status list a new image at once, so that other nodes get its layers.
+    /// Makes the Node's status list a new image at once, so that other nodes get its layers.
     image_pulled: tokio::sync::Notify,
     network: Network,
     host: Host,

@@ -179,8 +179,9 @@ impl Registry {
 
     /// Whether a repository claims its name: one that holds only charts or signatures does not.
     async fn has_image(&self, manifests: &Range, first: &[Entry]) -> Result<bool, Status> {
-        if first.is_empty() || first.iter().any(is_image) {
-            return Ok(!first.is_empty());
+        let is_found = first.iter().any(is_image);
+        if is_found || i64::try_from(first.len()) != Ok(FIRST_MANIFESTS) {
+            return Ok(is_found);
         }
         let all =
             self.store().range(manifests).await.map_err(|error| codec::store_error(&error))?;

@@ -3,6 +3,8 @@
 //! In Go, Perl's classes and word boundaries are ASCII, a brace that is no repetition is itself,
 //! classes neither nest nor have operators, escapes may be octal, and groups may share a name.
 
+const NAMED_CLASS_MAX: usize = "[:^xdigit:]".len();
+
 /// Where a token stands, which decides what a hyphen means.
 #[derive(Clone, Copy, PartialEq)]
 enum Position {
@@ -65,13 +67,15 @@ impl Position {
 /// The bytes of the first token of a text that is not empty.
 fn token_length(text: &str, in_class: bool) -> usize {
     let through = |end: &str| text.find(end).map_or(text.len(), |at| at + end.len());
-    let characters = |count| text.chars().take(count).map(char::len_utf8).sum();
+    let characters = |count| text.chars().take(count).map(char::len_utf8).sum::<usize>();
     match text.as_bytes() {
         [b'\\', b'p' | b'P' | b'x', b'{', ..] => through("}"),
         [b'\\', b'x', ..] | [b'\\', b'0'..=b'7', b'0'..=b'7', b'0'..=b'7', ..] => characters(4),
         [b'\\', b'p' | b'P', ..] | [b'\\', b'0'..=b'7', b'0'..=b'7', ..] => characters(3),
         [b'\\', ..] => characters(2),
-        [b'[', b':', ..] if in_class && text.contains(":]") => through(":]"),
+        [b'[', b':', ..] if in_class && text[..characters(NAMED_CLASS_MAX)].contains(":]") => {
+            through(":]")
+        }
         [b'[', b'^', ..] if !in_class => 2,
         [b'(', b'?', b'P', b'<', first, ..] | [b'(', b'?', b'<', first, ..]
             if !in_class && first.is_ascii_alphanumeric() =>

@@ -156,7 +156,7 @@ impl Structure {
             causes.invalid(&error_path(path), "", &why);
         }
 
-        // In these two, a pattern that refuses everything could admit the value.
+        // In `oneOf` and `not`, a pattern that refuses everything could admit the value.
         if several("oneOf").into_iter().flatten().chain(schema.get("not")).any(has_unusable_pattern)
         {
             causes.invalid(&error_path(path), value.clone(), UNUSABLE_PATTERN);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 pub(crate) const PULLS_FILE: &str = "image-pulls.json";
 /// For one repository. A pod whose credential was dropped asks the registry again.
 const FINGERPRINTS_MAX: usize = 100;
-/// Before the id of an image that was here when its repository was closed. It stays open to all.
+/// The prefix for the id of an image that stays open: it was here before its repository was closed.
 const OPEN: &str = "open:";
 
 /// Fingerprints and [`OPEN`] images, by repository. One that is not listed is open to all pods.
