@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use api::validate::error::list;
 use api::{Key, Kind, Kinds, Object};
 use definitions::GATEWAY_API;
-use host_owners::{Claimant, Sharing};
+use host_owners::{Claim, Claimant, Sharing, Usage};
 use ingress::model::RouteKind;
 
 pub(crate) const GROUP: &str = "gateway.networking.k8s.io";
@@ -172,6 +173,15 @@ impl Stored {
             name: id.key.name.clone(),
             sharing: self.sharing.clone(),
         })
+    }
+
+    /// The claims by which a route or a ListenerSet keeps its hosts while its Gateway is away.
+    pub(crate) fn detached_claims(&self, id: &Id) -> Vec<Claim> {
+        let spec = self.spec();
+        let claimant = self.claimant(id);
+        let of_listeners = list(&spec["listeners"]).iter().map(|listener| &listener["hostname"]);
+        let hosts = list(&spec["hostnames"]).iter().chain(of_listeners).filter_map(Value::as_str);
+        hosts.map(|host| Claim::new(host, &claimant).with_usage(Usage::Detached)).collect()
     }
 
     pub(crate) fn spec(&self) -> Value {

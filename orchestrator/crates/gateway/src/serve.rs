@@ -25,7 +25,7 @@ use controller_runtime::reflector::Update;
 use controller_runtime::view::Ingress;
 use host_owners::Source;
 use ingress::model::Scheme;
-use ingress::{Classified, Router, claimed_hosts};
+use ingress::{Classified, Router, routed_hosts};
 use master_runtime::Context;
 
 /// Routes that are compiled before other tasks get their turn, and updates that are taken together.
@@ -82,7 +82,7 @@ impl<'a> Server<'a> {
             services: context.caches.get(),
             namespaces: context.caches.get(),
             ingresses: Classified::new(context),
-            ingresses_by_host: KeyIndex::of(&context.caches.get(), claimed_hosts),
+            ingresses_by_host: KeyIndex::of(&context.caches.get(), routed_hosts),
             owners: router.owners().clone(),
         };
         let updates = stream::select_all(ObjectKind::ALL.map(|kind| watch(context, kind)));
@@ -253,7 +253,7 @@ fn subscribe(context: &Context, cluster: &Cluster) -> Arc<Changes> {
         .namespaces
         .subscribe(move |change| namespaces.add(Input::Namespace(change.key.name.clone())));
     context.caches.get::<Ingress>().subscribe(move |change| {
-        let hosts = change.sides().flat_map(|ingress| claimed_hosts(ingress));
+        let hosts = change.sides().flat_map(|ingress| routed_hosts(ingress));
         hosts.for_each(|host| ingresses.add(Input::IngressHost(host)));
     });
     for (kind, input) in

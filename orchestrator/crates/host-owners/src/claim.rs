@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 /// Lists the other namespaces that may use the object's hosts, or is `*`.
 pub(crate) const SHARE: &str = "orchestrator.local/share-hosts-with";
-/// Admits namespaces like [`SHARE`], but neither ends inherited use nor reserves a wildcard.
+/// Admits namespaces like [`SHARE`], but does not end inherited use.
 const ACME_SHARE: &str = "orchestrator.local/acme-share-with";
-/// These two bound the size of a record.
+/// These two bound what an annotation adds to a record.
 pub(crate) const SHARED_MAX: usize = 32;
 const NAMESPACE_BYTES_MAX: usize = 63;
 /// The longest name in the DNS.
@@ -25,6 +25,21 @@ pub struct Claim {
     pub(crate) claimant: Arc<Claimant>,
     /// The namespaces of the Gateway and the ListenerSet through which the host is served.
     pub parents: Vec<String>,
+    /// The ID of the listener that makes the claim, or that the route is attached to.
+    pub listener: Option<Arc<str>>,
+    pub usage: Usage,
+}
+
+/// What an object does with a host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Usage {
+    /// It routes the host's requests on the ports that all namespaces share.
+    #[default]
+    Routed,
+    /// It needs only the name: for a listener, a certificate or another port.
+    Named,
+    /// It may have lost its Gateway. It keeps a name of its namespace, but acquires none.
+    Detached,
 }
 
 /// An Ingress, a Gateway, a ListenerSet or a route.
@@ -49,7 +64,19 @@ impl Claim {
     /// The empty host stands for all. It never has an owner.
     pub fn new(host: &str, claimant: &Arc<Claimant>) -> Self {
         let key = host_key(host).to_owned();
-        Self { key, invited_by: None, claimant: Arc::clone(claimant), parents: Vec::new() }
+        Self {
+            key,
+            invited_by: None,
+            claimant: Arc::clone(claimant),
+            parents: Vec::new(),
+            listener: None,
+            usage: Usage::Routed,
+        }
+    }
+
+    #[must_use]
+    pub fn with_usage(self, usage: Usage) -> Self {
+        Self { usage, ..self }
     }
 
     pub(crate) fn namespace(&self) -> &str {

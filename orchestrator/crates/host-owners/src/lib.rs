@@ -15,13 +15,13 @@ mod plan;
 mod record;
 mod store;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-pub use self::claim::{Claim, Claimant, Sharing, covering_keys, host_key};
+pub use self::claim::{Claim, Claimant, Sharing, Usage, covering_keys, host_key};
 use self::plan::Plan;
 pub use self::plan::{RELEASE_SECONDS, Source};
 pub use self::record::Access;
@@ -54,6 +54,12 @@ impl Owners {
     /// Replaces the claims of an object. They take effect with [`Self::settle`].
     pub fn set_claims(&self, kind: &str, object: &impl std::fmt::Display, claims: Vec<Claim>) {
         self.0.plan.write().set_claims(format!("{kind} {object}"), claims);
+    }
+
+    /// Names the listeners that overlap one of an older Gateway. A release without records did not
+    /// serve them, so their claims and those of their routes count as new after an upgrade.
+    pub fn set_overlapping_listeners(&self, listeners: BTreeSet<Arc<str>>) {
+        self.0.plan.write().overlapping_listeners = listeners;
     }
 
     /// Decides the hosts whose claims or records have changed. Returns whether it has called the

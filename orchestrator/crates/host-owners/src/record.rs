@@ -1,17 +1,19 @@
 //! The decision about one host name: its owner, and the other namespaces that may use it. Pure.
 
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::claim::{Claim, Namespaces, SHARED_MAX};
+use crate::claim::{Claim, Namespaces, SHARED_MAX, Usage};
 
 /// Stored as JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Record {
     pub(crate) owner: String,
-    /// The list in the owner's annotations. A wildcard with a list reserves the names below it.
+    /// The list in the owner's annotations.
     pub(crate) shared_with: Option<Namespaces>,
     /// Admitted through a Gateway, or by the annotation for certificates.
     pub(crate) guests: Namespaces,
@@ -21,6 +23,22 @@ pub(crate) struct Record {
     pub(crate) fallbacks: Namespaces,
     /// The name is served through the Gateway API, where a wildcard stands for several labels.
     pub(crate) has_gateway: bool,
+    pub(crate) protection: Protection,
+    /// The key lengths of the wildcards above that were reserved before the owner had any name
+    /// below them. This name does not exempt its owner from those reservations.
+    pub(crate) earlier_reservations: Vec<usize>,
+}
+
+/// What a record keeps other namespaces from. Each level includes those before it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Protection {
+    /// From using the very name.
+    #[default]
+    Named,
+    /// From answering its requests by wider rules.
+    Routed,
+    /// From getting free names below this wildcard.
+    Reserved,
 }
 
 impl Record {
@@ -31,14 +49,29 @@ impl Record {
 
     /// Whether this wildcard keeps a namespace from getting a free name below it.
     pub(crate) fn reserves_against(&self, namespace: &str) -> bool {
-        self.owner != namespace
-            && self.shared_with.as_ref().is_some_and(|list| !includes(list, namespace))
+        self.protection == Protection::Reserved && !self.admits(namespace)
+    }
+
+    /// The protection that the current claims justify.
+    pub(crate) fn earned_protection(&self, key: &str, claims: &[&Claim]) -> Protection {
+        let mut own = claims.iter().filter(|claim| claim.namespace() == self.owner);
+        if own.all(|claim| claim.usage == Usage::Detached) {
+            return self.protection;
+        }
+
+        let can_reserve = key.strip_prefix('.').is_some_and(|domain| domain.contains('.'));
+        let routed = claims.iter().filter(|claim| claim.usage == Usage::Routed);
+        let levels = routed.filter(|claim| self.admits(claim.namespace())).map(|claim| {
+            let is_intended = claim.namespace() == self.owner || self.shared_with.is_some();
+            if can_reserve && is_intended { Protection::Reserved } else { Protection::Routed }
+        });
+        levels.max().unwrap_or_default()
     }
 
     /// Derives from the current claims whom the owner admits.
     pub(crate) fn refreshed(mut self, claims: &[&Claim]) -> Self {
         let own = claims.iter().filter(|claim| claim.namespace() == self.owner);
-        let sharing = own.map(|claim| &claim.claimant.sharing);
+        let sharing = own.clone().map(|claim| &claim.claimant.sharing);
         let mut lists = sharing.clone().filter_map(|sharing| sharing.hosts.as_ref()).peekable();
         self.shared_with = lists.peek().is_some().then(|| bounded(lists.flatten()));
         self.guests = bounded(sharing.flat_map(|sharing| &sharing.acme));
@@ -47,7 +80,10 @@ impl Record {
             self.fallbacks.clear();
         }
 
-        let invited = claims.iter().filter(|claim| claim.invited_by.as_ref() == Some(&self.owner));
+        let inviting = BTreeSet::from_iter(own.flat_map(|it| &it.parents).chain([&self.owner]));
+        let invited = claims
+            .iter()
+            .filter(|it| it.invited_by.as_ref().is_some_and(|by| inviting.contains(by)));
         self.guests.extend(invited.map(|claim| claim.namespace().to_owned()));
 
         // Attaching to a Gateway lets that Gateway carry the host and terminate its TLS.
@@ -73,20 +109,24 @@ fn bounded<'a>(names: impl Iterator<Item = &'a String>) -> Namespaces {
 /// Which namespaces may answer the requests for one host. By default all may.
 #[derive(Default)]
 pub struct Access {
-    /// The most specific record that covers the host.
-    pub(crate) record: Option<Arc<Record>>,
-    /// The length of that record's key.
-    pub(crate) specificity: usize,
+    /// The most specific routed record that covers the host, after the length of its key.
+    pub(crate) routed: Option<(usize, Arc<Record>)>,
+    /// The records that are more specific than that. Each decides only about its very name.
+    pub(crate) named: Vec<(usize, Arc<Record>)>,
 }
 
 impl Access {
     /// Whether a rule, listener or certificate of this namespace applies. `name` is its own host
     /// name, wildcard or key.
     pub fn allows(&self, namespace: &str, name: &str) -> bool {
-        self.record.as_ref().is_none_or(|record| {
-            record.admits(namespace)
-                || crate::host_key(name).len() < self.specificity
-                    && record.fallbacks.contains(namespace)
+        let specificity = crate::host_key(name).len();
+        if let Some((_, record)) = self.named.iter().find(|(length, _)| *length == specificity) {
+            return record.admits(namespace);
+        }
+        self.routed.as_ref().is_none_or(|(length, record)| match specificity.cmp(length) {
+            Ordering::Greater => !record.reserves_against(namespace),
+            Ordering::Equal => record.admits(namespace),
+            Ordering::Less => record.admits(namespace) || record.fallbacks.contains(namespace),
         })
     }
 }

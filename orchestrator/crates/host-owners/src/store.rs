@@ -19,6 +19,8 @@ const STANDALONE_ELECTION: &str = "host-owners-standalone";
 const PAGE: i64 = 1000;
 /// Well below the 128 operations that etcd allows in a transaction.
 const WRITES_MAX: usize = 50;
+/// Limits the writes to 250 kB a second, since one edited annotation can change thousands of records.
+const PAUSE_PER_BYTE: Duration = Duration::from_micros(4);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Follows the stored records, and writes them while elected, until the context stops.
@@ -96,7 +98,7 @@ fn decode(entry: &Entry) -> (String, Stored) {
 
 async fn write_changes(context: &Context, owners: &Owners, is_master: bool) {
     loop {
-        owners.wait_for(&|plan| plan.writes().next().is_some()).await;
+        owners.wait_for(&|plan| plan.keys_to_write().next().is_some()).await;
         if !is_master && context.registry.is_running(ELECTION).await.unwrap_or(true) {
             sleep(RETRY).await;
             continue;
@@ -115,6 +117,9 @@ async fn write_changes(context: &Context, owners: &Owners, is_master: bool) {
             writes.iter().any(|write| plan.stored_revision(&write.key) != write.expected_revision)
         };
         let _ = timeout(RETRY, owners.wait_for(&is_seen)).await;
+
+        let sizes = writes.iter().map(|it| it.key.len() + it.value.as_ref().map_or(0, Vec::len));
+        sleep(PAUSE_PER_BYTE * u32::try_from(sizes.sum::<usize>()).unwrap_or(u32::MAX)).await;
     }
 }
 

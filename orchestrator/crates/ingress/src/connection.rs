@@ -147,7 +147,7 @@ async fn open(
 async fn open_tls(port: &Port, mut stream: ClientSocket) -> io::Result<(Box<dyn Stream>, Opened)> {
     let (hello, read) = read_hello(&mut stream).await?;
     let name = hello.client_hello().server_name().unwrap_or_default().to_owned();
-    let listener = match port.owner(&name).ok_or_else(unserved)? {
+    let listener = match port.owner_of_handshake(&name).ok_or_else(unserved)? {
         Owner::Listener(listener) => listener,
         Owner::Ingresses(ingresses) => {
             let stream = terminate(&ingresses.acceptor, hello, stream, true).await?;

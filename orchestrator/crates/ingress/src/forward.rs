@@ -105,7 +105,7 @@ fn find<'a>(
     let mut target = RequestTarget::decide(&head.uri).ok_or(BAD)?;
 
     let (handler, port, https_port, has_tls) =
-        match client.port.owner_of_request(&name, &path.bytes).ok_or(StatusCode::NOT_FOUND)? {
+        match client.port.owner_of_request(&name, target.path()).ok_or(StatusCode::NOT_FOUND)? {
             Owner::Ingresses(_) if client.listener.is_some() => {
                 return Err(StatusCode::MISDIRECTED_REQUEST);
             }

@@ -101,7 +101,7 @@ use server::{Scheme, Socket};
 use table::{Table, Warning};
 
 pub use addresses::Addresses;
-pub use claims::{claimed_hosts, is_challenge_path};
+pub use claims::{is_challenge_path, routed_hosts};
 pub use classes::Classified;
 pub use host_owners::Owners;
 pub use port::SharedListener;

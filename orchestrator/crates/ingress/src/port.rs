@@ -2,7 +2,8 @@
 //!
 //! On those two ports, only the namespaces that the owner of a host admits take part. Among them
 //! the most specific name wins, whether an Ingress, a listener or a route has it. Of equal names
-//! that of an Ingress wins, and then that of the older Gateway.
+//! that of an Ingress wins, and then that of the older Gateway. A listener without a route for the
+//! host comes last.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -45,7 +46,8 @@ pub(super) enum Owner<'a> {
 }
 
 impl Port {
-    pub(super) fn owner(&self, host: &str) -> Option<Owner<'_>> {
+    /// Decides by the name alone. Requests need [`Self::owner_of_request`].
+    pub(super) fn owner_of_handshake(&self, host: &str) -> Option<Owner<'_>> {
         let Some(ingresses) = &self.ingresses else {
             return self.listeners.select(host).map(Owner::Listener);
         };
@@ -58,7 +60,7 @@ impl Port {
         })
     }
 
-    /// Like [`Self::owner`], but an Ingress answers its ACME challenges on a Gateway's host too.
+    /// An Ingress answers its ACME challenges on a Gateway's host too.
     pub(super) fn owner_of_request(&self, host: &str, path: &[u8]) -> Option<Owner<'_>> {
         if let Some(ingresses) = &self.ingresses
             && ingresses.scheme == Scheme::Http
@@ -69,11 +71,11 @@ impl Port {
                 return Some(Owner::Ingresses(ingresses));
             }
         }
-        self.owner(host)
+        self.owner_of_handshake(host)
     }
 
     /// The best listener of all Gateways for a host, with the length of the most specific key by
-    /// which it or one of its routes covers the host.
+    /// which it routes the host, or 0.
     fn shared_listener(&self, host: &str) -> Option<(usize, Arc<Prepared>)> {
         let all = self.listeners.0.read();
         if all.is_empty() {
@@ -86,19 +88,23 @@ impl Port {
             covering.filter(|it| access.allows(&it.namespace, &it.listener.hostname))
         };
 
-        // Within a Gateway, a listener hides the routes of the less specific ones.
+        let of_routes = |it: &Prepared| attached.specificity(&it.listener.id, host, &access);
+
+        // Within a Gateway, a listener hides the routes of the less specific ones. To hide another
+        // namespace's listener, it needs a route.
         let visible = allowed().filter(|listener| {
             let mut narrower = allowed().take_while(|it| it.specificity() > listener.specificity());
-            narrower.all(|other| other.gateway != listener.gateway)
+            !narrower.any(|other| {
+                other.gateway == listener.gateway
+                    && (other.namespace == listener.namespace || of_routes(other).is_some())
+            })
         });
-        let scored = visible.map(|it| {
-            let of_routes = attached.specificity(&it.listener.id, host, &access);
-            (of_routes.unwrap_or(0).max(it.specificity()), of_routes.is_some(), it)
-        });
-        let (specificity, _, best) = scored.max_by_key(|(specificity, has_routes, it)| {
-            (*specificity, *has_routes, Reverse(it.nth))
+        let scored =
+            visible.map(|it| (of_routes(it).map(|length| length.max(it.specificity())), it));
+        let (routed, best) = scored.max_by_key(|(routed, it)| {
+            (routed.is_some(), routed.unwrap_or_else(|| it.specificity()), Reverse(it.nth))
         })?;
-        Some((specificity, Arc::clone(best)))
+        Some((routed.unwrap_or(0), Arc::clone(best)))
     }
 
     /// On a Gateway's own socket, only its `allowedRoutes` decide who takes part.

@@ -422,16 +422,20 @@ impl Table {
     }
 
     pub(super) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        let listed = |name, access: &Access| {
+        let listed = |name: &str, allows: &dyn Fn(&str) -> bool| {
             let mut all = self.hosts.get(name)?.certificates.iter();
-            Some(all.find(|(rank, _)| access.allows(rank.namespace(), name))?.1)
+            Some(all.find(|(rank, _)| allows(rank.namespace()))?.1)
         };
         let access = self.owners.access(host);
-        let allowed = || names(host).find_map(|name| listed(name, &access));
+        let allowed = || names(host).find_map(|name| listed(name, &|it| access.allows(it, name)));
 
         // Another namespace's wildcard certificate only replaces the self-signed one. It changes
         // no route, and lets a cluster keep one such certificate for all teams.
-        let foreign = || names(host).skip(1).find_map(|name| listed(name, &Access::default()));
+        let foreign = || {
+            names(host).skip(1).find_map(|name| {
+                listed(name, &|it| self.is_admitted(&claims::certificate_key(name), it))
+            })
+        };
         self.implied_certificate(host, &access).or_else(allowed).or_else(foreign).cloned()
     }
 
@@ -447,6 +451,6 @@ impl Table {
 }
 
 /// The host itself, the wildcard that covers it, and any host.
-fn names(host: &str) -> impl Iterator<Item = &str> {
+pub(super) fn names(host: &str) -> impl Iterator<Item = &str> {
     [Some(host), host.find('.').map(|dot| &host[dot..]), Some("")].into_iter().flatten()
 }

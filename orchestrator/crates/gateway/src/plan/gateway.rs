@@ -14,7 +14,7 @@ use crate::objects::{Id, ObjectKind, Stored, Version};
 use crate::{CLASS, CONTROLLER};
 use api::Key;
 use api::validate::error::{list, text};
-use host_owners::{Claim, Claimant};
+use host_owners::{Claim, Claimant, Usage};
 use ingress::model;
 
 /// A change of one of them compiles all that have the same Gateway.
@@ -140,7 +140,8 @@ impl Gateway {
         let claims = claiming.map(|listener| {
             let mut claim = Claim::new(&listener.section.hostname, &owner.claimant);
             claim.parents.push(self.own().id.namespace().to_owned());
-            claim
+            claim.listener = Some(Arc::clone(&listener.section.id));
+            claim.with_usage(Usage::Named)
         });
         claims.collect()
     }

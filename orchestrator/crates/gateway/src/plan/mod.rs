@@ -135,6 +135,9 @@ impl Plan {
         let has_changed = before != after;
         match id.kind {
             ObjectKind::ListenerSet => {
+                let claims = new.as_ref().map(|new| new.detached_claims(&id)).unwrap_or_default();
+                self.sources.cluster.owners.set_claims("detached ListenerSet", &id.key, claims);
+
                 let [old, new] = sides.map(|set| {
                     let parent = id.parent(&set?.spec()["parentRef"])?;
                     (parent.kind == ObjectKind::Gateway).then_some(parent.key)
@@ -201,7 +204,7 @@ impl Plan {
             }
         }
         if !changed.is_empty() {
-            changed.extend(placement::place(&mut self.gateways));
+            changed.extend(placement::place(&mut self.gateways, &self.sources.cluster.owners));
             self.outdated
                 .extend(changed.iter().map(|key| Id::new(ObjectKind::Gateway, key.clone())));
         }
@@ -278,7 +281,10 @@ impl Plan {
         self.dependencies.replace(&id, reader.inputs);
         self.regex_budget.record(&charged, compiled.as_ref().map(|_| &allowance));
         let (mut new, served) = compiled.unzip();
-        let claims = new.as_mut().map(|new| std::mem::take(&mut new.claims)).unwrap_or_default();
+        let claims = match &mut new {
+            Some(new) if !new.claims.is_empty() => std::mem::take(&mut new.claims),
+            _ => self.object(&id).map(|stored| stored.detached_claims(&id)).unwrap_or_default(),
+        };
         self.sources.cluster.owners.set_claims(id.kind.name(), &id.key, claims);
 
         let (old, served) =

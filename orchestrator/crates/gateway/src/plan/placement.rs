@@ -6,12 +6,14 @@
 //! name covers all. Any other port is asked for by a load balancer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::Fault;
 use super::gateway::Gateway;
 use super::listener::{Listener, Port, Section};
 use api::Key;
-use ingress::model::Scheme;
+use host_owners::Owners;
+use ingress::model::{ListenerId, Scheme};
 
 /// Each port takes a socket on every master.
 pub(crate) const PORTS_MAX: u16 = 1000;
@@ -31,7 +33,7 @@ pub(super) enum Placement {
 }
 
 /// Places all listeners anew, and returns the Gateways for which that changes something.
-pub(super) fn place(gateways: &mut BTreeMap<Key, Gateway>) -> BTreeSet<Key> {
+pub(super) fn place(gateways: &mut BTreeMap<Key, Gateway>, hosts: &Owners) -> BTreeSet<Key> {
     let mut owners = Vec::new();
     for (key, gateway) in gateways {
         let (is_internal, created) = (gateway.is_internal(), gateway.version().created);
@@ -52,6 +54,7 @@ pub(super) fn place(gateways: &mut BTreeMap<Key, Gateway>) -> BTreeSet<Key> {
             }
         }
     }
+    hosts.set_overlapping_listeners(claims.overlapping_listeners);
     changed
 }
 
@@ -66,6 +69,10 @@ struct Claims {
     hostnames_by_namespace: BTreeMap<String, Hostnames>,
     /// The names of all namespaces.
     hostnames: Hostnames,
+    /// The names that overlap none of an older Gateway, in any namespace.
+    disjoint_hostnames: Hostnames,
+    /// The listeners with all other names.
+    overlapping_listeners: BTreeSet<ListenerId>,
 }
 
 impl Claims {
@@ -100,6 +107,12 @@ impl Claims {
 
         let port = section.port.number;
         let name = (port, reversed(&section.hostname));
+        if overlapping(&self.disjoint_hostnames, &name, &section.gateway).is_some() {
+            self.overlapping_listeners.insert(Arc::clone(&section.id));
+        } else {
+            self.disjoint_hostnames.insert(name.clone(), section.gateway.clone());
+        }
+
         let own = self.hostnames_by_namespace.entry(section.namespace.clone()).or_default();
         let equal = if section.is_exact() { self.hostnames.get(&name) } else { None };
         if let Some(holder) = overlapping(own, &name, &section.gateway).or(equal) {
@@ -121,7 +134,7 @@ impl Claims {
                 "On port {port} of the machines, the older Gateway {oldest} comes first for the \
                  hosts that no route names. Give each route its hostnames."
             );
-            Fault::new("Gateway", why)
+            Fault::new("OlderGateway", why)
         }))
     }
 

@@ -13,7 +13,7 @@ use super::rules::Rules;
 use crate::objects::{Id, ObjectKind, Stored};
 use api::Key;
 use api::validate::error::{list, text};
-use host_owners::{Claim, Claimant};
+use host_owners::{Claim, Claimant, Usage};
 use ingress::is_challenge_path;
 use ingress::model::{self, Allowance, ListenerId};
 
@@ -104,7 +104,7 @@ impl Route {
     ) -> (BTreeMap<ClientCertificate, Hosts>, BTreeSet<Key>) {
         let hostnames = Vec::from_iter(list(&spec["hostnames"]).iter().filter_map(Value::as_str));
         let (mut variants, mut gateways) = (BTreeMap::<_, Hosts>::new(), BTreeSet::new());
-        let is_claiming = claims_hosts(id.kind, spec);
+        let usage = usage(id.kind, spec);
         for (index, reference) in list(&spec["parentRefs"]).iter().enumerate() {
             let Some(name) = id.parent(reference) else { continue };
             let Some(parent) = reader.parent(&name) else { continue };
@@ -123,7 +123,7 @@ impl Route {
                 for host in intersection(&section.hostname, &hostnames) {
                     hosts.insert((Arc::clone(&section.id), host.to_owned()));
                     if !parent.is_internal {
-                        self.claims.extend(is_claiming.then(|| claim(host, claimant, section)));
+                        self.claims.extend(usage.map(|it| claim(host, claimant, section, it)));
                         attachment.check_host(reader, id, section, host);
                     }
                 }
@@ -160,19 +160,24 @@ impl Attachment {
     }
 }
 
-/// False for TCP and UDP, and for a route that only answers ACME challenges.
-fn claims_hosts(kind: ObjectKind, spec: &Value) -> bool {
+/// What a route does with its hosts on a shared port. Routes for TCP and UDP have none.
+fn usage(kind: ObjectKind, spec: &Value) -> Option<Usage> {
     let is_solver = |rule: &Value| {
         let matches = list(&rule["matches"]);
         !matches.is_empty()
             && matches.iter().all(|it| is_challenge_path(text(&it["path"], "value")))
     };
-    !matches!(kind, ObjectKind::TcpRoute | ObjectKind::UdpRoute)
-        && !list(&spec["rules"]).iter().all(is_solver)
+    match kind {
+        ObjectKind::TcpRoute | ObjectKind::UdpRoute => None,
+        _ if list(&spec["rules"]).iter().all(is_solver) => Some(Usage::Named),
+        _ => Some(Usage::Routed),
+    }
 }
 
-fn claim(host: &str, claimant: &Arc<Claimant>, section: &Section) -> Claim {
-    let mut claim = Claim::new(host, claimant);
+fn claim(host: &str, claimant: &Arc<Claimant>, section: &Section, usage: Usage) -> Claim {
+    let usage = if section.shared_scheme.is_some() { usage } else { Usage::Named };
+    let mut claim = Claim::new(host, claimant).with_usage(usage);
+    claim.listener = Some(Arc::clone(&section.id));
     claim.invited_by = (host == section.hostname).then(|| section.namespace.clone());
     let parents = section.gateway.namespace.iter().chain([&section.namespace]);
     claim.parents.extend(parents.filter(|parent| **parent != claimant.namespace).cloned());

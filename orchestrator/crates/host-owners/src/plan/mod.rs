@@ -1,20 +1,21 @@
 //! Decides the owner of each host from its claims and its earlier record. Pure.
 //!
-//! - A free name goes to the first namespace that claims it, also below another's wildcard, unless
-//!   that wildcard is reserved.
+//! - A free name goes to the first namespace that claims it, unless a wildcard above is reserved.
 //! - The owner keeps it for as long as it has a claim, and for [`RELEASE_SECONDS`] after that.
-//! - Names that have claims but no record when a process starts were served by a release without
+//! - Names that have claims but no record when a process starts come from a release without
 //!   records. All namespaces that served them go on doing so.
 
 #[cfg(test)]
 mod tests;
+mod wildcards;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::claim::{Claim, Namespaces, SHARE, covering_keys, host_key};
-use crate::record::{Access, Record};
+use self::wildcards::wider_keys;
+use crate::claim::{Claim, Namespaces, SHARE, Usage, host_key};
+use crate::record::Record;
 
 /// An owner can delete and create its objects within this time without losing their hosts.
 pub const RELEASE_SECONDS: u32 = 30;
@@ -58,18 +59,22 @@ pub(crate) struct Plan {
     /// False for a proxy that runs alone. It takes the records of Gateways' hosts as they are.
     pub(crate) sees_gateways: bool,
     has_started: bool,
+    pub(crate) overlapping_listeners: BTreeSet<Arc<str>>,
+    /// Only during the first decisions: the namespaces that served each wildcard, and any host.
+    wide_claimants: BTreeMap<String, Namespaces>,
     claims: Claims,
     /// The decisions in force.
     records: BTreeMap<String, Arc<Record>>,
-    counts_by_owner: BTreeMap<String, usize>,
+    /// The same, by owner and [`reversed`] key.
+    records_by_owner: BTreeMap<String, BTreeMap<String, Arc<Record>>>,
     stored: BTreeMap<String, Stored>,
     /// The hosts to decide, each with whether the store has just overruled its record.
     dirty: BTreeMap<String, bool>,
     /// The hosts whose record differs from the stored one.
     unstored: BTreeSet<String>,
-    /// The hosts that have claims but no record, because of a reservation or the limit.
+    /// The [`reversed`] keys that have claims but no record, because of a reservation or the limit.
     unowned: BTreeSet<String>,
-    /// The seconds left for each host that its owner no longer claims.
+    /// The seconds left for each host that its owner no longer claims, or no longer routes.
     releasing: BTreeMap<String, u32>,
 }
 
@@ -92,25 +97,6 @@ impl Plan {
         self.has_started
     }
 
-    pub(crate) fn access(&self, host: &str) -> Access {
-        let exact = self.records.get(host).map(|record| (host, record));
-        match exact.or_else(|| self.wildcard_above(host)) {
-            Some((key, record)) => {
-                Access { record: Some(Arc::clone(record)), specificity: key.len() }
-            }
-            None => Access::default(),
-        }
-    }
-
-    /// The nearest wildcard with an owner that covers a key. That of an Ingress covers one label.
-    fn wildcard_above<'a>(&self, key: &'a str) -> Option<(&'a str, &Arc<Record>)> {
-        let parent = key.find('.').map(|dot| &key[dot..]);
-        covering_keys(key).filter(|wider| wider.len() < key.len()).find_map(|wider| {
-            let record = self.records.get(wider)?;
-            (record.has_gateway || Some(wider) == parent).then_some((wider, record))
-        })
-    }
-
     pub(crate) fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
         let key = host_key(host);
         let (subject, owner) = match self.records.get(key) {
@@ -126,10 +112,6 @@ impl Plan {
              annotation {SHARE}={namespace}. It is free {RELEASE_SECONDS} s after that namespace \
              stops naming it."
         ))
-    }
-
-    fn reservation<'a>(&self, key: &'a str, namespace: &str) -> Option<(&'a str, &Arc<Record>)> {
-        self.wildcard_above(key).filter(|(_, record)| record.reserves_against(namespace))
     }
 
     pub(crate) fn set_claims(&mut self, object: String, claims: Vec<Claim>) {
@@ -172,14 +154,18 @@ impl Plan {
     fn set_record(&mut self, key: &str, new: Option<Arc<Record>>) -> Option<Arc<Record>> {
         let old = self.records.remove(key);
         if let Some(old) = &old {
-            let count = self.counts_by_owner.remove(&old.owner).expect("it was counted");
-            self.counts_by_owner.extend((count > 1).then(|| (old.owner.clone(), count - 1)));
+            let owned = self.records_by_owner.get_mut(&old.owner).expect("it was indexed");
+            owned.remove(&reversed(key));
+            if owned.is_empty() {
+                self.records_by_owner.remove(&old.owner);
+            }
         }
         if old.as_ref().map(|old| &old.owner) != new.as_ref().map(|new| &new.owner) {
             self.releasing.remove(key);
         }
         if let Some(new) = new {
-            *self.counts_by_owner.entry(new.owner.clone()).or_default() += 1;
+            let owned = self.records_by_owner.entry(new.owner.clone()).or_default();
+            owned.insert(reversed(key), Arc::clone(&new));
             self.records.insert(key.to_owned(), new);
         }
         old
@@ -210,35 +196,65 @@ impl Plan {
         }
 
         let mut changed = BTreeSet::new();
-        while !self.dirty.is_empty() {
-            // A name that arrives together with a wildcard above it is not reserved yet.
-            let mut dirty = Vec::from_iter(std::mem::take(&mut self.dirty));
-            dirty.sort_by_key(|(key, _)| Reverse(key.len()));
-            let mut may_free_names = false;
-            for (key, is_overruled) in dirty {
-                let old = self.records.get(&key).cloned();
-                let was_unowned = self.unowned.contains(&key);
-                let has_refused = self.settle_host(&key);
-
-                let new = self.records.get(&key);
-                let is_replaced = is_overruled || old.is_some() && old.as_ref() != new;
-                let is_new = old.is_none() && new.is_some();
-                may_free_names |=
-                    (is_replaced || is_new) && (new.is_none() || key.starts_with('.'));
-                if is_replaced || was_unowned || has_refused {
-                    changed.insert(key);
-                }
-            }
-            if may_free_names {
-                self.dirty.extend(self.unowned.iter().map(|key| (key.clone(), false)));
-            }
+        if !self.has_started {
+            self.wide_claimants = self.find_wide_claimants();
+            self.settle_marked(&mut changed);
+            self.wide_claimants.clear();
+            self.has_started = true;
+            self.mark_unowned_below("");
         }
-        self.has_started = true;
+        while !self.dirty.is_empty() {
+            self.settle_marked(&mut changed);
+        }
         Some(changed)
     }
 
-    /// Returns whether a claim is left without admission.
-    fn settle_host(&mut self, key: &str) -> bool {
+    fn settle_marked(&mut self, changed: &mut BTreeSet<String>) {
+        // A name that arrives together with a wildcard above it is not reserved yet.
+        let mut dirty = Vec::from_iter(std::mem::take(&mut self.dirty));
+        dirty.sort_by_key(|(key, _)| Reverse(key.len()));
+        for (key, is_overruled) in dirty {
+            let old = self.records.get(&key).cloned();
+            let full_owner = old.as_ref().map(|old| &old.owner).filter(|it| !self.has_room(it));
+            let had_refusal = self.has_refusal(&key);
+            self.settle_host(&key);
+
+            // Names without an owner wait for a reservation to end, or for room in their namespace.
+            let is_different = old.as_ref() != self.records.get(&key);
+            if full_owner.is_some_and(|owner| self.has_room(owner)) {
+                self.mark_unowned_below("");
+            } else if (is_overruled || is_different) && key.starts_with('.') {
+                self.mark_unowned_below(&key);
+            }
+
+            let is_replaced = is_overruled || is_different && old.is_some();
+            if is_replaced || had_refusal || self.has_refusal(&key) {
+                changed.insert(key);
+            }
+        }
+    }
+
+    fn mark_unowned_below(&mut self, wildcard: &str) {
+        let prefix = reversed(wildcard);
+        for name in self.unowned.range(prefix.clone()..).take_while(|it| it.starts_with(&prefix)) {
+            self.dirty.entry(reversed(name)).or_default();
+        }
+    }
+
+    /// Whether a claim to the host is left without admission.
+    fn has_refusal(&self, key: &str) -> bool {
+        let is_refused = |claim: &&Claim| match self.records.get(key) {
+            Some(record) => !record.admits(claim.namespace()),
+            None => self.reservation(key, claim.namespace()).is_some(),
+        };
+        self.unowned.contains(&reversed(key)) || self.claims.of(key).iter().any(is_refused)
+    }
+
+    fn has_room(&self, namespace: &str) -> bool {
+        self.records_by_owner.get(namespace).is_none_or(|owned| owned.len() < NAMESPACE_HOSTS_MAX)
+    }
+
+    fn settle_host(&mut self, key: &str) {
         let decided = self.decide(key);
         let stored = self.stored.get(key);
         let same =
@@ -249,13 +265,18 @@ impl Plan {
         set_member(&mut self.unstored, key, !is_stored);
 
         let claims = self.claims.of(key);
-        set_member(&mut self.unowned, key, record.is_none() && !claims.is_empty());
-        if record.as_ref().is_some_and(|it| self.can_judge(it) && !is_claimed(it, &claims)) {
+        let is_wanted = claims.iter().any(|claim| claim.usage != Usage::Detached);
+        set_member(&mut self.unowned, &reversed(key), record.is_none() && is_wanted);
+
+        let is_lapsing = |record: &Record| {
+            !is_claimed(record, &claims)
+                || record.earned_protection(key, &claims) < record.protection
+        };
+        if record.as_ref().is_some_and(|it| self.can_judge(it) && is_lapsing(it)) {
             self.releasing.entry(key.to_owned()).or_insert(RELEASE_SECONDS);
         } else {
             self.releasing.remove(key);
         }
-        claims.iter().any(|claim| record.as_ref().is_none_or(|it| !it.admits(claim.namespace())))
     }
 
     /// Whether this process sees all the claims behind a record.
@@ -270,54 +291,88 @@ impl Plan {
         }
         let current = self.records.get(key).map(|it| &**it).filter(|it| self.can_judge(it));
         let claims = self.claims.of(key);
+        let held = if self.releasing.get(key) == Some(&0) { None } else { current };
 
-        if let Some(kept) = stored.into_iter().chain(current).find(|it| is_claimed(it, &claims)) {
-            return Some(kept.clone().refreshed(&claims));
-        }
-        if current.is_some() && self.releasing.get(key) != Some(&0) {
-            return current.cloned();
-        }
-        Some(self.assign(key, current, &claims)?.refreshed(&claims))
+        let kept = stored.into_iter().chain(current).find(|it| is_claimed(it, &claims));
+        let mut record = match kept {
+            Some(kept) => kept.clone().refreshed(&claims),
+            None if held.is_some() => return held.cloned(),
+            None => self.assign(key, current, &claims)?.refreshed(&claims),
+        };
+        let held_protection = held.map(|held| held.protection).unwrap_or_default();
+        record.protection = record.earned_protection(key, &claims).max(held_protection);
+        Some(record)
     }
 
     /// Chooses an owner for a host that is free, or that the owner of `released` has given up.
     fn assign(&self, key: &str, released: Option<&Record>, claims: &[&Claim]) -> Option<Record> {
-        let claimants = || claims.iter().map(|claim| claim.namespace());
-        let has_room = |namespace: &&str| {
-            self.counts_by_owner.get(*namespace).is_none_or(|count| *count < NAMESPACE_HOSTS_MAX)
+        let active = claims.iter().filter(|claim| self.is_active(claim));
+        let owned_by = |owner: &str| Record {
+            owner: owner.to_owned(),
+            earlier_reservations: self.earlier_reservations(key, owner),
+            ..Record::default()
         };
 
         // Namespaces that serve the host already come before those that have waited.
         if let Some(released) = released {
-            let serving = claimants().filter(|namespace| released.admits(namespace));
-            if let Some(owner) = serving.clone().find(has_room) {
+            let serving = active.clone().map(|it| it.namespace()).filter(|it| released.admits(it));
+            if let Some(owner) = serving.clone().find(|it| self.has_room(it)) {
                 let inherited = serving.map(str::to_owned).collect();
-                return Some(Record { owner: owner.to_owned(), inherited, ..released.clone() });
+                return Some(Record {
+                    inherited,
+                    fallbacks: released.fallbacks.clone(),
+                    ..owned_by(owner)
+                });
             }
         }
 
-        let eligible = claimants().filter(|namespace| self.reservation(key, namespace).is_none());
-        let owner = eligible.clone().find(has_room)?.to_owned();
-        let mut record = Record { owner, ..Record::default() };
+        let eligible = active.filter(|claim| self.may_acquire(claim)).map(|it| it.namespace());
+        let mut record = owned_by(eligible.clone().find(|it| self.has_room(it))?);
         if !self.has_started {
+            let wider = wider_keys(key).filter_map(|wider| self.wide_claimants.get(wider));
+            record.fallbacks = wider.flatten().cloned().collect();
             record.inherited = eligible.map(str::to_owned).collect();
-            record.fallbacks = self.claimants_above(key);
         }
         Some(record)
     }
 
-    /// The namespaces with a wildcard that covers a key, or with rules for any host.
-    fn claimants_above(&self, key: &str) -> Namespaces {
-        let wider = covering_keys(key).filter(|wider| wider.len() < key.len());
-        wider.flat_map(|wider| self.claims.of(wider)).map(|it| it.namespace().to_owned()).collect()
+    /// Whether a claim competes for a free name. Overlapping listeners miss the first decisions.
+    fn is_active(&self, claim: &Claim) -> bool {
+        let overlaps =
+            claim.listener.as_ref().is_some_and(|it| self.overlapping_listeners.contains(it));
+        claim.usage != Usage::Detached && (self.has_started || !overlaps)
+    }
+
+    fn find_wide_claimants(&self) -> BTreeMap<String, Namespaces> {
+        let mut found = BTreeMap::<_, Namespaces>::new();
+        for claim in &self.claims.sorted {
+            if (claim.key.is_empty() || claim.key.starts_with('.')) && self.is_active(claim) {
+                found.entry(claim.key.clone()).or_default().insert(claim.namespace().to_owned());
+            }
+        }
+        found
     }
 
     pub(crate) fn stored_revision(&self, key: &str) -> Option<i64> {
         self.stored.get(key).map(|stored| stored.revision)
     }
 
+    pub(crate) fn keys_to_write(&self) -> impl Iterator<Item = &String> {
+        self.unstored.iter().filter(|key| !self.dirty.contains_key(*key))
+    }
+
+    /// Owners take turns, so that one with many changes delays no other's new host.
     pub(crate) fn writes(&self) -> impl Iterator<Item = Write> {
-        self.unstored.iter().filter(|key| !self.dirty.contains_key(*key)).map(|key| Write {
+        let mut counts = BTreeMap::<_, usize>::new();
+        let mut turns = Vec::new();
+        for key in self.keys_to_write() {
+            let count = counts.entry(self.records.get(key).map(|it| &it.owner)).or_default();
+            turns.push((*count, self.stored.contains_key(key), key));
+            *count += 1;
+        }
+        turns.sort_unstable();
+
+        turns.into_iter().map(|(.., key)| Write {
             key: key.clone(),
             expected_revision: self.stored_revision(key),
             value: self.records.get(key).map(|record| encode(record)),
@@ -331,7 +386,12 @@ impl Plan {
 }
 
 fn encode(record: &Record) -> Vec<u8> {
-    serde_json::to_vec(record).expect("a record has only names and a flag")
+    serde_json::to_vec(record).expect("a record has no maps")
+}
+
+/// In this form, the names below a wildcard begin with its key.
+fn reversed(key: &str) -> String {
+    key.chars().rev().collect()
 }
 
 fn is_claimed(record: &Record, claims: &[&Claim]) -> bool {

@@ -60,7 +60,7 @@ fn a_host_stays_with_its_first_namespace_until_that_has_let_go_for_a_while() {
 
     put(&mut plan, "a", &[], None);
     wait(&mut plan, RELEASE_SECONDS);
-    assert!(plan.records.is_empty() && plan.counts_by_owner.is_empty() && !plan.is_releasing());
+    assert!(plan.records.is_empty() && plan.records_by_owner.is_empty() && !plan.is_releasing());
 }
 
 #[test]
@@ -77,18 +77,29 @@ fn only_the_owner_shares_and_its_guests_succeed_it() {
 }
 
 #[test]
-fn an_exact_name_beats_a_wildcard_unless_that_was_reserved() {
+fn a_routed_wildcard_reserves_its_names_against_those_who_came_later() {
     let mut plan = running();
-    put(&mut plan, "a", &["*.test"], None);
-    put(&mut plan, "b", &["x.test"], None);
-    put(&mut plan, "a", &["*.test"], Some(""));
-    put(&mut plan, "c", &["y.test"], None);
-    let hosts = ["x.test", "y.test", "deep.y.test"];
-    assert_eq!(hosts.map(|host| allowed(&plan, host)), ["b", "a", "abcd"]);
-    assert!(plan.refusal("y.test", "c").is_some_and(|why| why.contains("part of *.test")));
+    put(&mut plan, "b", &["old.x.test"], None);
+    put(&mut plan, "a", &["*.x.test", "*.test"], None);
+    put(&mut plan, "b", &["old.x.test", "new.x.test"], None);
+    let hosts = ["y.test", "deep.y.x.test", "y.x.test"];
+    put(&mut plan, "c", &hosts, None);
+    assert_eq!(allowed(&plan, "new.x.test"), "b");
+    assert_eq!(hosts.map(|host| allowed(&plan, host)), ["c", "c", "a"]);
+    let why = plan.refusal("y.x.test", "c").expect("it is reserved");
+    assert!(why.contains("part of *.x.test") && why.contains("share-hosts-with=c"), "{why}");
 
-    assert_eq!(put(&mut plan, "a", &["*.test"], Some("c")), [".test", "y.test"]);
-    assert_eq!(allowed(&plan, "y.test"), "c");
+    assert_eq!(put(&mut plan, "d", &["*.other.test"], None), [""; 0]);
+    assert_eq!(put(&mut plan, "a", &["*.x.test"], Some("c")), [".x.test", "y.x.test"]);
+    assert_eq!(allowed(&plan, "y.x.test"), "c");
+}
+
+#[test]
+fn owners_take_turns_at_the_store() {
+    let mut plan = running();
+    put(&mut plan, "a", &["a1", "a2"], None);
+    put(&mut plan, "b", &["b1"], None);
+    assert_eq!(Vec::from_iter(plan.writes().map(|write| write.key)), ["a1", "b1", "a2"]);
 }
 
 #[test]
@@ -153,7 +164,8 @@ fn a_proxy_without_gateways_does_not_release_their_hosts() {
 #[test]
 fn a_namespace_at_its_limit_is_served_without_records() {
     let mut plan = running();
-    plan.counts_by_owner.insert("a".to_owned(), NAMESPACE_HOSTS_MAX);
+    let owned = (0..NAMESPACE_HOSTS_MAX).map(|nth| (nth.to_string(), Arc::default()));
+    plan.records_by_owner.insert("a".to_owned(), owned.collect());
     put(&mut plan, "a", &["x.test"], None);
     assert_eq!((plan.refusal("x.test", "a"), plan.writes().count()), (None, 0));
 }

@@ -245,6 +245,36 @@ async fn a_refused_ingress_is_told_and_its_certificate_is_not_served() {
     }
 }
 
+#[test]
+fn a_wildcard_certificate_for_all_teams_stays_that_of_its_first_namespace() {
+    let mut table = Table::new(host_owners::Owners::default().restarted(), 443);
+    table.owners.mark_listed(host_owners::Source::Ingresses);
+    let made = rcgen::generate_simple_self_signed(["*.test".to_owned()]).expect("a key");
+    let mut certificates = Vec::new();
+    for namespace in ["site", "infra", "early"] {
+        let mut ingress = ingress(0, &format!("{namespace}.test"), 0);
+        ingress.meta.namespace = namespace.to_owned();
+        let mut listed = Vec::new();
+        if namespace != "site" {
+            let tls = r#"[{"hosts": ["*.test"], "secretName": "tls"}]"#;
+            ingress.spec.tls = serde_json::from_str(tls).expect("valid");
+            let certificate =
+                crate::tls::certificate(&made.cert.pem(), &made.signing_key.serialize_pem());
+            certificates.push(certificate.expect("valid"));
+            listed.push(("*.test".to_owned(), certificates.last().cloned()));
+        }
+
+        let key = ingress.meta.key();
+        let allowance = crate::budget::Budget::default().allowance(&key);
+        let mut entry =
+            Entry::new(crate::compiled::Compiled::new(ingress.into(), allowance).into());
+        entry.listed = listed;
+        table.update(vec![(key, Some(entry))]);
+        table.owners.settle();
+    }
+    assert!(table.certificate("site.test").is_some_and(|it| Arc::ptr_eq(&it, &certificates[0])));
+}
+
 #[tokio::test]
 async fn an_ingress_without_memory_for_its_expressions_is_closed_until_there_is_room() {
     let with_paths = |nth: usize, path: &str, count: usize| -> Ingress {

@@ -10,7 +10,8 @@ use ingress::Simulation;
 const SHARE: &str = "orchestrator.local/share-hosts-with";
 const SEEDS: u64 = 24;
 const SHOP: &str = "shop.bank.test";
-const NAMES: [&str; 6] = [SHOP, SHOP, "*.bank.test", "*.test", "", "own.test"];
+const NAMES: [&str; 8] =
+    [SHOP, SHOP, "a.b.bank.test", "*.b.bank.test", "*.bank.test", "*.test", "", "own.test"];
 const PATHS: [&str; 4] = ["/", "/cart", "/cart/pay", "/.well-known/acme-challenge/token"];
 const KINDS_WITH_HOSTS: [&str; 4] = ["Ingress", "Gateway", "ListenerSet", "HTTPRoute"];
 
@@ -156,6 +157,17 @@ fn gateway(host: &str, protocol: &str) -> Value {
     json!({"gatewayClassName": "orchestrator", "listeners": listeners(host, protocol)})
 }
 
+fn tls_only(host: &str) -> Value {
+    let mut spec = ingress("own.test", "/", true);
+    spec["tls"][0]["hosts"][0] = json!(host);
+    spec
+}
+
+fn on_another_port(host: &str) -> Value {
+    let listener = json!({"name": "http", "port": 8080, "protocol": "HTTP", "hostname": host});
+    json!({"gatewayClassName": "orchestrator", "listeners": [listener]})
+}
+
 fn listener_set(host: &str, protocol: &str) -> Value {
     json!({"parentRef": reference("Gateway infra/edge"), "listeners": listeners(host, protocol)})
 }
@@ -188,6 +200,8 @@ fn write_as_rival(
     let parents =
         ["Gateway infra/edge", "Gateway rival/x", "ListenerSet rival/x", "Gateway bank/x"];
     let spec = match kind {
+        "Ingress" if rng.random_range(0..4) == 0 => tls_only(host),
+        "Gateway" if rng.random_range(0..4) == 0 => on_another_port(host),
         "Ingress" => ingress(host, path, rng.random()),
         "Gateway" => gateway(host, protocol),
         "ListenerSet" => listener_set(host, protocol),
@@ -196,9 +210,10 @@ fn write_as_rival(
     master.put(&format!("{kind} rival/{}", pick(rng, &["x", "x", "y"])), spec, list);
 }
 
-/// The bank serves [`SHOP`] in one of the possible ways: by its name, or by a reserved wildcard.
+/// The bank serves [`SHOP`] in one of the possible ways: by its name, or by a wildcard.
 fn open_shop(master: &mut Master, seed: u64) {
-    let (host, list) = if seed % 3 == 2 { ("*.bank.test", Some("")) } else { (SHOP, None) };
+    let host = if seed % 3 == 2 { "*.bank.test" } else { SHOP };
+    let list = (seed >= SEEDS / 2).then_some("");
     let listener = ["", host, "*.test"][usize::try_from(seed / 8 % 3).expect("small")];
     let parent = match seed % 4 {
         0 => return master.put("Ingress bank/x", ingress(host, "/cart", seed % 8 == 4), list),
@@ -245,6 +260,9 @@ fn no_writes_of_one_team_change_the_hosts_or_certificates_of_another() {
             assert_eq!(master.destinations(SHOP), before, "seed {seed}, step {step}");
             let may_order = ["bank", "rival"].map(|it| master.owners().refusal(SHOP, it).is_none());
             assert_eq!(may_order, [true, false], "seed {seed}, step {step}");
+            for free in ["new.bank.test", "new.test"] {
+                assert_eq!(master.owners().refusal(free, "bank"), None, "seed {seed}, step {step}");
+            }
         }
     }
 }
@@ -292,4 +310,91 @@ fn neither_a_wildcard_nor_a_challenge_of_its_own_team_hides_a_route() {
     master.put("Ingress bank/solver", ingress(SHOP, PATHS[3], false), None);
     expected[0][3] = Some("Ingress bank/solver".to_owned());
     assert_eq!(master.destinations(SHOP), expected);
+}
+
+#[test]
+fn a_claim_that_routes_nothing_displaces_no_wider_rule() {
+    for (site, spec) in [
+        ("Ingress bank/x", ingress("", "/", false)),
+        ("HTTPRoute bank/x", route("Gateway infra/edge", "", "/")),
+    ] {
+        let mut master = Master::new();
+        master.put(site, spec, None);
+        for host in ["*.test", "*.bank.test", SHOP] {
+            for (name, spec) in [
+                ("Ingress rival/x", tls_only(host)),
+                ("Gateway rival/x", on_another_port(host)),
+                ("HTTPRoute rival/x", route("Gateway rival/x", host, "/")),
+                ("ListenerSet rival/x", listener_set(host, "HTTPS")),
+                ("Gateway rival/y", gateway(host, "HTTPS")),
+            ] {
+                master.put(name, spec, Some(""));
+                assert!(master.get(SHOP, "/").starts_with(site), "{name} for {host}");
+                assert_eq!(master.owners().refusal("new.bank.test", "bank"), None);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_reservation_spares_attached_routes_and_ends_a_while_after_its_last_route() {
+    let mut master = Master::new();
+    master.put("Gateway infra/other", on_another_port("*.bank.test"), None);
+    master.put("HTTPRoute infra/x", route("Gateway infra/edge", "*.bank.test", "/"), None);
+    master.put("HTTPRoute bank/x", route("Gateway infra/edge", SHOP, "/"), None);
+    assert!(master.get(SHOP, "/").starts_with("HTTPRoute bank/x"));
+    assert_eq!(master.world.problems("HTTPRoute bank/x"), "");
+
+    master.put("Ingress rival/x", ingress("new.bank.test", "/", false), None);
+    master.delete("HTTPRoute infra/x");
+    assert!(!master.get("new.bank.test", "/").contains("rival"));
+    master.wait_for_releases();
+    assert_eq!(master.get("new.bank.test", "/"), "Ingress rival/x");
+}
+
+#[test]
+fn a_host_keeps_its_owner_while_the_gateway_is_away() {
+    for (name, spec) in [
+        ("HTTPRoute bank/x", route("Gateway infra/edge", SHOP, "/")),
+        ("ListenerSet bank/x", listener_set(SHOP, "HTTPS")),
+    ] {
+        let mut master = Master::new();
+        master.put(name, spec, None);
+        master.put("Ingress rival/x", ingress(SHOP, "/", false), None);
+        master.delete("Gateway infra/edge");
+        master.restart();
+        master.wait_for_releases();
+        assert_eq!(master.get(SHOP, "/"), "", "{name}");
+
+        master.delete(name);
+        master.wait_for_releases();
+        assert_eq!(master.get(SHOP, "/"), "Ingress rival/x", "{name}");
+    }
+}
+
+#[test]
+fn an_upgrade_gives_no_host_to_a_listener_that_was_refused() {
+    for served in [SHOP, "*.bank.test"] {
+        let mut old = Master::new();
+        old.delete("Gateway infra/edge");
+        for (team, host) in [("bank", served), ("rival", SHOP)] {
+            let parent = format!("Gateway {team}/x");
+            old.put(&parent, gateway(host, "HTTPS"), None);
+            old.put(&format!("HTTPRoute {team}/x"), route(&parent, host, "/"), None);
+        }
+        let master = Master::start(Owners::default().restarted(), old.objects, old.clock);
+        assert!(master.get(SHOP, "/").starts_with("HTTPRoute bank/x"), "{served}");
+        assert!(master.owners().refusal(SHOP, "rival").is_some(), "{served}");
+    }
+}
+
+#[test]
+fn a_listener_that_is_added_later_shares_its_name_too() {
+    let mut master = Master::new();
+    master.put("HTTPRoute a/x", route("Gateway infra/edge", SHOP, "/a"), None);
+    master.put("HTTPRoute b/x", route("Gateway infra/edge", SHOP, "/b"), None);
+    let mut spec = master.objects["Gateway infra/edge"]["spec"].clone();
+    spec["listeners"][0]["hostname"] = json!(SHOP);
+    master.put("Gateway infra/edge", spec, None);
+    assert!(master.get(SHOP, "/b").starts_with("HTTPRoute b/x"));
 }
