@@ -19,7 +19,7 @@ const STANDALONE_ELECTION: &str = "host-owners-standalone";
 const PAGE: i64 = 1000;
 /// Well below the 128 operations that etcd allows in a transaction.
 const WRITES_MAX: usize = 50;
-/// Limits the writes to 250 kB a second, since one edited annotation can change thousands of records.
+/// Limits the writes to 250 kB a second, since one edit can change thousands of records.
 const PAUSE_PER_BYTE: Duration = Duration::from_micros(4);
 const RETRY: Duration = Duration::from_secs(1);
 

@@ -28,7 +28,7 @@ impl Plan {
         access
     }
 
-    /// The owned wildcards that cover a key, the nearest first. That of an Ingress covers one label.
+    /// The owned wildcards that cover a key, nearest first. That of an Ingress covers one label.
     fn wildcards_above<'a>(
         &'a self,
         key: &'a str,
