@@ -58,7 +58,7 @@ impl Meter {
     }
 
     pub(super) fn note_request(&self, protocol: Cost, head_bytes: usize) {
-        self.account.note_progress(costs::STREAM.bytes);
+        self.account.note_head();
         self.update(|buffers| {
             buffers.protocol = protocol.bytes;
             buffers.unparsed = 0;

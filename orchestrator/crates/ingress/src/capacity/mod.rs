@@ -138,7 +138,14 @@ impl Capacity {
         let candidates = accounts.iter().filter_map(|(&id, account)| {
             let stall = account.assess(now);
             let State { client, held, is_shed, .. } = *account.state.lock();
-            (!is_shed).then(|| Candidate { id, client, held: scarce(held), stall })
+            let has_full_buffers = held.bytes > costs::UNREAD.bytes;
+            (!is_shed).then(|| Candidate {
+                id,
+                client,
+                held: scarce(held),
+                has_full_buffers,
+                stall,
+            })
         });
         let excess = scarce(used) - scarce(budget - budget / 16);
         for id in shedding::victims(candidates.collect(), excess) {
@@ -198,12 +205,17 @@ impl Account {
         self.moved.fetch_add(bytes, Relaxed);
     }
 
+    /// A request or its response has begun, so the wait for it is over.
+    pub(super) fn note_head(&self) {
+        self.note_progress(shedding::HEAD_PROGRESS_BYTES);
+    }
+
     /// Updates and returns the time for which the account counts as stalled.
     pub(super) fn assess(&self, now: Instant) -> Duration {
         let mut state = self.state.lock();
         let elapsed = now.saturating_duration_since(state.assessed);
         let moved = self.moved.swap(0, Relaxed);
-        state.stall = shedding::stall(state.stall, elapsed, moved, state.held.bytes);
+        state.stall = shedding::stall(state.stall + elapsed, moved, state.held.bytes);
         state.assessed = now;
         state.stall
     }

@@ -1,68 +1,57 @@
 //! Chooses the connections to close when the budget is used up. Pure.
 //!
-//! A connection's score is what it holds, times the square of the time for which it has stalled.
-//! The client with the highest sum of scores loses its worst connection, and so on. So one address
-//! gains nothing by opening many connections, and among many addresses, or behind a shared one,
-//! the stalled connections go before the new and the busy ones.
+//! Each connection is in two groups: that of its client's address, and that of the connections with
+//! full buffers or without. Its rank is what it and the less stalled members of both groups hold.
+//! So the address and the kind of connection that fill the budget lose their longest stalled first.
+//! A request that waits for a slow backend does not compete with unread downloads, and a download
+//! that is read comes last among them. Only the order of stalls counts, not the speed of a flood.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
-use super::costs;
-
 /// A connection does not stall while it moves as many bytes as it holds in this time.
 const TURNOVER: Duration = Duration::from_secs(10);
-/// A longer stall counts no more, or a quiet WebSocket would outrank a flood from one address.
-const STALL_MAX: Duration = Duration::from_secs(5);
-/// Added to each stall, so that busy connections rank by what they hold.
-const STALL_MIN: Duration = Duration::from_millis(250);
-
-/// Time counts so many times for a connection with full buffers. Few of those fill the budget, so in
-/// a flood all of them are younger than an ordinary request that waits for a slow backend.
-const BACKLOG_FACTOR: u32 = 16;
+/// A longer stall counts no more, so that a connection that wakes up soon makes up for it.
+const STALL_MAX: Duration = Duration::from_secs(30);
+/// The progress that the head of a request or response counts as. It ends the stall of a connection
+/// with one request, and not that of one with a hundred stalled streams.
+pub(super) const HEAD_PROGRESS_BYTES: usize = 2 << 20;
 
 pub(super) struct Candidate {
     pub(super) id: usize,
     pub(super) client: IpAddr,
     /// Its amount of the resource that has run out.
     pub(super) held: usize,
+    pub(super) has_full_buffers: bool,
     pub(super) stall: Duration,
 }
 
-/// The stall after `elapsed` more time. Progress makes up for time, and a trickle for next to none.
-pub(super) fn stall(
-    before: Duration,
-    elapsed: Duration,
-    moved_bytes: usize,
-    held_bytes: usize,
-) -> Duration {
-    let factor = if held_bytes > costs::UNREAD.bytes { BACKLOG_FACTOR } else { 1 };
+/// The part of `waited` that progress has not made up for. A trickle makes up for next to nothing.
+pub(super) fn stall(waited: Duration, moved_bytes: usize, held_bytes: usize) -> Duration {
     let earned = TURNOVER.mul_f64(moved_bytes as f64 / held_bytes.max(1) as f64);
-    (before + elapsed * factor).saturating_sub(earned * factor).min(STALL_MAX)
+    waited.saturating_sub(earned).min(STALL_MAX)
 }
 
 /// The IDs of the worst candidates that together hold `excess`.
-pub(super) fn victims(candidates: Vec<Candidate>, mut excess: usize) -> Vec<usize> {
-    let mut scores = Vec::from_iter(candidates.iter().enumerate().map(|(nth, candidate)| {
-        let score = candidate.held as u128 * (candidate.stall + STALL_MIN).as_millis().pow(2);
-        (network(candidate.client).to_bits(), score, nth)
-    }));
+pub(super) fn victims(mut candidates: Vec<Candidate>, mut excess: usize) -> Vec<usize> {
+    candidates.sort_unstable_by_key(|candidate| (candidate.stall, candidate.held));
 
-    // A connection's rank is its score plus the lower scores of the same client.
-    scores.sort_unstable();
-    let mut ranks = Vec::with_capacity(scores.len());
-    for of_client in scores.chunk_by(|left, right| left.0 == right.0) {
-        let mut rank = 0;
-        for &(_, score, nth) in of_client {
-            rank += score;
-            ranks.push((rank, score, nth));
-        }
+    let mut by_client = BTreeMap::<Ipv6Addr, usize>::new();
+    let mut by_kind = [0; 2];
+    let mut ranks = Vec::with_capacity(candidates.len());
+    for (nth, candidate) in candidates.iter().enumerate() {
+        let of_client = by_client.entry(network(candidate.client)).or_default();
+        let of_kind = &mut by_kind[usize::from(candidate.has_full_buffers)];
+        *of_client += candidate.held;
+        *of_kind += candidate.held;
+        ranks.push((*of_client + *of_kind, nth));
     }
     ranks.sort_unstable();
 
     let mut victims = Vec::new();
     while excess > 0
-        && let Some((_, _, nth)) = ranks.pop()
+        && let Some((_, nth)) = ranks.pop()
     {
         excess = excess.saturating_sub(candidates[nth].held);
         victims.push(candidates[nth].id);
@@ -84,7 +73,7 @@ mod tests {
 
     fn candidate(id: usize, client: &str, held: usize, stall_s: u64) -> Candidate {
         let client = client.parse().expect("an address");
-        Candidate { id, client, held, stall: Duration::from_secs(stall_s) }
+        Candidate { id, client, held, has_full_buffers: false, stall: Duration::from_secs(stall_s) }
     }
 
     #[test]
@@ -104,21 +93,19 @@ mod tests {
     }
 
     #[test]
-    fn a_young_unread_download_goes_before_a_long_wait_and_a_busy_download_after_it() {
-        let states = [(300, 0, 380_000), (60_000, 0, 140_000), (300, 20_000, 380_000)];
-        let all = states.into_iter().enumerate().map(|(id, (elapsed_ms, moved, held))| Candidate {
-            stall: stall(Duration::ZERO, Duration::from_millis(elapsed_ms), moved, held),
-            ..candidate(id, "192.0.2.1", held, 0)
-        });
-        assert_eq!(victims(all.collect(), usize::MAX), [0, 1, 2]);
+    fn unread_downloads_go_before_a_longer_wait_and_before_a_download_that_is_read() {
+        let download = |id, stall_s| Candidate {
+            has_full_buffers: true,
+            ..candidate(id, "192.0.2.1", 400, stall_s)
+        };
+        let ordinary = [candidate(0, "192.0.2.1", 140, 30), download(1, 0)];
+        let all = (2..300).map(|id| download(id, 1)).chain(ordinary);
+        assert!(victims(all.collect(), 40_000).iter().all(|id| *id >= 2));
     }
 
     #[test]
     fn a_trickle_counts_as_a_stall() {
         let waited = Duration::from_secs(4);
-        assert_eq!(
-            [10, 50_000].map(|moved| stall(Duration::ZERO, waited, moved, 100_000).as_secs()),
-            [3, 0]
-        );
+        assert_eq!([10, 50_000].map(|moved| stall(waited, moved, 100_000).as_secs()), [3, 0]);
     }
 }
