@@ -5,7 +5,7 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base::tls::Acceptor;
 use futures_util::stream::FuturesUnordered;
@@ -291,7 +291,6 @@ impl Client {
         let account = &self.meter.account;
         loop {
             sleep(account.capacity.limits.client_timeout / CHECKS_PER_TIMEOUT).await;
-            account.assess(Instant::now());
             match self.deliveries.lock().check() {
                 Activity::Stalled => return Err(io::ErrorKind::TimedOut.into()),
                 Activity::Idle(IDLE_CHECKS..) => return Ok(()),

@@ -15,7 +15,7 @@ use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use metrics::{Counter, Page};
 use parking_lot::Mutex;
@@ -80,12 +80,11 @@ impl Capacity {
         let state = Mutex::new(State {
             client,
             held: Cost::NONE,
-            stall: Duration::ZERO,
-            assessed: Instant::now(),
+            stalled_since: Instant::now(),
             is_shed: false,
             task: None,
         });
-        let account = Arc::new(Account { capacity: Arc::clone(self), moved: 0.into(), state });
+        let account = Arc::new(Account { capacity: Arc::clone(self), state });
         self.accounts.lock().insert(account.id(), Arc::clone(&account));
         let task = spawn(Admission(account.charge(cost)));
 
@@ -136,8 +135,8 @@ impl Capacity {
         let scarce = |cost: Cost| if lacks_memory { cost.bytes } else { cost.sockets };
         let now = Instant::now();
         let candidates = accounts.iter().filter_map(|(&id, account)| {
-            let stall = account.assess(now);
-            let State { client, held, is_shed, .. } = *account.state.lock();
+            let State { client, held, is_shed, stalled_since, .. } = *account.state.lock();
+            let stall = now.saturating_duration_since(stalled_since);
             let has_full_buffers = held.bytes > costs::UNREAD.bytes;
             (!is_shed).then(|| Candidate {
                 id,
@@ -175,16 +174,14 @@ impl Capacity {
 
 pub(super) struct Account {
     pub(super) capacity: Arc<Capacity>,
-    /// Bytes of payload passed on since the last assessment.
-    moved: AtomicUsize,
     state: Mutex<State>,
 }
 
 struct State {
     client: IpAddr,
     held: Cost,
-    stall: Duration,
-    assessed: Instant,
+    /// Progress moves it towards the present.
+    stalled_since: Instant,
     is_shed: bool,
     task: Option<AbortHandle>,
 }
@@ -202,22 +199,15 @@ impl Account {
     }
 
     pub(super) fn note_progress(&self, bytes: usize) {
-        self.moved.fetch_add(bytes, Relaxed);
+        let now = Instant::now();
+        let mut state = self.state.lock();
+        let waited = now.saturating_duration_since(state.stalled_since);
+        state.stalled_since = now - shedding::stall(waited, bytes, state.held.bytes);
     }
 
     /// A request or its response has begun, so the wait for it is over.
     pub(super) fn note_head(&self) {
         self.note_progress(shedding::HEAD_PROGRESS_BYTES);
-    }
-
-    /// Updates and returns the time for which the account counts as stalled.
-    pub(super) fn assess(&self, now: Instant) -> Duration {
-        let mut state = self.state.lock();
-        let elapsed = now.saturating_duration_since(state.assessed);
-        let moved = self.moved.swap(0, Relaxed);
-        state.stall = shedding::stall(state.stall + elapsed, moved, state.held.bytes);
-        state.assessed = now;
-        state.stall
     }
 
     pub(super) fn is_shed(&self) -> bool {

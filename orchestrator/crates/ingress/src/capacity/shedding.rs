@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// A connection does not stall while it moves as many bytes as it holds in this time.
 const TURNOVER: Duration = Duration::from_secs(10);
-/// A longer stall counts no more, so that a connection that wakes up soon makes up for it.
+/// The most that a connection which wakes up has to make up for.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The progress that the head of a request or response counts as. It ends the stall of a connection
 /// with one request, and not that of one with a hundred stalled streams.
@@ -30,12 +30,12 @@ pub(super) struct Candidate {
 /// The part of `waited` that progress has not made up for. A trickle makes up for next to nothing.
 pub(super) fn stall(waited: Duration, moved_bytes: usize, held_bytes: usize) -> Duration {
     let earned = TURNOVER.mul_f64(moved_bytes as f64 / held_bytes.max(1) as f64);
-    waited.saturating_sub(earned).min(STALL_MAX)
+    waited.min(STALL_MAX).saturating_sub(earned)
 }
 
 /// The IDs of the worst candidates that together hold `excess`.
 pub(super) fn victims(mut candidates: Vec<Candidate>, mut excess: usize) -> Vec<usize> {
-    candidates.sort_unstable_by_key(|candidate| (candidate.stall, candidate.held));
+    candidates.sort_unstable_by_key(|candidate| candidate.stall);
 
     let mut by_client = BTreeMap::<Ipv6Addr, usize>::new();
     let mut by_kind = [0; 2];
