@@ -5,7 +5,7 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base::tls::Acceptor;
 use futures_util::stream::FuturesUnordered;
@@ -147,7 +147,7 @@ async fn open(
 async fn open_tls(port: &Port, mut stream: ClientSocket) -> io::Result<(Box<dyn Stream>, Opened)> {
     let (hello, read) = read_hello(&mut stream).await?;
     let name = hello.client_hello().server_name().unwrap_or_default().to_owned();
-    let listener = match port.owner(&name).ok_or_else(unserved)? {
+    let listener = match port.owner_of_handshake(&name).ok_or_else(unserved)? {
         Owner::Listener(listener) => listener,
         Owner::Ingresses(ingresses) => {
             let stream = terminate(&ingresses.acceptor, hello, stream, true).await?;
@@ -291,7 +291,6 @@ impl Client {
         let account = &self.meter.account;
         loop {
             sleep(account.capacity.limits.client_timeout / CHECKS_PER_TIMEOUT).await;
-            account.assess(Instant::now());
             match self.deliveries.lock().check() {
                 Activity::Stalled => return Err(io::ErrorKind::TimedOut.into()),
                 Activity::Idle(IDLE_CHECKS..) => return Ok(()),
