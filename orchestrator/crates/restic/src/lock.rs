@@ -29,6 +29,7 @@ use crate::Repository;
 use crate::encoding::{Id, Time};
 use crate::files::{Damaged, FileType};
 
+const USERNAME: &str = "orchestrator";
 const RENEWAL: Duration = Duration::from_mins(5);
 /// A holder stops at the first age, and others ignore its lock from the second, as restic does.
 const VALID_FOR: Duration = Duration::from_mins(20);
@@ -124,7 +125,7 @@ impl Lock {
             time: Time(Timestamp::now()),
             exclusive,
             hostname: nix::unistd::gethostname()?.to_string_lossy().into_owned(),
-            username: "orchestrator".into(),
+            username: USERNAME.into(),
             pid: Pid::this().as_raw(),
             token: rand::random(),
         };
@@ -181,6 +182,23 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         HELD.lock().retain(|token| *token != self.token);
+    }
+}
+
+impl Repository {
+    /// Removes the locks of our prunes, for a caller that knows that none may run. Those of restic
+    /// itself stay.
+    #[tasks::boxed]
+    pub async fn break_prune_locks(&self) -> anyhow::Result<()> {
+        for id in self.files.list(FileType::Lock).await?.into_keys() {
+            let lock = self.load_json::<LockFile>(FileType::Lock, id).await.ok().flatten();
+            if lock
+                .is_some_and(|lock| lock.exclusive && lock.username == USERNAME && lock.token != 0)
+            {
+                self.files.delete(&FileType::Lock.path(id)).await?;
+            }
+        }
+        Ok(())
     }
 }
 

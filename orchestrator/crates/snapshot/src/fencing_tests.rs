@@ -29,6 +29,7 @@ async fn of_two_copies_one_keeps_the_timeline_and_its_own_writers_never_fence_it
     let dir = tempfile::tempdir()?;
     let race = with_stopped_store(dir.path().join("store"), async |store| {
         let mirror = Mirror::new(&Location::folder(dir.path().join("place")), None);
+        mirror.create_place_id(None).await?;
         let first = Heartbeat::default().child(catalog::token()?, Timestamp::now());
         let mut copies = Vec::new();
         for id in ["original", "clone"] {
@@ -54,7 +55,12 @@ async fn of_two_copies_one_keeps_the_timeline_and_its_own_writers_never_fence_it
         assert_eq!(forked.parent, Some(first.timeline));
         assert_eq!(forked.overtaken_by, forked.parent);
         assert_eq!(winner.listed_by_others().await?, ["99".to_owned()].into());
-        winner.ensure_owned().await
+        winner.ensure_owned().await?;
+
+        // Beneath a mount point there may be a heartbeat of ours, but not the id of the place.
+        std::fs::remove_file(dir.path().join("place/timelines/place-id"))?;
+        assert!(add(winner, 13).await.is_err_and(|error| !error.is::<Fenced>()));
+        Ok(())
     });
     Box::pin(race).await
 }

@@ -222,7 +222,11 @@ async fn verify_repository(
     versions: &[(&Entry, &Files)],
 ) -> anyhow::Result<bool> {
     let (_, newest) = versions[versions.len() - 1];
-    let (_, repository) = sources.find(&newest.repository, &newest.id).await?;
+    let (_, repository) = match sources.find(&newest.repository, &newest.id).await {
+        // Whether that version is lost or has expired shows below.
+        Err(error) => sources.find(&newest.repository, "").await.map_err(|_| error)?,
+        Ok(found) => found,
+    };
     let Checked { sound, damage, bytes } = check::repository(&repository).await?;
     for line in &damage {
         print(&format!("{title}: {line}"))?;
@@ -232,7 +236,8 @@ async fn verify_repository(
         versions.iter().partition(|(_, it)| sound.contains(&it.id));
     if !spoiled.is_empty() {
         // Some may have expired during the check.
-        let listed = sources.retained_entries().await?;
+        let mut listed = sources.entries().await?;
+        listed.retain(|entry| !entry.is_being_pruned);
         spoiled.retain(|(_, files)| listed.iter().any(|entry| entry.data_id() == files.id));
     }
     for (entry, files) in &spoiled {

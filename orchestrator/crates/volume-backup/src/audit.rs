@@ -63,12 +63,7 @@ impl Backups {
     }
 
     /// Marks the versions that are missing from their repositories, and unmarks those that are back.
-    /// `expired` are the sequence numbers of those that a prune may have deleted.
-    pub(crate) async fn audit_versions(
-        &self,
-        catalog: &Catalog,
-        expired: &[u64],
-    ) -> anyhow::Result<()> {
+    pub(crate) async fn audit_versions(&self, catalog: &Catalog) -> anyhow::Result<()> {
         catalog.synchronize().await?;
         let entries = catalog.stored.entries().await?;
         let folders =
@@ -106,8 +101,6 @@ impl Backups {
             {
                 // The operator has removed a former timeline.
                 catalog.remove(entry).await?;
-            } else if is_missing && expired.contains(&entry.sequence) {
-                // A prune was interrupted, and the next one finishes it.
             } else if is_missing != entry.missing_since.is_some() {
                 changed.push(Entry { missing_since: is_missing.then_some(age), ..entry.clone() });
             }

@@ -14,7 +14,7 @@ use crate::save::timeline_tag;
 use crate::{Backups, Facts};
 use backup::archive;
 use backup::catalog::retention::Usage;
-use backup::catalog::{self, Catalog, Entry, IMAGES, Stored};
+use backup::catalog::{self, Catalog, Entry, IMAGES};
 use base::backoff::Backoff;
 use restic::Locked;
 
@@ -47,7 +47,7 @@ impl Backups {
         let mut passes = Passes::default();
         loop {
             let began = Instant::now();
-            let expired = self.expired_sequences(&catalog.stored).await;
+            let expired = self.expired_sequences(catalog).await;
             let mut pause =
                 (began.elapsed() * PAUSE_PER_LOOK).clamp(LOOK_INTERVAL, Duration::from_mins(1));
 
@@ -90,10 +90,8 @@ impl Backups {
             self.audit_snapshots(catalog).await?;
             let mut audited = Ok(());
             if is_due(passes.last_audit, AUDIT_INTERVAL) {
-                audited = self
-                    .audit_versions(catalog, &expired)
-                    .await
-                    .and(self.audit_encryption(catalog).await);
+                audited =
+                    self.audit_versions(catalog).await.and(self.audit_encryption(catalog).await);
                 passes.last_audit = audited.is_ok().then(Instant::now);
             }
             if self.prune_locked(catalog).await? {
@@ -108,7 +106,8 @@ impl Backups {
     }
 
     /// What has expired as far as the store knows, which costs no request to the place.
-    pub(crate) async fn expired_sequences(&self, stored: &Stored) -> anyhow::Result<Vec<u64>> {
+    async fn expired_sequences(&self, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
+        let stored = &catalog.stored;
         let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
         let usage = usage(&facts, &stored.deletions().await?);
         let Some(now) = &facts.heartbeat else { return Ok(Vec::new()) };
@@ -192,6 +191,10 @@ impl Backups {
                 let is_kept = |id: &String| {
                     [&kept, &usage.shared, &usage.named].iter().any(|ids| ids.contains(id))
                 };
+
+                let marked =
+                    expired.iter().map(|&it| Entry { is_being_pruned: true, ..it.clone() });
+                catalog.stored.put_entries(&Vec::from_iter(marked)).await?;
                 self.delete_versions(catalog, folder, expired, &is_kept).await?;
             }
             for entry in expired {

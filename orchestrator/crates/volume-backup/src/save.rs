@@ -24,6 +24,8 @@ const SNAPSHOT_BYTES_MIN: u64 = 64 << 20;
 /// Copies of a volume that keeps getting new directories.
 const ATTEMPTS_MAX: usize = 3;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// The time for a prune that is still alive to finish its step, and find its lock broken.
+const PRUNE_STEP: Duration = Duration::from_secs(15);
 
 /// A new version.
 #[derive(Debug, Clone)]
@@ -141,6 +143,25 @@ impl Backups {
         Ok(saved)
     }
 
+    /// The caller holds the volume's lock in the store, which a prune needs too. So a prune that has
+    /// locked the repository has died, or lost its lease. Version 0.2.0 prunes without that lock, but
+    /// not in the folder of a timeline.
+    async fn begin_backup(
+        &self,
+        repository: &restic::Repository,
+        folder: &str,
+        tags: Vec<String>,
+    ) -> anyhow::Result<restic::Backup> {
+        match repository.back_up(&self.master, tags.clone()).await {
+            Err(error) if error.is::<restic::Locked>() && folder.starts_with(TIMELINES) => {
+                repository.break_prune_locks().await?;
+                tokio::time::sleep(PRUNE_STEP).await;
+                repository.back_up(&self.master, tags).await
+            }
+            backup => backup,
+        }
+    }
+
     /// Copies `source` into the timeline's repository, and completes `files` with the result.
     async fn copy(
         &self,
@@ -160,7 +181,7 @@ impl Backups {
                 repositories.leaving_free(self.spare_bytes.saturating_add(for_snapshot));
             let folder = repository_folder(catalog, &files.volume).await?;
             let repository = repositories.open_or_create(&folder).await?;
-            anyhow::Ok((repository.back_up(&self.master, tags).await?, repository, folder))
+            anyhow::Ok((self.begin_backup(&repository, &folder, tags).await?, repository, folder))
         };
         let (mut backup, repository, folder) = keeping_alive(source, open).await?;
 

@@ -58,23 +58,6 @@ impl Sources {
         Ok(entries)
     }
 
-    /// [`Self::entries`] without those that have expired, whose data a prune may have deleted already.
-    #[tasks::boxed]
-    pub async fn retained_entries(&self) -> anyhow::Result<Vec<Entry>> {
-        let mut expired = Vec::new();
-        if let Some(Ok(backups)) = &self.backups
-            && let Some(own) = self.own_catalog(backups).await?
-        {
-            let sequences = backups.expired_sequences(&own).await?;
-            expired = own.entries().await?;
-            expired.retain(|entry| sequences.contains(&entry.sequence));
-        }
-
-        let mut entries = self.entries().await?;
-        entries.retain(|entry| !expired.contains(entry));
-        Ok(entries)
-    }
-
     /// The name of the directory that a volume had last, by the catalog of the restore's source.
     #[tasks::boxed]
     pub async fn last_directory(&self, volume: &str) -> anyhow::Result<Option<String>> {
@@ -108,7 +91,7 @@ impl Sources {
         self.find(folder, id).await?.1.restore(id).await
     }
 
-    /// The repository in `folder` of the first place that has the version `id` there.
+    /// The repository in `folder` of the first place that has a version whose id begins with `id`.
     #[tasks::boxed]
     pub async fn find(&self, folder: &str, id: &str) -> anyhow::Result<(Repositories, Repository)> {
         // A request of version 0.2.0 names only the volume.
@@ -126,7 +109,8 @@ impl Sources {
             let open = async {
                 let repositories = place?.repositories(&self.store).await?;
                 let repository = repositories.open(folder).await?;
-                let is_there = repository.version_ids().await?.iter().any(|found| found == id);
+                let is_there =
+                    repository.version_ids().await?.iter().any(|found| found.starts_with(id));
                 let hint =
                     "; if the cluster that saved it still runs, it has pruned it: restore anew";
                 let hint = if is_own { "" } else { hint };

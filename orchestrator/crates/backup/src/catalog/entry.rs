@@ -29,6 +29,9 @@ pub struct Entry {
     /// The age at which its data were found to be gone from the place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_since: Option<u64>,
+    /// A prune has begun to delete its data, so it stays expired even if the retention is raised.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_being_pruned: bool,
     pub content: Content,
 }
 
@@ -120,6 +123,7 @@ impl Entry {
             revision: 0,
             origin,
             missing_since: None,
+            is_being_pruned: false,
             content,
         }
     }

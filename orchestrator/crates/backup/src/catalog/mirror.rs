@@ -43,6 +43,17 @@ impl Mirror {
         Ok(Some(String::from_utf8_lossy(id).into_owned()))
     }
 
+    /// Fails if the place is a folder without its id. A write that was under way when the disk was
+    /// unmounted has landed beneath the mount point, and the timeline must not go on from there.
+    pub(super) async fn ensure_mounted(&self) -> anyhow::Result<()> {
+        ensure!(
+            !matches!(self.root, Location::Folder(_)) || self.place_id().await?.is_some(),
+            "{} has vanished; mount its disk again",
+            self.root.url(ID_FILE)
+        );
+        Ok(())
+    }
+
     /// Gives the place its `former` id or a new one, unless it has one. Returns the id that it has.
     #[tasks::boxed]
     pub async fn create_place_id(&self, former: Option<String>) -> anyhow::Result<String> {

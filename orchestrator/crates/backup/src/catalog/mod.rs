@@ -124,6 +124,7 @@ impl Catalog {
         }
 
         self.mirror.put_entry(&self.timeline, &entry).await?;
+        self.mirror.ensure_mounted().await?;
         self.stored.put_entries(std::slice::from_ref(&entry)).await?;
         Ok(entry)
     }
@@ -204,6 +205,7 @@ impl Catalog {
     async fn check(&self, head: &Head) -> anyhow::Result<Vec<u64>> {
         let own = &head.heartbeat;
         let sequences = self.mirror.heartbeat_sequences(&self.timeline).await?;
+        self.mirror.ensure_mounted().await?;
         let is_ours = match sequences.last() {
             None => head.phase == Phase::New,
             Some(last) if *last == own.sequence => {

@@ -125,9 +125,11 @@ impl Retention {
         for (entry, files) in versions(entries).rev() {
             let is_surplus = if let Some(age) = &entry.missing_since {
                 // It takes the place of no sound version.
-                is_past_grace(age)
+                is_past_grace(age) || entry.is_being_pruned
             } else if entry.origin == Origin::Other || usage.protected.contains(&files.volume) {
                 false
+            } else if entry.is_being_pruned {
+                true
             } else if files.volume == IMAGES {
                 next_images_age.replace(entry.age).is_some_and(|age| now.since(age) > self.duration)
             } else if let Some(volume) = counted_with(files) {
@@ -232,6 +234,9 @@ mod tests {
 
         all[5].missing_since = Some(9);
         assert_eq!(expired(&all, 9, &Usage::default()), [2]);
+
+        all[6].is_being_pruned = true;
+        assert_eq!(expired(&all, 9, &Usage::default()), [2, 6]);
     }
 
     #[test]
