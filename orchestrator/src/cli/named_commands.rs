@@ -20,6 +20,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     // Of sysctl, kubectl, docker, helm and firewall-cmd, which the text names.
     ("cluster-status/src/check/system.rs", "--system"),
     ("ctl/src/apply/mod.rs", "--prune"),
+    ("image-push/src/warnings.rs", "--platform"),
     ("kubelet/src/host/preflight.rs", "--privileged, --volume"),
     ("manifests/src/plan.rs", "--include-crds"),
     ("pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),

@@ -153,6 +153,9 @@ impl Endpoints {
     }
 }
 
+/// An idle connection, with its share of the budget.
+type IdleHttp1 = (Box<Http1>, Pooled);
+
 /// An address with its connection pools: one for plain text and one for TLS.
 pub(super) struct Endpoint {
     pub(super) address: SocketAddr,
@@ -160,7 +163,7 @@ pub(super) struct Endpoint {
     tls: Option<Arc<VerifiedTls>>,
     /// The endpoint's ID in affinity cookies.
     pub(super) id: String,
-    idle: [Mutex<Vec<(Box<Http1>, Pooled)>>; 2],
+    idle: [Mutex<Vec<IdleHttp1>>; 2],
     shared: [Arc<http2::Pool>; 2],
 }
 

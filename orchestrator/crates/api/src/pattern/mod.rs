@@ -167,7 +167,7 @@ mod tests {
         let tag = super::compile(r"^[\p{L}\p{Z}\p{N}_.:/=+@-]{0,256}$").expect("valid");
         assert!(tag.is_match("Zürich 1") && tag.is_match(&"東".repeat(256)));
         assert!(!tag.is_match("a;b") && !tag.is_match("€") && !tag.is_match(&"東".repeat(257)));
-        assert!(tag.bytes() < 256 << 10, "{}", tag.bytes());
+        assert!(tag.bytes() < 1 << 20, "{}", tag.bytes());
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Node {
 }
 
 fn wait_until(what: &str, holds: impl Fn() -> bool) {
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     while !holds() {
         assert!(began.elapsed() < Duration::from_mins(1), "never happened: {what}");
         std::thread::yield_now();
