@@ -173,6 +173,7 @@ fn parsers_of_yaml_and_keys_redact_their_errors() {
         "federation/src/crds.rs",
         "ingress/",
         "pki/src/pinned.rs",
+        "user-client/src/yaml.rs",
     ]
     .map(|path| format!("orchestrator/crates/{path}"));
 

@@ -17,6 +17,8 @@ pub(crate) const FIRST_BACKUP_DELAY: Duration = Duration::from_mins(1);
 /// Backups that one master runs at once, and the share of one namespace, whose hooks may hang.
 const RUNNING_MAX: usize = 12;
 const RUNNING_IN_NAMESPACE_MAX: usize = 4;
+/// The time that a scheduled snapshot has to ask for a version, before `status` would miss it.
+const TURN_MISSED_AFTER: Duration = Duration::from_secs(30);
 const RETRY_MIN: Duration = Duration::from_secs(5);
 /// Each attempt may freeze the volume's pods.
 const RETRY_MAX: Duration = Duration::from_mins(10);
@@ -104,6 +106,16 @@ impl Planner {
     pub(crate) fn want_for_snapshot(&mut self, since: Timestamp) {
         for (_, tracked) in self.tracked.iter_mut().filter(|(name, _)| *name != IMAGES) {
             tracked.is_wanted_for_snapshot = tracked.newest.is_none() || tracked.since < since;
+        }
+    }
+
+    /// Asks for a new version of each volume that a turn of the snapshots has passed by: backups were
+    /// off, the master restarted, or the snapshot took a slightly earlier version.
+    pub(crate) fn want_for_missed_turns(&mut self, snapshots: &Schedule, now: Timestamp) {
+        for (_, tracked) in self.tracked.iter_mut().filter(|(name, _)| *name != IMAGES) {
+            let turn = snapshots.next(tracked.since);
+            let deadline = turn.and_then(|turn| turn.checked_add(TURN_MISSED_AFTER).ok());
+            tracked.is_wanted_for_snapshot |= deadline.is_some_and(|deadline| deadline < now);
         }
     }
 

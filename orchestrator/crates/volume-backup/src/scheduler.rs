@@ -91,6 +91,9 @@ impl Scheduler {
                         self.planner.lock().want_for_snapshot(since);
                         waiting_snapshot = Some(sender);
                     }
+                    if let Some(snapshots) = &backups.policy.snapshot_schedule {
+                        self.planner.lock().want_for_missed_turns(snapshots, Timestamp::now());
+                    }
                     let due = self.planner.lock().start(schedule, Timestamp::now());
                     for job in due {
                         let _ = jobs.send(job).await;

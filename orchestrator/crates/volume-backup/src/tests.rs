@@ -121,6 +121,19 @@ fn a_version_that_no_longer_stands_for_its_volume_is_replaced_at_once() {
 }
 
 #[test]
+fn a_volume_that_a_scheduled_snapshot_has_passed_by_is_saved() {
+    let mut facts = cluster(&["a"]);
+    save(&mut facts, 58);
+    let mut planner = Planner::default();
+    let jobs = [60, 61].map(|minute| {
+        planner.observe(&facts, "own", at(minute));
+        planner.want_for_missed_turns(&hourly().unwrap(), at(minute));
+        planner.start(None, at(minute)).len()
+    });
+    assert_eq!(jobs, [0, 1]);
+}
+
+#[test]
 fn hanging_backups_of_one_namespace_leave_slots_for_another() {
     let mut planner = Planner::default();
     planner.observe(&cluster(&["a"; 20]), "own", at(1));
