@@ -38,7 +38,9 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
     // On a master, its own cluster is meant, whichever others have written to the place.
     let known =
         flags.places.location_at(&given).ok().and_then(|it| KnownPlace::at(data_dir, &it.url("")));
-    let is_own_newest = known.is_some() && args.timeline.is_none();
+    let is_default =
+        args.snapshot.is_none() && !args.places.has_backup_url() && !args.places.has_s3();
+    let is_own_newest = (is_default || known.is_some()) && args.timeline.is_none();
     let timeline = args.timeline.clone().or_else(|| Some(known?.timeline));
     let wanted = Wanted { timeline, ..Wanted::default() };
 
