@@ -5,6 +5,8 @@
 //! the first argument, before the argument parser, a runtime or a logger exists. Every other role
 //! is a sub-command (see `cli`).
 
+mod allocator;
+
 use std::process::ExitCode;
 
 /// Read here and not in the library, so that a new commit compiles only this file again.

@@ -3,10 +3,10 @@
 import assert from "node:assert/strict";
 import test from "node:test";
 
-import { session } from "../../orchestrator/crates/dashboard/assets/core/api.js";
-import { explain } from "../../orchestrator/crates/dashboard/assets/overview/diagnose.js";
-import { PodFindings } from "../../orchestrator/crates/dashboard/assets/overview/pod-findings.js";
-import { Problems } from "../../orchestrator/crates/dashboard/assets/overview/problems.js";
+import { session } from "../../orchestrator/crates/cli/dashboard/assets/core/api.js";
+import { explain } from "../../orchestrator/crates/cli/dashboard/assets/overview/diagnose.js";
+import { PodFindings } from "../../orchestrator/crates/cli/dashboard/assets/overview/pod-findings.js";
+import { Problems } from "../../orchestrator/crates/cli/dashboard/assets/overview/problems.js";
 
 const NOW = Date.parse("2026-06-01T12:00:00Z");
 const ago = (seconds) => new Date(NOW - seconds * 1000).toISOString();

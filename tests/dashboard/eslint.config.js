@@ -7,7 +7,7 @@ const require = createRequire(import.meta.url);
 const { configs } = require("@eslint/js");
 const globals = require("globals");
 
-const PAGES = "orchestrator/crates/dashboard/assets/**";
+const PAGES = "orchestrator/crates/cli/dashboard/assets/**";
 const PARSE_MARKUP = ["innerHTML", "outerHTML", "insertAdjacentHTML", "setHTMLUnsafe", "srcdoc"];
 
 export default [

@@ -4,20 +4,20 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import test from "node:test";
 
-import * as format from "../../orchestrator/crates/dashboard/assets/core/format.js";
-import * as messages from "../../orchestrator/crates/dashboard/assets/core/messages.js";
-import { apiPath, withQuery } from "../../orchestrator/crates/dashboard/assets/core/paths.js";
-import { requestsOf } from "../../orchestrator/crates/dashboard/assets/core/pods.js";
-import { podStatus, toneOf } from "../../orchestrator/crates/dashboard/assets/core/status.js";
-import { groupResources } from "../../orchestrator/crates/dashboard/assets/frame/groups.js";
-import { rank } from "../../orchestrator/crates/dashboard/assets/frame/rank.js";
-import * as values from "../../orchestrator/crates/dashboard/assets/object/values.js";
-import { columnsOf } from "../../orchestrator/crates/dashboard/assets/table/columns.js";
-import { parseFilter } from "../../orchestrator/crates/dashboard/assets/table/filter.js";
-import { SortedRows } from "../../orchestrator/crates/dashboard/assets/table/rows.js";
+import * as format from "../../orchestrator/crates/cli/dashboard/assets/core/format.js";
+import * as messages from "../../orchestrator/crates/cli/dashboard/assets/core/messages.js";
+import { apiPath, withQuery } from "../../orchestrator/crates/cli/dashboard/assets/core/paths.js";
+import { requestsOf } from "../../orchestrator/crates/cli/dashboard/assets/core/pods.js";
+import { podStatus, toneOf } from "../../orchestrator/crates/cli/dashboard/assets/core/status.js";
+import { groupResources } from "../../orchestrator/crates/cli/dashboard/assets/frame/groups.js";
+import { rank } from "../../orchestrator/crates/cli/dashboard/assets/frame/rank.js";
+import * as values from "../../orchestrator/crates/cli/dashboard/assets/object/values.js";
+import { columnsOf } from "../../orchestrator/crates/cli/dashboard/assets/table/columns.js";
+import { parseFilter } from "../../orchestrator/crates/cli/dashboard/assets/table/filter.js";
+import { SortedRows } from "../../orchestrator/crates/cli/dashboard/assets/table/rows.js";
 
 /** The tests of the Rust implementation read the same cases. */
-const CASES_FILE = new URL("../../orchestrator/crates/object-model/src/format_cases.json", import.meta.url);
+const CASES_FILE = new URL("../../orchestrator/crates/base/object-model/src/format_cases.json", import.meta.url);
 const CASES = JSON.parse(readFileSync(CASES_FILE, "utf8"));
 
 /** Checks `convert` against pairs of input and output. */

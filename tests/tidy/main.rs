@@ -214,8 +214,11 @@ fn pure_folders_touch_neither_clock_nor_chance_nor_world() {
     // A result that every replica must compute alike may not depend on the order of a hash map.
     forbid(
         &["HashMap", "HashSet"],
-        &[&store[..], &["orchestrator/crates/api/src/", "orchestrator/crates/object-model/src/"]]
-            .concat(),
+        &[
+            &store[..],
+            &["orchestrator/crates/objects/api/src/", "orchestrator/crates/base/object-model/src/"],
+        ]
+        .concat(),
         &[],
     );
 }
@@ -418,7 +421,7 @@ fn words_of_the_wire_stay_at_the_edge() {
     forbid(&["redb"], store, &["store/src/engine/", "store/src/fault.rs"]);
     // The log's filter names openraft to quieten it.
     forbid(&["openraft"], &["store/src/"], &["store/src/raft/", "store/src/logging/"]);
-    let keys = ["orchestrator/crates/registry/src/key.rs"];
+    let keys = ["orchestrator/crates/state/registry/src/key.rs"];
     forbid(&["\"/registry/", "\"/orchestrator/index"], &["orchestrator/"], &keys);
 }
 
@@ -434,7 +437,7 @@ fn nothing_is_unbounded_or_detached() {
 
 #[test]
 fn the_shim_has_no_thread_and_alone_makes_containers() {
-    let shim = &["orchestrator/crates/shim/src/"];
+    let shim = &["orchestrator/crates/node/shim/src/"];
     forbid(&["thread::spawn", "thread::scope", "thread::Builder", "runtime::Builder"], shim, &[]);
     forbid(&["ContainerBuilder"], &["orchestrator/"], shim);
 }
@@ -442,23 +445,23 @@ fn the_shim_has_no_thread_and_alone_makes_containers() {
 #[test]
 fn only_named_files_run_programs() {
     let runners = [
-        "orchestrator/crates/shim/src/",
-        "orchestrator/crates/pod-network/src/programs.rs",
-        "orchestrator/crates/kubelet/src/volumes/nfs.rs",
-        "orchestrator/crates/kubelet/src/local_path/image.rs",
-        "orchestrator/crates/images/src/registry/providers/mod.rs",
-        "orchestrator/crates/image-push/src/source.rs",
-        "orchestrator/crates/kubelet/src/host/apparmor.rs",
-        "orchestrator/crates/manifests/src/jsonnet.rs",
-        "orchestrator/crates/local-cluster/src/machine.rs",
-        "orchestrator/crates/host/src/signals.rs",
-        "orchestrator/crates/dashboard/src/browser.rs",
-        "orchestrator/crates/ctl/src/diff.rs",
-        "orchestrator/crates/ctl/src/edit.rs",
-        "orchestrator/crates/cluster-status/src/watchdog.rs",
+        "orchestrator/crates/node/shim/src/",
+        "orchestrator/crates/node/pod-network/src/programs.rs",
+        "orchestrator/crates/components/kubelet/src/volumes/nfs.rs",
+        "orchestrator/crates/components/kubelet/src/local_path/image.rs",
+        "orchestrator/crates/node/images/src/registry/providers/mod.rs",
+        "orchestrator/crates/cli/image-push/src/source.rs",
+        "orchestrator/crates/components/kubelet/src/host/apparmor.rs",
+        "orchestrator/crates/addons/manifests/src/jsonnet.rs",
+        "orchestrator/crates/cluster/local-cluster/src/machine.rs",
+        "orchestrator/crates/cluster/host/src/signals.rs",
+        "orchestrator/crates/cli/dashboard/src/browser.rs",
+        "orchestrator/crates/cli/ctl/src/diff.rs",
+        "orchestrator/crates/cli/ctl/src/edit.rs",
+        "orchestrator/crates/cluster/admin/src/status/watchdog.rs",
     ];
     let builds =
-        ["orchestrator/crates/rootfs/build.rs", "orchestrator/crates/log-archive/examples/"];
+        ["orchestrator/crates/node/linux/build.rs", "orchestrator/crates/node/pod-logs/examples/"];
     forbid(
         &["Command::new"],
         &["orchestrator/crates/", "store/base/"],
@@ -473,8 +476,11 @@ fn log_targets_start_with_orchestrator() {
         ["error", "warn", "info", "debug", "trace"].map(|level| format!("tracing::{level}!"));
     let words = Vec::from_iter(macros.iter().map(String::as_str).chain(["use tracing::"]));
     // `base` lies below `logging`, and spells its target out.
-    let except =
-        ["orchestrator/crates/logging/", "store/base/src/accept.rs", "store/base/src/repeats/"];
+    let except = [
+        "orchestrator/crates/base/logging/",
+        "store/base/src/accept.rs",
+        "store/base/src/repeats/",
+    ];
     forbid(&words, &["orchestrator/crates/", "store/base/"], &except);
 }
 

@@ -153,7 +153,11 @@ fn each_component_is_started_in_one_place() {
     let components = "apiserver scheduler controllers kubelet proxy dns ingress cloud";
     let calls = Vec::from_iter(components.split(' ').map(|name| format!("{name}::run")));
     let calls = Vec::from_iter(calls.iter().map(String::as_str));
-    forbid(&calls, &["orchestrator/crates/up/"], &["orchestrator/crates/up/src/components/"]);
+    forbid(
+        &calls,
+        &["orchestrator/crates/cluster/up/"],
+        &["orchestrator/crates/cluster/up/src/components/"],
+    );
 }
 
 /// The errors of these parsers quote their input, which may be a credential.

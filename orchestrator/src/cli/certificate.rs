@@ -8,7 +8,7 @@ pub(super) enum Command {
     #[command(flatten)]
     Approval(Box<ctl::Approval>),
     #[command(flatten)]
-    Rotation(members::certificate::Command),
+    Rotation(admin::members::certificate::Command),
 }
 
 impl Command {
@@ -16,7 +16,7 @@ impl Command {
         match self {
             Self::Approval(approval) => Ok(approval.run()),
             Self::Rotation(rotation) => {
-                members::certificate::run(&rotation).map(|()| ExitCode::SUCCESS)
+                admin::members::certificate::run(&rotation).map(|()| ExitCode::SUCCESS)
             }
         }
     }

@@ -60,23 +60,23 @@ pub(super) enum Command {
     Image(super::image::Command),
     /// Make, list and revoke the tokens with which other machines join; run it on a master
     #[command(subcommand)]
-    Token(members::token::Command),
+    Token(admin::members::token::Command),
     /// Save, list and restore snapshots of the cluster: its store, keys and settings
     #[command(subcommand)]
-    Snapshot(Box<snapshot::Command>),
+    Snapshot(Box<admin::backup::Command>),
     /// List the machines of the cluster, retire one, or take a master back
     #[command(subcommand)]
-    Node(members::Command),
+    Node(admin::members::Command),
     /// Make this stopped master the only one, with all its data, when the others are lost
-    ClusterReset(snapshot::Reset),
+    ClusterReset(admin::backup::Reset),
     /// Make room in a store at its quota: drop the history, shrink its file; run it on each master
-    Defrag(cluster_store::maintenance::Target),
+    Defrag(admin::datastore::maintenance::Target),
     /// Approve or deny signing requests; rotate the CAs, the administrator's credentials or the token key
     #[command(subcommand)]
     Certificate(super::certificate::Command),
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
-    SecretsEncrypt(cluster_store::secrets_encrypt::Command),
+    SecretsEncrypt(admin::datastore::secrets_encrypt::Command),
     /// List, stop, start and enter the machines of `up --masters` and `up --nodes`
     #[command(subcommand)]
     Machine(local_cluster::Command),

@@ -7,8 +7,9 @@ use std::process::ExitCode;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, CommandFactory as _, ValueHint};
 
-use super::grammar::{Args, Command};
 use local_cluster::Flags;
+
+use super::grammar::{Args, Command};
 
 /// The commands that a master runs for the whole cluster.
 const ON_MASTER: [&str; 7] =
@@ -62,7 +63,7 @@ pub(super) fn status(data_dir: &Path) -> anyhow::Result<ExitCode> {
     if local_cluster::is_cluster(data_dir) {
         local_cluster::status(data_dir)
     } else {
-        cluster_status::report(data_dir)
+        admin::status::report(data_dir)
     }
 }
 

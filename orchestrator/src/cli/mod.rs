@@ -30,12 +30,13 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use self::grammar::Command;
-use self::settings::Failure;
-use cluster_status::watchdog;
+use admin::status::watchdog;
 use host::progress::ERROR;
 use host::report::Report;
 use up::standalone;
+
+use self::grammar::Command;
+use self::settings::Failure;
 
 /// Runs the sub-command named by the process's arguments.
 pub fn main() -> ExitCode {
@@ -121,16 +122,16 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Status(args) => return watchdog::run(&args.data_dir),
         Command::Ctl(command) => return command.run(),
         Command::Dashboard(dashboard) => dashboard.run(),
-        Command::Check(args) => return cluster_status::check::run(*args),
+        Command::Check(args) => return admin::status::check::run(*args),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => command.run(),
-        Command::Token(command) => members::token::run(&command),
-        Command::Snapshot(command) => snapshot::run(&command),
+        Command::Token(command) => admin::members::token::run(&command),
+        Command::Snapshot(command) => admin::backup::run(&command),
         Command::Certificate(command) => return command.run(),
-        Command::Node(command) => members::run(&command),
+        Command::Node(command) => admin::members::run(&command),
         Command::ClusterReset(reset) => reset.run(),
-        Command::Defrag(target) => cluster_store::defrag::run(&target),
-        Command::SecretsEncrypt(command) => cluster_store::secrets_encrypt::run(&command),
+        Command::Defrag(target) => admin::datastore::defrag::run(&target),
+        Command::SecretsEncrypt(command) => admin::datastore::secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
         Command::Federation(command) => command.run(),
         Command::Simulate(simulate) => simulate.run(),

@@ -7,7 +7,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as _, FromArgMatches, Subcommand};
 
-use snapshot::VolumeCommand;
+use admin::backup::VolumeCommand;
 
 const VOLUME: &str = "volume";
 

@@ -3,14 +3,15 @@
 mod config;
 mod renamed;
 
-pub use self::config::{KubeletConfig, Options, run, run_with};
-pub use crate::released::kubelet::renamed::{AtEnd, Leftovers};
 pub use ::base::resolv_conf::name_servers;
 pub use ::kubelet::{
     CredentialStatus, DeviceFilter, Dns, KubeletError, NodeOptions, RunningPods, ServerTls,
     ShutdownGracePeriods, ShutdownHandle, TeardownConfig, locate_volume, teardown,
     teardown_keeping_history,
 };
+
+pub use self::config::{KubeletConfig, Options, run, run_with};
+pub use crate::released::kubelet::renamed::{AtEnd, Leftovers};
 
 pub mod cgroup {
     pub use crate::released::kubelet::renamed::{weigh_class, weigh_node};
@@ -35,14 +36,14 @@ pub mod images {
         Cause, Image, ImageConfig, ImageError, ImageStore, Imported, Login, Progress, PullError,
         Puller, Reference, ReferenceError, Sources,
     };
-    pub use ::rootfs::{TESTBOX, follow_links};
+    pub use linux::rootfs::{TESTBOX, follow_links};
 
     pub mod gc {
         pub use ::images::gc::{remove_unused, run};
     }
 
     pub mod overlay {
-        pub use ::rootfs::overlay::mount;
+        pub use linux::rootfs::overlay::mount;
     }
 
     pub mod registry {

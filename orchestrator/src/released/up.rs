@@ -29,7 +29,7 @@ pub mod check {
 
     /// Runs `check` for a cluster with these flags. Fails if a finding is fatal.
     pub fn run(args: args::Up, options: &UpOptions) -> anyhow::Result<ExitCode> {
-        cluster_status::check::run(options.clone().with(args))
+        admin::status::check::run(options.clone().with(args))
     }
 }
 
@@ -135,7 +135,7 @@ pub mod root {
 
 /// `orchestrator secrets-encrypt`.
 pub mod secrets_encrypt {
-    pub use cluster_store::secrets_encrypt::{Command, run};
+    pub use admin::datastore::secrets_encrypt::{Command, run};
     pub use flags::EncryptionFlags as EncryptionOptions;
 }
 
@@ -147,7 +147,7 @@ pub mod snapshot {
 
 /// `orchestrator status`.
 pub mod status {
-    pub use cluster_status::run;
+    pub use admin::status::run;
 }
 
 /// `orchestrator token`.

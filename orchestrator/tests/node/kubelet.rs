@@ -125,8 +125,8 @@ impl Node {
             pod_manifest_path: None,
             shutdown: kubelet::ShutdownGracePeriods::default(),
             node: kubelet::NodeOptions::default(),
-            log_retention: log_archive::Retention::default(),
-            log_sinks: log_sink::Options::default(),
+            log_retention: pod_logs::archive::Retention::default(),
+            log_sinks: pod_logs::sink::Options::default(),
             credentials: kubelet::CredentialStatus::default(),
             token_keys: self.pki.token_keys.clone(),
             tls: ServerTls {

@@ -6,7 +6,7 @@ use super::*;
 
 /// A client over HTTP/2, and the embedded one.
 fn clients(node: &store::Node) -> [Store; 2] {
-    [Store::from_channel(node.connect()), cluster_store::backend::client_of(node)]
+    [Store::from_channel(node.connect()), admin::datastore::backend::client_of(node)]
 }
 
 async fn watch_from(store: &Store, start_revision: i64, prev_kv: bool) -> WatchStream {
@@ -38,7 +38,7 @@ async fn embedded_transactions_have_the_limits_of_grpc() {
         assert!(matches!(leased, Err(StoreError::LeaseNotFound)), "{leased:?}");
         assert_eq!(store.get("/t/a").await.expect("read"), None);
     }
-    let long = cluster_store::backend::client_of(&world.node).get(vec![1_u8; 4 << 20]).await;
+    let long = admin::datastore::backend::client_of(&world.node).get(vec![1_u8; 4 << 20]).await;
     assert!(matches!(long, Err(StoreError::TooLarge)), "{long:?}");
     world.end().await;
 }
@@ -75,7 +75,7 @@ async fn an_embedded_watch_gets_the_events_of_a_grpc_watch() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unread_embedded_watch_keeps_no_stopped_store_open() {
     let World { node, directory, .. } = World::new().await;
-    let stopped = cluster_store::backend::client_of(&node);
+    let stopped = admin::datastore::backend::client_of(&node);
     let mut watch = watch_from(&stopped, 0, false).await;
     node.shutdown().await;
     let config = store::config::Config::new("test", directory.path().to_path_buf());

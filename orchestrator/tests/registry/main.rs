@@ -437,9 +437,9 @@ async fn names_are_generated_and_dry_runs_write_nothing() {
 
 /// A Deployment as kube-apiserver stores it: `kubectl create deployment` sends the same bytes.
 const DEPLOYMENT: &[u8] =
-    include_bytes!("../../crates/registry/src/protobuf/recorded/deployment.bin");
+    include_bytes!("../../crates/state/registry/src/protobuf/recorded/deployment.bin");
 const NAMESPACE: &[u8] =
-    include_bytes!("../../crates/registry/src/protobuf/recorded/namespace.bin");
+    include_bytes!("../../crates/state/registry/src/protobuf/recorded/namespace.bin");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_of_kube_apiserver_is_taken_over_unless_it_is_in_use() {

@@ -15,3 +15,5 @@ pub mod table;
 pub mod text;
 pub mod tls;
 pub mod yaml;
+pub mod redact;
+pub mod signatures;

@@ -1,4 +1,4 @@
-//! Loads the keys that JWTs are signed and verified with; [`auth_crypto::jwt`] has the algorithms.
+//! Loads the keys that JWTs are signed and verified with; [`base::signatures::jwt`] has the algorithms.
 //!
 //! Keys come as PEM in the forms that Go reads: PKCS#1, PKCS#8 and SEC 1 private keys; public keys,
 //! and certificates that hold one. HMAC keys are the bytes of the file.
@@ -6,7 +6,7 @@
 //! A member that has the private key knows the public one too; with the public key alone it checks
 //! tokens and makes none.
 
-use auth_crypto::jwt::{ecdsa_key_pair, install_default, rsa_key_pair, signer, verifier};
+use base::signatures::jwt::{ecdsa_key_pair, install_default, rsa_key_pair, signer, verifier};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use rustls::pki_types::PrivateKeyDer;

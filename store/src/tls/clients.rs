@@ -11,7 +11,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use auth_crypto::x509_v1::Version1;
+use base::signatures::x509_v1::Version1;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::client::verify_server_name;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};

@@ -24,7 +24,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use auth_crypto::x509_v1::Version1;
+use base::signatures::x509_v1::Version1;
 use base::tls::Acceptor;
 use parking_lot::Mutex;
 use rustls::crypto::CryptoProvider;
@@ -33,8 +33,9 @@ use rustls::server::{ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{InconsistentKeys, ServerConfig, SupportedProtocolVersion};
 
-use crate::config::{Identity, PeerRules, TlsConfig, TlsVersion};
 use read::Stamp;
+
+use crate::config::{Identity, PeerRules, TlsConfig, TlsVersion};
 
 pub(crate) use outgoing::{to_discovery, to_peers};
 pub(crate) use peer::PeerCertificate;

@@ -435,8 +435,10 @@ fn jsonnet_is_evaluated_as_by_the_jsonnet_program() {
         write(dir.path(), file, text);
     }
     let args = "app/main.jsonnet -J a -J b -V TAG --ext-code list=[1,2/4] --tla-str name=web --tla-code replicas=1+2";
-    let library =
-        concat!(env!("CARGO_MANIFEST_DIR"), "/../orchestrator/crates/object-files/src/jsonnet");
+    let library = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../orchestrator/crates/objects/object-files/src/jsonnet"
+    );
     let mut peer = Command::new("jsonnet");
     peer.current_dir(&dir).args(args.split(' ')).args(["-J", library]);
     let [ours, theirs] =

@@ -3,8 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
-use super::network::{self, NetworkConfig};
-use crate::client::Context;
 use ::images::Sources;
 use ::kubelet::{
     CredentialStatus, Dns, KubeletError, NodeOptions, ServerTls, ShutdownGracePeriods,
@@ -12,6 +10,9 @@ use ::kubelet::{
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+
+use super::network::{self, NetworkConfig};
+use crate::client::Context;
 
 pub struct KubeletConfig {
     pub context: Context,
@@ -37,8 +38,8 @@ pub struct Options {
     pub pod_manifest_path: Option<PathBuf>,
     pub shutdown: ShutdownGracePeriods,
     pub node: NodeOptions,
-    pub log_retention: log_archive::Retention,
-    pub log_sinks: log_sink::Options,
+    pub log_retention: pod_logs::archive::Retention,
+    pub log_sinks: pod_logs::sink::Options,
     pub credentials: CredentialStatus,
 }
 

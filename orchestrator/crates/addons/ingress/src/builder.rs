@@ -1,0 +1,273 @@
+//! Keeps the routing table in step with the cluster's objects. A change rebuilds the entries of the
+//! Ingresses that name the object. A changed slice rebuilds none: it changes its backends in place.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use api::kinds::ingress::DEFAULT_ANNOTATION;
+use api::{Key, Status};
+use controller_runtime::key_index::KeyIndex;
+use controller_runtime::view::Ingress;
+
+use super::backends::Backends;
+use super::budget::Budget;
+use super::changes::{Changed, Changes};
+use super::classes::{Classified, class_of};
+use super::compiled::Compiled;
+use super::secrets::Secrets;
+use super::table::{Entry, Route, Table};
+use super::tls;
+use crate::host_owners::{Owners, Source};
+
+pub(super) struct Builder {
+    pub(super) table: watch::Sender<Table>,
+    owners: Owners,
+    objects: Classified,
+    backends: Backends,
+    secrets: Secrets,
+    budget: Budget,
+    /// All Ingresses, by the class that they name.
+    by_class: KeyIndex<Option<String>>,
+    /// The Ingresses in the table, by the Services and Secrets that they name.
+    by_reference: KeyIndex<Changed>,
+    /// The Ingresses whose entries are out of date.
+    dirty: BTreeSet<Key>,
+    /// The Services and Secrets that no Ingress may name any more.
+    maybe_unused: BTreeSet<Changed>,
+}
+
+impl Builder {
+    pub(super) fn new(
+        objects: Classified,
+        backends: Backends,
+        secrets: Secrets,
+        table: Table,
+    ) -> Self {
+        Self {
+            owners: table.owners.clone(),
+            table: watch::Sender::new(table),
+            by_class: KeyIndex::of(&objects.ingresses, |ingress| {
+                Some(class_of(ingress).map(str::to_owned))
+            }),
+            by_reference: KeyIndex::default(),
+            budget: Budget::default(),
+            dirty: BTreeSet::new(),
+            maybe_unused: BTreeSet::new(),
+            objects,
+            backends,
+            secrets,
+        }
+    }
+
+    /// Has the caches report their changes.
+    pub(super) fn subscribe(&self, changes: &Changes) {
+        let [ingresses, classes, services, slices, secrets] = [(); 5].map(|()| changes.clone());
+        let hosts = changes.clone();
+        self.owners.subscribe(move |key| hosts.add(Changed::Host(key.to_owned())));
+        self.objects.ingresses.subscribe(move |change| {
+            if change.old.zip(change.new).is_none_or(|(old, new)| !routes_alike(old, new)) {
+                ingresses.add(Changed::Ingress(change.key.clone()));
+            }
+        });
+        self.objects.classes.subscribe(move |change| {
+            classes.add(Changed::Class(Some(change.key.name.clone())));
+            if change.sides().any(|class| class.meta.annotation(DEFAULT_ANNOTATION) == Some("true"))
+            {
+                classes.add(Changed::Class(None));
+            }
+        });
+        self.backends
+            .services
+            .subscribe(move |change| services.add(Changed::Service(change.key.clone())));
+        self.backends.slices.subscribe(move |change| {
+            for service in change.sides().filter_map(|slice| slice.service()) {
+                slices.add(Changed::Slices(service));
+            }
+        });
+        self.secrets.cache.subscribe_meta(Box::new(move |old, new| {
+            new.or(old).into_iter().for_each(|meta| secrets.add(Changed::Secret(meta.key())));
+        }));
+    }
+
+    /// Marks the Ingresses that a change concerns.
+    pub(super) fn note(&mut self, object: &Changed) {
+        match object {
+            Changed::Ingress(key) => _ = self.dirty.insert(key.clone()),
+            Changed::Class(name) => self.dirty.extend(self.by_class.get(name)),
+            Changed::Service(_) | Changed::Secret(_) => {
+                self.dirty.extend(self.by_reference.get(object))
+            }
+            Changed::Host(key) => self.dirty.extend(self.table.borrow().naming(key).cloned()),
+            Changed::Slices(service) => self.backends.update_endpoints(service),
+            Changed::NodeAddress(_) | Changed::OwnNode | Changed::Ports => {}
+        }
+    }
+
+    /// Rebuilds the marked Ingresses, and returns those whose entries or warnings may have changed.
+    ///
+    /// It changes all or none: while one is missing, a less guarded rule would take its requests.
+    pub(super) async fn update(&mut self) -> Result<BTreeSet<Key>, Status> {
+        let compiled = self.compile_dirty();
+        for secret in
+            Vec::from_iter(compiled.values().flatten().flat_map(|ingress| secrets_of(ingress)))
+        {
+            self.secrets.refresh(&secret).await?;
+            self.maybe_unused.insert(Changed::Secret(secret));
+        }
+        self.dirty.clear();
+        let (mut entries, mut affected) = (Vec::new(), BTreeSet::new());
+        for (key, ingress) in compiled {
+            let old = references(self.table.borrow().get(&key).map(|old| &*old.ingress));
+            self.maybe_unused.extend(old.iter().cloned());
+            self.by_reference.replace(&key, old, references(ingress.as_deref()));
+            entries.push((key, ingress.map(|ingress| self.entry(ingress))));
+        }
+        if !entries.is_empty() {
+            self.table.send_modify(|table| affected = table.update(entries));
+        }
+        self.owners.mark_listed(Source::Ingresses);
+        self.owners.settle();
+
+        for object in std::mem::take(&mut self.maybe_unused) {
+            match &object {
+                _ if !self.by_reference.first(&object, 1).is_empty() => {}
+                Changed::Service(key) => self.backends.forget(key),
+                Changed::Secret(key) => self.secrets.forget(key),
+                _ => {}
+            }
+        }
+        Ok(affected)
+    }
+
+    /// Compiles the marked Ingresses, and then those for which they have made room.
+    fn compile_dirty(&mut self) -> BTreeMap<Key, Option<Arc<Compiled>>> {
+        let mut compiled = self.compile_by_age(self.dirty.iter().cloned().collect());
+        let waiting = self.budget.with_more_room();
+        self.dirty.extend(waiting.iter().cloned());
+        compiled.extend(self.compile_by_age(waiting));
+        compiled
+    }
+
+    /// The deleted ones come first and then the oldest, so that after a restart too it is the
+    /// newest that find no room.
+    fn compile_by_age(&mut self, keys: Vec<Key>) -> BTreeMap<Key, Option<Arc<Compiled>>> {
+        let mut all = Vec::from_iter(keys.into_iter().map(|key| (self.objects.ours(&key), key)));
+        all.sort_by_key(|(ingress, _)| ingress.as_ref().map(|ingress| ingress.meta.created));
+        let compiled = all.into_iter().map(|(ingress, key)| {
+            let compiled = ingress.map(|ingress| self.compile(&key, ingress));
+            self.budget.record(&key, compiled.as_ref().map(|compiled| &compiled.allowance));
+            (key, compiled)
+        });
+        compiled.collect()
+    }
+
+    fn compile(&self, key: &Key, ingress: Arc<Ingress>) -> Arc<Compiled> {
+        let allowance = self.budget.allowance(key);
+        let known = self.table.borrow().get(key).map(|entry| Arc::clone(&entry.ingress));
+        let known = known.filter(|known| {
+            routes_alike(&known.source, &ingress) && !known.allowance.falls_short_of(&allowance)
+        });
+        known.unwrap_or_else(|| Arc::new(Compiled::new(ingress, allowance)))
+    }
+
+    fn entry(&mut self, ingress: Arc<Compiled>) -> Entry {
+        let mut entry = Entry::new(ingress);
+        self.add_routes(&mut entry);
+        self.add_certificates(&mut entry);
+        entry
+    }
+
+    fn add_routes(&mut self, Entry { ingress, routes, warnings, .. }: &mut Entry) {
+        let namespace = &ingress.source.meta.namespace;
+        let (mut users, mut error) = (None, ingress.error.clone());
+        if let Some((auth, name)) = ingress.options.auth.as_ref().zip(auth_secret(ingress)) {
+            match self.secrets.get(namespace, name).and_then(|secret| secret.users(auth)) {
+                Ok(found) => users = Some(found),
+                Err(why) => error = Some(format!("Secret {name:?}: {why}")),
+            }
+        }
+        let ignored = |name| ("AnnotationIgnored", format!("annotation {name} has no effect"));
+        warnings.extend(ingress.options.ignored.iter().map(ignored));
+        let unavailable = |why| ("Unavailable", format!("Requests are answered with 503: {why}"));
+        for rule in &ingress.rules {
+            let backend = match &error {
+                Some(_) => Arc::default(),
+                None => self.backends.get(namespace, &rule.backend).unwrap_or_else(|why| {
+                    warnings.push(unavailable(why));
+                    Arc::default()
+                }),
+            };
+            let (ingress, rule) = (Arc::clone(ingress), Arc::clone(rule));
+            routes.push(Route { ingress, rule, backend, users: users.clone(), canary: None });
+        }
+        if ingress.rules.is_empty() {
+            warnings.extend(error.map(|why| ("RuleIgnored", why)));
+        } else {
+            warnings.extend(error.map(unavailable));
+        }
+    }
+
+    fn add_certificates(&self, Entry { ingress, listed, implied, warnings, .. }: &mut Entry) {
+        let (Ingress { meta, spec, .. }, mut certificates) = (&*ingress.source, Vec::new());
+        let mut of_rules = BTreeSet::from_iter(ingress.rules.iter().map(|rule| &rule.host));
+        // An entry without hosts stands for all. Only the first with a certificate and the first
+        // without one have an effect.
+        let mut for_all = BTreeSet::new();
+        for tls in spec.tls.as_deref().unwrap_or_default() {
+            let mut certificate = None;
+            if let Some(name) = &tls.secret_name {
+                match self
+                    .secrets
+                    .get(&meta.namespace, name)
+                    .and_then(|secret| secret.certificate())
+                {
+                    Ok(found) => certificate = Some(found),
+                    Err(why) => {
+                        warnings.push(("DefaultCertificate", format!("Secret {name:?}: {why}")));
+                    }
+                }
+            }
+            let mut hosts: Vec<_> = tls.hosts.iter().flatten().collect();
+            if hosts.is_empty() && for_all.insert(certificate.is_some()) {
+                hosts.extend(&of_rules);
+            }
+            listed.extend(hosts.into_iter().map(|host| (host.clone(), certificate.clone())));
+            certificates.extend(certificate);
+        }
+        listed.iter().for_each(|(host, _)| _ = of_rules.remove(host));
+        for host in of_rules {
+            let valid =
+                certificates.iter().find(|certificate| tls::is_valid_for(certificate, host));
+            implied.extend(valid.map(|valid| (host.clone(), Arc::clone(valid))));
+        }
+    }
+}
+
+/// Whether two versions differ at most in what routing ignores, such as the status.
+fn routes_alike(old: &Ingress, new: &Ingress) -> bool {
+    let [old, new] = [old, new]
+        .map(|Ingress { meta, spec, .. }| (&meta.uid, &meta.annotations, &meta.malformed, spec));
+    old == new
+}
+
+fn auth_secret(ingress: &Compiled) -> Option<&str> {
+    let name = &ingress.options.auth.as_ref()?.secret;
+    Some(name.strip_prefix(&format!("{}/", ingress.source.meta.namespace)).unwrap_or(name))
+}
+
+fn secrets_of(ingress: &Compiled) -> impl Iterator<Item = Key> {
+    let Ingress { meta, spec, .. } = &*ingress.source;
+    let of_tls = spec.tls.iter().flatten().filter_map(|tls| tls.secret_name.as_deref());
+    of_tls.chain(auth_secret(ingress)).map(|name| Key::namespaced(&meta.namespace, name))
+}
+
+/// The Services and Secrets that an Ingress names.
+fn references(ingress: Option<&Compiled>) -> BTreeSet<Changed> {
+    let Some(ingress) = ingress else { return BTreeSet::new() };
+    let services = ingress.rules.iter().filter_map(|rule| rule.backend.service.as_ref());
+    let services =
+        services.map(|service| Key::namespaced(&ingress.source.meta.namespace, &service.name));
+    services.map(Changed::Service).chain(secrets_of(ingress).map(Changed::Secret)).collect()
+}

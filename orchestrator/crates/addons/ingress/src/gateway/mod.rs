@@ -1,0 +1,84 @@
+//! The controller of the Gateway API. It compiles Gateways and routes for the proxy of `ingress`.
+//!
+//! ```text
+//!                       ┌─▶ routes, listeners ──▶ crate::Router
+//! objects ──▶ plan ─────┼─▶ sockets ──▶ slices                       on every master
+//!            (pure)     └─▶ publish: class, Services, statuses       on the elected one
+//! ```
+//!
+//! Two Gateways may give different answers on the same port, so each needs an address of its own.
+//! That is the ClusterIP of a Service whose endpoints are `sockets` on the masters. A listener is also
+//! reached at the machines' addresses, for the hosts that `host_owners` allows its namespace.
+
+mod objects;
+mod plan;
+mod publish;
+mod serve;
+mod slices;
+mod sockets;
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use controller_runtime::Controller as _;
+use master_runtime::Context;
+use publish::Publisher;
+use serve::Server;
+use slices::Slices;
+
+use crate::{Hold, Router};
+
+/// The `controllerName` of its GatewayClasses.
+const CONTROLLER: &str = "orchestrator.local/gateway";
+/// The GatewayClass that it creates.
+const CLASS: &str = "orchestrator";
+/// How long a master that stops tries to tell the nodes.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What the controller knows of its master.
+#[derive(Debug, Clone)]
+pub struct Config {
+    pub node_name: String,
+    /// Where the nodes reach the sockets of Gateways.
+    pub address: IpAddr,
+    /// The ports of Ingresses for HTTP and for HTTPS.
+    pub shared_ports: [u16; 2],
+}
+
+/// Runs until the context stops. `hold` is dropped once the router has all listeners and routes.
+#[tasks::boxed]
+pub async fn run(
+    context: Context,
+    config: Config,
+    router: Router,
+    hold: Hold,
+) -> Result<(), Infallible> {
+    let (slices, stop) = (Slices::new(&context, &config), context.token());
+    let mut server = Server::new(&context, &config, router, &slices);
+    if stop.run_until_cancelled(Box::pin(server.start())).await.is_none() {
+        return Ok(());
+    }
+    drop(hold);
+    let (shared, api) = (server.shared(), context.api(Slices::NAME));
+    let publishing = context
+        .lead(Publisher::NAME, |term| Box::pin(Publisher::run(&context, &shared, &slices, term)));
+    let announcing = async {
+        slices.run(&api, stop.clone()).await;
+        // After a failure, the elected master does it for this one.
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, slices.leave(&api)).await;
+    };
+    let serving = stop.run_until_cancelled(Box::pin(server.follow()));
+    tokio::join!(Box::pin(publishing), Box::pin(announcing), serving).0
+}
+
+/// Takes a master that no longer runs the controller out of the Services of Gateways.
+#[tasks::boxed]
+pub async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
+    let (slices, api) = (Slices::new(context, config), context.api(Slices::NAME));
+    context.caches.synced().await;
+    for service in slices.keys() {
+        slices.reconcile(&service, &api).await?;
+    }
+    Ok(())
+}

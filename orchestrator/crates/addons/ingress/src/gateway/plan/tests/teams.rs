@@ -1,0 +1,400 @@
+//! Host names between teams, through the real owners, this plan and the proxy's routing.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::Simulation;
+use crate::host_owners::{Owners, RELEASE_SECONDS, Source};
+
+const SHARE: &str = "orchestrator.local/share-hosts-with";
+const SEEDS: u64 = 24;
+const SHOP: &str = "shop.bank.test";
+const NAMES: [&str; 8] =
+    [SHOP, SHOP, "a.b.bank.test", "*.b.bank.test", "*.bank.test", "*.test", "", "own.test"];
+const PATHS: [&str; 4] = ["/", "/cart", "/cart/pay", "/.well-known/acme-challenge/token"];
+const KINDS_WITH_HOSTS: [&str; 4] = ["Ingress", "Gateway", "ListenerSet", "HTTPRoute"];
+
+/// One master, and the objects that it finds again after a restart.
+struct Master {
+    world: World,
+    proxy: Simulation,
+    objects: BTreeMap<String, Value>,
+    clock: i64,
+    changed_hosts: Arc<parking_lot::Mutex<Vec<String>>>,
+}
+
+impl Master {
+    /// With the Gateway `infra/edge`, which takes the routes and ListenerSets of all.
+    fn new() -> Self {
+        let mut this = Self::start(Owners::default().restarted(), BTreeMap::new(), 0);
+        let open = "allowedListeners: {namespaces: {from: All}}";
+        let spec = format!("gatewayClassName: orchestrator, listeners: [{HTTP}], {open}");
+        this.put("Gateway infra/edge", yaml(&spec), None);
+        this
+    }
+
+    fn start(owners: Owners, objects: BTreeMap<String, Value>, clock: i64) -> Self {
+        let mut world = World::new();
+        world.plan.sources.cluster.owners = owners.clone();
+        ["bank", "rival"].into_iter().for_each(|team| world.certificate(team, "tls"));
+        let proxy = Simulation::new(owners.clone()).expect("a default certificate");
+        let mut this = Self { world, proxy, objects, clock, changed_hosts: Arc::default() };
+
+        let changed = Arc::clone(&this.changed_hosts);
+        owners.subscribe(move |key| changed.lock().push(key.to_owned()));
+        owners.expect_gateways();
+        owners.mark_listed(Source::Ingresses);
+        owners.mark_listed(Source::Gateways);
+        this.objects.clone().keys().for_each(|name| this.deliver(name));
+        this.settle();
+        this
+    }
+
+    fn owners(&self) -> &Owners {
+        self.proxy.router.owners()
+    }
+
+    fn restart(&mut self) {
+        *self = Self::start(self.owners().restarted(), self.objects.clone(), self.clock);
+    }
+
+    fn wait_for_releases(&mut self) {
+        (0..RELEASE_SECONDS).for_each(|_| self.owners().tick());
+        self.settle();
+    }
+
+    /// Creates `Kind namespace/name`, or edits it, which keeps its age.
+    fn put(&mut self, name: &str, spec: Value, shared_with: Option<&str>) {
+        self.clock += 1;
+        let now = json!(jiff::Timestamp::from_second(self.clock).expect("a time").to_string());
+        let created =
+            self.objects.get(name).map_or(&now, |old| &old["metadata"]["creationTimestamp"]);
+        let key = key(name);
+        let annotations = BTreeMap::from_iter(shared_with.map(|list| (SHARE, list)));
+        let metadata = json!({
+            "namespace": key.namespace, "name": key.name, "annotations": annotations,
+            "creationTimestamp": created, "generation": self.clock,
+        });
+        self.objects.insert(name.to_owned(), json!({"metadata": metadata, "spec": spec}));
+        self.deliver(name);
+        self.settle();
+    }
+
+    fn delete(&mut self, name: &str) {
+        self.objects.remove(name);
+        self.deliver(name);
+        self.settle();
+    }
+
+    fn deliver(&mut self, name: &str) {
+        let object = self.objects.get(name);
+        if name.starts_with("Ingress") {
+            let ingress = object.map(|it| serde_json::from_str(&it.to_string()).expect("valid"));
+            return self.proxy.set_ingress(&key(name), ingress);
+        }
+        let id = id(name);
+        let kind = KINDS.iter().find(|kind| kind.kind == id.kind.name()).expect("bundled");
+        let stored = object.map(|value| {
+            let mut object = Object::new(kind, &id.key);
+            object.set("/metadata", value["metadata"].clone());
+            object.set("/spec", value["spec"].clone());
+            kind.scheme().set_defaults(&mut object);
+            Stored::of(&object)
+        });
+        self.world.plan.put(id, stored);
+    }
+
+    /// Does what `serve` does, until no decision changes.
+    fn settle(&mut self) {
+        let router = &self.proxy.router;
+        loop {
+            for key in self.changed_hosts.lock().drain(..) {
+                self.world.plan.note(&Input::HostOwner(key));
+            }
+            self.world.compile_gateways();
+            while self.world.plan.compile_routes(9, &mut |at, route| router.set_route(at, route)) {}
+            if !router.owners().settle() {
+                break;
+            }
+        }
+        for scheme in [Scheme::Http, Scheme::Https] {
+            router.share(scheme, self.world.plan.shared_listeners(scheme));
+        }
+    }
+
+    fn get(&self, host: &str, path: &str) -> String {
+        self.proxy.resolve(Scheme::Http, host, path).unwrap_or_default()
+    }
+
+    /// Where all requests for a host lead.
+    fn destinations(&self, host: &str) -> [[Option<String>; 4]; 2] {
+        [Scheme::Http, Scheme::Https].map(|it| PATHS.map(|path| self.proxy.resolve(it, host, path)))
+    }
+}
+
+fn key(name: &str) -> Key {
+    let parts = Vec::from_iter(name.split([' ', '/']));
+    Key::namespaced(parts[1], parts[2])
+}
+
+fn ingress(host: &str, path: &str, has_tls: bool) -> Value {
+    let paths = json!([{"path": path, "pathType": "Prefix", "backend": {}}]);
+    let tls = Vec::from_iter(has_tls.then(|| json!({"hosts": [host]})));
+    json!({"rules": [{"host": host, "http": {"paths": paths}}], "tls": tls})
+}
+
+/// For HTTP on port 80, and for `protocol` on 443.
+fn listeners(host: &str, protocol: &str) -> Value {
+    let tls = json!({"certificateRefs": [{"name": "tls"}]});
+    json!([
+        {"name": "http", "port": 80, "protocol": "HTTP", "hostname": host},
+        {"name": "tls", "port": 443, "protocol": protocol, "hostname": host, "tls": tls},
+    ])
+}
+
+fn gateway(host: &str, protocol: &str) -> Value {
+    json!({"gatewayClassName": "orchestrator", "listeners": listeners(host, protocol)})
+}
+
+fn tls_only(host: &str) -> Value {
+    let mut spec = ingress("own.test", "/", true);
+    spec["tls"][0]["hosts"][0] = json!(host);
+    spec
+}
+
+fn on_another_port(host: &str) -> Value {
+    let listener = json!({"name": "http", "port": 8080, "protocol": "HTTP", "hostname": host});
+    json!({"gatewayClassName": "orchestrator", "listeners": [listener]})
+}
+
+fn listener_set(host: &str, protocol: &str) -> Value {
+    json!({"parentRef": reference("Gateway infra/edge"), "listeners": listeners(host, protocol)})
+}
+
+fn route(parent: &str, host: &str, path: &str) -> Value {
+    let hostnames = Vec::from_iter((!host.is_empty()).then_some(host));
+    let rules = json!([{"matches": [{"path": {"value": path}}]}]);
+    json!({"parentRefs": [reference(parent)], "hostnames": hostnames, "rules": rules})
+}
+
+fn reference(parent: &str) -> Value {
+    let Id { kind, key } = id(parent);
+    json!({"kind": kind.name(), "namespace": key.namespace, "name": key.name})
+}
+
+fn pick<'a>(rng: &mut StdRng, choices: &[&'a str]) -> &'a str {
+    choices[rng.random_range(0..choices.len())]
+}
+
+/// The rival creates or edits one of its two objects of a kind.
+fn write_as_rival(
+    master: &mut Master,
+    rng: &mut StdRng,
+    kind: &str,
+    host: &str,
+    list: Option<&str>,
+) {
+    let path = pick(rng, &PATHS);
+    let protocol = pick(rng, &["HTTPS", "HTTPS", "TLS", "TCP"]);
+    let parents =
+        ["Gateway infra/edge", "Gateway rival/x", "ListenerSet rival/x", "Gateway bank/x"];
+    let spec = match kind {
+        "Ingress" if rng.random_range(0..4) == 0 => tls_only(host),
+        "Gateway" if rng.random_range(0..4) == 0 => on_another_port(host),
+        "Ingress" => ingress(host, path, rng.random()),
+        "Gateway" => gateway(host, protocol),
+        "ListenerSet" => listener_set(host, protocol),
+        _ => route(pick(rng, &parents), host, path),
+    };
+    master.put(&format!("{kind} rival/{}", pick(rng, &["x", "x", "y"])), spec, list);
+}
+
+/// The bank serves [`SHOP`] in one of the possible ways: by its name, or by a wildcard.
+fn open_shop(master: &mut Master, seed: u64) {
+    let host = if seed % 3 == 2 { "*.bank.test" } else { SHOP };
+    let list = (seed >= SEEDS / 2).then_some("");
+    let listener = ["", host, "*.test"][usize::try_from(seed / 8 % 3).expect("small")];
+    let parent = match seed % 4 {
+        0 => return master.put("Ingress bank/x", ingress(host, "/cart", seed % 8 == 4), list),
+        1 => "Gateway infra/edge",
+        2 => {
+            master.put("Gateway bank/x", gateway(listener, "HTTPS"), None);
+            "Gateway bank/x"
+        }
+        _ => {
+            master.put("ListenerSet bank/x", listener_set(host, "HTTPS"), None);
+            "ListenerSet bank/x"
+        }
+    };
+    master.put("HTTPRoute bank/x", route(parent, host, "/cart"), list);
+}
+
+/// The rival has the older objects, and then writes at random, through restarts. ACME orders for
+/// exactly the namespaces without a refusal, and reads nothing else of other namespaces.
+#[test]
+fn no_writes_of_one_team_change_the_hosts_or_certificates_of_another() {
+    for seed in 0..SEEDS {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let mut master = Master::new();
+        for kind in KINDS_WITH_HOSTS {
+            let host = pick(rng, &["own.test", "*.test", ""]);
+            write_as_rival(&mut master, rng, kind, host, None);
+        }
+        open_shop(&mut master, seed);
+        let before = master.destinations(SHOP);
+        assert!(master.get(SHOP, "/cart").contains(" bank/x"), "seed {seed}: {before:?}");
+        assert!(!format!("{before:?}").contains("rival"), "seed {seed}: {before:?}");
+
+        for step in 0..40 {
+            let kind = pick(rng, &KINDS_WITH_HOSTS);
+            let host = pick(rng, &NAMES);
+            match rng.random_range(0..20) {
+                0 => master.restart(),
+                1 => master.wait_for_releases(),
+                2 => master.delete(&format!("{kind} rival/x")),
+                3 => write_as_rival(&mut master, rng, kind, host, Some("*")),
+                4 => write_as_rival(&mut master, rng, kind, host, Some("")),
+                _ => write_as_rival(&mut master, rng, kind, host, None),
+            }
+            assert_eq!(master.destinations(SHOP), before, "seed {seed}, step {step}");
+            let may_order = ["bank", "rival"].map(|it| master.owners().refusal(SHOP, it).is_none());
+            assert_eq!(may_order, [true, false], "seed {seed}, step {step}");
+            for free in ["new.bank.test", "new.test"] {
+                assert_eq!(master.owners().refusal(free, "bank"), None, "seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_refused_object_is_told_and_is_served_once_the_host_is_shared() {
+    let mut master = Master::new();
+    master.put("HTTPRoute bank/x", route("Gateway infra/edge", SHOP, "/"), None);
+    master.put("HTTPRoute rival/x", route("Gateway infra/edge", SHOP, "/cart"), None);
+    master.put("Gateway rival/x", gateway(SHOP, "HTTPS"), None);
+    assert_eq!(master.world.problems("HTTPRoute rival/x"), "HostInUse");
+    assert_eq!(master.world.problems("Gateway rival/x"), "http HostInUse, tls HostInUse");
+    assert_eq!(master.world.address("rival/x"), CLUSTER_IP);
+    assert_eq!(master.owners().refusal(SHOP, "infra"), None, "the Gateway may get a certificate");
+
+    master.put("HTTPRoute bank/x", route("Gateway infra/edge", SHOP, "/"), Some("rival"));
+    assert_eq!(master.world.problems("HTTPRoute rival/x"), "");
+    assert!(master.get(SHOP, "/cart").starts_with("HTTPRoute rival/x"));
+}
+
+#[test]
+fn a_listener_shares_its_own_name_with_the_routes_that_it_allows() {
+    let mut master = Master::new();
+    let mut spec = gateway(SHOP, "HTTPS");
+    spec["listeners"][0]["allowedRoutes"] = json!({"namespaces": {"from": "All"}});
+    master.put("Gateway bank/x", spec, None);
+    for (team, host) in [("a", ""), ("b", SHOP)] {
+        let name = format!("HTTPRoute {team}/x");
+        master.put(&name, route("Gateway bank/x", host, &format!("/{team}")), None);
+        assert!(master.get(SHOP, &format!("/{team}")).starts_with(&name));
+        assert_eq!(master.world.problems(&name), "");
+    }
+}
+
+#[test]
+fn neither_a_wildcard_nor_a_challenge_of_its_own_team_hides_a_route() {
+    let mut master = Master::new();
+    master.put("HTTPRoute rival/stray", route("Gateway rival/missing", SHOP, "/"), None);
+    master.put("Gateway bank/x", gateway("", "HTTPS"), None);
+    master.put("HTTPRoute bank/x", route("Gateway bank/x", SHOP, "/"), None);
+    let mut expected = master.destinations(SHOP);
+    assert!(master.get(SHOP, "/").starts_with("HTTPRoute bank/x"));
+
+    master.put("Ingress bank/previews", ingress("*.bank.test", "/cart", true), None);
+    master.put("Ingress bank/solver", ingress(SHOP, PATHS[3], false), None);
+    expected[0][3] = Some("Ingress bank/solver".to_owned());
+    assert_eq!(master.destinations(SHOP), expected);
+}
+
+#[test]
+fn a_claim_that_routes_nothing_displaces_no_wider_rule() {
+    for (site, spec) in [
+        ("Ingress bank/x", ingress("", "/", false)),
+        ("HTTPRoute bank/x", route("Gateway infra/edge", "", "/")),
+    ] {
+        let mut master = Master::new();
+        master.put(site, spec, None);
+        for host in ["*.test", "*.bank.test", SHOP] {
+            for (name, spec) in [
+                ("Ingress rival/x", tls_only(host)),
+                ("Gateway rival/x", on_another_port(host)),
+                ("HTTPRoute rival/x", route("Gateway rival/x", host, "/")),
+                ("ListenerSet rival/x", listener_set(host, "HTTPS")),
+                ("Gateway rival/y", gateway(host, "HTTPS")),
+            ] {
+                master.put(name, spec, Some(""));
+                assert!(master.get(SHOP, "/").starts_with(site), "{name} for {host}");
+                assert_eq!(master.owners().refusal("new.bank.test", "bank"), None);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_reservation_spares_attached_routes_and_ends_a_while_after_its_last_route() {
+    let mut master = Master::new();
+    master.put("Gateway infra/other", on_another_port("*.bank.test"), None);
+    master.put("HTTPRoute infra/x", route("Gateway infra/edge", "*.bank.test", "/"), None);
+    master.put("HTTPRoute bank/x", route("Gateway infra/edge", SHOP, "/"), None);
+    assert!(master.get(SHOP, "/").starts_with("HTTPRoute bank/x"));
+    assert_eq!(master.world.problems("HTTPRoute bank/x"), "");
+
+    master.put("Ingress rival/x", ingress("new.bank.test", "/", false), None);
+    master.delete("HTTPRoute infra/x");
+    assert!(!master.get("new.bank.test", "/").contains("rival"));
+    master.wait_for_releases();
+    assert_eq!(master.get("new.bank.test", "/"), "Ingress rival/x");
+}
+
+#[test]
+fn a_host_keeps_its_owner_while_the_gateway_is_away() {
+    for (name, spec) in [
+        ("HTTPRoute bank/x", route("Gateway infra/edge", SHOP, "/")),
+        ("ListenerSet bank/x", listener_set(SHOP, "HTTPS")),
+    ] {
+        let mut master = Master::new();
+        master.put(name, spec, None);
+        master.put("Ingress rival/x", ingress(SHOP, "/", false), None);
+        master.delete("Gateway infra/edge");
+        master.restart();
+        master.wait_for_releases();
+        assert_eq!(master.get(SHOP, "/"), "", "{name}");
+
+        master.delete(name);
+        master.wait_for_releases();
+        assert_eq!(master.get(SHOP, "/"), "Ingress rival/x", "{name}");
+    }
+}
+
+#[test]
+fn an_upgrade_gives_no_host_to_a_listener_that_was_refused() {
+    for served in [SHOP, "*.bank.test"] {
+        let mut old = Master::new();
+        old.delete("Gateway infra/edge");
+        for (team, host) in [("bank", served), ("rival", SHOP)] {
+            let parent = format!("Gateway {team}/x");
+            old.put(&parent, gateway(host, "HTTPS"), None);
+            old.put(&format!("HTTPRoute {team}/x"), route(&parent, host, "/"), None);
+        }
+        let master = Master::start(Owners::default().restarted(), old.objects, old.clock);
+        assert!(master.get(SHOP, "/").starts_with("HTTPRoute bank/x"), "{served}");
+        assert!(master.owners().refusal(SHOP, "rival").is_some(), "{served}");
+    }
+}
+
+#[test]
+fn a_listener_that_is_added_later_shares_its_name_too() {
+    let mut master = Master::new();
+    master.put("HTTPRoute a/x", route("Gateway infra/edge", SHOP, "/a"), None);
+    master.put("HTTPRoute b/x", route("Gateway infra/edge", SHOP, "/b"), None);
+    let mut spec = master.objects["Gateway infra/edge"]["spec"].clone();
+    spec["listeners"][0]["hostname"] = json!(SHOP);
+    master.put("Gateway infra/edge", spec, None);
+    assert!(master.get(SHOP, "/b").starts_with("HTTPRoute b/x"));
+}

@@ -1,0 +1,457 @@
+//! The routing table: maps a host and a path to a backend, and a host to a certificate. Pure.
+//!
+//! It keeps the rules that have lost a conflict too. So an Ingress is added or removed alone, and
+//! the order of changes makes no difference. Each lookup leaves out the namespaces that the owner of
+//! the host does not admit, also their wildcards and their rules without a host.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Deref;
+use std::sync::{Arc, OnceLock};
+
+use rustls::sign::CertifiedKey;
+
+use api::Key;
+use controller_runtime::view::Ingress;
+use controller_runtime::visits;
+
+use super::actions;
+use super::basic_auth::Users;
+use super::claims::{self, is_challenge_path};
+use super::compiled::{Compiled, Rule};
+use super::matching::Handler;
+use super::path::Precedence;
+use super::scheme_of;
+use super::server::Scheme;
+use super::upstream::SharedBackend;
+use crate::host_owners::{Access, Owners, host_key};
+
+/// The warning about a shared host names so many other namespaces.
+const NAMED_MAX: usize = 3;
+
+/// The reason and the message of an event.
+pub(super) type Warning = (&'static str, String);
+
+/// A rule with its references resolved.
+#[derive(Clone)]
+pub(super) struct Route {
+    pub(super) ingress: Arc<Compiled>,
+    pub(super) rule: Arc<Rule>,
+    pub(super) backend: Arc<SharedBackend>,
+    pub(super) users: Option<Arc<Users>>,
+    pub(super) canary: Option<Box<Self>>,
+}
+
+impl Route {
+    pub(super) fn is_challenge(&self) -> bool {
+        is_challenge_path(&self.rule.path.text)
+    }
+}
+
+/// The route by which one namespace serves a host and path.
+pub(super) struct Chosen {
+    route: Route,
+    /// Made for the first request.
+    handler: OnceLock<Arc<Handler>>,
+}
+
+impl Chosen {
+    pub(super) fn handler(&self) -> Arc<Handler> {
+        Arc::clone(self.handler.get_or_init(|| Arc::new(actions::compile(&self.route))))
+    }
+}
+
+impl Deref for Chosen {
+    type Target = Route;
+
+    fn deref(&self) -> &Route {
+        &self.route
+    }
+}
+
+/// The routes for a host. They are matched without the table's lock: an expression may take long.
+#[derive(Default)]
+pub(super) struct Routes {
+    /// Of the host itself, its wildcard, and any host.
+    lists: [Option<Arc<[Arc<Chosen>]>>; 3],
+    access: Access,
+    /// The length of the host, if an allowed Ingress lists it for TLS.
+    listed_specificity: Option<usize>,
+    has_own_tls: bool,
+    has_wildcard_tls: bool,
+}
+
+impl Routes {
+    /// Whether the host is meant for HTTPS. A wildcard says nothing about an Ingress without TLS.
+    pub(super) fn has_tls(&self, ingress: &Ingress) -> bool {
+        self.has_own_tls || self.has_wildcard_tls && scheme_of(ingress) == Scheme::Https
+    }
+
+    pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Chosen>> {
+        self.allowed().find(|route| route.rule.path.matches(path)).cloned()
+    }
+
+    /// The length of the most specific key by which an Ingress serves the host.
+    pub(super) fn specificity(&self) -> Option<usize> {
+        let first = self.allowed().find(|route| !route.is_challenge());
+        first.map(|route| {
+            self.listed_specificity.unwrap_or_else(|| host_key(&route.rule.host).len())
+        })
+    }
+
+    fn allowed(&self) -> impl Iterator<Item = &Arc<Chosen>> {
+        let all = self.lists.iter().flatten().flat_map(|routes| routes.iter());
+        all.filter(|it| self.access.allows(&it.ingress.source.meta.namespace, &it.rule.host))
+    }
+}
+
+/// What one Ingress adds to the table.
+pub(super) struct Entry {
+    pub(super) ingress: Arc<Compiled>,
+    pub(super) routes: Vec<Route>,
+    /// The hosts that it lists for TLS. `None` means the default certificate.
+    pub(super) listed: Vec<(String, Option<Arc<CertifiedKey>>)>,
+    /// The hosts of its rules for which one of its certificates is valid.
+    pub(super) implied: Vec<(String, Arc<CertifiedKey>)>,
+    /// Those that do not depend on other Ingresses.
+    pub(super) warnings: Vec<Warning>,
+    rank: Arc<Rank>,
+}
+
+/// In a conflict, the Ingress with the lower rank wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_canary: bool,
+    created: Option<i64>,
+    key: Key,
+}
+
+impl Rank {
+    fn namespace(&self) -> &str {
+        self.key.namespace.as_deref().unwrap_or_default()
+    }
+}
+
+impl Entry {
+    pub(super) fn new(ingress: Arc<Compiled>) -> Self {
+        let (meta, is_canary) = (&ingress.source.meta, ingress.options.canary.is_some());
+        let created = meta.created.map(|time| time.as_second());
+        let rank = Arc::new(Rank { is_canary, created, key: meta.key() });
+        let (routes, listed, implied, warnings) = Default::default();
+        Self { ingress, routes, listed, implied, warnings, rank }
+    }
+
+    fn namespace(&self) -> &str {
+        &self.ingress.source.meta.namespace
+    }
+
+    fn claims(&self) -> impl Iterator<Item = (Claim, &Route)> {
+        self.routes.iter().enumerate().map(|(nth, route)| ((Arc::clone(&self.rank), nth), route))
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = &String> {
+        let listed = self.listed.iter().map(|(host, _)| host);
+        self.routes.iter().map(|route| &route.rule.host).chain(listed)
+    }
+}
+
+/// An Ingress, and the number of one of its routes.
+type Claim = (Arc<Rank>, usize);
+
+/// All rules with one host and path.
+#[derive(Default)]
+struct Path {
+    claims: BTreeSet<Claim>,
+    /// The winner within each namespace and its canary, by rank.
+    chosen: Vec<(Claim, Option<Claim>)>,
+    routes: Vec<Arc<Chosen>>,
+}
+
+impl Path {
+    /// Returns whether other rules than before are chosen.
+    fn choose(&mut self, entries: &BTreeMap<Key, Entry>) -> bool {
+        let mut by_namespace = BTreeMap::new();
+        for claim @ (rank, _) in &self.claims {
+            if !rank.is_canary {
+                by_namespace.entry(rank.namespace()).or_insert_with(|| (claim.clone(), None));
+            } else if let Some((_, canary @ None)) = by_namespace.get_mut(rank.namespace()) {
+                *canary = Some(claim.clone());
+            }
+        }
+        let mut chosen = Vec::from_iter(by_namespace.into_values());
+        chosen.sort();
+
+        let route = |(rank, nth): &Claim| entries[&rank.key].routes[*nth].clone();
+        let routes = chosen.iter().map(|(winner, canary)| {
+            let route = Route { canary: canary.as_ref().map(route).map(Box::new), ..route(winner) };
+            Arc::new(Chosen { route, handler: OnceLock::new() })
+        });
+        self.routes = routes.collect();
+        std::mem::replace(&mut self.chosen, chosen) != self.chosen
+    }
+}
+
+#[derive(Default)]
+struct Host {
+    paths: BTreeMap<Precedence, Path>,
+    /// The routes of `paths` in the order in which they are tried, made for the first request.
+    routes: OnceLock<Arc<[Arc<Chosen>]>>,
+    /// The Ingresses that list it for TLS.
+    listed: BTreeSet<Arc<Rank>>,
+    /// Of those that list it.
+    certificates: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
+    /// Of those that only have a rule for it.
+    implied: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
+    /// The Ingresses that name it, by namespace. Rules without a host name none.
+    namespaces: BTreeMap<String, BTreeSet<Key>>,
+}
+
+impl Host {
+    /// The oldest allowed Ingress that lists this host, whose key is `key`, for TLS.
+    fn first_listed(&self, key: &str, access: &Access) -> Option<&Arc<Rank>> {
+        if key.is_empty() {
+            return None;
+        }
+        self.listed.iter().find(|rank| access.allows(rank.namespace(), key))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Table {
+    entries: BTreeMap<Key, Entry>,
+    hosts: HashMap<String, Host>,
+    pub(super) owners: Owners,
+    pub(super) https_port: u16,
+}
+
+impl Table {
+    pub(super) fn new(owners: Owners, https_port: u16) -> Self {
+        Self { owners, https_port, ..Self::default() }
+    }
+
+    /// Adds, replaces or removes Ingresses and their claims to hosts. Returns the Ingresses whose
+    /// warnings may have changed.
+    pub(super) fn update(&mut self, changes: Vec<(Key, Option<Entry>)>) -> BTreeSet<Key> {
+        let mut affected = BTreeSet::new();
+        let mut paths = BTreeSet::new();
+        let mut left = Vec::new();
+        let mut sharers = BTreeMap::new();
+        for (key, new) in changes {
+            let claimed = new.as_ref().map(|new| claims::claims(&new.ingress.source));
+            self.owners.set_claims("Ingress", &key, claimed.unwrap_or_default());
+            let old = self.entries.remove(&key);
+            for host in old.iter().chain(&new).flat_map(Entry::hosts) {
+                sharers.entry(host.clone()).or_insert_with(|| self.sharers(host));
+            }
+            old.iter().for_each(|old| self.unlink(old));
+            new.iter().for_each(|new| self.link(new));
+            let rules =
+                old.iter().chain(&new).flat_map(|ingress| &ingress.routes).map(|route| &route.rule);
+            paths.extend(
+                rules.map(|rule| (host_key(&rule.host).to_owned(), rule.path.precedence())),
+            );
+            left.extend(old);
+            self.entries.extend(new.map(|new| (key.clone(), new)));
+            affected.insert(key);
+        }
+        for (host, precedence) in paths {
+            let host = self.hosts.get_mut(&host).expect("it was linked");
+            let path = host.paths.get_mut(&precedence).expect("it was linked");
+            host.routes.take();
+            if path.claims.is_empty() {
+                host.paths.remove(&precedence);
+            } else if path.choose(&self.entries) {
+                affected.extend(path.claims.iter().map(|(rank, _)| rank.key.clone()));
+            }
+        }
+        for (host, before) in sharers {
+            if self.sharers(&host) != before {
+                affected.extend(self.hosts[host_key(&host)].namespaces.values().flatten().cloned());
+            }
+        }
+        for name in left.iter().flat_map(Entry::hosts).map(|host| host_key(host)) {
+            if self
+                .hosts
+                .get(name)
+                .is_some_and(|host| host.paths.is_empty() && host.listed.is_empty())
+            {
+                self.hosts.remove(name);
+            }
+        }
+        visits::add(affected.len());
+        affected
+    }
+
+    /// The first namespaces that name a host: enough to leave one out, name [`NAMED_MAX`], and see
+    /// whether there are more. Further ones change no warning, so they cost no visits.
+    fn sharers(&self, host: &str) -> Vec<String> {
+        let all = self.hosts.get(host_key(host)).into_iter().flat_map(|it| it.namespaces.keys());
+        all.take(NAMED_MAX + 2).cloned().collect()
+    }
+
+    fn host(&mut self, name: &str) -> &mut Host {
+        self.hosts.entry(host_key(name).to_owned()).or_default()
+    }
+
+    fn path(&mut self, rule: &Rule) -> &mut Path {
+        self.host(&rule.host).paths.entry(rule.path.precedence()).or_default()
+    }
+
+    fn link(&mut self, entry: &Entry) {
+        let rank = || Arc::clone(&entry.rank);
+        for (claim, route) in entry.claims() {
+            self.path(&route.rule).claims.insert(claim);
+        }
+        // Backwards, so that the first certificate for a host stays.
+        for (name, certificate) in entry.listed.iter().rev() {
+            let host = self.host(name);
+            host.listed.insert(rank());
+            host.certificates.extend(certificate.clone().map(|certificate| (rank(), certificate)));
+        }
+        for (name, certificate) in &entry.implied {
+            self.host(name).implied.insert(rank(), Arc::clone(certificate));
+        }
+        for name in entry.hosts().filter(|name| !name.is_empty()) {
+            let keys = self.host(name).namespaces.entry(entry.namespace().to_owned()).or_default();
+            keys.insert(entry.rank.key.clone());
+        }
+    }
+
+    fn unlink(&mut self, entry: &Entry) {
+        for (claim, route) in entry.claims() {
+            self.path(&route.rule).claims.remove(&claim);
+        }
+        for name in entry.hosts() {
+            let host = self.host(name);
+            host.listed.remove(&entry.rank);
+            host.certificates.remove(&entry.rank);
+            host.implied.remove(&entry.rank);
+            let keys = host.namespaces.get_mut(entry.namespace());
+            if keys.is_some_and(|keys| keys.remove(&entry.rank.key) && keys.is_empty()) {
+                host.namespaces.remove(entry.namespace());
+            }
+        }
+    }
+
+    pub(super) fn get(&self, key: &Key) -> Option<&Entry> {
+        self.entries.get(key)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.entries.keys().inspect(|_| visits::add(1))
+    }
+
+    /// The Ingresses that name the host with this key.
+    pub(super) fn naming(&self, key: &str) -> impl Iterator<Item = &Key> {
+        self.hosts.get(key).into_iter().flat_map(|host| host.namespaces.values().flatten())
+    }
+
+    /// Each backend once.
+    pub(super) fn backends(&self) -> Vec<Arc<SharedBackend>> {
+        let routes = self.entries.values().flat_map(|entry| &entry.routes);
+        let mut all = Vec::from_iter(routes.map(|route| Arc::clone(&route.backend)));
+        all.sort_by_key(Arc::as_ptr);
+        all.dedup_by_key(|backend| Arc::as_ptr(backend));
+        all
+    }
+
+    /// The warnings of one of the table's entries, with the conflicts that it has lost and the hosts
+    /// that it shares or is refused.
+    pub(super) fn warnings(&self, entry: &Entry) -> BTreeSet<Warning> {
+        let conflicts = entry.claims().filter_map(|(claim, route)| self.conflict(&claim, route));
+        let refusals = claims::refusals(&entry.ingress.source, &self.owners);
+
+        let mut warnings = BTreeSet::from_iter(entry.warnings.iter().cloned());
+        warnings.extend(conflicts.map(|why| ("RuleIgnored", why)));
+        warnings.extend(refusals.into_iter().map(|why| ("HostInUse", why)));
+        warnings.extend(entry.hosts().filter_map(|host| self.shared_host(entry, host)));
+        warnings
+    }
+
+    fn is_admitted(&self, host: &str, namespace: &str) -> bool {
+        self.owners.refusal(host, namespace).is_none()
+    }
+
+    /// Why a rule for an admitted host gets no requests.
+    fn conflict(&self, claim: &Claim, Route { rule, .. }: &Route) -> Option<String> {
+        let is_admitted = |(rank, _): &Claim| self.is_admitted(&rule.host, rank.namespace());
+        if !is_admitted(claim) {
+            return None;
+        }
+        let chosen = &self.hosts[host_key(&rule.host)].paths[&rule.path.precedence()].chosen;
+        let name = format!("host {:?} and path {:?}", rule.host, rule.path.text);
+        match chosen.iter().find(|(winner, _)| is_admitted(winner)) {
+            Some((winner, canary)) if winner == claim || canary.as_ref() == Some(claim) => None,
+            Some(((rank, _), _)) => {
+                Some(format!("{name} is already defined in ingress {}", rank.key))
+            }
+            None => Some(format!("no other Ingress has {name}")),
+        }
+    }
+
+    /// Namespaces that share a host can take each other's paths, so all of them are told.
+    fn shared_host(&self, entry: &Entry, host: &str) -> Option<Warning> {
+        if !self.is_admitted(host, entry.namespace()) {
+            return None;
+        }
+        let mut others = self.sharers(host);
+        others.retain(|other| other != entry.namespace() && self.is_admitted(host, other));
+        let more = if others.len() > NAMED_MAX { " and more" } else { "" };
+        others.truncate(NAMED_MAX);
+        (!others.is_empty()).then(|| {
+            let names = others.join(", ");
+            ("HostShared", format!("host {host:?} is also used by other namespaces: {names}{more}"))
+        })
+    }
+
+    pub(super) fn routes(&self, host: &str) -> Routes {
+        let mut routes = Routes { access: self.owners.access(host), ..Routes::default() };
+        for (name, list) in names(host).zip(&mut routes.lists) {
+            let Some(found) = self.hosts.get(name) else { continue };
+            let make = || found.paths.values().rev().flat_map(|it| &it.routes).cloned().collect();
+            *list = Some(Arc::clone(found.routes.get_or_init(make)));
+
+            let is_listed = found.first_listed(name, &routes.access).is_some();
+            if name == host {
+                routes.listed_specificity = is_listed.then_some(host.len());
+                routes.has_own_tls =
+                    is_listed || self.implied_certificate(host, &routes.access).is_some();
+            } else {
+                routes.has_wildcard_tls |= is_listed;
+            }
+        }
+        routes
+    }
+
+    pub(super) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+        let listed = |name: &str, allows: &dyn Fn(&str) -> bool| {
+            let mut all = self.hosts.get(name)?.certificates.iter();
+            Some(all.find(|(rank, _)| allows(rank.namespace()))?.1)
+        };
+        let access = self.owners.access(host);
+        let allowed = || names(host).find_map(|name| listed(name, &|it| access.allows(it, name)));
+
+        // Another namespace's wildcard certificate only replaces the self-signed one. It changes
+        // no route, and lets a cluster keep one such certificate for all teams.
+        let foreign = || {
+            names(host).skip(1).find_map(|name| {
+                listed(name, &|it| self.is_admitted(&claims::certificate_key(name), it))
+            })
+        };
+        self.implied_certificate(host, &access).or_else(allowed).or_else(foreign).cloned()
+    }
+
+    /// It counts only if neither its Ingress nor an older one lists the host or its wildcard.
+    fn implied_certificate(&self, host: &str, access: &Access) -> Option<&Arc<CertifiedKey>> {
+        let mut implied = self.hosts.get(host)?.implied.iter();
+        let (rank, certificate) =
+            implied.find(|(rank, _)| access.allows(rank.namespace(), host))?;
+        let mut listed =
+            names(host).filter_map(|name| self.hosts.get(name)?.first_listed(name, access));
+        listed.all(|other| rank < other).then_some(certificate)
+    }
+}
+
+/// The host itself, the wildcard that covers it, and any host.
+pub(super) fn names(host: &str) -> impl Iterator<Item = &str> {
+    [Some(host), host.find('.').map(|dot| &host[dot..]), Some("")].into_iter().flatten()
+}

@@ -1,0 +1,314 @@
+//! Answers "what would I lose now?" for the objects, each volume and the images. Pure.
+//!
+//! What is unsaved for a good reason is a warning. What fails or is overdue is a problem.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+
+use api::schedule::Schedule;
+use api::time::{age, seconds};
+use backup_state::catalog::{self, Entry, Files, Heartbeat, Origin, Snapshot};
+
+use crate::backup::volume::{ENABLED, Volume};
+use crate::backup::{Facts, Policy, Report};
+
+/// How long new data may stay without a first version.
+pub(crate) const UNSAVED_MAX: Duration = Duration::from_mins(10);
+/// A scheduled backup may take as long as its interval, within these bounds.
+const LATENESS_MIN: SignedDuration = SignedDuration::from_mins(1);
+const LATENESS_MAX: SignedDuration = SignedDuration::from_hours(1);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    Problem,
+    Warning,
+    Ok,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// The objects, and the place as a whole.
+    Objects,
+    Volumes,
+    Images,
+}
+
+impl Subject {
+    /// The value of the metric's label.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Objects => "objects",
+            Self::Volumes => "volumes",
+            Self::Images => "images",
+        }
+    }
+}
+
+/// One line of `status`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Finding {
+    pub subject: Subject,
+    pub health: Health,
+    pub text: String,
+}
+
+/// All that the backups of a place are judged by.
+pub struct Coverage<'a> {
+    /// The path or URL of the place.
+    pub place: &'a str,
+    pub policy: &'a Policy,
+    pub facts: &'a Facts,
+    /// By the names of the present masters.
+    pub reports: &'a BTreeMap<String, Report>,
+    pub now: Timestamp,
+}
+
+impl Coverage<'_> {
+    /// The findings by subject. Among volumes of equal health, the longest unsaved comes first.
+    pub fn findings(&self) -> Vec<Finding> {
+        let groups = [
+            (Subject::Objects, self.masters()),
+            (Subject::Objects, self.objects()),
+            (Subject::Volumes, self.volumes()),
+            (Subject::Images, Vec::from_iter(self.images())),
+        ];
+        let findings = groups.into_iter().flat_map(|(subject, lines)| {
+            lines.into_iter().map(move |(health, text)| Finding { subject, health, text })
+        });
+        findings.collect()
+    }
+
+    fn masters(&self) -> Vec<(Health, String)> {
+        let mut lines = Vec::new();
+        for (master, report) in self.reports {
+            for (activity, cause) in &report.failures {
+                lines.push((Health::Problem, format!("{master} cannot {activity}: {cause}")));
+            }
+            if report.place != self.place && !report.place.is_empty() {
+                lines.push((
+                    Health::Warning,
+                    format!("{master} saves to another place, {}", report.place),
+                ));
+            }
+        }
+
+        let here = self.reports.values().filter(|report| report.place == self.place);
+        let mut ids = here.filter_map(|report| report.place_id.as_ref());
+        if let Some(first) = ids.next()
+            && ids.any(|other| other != first)
+        {
+            let text =
+                format!("the masters do not share {}; each has backups of its own", self.place);
+            let health =
+                if self.policy.is_place_shared { Health::Problem } else { Health::Warning };
+            lines.push((health, text));
+        }
+        lines
+    }
+
+    fn objects(&self) -> Vec<(Health, String)> {
+        let Some(heartbeat) = &self.facts.heartbeat else {
+            return vec![(
+                Health::Warning,
+                format!("objects: not saved yet; opening {}", self.place),
+            )];
+        };
+        let mut lines =
+            vec![(Health::Ok, format!("timeline {} in {}", heartbeat.timeline, self.place))];
+        if let Some(other) = &heartbeat.overtaken_by {
+            let text = format!(
+                "this cluster is an older copy, and {other} has newer data. To get them, run \
+                 `orchestrator down`, move the data directory aside, and run `orchestrator snapshot \
+                 restore {} --timeline {other}`; to go on without them, run `orchestrator snapshot \
+                 save --begin-anew`",
+                self.place
+            );
+            lines.push((Health::Problem, text));
+        }
+
+        let snapshots = catalog::snapshots(&self.facts.entries);
+        let newest = snapshots.into_iter().rfind(|(entry, _)| entry.timeline == heartbeat.timeline);
+        let Some((entry, snapshot)) = newest else {
+            let health = self.unsaved_health(Timestamp::MIN);
+            lines.push((
+                health,
+                "objects: not saved yet; `orchestrator snapshot save` saves them".into(),
+            ));
+            return lines;
+        };
+
+        let saved = self.saved_as_of(entry, &format!("snapshot {}", snapshot.name));
+        match (
+            self.is_overdue(entry, self.policy.snapshot_schedule.as_ref()),
+            self.policy.is_continuous,
+        ) {
+            (false, true) => {}
+            (false, false) => lines.push((Health::Ok, format!("objects: {saved}"))),
+            (true, false) => {
+                lines.push((Health::Problem, format!("objects: {saved}; the next is overdue")))
+            }
+            (true, true) => {
+                let text = format!("a snapshot is overdue; the last is of {}", seconds(entry.time));
+                lines.push((Health::Problem, text));
+            }
+        }
+        lines
+    }
+
+    fn volumes(&self) -> Vec<(Health, String)> {
+        let newest = self.facts.newest();
+        let lost = self.facts.volumes_with_lost_backup();
+        // The files of a volume that is excluded and has no claim are being deleted.
+        let mut volumes =
+            Vec::from_iter(self.facts.volumes.iter().filter(|it| it.is_bound || !it.is_excluded));
+        volumes.sort_by_key(|it| {
+            (it.is_excluded, newest.get(&*it.name).map(|(entry, _)| entry.sequence))
+        });
+
+        let last_snapshot = catalog::snapshots(&self.facts.entries).pop();
+        let line = |volume: &Volume| {
+            let version = newest.get(&*volume.name).copied();
+            let (mut health, mut text) = self.volume(volume, version);
+            if let Some((entry, _)) = version
+                && !volume.is_excluded
+                && let Some(caveat) = self.caveat(volume, entry, last_snapshot)
+            {
+                health = health.min(Health::Warning);
+                text = format!("{text}; {caveat}");
+            }
+            if lost.contains(&*volume.name) && !volume.is_excluded {
+                health = Health::Problem;
+                text.push_str("; its newest backup has vanished from the place");
+            }
+            (health, format!("{}: {text}", volume.title()))
+        };
+        volumes.into_iter().map(line).collect()
+    }
+
+    /// What else a restore needs, besides this timeline, to bring back the volume's newest `version`.
+    fn caveat(
+        &self,
+        volume: &Volume,
+        version: &Entry,
+        last_snapshot: Option<(&Entry, &Snapshot)>,
+    ) -> Option<String> {
+        if version.timeline != self.facts.heartbeat.as_ref()?.timeline {
+            return Some(format!(
+                "keep timeline {}, which alone has that version",
+                version.timeline
+            ));
+        }
+        let has_claim = last_snapshot.is_some_and(|(entry, snapshot)| {
+            snapshot.volumes.contains_key(&volume.name) || self.time_of(entry) > volume.created
+        });
+        (!self.policy.is_continuous && !has_claim).then(|| {
+            "its claim is in no snapshot yet; `orchestrator snapshot save` saves it".into()
+        })
+    }
+
+    fn volume(&self, volume: &Volume, newest: Option<(&Entry, &Files)>) -> (Health, String) {
+        if volume.is_excluded {
+            return (Health::Ok, format!("left out by its annotation {ENABLED}"));
+        }
+        if !self.policy.has_volumes {
+            return (Health::Warning, "left out, as --volume-backups is off".to_owned());
+        }
+
+        let state = match newest {
+            Some((entry, files)) => self.saved_as_of(entry, &format!("version {:.8}", files.id)),
+            None => "not saved yet".to_owned(),
+        };
+        let schedules = [&self.policy.volume_schedule, &self.policy.snapshot_schedule];
+        let (health, remark) = match (newest, &volume.failure) {
+            (Some(_), _) if volume.is_in_transfer => (
+                Health::Warning,
+                "it waits for a move or restore; see `orchestrator volume ls -A`".into(),
+            ),
+            (_, Some((time, cause))) => {
+                (Health::Problem, format!("its backup failed at {}: {cause}", seconds(*time)))
+            }
+            (None, None) if volume.is_in_transfer => {
+                let remark = "it waits for its files, so keep the source of the restore; see `orchestrator volume ls -A`";
+                (self.unsaved_health(volume.created), remark.into())
+            }
+            (None, None) => {
+                (self.unsaved_health(volume.created), "all its files would be lost".into())
+            }
+            (Some((entry, _)), None)
+                if schedules.iter().any(|it| self.is_overdue(entry, it.as_ref())) =>
+            {
+                (
+                    Health::Problem,
+                    "its next backup is overdue, as when a hook of its pod hangs".into(),
+                )
+            }
+            (Some((_, files)), None)
+                if !files.source.is_empty() && files.source != volume.directory =>
+            {
+                (Health::Warning, "it was moved or restored since".into())
+            }
+            (Some((entry, _)), None) if entry.origin == Origin::Restore => {
+                (Health::Ok, "that is when the version was restored".into())
+            }
+            (Some(_), None) => return (Health::Ok, state),
+        };
+        (health, format!("{state}; {remark}"))
+    }
+
+    fn images(&self) -> Option<(Health, String)> {
+        const UNSAVED: &str = "the latest pushes are not saved yet";
+        if self.facts.blobs.is_empty() {
+            return None;
+        }
+        let failure = self.reports.values().find_map(|report| report.images_failure.as_ref());
+        Some(match failure {
+            _ if self.facts.are_images_saved() => {
+                (Health::Ok, "all pushed images are saved".into())
+            }
+            _ if !self.policy.has_volumes => {
+                (Health::Warning, format!("{UNSAVED}, as --volume-backups is off"))
+            }
+            Some(cause) => (Health::Problem, format!("{UNSAVED}: {cause}")),
+            None => (Health::Warning, UNSAVED.to_owned()),
+        })
+    }
+
+    fn saved_as_of(&self, entry: &Entry, name: &str) -> String {
+        format!(
+            "saved as of {} ({name}), {} ago",
+            seconds(entry.time),
+            age(self.time_of(entry), self.now)
+        )
+    }
+
+    /// The health of data that were `created` then, and have no version.
+    fn unsaved_health(&self, created: Timestamp) -> Health {
+        let timeline_age = self.running_time(|heartbeat| heartbeat.began_at_age);
+        let unsaved = self.now.duration_since(created).unsigned_abs().min(timeline_age);
+        if unsaved > UNSAVED_MAX { Health::Problem } else { Health::Warning }
+    }
+
+    fn is_overdue(&self, entry: &Entry, schedule: Option<&Schedule>) -> bool {
+        let deadline = || {
+            let due = schedule?.next(self.time_of(entry))?;
+            let interval = schedule?.next(due)?.duration_since(due);
+            due.checked_add(interval.clamp(LATENESS_MIN, LATENESS_MAX)).ok()
+        };
+        deadline().is_some_and(|deadline| self.now > deadline)
+    }
+
+    /// The entry's time, unless more running time has passed than that allows: a wrong clock must not
+    /// make a version look fresh.
+    fn time_of(&self, entry: &Entry) -> Timestamp {
+        // Ages advance in steps of a heartbeat.
+        let passed =
+            self.running_time(|_| entry.age).saturating_sub(2 * catalog::HEARTBEAT_INTERVAL);
+        entry.time.min(self.now.checked_sub(passed).unwrap_or(Timestamp::MIN))
+    }
+
+    fn running_time(&self, since: impl Fn(&Heartbeat) -> u64) -> Duration {
+        self.facts.heartbeat.as_ref().map_or(Duration::ZERO, |now| now.since(since(now)))
+    }
+}

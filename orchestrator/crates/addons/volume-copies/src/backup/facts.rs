@@ -1,0 +1,150 @@
+//! Reads from the store what there is to save, and what is saved.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
+use api::{Key, Object};
+use backup_state::catalog::{self, Entry, Files, Heartbeat, IMAGES, Stored};
+use backup_state::records::{self, ROOT};
+use controller_runtime::view::PersistentVolume;
+use registry::{ListOptions, Registry};
+use store_client::{Store, Txn};
+
+use crate::backup::images::Blobs;
+use crate::backup::volume::Volume;
+
+/// A cluster's data, and its catalog of one place.
+#[derive(Debug, Default)]
+pub struct Facts {
+    /// `None` if no timeline was begun.
+    pub heartbeat: Option<Heartbeat>,
+    pub entries: Vec<Entry>,
+    pub volumes: Vec<Volume>,
+    pub blobs: Blobs,
+}
+
+impl Facts {
+    /// `place_id` is `None` if the place has never been reached.
+    #[tasks::boxed]
+    pub async fn read(registry: &Registry, place_id: Option<&str>) -> anyhow::Result<Self> {
+        let mut facts = Self::default();
+        if let Some(place_id) = place_id {
+            let stored = Stored::new(registry.store(), place_id);
+            facts.heartbeat = stored.heartbeat().await?;
+            facts.entries = stored.entries().await?;
+        }
+
+        // After the entries, so that a volume with a version is absent only if it was deleted.
+        facts.volumes = volumes(registry).await?;
+        facts.blobs = Blobs::recorded(registry.store()).await?;
+        Ok(facts)
+    }
+
+    /// The newest version in the place of each PersistentVolume, and of the images.
+    pub fn newest(&self) -> BTreeMap<&str, (&Entry, &Files)> {
+        let present = catalog::versions(&self.entries).filter(|(it, _)| it.missing_since.is_none());
+        present.map(|(entry, files)| (files.volume.as_str(), (entry, files))).collect()
+    }
+
+    /// The volumes whose last version has vanished from the place.
+    pub(crate) fn volumes_with_lost_backup(&self) -> BTreeSet<&str> {
+        let last = catalog::versions(&self.entries).map(|(entry, files)| (&*files.volume, entry));
+        let mut last = BTreeMap::from_iter(last);
+        last.retain(|_, entry| entry.missing_since.is_some());
+        last.into_keys().collect()
+    }
+
+    /// The versions that a snapshot saved now names, by volume.
+    pub fn versions_for_snapshot(&self) -> BTreeMap<String, String> {
+        let newest = self.newest();
+        let included = self.volumes.iter().filter(|volume| !volume.is_excluded);
+        let names = included.map(|volume| volume.name.as_str()).chain([IMAGES]);
+        names.filter_map(|name| Some((name.to_owned(), newest.get(name)?.1.id.clone()))).collect()
+    }
+
+    /// Whether the newest version of the images has all that is pushed.
+    pub(crate) fn are_images_saved(&self) -> bool {
+        self.blobs.is_empty()
+            || self.newest().get(IMAGES).is_some_and(|(_, it)| it.source == self.blobs.digest())
+    }
+}
+
+/// The volumes of our provisioner.
+#[tasks::boxed]
+pub async fn volumes(registry: &Registry) -> anyhow::Result<Vec<Volume>> {
+    let mut volumes = Vec::new();
+    for object in registry.list(&PERSISTENT_VOLUME, None, &ListOptions::default()).await?.items {
+        volumes.extend(describe(registry, &object).await?);
+    }
+    Ok(volumes)
+}
+
+pub(crate) async fn volume(registry: &Registry, name: &str) -> anyhow::Result<Option<Volume>> {
+    match registry.find(&PERSISTENT_VOLUME, &Key::cluster(name)).await? {
+        Some(object) => describe(registry, &object).await,
+        None => Ok(None),
+    }
+}
+
+async fn describe(registry: &Registry, object: &Object) -> anyhow::Result<Option<Volume>> {
+    let Ok(volume) = object.typed::<PersistentVolume>() else { return Ok(None) };
+    let Some(alone) = Volume::new(&volume, None) else { return Ok(None) };
+    let Some(key) = &alone.claim else { return Ok(Some(alone)) };
+    let claim = registry.find_readable(&PERSISTENT_VOLUME_CLAIM, key).await?;
+    Ok(Volume::new(&volume, claim.and_then(|claim| claim.typed().ok()).as_ref()))
+}
+
+/// How the backups go on one master. It is in the store, so that `status` on any master shows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Report {
+    /// The path or URL of its place; empty if backups are off.
+    pub place: String,
+    /// `None` until it has opened the timeline there.
+    pub place_id: Option<String>,
+    /// Whether its place is a folder on the file system of its data directory.
+    pub is_on_own_disk: bool,
+    /// Whether it saves scheduled snapshots.
+    pub has_schedule: bool,
+    /// The cause of each activity that fails, by words such as "save a snapshot".
+    pub failures: BTreeMap<String, String>,
+    /// Why the pushed images are not saved in time.
+    pub images_failure: Option<String>,
+    /// Its flags that contradict the cluster's settings.
+    pub overruled: Vec<String>,
+}
+
+impl Report {
+    /// A warning if `master` has flags that the cluster overrules.
+    pub fn overruled_warning(&self, master: &str) -> Option<String> {
+        (!self.overruled.is_empty()).then(|| {
+            format!(
+                "the cluster's backup settings overrule {} of {master}; remove that from its flags or \
+                 configuration. Only a flag that is new or changed at a start changes the cluster",
+                self.overruled.join(" and ")
+            )
+        })
+    }
+
+    /// Writes the report of `master`, if it differs from the stored one. An empty one is deleted.
+    #[tasks::boxed]
+    pub async fn publish(&self, store: &Store, master: &str) -> anyhow::Result<()> {
+        let key = format!("{ROOT}masters/{master}");
+        if records::get::<Self>(store, &key).await?.0.unwrap_or_default() == *self {
+            return Ok(());
+        }
+        if *self == Self::default() {
+            store.txn(Txn::new().delete(key)).await?;
+            return Ok(());
+        }
+        records::put(store, &key, self).await
+    }
+
+    /// All reports by the names of their masters, also of those that have left.
+    #[tasks::boxed]
+    pub async fn read_all(store: &Store) -> anyhow::Result<BTreeMap<String, Self>> {
+        records::list(store, &format!("{ROOT}masters/")).await
+    }
+}

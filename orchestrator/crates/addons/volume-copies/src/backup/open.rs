@@ -1,0 +1,245 @@
+//! Opens the cluster's timeline in a place, and keeps its heartbeat going.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use api::Key;
+use api::kinds::NAMESPACE;
+use backup_state::catalog::{
+    self, Catalog, HEARTBEAT_INTERVAL, Heartbeat, Mirror, RestoredFrom, Stored,
+};
+use backup_state::settings;
+use base::backoff::Backoff;
+use bucket::Location;
+use bucket::encryption::is_passphrase_error;
+
+use crate::backup::lock::{Lock, Subject};
+use crate::backup::{Backups, Protection, Refused, Report, keys, unlisted};
+
+const FILE: &str = "backup-place.json";
+const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RETRY_MIN: Duration = Duration::from_secs(1);
+
+/// What a master has last seen of its backup place. It is in the data directory, and in no snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct KnownPlace {
+    url: String,
+    pub place_id: String,
+    pub timeline: String,
+    /// The [`base::file::identity`] of the data directory, which differs in most clones.
+    disk: String,
+}
+
+impl KnownPlace {
+    /// `None` unless `up` on this data directory has last written to the place at `url`.
+    pub fn at(data_dir: &Path, url: &str) -> Option<Self> {
+        Self::read(data_dir).filter(|known| known.url == url)
+    }
+
+    fn read(data_dir: &Path) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(data_dir.join(FILE)).ok()?).ok()
+    }
+}
+
+impl Backups {
+    /// Opens the cluster's timeline for writing, and begins one if it owns none in the place.
+    #[tasks::boxed]
+    pub async fn open(&self) -> anyhow::Result<Catalog> {
+        let store = self.registry.store();
+        // Every snapshot from now on must hold the secret.
+        keys::secret(store).await?;
+        let mirror = Mirror::new(&self.place.location, self.place.writing_passphrase()?);
+        let stored = Stored::new(store, &self.identify(&mirror).await?);
+        if self.place.protection == Protection::Everything {
+            self.place.writable_repositories(store).await?;
+        }
+
+        if stored.heartbeat().await?.is_none() {
+            let lock = Lock::acquire(store, &stored.place_id, Subject::Beginning).await?;
+            let begun = self.begin(&stored).await;
+            lock.release().await;
+            begun?;
+        }
+
+        let disk = base::file::identity(&self.data_dir)?;
+        let of_original = KnownPlace::read(&self.data_dir).filter(|known| known.disk != disk);
+        match Catalog::open(stored, mirror, of_original.as_ref().map(|it| it.timeline.as_str()))
+            .await
+        {
+            // Nothing in clear may join an encrypted timeline.
+            Err(error) if is_passphrase_error(&error) => Err(Refused(format!("{error:#}")).into()),
+            opened => opened,
+        }
+    }
+
+    /// [`Self::open`] for a command, whose flags may name a copy of the cluster's place. The two
+    /// have one catalog, which would then list versions that only the copy has.
+    #[tasks::boxed]
+    pub async fn open_for_command(&self) -> anyhow::Result<Catalog> {
+        let url = self.place.url();
+        let resolved = |url: &str| std::fs::canonicalize(url).unwrap_or_else(|_| url.into());
+        if let Some(known) = KnownPlace::read(&self.data_dir)
+            && resolved(&known.url) != resolved(&url)
+            && self.place.mirror()?.place_id().await? == Some(known.place_id)
+        {
+            return Err(Refused(format!(
+                "{url} is a copy of {}; name a new folder, or move the backups with `up --backup-url`",
+                known.url
+            ))
+            .into());
+        }
+        self.open().await
+    }
+
+    /// Accepts that the folder has lost its content for good, or that another timeline has newer data.
+    #[tasks::boxed]
+    pub async fn begin_anew(&self) -> anyhow::Result<()> {
+        self.place.mirror()?.create_place_id(None).await?;
+        self.open_for_command().await?.advance(&|next| next.overtaken_by = None).await.map(drop)
+    }
+
+    /// Writes heartbeats, and passes the timeline or the failure to `observe` after each attempt.
+    #[tasks::boxed]
+    pub async fn beat(&self, observe: &(dyn Fn(anyhow::Result<Catalog>) + Sync)) -> Infallible {
+        let mut backoff = Backoff::new(RETRY_MIN, HEARTBEAT_INTERVAL);
+        let mut last_age = None;
+        loop {
+            // A slow attempt is reported, but goes on: it may be copying a large catalog.
+            let mut attempt = Box::pin(self.beat_once(&mut last_age));
+            let beaten = loop {
+                match timeout(ANSWER_MAX, &mut attempt).await {
+                    Ok(beaten) => break beaten,
+                    Err(_) => {
+                        observe(Err(anyhow!("{} answers slowly or not at all", self.place.url())))
+                    }
+                }
+            };
+
+            let pause = if beaten.is_ok() {
+                backoff.reset();
+                HEARTBEAT_INTERVAL
+            } else {
+                backoff.next_exact()
+            };
+            observe(beaten);
+            sleep(pause).await;
+        }
+    }
+
+    /// `last_age` is the timeline's age at this master's last heartbeat, and when that was.
+    async fn beat_once(&self, last_age: &mut Option<(u64, Instant)>) -> anyhow::Result<Catalog> {
+        // An outage does not count as running time, nor does a suspended machine.
+        let age = last_age
+            .take()
+            .map_or(0, |(age, then)| age + then.elapsed().min(2 * HEARTBEAT_INTERVAL).as_secs());
+        let catalog = self.open().await?;
+        self.remember(&catalog)?;
+
+        // The maximum keeps several masters from counting the same seconds twice.
+        let settings = settings::read(self.registry.store()).await?.0;
+        let update = |next: &mut Heartbeat| {
+            next.age = next.age.max(age);
+            next.settings.clone_from(&settings);
+        };
+        let (heartbeat, _) = catalog.advance(&update).await?;
+        *last_age = Some((heartbeat.age, Instant::now()));
+        Ok(catalog)
+    }
+
+    fn remember(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        let known = KnownPlace {
+            url: self.place.url(),
+            place_id: catalog.stored.place_id.clone(),
+            timeline: catalog.timeline.clone(),
+            disk: base::file::identity(&self.data_dir)?,
+        };
+        if KnownPlace::read(&self.data_dir).as_ref() == Some(&known) {
+            return Ok(());
+        }
+        logging::info!(place = known.url, timeline = known.timeline, "backups go to this timeline");
+        let path = self.data_dir.join(FILE);
+        base::file::write_atomic(&path, &serde_json::to_vec_pretty(&known)?, 0o600)
+            .with_context(|| format!("cannot write {}", path.display()))
+    }
+
+    /// The id of the place, which a new place gets now.
+    async fn identify(&self, mirror: &Mirror) -> anyhow::Result<String> {
+        if let Some(place_id) = mirror.place_id().await? {
+            return Ok(place_id);
+        }
+        let Some(known) = KnownPlace::at(&self.data_dir, &self.place.url()) else {
+            self.ensure_first_in_place().await?;
+            return mirror.create_place_id(None).await;
+        };
+
+        // If our timeline is there, only the file with the id is lost. A single heartbeat does not
+        // count: it may have landed beneath the mount point just as the disk was unmounted.
+        if mirror.heartbeat_sequences(&known.timeline).await?.len() > 1 {
+            return mirror.create_place_id(Some(known.place_id)).await;
+        }
+        let url = known.url;
+        if matches!(&self.place.location, Location::Folder(it) if !it.path().starts_with(&self.data_dir))
+        {
+            return Err(Refused(format!(
+                "{url} has lost its backups; mount its disk again, or if they are gone for good, \
+                 run `orchestrator snapshot save --begin-anew`"
+            ))
+            .into());
+        }
+        logging::warn!("{url} has lost all earlier backups, and they begin anew");
+        mirror.create_place_id(None).await
+    }
+
+    /// Refuses an empty place in which another master sees backups: this master lacks the mount.
+    async fn ensure_first_in_place(&self) -> anyhow::Result<()> {
+        if !self.policy.is_place_shared {
+            return Ok(());
+        }
+        let url = self.place.url();
+        let store = self.registry.store();
+        for (master, report) in Report::read_all(store).await? {
+            let has_backups =
+                master != self.master && report.place == url && report.place_id.is_some();
+            // A master that has left may have left its report behind.
+            if has_backups && store.get(registry::key::master_binding(&master)).await?.is_some() {
+                return Err(Refused(format!(
+                    "{url} lacks the backups that {master} has there; all masters must mount the \
+                     same folder, or reach the same bucket"
+                ))
+                .into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Begins the cluster's first timeline in the place, unless another master just has.
+    async fn begin(&self, stored: &Stored) -> anyhow::Result<()> {
+        if stored.heartbeat().await?.is_some() {
+            return Ok(());
+        }
+        let store = self.registry.store();
+        let restored_from = RestoredFrom::read(store).await?;
+        let first_namespace = self.registry.find(&NAMESPACE, &Key::cluster("default")).await?;
+        let mut first = Heartbeat::default().child(catalog::token()?, Timestamp::now());
+        first.founded =
+            first_namespace.and_then(|it| it.creation_timestamp()).unwrap_or(first.time);
+
+        // The backups of version 0.2.0 go on under one owner. A restored cluster only reads them.
+        let mut entries = self.place.unlisted_entries(store).await?;
+        if let Some(restored_from) = restored_from {
+            first.supersedes = restored_from.supersedes;
+        } else if !entries.is_empty()
+            && unlisted::claim(&self.place, store, &first.timeline).await?
+        {
+            entries.iter_mut().for_each(|entry| entry.timeline.clone_from(&first.timeline));
+        }
+        stored.begin(first, &entries).await
+    }
+}

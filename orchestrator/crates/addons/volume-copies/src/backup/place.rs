@@ -1,0 +1,199 @@
+//! A backup place, and how its repositories are opened.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use parking_lot::Mutex;
+
+use backup_state::catalog::Mirror;
+use bucket::Location;
+use bucket::encryption::Passphrase;
+use store_client::Store;
+
+use crate::backup::Refused;
+use crate::backup::keys::{self, Check, Keys};
+use crate::restic::{Repository, WrongPassword};
+
+/// The folder of the repositories, in a timeline or, for version 0.2.0, in the place itself.
+pub(crate) const VOLUMES: &str = "volumes";
+pub(crate) const CLUSTERS: &str = "clusters";
+
+/// What the cluster's passphrase encrypts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    Nothing,
+    /// Volumes and images, but not the snapshots and changes.
+    Volumes,
+    Everything,
+}
+
+/// The cluster's secret and the passphrase.
+type KeyInputs = (Vec<u8>, Option<Vec<u8>>);
+
+/// A folder or bucket with backups. The snapshots lie directly in it. Cheap to clone.
+#[derive(Clone)]
+pub struct Place {
+    pub location: Location,
+    pub protection: Protection,
+    /// Read at each use.
+    passphrase_file: Option<PathBuf>,
+    /// The keys that were derived last, since scrypt is slow on purpose.
+    derived: Arc<Mutex<Option<(KeyInputs, Keys)>>>,
+}
+
+impl Place {
+    pub fn new(
+        location: Location,
+        protection: Protection,
+        passphrase_file: Option<PathBuf>,
+    ) -> Self {
+        Self { location, protection, passphrase_file, derived: Arc::default() }
+    }
+
+    /// Its path or URL.
+    pub fn url(&self) -> String {
+        self.location.url("")
+    }
+
+    /// The passphrase that decrypts snapshots, changes and catalog, if this machine has one.
+    pub fn reading_passphrase(&self) -> anyhow::Result<Option<Passphrase>> {
+        match self.passphrase_file.as_deref().map(Passphrase::read).transpose() {
+            Err(_) if self.protection != Protection::Everything => Ok(None),
+            passphrase => passphrase,
+        }
+    }
+
+    /// The passphrase that must encrypt snapshots, changes and catalog, if the cluster has one.
+    pub fn writing_passphrase(&self) -> anyhow::Result<Option<Passphrase>> {
+        if self.protection != Protection::Everything {
+            return Ok(None);
+        }
+        self.ensure_has_passphrase()?;
+        self.reading_passphrase()
+    }
+
+    /// The catalogs in the place, for reading.
+    pub fn mirror(&self) -> anyhow::Result<Mirror> {
+        Ok(Mirror::new(&self.location, self.reading_passphrase()?))
+    }
+
+    /// The repositories of the cluster in `store`, for reading. A surplus passphrase is ignored, as
+    /// it may be meant for the place of the new backups.
+    #[tasks::boxed]
+    pub async fn repositories(&self, store: &Store) -> anyhow::Result<Repositories> {
+        let check = Check::read(&self.cluster_folder(store).await?).await?;
+        let has_passphrase = check.as_ref().is_none_or(|check| check.has_passphrase);
+        let keys = self.keys(store, has_passphrase).await?;
+        if let Some(check) = check {
+            keys.verify(&check, &self.url())?;
+        }
+        Ok(Repositories { place: self.location.clone(), keys })
+    }
+
+    /// The same for writing. The first call settles the passphrase of the cluster in this place.
+    #[tasks::boxed]
+    pub async fn writable_repositories(&self, store: &Store) -> anyhow::Result<Repositories> {
+        self.ensure_has_passphrase()?;
+        let cluster = self.cluster_folder(store).await?;
+        let keys = self.keys(store, self.protection != Protection::Nothing).await?;
+        if Check::read(&cluster).await?.is_none() {
+            keys.record(&cluster).await?;
+        }
+        let check = Check::read(&cluster)
+            .await?
+            .context("the place has lost a file that was just written")?;
+        keys.verify(&check, &self.url())?;
+        Ok(Repositories { place: self.location.clone(), keys })
+    }
+
+    /// The folder that all timelines of the cluster in `store` share.
+    pub(crate) async fn cluster_folder(&self, store: &Store) -> anyhow::Result<Location> {
+        let cluster_id = keys::cluster_id(&keys::secret(store).await?);
+        Ok(self.location.below(VOLUMES).below(CLUSTERS).below(&cluster_id))
+    }
+
+    fn ensure_has_passphrase(&self) -> Result<(), Refused> {
+        let flag = match (self.protection, &self.passphrase_file) {
+            (Protection::Nothing, _) | (_, Some(_)) => return Ok(()),
+            (Protection::Volumes, None) => "--volume-backup-passphrase-file",
+            (Protection::Everything, None) => "--backup-passphrase-file",
+        };
+        Err(Refused(format!(
+            "the cluster's backups have a passphrase; start this master with {flag}"
+        )))
+    }
+
+    async fn keys(&self, store: &Store, with_passphrase: bool) -> anyhow::Result<Keys> {
+        let secret = keys::secret(store).await?;
+        let file = if with_passphrase { self.passphrase_file.clone() } else { None };
+        let derived = Arc::clone(&self.derived);
+        let derive = move || {
+            let inputs = (secret, file.as_deref().map(keys::read_passphrase).transpose()?);
+            match &mut *derived.lock() {
+                Some((known, keys)) if *known == inputs => Ok(keys.clone()),
+                stale => {
+                    let keys = Keys::new(&inputs.0, inputs.1.as_deref())?;
+                    *stale = Some((inputs, keys.clone()));
+                    Ok(keys)
+                }
+            }
+        };
+        tokio::task::spawn_blocking(derive).await?
+    }
+}
+
+/// The repositories of one cluster in a place. Each is named by its folder there, which ends with
+/// the name of its PersistentVolume.
+#[derive(Clone)]
+pub struct Repositories {
+    place: Location,
+    keys: Keys,
+}
+
+impl Repositories {
+    /// The password with which restic opens a repository.
+    pub fn password(&self, folder: &str) -> String {
+        self.keys.password(volume_of(folder))
+    }
+
+    /// Where a repository is, or would be.
+    pub fn location(&self, folder: &str) -> Location {
+        self.place.below(folder)
+    }
+
+    /// A repository; `None` if there is none.
+    #[tasks::boxed]
+    pub async fn find(&self, folder: &str) -> anyhow::Result<Option<Repository>> {
+        Repository::open(self.location(folder), &self.password(folder)).await.map_err(explain)
+    }
+
+    /// A repository that the catalog lists.
+    pub async fn open(&self, folder: &str) -> anyhow::Result<Repository> {
+        self.find(folder).await?.with_context(|| format!("{} is missing", self.place.url(folder)))
+    }
+
+    /// Refuses writes after which the disk would have less than `spare_bytes` free.
+    pub(crate) fn leaving_free(self, spare_bytes: u64) -> Self {
+        Self { place: self.place.leaving_free(spare_bytes), ..self }
+    }
+
+    pub(crate) async fn open_or_create(&self, folder: &str) -> anyhow::Result<Repository> {
+        Repository::open_or_create(self.location(folder), &self.password(folder))
+            .await
+            .map_err(explain)
+    }
+}
+
+/// The PersistentVolume whose backups are written to the repository in `folder`.
+pub(crate) fn volume_of(folder: &str) -> &str {
+    folder.rsplit('/').next().unwrap_or(folder)
+}
+
+fn explain(error: anyhow::Error) -> anyhow::Error {
+    if error.is::<WrongPassword>() {
+        error.context("the repository was made with another passphrase, or by another cluster")
+    } else {
+        error
+    }
+}

@@ -1,0 +1,283 @@
+//! Deletes what [retention](backup_state::catalog::retention) finds expired: first the data, then the
+//! entry, so that an interrupted prune is finished by the next.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use tokio::time::{Instant, sleep};
+
+use backup_state::archive;
+use backup_state::catalog::retention::Usage;
+use backup_state::catalog::{self, Catalog, Entry, IMAGES};
+use base::backoff::Backoff;
+
+use crate::backup::lock::{Lock, Subject};
+use crate::backup::place::volume_of;
+use crate::backup::save::timeline_tag;
+use crate::backup::{Backups, Facts};
+use crate::restic::Locked;
+
+/// The time between two looks at the catalog in the store, or so many times that of reading it.
+const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+const PAUSE_PER_LOOK: u32 = 50;
+/// The longest time between two passes, each of which notices a deleted snapshot.
+const PASS_INTERVAL: Duration = Duration::from_secs(30);
+/// The time between two listings of all repositories.
+const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
+
+/// What this master's passes have dealt with.
+#[derive(Default)]
+struct Passes {
+    /// The sequence numbers of the entries that had expired, some of which others still need.
+    expired: Vec<u64>,
+    last: Option<Instant>,
+    last_audit: Option<Instant>,
+}
+
+impl Backups {
+    /// Prunes whenever something expires, audits now and then, and passes each result to `observe`.
+    #[tasks::boxed]
+    pub async fn maintain(
+        &self,
+        catalog: &Catalog,
+        observe: &(dyn Fn(anyhow::Result<()>) + Sync),
+    ) -> Infallible {
+        let mut backoff = Backoff::new(LOOK_INTERVAL, AUDIT_INTERVAL);
+        let mut passes = Passes::default();
+        loop {
+            let began = Instant::now();
+            let expired = self.expired_sequences(catalog).await;
+            let mut pause =
+                (began.elapsed() * PAUSE_PER_LOOK).clamp(LOOK_INTERVAL, Duration::from_mins(1));
+
+            let passed = async { self.pass_if_due(catalog, expired?, &mut passes).await }.await;
+            match passed {
+                Ok(()) => backoff.reset(),
+                Err(_) => pause = backoff.next_exact(),
+            }
+            observe(passed);
+            sleep(pause).await;
+        }
+    }
+
+    /// Applies retention once, for a command.
+    #[tasks::boxed]
+    pub async fn prune(&self, catalog: &Catalog) -> anyhow::Result<()> {
+        let mut passes = Passes { last_audit: Some(Instant::now()), ..Passes::default() };
+        self.pass_if_due(catalog, Vec::new(), &mut passes).await
+    }
+
+    async fn pass_if_due(
+        &self,
+        catalog: &Catalog,
+        expired: Vec<u64>,
+        passes: &mut Passes,
+    ) -> anyhow::Result<()> {
+        let is_due =
+            |last: Option<Instant>, interval| last.is_none_or(|it| it.elapsed() > interval);
+        if !is_due(passes.last, PASS_INTERVAL)
+            && expired.iter().all(|it| passes.expired.contains(it))
+        {
+            return Ok(());
+        }
+        let store = self.registry.store();
+        let lock = Lock::try_acquire(store, &catalog.stored.place_id, Subject::Maintenance).await?;
+        let Some(lock) = lock else { return Ok(()) };
+
+        let work = async {
+            // A snapshot that somebody has deleted must not count among those that are kept.
+            self.audit_snapshots(catalog).await?;
+            let mut audited = Ok(());
+            if is_due(passes.last_audit, AUDIT_INTERVAL) {
+                audited =
+                    self.audit_versions(catalog).await.and(self.audit_encryption(catalog).await);
+                passes.last_audit = audited.is_ok().then(Instant::now);
+            }
+            if self.prune_locked(catalog).await? {
+                passes.expired = expired;
+            }
+            audited
+        };
+        let passed = work.await;
+        lock.release().await;
+        passes.last = passed.is_ok().then(Instant::now);
+        passed
+    }
+
+    /// What has expired as far as the store knows, which costs no request to the place.
+    async fn expired_sequences(&self, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
+        let stored = &catalog.stored;
+        let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
+        let usage = usage(&facts, &stored.deletions().await?);
+        let Some(now) = &facts.heartbeat else { return Ok(Vec::new()) };
+        let expired = self.policy.retention.expired(&facts.entries, now, &usage);
+        Ok(expired.iter().map(|entry| entry.sequence).collect())
+    }
+
+    /// Returns false if other work has made it leave something for later.
+    async fn prune_locked(&self, catalog: &Catalog) -> anyhow::Result<bool> {
+        // A snapshot that is under way, or is listed after the facts were read, may name a version
+        // that seems expired. One that begins later names only the newest, which stay.
+        let stored = &catalog.stored;
+        let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
+        let is_saving =
+            Lock::is_snapshot_under_way(self.registry.store(), &stored.place_id).await?;
+        let mut listed_since = stored.snapshot_entries().await?;
+        listed_since.retain(|entry| !facts.entries.contains(entry));
+
+        let deletions = stored.deletions().await?;
+        let mut usage = usage(&facts, &deletions);
+        if usage.deletions != deletions {
+            stored.put_deletions(&usage.deletions).await?;
+        }
+        usage.named = self.named_in_own_folder(&facts.entries).await?;
+        usage.shared = catalog.listed_by_others().await?;
+        let now = facts.heartbeat.as_ref().context("no timeline was begun")?;
+
+        catalog.ensure_owned().await?;
+        let mut by_repository = BTreeMap::<_, Vec<_>>::new();
+        for entry in self.policy.retention.expired(&facts.entries, now, &usage) {
+            if let Some(files) = entry.files() {
+                by_repository.entry(&files.repository).or_default().push(entry);
+                continue;
+            }
+            if let Some(snapshot) = entry.snapshot()
+                && entry.timeline == catalog.timeline
+            {
+                self.place.location.delete(&snapshot.name).await?;
+            }
+            catalog.remove(entry).await?;
+        }
+        if is_saving || !listed_since.is_empty() {
+            return Ok(by_repository.is_empty());
+        }
+
+        let mut is_complete = true;
+        let mut failures = Vec::new();
+        for (folder, expired) in by_repository {
+            match self.prune_repository(catalog, folder, &expired, &facts.entries, &usage).await {
+                Ok(is_done) => is_complete &= is_done,
+                Err(error) if error.is::<Locked>() => is_complete = false,
+                Err(error) => failures.push(format!("{error:#}")),
+            }
+        }
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
+        Ok(is_complete)
+    }
+
+    /// Returns false if a backup into the repository is under way.
+    async fn prune_repository(
+        &self,
+        catalog: &Catalog,
+        folder: &str,
+        expired: &[&Entry],
+        all: &[Entry],
+        usage: &Usage,
+    ) -> anyhow::Result<bool> {
+        let volume = volume_of(folder);
+        let place_id = &catalog.stored.place_id;
+        let lock = Lock::try_acquire(self.registry.store(), place_id, Subject::Volume(volume));
+        let Some(lock) = lock.await? else { return Ok(false) };
+        let work = async {
+            if expired.iter().all(|entry| entry.timeline == catalog.timeline) {
+                // The volume may have got a version since `all` was read.
+                let latest = catalog.stored.entries_of(volume).await?;
+                let here = catalog::versions(all).filter(|(_, files)| files.repository == folder);
+                let kept = here.map(|(entry, _)| entry).chain(&latest);
+                let kept =
+                    kept.filter(|entry| expired.iter().all(|it| it.sequence != entry.sequence));
+                let kept = BTreeSet::from_iter(kept.map(Entry::data_id));
+                let is_kept = |id: &String| {
+                    [&kept, &usage.shared, &usage.named].iter().any(|ids| ids.contains(id))
+                };
+
+                let marked =
+                    expired.iter().map(|&it| Entry { is_being_pruned: true, ..it.clone() });
+                catalog.stored.put_entries(&Vec::from_iter(marked)).await?;
+                self.delete_versions(catalog, folder, expired, &is_kept).await?;
+            }
+            for entry in expired {
+                catalog.remove(entry).await?;
+            }
+            Ok(true)
+        };
+        let is_done = work.await;
+        lock.release().await;
+        is_done
+    }
+
+    /// Also deletes the versions that this timeline has written and never listed, as in a crash.
+    async fn delete_versions(
+        &self,
+        catalog: &Catalog,
+        folder: &str,
+        expired: &[&Entry],
+        is_kept: &(dyn Fn(&String) -> bool + Sync),
+    ) -> anyhow::Result<()> {
+        let repositories = self.place.repositories(self.registry.store()).await?;
+        let found = repositories.leaving_free(self.spare_bytes).find(folder).await?;
+        let Some(repository) = found else { return Ok(()) };
+
+        let tag = timeline_tag(&catalog.timeline);
+        let (versions, _) = repository.readable_versions().await?;
+        let own = versions.into_iter().filter(|it| it.tags.contains(&tag)).map(|it| it.id);
+        let mut doomed = BTreeSet::from_iter(own.chain(expired.iter().map(|it| it.data_id())));
+        doomed.retain(|id| !is_kept(id));
+
+        catalog.ensure_owned().await?;
+        if repository.version_ids().await?.iter().all(|id| doomed.contains(id)) {
+            logging::info!(
+                repository = repository.url(),
+                "removing the backups of a deleted volume"
+            );
+            repository.remove().await
+        } else {
+            repository.prune(&Vec::from_iter(doomed)).await
+        }
+    }
+
+    /// The versions that the unlisted snapshots in this master's folder name. Such a snapshot was
+    /// renamed, or saved while the bucket failed.
+    async fn named_in_own_folder(&self, entries: &[Entry]) -> anyhow::Result<BTreeSet<String>> {
+        let listed =
+            BTreeSet::from_iter(entries.iter().filter_map(|it| Some(it.snapshot()?.name.clone())));
+        let folder = self.snapshot_folder.clone();
+        let passphrase = self.place.reading_passphrase()?;
+        let read = move || {
+            let mut files = backup_state::folder::list(&folder, passphrase.as_ref())?;
+            files.retain(|file| !listed.contains(&file.name));
+            let manifests = files
+                .iter()
+                .flat_map(|it| archive::manifest(it.location.as_ref(), passphrase.as_ref()));
+            Ok(manifests.flat_map(|manifest| manifest.volumes.into_values()).collect())
+        };
+        tokio::task::spawn_blocking(read).await?
+    }
+}
+
+/// What the store knows of the use of the versions. `deletions` are those recorded so far.
+fn usage(facts: &Facts, deletions: &BTreeMap<String, u64>) -> Usage {
+    let age = facts.heartbeat.as_ref().map_or(0, |now| now.age);
+    let mut gone =
+        BTreeSet::from_iter(catalog::versions(&facts.entries).map(|(_, it)| &*it.volume));
+    gone.remove(IMAGES);
+    let mut protected = BTreeSet::from_iter((!facts.are_images_saved()).then(|| IMAGES.to_owned()));
+    for volume in &facts.volumes {
+        gone.remove(&*volume.name);
+        if volume.has_request || volume.failure.is_some() {
+            protected.insert(volume.name.clone());
+        }
+    }
+
+    let since = |name: &str| (name.to_owned(), deletions.get(name).copied().unwrap_or(age));
+    let bound = facts.volumes.iter().filter(|volume| volume.is_bound && !volume.is_excluded);
+    let claims = bound.map(|volume| (volume.title(), volume.name.clone())).collect();
+    Usage {
+        deletions: gone.into_iter().map(since).collect(),
+        claims,
+        protected,
+        ..Usage::default()
+    }
+}

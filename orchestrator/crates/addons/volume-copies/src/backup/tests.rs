@@ -1,0 +1,145 @@
+//! What is due, and what `status` says, for the same facts.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+
+use api::Key;
+use api::schedule::Schedule;
+use backup_state::catalog::retention::Retention;
+use backup_state::catalog::{Content, Entry, Files, Heartbeat, Origin};
+
+use crate::backup::coverage::{Coverage, Health, Subject};
+use crate::backup::plan::{Outcome, Planner};
+use crate::backup::volume::Volume;
+use crate::backup::{Facts, Policy};
+
+fn at(minute: i64) -> Timestamp {
+    Timestamp::from_second(minute * 60).unwrap()
+}
+
+fn hourly() -> Option<Schedule> {
+    Schedule::parse("@hourly", jiff::tz::TimeZone::UTC).ok()
+}
+
+/// A volume in each of these namespaces, created at minute 0 and named by its position.
+fn cluster(namespaces: &[&str]) -> Facts {
+    let volumes = namespaces.iter().enumerate().map(|(nth, namespace)| Volume {
+        name: nth.to_string(),
+        claim: Some(Key::namespaced(*namespace, "db")),
+        ..crate::backup::volume::tests::volume("Delete", Some(("1", serde_json::json!({}))))
+    });
+    let heartbeat = Heartbeat { timeline: "own".into(), ..Heartbeat::default() };
+    Facts { heartbeat: Some(heartbeat), volumes: volumes.collect(), ..Facts::default() }
+}
+
+/// Lists a version of the first volume, by a master whose clock shows `minute`.
+fn save(facts: &mut Facts, minute: i64) {
+    let files = Files {
+        volume: "0".into(),
+        source: facts.volumes[0].directory.clone(),
+        ..Files::default()
+    };
+    let entry = Entry::new("own", Origin::Request, at(minute), Content::Files(files));
+    facts.entries.push(Entry { sequence: facts.entries.len() as u64, ..entry });
+}
+
+fn due(planner: &mut Planner, facts: &Facts, minute: i64) -> Option<Origin> {
+    planner.observe(facts, "own", at(minute));
+    let job = planner.start(hourly().as_ref(), at(minute)).pop()?;
+    planner.finish(&job.name, &Outcome::Busy, at(minute));
+    Some(job.origin)
+}
+
+fn health(facts: &mut Facts, minute: i64) -> Health {
+    facts.heartbeat.as_mut().unwrap().age = minute.unsigned_abs() * 60;
+    let policy = Policy {
+        is_continuous: true,
+        has_volumes: true,
+        is_place_shared: true,
+        snapshot_schedule: None,
+        volume_schedule: hourly(),
+        retention: Retention { snapshots: 1, versions: 1, duration: Duration::ZERO },
+    };
+    let coverage =
+        Coverage { place: "/b/", policy: &policy, facts, reports: &[].into(), now: at(minute) };
+    coverage.findings().iter().find(|it| it.subject == Subject::Volumes).unwrap().health
+}
+
+#[test]
+fn a_new_volume_is_saved_after_a_minute_and_a_problem_after_ten() {
+    let mut facts = cluster(&["a"]);
+    let mut planner = Planner::default();
+    assert_eq!([0, 1].map(|it| due(&mut planner, &facts, it)), [None, Some(Origin::Automatic)]);
+    assert_eq!([10, 11].map(|it| health(&mut facts, it)), [Health::Warning, Health::Problem]);
+}
+
+#[test]
+fn a_version_from_the_future_neither_repeats_nor_stops_the_schedule() {
+    let mut facts = cluster(&["a"]);
+    let mut planner = Planner::default();
+    due(&mut planner, &facts, 0);
+    save(&mut facts, 5000);
+    assert_eq!(
+        [2, 59, 60].map(|it| due(&mut planner, &facts, it)),
+        [None, None, Some(Origin::Schedule)]
+    );
+    assert_eq!(health(&mut facts, 122), Health::Problem);
+}
+
+#[test]
+fn a_version_that_a_jump_of_the_clock_makes_overdue_is_replaced_once() {
+    let mut facts = cluster(&["a"]);
+    let mut planner = Planner::default();
+    due(&mut planner, &facts, 0);
+    save(&mut facts, 0);
+    assert_eq!(health(&mut facts, 6000), Health::Problem);
+    assert_eq!(due(&mut planner, &facts, 6000), Some(Origin::Schedule));
+
+    save(&mut facts, 6000);
+    assert_eq!(due(&mut planner, &facts, 6001), None);
+}
+
+#[test]
+fn a_version_that_no_longer_stands_for_its_volume_is_replaced_at_once() {
+    type Change = fn(&mut Facts);
+    let cases: [(Change, bool, Health); 6] = [
+        (|_| (), false, Health::Ok),
+        (|it| it.entries[1].timeline = "parent".into(), true, Health::Warning),
+        (|it| it.entries[1].missing_since = Some(0), true, Health::Problem),
+        (|it| it.volumes[0].directory = "restored".into(), true, Health::Warning),
+        (|it| it.volumes[0].failure = Some((at(1), "no room".into())), true, Health::Problem),
+        (|it| it.volumes[0].is_in_transfer = true, false, Health::Warning),
+    ];
+    for (nth, (change, is_due, expected)) in cases.into_iter().enumerate() {
+        let mut facts = cluster(&["a"]);
+        save(&mut facts, 0);
+        save(&mut facts, 1);
+        change(&mut facts);
+        assert_eq!(due(&mut Planner::default(), &facts, 2).is_some(), is_due, "case {nth}");
+        assert_eq!(health(&mut facts, 2), expected, "case {nth}");
+    }
+}
+
+#[test]
+fn a_volume_that_a_scheduled_snapshot_has_passed_by_is_saved() {
+    let mut facts = cluster(&["a"]);
+    save(&mut facts, 58);
+    let mut planner = Planner::default();
+    let jobs = [60, 61].map(|minute| {
+        planner.observe(&facts, "own", at(minute));
+        planner.want_for_missed_turns(&hourly().unwrap(), at(minute));
+        planner.start(None, at(minute)).len()
+    });
+    assert_eq!(jobs, [0, 1]);
+}
+
+#[test]
+fn hanging_backups_of_one_namespace_leave_slots_for_another() {
+    let mut planner = Planner::default();
+    planner.observe(&cluster(&["a"; 20]), "own", at(1));
+    assert_eq!(planner.start(None, at(1)).len(), 4);
+
+    planner.observe(&cluster(&[&["a"; 20][..], &["b"]].concat()), "own", at(2));
+    assert_eq!(Vec::from_iter(planner.start(None, at(2)).into_iter().map(|job| job.name)), ["20"]);
+}

@@ -1,0 +1,226 @@
+//! Fills the new directories of an attempt, and stops when the attempt has to end.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+
+use api::kinds::PERSISTENT_VOLUME;
+use api::volume_requests::{Action, Backup, COPIED_BYTES, Request, Status, Transfer, Volume};
+use api::{Key, Object};
+use master_runtime::Api;
+use registry::Subresource;
+use volume_files::{Entry, ErrorKind, Kind, Listing, Progress, State, Time};
+
+use crate::client::Target;
+use crate::mover::Mover;
+use crate::mover::plan::{self, Facts, Outcome, Task};
+use crate::mover::prepare::Attempt;
+
+/// Between two checks that a copy is still wanted, each with a report of its progress.
+const TICK: Duration = Duration::from_secs(2);
+/// Copies beside the pods. Each takes what has changed during the one before.
+const EARLY_ROUNDS_MAX: usize = 3;
+/// After a round of so few bytes, another would not shorten the downtime.
+const SMALL_BYTES: u64 = 32 << 20;
+
+impl Mover {
+    /// Runs [`Task::Copy`] or [`Task::CopyLast`].
+    pub(crate) async fn copy(&self, facts: &Facts, task: &Task, api: &Api) -> Outcome {
+        let name = &facts.volume.name;
+        // Until the copy has come to its end, the attempt counts as interrupted.
+        let attempt = self.attempts.lock().remove(name);
+        let progress = Mutex::new(Progress::default());
+        let copied = async {
+            match task {
+                Task::CopyLast => self.copy_last(facts, &progress).await,
+                _ => self.copy_first(facts, &progress).await,
+            }
+        };
+        let outcome = tokio::select! {
+            copied = Box::pin(copied) => copied.unwrap_or_else(|outcome| outcome),
+            outcome = Box::pin(self.supervise(name, &progress, api)) => return outcome,
+        };
+        if matches!(outcome, Outcome::Done | Outcome::Waiting(_)) {
+            self.attempts.lock().extend(attempt.map(|generation| (name.clone(), generation)));
+        }
+        outcome
+    }
+
+    /// Reports the progress until the attempt meets an obstacle.
+    async fn supervise(&self, name: &str, progress: &Mutex<Progress>, api: &Api) -> Outcome {
+        let key = Key::cluster(name);
+        loop {
+            tokio::time::sleep(TICK).await;
+            let Some(facts) = self.facts(&key).await else {
+                return Outcome::Failed("the volume is gone".to_owned());
+            };
+            if let Some(ended) = plan::obstacle(&Facts { is_own_attempt: true, ..facts }) {
+                let Status { phase, message, .. } = ended.status.unwrap_or_default();
+                let outcome = if phase.is_final() { Outcome::Failed } else { Outcome::Interrupted };
+                return outcome(message);
+            }
+            let Progress { bytes_done, bytes_total, .. } = *progress.lock();
+            let text = format!("{bytes_done}/{bytes_total}");
+            let set = |stored: &mut Object| {
+                stored.set_annotation(COPIED_BYTES, &text);
+                Ok(())
+            };
+            if let Err(error) = api.modify(&PERSISTENT_VOLUME, &key, Subresource::Main, set).await {
+                logging::debug!(volume = name, %error, "the progress is not written");
+            }
+        }
+    }
+
+    async fn copy_first(&self, facts: &Facts, progress: &Mutex<Progress>) -> Attempt<Outcome> {
+        let (request, status) = parts(&facts.volume);
+        let _permit = self.copying.acquire().await;
+        for (member, transfer) in facts.group.iter().zip(&status.transfers) {
+            let target = self.target(transfer);
+            match &transfer.backup {
+                Some(backup) => {
+                    self.restore(backup, &status.node, &target, progress).await?;
+                }
+                None if request.action != Action::Move => {
+                    let made = self.make_empty(&status.node, &target).await;
+                    made.map_err(|error| failure(&error))?;
+                }
+                None => {
+                    let copied = self.mirror(member, (&status.node, &target), false, progress);
+                    copied.await.map_err(|error| failure(&error))?;
+                }
+            }
+        }
+        match request.action {
+            Action::Move | Action::Restore => return Ok(self.check_budgets(facts).await),
+            // Someone may have put the directory back meanwhile.
+            Action::RecoverIfLost if facts.nodes.contains_key(facts.volume.node()) => {
+                self.ensure_lost(&facts.volume).await.map_err(|outcome| match outcome {
+                    Outcome::Waiting(why) => Outcome::Interrupted(why),
+                    other => other,
+                })?;
+            }
+            Action::Recover | Action::RecoverIfLost => {}
+        }
+        self.record_restores(&status).await;
+        Ok(Outcome::Done)
+    }
+
+    async fn copy_last(&self, facts: &Facts, progress: &Mutex<Progress>) -> Attempt<Outcome> {
+        let (_, status) = parts(&facts.volume);
+        // A pod that was deleted by force runs on for a moment without its object.
+        for directory in Vec::from_iter(facts.group.iter().filter_map(|it| it.directory.as_ref())) {
+            let found = self.directories.status(&directory.node, name_of(&directory.path)).await;
+            if let Some(pod) = found.map_err(|error| failure(&error))?.pods.first() {
+                return Ok(Outcome::Waiting(format!("pod {pod} is still stopping")));
+            }
+        }
+        for (member, transfer) in facts.group.iter().zip(&status.transfers) {
+            if transfer.backup.is_none() {
+                let target = self.target(transfer);
+                let copied = self.mirror(member, (&status.node, &target), true, progress).await;
+                copied.map_err(|error| failure(&error))?;
+            }
+        }
+        self.record_restores(&status).await;
+        Ok(Outcome::Done)
+    }
+
+    /// Makes the directory as a new volume has it.
+    async fn make_empty(&self, node: &str, target: &Target) -> volume_files::Result<()> {
+        let now = Time { seconds: Timestamp::now().as_second(), nanoseconds: 0 };
+        let root = Entry {
+            path: Vec::new(),
+            kind: Kind::Directory,
+            uid: 0,
+            gid: 0,
+            mode: 0o777,
+            modified: now,
+            accessed: now,
+            attributes: BTreeMap::new(),
+        };
+        let mut sink = self.directories.sink(node, target).await?;
+        sink.begin(Listing::new(vec![root], Some(State::default()))?.into()).await?;
+        sink.commit().await
+    }
+
+    fn target(&self, transfer: &Transfer) -> Target {
+        let size = self.enforced_size(&transfer.volume);
+        Target { directory: name_of(&transfer.path).to_owned(), size }
+    }
+
+    /// Copies the volume's present directory to one of `node`. Only the last copy makes them equal.
+    async fn mirror(
+        &self,
+        volume: &Volume,
+        (node, target): (&str, &Target),
+        is_last: bool,
+        progress: &Mutex<Progress>,
+    ) -> volume_files::Result<()> {
+        let present = volume.directory.clone().unwrap_or_default();
+        let pause = volume_files::limits::PAUSE_DEFAULT;
+        let report = |now| *progress.lock() = now;
+        for _ in 0..EARLY_ROUNDS_MAX {
+            // A source would freeze the pods in its second round.
+            let source = self.directories.source(&present.node, name_of(&present.path), pause);
+            let mut source = source.await?;
+            let mut sink = self.directories.sink(node, target).await?;
+            if is_last {
+                return volume_files::copy(&mut *source, &mut *sink, &report).await.map(drop);
+            }
+            volume_files::precopy(&mut *source, &mut *sink, &report).await?;
+            if progress.lock().bytes_total <= SMALL_BYTES {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore(
+        &self,
+        backup: &Backup,
+        node: &str,
+        target: &Target,
+        progress: &Mutex<Progress>,
+    ) -> Attempt<()> {
+        let sources = self.sources().await?;
+        let what = format!("backup {:.8} of {}", backup.version, backup.time);
+        let source = sources.read(&backup.volume, &backup.version).await;
+        let mut source = source.map_err(|error| backup_failure(&error.context(what.clone())))?;
+        let copied = async {
+            let mut sink = self.directories.sink(node, target).await?;
+            volume_files::copy(&mut source, &mut *sink, &|now| *progress.lock() = now).await
+        };
+        let copied = copied.await;
+        source.close().await;
+        copied.map(drop).map_err(|error| failure(&error.context(what)))
+    }
+}
+
+/// The last part of a directory's path, by which its node knows it.
+pub(crate) fn name_of(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}
+
+pub(crate) fn backup_failure(error: &anyhow::Error) -> Outcome {
+    let why = format!("{error:#}");
+    if error.is::<crate::backup::Damaged>() {
+        Outcome::Failed(why)
+    } else {
+        Outcome::Interrupted(why)
+    }
+}
+
+fn failure(error: &volume_files::Error) -> Outcome {
+    use ErrorKind::{Invalid, NoSpace, NotFound, TooLarge, Unsupported};
+    match error.kind {
+        NotFound | Unsupported | NoSpace | TooLarge | Invalid => Outcome::Failed(error.to_string()),
+        _ => Outcome::Interrupted(error.to_string()),
+    }
+}
+
+/// The plan runs a copy only for a volume that has both, and whose transfers are those of its group.
+fn parts(volume: &Volume) -> (Request, Status) {
+    (volume.request.clone().unwrap_or_default(), volume.status.clone().unwrap_or_default())
+}

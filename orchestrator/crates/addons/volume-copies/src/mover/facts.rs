@@ -1,0 +1,192 @@
+//! Gathers from the caches what the plan needs to know of a volume.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use api::Key;
+use api::kinds::storage::generation;
+use api::volume_requests::{Action, Phase, Status, Volume};
+use controller_runtime::local_path::bin;
+use controller_runtime::view::{Index, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+
+use crate::mover::plan::{self, Facts};
+use crate::mover::{ACTIVE_MAX, Mover, is_concerned};
+
+/// What volumes are looked up by.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Watched {
+    /// Its request has an attempt.
+    Active,
+    OldCopyOn(String),
+}
+
+impl Watched {
+    pub(crate) fn by(volume: &PersistentVolume) -> Vec<Self> {
+        let Some(volume) = is_concerned(volume).then(|| parse(volume)).flatten() else {
+            return Vec::new();
+        };
+        let nodes = volume.old_copies.iter().map(|old| Self::OldCopyOn(old.directory.node.clone()));
+        nodes.chain(volume.active_status().map(|_| Self::Active)).collect()
+    }
+}
+
+pub(crate) fn parse(volume: &PersistentVolume) -> Option<Volume> {
+    let path = volume.spec.local["path"].as_str().filter(|_| volume.meta.malformed.is_none())?;
+    Volume::parse(&volume.meta.name, path, &|key| volume.meta.annotation(key))
+}
+
+pub(crate) fn is_ready(node: &Node) -> bool {
+    node.condition("Ready").is_some_and(|ready| ready.status == "True")
+}
+
+/// The generation of an attempt's directories.
+pub(crate) fn generation_of(status: &Status) -> Option<u64> {
+    status.transfers.first().map(|transfer| generation(&transfer.path))
+}
+
+impl Mover {
+    /// With pods, claims and nodes that are at least as recent as the volumes. `None` if the volume
+    /// is gone, or another provisioner's.
+    pub(crate) async fn facts(&self, key: &Key) -> Option<Facts> {
+        loop {
+            let seen = self.pods.revision().min(self.claims.revision()).min(self.nodes.revision());
+            let facts = self.gather(key)?;
+            let members = facts.group.iter().filter_map(|member| self.view(&member.name));
+            let newest = members.map(|member| member.meta.revision).max().unwrap_or(0);
+            if newest <= seen {
+                return Some(facts);
+            }
+            let (pods, claims, nodes) = (&self.pods, &self.claims, &self.nodes);
+            tokio::join!(pods.wait_for(newest), claims.wait_for(newest), nodes.wait_for(newest));
+        }
+    }
+
+    fn gather(&self, key: &Key) -> Option<Facts> {
+        let view = self.volumes.get(key)?;
+        let volume = parse(&view)?;
+        let group = self.group(&volume);
+        let holder = volume.hold.as_deref().and_then(|hold| self.volume(plan::holder(hold)));
+        let pods = self.pods_of(&group).into_iter().map(|pod| plan::Pod {
+            uid: pod.meta.uid.clone(),
+            name: pod.meta.key().to_string(),
+            node: pod.node.clone(),
+            has_controller: pod.meta.controller().is_some(),
+            is_deleting: pod.meta.is_deleting(),
+        });
+        let attempt = volume.active_status().and_then(generation_of);
+        Some(Facts {
+            revision: self.volumes.revision().max(view.meta.revision).unsigned_abs(),
+            is_deleting: view.meta.is_deleting(),
+            is_released: view.status.phase == "Released",
+            holder: holder.and_then(|holder| holder.status),
+            pods: pods.collect(),
+            nodes: self.nodes_of(&volume),
+            is_own_attempt: self.attempts.lock().get(&volume.name).copied() == attempt,
+            queued: self.queued(&volume, &group),
+            group,
+            volume,
+        })
+    }
+
+    pub(crate) fn view(&self, name: &str) -> Option<Arc<PersistentVolume>> {
+        self.volumes.get(&Key::cluster(name))
+    }
+
+    pub(crate) fn volume(&self, name: &str) -> Option<Volume> {
+        parse(&*self.view(name)?)
+    }
+
+    /// The claim that names a volume.
+    pub(crate) fn claim_of(&self, volume: &str) -> Option<Arc<PersistentVolumeClaim>> {
+        let claim = self.claims.get(&self.view(volume)?.claim()?)?;
+        (claim.spec.volume_name == volume).then_some(claim)
+    }
+
+    /// The pods that use a volume and have not ended.
+    pub(crate) fn users(&self, volume: &str) -> Vec<Arc<Pod>> {
+        let Some(claim) = self.claim_of(volume) else { return Vec::new() };
+        let mut pods = self.pods.by(Index::Claim, &claim.meta.key().to_string());
+        pods.retain(|pod| !pod.is_terminal());
+        pods
+    }
+
+    /// In the order of their names.
+    pub(crate) fn pods_of(&self, group: &[Volume]) -> Vec<Arc<Pod>> {
+        let pods = group.iter().flat_map(|member| self.users(&member.name));
+        BTreeMap::from_iter(pods.map(|pod| (pod.meta.key(), pod))).into_values().collect()
+    }
+
+    /// Those of a pod's volumes that are ours.
+    pub(crate) fn volumes_of(&self, pod: &Pod) -> Vec<Volume> {
+        let claims = pod.claims.iter().map(|used| Key::namespaced(&pod.meta.namespace, &used.name));
+        claims.filter_map(|key| self.volume(&self.claims.get(&key)?.spec.volume_name)).collect()
+    }
+
+    /// The volumes that go with this one. Those of the last attempt stay in the group, since the pod
+    /// that connects them may have been evicted.
+    fn group(&self, volume: &Volume) -> Vec<Volume> {
+        let status =
+            volume.active_status().or_else(|| volume.answer().filter(|it| !it.phase.is_final()));
+        let listed = status.iter().flat_map(|status| &status.transfers);
+        let mut members = Vec::from_iter(listed.filter_map(|it| self.volume(&it.volume)));
+        let is_beside = |other: &Volume| other.node() == volume.node();
+        let is_switching = status.is_some_and(|status| status.phase == Phase::Switching);
+        members.retain(|member| is_switching || is_beside(member));
+        let changes_node = volume.open_request().is_some_and(|request| match request.action {
+            Action::Move | Action::Recover => true,
+            Action::Restore => false,
+            Action::RecoverIfLost => self.nodes.get(&Key::cluster(volume.node())).is_none(),
+        });
+        if !changes_node && volume.active_status().is_none() {
+            members.clear();
+        }
+        let beside = |name: &str| {
+            let pods = if changes_node && !is_switching { self.users(name) } else { Vec::new() };
+            let volumes = pods.iter().flat_map(|pod| self.volumes_of(pod));
+            volumes.filter(is_beside).map(|other| other.name).collect()
+        };
+        let first = members.into_iter().map(|member| member.name).chain([volume.name.clone()]);
+        let names = api::volume_requests::group(first, &beside);
+        let member = |name: String| {
+            if name == volume.name { Some(volume.clone()) } else { self.volume(&name) }
+        };
+        names.into_iter().filter_map(member).collect()
+    }
+
+    fn nodes_of(&self, volume: &Volume) -> BTreeMap<String, plan::Node> {
+        let old = || volume.old_copies.iter().map(|copy| &copy.directory);
+        let target = volume.active_status().map(|status| status.node.as_str());
+        let names = old().map(|directory| directory.node.as_str()).chain([volume.node()]);
+        let node = |name: &str| {
+            let node = self.nodes.get(&Key::cluster(name))?;
+            let paths = old().map(|directory| directory.path.clone());
+            let retiring = paths.filter(|path| bin::is_retiring(&node.meta, path.as_ref()));
+            let (uid, is_ready) = (node.meta.uid.clone(), is_ready(&node));
+            Some((name.to_owned(), plan::Node { uid, is_ready, retiring: retiring.collect() }))
+        };
+        names.chain(target).filter_map(node).collect()
+    }
+
+    /// The statuses of all attempts.
+    pub(crate) fn active(&self) -> Vec<Status> {
+        let volumes = self.index.get(&Watched::Active).into_iter();
+        volumes.filter_map(|key| self.volume(&key.name)?.active_status().cloned()).collect()
+    }
+
+    /// Why no attempt may begin for a volume now.
+    fn queued(&self, volume: &Volume, group: &[Volume]) -> Option<String> {
+        volume.open_request().filter(|_| volume.active_status().is_none())?;
+        let active = self.active();
+        let mut taken = active.iter().flat_map(|status| &status.transfers);
+        let pause = self.pauses.lock().get(&volume.name).copied();
+        if let Some(it) = taken.find(|it| group.iter().any(|member| member.name == it.volume)) {
+            Some(format!("another request is working on {}", it.volume))
+        } else if active.iter().filter(|it| it.phase != Phase::Blocked).count() >= ACTIVE_MAX {
+            Some(format!("{ACTIVE_MAX} other requests are being carried out"))
+        } else {
+            pause.filter(|end| *end > Instant::now()).map(|_| "an attempt has failed".to_owned())
+        }
+    }
+}

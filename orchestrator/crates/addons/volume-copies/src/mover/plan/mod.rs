@@ -1,0 +1,421 @@
+//! The next step for one volume. Pure.
+//!
+//! ```text
+//! Pending ─▶ Copying ─▶ Holding ─▶ Stopping ─▶ Switching ─▶ Succeeded
+//!    ▲        │  ▲                    │
+//!    │        ▼  │                    │
+//!    │       Blocked ◀────────────────┘   a disruption budget refuses
+//!    └── a failed attempt; or else Failed, Cancelled. Never from Switching.
+//! ```
+//!
+//! Three rules keep every write of a pod:
+//!
+//! - **No pod starts after the hold.** A kubelet reads the volume before it starts a container, and
+//!   refuses a held one. So only pods that were bound before the hold can be running. They are
+//!   evicted, and the last round begins when the node confirms that they have stopped.
+//! - **Each attempt has directories of its own.** A copy that was interrupted, or that a deposed
+//!   leader goes on with, may write at any later time. Its directory is never named by a volume.
+//! - **One write decides.** Until the status is `Switching`, no volume of the group has changed.
+//!   From then on all of them follow, whoever leads and whatever the user asks.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::kinds::storage::generation;
+use api::volume_requests::{Action, Directory, OldCopy, Phase, Request, Status, Transfer, Volume};
+
+/// A user's request fails with this many failed attempts.
+const FAILURES_MAX: u32 = 6;
+/// Beyond so many, a volume forgets its oldest copies, and they stay where they are.
+const OLD_COPIES_MAX: usize = 64;
+
+/// What is known of a volume and its surroundings.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Facts {
+    pub(crate) volume: Volume,
+    /// Higher than any number that an earlier step for this volume has seen here.
+    pub(crate) revision: u64,
+    pub(crate) is_deleting: bool,
+    /// Its claim is gone.
+    pub(crate) is_released: bool,
+    /// The volumes that have to go with it now, itself among them.
+    pub(crate) group: Vec<Volume>,
+    /// The status of the volume whose request holds this one.
+    pub(crate) holder: Option<Status>,
+    /// The pods of the group that have not ended, as of the group's last change or later.
+    pub(crate) pods: Vec<Pod>,
+    /// Those that the volume names and that exist.
+    pub(crate) nodes: BTreeMap<String, Node>,
+    /// This leader has begun the present attempt, and no copy of it was interrupted.
+    pub(crate) is_own_attempt: bool,
+    /// Why no attempt may begin now.
+    pub(crate) queued: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Pod {
+    pub(crate) uid: String,
+    /// With its namespace.
+    pub(crate) name: String,
+    /// Empty while it is not bound.
+    pub(crate) node: String,
+    pub(crate) has_controller: bool,
+    pub(crate) is_deleting: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Node {
+    pub(crate) uid: String,
+    pub(crate) is_ready: bool,
+    /// The paths that it has an open order to put into its bin.
+    pub(crate) retiring: BTreeSet<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Nothing until something changes.
+    Idle,
+    /// Look again soon.
+    Wait,
+    /// Replace the first by the second, if it is unchanged.
+    Write(Box<(Volume, Volume)>),
+    /// Delete a volume that was never filled.
+    Delete,
+    /// The following have an [`Outcome`].
+    Run(Task),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Task {
+    /// Order a node to put the old copy at this index into its bin.
+    Retire(usize),
+    /// Find the backups, and choose the node.
+    Prepare,
+    /// Fill the new directories, then check the budgets.
+    Copy,
+    CheckBudgets,
+    /// Evict the pods with these uids.
+    Evict(Vec<String>),
+    /// Have the node confirm that no pod runs on the volumes, then copy their last changes.
+    CopyLast,
+    /// Remove the pods with these uids, which are bound to a node without the volumes.
+    RemovePods(Vec<String>),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Done,
+    Prepared {
+        node: String,
+        transfers: Vec<Transfer>,
+    },
+    /// The task cannot be done yet, for this reason.
+    Waiting(String),
+    /// The node has the volume's directory, so nothing was lost.
+    FilesPresent,
+    /// The volume got this directory after the moment that the cluster was restored to.
+    NewerFiles(Directory),
+    /// Another attempt may succeed.
+    Interrupted(String),
+    Failed(String),
+}
+
+pub(crate) fn plan(facts: &Facts) -> Step {
+    let volume = &facts.volume;
+    let is_held_rightly = |status: &Status| {
+        Some(&status.hold) == volume.hold.as_ref()
+            && matches!(status.phase, Phase::Holding | Phase::Stopping | Phase::Switching)
+    };
+    if volume.hold.is_some() && !facts.holder.as_ref().is_some_and(is_held_rightly) {
+        return write(volume, Volume { hold: None, ..volume.clone() });
+    }
+    match (volume.active_status(), volume.open_request()) {
+        (Some(status), _) if status.phase == Phase::Switching => switch(facts, status),
+        (Some(status), _) => match obstacle(facts) {
+            Some(ended) => write(volume, ended),
+            None => proceed(facts, status),
+        },
+        (None, request) => retire(facts).unwrap_or_else(|| match request {
+            Some(request) => begin(facts, request),
+            None => rest(facts),
+        }),
+    }
+}
+
+/// The volume after a task of [`plan`].
+pub(crate) fn conclude(facts: &Facts, task: &Task, outcome: Outcome) -> Volume {
+    let mut volume = facts.volume.clone();
+    let status = status_of(&volume);
+    let next = |phase| Status { phase, message: String::new(), ..status.clone() };
+    let is_recovery = matches!(action(&volume), Some(Action::Recover | Action::RecoverIfLost));
+    volume.status = Some(match (task, outcome) {
+        (Task::Retire(index), outcome) => {
+            let copy = &mut volume.old_copies[*index];
+            if outcome == Outcome::Done {
+                copy.node_uid.clone_from(&facts.nodes[&copy.directory.node].uid);
+            }
+            return volume;
+        }
+        (Task::RemovePods(_), Outcome::Done) => next(Phase::Succeeded),
+        (Task::RemovePods(_), _) | (Task::Evict(_), Outcome::Done) => return volume,
+        (_, Outcome::FilesPresent) => {
+            return end(&volume, Phase::Succeeded, "its node has its files".to_owned());
+        }
+        (_, Outcome::NewerFiles(Directory { node, path })) => {
+            let transfers = vec![Transfer { volume: volume.name.clone(), path, backup: None }];
+            Status { node, transfers, ..next(Phase::Switching) }
+        }
+        (_, Outcome::Interrupted(why)) => return retry(&volume, why),
+        (_, Outcome::Failed(why)) => return end(&volume, Phase::Failed, why),
+        (_, Outcome::Prepared { node, transfers }) => {
+            Status { node, transfers, ..next(Phase::Copying) }
+        }
+        (Task::Prepare | Task::CopyLast, Outcome::Waiting(message)) => Status { message, ..status },
+        (_, Outcome::Waiting(message)) => Status { message, ..next(Phase::Blocked) },
+        (Task::Copy, Outcome::Done) if is_recovery => next(Phase::Switching),
+        (Task::Copy, Outcome::Done) => {
+            Status { hold: format!("{}/{}", volume.name, facts.revision), ..next(Phase::Holding) }
+        }
+        // What changed during the wait is copied beside the pods too.
+        (Task::CheckBudgets, Outcome::Done) => next(Phase::Copying),
+        (Task::CopyLast, Outcome::Done) => next(Phase::Switching),
+        (Task::Prepare, Outcome::Done) => status,
+    });
+    volume
+}
+
+/// The volume after its attempt, if that cannot go on. A copy is stopped for this too.
+pub(crate) fn obstacle(facts: &Facts) -> Option<Volume> {
+    let volume = &facts.volume;
+    let status = volume.active_status()?;
+    let Some(request) = volume.request.as_ref().filter(|request| request.id == status.id) else {
+        return Some(end(volume, Phase::Cancelled, String::new()));
+    };
+    if let Some(why) = refusal(facts, request) {
+        return Some(end(volume, Phase::Failed, why));
+    }
+    let listed = BTreeSet::from_iter(status.transfers.iter().map(|it| &it.volume));
+    let why = if !facts.is_own_attempt {
+        "the master that carried it out was interrupted".to_owned()
+    } else if !is_ready(facts, &status.node) {
+        format!("node {} is not ready", status.node)
+    } else if listed != BTreeSet::from_iter(facts.group.iter().map(|member| &member.name)) {
+        "the claims that its pods use have changed".to_owned()
+    } else {
+        return None;
+    };
+    Some(retry(volume, why))
+}
+
+/// The name of the volume whose request has set a hold.
+pub(crate) fn holder(hold: &str) -> &str {
+    hold.split_once('/').map_or(hold, |(volume, _)| volume)
+}
+
+/// The generation of an attempt's directories. None of the group has had it, also not before the
+/// cluster was restored, since that raises the revision.
+pub(crate) fn next_generation(facts: &Facts) -> u64 {
+    let present = facts.group.iter().filter_map(|member| member.directory.as_ref());
+    let tried = facts.volume.status.iter().flat_map(|status| &status.transfers);
+    let paths = present.map(|it| &it.path).chain(tried.map(|it| &it.path));
+    paths.map(|path| generation(path).saturating_add(1)).fold(facts.revision, u64::max)
+}
+
+/// A volume of a request that is `Switching`, at its new directory.
+pub(crate) fn switched(member: &Volume, status: &Status) -> Option<Volume> {
+    let path = &status.transfers.iter().find(|it| it.volume == member.name)?.path;
+    if member.directory.as_ref().is_some_and(|now| generation(&now.path) >= generation(path)) {
+        return None;
+    }
+    let mut after = Volume { hold: None, ..member.clone() };
+    let former =
+        after.directory.replace(Directory { node: status.node.clone(), path: path.clone() });
+    add_old_copies(&mut after, former);
+    Some(after)
+}
+
+fn begin(facts: &Facts, request: &Request) -> Step {
+    let volume = &facts.volume;
+    let node = volume.node();
+    let is_there = match (request.action, &request.to) {
+        (Action::Restore, _) => false,
+        (Action::Move, Some(to)) => to == node,
+        // It has gone with another volume of its pods.
+        _ => node != request.from,
+    };
+    if is_there {
+        return write(volume, end(volume, Phase::Succeeded, format!("it is on node {node}")));
+    }
+    if let Some(why) = refusal(facts, request) {
+        return write(volume, end(volume, Phase::Failed, why));
+    }
+    let Some(why) = &facts.queued else { return Step::Run(Task::Prepare) };
+    let status = status_of(volume);
+    // The cause of a failed attempt is worth more to a reader.
+    if !status.message.is_empty() {
+        return Step::Wait;
+    }
+    let status = Some(Status { message: why.clone(), ..status });
+    write(volume, Volume { status, ..volume.clone() })
+}
+
+/// Why a request cannot be carried out at all.
+fn refusal(facts: &Facts, request: &Request) -> Option<String> {
+    let node = facts.volume.node();
+    // Pods that are being stopped were accepted before, and later ones do not start.
+    let is_stopping = facts.volume.active_status().is_some_and(|it| it.phase == Phase::Stopping);
+    let is_checked = !request.force && !is_stopping && request.action != Action::RecoverIfLost;
+    let is_bare = |pod: &&Pod| !pod.has_controller && !pod.node.is_empty() && !pod.is_deleting;
+    Some(match (request.action, facts.pods.iter().find(is_bare).filter(|_| is_checked)) {
+        _ if facts.is_deleting => "the volume is being deleted".to_owned(),
+        (Action::Restore, _) if node.is_empty() && facts.is_released => {
+            "its claim was deleted".to_owned()
+        }
+        (Action::Move | Action::Recover, _) if node.is_empty() => {
+            "the volume has no files yet".to_owned()
+        }
+        (Action::Move | Action::Restore, _) if !node.is_empty() && !is_ready(facts, node) => {
+            format!(
+                "node {node} is not ready; if it is gone for good, use `orchestrator volume recover`"
+            )
+        }
+        (Action::Restore, _) if !node.is_empty() && request.to.is_some() => {
+            "a volume is restored on its own node".to_owned()
+        }
+        (Action::Recover, _) if is_ready(facts, node) => format!(
+            "node {node} is ready; use `orchestrator volume move` or `orchestrator volume restore`"
+        ),
+        (_, Some(pod)) => format!(
+            "pod {} has no controller, so nothing would make it again; --force deletes it",
+            pod.name
+        ),
+        _ => return None,
+    })
+}
+
+fn proceed(facts: &Facts, status: &Status) -> Step {
+    let bound = facts.pods.iter().filter(|pod| !pod.node.is_empty());
+    let is_free = |member: &&Volume| member.hold.as_ref() != Some(&status.hold);
+    match (status.phase, facts.group.iter().find(is_free)) {
+        (Phase::Copying, _) => retire(facts).unwrap_or(Step::Run(Task::Copy)),
+        (Phase::Blocked, _) => Step::Run(Task::CheckBudgets),
+        (Phase::Holding, Some(member)) => {
+            write(member, Volume { hold: Some(status.hold.clone()), ..member.clone() })
+        }
+        (Phase::Holding, None) => {
+            let pods = bound.map(|pod| pod.uid.clone()).collect();
+            let status = Some(Status { phase: Phase::Stopping, pods, ..status.clone() });
+            write(&facts.volume, Volume { status, ..facts.volume.clone() })
+        }
+        (_, Some(member)) => {
+            let why = format!("the hold on {} was removed", member.name);
+            write(&facts.volume, retry(&facts.volume, why))
+        }
+        (_, None) => {
+            let mut left = bound.filter(|pod| status.pods.contains(&pod.uid)).peekable();
+            if left.peek().is_none() {
+                return Step::Run(Task::CopyLast);
+            }
+            let running =
+                Vec::from_iter(left.filter(|it| !it.is_deleting).map(|it| it.uid.clone()));
+            if running.is_empty() { Step::Wait } else { Step::Run(Task::Evict(running)) }
+        }
+    }
+}
+
+fn switch(facts: &Facts, status: &Status) -> Step {
+    for member in &facts.group {
+        if let Some(after) = switched(member, status) {
+            return write(member, after);
+        }
+    }
+    let elsewhere = facts.pods.iter().filter(|pod| !pod.node.is_empty() && pod.node != status.node);
+    Step::Run(Task::RemovePods(elsewhere.map(|pod| pod.uid.clone()).collect()))
+}
+
+/// The next step towards the bin for the volume's old copies.
+fn retire(facts: &Facts) -> Option<Step> {
+    let volume = &facts.volume;
+    for (index, copy) in volume.old_copies.iter().enumerate() {
+        let Some(node) = facts.nodes.get(&copy.directory.node) else { continue };
+        let is_present = volume.directory.as_ref() == Some(&copy.directory);
+        if node.uid != copy.node_uid && !is_present {
+            return Some(Step::Run(Task::Retire(index)));
+        }
+        if !node.retiring.contains(&copy.directory.path) {
+            let mut after = volume.clone();
+            after.old_copies.remove(index);
+            return Some(write(volume, after));
+        }
+    }
+    None
+}
+
+/// The step for a volume without an open request, whose nodes have all their orders.
+fn rest(facts: &Facts) -> Step {
+    let volume = &facts.volume;
+    match &volume.status {
+        Some(status) if status.phase == Phase::Pending => {
+            write(volume, end(volume, Phase::Cancelled, String::new()))
+        }
+        _ if facts.is_deleting && !volume.old_copies.is_empty() => {
+            write(volume, Volume { old_copies: Vec::new(), ..volume.clone() })
+        }
+        Some(_) if volume.directory.is_none() && facts.is_released && !facts.is_deleting => {
+            Step::Delete
+        }
+        _ => Step::Idle,
+    }
+}
+
+/// Gives up the attempt, and the request if that was its last.
+fn retry(volume: &Volume, why: String) -> Volume {
+    let failures = status_of(volume).failures + 1;
+    // Nobody is there to ask again for the volumes of a restored cluster.
+    let is_last = failures >= FAILURES_MAX && action(volume) != Some(Action::RecoverIfLost);
+    let mut after = end(volume, if is_last { Phase::Failed } else { Phase::Pending }, why);
+    after.status.iter_mut().for_each(|status| status.failures = failures);
+    after
+}
+
+/// Ends the attempt, if there is one. Its directories become old copies.
+fn end(volume: &Volume, phase: Phase, message: String) -> Volume {
+    let mut after = volume.clone();
+    if let Some(Status { node, transfers, .. }) = volume.active_status() {
+        let directory = |it: &Transfer| Directory { node: node.clone(), path: it.path.clone() };
+        add_old_copies(&mut after, transfers.iter().map(directory));
+    }
+    let status = Status { phase, message, ..status_of(volume) };
+    after.status = Some(Status { hold: String::new(), pods: Vec::new(), ..status });
+    after
+}
+
+fn add_old_copies(volume: &mut Volume, directories: impl IntoIterator<Item = Directory>) {
+    let copies = &mut volume.old_copies;
+    copies.drain(..copies.len().saturating_sub(OLD_COPIES_MAX));
+    let copy = |directory| OldCopy { directory, node_uid: String::new() };
+    copies.extend(directories.into_iter().map(copy));
+}
+
+/// The status to go on from: that of an attempt, or else that of the present request.
+fn status_of(volume: &Volume) -> Status {
+    match (volume.active_status().or_else(|| volume.answer()), &volume.request) {
+        (Some(status), _) => status.clone(),
+        (None, Some(request)) => Status { id: request.id.clone(), ..Status::default() },
+        (None, None) => volume.status.clone().unwrap_or_default(),
+    }
+}
+
+fn action(volume: &Volume) -> Option<Action> {
+    volume.request.as_ref().map(|request| request.action)
+}
+
+fn is_ready(facts: &Facts, node: &str) -> bool {
+    facts.nodes.get(node).is_some_and(|node| node.is_ready)
+}
+
+fn write(before: &Volume, after: Volume) -> Step {
+    Step::Write(Box::new((before.clone(), after)))
+}

@@ -1,0 +1,212 @@
+//! The node's end of the tunnels: it keeps a connection to each master, and is the HTTP/2 server
+//! on it.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use http::header::{CONNECTION, HOST, UPGRADE};
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::{Empty, Full};
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::rt::Executor as _;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncWriteExt as _, copy};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use base::backoff::Backoff;
+use object_model::limits::{LINGER, TUNNEL_STREAMS_MAX};
+use object_model::validate::error::list;
+
+use super::targets::{Targets, has_port};
+use super::{CONNECTION_WINDOW, Executor, PATH, PING_TIMEOUT, PROTOCOL, RETRY_MAX, STREAM_WINDOW};
+
+/// A silent master is pinged after this time, which also keeps the entries of NAT alive.
+const PING_AFTER: Duration = Duration::from_secs(5);
+/// How long a master may take to accept a tunnel, and a target to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first pause between attempts to reach a master. It doubles up to [`RETRY_MAX`].
+const RETRY_MIN: Duration = Duration::from_millis(100);
+/// How long a target may go on after the master has closed its connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Keeps a tunnel to each of the client's servers, as they come and go, until `stop`.
+#[tasks::boxed]
+pub async fn run(
+    client: crate::Client,
+    targets: Targets,
+    stop: CancellationToken,
+) -> Result<(), Infallible> {
+    let mut servers = client.servers();
+    let node = Arc::new(Node { client, targets });
+    // Dropping a guard ends the tunnel.
+    let mut kept = BTreeMap::<String, DropGuard>::new();
+    loop {
+        let wanted = servers.borrow_and_update().clone();
+        kept.retain(|server, _| wanted.contains(server));
+        for server in wanted {
+            kept.entry(server).or_insert_with_key(|server| {
+                let (executor, tasks) = Executor::new();
+                executor.execute(Arc::clone(&node).keep_tunnel(server.clone()));
+                tasks
+            });
+        }
+        if stop.run_until_cancelled(servers.changed()).await.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+struct Node {
+    client: crate::Client,
+    targets: Targets,
+}
+
+type Refusal = (StatusCode, String);
+
+impl Node {
+    async fn keep_tunnel(self: Arc<Self>, server: String) {
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+        loop {
+            let upgraded = timeout(CONNECT_TIMEOUT, Box::pin(self.upgrade(&server))).await;
+            match upgraded.context("no answer").flatten() {
+                Ok(connection) => {
+                    logging::info!(server, "the tunnel is open");
+                    let opened = Instant::now();
+                    let ended = Arc::clone(&self).serve(connection).await;
+                    let why = ended.map_or_else(|why| why.to_string(), |()| "closed".to_owned());
+                    logging::info!(server, why, "the tunnel has ended");
+                    if opened.elapsed() > RETRY_MAX {
+                        backoff.reset();
+                    }
+                }
+                Err(why) => {
+                    let why = format!("{why:#}");
+                    logging::warn!(server, why, "cannot open the tunnel; trying on");
+                }
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// A connection to a master on which the roles of client and server are swapped.
+    async fn upgrade(&self, server: &str) -> anyhow::Result<Upgraded> {
+        let stream = self.client.dial(server, b"http/1.1").await?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let request = Request::get(PATH).header(HOST, server);
+        let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, PROTOCOL);
+        let request = request.body(Empty::<Bytes>::new())?;
+        let upgrading = async move {
+            let response = sender.send_request(request).await?;
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                crate::read_json(response).await?;
+                anyhow::bail!("the server does not upgrade the connection");
+            }
+            ensure!(response.headers().get(UPGRADE).is_some_and(|to| to == PROTOCOL));
+            Ok(hyper::upgrade::on(response).await?)
+        };
+        // A failure of the connection also fails the request.
+        tokio::join!(upgrading, connection.with_upgrades()).0
+    }
+
+    /// Serves a master until it leaves or misses a ping. All its connections end with that.
+    async fn serve(self: Arc<Self>, connection: Upgraded) -> hyper::Result<()> {
+        let (executor, _tasks) = Executor::new();
+        let mut builder = http2::Builder::new(executor.clone());
+        builder
+            .timer(TokioTimer::new())
+            .keep_alive_interval(PING_AFTER)
+            .keep_alive_timeout(PING_TIMEOUT)
+            .max_concurrent_streams(TUNNEL_STREAMS_MAX)
+            // The master gives up an attempt whenever a direct one is faster.
+            .max_pending_accept_reset_streams(TUNNEL_STREAMS_MAX as usize)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW);
+        let service = service_fn(move |request| {
+            let node = Arc::clone(&self);
+            let executor = executor.clone();
+            async move { Ok::<_, Infallible>(node.answer(request, &executor).await) }
+        });
+        builder.serve_connection(connection, service).await
+    }
+
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        executor: &Executor,
+    ) -> Response<Full<Bytes>> {
+        let target = request.uri().authority().and_then(|target| target.as_str().parse().ok());
+        let connected = match target.filter(|_| request.method() == Method::CONNECT) {
+            Some(target) => timeout(CONNECT_TIMEOUT, Box::pin(self.connect(target)))
+                .await
+                .unwrap_or_else(|_| Err((StatusCode::GATEWAY_TIMEOUT, "no answer".to_owned()))),
+            None => Err((StatusCode::BAD_REQUEST, "expected CONNECT IP:PORT".to_owned())),
+        };
+        match connected {
+            Ok(target) => {
+                executor.execute(async move {
+                    if let Ok(master) = hyper::upgrade::on(request).await {
+                        splice(master, target).await;
+                    }
+                });
+                Response::default()
+            }
+            Err((code, why)) => {
+                let mut response = Response::new(why.into());
+                *response.status_mut() = code;
+                response
+            }
+        }
+    }
+
+    async fn connect(&self, target: SocketAddr) -> Result<TcpStream, Refusal> {
+        if !self.targets.contains(target) && !self.is_port_of_pod(target).await? {
+            let why = "it is neither the kubelet nor a pod of the node; a pod in the node's network \
+                       must declare the port";
+            return Err((StatusCode::FORBIDDEN, why.to_owned()));
+        }
+        let stream = TcpStream::connect(target).await;
+        let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        stream.map_err(|why| (StatusCode::BAD_GATEWAY, why.to_string()))
+    }
+
+    /// Asks the API each time: this is rare, and a cache might lag behind the master's.
+    async fn is_port_of_pod(&self, target: SocketAddr) -> Result<bool, Refusal> {
+        let pods = self.client.json(Method::GET, &self.targets.pods_at(target.ip()), None).await;
+        let pods = pods.map_err(|why| {
+            (StatusCode::SERVICE_UNAVAILABLE, format!("cannot list the node's pods: {why}"))
+        })?;
+        Ok(list(&pods["items"]).iter().any(|pod| has_port(pod, target.port())))
+    }
+}
+
+/// Copies both ways until one end is done, and the other has had time to follow. An HTTP/2 stream
+/// that was reset reads like one that was closed, so a target that never closes must not be awaited.
+async fn splice(master: Upgraded, mut target: TcpStream) {
+    let (mut from_master, mut to_master) = tokio::io::split(TokioIo::new(master));
+    let (mut from_target, mut to_target) = target.split();
+    // However a copy ends, the shutdown passes that on to the other end.
+    let up = async {
+        let _ = copy(&mut from_master, &mut to_target).await;
+        let _ = to_target.shutdown().await;
+    };
+    let down = async {
+        let _ = copy(&mut from_target, &mut to_master).await;
+        let _ = to_master.shutdown().await;
+    };
+    tokio::pin!(up, down);
+    tokio::select! {
+        () = &mut up => drop(timeout(CLOSE_TIMEOUT, down).await),
+        () = &mut down => drop(timeout(LINGER, up).await),
+    }
+}

@@ -1,0 +1,172 @@
+//! The flags that choose the cluster and the user, and the kubeconfig behind them.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kube::Config;
+use kube::config::{KubeConfigOptions, Kubeconfig, NamedContext};
+
+use crate::{Error, Need};
+
+/// Where the packaged service writes its kubeconfig.
+const OF_SERVICE: &str = "/etc/orchestrator/kubeconfig";
+/// An error names no more contexts.
+const CONTEXTS_MAX: usize = 10;
+
+/// kubectl's flags for the connection.
+#[derive(Debug, Clone, Default, clap::Args)]
+#[group(id = "connection")]
+#[command(next_help_heading = Options::HEADING)]
+pub struct Options {
+    /// The namespace [default: that of the context]
+    #[arg(short, long, value_name = "NAME")]
+    pub namespace: Option<String>,
+    /// [default: the files in $KUBECONFIG, ~/.kube/config, or that of the systemd service]
+    #[arg(long, value_name = "FILE")]
+    pub kubeconfig: Option<PathBuf>,
+    /// A context of the kubeconfig [default: the current one]
+    #[arg(long, value_name = "NAME")]
+    pub context: Option<String>,
+    /// A cluster of the kubeconfig, instead of the context's
+    #[arg(long, value_name = "NAME")]
+    pub cluster: Option<String>,
+    /// A user of the kubeconfig, instead of the context's
+    #[arg(long, value_name = "NAME")]
+    pub user: Option<String>,
+    /// The address of the API server, instead of the cluster's
+    #[arg(short, long, value_name = "URL")]
+    pub server: Option<http::Uri>,
+    /// A bearer token, instead of the user's credentials
+    #[arg(long)]
+    pub token: Option<String>,
+    /// Act as this user, or as system:serviceaccount:NAMESPACE:NAME
+    #[arg(long = "as", value_name = "USER")]
+    pub impersonate: Option<String>,
+    /// Act as a member of this group; may be repeated
+    #[arg(long = "as-group", value_name = "GROUP", requires = "impersonate")]
+    pub impersonate_groups: Vec<String>,
+    /// How long to wait for the answer to one request, e.g. 30s [default: without limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub request_timeout: Option<Duration>,
+    /// Not a flag: what the command needs that a federation's hub lacks.
+    #[arg(skip)]
+    pub need: Option<Need>,
+}
+
+impl Options {
+    /// Above these flags in a command's help.
+    pub const HEADING: &str = "Cluster and user";
+
+    /// The settings of the connection, and the name of their context.
+    pub(crate) async fn load(&self) -> Result<(Config, String), Error> {
+        let (mut config, context) = match self.read()? {
+            Some(file) => self.choose(file).await?,
+            None => (Config::incluster().map_err(|_| no_kubeconfig())?, "in-cluster".to_owned()),
+        };
+        if let Some(namespace) = self.namespace.as_ref().filter(|name| !name.is_empty()) {
+            config.default_namespace.clone_from(namespace);
+        } else if config.default_namespace.is_empty() {
+            "default".clone_into(&mut config.default_namespace);
+        }
+        if let Some(server) = &self.server {
+            config.cluster_url = server.clone();
+        }
+        // As in kubectl, the kubeconfig's credentials do not follow `--server` to plain HTTP, and
+        // the user whom it impersonates stays.
+        let is_plain = self.server.as_ref().is_some_and(|url| url.scheme_str() == Some("http"));
+        if is_plain || self.token.is_some() {
+            let replaced = std::mem::take(&mut config.auth_info);
+            config.auth_info.impersonate = replaced.impersonate;
+            config.auth_info.impersonate_groups = replaced.impersonate_groups;
+            config.auth_info.token = self.token.as_deref().map(Into::into);
+        }
+        if self.impersonate.is_some() {
+            config.auth_info.impersonate.clone_from(&self.impersonate);
+            config.auth_info.impersonate_groups = Some(self.impersonate_groups.clone());
+        }
+        Ok((config, context))
+    }
+
+    /// The files of the kubeconfig. A setting of an earlier one wins.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        match &self.kubeconfig {
+            Some(path) => vec![path.clone()],
+            None => default_paths(&crate::kubeconfig::Caller::from_env()),
+        }
+    }
+
+    /// The merged files, or `None` if there are none.
+    pub fn read(&self) -> Result<Option<Kubeconfig>, Error> {
+        let mut merged: Option<Kubeconfig> = None;
+        for path in self.paths() {
+            let failed = |error| {
+                let why = match error {
+                    kube::config::KubeconfigError::Parse(error) => base::redact::yaml(&error),
+                    other => other.to_string(),
+                };
+                Error::Other(format!("kubeconfig {}: {why}", path.display()))
+            };
+            let mut next = Kubeconfig::read_from(&path).map_err(failed)?;
+            // As in kubectl, an empty name leaves the choice to the next file.
+            next.current_context.take_if(|name| name.is_empty());
+            merged = Some(match merged {
+                Some(first) => first.merge(next).map_err(failed)?,
+                None => next,
+            });
+        }
+        Ok(merged)
+    }
+
+    async fn choose(&self, file: Kubeconfig) -> Result<(Config, String), Error> {
+        let context = self.context.clone().or_else(|| file.current_context.clone());
+        let context = context.filter(|name| !name.is_empty()).ok_or_else(|| {
+            let remedy = match list_contexts(&file.contexts) {
+                Some(names) => format!(
+                    "choose one with `orchestrator config use-context NAME` or --context; it has \
+                     {names}"
+                ),
+                None => "start a cluster with `orchestrator up`".to_owned(),
+            };
+            Error::Other(format!("the kubeconfig has no current context: {remedy}"))
+        })?;
+        if !file.contexts.iter().any(|named| named.name == context) {
+            return Err(Error::Other(format!("context {context:?} does not exist")));
+        }
+        let options = KubeConfigOptions {
+            context: Some(context.clone()),
+            cluster: self.cluster.clone(),
+            user: self.user.clone(),
+        };
+        let config = Config::from_custom_kubeconfig(file, &options).await;
+        Ok((
+            config.map_err(|error| Error::Other(format!("context {context:?}: {error}")))?,
+            context,
+        ))
+    }
+}
+
+/// Their names, for an error. `None` if there are none.
+pub(crate) fn list_contexts(contexts: &[NamedContext]) -> Option<String> {
+    let mut names = Vec::from_iter(contexts.iter().take(CONTEXTS_MAX).map(|it| it.name.as_str()));
+    names.extend((contexts.len() > CONTEXTS_MAX).then_some("..."));
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+/// The files that exist of those in `$KUBECONFIG`. Without it, the first that `up` may have written.
+fn default_paths(caller: &crate::kubeconfig::Caller) -> Vec<PathBuf> {
+    if let Some(list) = &caller.kubeconfig {
+        return std::env::split_paths(list).filter(|path| path.exists()).collect();
+    }
+    let homes = caller.sudo.iter().map(|(home, ..)| home).chain(&caller.home);
+    let mut paths = homes.map(|home| home.join(".kube/config")).chain([OF_SERVICE.into()]);
+    Vec::from_iter(paths.find(|path| path.exists()))
+}
+
+fn no_kubeconfig() -> Error {
+    let remedy = "start a cluster with `sudo orchestrator up`, or name a file with --kubeconfig";
+    Error::Other(format!("there is no kubeconfig: {remedy}"))
+}
+
+fn duration(text: &str) -> Result<Duration, &'static str> {
+    base::duration::parse_or_seconds(text).ok_or("expected a duration such as 30s or 2m")
+}

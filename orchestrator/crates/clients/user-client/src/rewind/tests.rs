@@ -1,0 +1,174 @@
+//! Objects at two times, and the steps between them.
+
+use std::collections::BTreeSet;
+
+use object_model::Object;
+use serde_json::{Value, json};
+
+use crate::Resource;
+use crate::rewind::bin::Files;
+use crate::rewind::past::{Data, Versions};
+use crate::rewind::plan::{Action, BUILT_IN_GROUPS, plan};
+
+/// `kind` is written as `apps/Deployment`, and `null` stands for no object.
+fn versions(kind: &str, name: &str, past: Value, live: Value) -> Versions {
+    let (group, kind) = kind.split_once('/').unwrap_or(("", kind));
+    let resource = Resource { group: group.into(), kind: kind.into(), ..Resource::default() };
+    let [past, live] = [past, live].map(|value| {
+        let mut object = Object::from_value(value)?;
+        object.set("/kind", kind);
+        object.set("/metadata/name", name);
+        if object.uid().is_empty() {
+            object.set("/metadata/uid", name);
+        }
+        Some(object)
+    });
+    Versions { resource, namespace: "shop".into(), name: name.into(), past, live, data: None }
+}
+
+fn owned_by(kind: &str, name: &str, controller: bool) -> Value {
+    let owner = json!({"apiVersion": "v", "kind": kind, "name": name, "uid": name, "controller": controller});
+    json!({"metadata": {"ownerReferences": [owner]}})
+}
+
+fn summary(objects: &[Versions], knows_claims: bool) -> String {
+    let steps = plan(objects, knows_claims);
+    let words = steps.iter().map(|step| {
+        let name = &step.versions.name;
+        match step.action {
+            Action::Leave(_) => format!("Leave {name}"),
+            action => format!("{action:?} {name}"),
+        }
+    });
+    Vec::from_iter(words).join(", ")
+}
+
+#[test]
+fn the_built_in_groups_are_those_that_the_server_stores() {
+    let stored = api::kinds::built_in().filter(|kind| kind.namespaced);
+    let mut groups = BTreeSet::from_iter(stored.map(|kind| kind.group.as_str()));
+    // Reviews are only answered.
+    groups.retain(|group| !["authentication.k8s.io", "authorization.k8s.io"].contains(group));
+    assert_eq!(groups, BUILT_IN_GROUPS.into());
+}
+
+#[test]
+fn each_kind_has_its_step() {
+    let (none, some) = (|| Value::Null, || json!({}));
+    let pod = |policy: &str| json!({"spec": {"restartPolicy": policy}});
+    let set = |replicas: i64, policy: Value| json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy}});
+    let shrinks = || json!({"whenScaled": "Delete"});
+    let deleting = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let service = |ip: &str| json!({"spec": {"clusterIP": ip}});
+    let noise = json!({"status": {"a": 1}, "metadata": {"finalizers": ["f"], "generation": 2,
+        "annotations": {"deployment.kubernetes.io/revision": "2"}}});
+    for (kind, past, live, expected) in [
+        ("ConfigMap", some(), none(), "Create x"),
+        ("ConfigMap", some(), json!({"data": {"a": "b"}}), "Update x"),
+        ("ConfigMap", none(), some(), "Delete x"),
+        ("ConfigMap", deleting(), none(), ""),
+        ("ConfigMap", some(), deleting(), "Leave x"),
+        ("apps/Deployment", some(), noise, ""),
+        ("apps/ReplicaSet", owned_by("Deployment", "d", true), none(), ""),
+        ("Service", service("10.0.0.1"), service("10.0.0.2"), ""),
+        ("Service", service("None"), service("10.0.0.2"), "Update x"),
+        ("Pod", pod("Always"), none(), "Create x"),
+        ("Pod", pod("Never"), none(), "Leave x"),
+        ("batch/Job", some(), none(), "Leave x"),
+        ("PersistentVolumeClaim", none(), some(), "Leave x"),
+        ("PersistentVolumeClaim", some(), none(), "Leave x"),
+        ("PersistentVolumeClaim", some(), json!({"spec": {"volumeName": "v"}}), ""),
+        ("PersistentVolumeClaim", owned_by("StatefulSet", "db", true), none(), "Leave x"),
+        ("PersistentVolumeClaim", owned_by("Pod", "p", true), none(), ""),
+        ("snapshot.storage.k8s.io/VolumeSnapshot", some(), none(), "Leave x"),
+        ("snapshot.storage.k8s.io/VolumeSnapshot", none(), some(), "Leave x"),
+        ("Secret", none(), some(), "Leave x"),
+        ("Secret", none(), json!({"type": "helm.sh/release.v1"}), "Delete x"),
+        ("example.com/Service", none(), some(), "Leave x"),
+        ("example.com/Database", some(), none(), "Create x"),
+        ("apps/StatefulSet", none(), set(1, json!({"whenDeleted": "Delete"})), "Leave x"),
+        ("apps/StatefulSet", set(1, shrinks()), set(2, shrinks()), "Leave x"),
+        ("apps/StatefulSet", set(2, shrinks()), set(1, shrinks()), "Update x"),
+    ] {
+        let case = format!("{kind}: {past} -> {live}");
+        assert_eq!(summary(&[versions(kind, "x", past, live)], true), expected, "{case}");
+    }
+}
+
+#[test]
+fn nothing_is_deleted_that_may_take_a_claim_along() {
+    let new = |kind, name, live| versions(kind, name, Value::Null, live);
+    let claim = owned_by("Deployment", "middle", true);
+    let objects = [
+        new("ConfigMap", "top", json!({})),
+        new("ConfigMap", "other", json!({})),
+        new("apps/Deployment", "middle", owned_by("ConfigMap", "top", true)),
+        new("PersistentVolumeClaim", "data", claim),
+    ];
+    assert_eq!(summary(&objects, true), "Leave top, Delete other");
+    assert_eq!(summary(&objects[..2], false), "Leave top, Leave other");
+}
+
+#[test]
+fn settings_come_before_workloads_and_owners_before_dependents() {
+    let deleted = |kind, name, past| versions(kind, name, past, Value::Null);
+    let objects = [
+        versions("ConfigMap", "new", Value::Null, json!({})),
+        deleted("ConfigMap", "owned", owned_by("Deployment", "web", false)),
+        deleted("apps/Deployment", "web", json!({})),
+        deleted("Secret", "key", json!({})),
+        deleted("Namespace", "shop", json!({})),
+    ];
+    let expected = "Create shop, Create key, Create web, Create owned, Delete new";
+    assert_eq!(summary(&objects, true), expected);
+}
+
+#[test]
+fn an_autoscaler_keeps_its_replicas() {
+    let web = |replicas: i64, image: &str| json!({"spec": {"replicas": replicas, "image": image}});
+    let target = || json!({"spec": {"scaleTargetRef": {"kind": "Deployment", "name": "web"}}});
+    let objects = [
+        versions("apps/Deployment", "web", web(1, "old"), web(9, "new")),
+        versions("autoscaling/HorizontalPodAutoscaler", "web", target(), target()),
+    ];
+    let steps = plan(&objects, true);
+    let desired = steps[0].desired(objects[0].live.as_ref()).expect("an update");
+    assert_eq!(desired["spec"], web(9, "old")["spec"]);
+}
+
+#[test]
+fn a_claim_in_the_bin_comes_before_its_owner_unbound_and_at_its_last_size() {
+    let mut past = owned_by("StatefulSet", "db", true);
+    past["metadata"]["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
+    past["spec"] = json!({"volumeName": "v", "resources": {"requests": {"storage": "1Ki"}}});
+    let objects = |live: Value| {
+        let mut claim = versions("PersistentVolumeClaim", "data", past.clone(), live);
+        let files = Files(json!({"node": "n1", "claim": {"uid": "data", "bytes": 2048}}));
+        claim.data = Some(Data::Bin(files));
+        [versions("apps/StatefulSet", "db", json!({}), Value::Null), claim]
+    };
+    let deleted = objects(Value::Null);
+    assert_eq!(summary(&deleted, true), "Create data, Create db");
+    let mut claim = plan(&deleted, true)[0].desired(None).expect("is created").into_value();
+    let source = json!({"apiGroup": "orchestrator.local", "kind": "DeletedClaim", "name": "data"});
+    let size = json!({"requests": {"storage": "2Ki"}});
+    assert_eq!(claim["spec"], json!({"dataSourceRef": source, "resources": size}));
+    let annotations = json!({"volume.kubernetes.io/selected-node": "n1"});
+    assert_eq!(claim["metadata"], json!({"name": "data", "annotations": annotations}));
+
+    claim["metadata"]["uid"] = "new".into();
+    assert_eq!(summary(&objects(claim), true), "Create db");
+    let empty = json!({"metadata": {"uid": "new"}});
+    assert_eq!(summary(&objects(empty), true), "Leave data, Create db");
+}
+
+#[test]
+fn only_the_namespaces_own_pushed_images_can_be_missing() {
+    let pushed = ["shop/web:v1", "shop/web:v2", "shop/job", "kube-public/base:v1"]
+        .map(|name| json!({"image": format!("{}/{name}@sha256:0", object_model::image_name::pushed::REGISTRY)}));
+    let spec = json!({"containers": pushed, "initContainers": [{"image": "nginx:1@sha256:0"}]});
+    let pod = versions("Pod", "web", json!({"spec": spec}), Value::Null);
+    let missing =
+        crate::rewind::images::missing(&[pod], "shop", &[json!({"name": "web", "tag": "v1"})]);
+    assert_eq!(Vec::from_iter(missing), ["job@sha256:0", "web:v2"]);
+}

@@ -1,0 +1,297 @@
+//! `orchestrator snapshot save`: first the volumes and images, then the snapshot that names their
+//! versions. Whatever fails, the snapshot is saved if it can be.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use futures_util::{StreamExt as _, stream};
+
+use backup_state::archive::{self, EXTENSION, Manifest};
+use backup_state::catalog::{Catalog, IMAGES, Origin, Snapshot};
+use base::size;
+use bucket::Location;
+use host::absolute;
+use store_client::Store;
+use tasks::Tasks;
+use volume_copies::backup::{Backups, Facts, Refused, Saved};
+
+use crate::backup::master::{self, Master, list_snapshot};
+use crate::backup::{Save, print};
+use crate::datastore::maintenance;
+
+const VOLUMES_AT_ONCE: usize = 4;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+
+/// One run of the command.
+struct Saving<'a> {
+    args: &'a Save,
+    master: &'a Master,
+    store: &'a Store,
+    /// Beside `up`, the maintenance lock is taken only while the file is written.
+    is_beside_up: bool,
+}
+
+pub(crate) async fn run(args: &Save) -> anyhow::Result<()> {
+    let master = &Master::of_command(&args.target, &args.places)?;
+    let in_effect = &master.flags.places;
+    for warning in args
+        .places
+        .unused_bucket(in_effect)
+        .into_iter()
+        .chain(args.places.unused_retention(&master.flags))
+    {
+        print(&format!("warning: {warning}"))?;
+    }
+
+    if !master.is_up_running() {
+        let saved = args.target.with_store(async |store| {
+            Box::pin(Saving { args, master, store, is_beside_up: false }.run(master.backups(store)))
+                .await
+        });
+        return Box::pin(saved).await;
+    }
+    let tasks = Tasks::new();
+    let store = &args.target.connect().await?;
+    let backups = master.backups_beside_up(store, &tasks);
+    let saved = Box::pin(Saving { args, master, store, is_beside_up: true }.run(backups)).await;
+    master::stop(&tasks).await;
+    saved
+}
+
+impl Saving<'_> {
+    async fn run(&self, backups: anyhow::Result<Option<Backups>>) -> anyhow::Result<()> {
+        let manifest = self.master.manifest(self.store).await?;
+        let path = self.destination(&manifest)?;
+        let backups = match backups {
+            // The credentials of the cluster's place may be in the environment of `up` alone.
+            Err(error) if !self.args.places.has_s3() && !self.args.places.has_backup_url() => {
+                print(&format!("warning: the snapshot stays on this machine: {error:#}"))?;
+                None
+            }
+            backups => backups?,
+        };
+        let Some(backups) = &backups else {
+            ensure!(!self.args.begin_anew, "--begin-anew: backups are off; give --backup-url");
+            self.write(&manifest, &path).await?;
+            return self.print_caution(false);
+        };
+
+        if self.args.begin_anew {
+            backups.begin_anew().await?;
+        }
+        let catalog = match backups.open_for_command().await {
+            Err(error) if error.is::<Refused>() && self.goes_to_place(&path)? => return Err(error),
+            catalog => catalog,
+        };
+        let mut failures = Vec::new();
+        if backups.policy.has_volumes {
+            failures = self.save_volumes(backups, &catalog).await?;
+        }
+
+        match &catalog {
+            Ok(catalog) => {
+                let no_pruning = backups.suspend_pruning(catalog).await?;
+                let saved = self.save_listed(backups, catalog, &path).await;
+                no_pruning.release().await;
+                saved?;
+                master::prune_unless_up_does(backups, catalog).await?;
+            }
+            Err(error) => {
+                self.write(&manifest, &path).await?;
+                upload(backups, &path, name_in_bucket(&path, "")).await?;
+                print(&format!("warning: the catalog does not list this snapshot: {error:#}"))?;
+            }
+        }
+        self.print_caution(backups.policy.has_volumes)?;
+        ensure!(failures.is_empty(), "the snapshot is saved, but {}", failures.join("; "));
+        Ok(())
+    }
+
+    /// Returns a phrase for each volume that has failed.
+    async fn save_volumes(
+        &self,
+        backups: &Backups,
+        catalog: &anyhow::Result<Catalog>,
+    ) -> anyhow::Result<Vec<String>> {
+        let place_id = catalog.as_ref().ok().map(|catalog| catalog.stored.place_id.as_str());
+        let facts = Facts::read(&backups.registry, place_id).await?;
+        let newest = facts.newest();
+        let mut included =
+            Vec::from_iter(facts.volumes.iter().filter(|volume| !volume.is_excluded));
+        for volume in
+            included.extract_if(.., |it| it.is_in_transfer && newest.contains_key(&*it.name))
+        {
+            print(&format!(
+                "{}: not saved anew, as it waits for a move or restore; its last version is in timeline {}",
+                volume.title(),
+                newest[&*volume.name].0.timeline
+            ))?;
+        }
+        let mut items =
+            Vec::from_iter(included.iter().map(|volume| (volume.name.as_str(), volume.title())));
+        if !self.is_beside_up && !items.is_empty() {
+            print(
+                "warning: `up` is stopped, so the snapshot names the last versions of the volumes",
+            )?;
+            items.clear();
+        }
+        items.extend((!facts.blobs.is_empty()).then(|| (IMAGES, IMAGES.to_owned())));
+
+        let saves = stream::iter(&items).map(async |(name, title)| {
+            let saved = match catalog {
+                Ok(catalog) => save_volume(backups, catalog, name, title, Origin::Snapshot).await,
+                Err(error) => Err(anyhow::anyhow!("{error:#}")),
+            };
+            (name, title, saved)
+        });
+        let mut saves = saves.buffer_unordered(VOLUMES_AT_ONCE);
+        let mut failures = Vec::new();
+        while let Some((name, title, saved)) = saves.next().await {
+            let Err(error) = saved else { continue };
+            let last = newest.get(name).map(|(entry, files)| {
+                format!("; its last version is {:.8} of {:.0}", files.id, entry.time)
+            });
+            print(&format!("{title} FAILED: {error:#}{}", last.unwrap_or_default()))?;
+            failures.push(format!("{title} is not backed up"));
+        }
+        Ok(failures)
+    }
+
+    /// Saves the snapshot with the newest versions, and lists each copy of it.
+    async fn save_listed(
+        &self,
+        backups: &Backups,
+        catalog: &Catalog,
+        path: &Path,
+    ) -> anyhow::Result<()> {
+        let facts = Facts::read(&backups.registry, Some(&catalog.stored.place_id)).await?;
+        let mut manifest = self.master.manifest(self.store).await?;
+        manifest.volumes = facts.versions_for_snapshot();
+
+        // A drill or a clone runs the same scripts, and must not write over the original's file.
+        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let has_s3 = self.master.flags.places.has_s3();
+        let is_in_place = !has_s3 && name.ends_with(EXTENSION) && self.goes_to_place(path)?;
+        let id = Snapshot::data_id(&name_in_bucket(path, ""));
+        let is_own =
+            facts.entries.iter().any(|it| it.timeline == catalog.timeline && it.data_id() == id);
+        let is_taken = !is_own && catalog.listed_by_others().await?.contains(&id);
+        ensure!(
+            !(is_taken && is_in_place && path.exists()),
+            "{} belongs to another timeline; choose another name",
+            path.display()
+        );
+        let suffix = if is_taken {
+            format!(".{}", catalog.timeline.replace('-', "."))
+        } else {
+            String::new()
+        };
+
+        self.write(&manifest, path).await?;
+        let uploaded = upload(backups, path, name_in_bucket(path, &suffix)).await?;
+        let local = (name, (!is_in_place).then(|| path.to_owned()));
+        for (name, path) in uploaded.map(|name| (name, None)).into_iter().chain([local]) {
+            let file = Snapshot { name, path, ..Snapshot::default() };
+            list_snapshot(catalog, Origin::Snapshot, &manifest, file).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, manifest: &Manifest, path: &Path) -> anyhow::Result<()> {
+        let Self { args, master, store, .. } = self;
+        let _lock =
+            if self.is_beside_up { Some(maintenance::lock(&master.data_dir).await?) } else { None };
+        let size = master.write_snapshot(store, &args.settings, manifest, path, false).await?;
+        print(&format!("saved {} ({})", path.display(), size::decimal_whole(size)))
+    }
+
+    fn goes_to_place(&self, path: &Path) -> anyhow::Result<bool> {
+        Ok(self.master.flags.places.has_s3() || path.parent() == Some(&self.master.folder()?))
+    }
+
+    fn print_caution(&self, has_volumes: bool) -> anyhow::Result<()> {
+        let caution = match self.master.local_place()?.writing_passphrase()? {
+            Some(_) => "It is encrypted, and lost without the passphrase.",
+            None => "It holds the cluster's keys, so keep it private.",
+        };
+        print(&format!("{caution}{}", if has_volumes { "" } else { " Volumes are not included." }))
+    }
+
+    fn destination(&self, manifest: &Manifest) -> anyhow::Result<PathBuf> {
+        let is_folder =
+            |path: &Path| path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
+        let folder = match &self.args.file {
+            None => self.master.folder()?,
+            Some(url) if url.starts_with("s3:") => {
+                bail!("to save in S3, give --backup-url, or --etcd-s3 with --etcd-s3-bucket")
+            }
+            Some(dash) if dash.as_os_str() == "-" => {
+                bail!("a snapshot is not written to standard output; name a file")
+            }
+            Some(folder) if is_folder(folder) => absolute(folder)?,
+            Some(file) => {
+                // An empty file is what `mktemp` makes.
+                let passphrase = self.master.local_place()?.reading_passphrase()?;
+                let is_replaceable = |found: std::fs::Metadata| {
+                    found.is_file()
+                        && (found.len() == 0
+                            || archive::manifest(file, passphrase.as_ref()).is_ok())
+                };
+                ensure!(
+                    file.symlink_metadata().ok().is_none_or(is_replaceable),
+                    "{} exists and is no snapshot; choose another name",
+                    file.display()
+                );
+                return absolute(file);
+            }
+        };
+        Ok(folder.join(manifest.file_name(&self.args.name)?))
+    }
+}
+
+/// A listing knows snapshots in S3 by their extension.
+fn name_in_bucket(path: &Path, suffix: &str) -> String {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    format!("{}{suffix}{EXTENSION}", name.trim_end_matches(EXTENSION))
+}
+
+/// Copies the snapshot to the bucket, if the place is one. Returns its name there.
+async fn upload(backups: &Backups, path: &Path, name: String) -> anyhow::Result<Option<String>> {
+    let Location::S3(bucket) = &backups.place.location else { return Ok(None) };
+    bucket.upload(path, &name).await?;
+    print(&format!("saved {}", bucket.url(&name)))?;
+    Ok(Some(name))
+}
+
+/// Saves one volume, and prints its version. Returns false if the volume has just been deleted.
+pub(crate) async fn save_volume(
+    backups: &Backups,
+    catalog: &Catalog,
+    name: &str,
+    title: &str,
+    origin: Origin,
+) -> anyhow::Result<bool> {
+    let mut save = backups.save(catalog, name, origin);
+    let mut waited = Duration::ZERO;
+    let saved = loop {
+        if let Ok(saved) = tokio::time::timeout(PROGRESS_INTERVAL, &mut save).await {
+            break saved?;
+        }
+        waited += PROGRESS_INTERVAL;
+        let waited = base::duration::format(waited);
+        let cause = "it is large, its pod's hook runs, or another backup of it comes first";
+        writeln!(std::io::stderr(), "{title}: not done after {waited}; {cause}")?;
+    };
+
+    let Some(Saved { files, pause, .. }) = saved else { return Ok(false) };
+    print(&format!(
+        "{title}: version {:.8}, {} with {} new, paused for {}",
+        files.id,
+        size::decimal(files.bytes),
+        size::decimal(files.bytes_added),
+        base::duration::format(pause),
+    ))?;
+    Ok(true)
+}

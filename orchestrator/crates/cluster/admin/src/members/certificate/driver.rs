@@ -1,0 +1,165 @@
+//! The order of a rotation's steps, and what the operator sees of them.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use tokio::time::{Instant, sleep, timeout};
+
+use host::data_dir::PKI;
+use host::progress::Progress;
+use join::rotation::{FORMER_CA, Rotation};
+use pki::rotation::{Phase, Scope, has_former_ca};
+
+use super::Flags;
+use super::steps::{Cluster, Step, Superseded};
+use crate::datastore::secrets_encrypt::key_file;
+
+const POLL: Duration = Duration::from_millis(250);
+/// A wait is explained after this time.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// The least time that one attempt at a step gets.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+/// For extension API servers to see the new CAs in their ConfigMap.
+const PUBLISH: Duration = Duration::from_secs(2);
+/// client-go reads its token again within a minute.
+const GRACE_FOR_PODS: Duration = Duration::from_secs(60);
+const GRACE: Duration = Duration::from_secs(5);
+/// API servers and stores have closed the connections of old credentials by then.
+const DRAIN: Duration = Duration::from_secs(4);
+/// How many machines a message names.
+const NAMED_MAX: usize = 20;
+
+pub(super) async fn run(scope: Scope, flags: &Flags) -> anyhow::Result<()> {
+    let cluster = Cluster::connect(flags).await.context("`up` must run on this master")?;
+    let mut progress = Progress::new();
+    let Some(rotation) = Box::pin(cluster.begin(scope, &progress)).await? else {
+        progress.print("There is no former CA to retire.");
+        return Ok(());
+    };
+    let renews_pods = scope.includes(Scope::TokenKey) && cluster.has_pods().await?;
+    let grace = flags.grace_period.unwrap_or(if renews_pods { GRACE_FOR_PODS } else { GRACE });
+    let mut driver = Driver { flags, rotation, grace };
+    if let Err(error) = driver.finish(&mut progress).await {
+        let is_untouched = driver.rotation.phase == Phase::Share && !driver.rotation.is_repeat;
+        if is_untouched && driver.attempt(Step::End).await.is_ok() {
+            bail!("nothing was changed: {error:#}");
+        }
+        bail!("{error:#}\nThe cluster works, but {}.", driver.rotation.unfinished());
+    }
+    progress.print(summary(scope));
+    let data_dir = flags.target.data_dir()?;
+    if scope == Scope::Ca && key_file(&data_dir).path().exists() {
+        progress.print(
+            "`orchestrator secrets-encrypt rotate-keys` replaces the key of Secrets at rest too.",
+        );
+    }
+    if has_former_ca(&data_dir.join(PKI)) {
+        progress.warn(FORMER_CA);
+    }
+    Ok(())
+}
+
+fn summary(scope: Scope) -> &'static str {
+    match scope {
+        Scope::Ca => {
+            "The CAs, the administrator's credentials and the token key are new. Copy the kubeconfig \
+             again, and make users' certificates, join tokens and tokens for outside programs anew.\n\
+             Earlier snapshots hold the old keys: run `orchestrator snapshot save`."
+        }
+        Scope::Admin => {
+            "The administrator's credentials are new. Copy the kubeconfig again, and make join tokens anew."
+        }
+        Scope::TokenKey => "The token key is new. Make tokens for outside programs anew.",
+        Scope::FormerCa => "The former CA is retired.",
+    }
+}
+
+struct Driver<'a> {
+    flags: &'a Flags,
+    rotation: Rotation,
+    grace: Duration,
+}
+
+impl Driver<'_> {
+    async fn finish(&mut self, progress: &mut Progress) -> anyhow::Result<()> {
+        loop {
+            self.complete_phase(progress).await?;
+            let Some(next) = self.rotation.phase.next() else { return self.wait(Step::End).await };
+            self.wait(Step::Enter(next)).await?;
+            self.rotation.phase = next;
+        }
+    }
+
+    async fn complete_phase(&self, progress: &mut Progress) -> anyhow::Result<()> {
+        let Rotation { scope, phase, .. } = self.rotation;
+        // Masters first: the others get their certificates and tokens from any of them.
+        self.wait(Step::Masters).await?;
+        if scope.includes(Scope::TokenKey) {
+            self.wait(Step::Nodes).await?;
+        }
+        if scope == Scope::Ca {
+            self.wait(Step::Members).await?;
+        }
+        match phase {
+            Phase::Share => {
+                let masters = Vec::from_iter(self.rotation.masters.keys().map(String::as_str));
+                progress.done("share", &format!("the masters are {}", masters.join(", ")));
+            }
+            Phase::Trust => {
+                if scope == Scope::Ca {
+                    sleep(PUBLISH).await;
+                }
+                progress.done("trust", "old and new credentials are accepted");
+            }
+            Phase::Issue => {
+                if scope.includes(Scope::TokenKey) {
+                    self.wait(Step::TokenSecrets).await?;
+                }
+                let seconds = self.grace.as_secs();
+                progress.done(
+                    "issue",
+                    &format!("the new ones are in use; the old ones work for {seconds} s more"),
+                );
+                sleep(self.grace).await;
+            }
+            Phase::Drop => {
+                sleep(DRAIN).await;
+                if scope.includes(Scope::Admin) {
+                    self.wait(Step::JoinTokens).await?;
+                }
+                progress.done("drop", "the old ones are refused, and their connections closed");
+            }
+        }
+        Ok(())
+    }
+
+    /// Repeats a step until it waits for nothing.
+    async fn wait(&self, step: Step) -> anyhow::Result<()> {
+        let began = Instant::now();
+        let mut has_explained = false;
+        loop {
+            let mut waiting = match self.attempt(step).await {
+                Ok(waiting) if waiting.is_empty() => return Ok(()),
+                Ok(waiting) => waiting,
+                Err(error) if error.is::<Superseded>() => return Err(error),
+                Err(error) => vec![format!("the store: {error:#}")],
+            };
+            let more = waiting.split_off(waiting.len().min(NAMED_MAX)).len();
+            waiting.extend((more > 0).then(|| format!("and {more} more")));
+            let lines = waiting.join("\n  ");
+            if began.elapsed() >= self.flags.timeout {
+                bail!("gave up waiting for\n  {lines}");
+            }
+            if began.elapsed() >= PATIENCE && !std::mem::replace(&mut has_explained, true) {
+                Progress::new().print(&format!("Waiting for\n  {lines}"));
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Connects anew, because the command's own certificate is among those that change.
+    async fn attempt(&self, step: Step) -> anyhow::Result<Vec<String>> {
+        let attempt = async { Cluster::connect(self.flags).await?.run(step, &self.rotation).await };
+        timeout(self.flags.timeout.max(ATTEMPT_TIMEOUT_MIN), Box::pin(attempt)).await?
+    }
+}

@@ -1,0 +1,381 @@
+//! `up` for a local cluster: starts its machines side by side, and passes signals on to them.
+//!
+//! The masters that have run before start first and together, since they need each other for a
+//! quorum; then their nodes start, and new machines join. A machine that ends later is reported and
+//! left so until `machine start`, so that one can watch the cluster do without it.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures_util::future::{join_all, try_join_all};
+use nix::sys::signal::Signal;
+use nix::sys::stat::{Mode, umask};
+use tokio::net::{TcpListener, TcpStream};
+
+use flags::LocalFlags;
+use flags::config::Config;
+use host::data_dir::DataDir;
+use host::progress::Progress;
+use host::ranges::Ranges;
+use host::record::{KubeconfigEntry, Record};
+use host::signals::{ShutdownMode, Signals};
+use host::{claim, notify, root};
+use object_model::Cidr;
+use user_client::kubeconfig::{Caller, Entry};
+
+use crate::layout::{self, Layout};
+use crate::machine::Machine;
+use crate::network::{self, Network};
+use crate::started::{self, Started};
+use crate::{Flags, relay, rotated};
+
+/// Between two looks at the machines, once they are ready.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the masters have to take their shared address. A former holder's lease may have to expire.
+const SHARED_ADDRESS_TIMEOUT: Duration = Duration::from_secs(10);
+const SHARED_ADDRESS_POLL: Duration = Duration::from_millis(50);
+
+/// Runs a local cluster until it is asked to stop. `flags` are those that `args` was parsed from.
+pub fn run(args: flags::Up, local: LocalFlags, flags: Flags) -> anyhow::Result<()> {
+    umask(Mode::S_IWGRP | Mode::S_IWOTH);
+    flags.check()?;
+    let config = Config::new(args, "local")?;
+    root::require("a cluster of several machines")?;
+    let data = DataDir::open(&config.data_dir)?;
+    let version = env!("CARGO_PKG_VERSION");
+    let path = data.path().display();
+    ensure!(
+        crate::is_cluster(data.path()) || !has_single_machine(&config),
+        "{path} holds a cluster of one machine, which --masters and --nodes cannot grow; choose \
+         another --data-dir"
+    );
+    let mut progress = Progress::new();
+    progress.print(&format!("orchestrator {version}, data in {path}"));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(Box::pin(async {
+        let mut signals = Signals::listen()?;
+        let supervisor = Supervisor::prepare(&config, local, flags, &mut progress).await?;
+        let outcome = tokio::select! {
+            failed = supervisor.serve(&progress) => failed.map(|never| match never {}),
+            never = supervisor.network.maintain() => match never {},
+            never = relay::name_server(supervisor.network.gateway()) => match never {},
+            never = relay::store(&supervisor.store, data.path()) => match never {},
+            mode = signals.next() => Ok(mode),
+        };
+        notify::stopping();
+        let mode = *outcome.as_ref().unwrap_or(&ShutdownMode::LeavePods);
+        supervisor.stop(mode, &mut signals, &mut progress).await;
+        outcome.map(drop)
+    }))
+}
+
+fn has_single_machine(config: &Config) -> bool {
+    ["cluster.json", "membership.json", "store"]
+        .iter()
+        .any(|name| config.data_dir.join(name).exists())
+}
+
+/// A local cluster whose machines are on.
+struct Supervisor<'a> {
+    config: &'a Config,
+    layout: Layout,
+    ranges: Ranges,
+    network: Network,
+    store: TcpListener,
+    started: RefCell<Vec<Started>>,
+}
+
+impl<'a> Supervisor<'a> {
+    /// Takes the address ranges, and makes the network and the machines.
+    async fn prepare(
+        config: &'a Config,
+        local: LocalFlags,
+        flags: Flags,
+        progress: &mut Progress,
+    ) -> anyhow::Result<Self> {
+        let data_dir = &config.data_dir;
+        let _lock = layout::lock(data_dir)?;
+        let mut before = crate::is_cluster(data_dir).then(|| Layout::read(data_dir)).transpose()?;
+        before.iter_mut().try_for_each(|layout| layout.grow(local))?;
+        let record = Record::read(data_dir)?;
+        let ranges =
+            claim::claim(config.ranges, record.as_ref(), &network::footprint(data_dir)).await?;
+
+        let choosing = claim::lock_ranges().await;
+        let range = before.as_ref().map(|layout| layout.range);
+        let range =
+            network::choose_range(data_dir, range, [ranges.cluster, ranges.service]).await?;
+        let mut layout = before.unwrap_or_else(|| Layout::new(data_dir, range));
+        layout.grow(local)?;
+        layout.flags = flags;
+        layout.flags.or_default("cluster-cidr", ranges.cluster);
+        layout.flags.or_default("service-cidr", ranges.service);
+        layout.flags.or_default("manifests-dir", data_dir.join("manifests").display());
+        if let Some(address) = layout.api_vip() {
+            layout.flags.or_default("api-vip", address);
+        }
+        layout.write()?;
+        // A start that is interrupted may have founded the cluster on these ranges.
+        Record { ranges: Some(ranges), ..record.unwrap_or_default() }.write(data_dir)?;
+        let network = Network::open(&layout).await?;
+        drop(choosing);
+
+        let machines = layout.machines();
+        std::fs::create_dir_all(data_dir.join("manifests"))?;
+        for machine in &machines {
+            machine.configure(&layout.flags)?;
+            network.address(machine)?;
+        }
+        try_join_all(machines.iter().map(|machine| network.boot(machine))).await?;
+        progress.done("machines", &format!("{} in {range}", machines.len()));
+        if machines.iter().filter(|machine| machine.is_master()).count() == 2 {
+            progress.warn("two masters tolerate no failure; --masters 3 tolerates one");
+        }
+        let store = relay::store_listener().await.context("cannot listen on the loopback")?;
+        Ok(Self { config, layout, ranges, network, store, started: RefCell::default() })
+    }
+
+    /// Starts `up` on the machines, and watches them.
+    async fn serve(&self, progress: &Progress) -> anyhow::Result<Infallible> {
+        let machines = self.layout.machines();
+        // Those that an earlier process has left running get this start's flags too.
+        machines.iter().for_each(|machine| _ = machine.signal(Signal::SIGTERM));
+        started::ended(&machines).await;
+        let (mut members, mut new): (Vec<_>, Vec<_>) =
+            machines.into_iter().partition(Machine::is_member);
+        new.retain(|machine| machine.role.is_some());
+        if members.is_empty() && !new.is_empty() {
+            members.push(new.remove(0));
+        }
+        let master = self.start_members(&members, progress).await?;
+        let (masters, nodes): (Vec<_>, Vec<_>) = new.into_iter().partition(Machine::is_master);
+        tokio::try_join!(
+            self.join(&master, &masters, &["--master"], progress),
+            self.join(&master, &nodes, &[], progress),
+        )?;
+
+        self.wait_for_shared_address(progress).await;
+        let kubeconfig = self.publish(&master)?;
+        let mut routes = Vec::new();
+        self.sync_routes(&mut routes, progress).await;
+        notify::ready("The cluster is ready");
+        print_ready(progress, &kubeconfig);
+        let pin = rotated::pin(&master);
+        let newest = || self.newest_entry(&master, pin.as_ref()?);
+        let mut published = newest();
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            self.started.borrow_mut().retain_mut(|started| {
+                let name = started.machine.name.clone();
+                let hint = format!("`orchestrator machine start {name}` starts it again");
+                started
+                    .poll(progress)
+                    .map_err(|end| progress.warn(&format!("{end}; {hint}")))
+                    .is_ok()
+            });
+            self.sync_routes(&mut routes, progress).await;
+            if let Some(entry) = newest().filter(|new| Some(new) != published.as_ref()) {
+                let target =
+                    user_client::kubeconfig::locate(Some(&kubeconfig.path), &Caller::from_env())?;
+                if let Err(error) =
+                    user_client::kubeconfig::refresh(&target, &kubeconfig.context, &entry)
+                {
+                    progress.warn(&format!("{:#}", anyhow::Error::from(error)));
+                }
+                published = Some(entry);
+            }
+        }
+    }
+
+    /// The entry that leads to `master`, with the credentials of the last rotation, if any.
+    fn newest_entry(&self, master: &Machine, first: &pki::machine::Fingerprint) -> Option<Entry> {
+        let machines = Layout::read(&self.config.data_dir).ok()?.machines();
+        let dir = rotated::latest(&machines, first)?.data_dir().join("pki");
+        let (cert_pem, key_pem) = pki::admin(&dir)?;
+        Some(Entry {
+            server: self.url(self.shared_address().or_else(|| self.network.address(master).ok())?),
+            ca_pem: pki::rotation::server_ca(&dir).ok()?,
+            cert_pem,
+            key_pem: pki::to_sec1(&key_pem).unwrap_or(key_pem),
+        })
+    }
+
+    /// Starts the machines that need no token, and returns a master that is ready. The cluster
+    /// starts without a machine that fails, unless that leaves it no master.
+    async fn start_members(
+        &self,
+        members: &[Machine],
+        progress: &Progress,
+    ) -> anyhow::Result<Machine> {
+        let (masters, nodes): (Vec<_>, Vec<_>) =
+            members.iter().partition(|machine| machine.is_master());
+        let start = async |machine: &Machine| {
+            let outcome = self.start(machine, &[], progress).await;
+            if let Some(error) = outcome.as_ref().err().filter(|_| members.len() > 1) {
+                progress.warn(&format!("{error:#}"));
+            }
+            outcome.map(|()| machine.clone())
+        };
+        let outcomes = join_all(masters.into_iter().map(&start)).await;
+        let master =
+            outcomes.into_iter().reduce(Result::or).context("the cluster has no master")??;
+        join_all(nodes.into_iter().map(&start)).await;
+        Ok(master)
+    }
+
+    /// Joins machines at `master`, by a token that is made for them with `token_flags`.
+    async fn join(
+        &self,
+        master: &Machine,
+        machines: &[Machine],
+        token_flags: &[&str],
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        if machines.is_empty() {
+            return Ok(());
+        }
+        // The token appears in no command line. It expires if this start fails.
+        let token = master.run(&[&["token", "create", "--ttl=1h"], token_flags].concat()).await?;
+        let file = tempfile::NamedTempFile::new_in(master.dir())?;
+        std::fs::write(&file, &token)?;
+        let join = format!("--join={}", self.url(self.network.address(master)?));
+        let flags = [join.as_str(), &format!("--token-file={}", file.path().display())];
+        try_join_all(machines.iter().map(|machine| self.start(machine, &flags, progress))).await?;
+        let token: join::Token = token.trim().parse().map_err(anyhow::Error::msg)?;
+        master.run(&["token", "revoke", token.bootstrap.id()]).await.map(drop)
+    }
+
+    /// Starts `up` on one machine and waits until it is ready.
+    async fn start(
+        &self,
+        machine: &Machine,
+        flags: &[&str],
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        let mut own = Progress::new();
+        let mut started = Started::spawn(machine, flags)?;
+        started.ready(progress).await?;
+        self.started.borrow_mut().push(started);
+        own.done(&machine.name, &self.network.address(machine)?.to_string());
+        Ok(())
+    }
+
+    fn shared_address(&self) -> Option<Ipv4Addr> {
+        self.layout.flags.get("api-vip").and_then(|address| address.parse().ok())
+    }
+
+    /// Waits until the address in the kubeconfig answers: masters are ready before one is elected
+    /// to hold it. None can hold an address outside the machines' network.
+    async fn wait_for_shared_address(&self, progress: &Progress) {
+        let address = self.shared_address().filter(|address| self.layout.range.contains(*address));
+        let Some(address) = address else { return };
+        let answers = async {
+            while TcpStream::connect((address, self.config.api.port())).await.is_err() {
+                tokio::time::sleep(SHARED_ADDRESS_POLL).await;
+            }
+        };
+        if tokio::time::timeout(SHARED_ADDRESS_TIMEOUT, answers).await.is_err() {
+            progress.warn(&format!("no master answers at the shared address {address} yet"));
+        }
+    }
+
+    fn url(&self, address: Ipv4Addr) -> String {
+        format!("https://{address}:{}", self.config.api.port())
+    }
+
+    /// Adds the cluster to the user's kubeconfig, and writes the record that `env` and `down` read.
+    fn publish(&self, master: &Machine) -> anyhow::Result<KubeconfigEntry> {
+        let read = |name: &str| {
+            let path = master.data_dir().join("pki").join(name);
+            std::fs::read_to_string(&path)
+                .with_context(|| format!("cannot read {}", path.display()))
+        };
+        let key_pem = read("admin.key")?;
+        let entry = Entry {
+            server: self.url(self.shared_address().unwrap_or(self.network.address(master)?)),
+            ca_pem: pki::rotation::server_ca(&master.data_dir().join("pki"))?,
+            cert_pem: read("admin.crt")?,
+            key_pem: pki::to_sec1(&key_pem).unwrap_or(key_pem),
+        };
+        let target = user_client::kubeconfig::locate(
+            self.config.flags.kubeconfig.as_deref(),
+            &Caller::from_env(),
+        )?;
+        let context = user_client::kubeconfig::add(&target, &entry)?;
+        let kubeconfig = KubeconfigEntry { path: target.path, context };
+
+        let of_master = master.record().context("the master has recorded no store")?;
+        let mut store = of_master.store.clone();
+        if let Some((scheme, _)) = relay::store_address(&of_master) {
+            store.endpoints = vec![format!("{scheme}://{}", self.store.local_addr()?)];
+        }
+        let ranges = Some(self.ranges);
+        let data_dir = &self.config.data_dir;
+        let record = Record { store, kubeconfig: Some(kubeconfig.clone()), ranges, node: None };
+        record
+            .write(data_dir)
+            .with_context(|| format!("cannot write to {}", data_dir.display()))?;
+        Ok(kubeconfig)
+    }
+
+    /// Routes each machine's pods to it, and Services to the first node that runs. `installed` has
+    /// the routes of earlier calls.
+    async fn sync_routes(&self, installed: &mut Vec<(Cidr, Ipv4Addr)>, progress: &Progress) {
+        // `machine add` may have changed it.
+        let Ok(layout) = Layout::read(&self.config.data_dir) else { return };
+        let mut nodes = layout.machines();
+        nodes.retain(|machine| machine.record().is_some_and(|record| record.node.is_some()));
+        let pods = nodes.iter().filter_map(|node| Some((node.membership()?.pod_cidr, node)));
+        let running = nodes.iter().find(|node| node.up().is_some());
+        let wanted = pods.chain(running.map(|node| (self.ranges.service, node)));
+        let wanted =
+            wanted.filter_map(|(range, to)| Some((range, network::address(&layout, to).ok()?)));
+        let wanted = Vec::from_iter(wanted);
+        for (range, address) in wanted.iter().filter(|route| !installed.contains(route)) {
+            if let Err(error) = self.network.route(*range, *address).await {
+                progress.warn(&format!("{error:#}"));
+            }
+        }
+        *installed = wanted;
+    }
+
+    /// Ends `up` on every machine: on nodes first, which report their pods' end to the masters.
+    async fn stop(&self, mode: ShutdownMode, signals: &mut Signals, progress: &mut Progress) {
+        let layout = Layout::read(&self.config.data_dir).unwrap_or_else(|_| self.layout.clone());
+        let (masters, nodes): (Vec<_>, Vec<_>) =
+            layout.machines().into_iter().partition(Machine::is_master);
+        let leaves_pods = mode == ShutdownMode::LeavePods;
+        let mut signal = if leaves_pods { Signal::SIGTERM } else { Signal::SIGINT };
+        progress.begin(mode.announcement());
+        for group in [nodes, masters] {
+            loop {
+                group.iter().for_each(|machine| _ = machine.signal(signal));
+                tokio::select! {
+                    () = started::ended(&group) => break,
+                    _ = signals.next() => progress.print("Pods that still run stay."),
+                }
+                signal = Signal::SIGTERM;
+            }
+        }
+        progress.done("machines", "stopped");
+    }
+}
+
+fn print_ready(progress: &Progress, KubeconfigEntry { path, context }: &KubeconfigEntry) {
+    let total = progress.total();
+    let path = path.display();
+    if notify::is_service() {
+        return progress
+            .print(&format!("The cluster is ready after {total}; its kubeconfig is {path}."));
+    }
+    progress.print(&format!(
+        "The cluster is ready after {total}. In a second terminal:\n  \
+         orchestrator get nodes    or kubectl; context \"{context}\" in {path} is current\n  \
+         orchestrator dashboard    the cluster in a browser\n  \
+         orchestrator machine      list, stop, start and enter machines\n\
+         Ctrl-C stops the pods and this process; pressed twice, the pods stay."
+    ));
+}

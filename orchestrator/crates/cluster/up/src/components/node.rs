@@ -1,0 +1,266 @@
+//! Starts the components of a node: kubelet, proxy and DNS.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use tokio::net::TcpListener;
+
+use api::Cidr;
+use controller_runtime::Context;
+use flags::monitoring::{DNS, PROXY};
+use flags::{DnsFlags, NodeFlags, ResolverFlags};
+use host::footprint::Footprint;
+use host::ranges::Ranges;
+use images::Sources;
+use join::security::SECCOMP_LABEL;
+use kubelet::{Dns, ServerTls, ShutdownHandle, TeardownConfig};
+use pki::Pki;
+use pki::jwt::SigningKeys;
+use pod_network::{CniOptions, MeshOptions, NetworkConfig};
+
+use super::Stage;
+use crate::monitoring;
+
+/// The label of a master's node.
+pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+const LOG_DIR: &str = "/var/log/pods";
+/// The only client a kubelet admits.
+const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";
+const API_SERVICE_PORT: u16 = 443;
+
+/// The kubelet's certificates and keys, in PEM.
+pub(crate) struct NodeKeys {
+    /// The serving certificate.
+    pub(crate) certificate: String,
+    pub(crate) key: String,
+    /// Signs the certificates of the kubelet's clients.
+    pub(crate) ca: String,
+    pub(crate) token_keys: SigningKeys,
+    pub(crate) status: kubelet::CredentialStatus,
+    pub(crate) rotated: kubelet::Rotated,
+}
+
+impl NodeKeys {
+    /// Those of a machine that holds all keys of the cluster.
+    pub(crate) fn of_master(pki: &Pki) -> anyhow::Result<Self> {
+        let identity = pki.identity(pki::Role::KubeletServer)?;
+        Ok(Self {
+            certificate: identity.cert_pem,
+            key: identity.key_pem,
+            ca: pki.ca_pem.clone(),
+            token_keys: pki.token_keys.clone(),
+            status: kubelet::CredentialStatus::default(),
+            rotated: kubelet::Rotated::default(),
+        })
+    }
+
+    pub(crate) fn tls(&self) -> ServerTls {
+        ServerTls {
+            certificate: self.certificate.clone(),
+            key: self.key.clone(),
+            client_ca: self.ca.clone(),
+            admitted: [KUBELET_CLIENT.to_owned()].into(),
+        }
+    }
+}
+
+/// What the kubelet is started with.
+pub(crate) struct Kubelet<'a> {
+    pub(crate) flags: &'a NodeFlags,
+    pub(crate) name: &'a str,
+    pub(crate) node_ip: IpAddr,
+    pub(crate) is_master: bool,
+    /// Whether the cluster has the profile `hardened`.
+    pub(crate) is_hardened: bool,
+    pub(crate) ranges: Ranges,
+    pub(crate) pod_cidr: Cidr,
+    pub(crate) footprint: &'a Footprint,
+    pub(crate) keys: &'a NodeKeys,
+    pub(crate) dns: Dns,
+    pub(crate) images: Sources,
+    /// Serves pushed images and shared layers.
+    pub(crate) masters: Option<component_client::Client>,
+    pub(crate) routes: Option<std::sync::Arc<dyn kubelet::RouteUsage>>,
+    pub(crate) mesh: Option<MeshOptions>,
+    pub(crate) cni: Option<CniOptions>,
+}
+
+impl Kubelet<'_> {
+    pub(crate) fn start(
+        self,
+        stage: &Stage,
+        context: Context,
+        listener: TcpListener,
+        shutdown: ShutdownHandle,
+    ) -> anyhow::Result<()> {
+        let flags = self.flags;
+        let mut node = flags.resources.build()?;
+        if self.is_master {
+            // As k3s does, unless a flag gives the label another value.
+            node.labels.entry(CONTROL_PLANE.to_owned()).or_insert_with(|| "true".to_owned());
+        }
+        let seccomp_default = flags.pods.seccomp_default(self.is_hardened);
+        node.labels.extend(seccomp_default.then(|| (SECCOMP_LABEL.to_owned(), "true".to_owned())));
+        let api_service = self.ranges.service.nth(1).context("the Service range is too small")?;
+        let config = kubelet::Config {
+            node_name: self.name.to_owned(),
+            node_ip: self.node_ip,
+            data_dir: stage.data_dir.clone(),
+            log_dir: LOG_DIR.into(),
+            cgroup_root: self.footprint.cgroup_root.clone(),
+            program: std::env::current_exe().context("cannot find this program's file")?,
+            images: self.images,
+            network: NetworkConfig {
+                cluster_cidr: self.ranges.cluster,
+                pod_cidr: self.pod_cidr,
+                bridge: self.footprint.bridge.clone(),
+                owner: stage.data_dir.display().to_string(),
+                metric: self.footprint.metric,
+                mtu: flags.network.mtu.map(u32::from),
+                no_firewall_rules: flags.network.no_firewall_rules,
+                resolv_conf: flags.network.resolver.checked_resolv_conf()?,
+                mesh: self.mesh,
+                cni: self.cni,
+            },
+            dns: self.dns,
+            api_service: (api_service, API_SERVICE_PORT),
+            token_keys: self.keys.token_keys.clone(),
+            tls: self.keys.tls(),
+            rotated: self.keys.rotated.clone(),
+            pod_manifest_path: flags.pods.manifest_path()?,
+            shutdown: flags.pods.shutdown_periods()?,
+            node,
+            log_retention: flags.logs.retention(),
+            log_sinks: flags.logs.sinks.clone(),
+            credentials: self.keys.status.clone(),
+        };
+        let (masters, routes) = (self.masters, self.routes);
+        let store_reserve = self.is_master.then_some(admin::datastore::reserve::bytes_wanted as _);
+        let settings = kubelet::Settings {
+            masters,
+            routes,
+            store_reserve,
+            seccomp_default,
+            ..flags.pods.settings()?
+        };
+        if settings.container_runtime_endpoint.is_some() {
+            check_for_cri(&config)?;
+        }
+        let run =
+            kubelet::run_configured(context, config, settings, listener, stage.token(), shutdown);
+        stage.spawn("kubelet", run);
+        Ok(())
+    }
+}
+
+/// Names the flags whose work a CRI runtime does by its own configuration.
+fn check_for_cri(config: &kubelet::Config) -> anyhow::Result<()> {
+    if config.images.registries.is_some() || config.images.mirrors_only {
+        logging::warn!(
+            "with --container-runtime-endpoint, --private-registry and \
+             --disable-default-registry-endpoint hold only for image volumes"
+        );
+    }
+    let usual = CniOptions::default();
+    let is_usual =
+        |cni: &CniOptions| cni.conf_dir == usual.conf_dir && cni.bin_dirs == usual.bin_dirs;
+    anyhow::ensure!(
+        config.network.cni.as_ref().is_none_or(is_usual),
+        "with --container-runtime-endpoint the runtime calls the plugins: name their folders in its \
+         configuration, not by --cni-conf-dir and --cni-bin-dir"
+    );
+    Ok(())
+}
+
+/// What the Service proxy is started with.
+pub(crate) struct Proxy<'a> {
+    pub(crate) node_name: &'a str,
+    pub(crate) is_master: bool,
+    pub(crate) ranges: Ranges,
+    pub(crate) footprint: &'a Footprint,
+    /// That of this process, if it has one.
+    pub(crate) dns_server: Option<SocketAddrV4>,
+    pub(crate) cluster_ports: proxy::ClusterPorts,
+}
+
+impl Proxy<'_> {
+    pub(crate) fn start(self, stage: &Stage, context: &Context) -> anyhow::Result<()> {
+        let context = context.with_own_metrics();
+        monitoring::expose(stage, &PROXY, &context)?;
+        let config = proxy::Config {
+            node_name: self.node_name.to_owned(),
+            cluster_cidr: self.ranges.cluster,
+            service_cidr: self.ranges.service,
+            table: self.footprint.table.clone(),
+            metric: self.footprint.metric,
+            dns_server: self.dns_server,
+            is_master: self.is_master,
+            cluster_ports: self.cluster_ports,
+        };
+        stage.spawn("proxy", proxy::run(context, config, stage.token()));
+        Ok(())
+    }
+}
+
+/// What the cluster's DNS server is started with.
+pub(crate) struct DnsServer<'a> {
+    pub(crate) flags: &'a DnsFlags,
+    pub(crate) resolver: &'a ResolverFlags,
+    pub(crate) domain: &'a str,
+    pub(crate) ranges: Ranges,
+    pub(crate) pod_cidr: Cidr,
+    /// `None` for the node's address on its bridge.
+    pub(crate) listen: Option<Ipv4Addr>,
+}
+
+impl DnsServer<'_> {
+    /// Returns the server's address. `context` has the server's own metrics. A `publisher` stands
+    /// for the election of the process that keeps the Service `kube-dns`.
+    pub(crate) fn start(
+        self,
+        stage: &Stage,
+        context: Context,
+        publisher: Option<Context>,
+    ) -> anyhow::Result<SocketAddrV4> {
+        let mut config = self.config()?;
+        let listener = dns::Listener::bind(&config)?;
+        let address = listener.address();
+        monitoring::expose(stage, &DNS, &context)?;
+        config.resolv_conf = self.resolver.checked_resolv_conf()?;
+        config.custom = self.flags.custom(self.resolver.cluster_domain())?;
+        stage.spawn("cluster DNS", dns::run(context, config.clone(), listener, stage.token()));
+        if let Some(publisher) = publisher {
+            stage.spawn("kube-dns", dns::publish(publisher, config, Some(address)));
+        }
+        Ok(address)
+    }
+
+    pub(crate) fn config(&self) -> anyhow::Result<dns::Config> {
+        let on_bridge = self.pod_cidr.nth(1).context("the node's pod range is too small")?;
+        Ok(dns::Config {
+            domain: self.domain.to_owned(),
+            cluster_cidr: self.ranges.cluster,
+            service_cidr: self.ranges.service,
+            service: dns_service(self.ranges)?,
+            listen: self.listen.unwrap_or(on_bridge),
+            resolv_conf: None,
+            custom: dns::Custom::default(),
+        })
+    }
+}
+
+/// Where pods find the cluster's DNS server: by custom the tenth address of the Service range.
+pub(crate) fn dns_service(ranges: Ranges) -> anyhow::Result<Ipv4Addr> {
+    ranges.service.nth(10).context("the Service range is too small")
+}
+
+/// The configuration for tearing the node down, for `down`.
+pub(crate) fn teardown_config(data_dir: PathBuf, footprint: &Footprint) -> TeardownConfig {
+    TeardownConfig {
+        data_dir,
+        log_dir: LOG_DIR.into(),
+        cgroup_root: footprint.cgroup_root.clone(),
+        bridge: footprint.bridge.clone(),
+    }
+}

@@ -1,0 +1,147 @@
+//! The components that open ports of this machine for objects: ingress controller and cloud controller.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
+
+use controller_runtime::view::Node;
+use master_runtime::Context;
+use registry::Registry;
+
+use super::start::Setup;
+use crate::components::Stage;
+use crate::components::control_plane::{Ingress, RouteUsage, start_cloud_controller};
+
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Creates the definitions of the Gateway API, if this master serves Gateways. A store that is full
+/// must not keep it from starting.
+pub(super) async fn install_definitions(setup: &Setup<'_>, registry: &Registry) {
+    let (config, flags) = (setup.config, &setup.config.flags);
+    let serves = config.has_node() && !setup.is_hub && !flags.exposure.no_ingress;
+    if serves
+        && !flags.gateway.no_gateway_definitions
+        && let Err(error) = registry::builtin_crds::GATEWAY_API.install(registry).await
+    {
+        logging::warn!(%error, "cannot create the definitions of the Gateway API");
+    }
+}
+
+/// Starts both. If one is switched off, the addresses that it published in an earlier run are
+/// withdrawn. Requests are counted in `traffic`, which the result reports.
+pub(super) fn start(
+    setup: &Setup<'_>,
+    context: &Context,
+    stage: &Stage,
+    traffic: Arc<ingress::Traffic>,
+) -> Arc<RouteUsage> {
+    let flags = setup.config.flags.exposure;
+    let ingress = Ingress {
+        ports: flags.ingress,
+        node_ip: setup.node_ip,
+        node_name: Some(setup.config.node_name.clone()),
+        acme: setup.config.flags.acme.clone(),
+        settings: ingress_settings(setup, Arc::clone(&traffic)),
+    };
+    let ingress_has_ports = (!flags.no_ingress).then(|| ingress.start(stage, context.separate()));
+    start_load_balancers(setup, context, stage, async move {
+        // A restart must not hand the ports of Ingresses to a Service that waits for them.
+        if let Some(has_ports) = ingress_has_ports {
+            let _ = has_ports.await;
+        }
+    });
+    let context = context.separate();
+    let cleanup = async move {
+        while let Err(error) = Box::pin(withdraw(&context, flags, &ingress)).await {
+            logging::warn!(%error, "cannot clean up after a controller that is switched off");
+            tokio::time::sleep(RETRY).await;
+        }
+    };
+    let stop = stage.token();
+    stage.spawn("cleanup", async move {
+        stop.run_until_cancelled(cleanup).await;
+        stop.cancelled().await;
+        Ok::<(), Infallible>(())
+    });
+    Arc::new(RouteUsage(traffic))
+}
+
+fn ingress_settings(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingress::Settings {
+    let (flags, cluster) = (&setup.config.flags.ingress_clients, &setup.membership.settings);
+    // A plugin may give a pod the address that the masters would trust.
+    let has_plugin = cluster.transport == join::Transport::Cni;
+    if flags.ingress_preserve_client_ip && has_plugin {
+        logging::warn!("--ingress-preserve-client-ip has no effect with a CNI plugin");
+    }
+    ingress::Settings {
+        challenges: None,
+        owners: ingress::Owners::default(),
+        trusted_proxies: flags.ingress_trusted_proxies.clone(),
+        proxy_protocol: flags.ingress_proxy_protocol,
+        accepts_relays: flags.ingress_preserve_client_ip && !has_plugin,
+        access_log_dir: Some(setup.config.data_dir.join(kubelet::ACCESS_LOG_DIR)),
+        logs_by_default: flags.ingress_access_log,
+        cluster_domain: cluster.domain.clone(),
+        traffic,
+    }
+}
+
+/// On a master that is no node: what other nodes need of it, from the first of them on. It runs no
+/// ingress proxy, which could not reach the pods.
+pub(super) fn start_for_other_nodes(
+    setup: &Setup<'_>,
+    context: &Context,
+    stage: &Stage,
+) -> anyhow::Result<()> {
+    let dns = setup.node()?.dns_server().config()?;
+    let context = context.separate();
+    let has_node = CancellationToken::new();
+    let found = has_node.clone();
+    context.caches.get::<Node>().subscribe(move |change| {
+        if change.new.is_some_and(|node| !node.spec.pod_cidr.is_empty()) {
+            found.cancel();
+        }
+    });
+    start_load_balancers(setup, &context, stage, has_node.clone().cancelled_owned());
+    stage.spawn("kube-dns", async move {
+        if context.token().run_until_cancelled(has_node.cancelled()).await.is_none() {
+            return Ok(());
+        }
+        dns::publish(context.separate().into(), dns, None).await
+    });
+    Ok(())
+}
+
+/// Starts the cloud controller unless it is switched off. The pod network makes the routes.
+fn start_load_balancers(
+    setup: &Setup<'_>,
+    context: &Context,
+    stage: &Stage,
+    ready: impl Future<Output = ()> + Send + 'static,
+) {
+    if setup.config.flags.exposure.no_cloud_controller {
+        return;
+    }
+    let provider =
+        cloud::Local::new(&setup.config.node_name, setup.node_ip, setup.footprint.metric)
+            .with_routes(false);
+    start_cloud_controller(stage, context.separate(), provider, setup.ranges.cluster, ready);
+}
+
+async fn withdraw(
+    context: &Context,
+    flags: flags::Exposure,
+    ingress: &Ingress,
+) -> anyhow::Result<()> {
+    if flags.no_ingress {
+        ingress.withdraw(context).await?;
+    } else if ingress.acme.acme_email.is_none() {
+        ingress::acme::withdraw(context).await?;
+    }
+    if flags.no_cloud_controller {
+        cloud::withdraw(context, ingress.node_ip).await?;
+    }
+    Ok(())
+}

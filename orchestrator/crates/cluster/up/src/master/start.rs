@@ -1,0 +1,244 @@
+//! Starts the components of a master, in order.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use api::Key;
+use controller_runtime::Cache;
+use controller_runtime::view::Namespace;
+use flags::config::{Config, StoreConfig};
+use host::footprint::Footprint;
+use host::progress::Progress;
+use host::ranges::Ranges;
+use host::{addresses, bind, data_dir, share};
+use join::{Membership, Transport};
+use master_runtime::Context;
+use pki::Pki;
+use registry::Registry;
+use store_client::Store;
+
+use super::keys::LiveKeys;
+use super::settings::Follower;
+use super::{exposure, federating, pushed_images, range_change, reserve, tunnels, vip};
+use crate::components::api_server::{ApiServer, OnMaster};
+use crate::components::control_plane::{Controllers, start_scheduler};
+use crate::components::node::NodeKeys;
+use crate::components::stages::Stages;
+use crate::components::{Stage, access, registry_config, wait_until};
+use crate::monitoring;
+use crate::node::NodeSetup;
+
+/// The settings that the components are started with.
+pub(super) struct Setup<'a> {
+    pub(super) config: &'a Config,
+    pub(super) ranges: Ranges,
+    /// This machine's subnet of the pod range, and the cluster's settings.
+    pub(super) membership: &'a Membership,
+    pub(super) footprint: &'a Footprint,
+    /// As it is at the start.
+    pub(super) pki: &'a Pki,
+    pub(super) keys: &'a Arc<LiveKeys>,
+    /// Where the `kubernetes` Service leads to.
+    pub(super) advertise: SocketAddr,
+    pub(super) node_ip: IpAddr,
+    /// Answers the other masters about the store's members.
+    pub(super) members: Arc<admin::members::Service>,
+    /// Whether the cluster is the hub of a federation.
+    pub(super) is_hub: bool,
+    pub(super) backups: &'a Arc<admin::backup::Service>,
+}
+
+impl Setup<'_> {
+    /// Starts every component and waits until it does its work, however long that takes.
+    pub(super) async fn start(
+        &self,
+        stages: &Stages,
+        store: Store,
+        listeners: &Listeners,
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
+        let config = self.config;
+        let registry = &Registry::new(store, registry_config(self.ranges));
+        let security = self.membership.settings.security();
+        if let Some(summary) = security.summary() {
+            progress.done("security", &summary);
+        }
+        registry.set_admission(security.admission);
+        let node = config.has_node().then_some((&*config.node_name, self.membership.pod_cidr));
+        if Box::pin(range_change::apply(registry, self.ranges, node)).await? {
+            progress.warn("the Service range has changed; a Service keeps its address until you create it again");
+        }
+        reserve::start_reporting(&stages.front, config, registry.store());
+        exposure::install_definitions(self, registry).await;
+        super::volume_snapshots::install_definitions(self, registry).await;
+        self.start_front(stages, registry, listeners)?;
+
+        let control = &stages.control;
+        let context = control.context(registry).with_leader_election(&config.node_name);
+        if !self.is_hub {
+            start_scheduler(control, &context)?;
+        }
+        let controllers = Controllers {
+            flags: &config.flags.controllers,
+            history: config.flags.api.history.clone(),
+            signing: config.flags.signing,
+            root_ca: self.pki.server_ca_pem.clone(),
+            rotated: Some(self.keys.authority.subscribe()),
+            signer: self.pki.signer(),
+            token_keys: self.pki.token_keys.clone(),
+            is_hub: self.is_hub,
+        };
+        // The queues of the federation are measured with those of the controllers.
+        let of_controllers = context.with_own_metrics();
+        controllers.start(control, &of_controllers)?;
+        // The node's heartbeat is an object in this namespace, which the API server makes.
+        let namespaces: Cache<Namespace> = context.caches.get();
+        let lease_namespace = Key::cluster(api::NODE_LEASE_NAMESPACE);
+        wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
+        progress.done("control plane", &format!("https://{}", config.api));
+        let local = self.backups.apply_flags(progress).await?;
+        control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
+        let (pods, is_embedded) = (self.ranges.cluster, config.has_embedded_store());
+        monitoring::start_discovery(control, context.separate().into(), pods, is_embedded);
+        self.start_manifests(control, &context)?;
+
+        let api = listeners.api.local_addr()?;
+        if self.is_hub {
+            return Box::pin(federating::start_hub(self, api, &of_controllers, control)).await;
+        }
+        super::volume_snapshots::start(control, &of_controllers);
+        let backups = self.backups.sources();
+        control
+            .spawn("volume mover", volume_copies::mover::run(of_controllers.separate(), backups));
+        federating::start_agent(self, api, &of_controllers, control);
+        let Some(listener) = &listeners.kubelet else {
+            return exposure::start_for_other_nodes(self, &context, control);
+        };
+        let traffic = of_controllers.metrics().get();
+        let routes = exposure::start(self, &of_controllers, control, traffic);
+        let masters = tunnels::client_of_node(&stages.edge, self.keys.pki.subscribe())?;
+        masters.set_servers(vec![pushed_images::own_server(api)]);
+        let node = NodeSetup { masters: Some(masters), routes: Some(routes), ..self.node()? };
+        let edge = stages.edge.context(registry);
+        tunnels::start(
+            &stages.edge,
+            &node,
+            self.keys.pki.subscribe(),
+            &edge,
+            listener.local_addr()?.port(),
+        )?;
+        let state = Box::pin(node.start(stages, &edge, share(listener)?)).await?;
+        progress.done("node", &state);
+        Ok(())
+    }
+
+    /// Starts the API server, and what leads to it.
+    fn start_front(
+        &self,
+        stages: &Stages,
+        registry: &Registry,
+        listeners: &Listeners,
+    ) -> anyhow::Result<()> {
+        let config = self.config;
+        let follower = Follower::new(self, registry.store().clone());
+        data_dir::record_api_address(&config.data_dir, listeners.api.local_addr()?);
+        let is_hardened = self.membership.settings.security().is_hardened;
+        let audit_log = access::audit_log(&config.flags.api.access, is_hardened, &config.data_dir);
+        data_dir::record_audit_log(&config.data_dir, audit_log.as_deref());
+        let server = ApiServer {
+            is_hardened,
+            flags: &config.flags.api,
+            signing: config.flags.signing,
+            pki: self.pki,
+            advertise: self.api_for_pods(),
+            master: OnMaster {
+                name: Some(config.node_name.clone()),
+                ip: Some(self.api_for_machines().ip()),
+                is_store_embedded: config.has_embedded_store(),
+                admin_paths: vec![self.members.clone()],
+                keys: Some(Arc::clone(self.keys)),
+                guard: config
+                    .has_embedded_store()
+                    .then(|| reserve::guard(&config.node_name, &config.data_dir)),
+                images: Some(pushed_images::registry(config)),
+            },
+        };
+        server.start(&stages.front, registry.clone(), share(&listeners.api)?)?;
+
+        // A server that listens at one address cannot serve at the shared one.
+        if config.api.ip().is_unspecified() {
+            let candidate = vip::Candidate {
+                store: registry.store().clone(),
+                name: config.node_name.clone(),
+                settings: follower.settings.subscribe(),
+                resign: stages.control.token(),
+                drained: stages.edge.token(),
+            };
+            stages.edge.spawn("shared address", candidate.run());
+        }
+        stages.front.spawn("settings", follower.run(stages.front.token()));
+        Ok(())
+    }
+
+    /// Starts applying the manifests folder.
+    fn start_manifests(&self, stage: &Stage, context: &Context) -> anyhow::Result<()> {
+        let folder = self.config.flags.manifests.manifests_dir.as_deref();
+        let folder = folder.map(host::absolute).transpose()?;
+        let mut config = manifests::Config::new(self.config.data_dir.clone(), folder);
+        // The first pod range tells the first master, whatever it is named and however it was restored.
+        if self.membership.pod_cidr != self.ranges.pods() {
+            config = config.of_master(&self.config.node_name);
+        }
+        stage.spawn("manifests", manifests::run(context.separate(), config));
+        Ok(())
+    }
+
+    /// Where other machines reach the API server.
+    pub(super) fn api_for_machines(&self) -> SocketAddr {
+        let api = self.config.api;
+        if addresses::is_specific(api.ip()) {
+            api
+        } else {
+            SocketAddr::new(self.node_ip, api.port())
+        }
+    }
+
+    /// Where the pods of a cluster of one reach it. A CNI plugin has no bridge that we know of.
+    fn api_for_pods(&self) -> SocketAddr {
+        match self.membership.settings.transport {
+            Transport::Cni => self.api_for_machines(),
+            Transport::Vxlan { .. } | Transport::Direct => self.advertise,
+        }
+    }
+
+    /// The settings of this master's own node.
+    pub(super) fn node(&self) -> anyhow::Result<NodeSetup<'_>> {
+        let Self { config, membership, footprint, node_ip, pki, .. } = *self;
+        let keys = NodeKeys { rotated: self.keys.kubelet.clone(), ..NodeKeys::of_master(pki)? };
+        Ok(NodeSetup { config, membership, footprint, node_ip, keys, masters: None, routes: None })
+    }
+}
+
+/// The sockets, taken before anything else is touched. They stay open while the components restart, so
+/// that clients wait and are not refused.
+pub(super) struct Listeners {
+    api: std::net::TcpListener,
+    kubelet: Option<std::net::TcpListener>,
+}
+
+impl Listeners {
+    pub(super) async fn bind(config: &Config) -> anyhow::Result<Self> {
+        let api = bind("--api-port", config.api).await?.into_std()?;
+        let mut kubelet = None;
+        if config.has_node() {
+            kubelet = Some(
+                bind("--kubelet-port", config.flags.node.kubelet_address()).await?.into_std()?,
+            );
+        }
+        if let StoreConfig::Embedded(listen) = &config.store {
+            // Only a check: the store binds the address itself, after other steps have run.
+            drop(bind("--store-listen", listen.address).await?);
+        }
+        Ok(Self { api, kubelet })
+    }
+}

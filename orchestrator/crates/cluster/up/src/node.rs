@@ -1,0 +1,190 @@
+//! Makes a machine a node. That is the same on a master, where the components use the store, and on a
+//! node that has joined, where they use the API.
+
+use std::net::{IpAddr, SocketAddr};
+
+use tokio::net::TcpListener;
+
+use api::Key;
+use controller_runtime::view::{Lease, Node};
+use controller_runtime::{Cache, Context};
+use flags::config::{Config, StoreConfig};
+use host::footprint::Footprint;
+use host::ranges::Ranges;
+use join::{Membership, Role, Transport};
+use pod_network::{MeshOptions, Vxlan};
+
+use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
+use crate::components::stages::Stages;
+use crate::components::{Stage, wait_until};
+use crate::disk_guard::DiskGuard;
+
+/// The settings that a node's components are started with.
+pub(crate) struct NodeSetup<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) membership: &'a Membership,
+    pub(crate) footprint: &'a Footprint,
+    pub(crate) node_ip: IpAddr,
+    pub(crate) keys: NodeKeys,
+    /// For images. Its connection carries nothing else, so that no heartbeat waits behind a layer.
+    pub(crate) masters: Option<component_client::Client>,
+    pub(crate) routes: Option<std::sync::Arc<dyn kubelet::RouteUsage>>,
+}
+
+impl NodeSetup<'_> {
+    /// Starts kubelet, DNS and proxy, and waits until the node is Ready. Returns the line that says so.
+    pub(crate) async fn start(
+        &self,
+        stages: &Stages,
+        context: &Context,
+        listener: TcpListener,
+    ) -> anyhow::Result<String> {
+        // A joined node may start without a master, and checks its disk when it claims its Lease.
+        if self.is_master() {
+            let disk = DiskGuard::new(self.config, self.node_ip);
+            disk.ensure_newest(context.backend()).await?;
+            disk.start(stages, context.backend(), Box::new(|_| true));
+        }
+
+        let started = jiff::Timestamp::now();
+        let node_name = &self.config.node_name;
+        self.kubelet()?.start(&stages.node, context.clone(), listener, stages.shutdown.clone())?;
+        let publisher =
+            self.is_master().then(|| context.separate().with_leader_election(node_name));
+        let dns_server =
+            self.dns_server().start(&stages.edge, context.with_own_metrics(), publisher)?;
+        let proxy = Proxy {
+            node_name,
+            is_master: self.is_master(),
+            ranges: self.ranges(),
+            footprint: self.footprint,
+            dns_server: Some(dns_server),
+            cluster_ports: self.cluster_ports(),
+        };
+        proxy.start(&stages.edge, context)?;
+        Ok(format!("{node_name} is {}", self.await_ready(context, started).await))
+    }
+
+    /// Keeps a tunnel to each server of `client`, for the kubelet that listens at `port`.
+    pub(crate) fn start_tunnel(&self, stage: &Stage, client: &component_client::Client, port: u16) {
+        let targets = component_client::tunnel::Targets {
+            node: self.config.node_name.clone(),
+            kubelet: SocketAddr::new(self.node_ip, port),
+            pods: self.membership.pod_cidr,
+        };
+        stage
+            .spawn("tunnel", component_client::tunnel::run(client.clone(), targets, stage.token()));
+    }
+
+    pub(crate) fn dns_server(&self) -> DnsServer<'_> {
+        let Membership { pod_cidr, settings, .. } = self.membership;
+        DnsServer {
+            flags: &self.config.flags.dns,
+            resolver: &self.config.flags.node.network.resolver,
+            domain: &settings.domain,
+            ranges: self.ranges(),
+            pod_cidr: *pod_cidr,
+            // With a CNI plugin there is no bridge of ours to listen on.
+            listen: match (settings.transport, self.node_ip) {
+                (Transport::Cni, IpAddr::V4(address)) => Some(address),
+                _ => None,
+            },
+        }
+    }
+
+    fn kubelet(&self) -> anyhow::Result<Kubelet<'_>> {
+        let Membership { pod_cidr, settings, .. } = self.membership;
+        Ok(Kubelet {
+            flags: &self.config.flags.node,
+            name: &self.config.node_name,
+            node_ip: self.node_ip,
+            is_master: self.is_master(),
+            is_hardened: settings.security().is_hardened,
+            ranges: self.ranges(),
+            pod_cidr: *pod_cidr,
+            footprint: self.footprint,
+            keys: &self.keys,
+            dns: kubelet::Dns {
+                server: Some(dns_service(self.ranges())?.into()),
+                domain: settings.domain.clone(),
+            },
+            images: self.config.images.clone(),
+            masters: self.masters.clone(),
+            routes: self.routes.clone(),
+            mesh: self.mesh(),
+            cni: self.config.flags.transport.cni(settings.transport)?,
+        })
+    }
+
+    /// The way to the other nodes, and the ports that they must reach. The pod network has only IPv4.
+    fn mesh(&self) -> Option<MeshOptions> {
+        let IpAddr::V4(address) = self.node_ip else { return None };
+        let flags = &self.config.flags;
+        let mut mesh = MeshOptions::new(address);
+        mesh.vxlan = match self.membership.settings.transport {
+            Transport::Vxlan { port, vni } => Some(Vxlan { port, vni }),
+            Transport::Direct | Transport::Cni => None,
+        };
+        mesh.has_joined = self.membership.joined_at.is_some();
+        mesh.tcp_ports = vec![flags.node.kubelet_port];
+        if self.is_master() {
+            mesh.tcp_ports.extend([flags.api.api_port, flags.store.member.store_peer_port]);
+        }
+        mesh.tcp_ports.extend(flags.metrics.ports(self.is_master()));
+        Some(mesh)
+    }
+
+    /// The ports that no Service or pod gets.
+    fn cluster_ports(&self) -> proxy::ClusterPorts {
+        let (flags, settings) = (&self.config.flags, &self.membership.settings);
+        let has_store = self.is_master() && flags.store.remote.store_endpoints.is_empty();
+        proxy::ClusterPorts {
+            kubelet: Some(flags.node.kubelet_port),
+            vxlan: match settings.transport {
+                Transport::Vxlan { port, .. } => Some(port),
+                Transport::Direct | Transport::Cni => None,
+            },
+            store_peers: has_store.then_some(flags.store.member.store_peer_port),
+            store_clients: match &self.config.store {
+                StoreConfig::Embedded(listen) if has_store => Some(listen.address),
+                _ => None,
+            },
+            api_vip: settings.api_vip,
+        }
+    }
+
+    /// Waits for the kubelet that was `started` then, and returns the state of its Node.
+    async fn await_ready(&self, context: &Context, started: jiff::Timestamp) -> &'static str {
+        let lease_key = Key::namespaced(api::NODE_LEASE_NAMESPACE, &self.config.node_name);
+        let node_key = Key::cluster(&self.config.node_name);
+        let leases: Cache<Lease> = context.caches.named(&lease_key);
+        let nodes: Cache<Node> = context.caches.named(&node_key);
+        // The Node may be from an earlier run; only a new heartbeat shows that this kubelet is up.
+        let heartbeat = || leases.get(&lease_key).and_then(|lease| lease.spec.renew_time);
+        // One from the future is older: the clock was set back.
+        let is_new = |at| (started..=jiff::Timestamp::now()).contains(&at);
+        wait_until(&leases, || heartbeat().is_some_and(is_new)).await;
+
+        let is_node_ready = || nodes.get(&node_key).is_some_and(|node| is_ready(&node));
+        if self.membership.settings.transport != Transport::Cni {
+            wait_until(&nodes, is_node_ready).await;
+            return "Ready";
+        }
+        // A CNI plugin is usually installed after the start.
+        wait_until(&nodes, || nodes.get(&node_key).is_some()).await;
+        if is_node_ready() { "Ready" } else { "NotReady until it has a CNI plugin" }
+    }
+
+    fn is_master(&self) -> bool {
+        self.membership.role == Role::Master
+    }
+
+    fn ranges(&self) -> Ranges {
+        Ranges::of(&self.membership.settings)
+    }
+}
+
+fn is_ready(node: &Node) -> bool {
+    let conditions = &node.status.conditions;
+    conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
+}

@@ -1,0 +1,590 @@
+//! The handler chain of one request.
+//!
+//! A request's path becomes a `Route`. As far as the table in `access` demands it for that route, the
+//! request is authenticated, given a seat by `flow_control` and authorized. Then its handler runs.
+//! `cpu_time.rs` and `pools.rs` bound the other resources that requests use; a request that is not
+//! long-running has a deadline.
+//!
+//! A panic in a handler is a bug that affects one request: it becomes a 500 and a line in the log,
+//! and the server goes on.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use http::header::{ACCEPT, USER_AGENT};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use hyper::body::Incoming;
+use rustls::pki_types::UnixTime;
+use serde_json::json;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use api::limits::{LARGE_BODY_BYTES, REQUEST_TIMEOUT};
+use api::rbac::Attributes;
+use api::{FieldSelector, Status, user};
+use registry::annotations::Annotations;
+use registry::{Actor, Registry, Warnings};
+use streams::shares::Owner;
+use streams::upgrade::Upgrade;
+
+use super::access::{self, Access, Authorization, Seat};
+use super::aggregator::{self, Aggregator};
+use super::audit::{Audit, AuditRecord};
+use super::authz::Authorizer;
+use super::bearer::TokenAuthenticator;
+use super::cpu_time::{CpuTime, Meter};
+use super::documents::DocumentCache;
+use super::flow_control::{FlowControl, RequestDigest, Ticket};
+use super::listen::Handler;
+use super::negotiate::{self, Form, Negotiated};
+use super::peer::Peer;
+use super::pools::{Permit, Pools};
+use super::request_metrics::{Measured, RequestMetrics};
+use super::respond::{self, Body, Encoding};
+use super::review::Review;
+use super::route::{Past, Query, Route, Target, is_read};
+use super::zpages::{self, ZPages};
+use super::{
+    VERSION, admin, body, describe, health, history, impersonate, joining, log_search, options,
+    proxy, resource, token, tunnels,
+};
+
+/// The state that all handlers share.
+pub(crate) struct Server {
+    pub(crate) registry: Registry,
+    pub(crate) history: registry::history::History,
+    pub(crate) credentials: super::Credentials,
+    pub(crate) machines: Arc<super::machines::Machines>,
+    pub(crate) registrar: Option<join::Registrar>,
+    pub(crate) budgets: super::eviction::Budgets,
+    pub(crate) admin_paths: Vec<Arc<dyn super::AdminPath>>,
+    /// Ends watches and followed logs when the server stops.
+    pub(crate) stop: CancellationToken,
+    /// Precedes `stop`: the server still serves, but is no longer ready.
+    pub(crate) leaving: CancellationToken,
+    pub(crate) quorum: super::quorum::Quorum,
+    pub(crate) flow_control: FlowControl,
+    pub(crate) cpu_time: CpuTime,
+    pub(crate) pools: Pools,
+    pub(crate) rewrites: super::rewrites::Rewrites,
+    pub(crate) log_searches: log_search::Limits,
+    pub(crate) tunnels: Arc<tunnels::Tunnels>,
+    pub(crate) aggregator: Aggregator,
+    pub(crate) documents: DocumentCache,
+    pub(crate) zpages: ZPages,
+    pub(crate) metrics: RequestMetrics,
+    pub(crate) checks: metrics::Checks,
+    pub(crate) tokens: TokenAuthenticator,
+    pub(crate) authorizer: Arc<Authorizer>,
+    pub(crate) audit: Option<Arc<Audit>>,
+    pub(crate) images: Option<Arc<pushed_images::ImageRegistry>>,
+}
+
+/// What the handling of a request leaves for its response, also if it fails.
+struct RequestState<'a> {
+    record: Option<AuditRecord>,
+    warnings: Warnings,
+    measured: Measured<'a>,
+    ticket: Ticket,
+}
+
+/// A request that flow control has let through.
+struct Admitted {
+    deadline: Instant,
+    /// The body and the permit for its memory. An error is reported after authorization.
+    body: Result<(Bytes, Option<Permit>), Status>,
+    has_seat: bool,
+}
+
+/// A resource request that has passed authentication and authorization.
+pub(crate) struct AuthorizedRequest {
+    pub(crate) actor: Actor,
+    pub(crate) verb: &'static str,
+    pub(crate) target: Target,
+    pub(crate) query: Query,
+    pub(crate) headers: HeaderMap,
+    /// The connection, if the client asks for an upgrade.
+    pub(crate) upgrade: Option<Upgrade>,
+    /// Empty for a [long-running](resource::is_long_running) request.
+    pub(crate) body: Bytes,
+    /// Sent as `Warning` headers with the response, also with an error.
+    pub(crate) warnings: Warnings,
+}
+
+impl AuthorizedRequest {
+    /// Negotiates the response's form among `forms`, or fails with 406.
+    pub(crate) fn form(&self, forms: &[Form]) -> Result<(Form, Encoding), Status> {
+        let Negotiated { form, media, .. } = negotiated(&self.headers, forms)?;
+        Ok((form, Encoding { media, pretty: is_pretty(&self.query, self.headers.get(USER_AGENT)) }))
+    }
+}
+
+/// Browsers and command-line tools get indented JSON unless they ask otherwise.
+pub(super) fn is_pretty(query: &Query, agent: Option<&HeaderValue>) -> bool {
+    if query.all("pretty").next().is_some() {
+        return query.flag("pretty");
+    }
+    let agent = agent.and_then(|agent| agent.to_str().ok()).unwrap_or("");
+    ["curl", "Wget", "Mozilla/5.0"].iter().any(|name| agent.starts_with(name))
+}
+
+/// The encoding that a request asks for, or else JSON: an error is never refused as unacceptable.
+fn error_encoding(uri: &Uri, [accept, agent]: &[Option<HeaderValue>; 2]) -> Encoding {
+    let accept = accept.as_ref().and_then(|accept| accept.to_str().ok());
+    let found = negotiate::negotiate(accept, &[Form::Protobuf, Form::Object]);
+    let query = uri.query().and_then(Query::parse).unwrap_or_default();
+    Encoding {
+        media: found.map_or(Encoding::JSON.media, |found| found.media),
+        pretty: is_pretty(&query, agent.as_ref()),
+    }
+}
+
+impl Handler for Server {
+    async fn sheds(&self) {
+        self.quorum.sheds().await;
+    }
+
+    async fn handle(self: &Arc<Self>, peer: &Peer, request: Request<Incoming>) -> Response<Body> {
+        let (parts, body) = request.into_parts();
+        let (method, uri) = (parts.method.clone(), parts.uri.clone());
+        let about = || format!("{method} {}", uri.path());
+        let accepts_gzip = super::gzip::is_accepted(&parts.headers);
+        let negotiation_headers = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());
+        let mut state = RequestState {
+            record: None,
+            warnings: Warnings::default(),
+            measured: self.metrics.begin(),
+            ticket: Ticket::default(),
+        };
+        let meter = Meter::default();
+        let handling = meter.run(Box::pin(self.dispatch(peer, parts, body, &meter, &mut state)));
+        let handling =
+            AssertUnwindSafe(self.quorum.guard(&method, uri.path(), handling)).catch_unwind();
+        let outcome = match self.audit {
+            Some(_) => Annotations::default().collect(Box::pin(handling)).await,
+            None => handling.await,
+        };
+        let RequestState { mut record, warnings, measured, ticket } = state;
+        let outcome = outcome.unwrap_or_else(|_| {
+            logging::error!(request = about(), "a request handler panicked");
+            Err(Status::internal("the request handler failed"))
+        });
+        let mut response = outcome.unwrap_or_else(|status| {
+            if status.code >= 500 && !self.quorum.log_if_refused(uri.path()) {
+                logging::warn!(request = about(), code = status.code, "{}", status.message);
+            }
+            if let Some(record) = &mut record {
+                record.refused(&status);
+            }
+            respond::error(&status, error_encoding(&uri, &negotiation_headers))
+        });
+        measured.record(&method, response.status());
+        respond::warn(&mut response, &warnings.take());
+        let response = ticket.finish(response);
+        let response =
+            if method == Method::HEAD { respond::without_body(response) } else { response };
+        let response = match record {
+            Some(record) => record.follow(response),
+            None => response,
+        };
+        meter.finish(if accepts_gzip { super::gzip::compress(response) } else { response })
+    }
+}
+
+impl Server {
+    async fn dispatch(
+        self: &Arc<Self>,
+        peer: &Peer,
+        mut head: Parts,
+        mut body: Incoming,
+        meter: &Meter,
+        RequestState { record, warnings, measured, ticket }: &mut RequestState<'_>,
+    ) -> Result<Response<Body>, Status> {
+        let path = head.uri.path().to_owned();
+        let admin = self.admin_paths.iter().position(|handler| handler.path() == path);
+        let (route, access) = access::resolve(&head.method, &path, admin);
+        let query = parse_query(&head.uri, &route)?;
+        let (seat, authorization) = match access {
+            Access::Public => {
+                return Ok(Box::pin(self.handle_public(peer, head, &route, &query, ticket)).await);
+            }
+            Access::Registrar => {
+                return Box::pin(joining::handle(self, peer, &route, &head, body, record)).await;
+            }
+            Access::Images => {
+                return Ok(Box::pin(super::images::handle(self, peer, head, body, record)).await);
+            }
+            Access::Authenticated(seat, authorization) => (seat, authorization),
+        };
+        // A search refuses other methods itself, once they are audited.
+        let verb =
+            if route == Route::LogSearch { "get" } else { verb(&route, &head.method, &query)? };
+        if let Some(target) = reported_target(&route) {
+            measured.classify(self.registry.catalog(), &head, verb, target, &query);
+        }
+        let selected = self.selected(&route, verb, &query);
+        let attributes = request_attributes(&route, verb, &path, &query, &selected);
+        let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
+        let digest = RequestDigest { actor: &actor, attributes, verb, path: &path, query: &query };
+        if let Some(team) = self.flow_control.team(&actor, &attributes) {
+            let longest = options::timeout(&query).unwrap_or(REQUEST_TIMEOUT) / 4;
+            let bucket = Box::pin(self.cpu_time.admit(&team, longest)).await?;
+            meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"));
+        }
+        let remote = self.aggregator.find(&route);
+        let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
+        let admitted = self.admit(seat, digest, reads_body.then_some(&mut body), ticket).await?;
+        meter.received(admitted.body.as_ref().map_or(0, |(body, _)| body.len()));
+        self.authorize(authorization, &actor, attributes).await?;
+        history::admit(self, &actor, &route, verb)?;
+        if let Some(remote) = remote {
+            proxy::add_forwarded_for(&mut head.headers, peer.address);
+            return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
+        }
+        let Route::Resource(target) = route else {
+            let search_began = (route == Route::LogSearch).then(Instant::now);
+            let answer = Box::pin(self.handle_path(route, peer, &actor, head, body, &query)).await;
+            meter.searched(search_began.map_or(Duration::ZERO, |began| began.elapsed()));
+            return answer;
+        };
+        super::connect::admit(self, &actor, &target, &query, warnings).await?;
+        if let Some(rest) = &target.rest {
+            proxy::add_forwarded_for(&mut head.headers, peer.address);
+            return Box::pin(proxy::handle(self, &actor, &target, rest, head, body)).await;
+        }
+        let sender = history::sender(&actor, &mut head);
+        let request = AuthorizedRequest {
+            actor,
+            verb,
+            target,
+            query,
+            upgrade: Upgrade::take(&mut head),
+            headers: head.headers,
+            body: Bytes::new(),
+            warnings: warnings.clone(),
+        };
+        if resource::is_long_running(&request) {
+            let is_shared = peer.node().is_none() || verb != "watch";
+            let permit = is_shared.then(|| self.pools.long_running_permit(&request.actor));
+            return Box::pin(resource::handle(self, request, permit.transpose()?)).await;
+        }
+        sender.scope(self.handle_with_deadline(request, admitted, record)).await
+    }
+
+    /// Answers a health check or `/version`. These take no seat, but clients look at their headers
+    /// to learn whether flow control is on. A token is not looked up: the store may be down.
+    async fn handle_public(
+        &self,
+        peer: &Peer,
+        mut head: Parts,
+        route: &Route,
+        query: &Query,
+        ticket: &mut Ticket,
+    ) -> Response<Body> {
+        let actor = match peer.client_cert.user(UnixTime::now()) {
+            Some(sender) => {
+                let other = impersonate::resolve(&self.authorizer, sender, &mut head.headers).await;
+                other.ok().flatten().unwrap_or_else(|| sender.clone())
+            }
+            None => Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED]),
+        };
+        let path = head.uri.path();
+        let attributes = Attributes { verb: "get", path: Some(path), ..Attributes::default() };
+        *ticket = self.flow_control.classify(&actor, &attributes);
+        if *route == Route::Health {
+            respond::dated(health::probe(self, path, query).await)
+        } else {
+            version()
+        }
+    }
+
+    /// Reads a resource request's body, unless it is passed on, and then waits for a seat. So a slow
+    /// upload holds no seat, and no error goes to a client that is still sending and may miss it.
+    async fn admit(
+        &self,
+        seat: Seat,
+        mut request: RequestDigest<'_>,
+        body: Option<&mut Incoming>,
+        ticket: &mut Ticket,
+    ) -> Result<Admitted, Status> {
+        let timeout = options::timeout(request.query).unwrap_or(REQUEST_TIMEOUT);
+        let deadline = Instant::now() + timeout;
+        let mut admitted = Admitted { deadline, body: Ok((Bytes::new(), None)), has_seat: false };
+        request.attributes.path = match seat {
+            Seat::Exempt => return Ok(admitted),
+            Seat::ByPath => Some(request.path),
+            Seat::ByResource => None,
+        };
+        if let Some(body) = body {
+            let read = timeout_at(deadline, body::read(body, &self.pools, request.actor)).await;
+            admitted.body = read.map_err(|_| timed_out())?;
+        }
+        self.flow_control.admit(request, timeout, ticket).await?;
+        Ok(Admitted { has_seat: ticket.has_seat(), ..admitted })
+    }
+
+    /// Handles an authenticated request whose path names no resource, after [`Self::authorize`].
+    async fn handle_path(
+        self: &Arc<Self>,
+        route: Route,
+        peer: &Peer,
+        actor: &Actor,
+        head: Parts,
+        body: Incoming,
+        query: &Query,
+    ) -> Result<Response<Body>, Status> {
+        match route {
+            Route::Tunnel => tunnels::handle(self, peer, head),
+            Route::Admin(index) => {
+                admin::handle(self, actor, &*self.admin_paths[index], head, body).await
+            }
+            _ if !is_read(&head.method) => Err(Status::no_such_method()),
+            Route::LogSearch => log_search::handle(self.clone(), actor, &head.method, query).await,
+            Route::History => history::window(self, actor).await,
+            Route::Page(page) => zpages::handle(self, page, &head, query),
+            Route::Metrics => Ok(self.metrics.page(&self.flow_control)),
+            Route::HealthMetrics => Ok(health::slis(self)),
+            Route::FlowControlDump => {
+                self.flow_control.dump(head.uri.path(), query).ok_or_else(Status::no_such_path)
+            }
+            Route::OpenIdConfiguration => Ok(token::configuration()),
+            Route::OpenIdKeys => Ok(token::keys(self)),
+            Route::Document(which) => {
+                let documents =
+                    self.documents.of(self.registry.catalog(), self.aggregator.remotes());
+                self.registry.catalog().established().await;
+                describe::handle(&documents, &which, &head, query).await
+            }
+            // All but the first are answered before.
+            Route::Unknown
+            | Route::Health
+            | Route::Version
+            | Route::Join
+            | Route::Renew
+            | Route::Images
+            | Route::Resource(_) => Err(Status::no_such_path()),
+        }
+    }
+
+    /// Handles a request that is not long-running, within its deadline.
+    async fn handle_with_deadline(
+        &self,
+        mut request: AuthorizedRequest,
+        Admitted { deadline, body, has_seat }: Admitted,
+        record: &mut Option<AuditRecord>,
+    ) -> Result<Response<Body>, Status> {
+        options::timeout(&request.query)?;
+        let (body, _memory) = body?;
+        let permit = || self.pools.inflight_permit(&request.actor, request.verb);
+        let _permit = (!has_seat).then(permit).transpose()?;
+        let bytes = match request.target.past {
+            // It compares many versions of an object, which may be large.
+            Some(Past::Changes) => LARGE_BODY_BYTES,
+            _ => body::expanded_bytes(&request.headers, &body),
+        };
+        let owner_if_large = (bytes >= LARGE_BODY_BYTES).then(|| Owner::of(&request.actor));
+        let handling = std::pin::pin!(async {
+            if let Some(record) = record {
+                record.received(&request.headers, &body);
+            }
+            request.body = body;
+            let handling = match Review::at(&request.target) {
+                _ if request.target.past.is_some() => history::handle(self, request).boxed(),
+                Some(review) => review.handle(self, request).boxed(),
+                None => resource::handle(self, request, None).boxed(),
+            };
+            handling.await
+        });
+        let running = async {
+            match &owner_if_large {
+                Some(owner) => Box::pin(self.pools.run_large_request(owner, bytes, handling)).await,
+                None => handling.await,
+            }
+        };
+        timeout_at(deadline, running).await.map_err(|_| timed_out())?
+    }
+
+    /// The request's user, after impersonation. The audit record begins here, also if
+    /// authentication fails.
+    pub(super) async fn authenticate(
+        &self,
+        peer: &Peer,
+        head: &mut Parts,
+        route: &Route,
+        attributes: &Attributes<'_>,
+        record: &mut Option<AuditRecord>,
+    ) -> Result<Actor, Status> {
+        super::bearer::take_from_subprotocols(&mut head.headers)?;
+        let now = UnixTime::now();
+        self.metrics.saw_certificate(&peer.client_cert, now);
+        let sender = match peer.client_cert.user(now) {
+            Some(user) => Ok(user.clone()),
+            None => self.tokens.authenticate(peer, &head.headers).await,
+        };
+        if let Some(audit) = &self.audit {
+            let version = reported_target(route).map_or("", |target| &target.version);
+            *record = audit.begin(head, peer.address, sender.as_ref().ok(), (attributes, version));
+        }
+        let sender = sender?;
+        peer.mark_authenticated(&sender);
+        let other = impersonate::resolve(&self.authorizer, &sender, &mut head.headers).await?;
+        if let (Some(record), Some(other)) = (record, &other) {
+            record.impersonated(other);
+        }
+        let Some(other) = other else { return Ok(sender) };
+        head.extensions.insert(history::Impersonator(sender.user));
+        Ok(other)
+    }
+
+    /// The fields by which a list or a watch is narrowed. A name in the path replaces them.
+    fn selected(&self, route: &Route, verb: &str, query: &Query) -> FieldSelector {
+        let (Route::Resource(target @ Target { name: None, .. }), "list" | "watch", Some(text)) =
+            (route, verb, query.get("fieldSelector"))
+        else {
+            return FieldSelector::default();
+        };
+        let kinds = self.registry.catalog().now();
+        let kind = kinds.find(&target.group, &target.version, &target.resource);
+        kind.and_then(|kind| FieldSelector::parse(kind, text).ok()).unwrap_or_default()
+    }
+
+    async fn authorize(
+        &self,
+        authorization: Authorization,
+        actor: &Actor,
+        attributes: Attributes<'_>,
+    ) -> Result<(), Status> {
+        match authorization {
+            Authorization::Handler => return Ok(()),
+            Authorization::RolesOrNode if actor.node().is_some() => return Ok(()),
+            _ => self.authorizer.require(actor, &attributes).await?,
+        }
+        if authorization == Authorization::RolesAndMasters {
+            admin::require_master(actor, attributes.path.unwrap_or_default())?;
+        }
+        // `exec`, `attach` and `portforward` need `create`, also where the handshake is a `GET`.
+        if let ("", "pods", "exec" | "attach" | "portforward") =
+            (attributes.group, attributes.resource, attributes.subresource)
+        {
+            self.authorizer.require(actor, &Attributes { verb: "create", ..attributes }).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A resource request's `timeout` is checked later, since a long-running one has none.
+fn parse_query(uri: &Uri, route: &Route) -> Result<Query, Status> {
+    let query = Query::parse(uri.query().unwrap_or(""))
+        .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
+    if !matches!(route, Route::Resource(_)) {
+        options::timeout(&query)?;
+    }
+    Ok(query)
+}
+
+fn timed_out() -> Status {
+    Status::timeout("Timeout: request did not complete within the allotted timeout")
+}
+
+/// The resource under which the metrics and the audit log show a request.
+fn reported_target(route: &Route) -> Option<&Target> {
+    match route {
+        Route::Resource(target) => Some(target),
+        Route::LogSearch => Some(&log_search::TARGET),
+        _ => None,
+    }
+}
+
+/// Negotiates the response's form among `forms`, or fails with 406.
+pub(super) fn negotiated(headers: &HeaderMap, forms: &[Form]) -> Result<Negotiated, Status> {
+    let accept = headers.get(ACCEPT).map(|value| value.to_str().unwrap_or("-"));
+    negotiate::negotiate(accept, forms).ok_or_else(|| Status::not_acceptable(negotiate::OFFERED))
+}
+
+pub(super) fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'static str, Status> {
+    let Route::Resource(target) = route else {
+        let verb = match *method {
+            Method::GET | Method::HEAD => "get",
+            Method::POST => "post",
+            Method::PUT => "put",
+            Method::PATCH => "patch",
+            Method::DELETE => "delete",
+            Method::OPTIONS => "options",
+            _ => return Err(Status::no_such_method()),
+        };
+        return Ok(verb);
+    };
+    let named = target.name.is_some();
+    let verb = match *method {
+        Method::GET if target.watch => "watch",
+        _ if target.watch => return Err(Status::no_such_method()),
+        Method::GET | Method::HEAD if query.flag("watch") && target.subresource.is_none() => {
+            "watch"
+        }
+        Method::GET | Method::HEAD if named => "get",
+        Method::GET | Method::HEAD => "list",
+        _ if target.summaries => return Err(Status::no_such_method()),
+        Method::POST => "create",
+        Method::PUT => "update",
+        Method::PATCH => "patch",
+        Method::DELETE if named => "delete",
+        Method::DELETE => "deletecollection",
+        // No verb stands for it, so only a rule for all verbs allows it.
+        Method::OPTIONS if target.rest.is_some() => "",
+        _ => return Err(Status::no_such_method()),
+    };
+    Ok(verb)
+}
+
+fn request_attributes<'a>(
+    route: &'a Route,
+    verb: &'a str,
+    path: &'a str,
+    query: &'a Query,
+    selected: &'a FieldSelector,
+) -> Attributes<'a> {
+    let target = match route {
+        Route::Resource(target) => target,
+        Route::LogSearch => return log_search::attributes(query),
+        _ => return Attributes { verb, path: Some(path), ..Attributes::default() },
+    };
+    let name = target.name.as_deref().or_else(|| selected.required("metadata.name"));
+    Attributes {
+        verb,
+        group: &target.group,
+        resource: &target.resource,
+        subresource: target.subresource.as_deref().unwrap_or_default(),
+        namespace: target.namespace.as_deref().unwrap_or_default(),
+        name: name.unwrap_or_default(),
+        node: selected.required("spec.nodeName").unwrap_or_default(),
+        path: None,
+    }
+}
+
+fn version() -> Response<Body> {
+    let info = json!({
+        "major": "1",
+        "minor": "37",
+        "gitVersion": VERSION,
+        "gitCommit": "",
+        "gitTreeState": "clean",
+        "buildDate": "1970-01-01T00:00:00Z",
+        "goVersion": "",
+        "compiler": "rustc",
+        "platform": format!("{}/{}", std::env::consts::OS, architecture()),
+    });
+    respond::value(StatusCode::OK, &info, Encoding::JSON)
+}
+
+/// The architecture as `GOARCH`, which clients expect.
+fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
+}

@@ -1,0 +1,177 @@
+//! The node's capacity, and the part of it that is allocatable to pods.
+//!
+//! ```text
+//! ├────────────────────────────── capacity ───────────────────────────────┤
+//! ├── allocatable ──┼── hard eviction threshold ──┼── system, kube reserved ┤
+//! ├───────── limit of the pods' cgroup ───────────┤
+//! ```
+//!
+//! The scheduler and admission hand out what is allocatable. Pods that use more are evicted before
+//! they reach the limit, at which the kernel would kill. Huge pages count in the capacity of
+//! `memory`, but are not allocatable as such.
+
+use std::path::Path;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use api::quantity::Format;
+use api::resources::{self, ResourceList};
+use api::{Object, Quantity};
+
+use super::NodeOptions;
+use crate::devices::Counts;
+use crate::eviction::{Signal, signals};
+use crate::pod::huge_pages::{PREFIX as HUGE_PAGES, page_size};
+use crate::stats::counters;
+use crate::{Shared, cgroup, host};
+
+const ENFORCE_RETRY: Duration = Duration::from_secs(10);
+const HUGE_PAGE_POOLS: &str = "/sys/kernel/mm/hugepages";
+
+/// This machine's capacity for pods.
+pub(crate) fn capacity(options: &NodeOptions, data_dir: &Path) -> Value {
+    let memory = signals::memory().capacity;
+    let mut all = json!({
+        "cpu": host::processors().to_string(),
+        "memory": format!("{}Ki", memory / 1024),
+        "ephemeral-storage": format!("{}Ki", host::storage(data_dir) / 1024),
+        "pods": options.max_pods.to_string(),
+    });
+    for (name, bytes) in huge_pages(Path::new(HUGE_PAGE_POOLS)) {
+        // The machine's pools are no part of the memory limit of a container around the node.
+        all[name] = binary(if memory < host::memory() { 0 } else { bytes }).into();
+    }
+    all
+}
+
+/// The sizes of huge pages that cgroups can limit on this node.
+pub(crate) fn huge_page_sizes() -> &'static [i64] {
+    static SIZES: LazyLock<Vec<i64>> = LazyLock::new(|| {
+        if !linux::cgroupfs::has_controller("hugetlb") {
+            return Vec::new();
+        }
+        huge_pages(Path::new(HUGE_PAGE_POOLS))
+            .iter()
+            .filter_map(|(name, _)| page_size(name))
+            .collect()
+    });
+    &SIZES
+}
+
+/// The resource and the bytes of each pool, from folders such as `hugepages-2048kB`.
+fn huge_pages(pools: &Path) -> Vec<(String, i64)> {
+    let read = |pool: std::fs::DirEntry| {
+        let name = pool.file_name().into_string().ok()?;
+        let kib: i64 = name.strip_prefix(HUGE_PAGES)?.strip_suffix("kB")?.parse().ok()?;
+        let pages = std::fs::read_to_string(pool.path().join("nr_hugepages")).ok()?;
+        let bytes = pages.trim().parse::<i64>().ok()? * kib * 1024;
+        Some((format!("{HUGE_PAGES}{}", binary(kib * 1024)), bytes))
+    };
+    std::fs::read_dir(pools).into_iter().flatten().flatten().filter_map(read).collect()
+}
+
+fn binary(bytes: i64) -> String {
+    Quantity::from_units(bytes).to_text(Format::Binary)
+}
+
+/// A capacity less the huge pages, the reservations and the hard eviction thresholds.
+pub(crate) fn allocatable(options: &NodeOptions, mut capacity: ResourceList) -> ResourceList {
+    let pools = capacity.iter().filter(|(name, _)| name.starts_with(HUGE_PAGES));
+    let in_pools = pools.map(|(_, bytes)| *bytes).fold(Quantity::ZERO, Quantity::plus);
+    for (name, amount) in &mut capacity {
+        let threshold = match name.as_str() {
+            "memory" => options.eviction.hard.get(&Signal::Memory),
+            "ephemeral-storage" => options.eviction.hard.get(&Signal::NodeFs),
+            _ => None,
+        };
+        let threshold =
+            Quantity::from_units(threshold.map_or(0, |threshold| threshold.of(amount.units())));
+        if name == "memory" {
+            *amount = amount.minus(in_pools);
+        }
+        *amount = amount.minus(options.reserved(name)).minus(threshold).max(Quantity::ZERO);
+    }
+    capacity
+}
+
+/// Sets both in the Node's status. Extended resources that others declare are kept.
+pub(super) fn report(node: &mut Object, options: &NodeOptions, data_dir: &Path, devices: Counts) {
+    let mut all = node.get("/status/capacity").cloned().unwrap_or_default();
+    json_patch::merge(&mut all, &capacity(options, data_dir));
+    for (name, count) in devices.all {
+        all[name] = count.to_text(Format::Decimal).into();
+    }
+    node.set("/status/capacity", all.clone());
+    let whole = resources::read(&all);
+    let mut usable = whole.clone();
+    usable.extend(devices.healthy);
+    for (name, amount) in allocatable(options, usable) {
+        if whole[&name] != amount {
+            let format =
+                if name == "cpu" || name.contains('/') { Format::Decimal } else { Format::Binary };
+            all[name] = amount.to_text(format).into();
+        }
+    }
+    node.set("/status/allocatable", all);
+}
+
+/// Limits the pods' cgroup to the capacity less the reservations, and tries until that is done.
+pub(super) async fn enforce(shared: &Shared) {
+    let (options, root) = (&shared.config.node, &shared.config.cgroup_root);
+    let limit = |name, capacity: i64| {
+        let reserved = options.reserved(name).units();
+        (reserved > 0).then_some(capacity - reserved)
+    };
+    let cpu = host::processors() * 1000 - options.reserved("cpu").milli();
+    let memory = limit("memory", signals::memory().capacity);
+    let pids = limit("pid", signals::pids().capacity);
+    let mut reported = false;
+    loop {
+        // Adopted pods may exceed a new limit. Eviction chooses among them better than the kernel.
+        let used = counters::unreclaimable_memory(root).unwrap_or(0);
+        let fitting = memory.filter(|limit| used < *limit);
+        match cgroup::limit_node(root, cpu, fitting, pids) {
+            Ok(()) if fitting == memory => return,
+            Err(error) if !std::mem::replace(&mut reported, true) => {
+                let text = format!("Failed to update Node Allocatable Limits {root:?}: {error}");
+                super::warn(shared, "FailedNodeAllocatableEnforcement", text);
+            }
+            _ => {}
+        }
+        tokio::time::sleep(ENFORCE_RETRY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn huge_pages_are_no_allocatable_memory() {
+        let pools = tempfile::tempdir().expect("a directory for the test");
+        let pool = pools.path().join("hugepages-2048kB");
+        std::fs::create_dir(&pool).expect("is new");
+        std::fs::write(pool.join("nr_hugepages"), "12\n").expect("is written");
+        assert_eq!(huge_pages(pools.path()), [("hugepages-2Mi".to_owned(), 24 << 20)]);
+        let with =
+            |memory: &str| resources::read(&json!({"memory": memory, "hugepages-2Mi": "24Mi"}));
+        assert_eq!(allocatable(&NodeOptions::default(), with("1Gi")), with("900Mi"));
+    }
+
+    #[test]
+    fn reservations_and_hard_thresholds_are_not_allocatable() {
+        let options = NodeOptions {
+            system_reserved: resources::read(&json!({"cpu": "500m", "memory": "512Mi"})),
+            kube_reserved: resources::read(&json!({"cpu": "250m", "ephemeral-storage": "1Gi"})),
+            ..NodeOptions::default()
+        };
+        let capacity = json!({"cpu": 2, "memory": "1Gi", "ephemeral-storage": "20Gi", "a.b/c": 1});
+        let left =
+            json!({"cpu": "1250m", "memory": "412Mi", "ephemeral-storage": "18Gi", "a.b/c": 1});
+        assert_eq!(allocatable(&options, resources::read(&capacity)), resources::read(&left));
+        let small = allocatable(&options, resources::read(&json!({"memory": "600Mi"})));
+        assert_eq!(small["memory"], Quantity::ZERO);
+    }
+}

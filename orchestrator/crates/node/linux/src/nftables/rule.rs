@@ -1,0 +1,407 @@
+//! Rules as the kernel takes them: lists of expressions that load a packet's fields into registers,
+//! compare them and look them up, and end in a verdict. A rule ends at the first expression that
+//! does not match. No sockets.
+
+use std::net::Ipv4Addr;
+
+use Operator::{Is, IsNot};
+use object_model::Cidr;
+
+use crate::nftables::FAMILY_IPV4;
+use crate::nftables::netlink::{Attributes, Fill};
+
+pub const TCP: u8 = 6;
+pub const UDP: u8 = 17;
+
+pub(crate) const DROP: u32 = 0;
+pub(crate) const ACCEPT: u32 = 1;
+pub(crate) const JUMP: u32 = (-3_i32).cast_unsigned();
+pub(crate) const GOTO: u32 = (-4_i32).cast_unsigned();
+pub(crate) const RETURN: u32 = (-5_i32).cast_unsigned();
+
+pub(crate) const META_MARK: u32 = 3;
+const META_IN_INDEX: u32 = 4;
+const META_OUT_INDEX: u32 = 5;
+pub(crate) const META_IN_NAME: u32 = 6;
+pub(crate) const META_OUT_NAME: u32 = 7;
+const META_PROTOCOL: u32 = 16;
+pub(crate) const NETWORK_HEADER: u32 = 1;
+const TRANSPORT_HEADER: u32 = 2;
+const CONNECTION_STATE: u32 = 0;
+const CONNECTION_STATUS: u32 = 2;
+const STATE_ESTABLISHED: u32 = 2;
+const STATE_RELATED: u32 = 4;
+const STATE_NEW: u32 = 8;
+const STATUS_DNAT: u32 = 32;
+const LOOPBACK_INDEX: u32 = 1;
+const TCP_SYN: u8 = 2;
+
+/// 1 to 4 have 16 bytes each. 8 to 23 are the same memory in units of four bytes; the fields of a
+/// key lie in consecutive ones.
+pub type Register = u32;
+const VERDICT: Register = 0;
+
+/// An address of a packet, by its offset in the IPv4 header.
+#[derive(Debug, Clone, Copy)]
+pub enum Address {
+    Source = 12,
+    Destination = 16,
+}
+
+/// A packet's input or output link.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Side {
+    In,
+    Out,
+}
+
+/// Whether a comparison must hold or fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operator {
+    Is = 0,
+    IsNot = 1,
+}
+
+/// What becomes of a packet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    Accept,
+    Drop,
+    Return,
+    Jump(String),
+    Goto(String),
+}
+
+impl Verdict {
+    pub(crate) fn encode<'a, 'b>(&self, data: &'a mut Attributes<'b>) -> &'a mut Attributes<'b> {
+        data.nest(2, |verdict| match self {
+            Self::Accept => verdict.u32(1, ACCEPT),
+            Self::Drop => verdict.u32(1, DROP),
+            Self::Return => verdict.u32(1, RETURN),
+            Self::Jump(chain) => verdict.u32(1, JUMP).text(2, chain),
+            Self::Goto(chain) => verdict.u32(1, GOTO).text(2, chain),
+        })
+    }
+}
+
+/// A rule, or its beginning. Each method appends expressions.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct Rule {
+    pub(crate) expressions: Vec<u8>,
+    /// Methods that take no register overwrite this one.
+    scratch: Register,
+}
+
+impl Rule {
+    pub fn new(scratch: Register) -> Self {
+        Self { expressions: Vec::new(), scratch }
+    }
+
+    /// Appends the expressions of another rule.
+    pub fn and(mut self, other: &Self) -> Self {
+        self.expressions.extend_from_slice(&other.expressions);
+        self
+    }
+
+    /// Appends an expression by the kernel's name for it.
+    pub fn expression(mut self, name: &str, fill: impl Fill) -> Self {
+        Attributes(&mut self.expressions).nest(1, |element| element.text(1, name).nest(2, fill));
+        self
+    }
+}
+
+/// Loads into registers, and matches of registers.
+impl Rule {
+    pub fn load_address(self, which: Address, into: Register) -> Self {
+        self.load_payload(NETWORK_HEADER, which as u32, 4, into)
+    }
+
+    /// Loads the first and the last address of the source's range of this length.
+    pub fn load_source_range(self, prefix_length: u8, into: Register) -> Self {
+        let mask = mask(prefix_length);
+        self.load_address(Address::Source, into)
+            .bitwise(into, &mask, &[0; 4])
+            .load_address(Address::Source, into + 1)
+            .bitwise(into + 1, &mask, &mask.map(|byte| !byte))
+    }
+
+    /// Loads `meta l4proto . th dport`.
+    pub fn load_protocol_and_port(self, into: Register) -> Self {
+        self.load_meta(META_PROTOCOL, into).load_payload(TRANSPORT_HEADER, 2, 2, into + 1)
+    }
+
+    pub fn load_constant(self, value: &[u8], into: Register) -> Self {
+        self.expression("immediate", |immediate| immediate.u32(1, into).value(2, value))
+    }
+
+    /// Loads `numgen random mod MODULUS`.
+    pub fn load_random(self, modulus: u32, into: Register) -> Self {
+        self.expression("numgen", |numgen| numgen.u32(1, into).u32(2, modulus).u32(3, 1))
+    }
+
+    /// Loads what a map has for the key. The rule ends here if it has nothing.
+    pub fn load_mapped(self, map: &str, key: Register, into: Register) -> Self {
+        self.expression("lookup", |lookup| lookup.text(1, map).u32(2, key).u32(3, into))
+    }
+
+    /// Matches if the key is in the set.
+    pub fn lookup(self, set: &str, key: Register) -> Self {
+        self.expression("lookup", |lookup| lookup.text(1, set).u32(2, key))
+    }
+
+    pub fn compare(self, register: Register, operator: Operator, value: &[u8]) -> Self {
+        self.expression("cmp", |cmp| cmp.u32(1, register).u32(2, operator as u32).value(3, value))
+    }
+
+    /// Matches if the register's value is in `first..=last`.
+    pub fn between(self, register: Register, first: &[u8], last: &[u8]) -> Self {
+        self.expression("range", |range| {
+            range.u32(1, register).u32(2, Is as u32).value(3, first).value(4, last)
+        })
+    }
+
+    fn load_meta(self, key: u32, into: Register) -> Self {
+        self.expression("meta", |meta| meta.u32(1, into).u32(2, key))
+    }
+
+    fn load_payload(self, header: u32, offset: u32, length: u32, into: Register) -> Self {
+        self.expression("payload", |payload| {
+            payload.u32(1, into).u32(2, header).u32(3, offset).u32(4, length)
+        })
+    }
+
+    fn bitwise(self, register: Register, and: &[u8], xor: &[u8]) -> Self {
+        self.expression("bitwise", |bitwise| {
+            bitwise.u32(1, register).u32(2, register).u32(3, length(and));
+            bitwise.value(4, and).value(5, xor)
+        })
+    }
+
+    /// Compares those bits of the scratch register that are in the mask.
+    fn masked(self, mask: &[u8], operator: Operator, value: &[u8]) -> Self {
+        let scratch = self.scratch;
+        self.bitwise(scratch, mask, &vec![0; mask.len()]).compare(scratch, operator, value)
+    }
+}
+
+/// Matches of packets.
+impl Rule {
+    /// `iifname NAME` or `oifname NAME`
+    pub fn link(self, side: Side, operator: Operator, name: &str) -> Self {
+        let key = if side == Side::In { META_IN_NAME } else { META_OUT_NAME };
+        self.meta(key, operator, &[name.as_bytes(), &[0]].concat())
+    }
+
+    /// `iif lo` or `oif lo`
+    pub fn loopback(self, side: Side, operator: Operator) -> Self {
+        let key = if side == Side::In { META_IN_INDEX } else { META_OUT_INDEX };
+        self.meta(key, operator, &LOOPBACK_INDEX.to_ne_bytes())
+    }
+
+    pub fn address(self, which: Address, address: Ipv4Addr) -> Self {
+        self.payload(NETWORK_HEADER, which as u32, &address.octets())
+    }
+
+    pub fn range(self, which: Address, operator: Operator, range: Cidr) -> Self {
+        self.payload_range(NETWORK_HEADER, which as u32, operator, range)
+    }
+
+    /// Matches if the concatenation of these addresses is in the set. For more than one, the
+    /// scratch register must be one of four bytes.
+    pub fn in_set(mut self, key: &[Address], set: &str) -> Self {
+        let scratch = self.scratch;
+        for (register, which) in (scratch..).zip(key) {
+            self = self.load_address(*which, register);
+        }
+        self.lookup(set, scratch)
+    }
+
+    pub fn not_in_set(self, which: Address, set: &str) -> Self {
+        let scratch = self.scratch;
+        self.load_address(which, scratch)
+            .expression("lookup", |lookup| lookup.text(1, set).u32(2, scratch).u32(5, 1))
+    }
+
+    /// `fib daddr type local`
+    pub fn local_destination(self) -> Self {
+        let scratch = self.scratch;
+        self.expression("fib", |fib| fib.u32(1, scratch).u32(2, 3).u32(3, 2)).compare(
+            scratch,
+            Is,
+            &2_u32.to_ne_bytes(),
+        )
+    }
+
+    pub fn destination_port(self, protocol: u8, port: u16) -> Self {
+        self.meta(META_PROTOCOL, Is, &[protocol]).transport_bytes(2, &port.to_be_bytes())
+    }
+
+    /// Matches these bytes at an offset from the start of the transport header.
+    pub fn transport_bytes(self, offset: u32, bytes: &[u8]) -> Self {
+        self.payload(TRANSPORT_HEADER, offset, bytes)
+    }
+
+    /// Matches an address of the range at such an offset.
+    pub fn transport_range(self, offset: u32, range: Cidr) -> Self {
+        self.payload_range(TRANSPORT_HEADER, offset, Is, range)
+    }
+
+    /// `ct state established,related`
+    pub fn established(self) -> Self {
+        self.connection(CONNECTION_STATE, Is, STATE_ESTABLISHED | STATE_RELATED)
+    }
+
+    /// `ct state new`
+    pub fn new_connection(self) -> Self {
+        self.connection(CONNECTION_STATE, Is, STATE_NEW)
+    }
+
+    /// `ct status dnat`, which holds in both directions.
+    pub fn translated(self, operator: Operator) -> Self {
+        self.connection(CONNECTION_STATUS, operator, STATUS_DNAT)
+    }
+
+    /// Matches if the packet's mark has these bits.
+    pub fn marked(self, bits: u32) -> Self {
+        let scratch = self.scratch;
+        self.load_meta(META_MARK, scratch).masked(&bits.to_ne_bytes(), Is, &bits.to_ne_bytes())
+    }
+
+    /// [`Self::marked`] as `iptables -m mark` writes it. Before version 1.8.8 it reads no other form.
+    pub fn marked_for_iptables(self, bits: u32) -> Self {
+        let info = [mark_match(bits), vec![0; 3]].concat();
+        self.expression("match", |xtables| xtables.text(1, "mark").u32(2, 1).bytes(3, &info))
+    }
+
+    fn meta(self, key: u32, operator: Operator, value: &[u8]) -> Self {
+        let scratch = self.scratch;
+        self.load_meta(key, scratch).compare(scratch, operator, value)
+    }
+
+    fn payload(self, header: u32, offset: u32, value: &[u8]) -> Self {
+        let scratch = self.scratch;
+        self.load_payload(header, offset, length(value), scratch).compare(scratch, Is, value)
+    }
+
+    fn payload_range(self, header: u32, offset: u32, operator: Operator, range: Cidr) -> Self {
+        let scratch = self.scratch;
+        let loaded = self.load_payload(header, offset, 4, scratch);
+        loaded.masked(&mask(range.prefix_length()), operator, &range.network().octets())
+    }
+
+    fn connection(self, key: u32, operator: Operator, any_of: u32) -> Self {
+        let scratch = self.scratch;
+        let with_zero = if operator == Is { IsNot } else { Is };
+        let loaded = self.expression("ct", |ct| ct.u32(1, scratch).u32(2, key));
+        loaded.masked(&any_of.to_ne_bytes(), with_zero, &[0; 4])
+    }
+}
+
+/// Statements.
+impl Rule {
+    pub fn verdict(self, verdict: Verdict) -> Self {
+        self.expression("immediate", |immediate| {
+            immediate.u32(1, VERDICT).nest(2, |data| verdict.encode(data))
+        })
+    }
+
+    /// A counter and a verdict, as `iptables` ends its rules.
+    pub fn counted(self, verdict: Verdict) -> Self {
+        self.expression("counter", |none| none).verdict(verdict)
+    }
+
+    /// `KEY vmap @MAP`
+    pub fn verdict_map(self, map: &str, key: Register) -> Self {
+        self.load_mapped(map, key, VERDICT)
+    }
+
+    /// `meta l4proto tcp reject with tcp reset`
+    pub fn reject_tcp(self) -> Self {
+        self.meta(META_PROTOCOL, Is, &[TCP])
+            .expression("reject", |reject| reject.u32(1, 1).bytes(2, &[0]))
+    }
+
+    /// `reject with icmp port-unreachable`
+    pub fn reject(self) -> Self {
+        self.expression("reject", |reject| reject.u32(1, 0).bytes(2, &[3]))
+    }
+
+    /// Sets these bits of the packet's mark, and keeps the others.
+    pub fn set_mark(self, bits: u32) -> Self {
+        let scratch = self.scratch;
+        self.load_meta(META_MARK, scratch)
+            .bitwise(scratch, &(!bits).to_ne_bytes(), &bits.to_ne_bytes())
+            .expression("meta", |meta| meta.u32(2, META_MARK).u32(3, scratch))
+    }
+
+    pub fn notrack(self) -> Self {
+        self.expression("notrack", |none| none)
+    }
+
+    pub fn masquerade(self) -> Self {
+        self.expression("masq", |none| none)
+    }
+
+    /// `snat to ip saddr`
+    pub fn keep_source(self) -> Self {
+        let scratch = self.scratch;
+        self.load_address(Address::Source, scratch)
+            .expression("nat", |nat| nat.u32(1, 0).u32(2, FAMILY_IPV4.into()).u32(3, scratch))
+    }
+
+    /// `dnat` to the address in this register and the port in the next.
+    pub fn dnat(self, to: Register) -> Self {
+        self.expression("nat", |nat| {
+            nat.u32(1, 1).u32(2, FAMILY_IPV4.into()).u32(3, to).u32(5, to + 1)
+        })
+    }
+
+    /// Adds an element to a dynamic map for `seconds`, or renews it with its old value. The rule
+    /// ends here if the map is full.
+    pub fn update_element(self, map: &str, key: Register, value: Register, seconds: u32) -> Self {
+        self.dynset(1, map, key, value, seconds)
+    }
+
+    /// Deletes what [`Self::update_element`] has added.
+    pub fn delete_element(self, map: &str, key: Register, value: Register, seconds: u32) -> Self {
+        self.dynset(2, map, key, value, seconds)
+    }
+
+    fn dynset(self, action: u32, map: &str, key: Register, value: Register, seconds: u32) -> Self {
+        let milliseconds = (u64::from(seconds) * 1000).to_be_bytes();
+        self.expression("dynset", |dynset| {
+            dynset.text(1, map).u32(3, action).u32(4, key).u32(5, value).bytes(6, &milliseconds)
+        })
+    }
+
+    /// Lowers the segment size that a SYN announces to what the routes in both directions carry.
+    pub fn clamp_segment_size(self) -> Self {
+        let scratch = self.scratch;
+        self.meta(META_PROTOCOL, Is, &[TCP])
+            .load_payload(TRANSPORT_HEADER, 13, 1, scratch) // the flags
+            .masked(&[TCP_SYN], Is, &[TCP_SYN])
+            // The route's segment size, as two bytes in the network's order.
+            .expression("rt", |route| route.u32(1, scratch).u32(2, 3))
+            .expression("byteorder", |order| {
+                order.u32(1, scratch).u32(2, scratch).u32(3, 1).u32(4, 2).u32(5, 2)
+            })
+            // They go into TCP's option 2, at the offset 2.
+            .expression("exthdr", |option| {
+                option.bytes(2, &[2]).u32(3, 2).u32(4, 2).u32(6, 1).u32(7, scratch)
+            })
+    }
+}
+
+/// The `xt_mark_mtinfo1` for these bits of a mark: value, mask, and the flag that would invert it.
+pub fn mark_match(bits: u32) -> Vec<u8> {
+    [&bits.to_ne_bytes()[..], &bits.to_ne_bytes(), &[0]].concat()
+}
+
+fn mask(prefix_length: u8) -> [u8; 4] {
+    u32::MAX.checked_shl(32 - u32::from(prefix_length)).unwrap_or(0).to_be_bytes()
+}
+
+fn length(value: &[u8]) -> u32 {
+    u32::try_from(value.len()).expect("a few bytes")
+}

@@ -1,0 +1,162 @@
+//! Follows a search: reads on in the streams that have grown, and in new ones from their start.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::archive::archive::Archive;
+use crate::archive::catalog::Catalog;
+use crate::archive::found::{CONTEXT_BYTES_MAX, Match, Reply};
+use crate::archive::query::Search;
+use crate::archive::stream::{Line, Stream, StreamId, nanoseconds};
+use crate::archive::trace::{ENTRY_LINES_MAX, Entries};
+
+/// What is read of one stream before the next has its turn.
+const TURN_BYTES: usize = 256 << 10;
+/// What one call reads, if it need not stop within a turn.
+const CALL_BYTES: u64 = 256 << 10;
+
+/// The place of a search in each stream.
+pub struct Follower {
+    archive: Archive,
+    search: Search,
+    version: u64,
+    /// Of the streams that may grow.
+    cursors: BTreeMap<StreamId, Cursor>,
+    /// The streams with unread lines, in their turns.
+    behind: VecDeque<Stream>,
+}
+
+#[derive(Default)]
+struct Cursor {
+    next: u64,
+    /// The latest lines that were not sent, as context for a match to come.
+    before: VecDeque<Line>,
+    before_bytes: usize,
+    /// How many lines are still context of the last match.
+    after: usize,
+    entries: Entries,
+    /// The number of the latest entry, and how many lines have come since it began.
+    entry: (Option<u64>, usize),
+    /// The entry of the last match.
+    matched: Option<u64>,
+}
+
+impl Follower {
+    /// Starts at the present ends of the streams, selected or not: labels may change.
+    pub(crate) fn new(archive: Archive, search: Search, catalog: &Catalog) -> Self {
+        let growing =
+            catalog.entries.iter().filter(|(_, entry)| search.query.follow && entry.live.is_some());
+        let cursors =
+            growing.map(|(id, entry)| (*id, Cursor { next: entry.end, ..Cursor::default() }));
+        let cursors = cursors.collect();
+        Self { archive, search, version: catalog.version, cursors, behind: VecDeque::new() }
+    }
+
+    /// Whether [`Follower::read`] has more to do, even if no stream grows.
+    pub fn is_behind(&self) -> bool {
+        !self.behind.is_empty()
+    }
+
+    /// Reads some of the new lines, and returns the matches among them, with their context.
+    pub fn read(&mut self) -> Vec<Reply> {
+        self.queue_changes();
+        // A clone has its own cache for the pattern, which is freed with it.
+        let search = self.search.clone();
+        let mut replies = Vec::new();
+        let mut bytes = 0;
+        while bytes < CALL_BYTES
+            && let Some(stream) = self.behind.pop_front()
+        {
+            let cursor = self.cursors.entry(stream.id).or_default();
+            // A stream that cannot be read now is tried again when it grows.
+            let Ok(batch) = self.archive.read(stream.id, cursor.next, TURN_BYTES) else { continue };
+            bytes += batch.next - cursor.next;
+            cursor.next = batch.next;
+            for line in batch.lines {
+                replies.extend(cursor.reply(&search, &stream, line));
+            }
+            if cursor.next < stream.end {
+                self.behind.push_back(stream);
+            }
+        }
+        self.trim_context();
+        replies.sort_by_key(|reply| match reply {
+            Reply::Match(one) | Reply::Context(one) => Some(one.line.time),
+            _ => None,
+        });
+        replies
+    }
+
+    /// All streams together keep as many earlier lines as one match may have.
+    fn trim_context(&mut self) {
+        let sizes = self.cursors.values().map(|cursor| cursor.before_bytes);
+        if sizes.clone().sum::<usize>() > CONTEXT_BYTES_MAX {
+            let share = CONTEXT_BYTES_MAX / sizes.filter(|bytes| *bytes > 0).count();
+            self.cursors.values_mut().for_each(|cursor| cursor.trim(usize::MAX, share));
+        }
+    }
+
+    fn queue_changes(&mut self) {
+        let changes = self.archive.changes(self.version);
+        self.version = changes.version;
+        let changed = BTreeSet::from_iter(changes.streams.iter().map(|stream| stream.id));
+        self.behind.retain(|stream| !changed.contains(&stream.id));
+        for stream in changes.streams {
+            if self.search.selects(&stream.source) {
+                self.behind.push_back(stream);
+            } else {
+                self.cursors.insert(stream.id, Cursor { next: stream.end, ..Cursor::default() });
+            }
+        }
+        if !changed.is_empty() {
+            let catalog = self.archive.0.catalog();
+            let busy = BTreeSet::from_iter(self.behind.iter().map(|stream| stream.id));
+            self.cursors.retain(|id, _| busy.contains(id) || catalog.may_change(*id, self.version));
+        }
+    }
+}
+
+impl Cursor {
+    fn reply(&mut self, search: &Search, stream: &Stream, line: Line) -> Option<Reply> {
+        let number = search.shows_entries().then(|| self.number(&line)).flatten();
+        let context = search.query.context;
+        let entry_lines = self.entry.1.min(ENTRY_LINES_MAX + 1);
+        if search.matches(&line) {
+            let of_entry = if number.is_some() { entry_lines - 1 } else { 0 };
+            self.trim(context.max(of_entry), CONTEXT_BYTES_MAX);
+            (self.after, self.before_bytes) = (context, 0);
+            self.matched = number.or(self.matched);
+            let context = self.before.drain(..).collect();
+            return Some(Reply::Match(Box::new(Match::new(stream, line, context))));
+        }
+        if self.after > 0 || (number.is_some() && number == self.matched) {
+            self.after = self.after.saturating_sub(1);
+            // Older lines would now come out of order.
+            self.trim(0, 0);
+            return Some(Reply::Context(Box::new(Match::new(stream, line, Vec::new()))));
+        }
+        if context.max(entry_lines) > 0 {
+            self.before_bytes += line.bytes();
+            self.before.push_back(line);
+            self.trim(context.max(entry_lines), CONTEXT_BYTES_MAX);
+        }
+        None
+    }
+
+    /// The number of the next line's entry.
+    fn number(&mut self, line: &Line) -> Option<u64> {
+        let number = self.entries.number(line.text.as_bytes(), line.output, nanoseconds(line.time));
+        if number > self.entry.0 {
+            self.entry = (number, 0);
+        }
+        self.entry.1 += usize::from(self.entry.0.is_some());
+        number
+    }
+
+    fn trim(&mut self, lines_max: usize, bytes_max: usize) {
+        while (self.before.len() > lines_max || self.before_bytes > bytes_max)
+            && let Some(oldest) = self.before.pop_front()
+        {
+            self.before_bytes -= oldest.bytes();
+        }
+    }
+}

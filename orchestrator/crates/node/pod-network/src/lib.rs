@@ -1,0 +1,364 @@
+//! The pod network of one node: a bridge, a veth pair per pod, an address per pod.
+//!
+//! ```text
+//!   pod (eth0 10.244.0.7) ══veth══ ve3f2a91… ─┐
+//!   pod (eth0 10.244.0.8) ══veth══ ve90bb17… ─┼─ bridge orch-… (10.244.0.1/24) ─ node routing
+//! ```
+//!
+//! A pod's network namespace is its shim's; the pair is made with one end born inside it, and goes
+//! away with it. Addresses come from the node's range and are kept on disk, so that a pod keeps its
+//! address whatever restarts. The whole cluster range has an `unreachable` route under the bridge's
+//! more specific one: a packet to an address nobody holds is refused here and never follows the
+//! default route. Ports of the bridge are in hairpin mode, so a pod reaches itself through a
+//! Service; bridged packets pass netfilter, so pods of one node reach each other through one.
+//!
+//! The `mesh` leads to the pods of other nodes. With `cni`, plugins take the place of both. A CRI
+//! runtime reaches the bridge through our own [`plugin`].
+//!
+//! The host may change under it. `sync` keeps the `bridge`, `forwarding` and the accept rules in the
+//! host's `firewall` in place, whenever `monitor` sees a change. All this speaks netlink; programs
+//! are run only for iptables-legacy and firewalld.
+
+mod bridge;
+mod cni;
+mod firewall;
+mod firewalld;
+mod forwarding;
+mod ipam;
+mod link;
+mod mesh;
+mod monitor;
+pub mod plugin;
+mod preflight;
+#[doc(hidden)]
+pub mod programs;
+mod recovery;
+mod routes;
+mod ruleset;
+mod sync;
+mod sysctl;
+mod tables;
+
+use base::resolv_conf;
+pub use link::in_namespace;
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::sync::watch;
+
+pub use cni::{CniOptions, plugin_address};
+pub use ipam::Pool;
+pub use mesh::cluster_set::{ClusterNetwork, ClusterSet};
+pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, Vxlan};
+pub use preflight::{Finding, preflight};
+pub use routes::{Route, remove_route_via, route_via};
+
+use cni::Cni;
+use object_model::{Cidr, Object};
+use ruleset::Traffic;
+
+/// The bridge of every cluster that an earlier version set up: it may carry pods of several.
+pub const SHARED_BRIDGE: &str = "orch0";
+/// A bridge's vxlan device has its name and this.
+pub const VXLAN_SUFFIX: &str = "-v";
+/// The kernel's limit for a link's alias.
+const ALIAS_BYTES: usize = 255;
+
+/// Why the pod network is not as it should be.
+#[derive(Debug, thiserror::Error)]
+pub enum NetworkError {
+    /// A kernel operation failed.
+    #[error("pod network: {context}: {source}")]
+    Kernel {
+        /// What was being done.
+        context: String,
+        /// The error.
+        #[source]
+        source: std::io::Error,
+    },
+    /// No address is left.
+    #[error("no address is left in the node's range {0}")]
+    Exhausted(Cidr),
+}
+
+pub(crate) fn kernel(context: impl Into<String>) -> impl FnOnce(std::io::Error) -> NetworkError {
+    let context = context.into();
+    move |source| NetworkError::Kernel { context, source }
+}
+
+/// Runs `work` on tokio's blocking pool.
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
+) -> Result<T, NetworkError> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| kernel("a blocking call")(std::io::Error::other(error)))?
+}
+
+/// What the pod network is made of.
+#[derive(Debug, Clone)]
+pub struct NetworkConfig {
+    /// All pod addresses of the cluster.
+    pub cluster_cidr: Cidr,
+    /// This node's subnet of them.
+    pub pod_cidr: Cidr,
+    /// The bridge's name, at most 15 bytes.
+    pub bridge: String,
+    /// The bridge's owner, shown as its alias.
+    pub owner: String,
+    /// The metric that this node's routes are known by.
+    pub metric: u32,
+    /// The MTU of new pods; by default that of the pods that run, or else of the default route.
+    pub mtu: Option<u32>,
+    /// Leaves the host's firewall alone, and logs the rules that it lacks.
+    pub no_firewall_rules: bool,
+    /// The file that pods take the node's resolvers from, instead of `/etc/resolv.conf`.
+    pub resolv_conf: Option<PathBuf>,
+    /// For [`Network::connect_peers`]; `None` leaves the routes between nodes to others.
+    pub mesh: Option<MeshOptions>,
+    /// Leaves pods' links and addresses to CNI plugins.
+    pub cni: Option<CniOptions>,
+}
+
+/// The node's pod network.
+#[derive(Debug)]
+pub struct Network {
+    config: NetworkConfig,
+    pool: Arc<Pool>,
+    /// For the next pod.
+    mtu: AtomicU32,
+    /// Where the node keeps the state of its network.
+    folder: PathBuf,
+    cni: Option<Cni>,
+    problem: watch::Sender<Option<String>>,
+}
+
+impl Network {
+    /// Reads which pod holds which address, makes the bridge and its routes, and opens the host's
+    /// firewall for it. [`Self::maintain`] keeps them so.
+    #[tasks::boxed]
+    pub async fn open(config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
+        let pool = Arc::new(recovery::open_pool(&config, record).await?);
+        // Where br_netfilter cannot be loaded, preflight says what will not work.
+        preflight::bridge_netfilter();
+        let folder = record.parent().unwrap_or(record).to_owned();
+        let has_other_pods = match config.cni {
+            Some(_) => {
+                routes::all().await?.iter().any(|route| route.link.as_ref() == Some(&config.bridge))
+            }
+            None => cni::has_pods(&folder),
+        };
+        if has_other_pods {
+            let remedy = "run `orchestrator down` before --no-network is given or taken back";
+            return Err(kernel("this node has another one")(std::io::Error::other(remedy)));
+        }
+        let cni = config.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));
+        let cni = cni.transpose()?;
+        let mtu = AtomicU32::new(bridge::DEFAULT_MTU);
+        let problem = watch::Sender::new(cni.as_ref().and_then(Cni::problem));
+        let network = Self { config, pool, mtu, folder, cni, problem };
+        // `maintain` logs what is wrong with the firewall.
+        network.sync().await?;
+        Ok(network)
+    }
+
+    /// Whether CNI plugins connect the pods.
+    pub fn has_plugin(&self) -> bool {
+        self.cni.is_some()
+    }
+
+    /// Why no pod can be connected now, if so. [`Self::maintain`] keeps it current.
+    pub fn problem(&self) -> watch::Receiver<Option<String>> {
+        self.problem.subscribe()
+    }
+
+    /// The resolver configuration that pods inherit from the node.
+    pub fn resolv_conf(&self) -> resolv_conf::ResolvConf {
+        self.config.resolv_conf.as_deref().map_or_else(resolv_conf::of_node, resolv_conf::read)
+    }
+
+    /// The node's address on the bridge.
+    pub fn gateway(&self) -> Ipv4Addr {
+        self.pool.gateway()
+    }
+
+    /// The address that a pod holds or shall hold, synced to disk before anybody uses it.
+    pub fn address(&self, uid: &str) -> Result<Ipv4Addr, NetworkError> {
+        self.pool
+            .assign(uid)
+            .map_err(kernel("recording an address"))?
+            .ok_or(NetworkError::Exhausted(self.config.pod_cidr))
+    }
+
+    /// Connects the network namespace `netns` of pod `uid` and gives it its address.
+    #[tasks::boxed]
+    pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
+        let port = self.port(uid)?;
+        port.connect(uid, netns).await?;
+        Ok(port.address)
+    }
+
+    fn port(&self, uid: &str) -> Result<Port, NetworkError> {
+        Ok(Port {
+            bridge: self.config.bridge.clone(),
+            address: self.address(uid)?,
+            range: self.config.pod_cidr,
+            gateway: self.pool.gateway(),
+            mtu: self.mtu.load(Ordering::Relaxed),
+        })
+    }
+
+    /// The address of a pod that was connected earlier.
+    pub fn known_address(&self, uid: &str) -> Option<Ipv4Addr> {
+        if self.has_plugin() { plugin_address(&self.folder, uid) } else { self.address(uid).ok() }
+    }
+
+    /// [`Self::attach`] by the bridge or by the plugins.
+    #[tasks::boxed]
+    pub async fn connect(&self, pod: &Object, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
+        match &self.cni {
+            Some(cni) => cni.add(pod, netns).await,
+            None => self.attach(pod.uid(), netns).await,
+        }
+    }
+
+    /// Asks the plugins, if there are any, whether a pod is still connected as they left it.
+    #[tasks::boxed]
+    pub async fn check(&self, uid: &str) -> Result<(), NetworkError> {
+        match &self.cni {
+            Some(cni) => cni.check(uid).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Takes the pod's interface away; on the bridge its address stays its own. Not an error if it
+    /// had none.
+    #[tasks::boxed]
+    pub async fn disconnect(&self, uid: &str) -> Result<(), NetworkError> {
+        match &self.cni {
+            Some(cni) => cni.release(uid).await,
+            None => link::disconnect(uid).await,
+        }
+    }
+
+    /// Takes the pod's interface away and frees its address. Not an error if it had none.
+    pub async fn detach(&self, uid: &str) -> Result<(), NetworkError> {
+        self.disconnect(uid).await?;
+        let pool = Arc::clone(&self.pool);
+        let uid = uid.to_owned();
+        blocking(move || pool.release(&uid).map_err(kernel("freeing an address"))).await
+    }
+}
+
+/// A pod's place on the bridge.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Port {
+    bridge: String,
+    address: Ipv4Addr,
+    range: Cidr,
+    gateway: Ipv4Addr,
+    mtu: u32,
+}
+
+impl Port {
+    async fn connect(&self, uid: &str, netns: OwnedFd) -> Result<(), NetworkError> {
+        link::connect(&self.bridge, uid, self.address, &netns, self.mtu).await?;
+        link::configure(netns, self.address, self.range, self.gateway).await
+    }
+}
+
+/// The bridge's alias: `owner`, cut to the kernel's limit.
+pub fn alias(owner: &str) -> &str {
+    &owner[..owner.floor_char_boundary(ALIAS_BYTES)]
+}
+
+/// Lets these masters, and no former ones, reach TCP `port` through the host's firewall, also before
+/// the node of `bridge` runs. Returns a line for each chain that still refuses.
+#[tasks::boxed]
+pub async fn admit_masters(
+    bridge: String,
+    port: u16,
+    masters: BTreeSet<Ipv4Addr>,
+    no_firewall_rules: bool,
+) -> Result<Vec<String>, NetworkError> {
+    blocking(move || {
+        mesh::mark_masters(&bridge, port, &masters)?;
+        let open = || firewall::open(Traffic::Marked, !no_firewall_rules);
+        Ok(if masters.is_empty() { Vec::new() } else { open() })
+    })
+    .await
+}
+
+/// Undoes what only the node's state in `folder` tells of: the work of CNI plugins, and the
+/// addresses that firewalld trusts. Returns the failures.
+#[tasks::boxed]
+pub async fn release(folder: &Path) -> Vec<NetworkError> {
+    let mut failures = cni::release_all(folder).await;
+    let folder = folder.to_owned();
+    let distrust = move || {
+        let none = BTreeSet::new();
+        if firewalld::runs() { firewalld::trust_sources(&folder, &none, true) } else { Ok(()) }
+    };
+    failures.extend(blocking(distrust).await.err());
+    failures
+}
+
+/// Removes the bridge, the interfaces of its pods, its vxlan devices, and what the host's firewall
+/// and forwarding have for them. Not an error if there are none. Where the bridge is shared, `uids`
+/// tell which pods are ours.
+#[tasks::boxed]
+pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
+    link::remove_bridge(bridge, uids).await?;
+    mesh::remove_device(&mesh::device_name(bridge)).await?;
+    mesh::cluster_set::remove(bridge).await?;
+    let links = link::with_netlink(async |handle| link::all(&handle).await).await?;
+    // The last cluster turns forwarding off.
+    let is_last = !links.iter().filter_map(link::name_of).any(bridge::is_cluster_bridge);
+    let links = if is_last { bridge::host_links(&links) } else { Vec::new() };
+    let bridge = bridge.to_owned();
+    blocking(move || {
+        let close = |traffic| firewall::close(traffic).map_err(kernel("removing firewall rules"));
+        let outcomes = [
+            mesh::remove_filter(&bridge),
+            mesh::mark_masters(&bridge, 0, &BTreeSet::new()),
+            close(Traffic::Bridge(&bridge)),
+            if firewall::has_marks() { Ok(()) } else { close(Traffic::Marked) },
+            forwarding::disable(&bridge, &links).map_err(kernel("turning off forwarding")),
+        ];
+        outcomes.into_iter().collect()
+    })
+    .await
+}
+
+/// For a bridge whose host runs no proxy: makes a table that masquerades what the host routes from
+/// the bridge to other links, and keeps the bridge from the host's loopback addresses. A table that
+/// is there stays as it is.
+pub fn masquerade(table: &str, bridge: &str) -> Result<(), NetworkError> {
+    if linux::nftables::dump::has_table(|name| name == table) {
+        return Ok(());
+    }
+    forwarding::masquerade(table, bridge).map_err(kernel("masquerading"))
+}
+
+/// The IPv4 routes of the main table, but for those to other members of a federation: they claim
+/// no range on this machine.
+#[tasks::boxed]
+pub async fn list_routes() -> Result<Vec<Route>, NetworkError> {
+    routes::all().await
+}
+
+/// Adds an `unreachable` route for the range, so that packets to unassigned addresses are refused
+/// on this node.
+#[tasks::boxed]
+pub async fn claim(range: Cidr, metric: u32) -> Result<(), NetworkError> {
+    routes::refuse(range, metric).await
+}
+
+/// Removes the routes that `own` picks.
+pub async fn remove_routes(own: impl Fn(&Route) -> bool) -> Result<(), NetworkError> {
+    routes::remove(own).await
+}

@@ -1,0 +1,65 @@
+//! The pause process: pid 1 of a pod with `shareProcessNamespace`, which keeps the namespace alive
+//! and reaps its orphans.
+//!
+//! Containers can see it, and some may trace it. So it holds nothing of the node: it has no
+//! privileges, and its root is a read-only file system with its own program and nothing else.
+
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use libcontainer::syscall::syscall::create_syscall;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::sys::prctl;
+use nix::sys::signal::Signal;
+use nix::unistd::{chdir, pivot_root, setgid, setgroups, setsid, setuid};
+
+use linux::rootfs::TESTBOX;
+
+/// The user and group of upstream's pause image.
+const NOBODY: u32 = 65535;
+const NONE: Option<&str> = None;
+
+/// Starts it in a new pid namespace. It ends with the shim.
+pub(super) fn start(pod: &Path) -> io::Result<i32> {
+    let root = pod.join("pause");
+    std::fs::create_dir_all(&root)?;
+    let mut command = Command::new("/pause");
+    command.arg("pause").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    // SAFETY: the shim has one thread, so its child may run any code.
+    #[expect(unsafe_code, reason = "the process is confined between fork and exec")]
+    unsafe {
+        command.pre_exec(move || confine(&root));
+    }
+    let own = File::open("/proc/self/ns/pid")?;
+    unshare(CloneFlags::CLONE_NEWPID)?;
+    let child = command.spawn()?;
+    setns(own, CloneFlags::CLONE_NEWPID)?;
+    Ok(child.id().cast_signed())
+}
+
+fn confine(root: &Path) -> io::Result<()> {
+    setsid()?;
+    // Close the descriptors that the orchestrator inherited.
+    create_syscall().close_range(0).map_err(io::Error::other)?;
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;
+    chdir(root)?;
+    std::fs::write("pause", TESTBOX)?;
+    // A program that its user cannot read cannot be traced by that user. A container of the same user
+    // could otherwise act through this process, which is outside its cgroup and its device filter.
+    std::fs::set_permissions("pause", Permissions::from_mode(0o111))?;
+    mount(NONE, root, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, NONE)?;
+    pivot_root(".", ".")?;
+    umount2(".", MntFlags::MNT_DETACH)?;
+    setgroups(&[])?;
+    setgid(NOBODY.into())?;
+    setuid(NOBODY.into())?;
+    prctl::set_no_new_privs()?;
+    // Last, because a change of user clears it.
+    Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)
+}

@@ -1,0 +1,323 @@
+//! Requests to move or restore a volume, as annotations of its PersistentVolume. Pure.
+//!
+//! A user writes a [`Request`], and cancels it by removing it. The mover answers in a [`Status`].
+//! A volume that has to move with another has no request of its own: that status lists it.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::Object;
+use crate::kinds::storage::{
+    HELD, LOCAL_PATH_EPHEMERAL, LOCAL_PATH_NODE, LOCAL_PATH_PROVISIONER, PROVISIONED_BY,
+};
+
+/// The annotation with a [`Request`].
+pub const REQUEST: &str = "orchestrator.local/volume-request";
+/// The annotation with a [`Status`].
+pub const STATUS: &str = "orchestrator.local/volume-status";
+/// The annotation with the bytes that the present step has copied.
+pub const COPIED_BYTES: &str = "orchestrator.local/volume-copied-bytes";
+/// The annotation with a list of [`OldCopy`].
+pub const OLD_COPIES: &str = "orchestrator.local/volume-old-copies";
+/// The annotation with the time of the volume's last backup.
+pub const LAST_BACKUP: &str = "orchestrator.local/last-backup";
+/// The annotation of a claim that, with `"false"`, leaves it out of the backups.
+pub const BACKUP_ENABLED: &str = "orchestrator.local/backup";
+
+/// What a user asks for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Request {
+    /// Differs from that of the volume's previous request.
+    pub id: String,
+    pub action: Action,
+    /// The node that had the volume when the request was made. Empty for a new volume.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub from: String,
+    /// Without one, the constraints of the volume's pods decide.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub to: Option<String>,
+    /// The claim whose backups are read, in the namespace of the volume's own.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub claim: Option<String>,
+    /// The id of a backup, or its beginning.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub version: Option<String>,
+    /// Without a version, the newest backup at or before this time.
+    #[serde(default, skip_serializing_if = "is_default", with = "optional_time")]
+    pub at: Option<Timestamp>,
+    /// Pods without a controller may be deleted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub force: bool,
+    /// Pods are deleted whatever their disruption budgets allow.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disable_eviction: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub grace_period_seconds: Option<i64>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Copy the present files to another node.
+    #[default]
+    Move,
+    /// Replace the files by those of a backup.
+    Restore,
+    /// Give up the node, and fill the volume from a backup on another.
+    Recover,
+    /// After a restore of the cluster: recover if the node is deleted, and restore if it lacks the
+    /// directory.
+    RecoverIfLost,
+}
+
+/// How far a request is.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Status {
+    /// That of the request.
+    pub id: String,
+    pub phase: Phase,
+    /// What it waits for, or why it has ended.
+    #[serde(skip_serializing_if = "is_default")]
+    pub message: String,
+    /// Attempts that have failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failures: u32,
+    /// Where the volumes go.
+    #[serde(skip_serializing_if = "is_default")]
+    pub node: String,
+    /// The volumes of the last attempt, this one among them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub transfers: Vec<Transfer>,
+    /// The value of the annotation [`HELD`] on each of them, new each time that pods are stopped.
+    #[serde(skip_serializing_if = "is_default")]
+    pub hold: String,
+    /// The uids of the pods that were bound before the hold, and so may be running.
+    #[serde(skip_serializing_if = "is_default")]
+    pub pods: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    #[default]
+    Pending,
+    /// The new directories are filled, beside the running pods.
+    Copying,
+    /// A disruption budget allows no eviction.
+    Blocked,
+    /// New containers are being kept from starting.
+    Holding,
+    /// The pods are evicted, and the last changes copied.
+    Stopping,
+    /// The new directories are complete. There is no way back.
+    Switching,
+    Succeeded,
+    Failed,
+    Cancelled,
+}
+
+impl Phase {
+    pub fn is_final(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed | Self::Cancelled)
+    }
+
+    /// Whether the directories of [`Status::transfers`] belong to the request.
+    pub fn is_active(self) -> bool {
+        self != Self::Pending && !self.is_final()
+    }
+}
+
+/// The new directory of one volume.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transfer {
+    pub volume: String,
+    pub path: String,
+    /// What it is filled from. Without a backup, a move copies the volume's present directory, and
+    /// a recovery leaves the new one empty.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub backup: Option<Backup>,
+}
+
+/// A version in a repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backup {
+    /// The repository's folder in the backup place.
+    pub volume: String,
+    pub version: String,
+    /// For people to read.
+    pub time: String,
+}
+
+/// A directory of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Directory {
+    pub node: String,
+    pub path: String,
+}
+
+/// A directory that has yet to go into its node's bin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OldCopy {
+    pub directory: Directory,
+    /// The uid of the Node that has the order. A machine that joins again has another.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub node_uid: String,
+}
+
+/// All that requests read and write of a PersistentVolume. What cannot be parsed counts as absent.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Volume {
+    pub name: String,
+    /// `None` until a volume that was made for a restore is filled.
+    pub directory: Option<Directory>,
+    pub request: Option<Request>,
+    pub status: Option<Status>,
+    pub hold: Option<String>,
+    pub old_copies: Vec<OldCopy>,
+}
+
+impl Volume {
+    /// `None` for a volume of another provisioner, and for an ephemeral one.
+    pub fn of(volume: &Object) -> Option<Self> {
+        Self::parse(volume.name(), volume.text("/spec/local/path")?, &|key| volume.annotation(key))
+    }
+
+    /// As [`Self::of`], from the parts of the object.
+    pub fn parse<'a>(
+        name: &str,
+        path: &str,
+        annotation: &dyn Fn(&str) -> Option<&'a str>,
+    ) -> Option<Self> {
+        annotation(PROVISIONED_BY).filter(|by| *by == LOCAL_PATH_PROVISIONER)?;
+        annotation(LOCAL_PATH_EPHEMERAL).is_none().then_some(())?;
+        let directory = |node: &str| Directory { node: node.to_owned(), path: path.to_owned() };
+        Some(Self {
+            name: name.to_owned(),
+            directory: annotation(LOCAL_PATH_NODE).map(directory),
+            request: from_json(annotation(REQUEST)),
+            status: from_json(annotation(STATUS)),
+            hold: annotation(HELD).map(str::to_owned),
+            old_copies: from_json(annotation(OLD_COPIES)).unwrap_or_default(),
+        })
+    }
+
+    /// Empty if it has no directory yet.
+    pub fn node(&self) -> &str {
+        self.directory.as_ref().map_or("", |directory| &directory.node)
+    }
+
+    /// The status that answers the present request.
+    pub fn answer(&self) -> Option<&Status> {
+        let id = &self.request.as_ref()?.id;
+        self.status.as_ref().filter(|status| status.id == *id)
+    }
+
+    /// Whether its last request is for files that are lost.
+    pub fn is_recovering(&self) -> bool {
+        self.request
+            .as_ref()
+            .is_some_and(|it| matches!(it.action, Action::Recover | Action::RecoverIfLost))
+    }
+
+    /// The request, unless it has ended.
+    pub fn open_request(&self) -> Option<&Request> {
+        self.request.as_ref().filter(|_| self.answer().is_none_or(|it| !it.phase.is_final()))
+    }
+
+    /// The status, while its request has directories. That request may have been cancelled.
+    pub fn active_status(&self) -> Option<&Status> {
+        self.status.as_ref().filter(|status| status.phase.is_active())
+    }
+}
+
+/// The claims that have to be on one node with those of `first`, given the claims of each pod.
+pub fn group(
+    first: impl IntoIterator<Item = String>,
+    claims_beside: &dyn Fn(&str) -> Vec<String>,
+) -> BTreeSet<String> {
+    let (mut group, mut open) = (BTreeSet::new(), Vec::from_iter(first));
+    while let Some(claim) = open.pop() {
+        if group.insert(claim.clone()) {
+            open.extend(claims_beside(&claim));
+        }
+    }
+    group
+}
+
+/// The text of an annotation.
+pub fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("these types have only strings as keys")
+}
+
+fn from_json<T: DeserializeOwned>(text: Option<&str>) -> Option<T> {
+    serde_json::from_str(text?).ok()
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// RFC 3339.
+mod optional_time {
+    use jiff::Timestamp;
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(
+        time: &Option<Timestamp>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        time.map(|time| time.to_string()).serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Timestamp>, D::Error> {
+        let text = Option::<String>::deserialize(from)?;
+        text.map(|text| text.parse().map_err(D::Error::custom)).transpose()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Masters and command lines of different releases read these texts.
+    #[test]
+    fn the_annotations_keep_their_format() {
+        let request = r#"{"id":"1","action":"Restore","from":"a","to":"b","claim":"c","version":"0f","at":"2026-01-02T03:04:05Z","force":true,"disableEviction":true,"gracePeriodSeconds":3}"#;
+        let status = r#"{"id":"1","phase":"Stopping","message":"m","failures":1,"node":"b","transfers":[{"volume":"v","path":"/storage/v_n_c_7","backup":{"volume":"w","version":"0f","time":"t"}}],"hold":"v/8","pods":["u"]}"#;
+        let old = r#"[{"directory":{"node":"a","path":"/storage/v_n_c"},"nodeUid":"u"}]"#;
+        let annotation = |key: &str| match key {
+            PROVISIONED_BY => Some(LOCAL_PATH_PROVISIONER),
+            REQUEST => Some(request),
+            STATUS => Some(status),
+            OLD_COPIES => Some(old),
+            _ => None,
+        };
+        let volume = Volume::parse("v", "/storage/v_n_c", &annotation).expect("is ours");
+        assert_eq!(to_json(&volume.open_request()), request);
+        assert_eq!(to_json(&volume.answer()), status);
+        assert_eq!(to_json(&volume.old_copies), old);
+    }
+
+    #[test]
+    fn a_request_with_an_unknown_field_is_not_carried_out_without_it() {
+        assert!(from_json::<Request>(Some(r#"{"id":"1","action":"Move"}"#)).is_some());
+        assert!(from_json::<Request>(Some(r#"{"id":"1","action":"Move","too":"b"}"#)).is_none());
+    }
+
+    #[test]
+    fn a_group_follows_shared_claims_from_pod_to_pod() {
+        let pods = [["a", "b"], ["b", "c"], ["d", "e"]];
+        let beside = |claim: &str| {
+            let users = pods.iter().filter(|claims| claims.contains(&claim));
+            users.flatten().map(|&claim| claim.to_owned()).collect()
+        };
+        assert_eq!(Vec::from_iter(group(["a".to_owned()], &beside)), ["a", "b", "c"]);
+    }
+}

@@ -1,0 +1,136 @@
+//! The CustomResourceDefinitions that are part of the program, as `make.py` has packed them.
+//!
+//! A master creates those that are missing when it starts. It never changes or deletes one, so a
+//! cluster may have another release of them, or none.
+
+use std::io::{BufRead as _, BufReader};
+
+use flate2::read::GzDecoder;
+use futures_util::future::try_join_all;
+
+use api::kinds::strategy::KindStrategy;
+use api::kinds::{CUSTOM_RESOURCE_DEFINITION, Resource};
+use api::{Key, Kind, Kinds, Object, Status, impl_defaults};
+
+use crate::Registry;
+
+/// The definitions of one API group, from one release of it.
+#[derive(Debug)]
+pub struct Bundle {
+    /// The API group.
+    pub group: &'static str,
+    /// The resources, in the order of `packed`. A start that finds all of them unpacks nothing.
+    plurals: &'static str,
+    /// The annotations that name the release of a definition, with the values of this one.
+    release: &'static [(&'static str, &'static str)],
+    packed: &'static [u8],
+}
+
+/// The standard channel of the Gateway API.
+pub static GATEWAY_API: Bundle = Bundle {
+    group: "gateway.networking.k8s.io",
+    plurals: "backendtlspolicies gatewayclasses gateways grpcroutes httproutes listenersets \
+              referencegrants tcproutes tlsroutes udproutes",
+    release: &[
+        ("gateway.networking.k8s.io/bundle-version", "v1.6.3"),
+        ("gateway.networking.k8s.io/channel", "standard"),
+    ],
+    packed: include_bytes!("gateway-api.jsonl.gz"),
+};
+
+/// VolumeSnapshot, with its content and its class.
+pub static VOLUME_SNAPSHOTS: Bundle = Bundle {
+    group: "snapshot.storage.k8s.io",
+    plurals: "volumesnapshotclasses volumesnapshotcontents volumesnapshots",
+    release: &[],
+    packed: include_bytes!("volume-snapshots.jsonl.gz"),
+};
+
+impl Bundle {
+    /// Creates the definitions that are missing. A cluster that has some of another release gets
+    /// none: its controllers take the kinds that they find to be of the version that they know.
+    #[tasks::boxed]
+    pub async fn install(&self, registry: &Registry) -> Result<(), Status> {
+        let mut missing = Vec::new();
+        for plural in self.plurals.split(' ') {
+            let key = Key::cluster(format!("{plural}.{}", self.group));
+            match registry.find(&CUSTOM_RESOURCE_DEFINITION, &key).await? {
+                Some(found) if !self.is_release_of(&found) => return Ok(()),
+                Some(_) => {}
+                None => missing.push(key),
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let wanted = self.definitions().filter(|definition| missing.contains(&definition.key()));
+        let writes = wanted.map(|wanted| crate::custom::install(registry, wanted));
+        try_join_all(Vec::from_iter(writes)).await.map(drop)
+    }
+
+    /// The definitions, unpacked.
+    pub fn definitions(&self) -> impl Iterator<Item = Object> + use<> {
+        BufReader::new(GzDecoder::new(self.packed)).lines().map(|line| {
+            let value = line.ok().and_then(|line| serde_json::from_str(&line).ok());
+            value.and_then(Object::from_value).expect("a test reads the same bytes")
+        })
+    }
+
+    /// The kind to write with, in its storage version; `None` while it has no definition.
+    pub fn served(&self, plural: &str, kinds: &Kinds) -> Option<Kind> {
+        let found = kinds.iter().find(|kind| kind.group == self.group && kind.plural == plural);
+        found.map(|kind| kind.stored().clone())
+    }
+
+    /// The kind to watch with. It knows only where the objects are stored, so that a watch outlasts
+    /// changes of their definition.
+    pub fn watched(&self, kind: &'static str, plural: &'static str, namespaced: bool) -> Kind {
+        Kind::new(Watched { group: self.group, kind, plural, namespaced })
+    }
+
+    fn is_release_of(&self, definition: &Object) -> bool {
+        self.release.iter().all(|(name, value)| definition.annotation(name) == Some(value))
+    }
+}
+
+struct Watched {
+    group: &'static str,
+    kind: &'static str,
+    plural: &'static str,
+    namespaced: bool,
+}
+
+impl KindStrategy for Watched {
+    fn resource(&self) -> Resource {
+        let Self { group, kind, plural, namespaced } = *self;
+        let storage = format!("{group}/{plural}");
+        Resource { namespaced, storage, ..Resource::new(group, kind, plural) }
+    }
+}
+
+impl_defaults!(
+    Watched: Scheme, CreateStrategy, UpdateStrategy, DeleteStrategy, Validation, Allocation,
+    TableConvertor
+);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// They are stored without validation.
+    #[test]
+    fn each_resource_has_a_valid_definition() {
+        for bundle in [&GATEWAY_API, &VOLUME_SNAPSHOTS] {
+            let (kind, mut plurals) = (&*CUSTOM_RESOURCE_DEFINITION, Vec::new());
+            for mut definition in bundle.definitions() {
+                kind.scheme().set_defaults(&mut definition);
+                let causes = api::validate::create(kind, &definition, Default::default());
+                assert!(causes.is_empty(), "{}: {causes:?}", definition.name());
+                assert!(bundle.is_release_of(&definition));
+                assert_eq!(definition.text("/spec/group"), Some(bundle.group));
+                plurals.extend(definition.text("/spec/names/plural").map(str::to_owned));
+            }
+            assert_eq!(plurals.join(" "), bundle.plurals);
+        }
+    }
+}
