@@ -28,7 +28,8 @@ pub fn decode_continue(text: &str) -> Option<(i64, String)> {
 /// Decodes SPDY that arrives in these pieces: a line for each control frame, data byte and FIN, and
 /// one for the error that ends it.
 pub fn decode_spdy<'a>(pieces: impl Iterator<Item = &'a [u8]>) -> Vec<String> {
-    let (mut decoder, mut lines) = (Decoder::new(), Vec::new());
+    let mut decoder = Decoder::new();
+    let mut lines = Vec::new();
     for piece in pieces {
         decoder.push(piece);
         while let Some(frame) = decoder.next_frame().transpose() {

@@ -153,9 +153,11 @@ impl RowSink for Encoded {
 }
 
 fn timed<E>(what: &str, count: usize, run: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
-    let (start, cpu) = (Instant::now(), cpu_seconds());
+    let start = Instant::now();
+    let cpu = cpu_seconds();
     run()?;
-    let (wall, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu);
+    let wall = start.elapsed().as_secs_f64();
+    let cpu = cpu_seconds() - cpu;
     #[expect(clippy::cast_precision_loss, reason = "counts are small")]
     let count = count as f64;
     eprintln!(

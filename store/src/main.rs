@@ -210,7 +210,8 @@ fn lock_memory() -> Result<(), LockError> {
 fn version(as_etcd: bool) -> String {
     let api = store::SERVER_VERSION;
     let own = env!("CARGO_PKG_VERSION");
-    let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
+    let os = std::env::consts::OS;
+    let arch = std::env::consts::ARCH;
     if !as_etcd {
         return format!(
             "etcd Version: {api}\nstore Version: {own}\nLanguage: Rust\nOS/Arch: {os}/{arch}\n\

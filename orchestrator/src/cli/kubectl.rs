@@ -40,7 +40,8 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
             ))
         }
         ErrorKind::InvalidSubcommand if ctl::Command::has_subcommand(command) => {
-            let (known, unknown) = (known_words(words), error.get(ContextKind::InvalidSubcommand)?);
+            let known = known_words(words);
+            let unknown = error.get(ContextKind::InvalidSubcommand)?;
             Some(format!(
                 "unknown command \"{known} {unknown}\": see `orchestrator {known} --help`, and use \
                  kubectl for the commands that it lacks"
@@ -66,7 +67,8 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
 fn known_words(words: &[OsString]) -> String {
     let mut grammar = ctl::Command::augment_subcommands(clap::Command::new(""));
     grammar.build();
-    let (mut command, mut names) = (&grammar, Vec::new());
+    let mut command = &grammar;
+    let mut names = Vec::new();
     for word in &words[1..] {
         if let Some(below) = command.find_subcommand(word) {
             names.push(below.get_name());

@@ -101,7 +101,8 @@ impl Regex {
 
     /// The groups of the first match, by number. One that took no part in it is empty.
     pub fn groups<'a>(&self, text: &'a [u8]) -> Vec<&'a [u8]> {
-        let (input, mut groups) = (Input::new(text), self.engine.create_captures());
+        let input = Input::new(text);
+        let mut groups = self.engine.create_captures();
         self.with_cache(|cache| self.engine.search_captures_with(cache, &input, &mut groups));
         groups.iter().map(|span| &text[span.map_or(0..0, |span| span.range())]).collect()
     }

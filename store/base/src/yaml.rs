@@ -49,7 +49,8 @@ pub fn copied_bytes(text: &str) -> usize {
         return 0;
     }
     // The anchor and the size so far of each open list and map, and the size of each anchored value.
-    let (mut open, mut anchored) = (Vec::new(), BTreeMap::new());
+    let mut open = Vec::new();
+    let mut anchored = BTreeMap::new();
     let mut copied = 0_usize;
     for (event, _) in
         Parser::new_from_str(text.trim_start_matches('\u{feff}')).map_while(Result::ok)

@@ -49,10 +49,13 @@ pub(super) struct Segment {
 impl Segment {
     /// Summarises files and their sizes, each kind in the order of its numbers.
     pub(super) fn new(name: SegmentName, url: String, files: &[(FileName, u64)]) -> Self {
-        let (snapshot, end) = (Snapshot::None, name.base);
+        let snapshot = Snapshot::None;
+        let end = name.base;
         let mut segment =
             Self { name, url, snapshot, end, files: 0, bytes: 0, damage: None, clock_step: None };
-        let (mut parts, mut part_bytes, mut expected) = (0, 0, None);
+        let mut parts = 0;
+        let mut part_bytes = 0;
+        let mut expected = None;
         for (file, size) in files {
             match *file {
                 FileName::Changes { number, end } => segment.add_changes(number, end, *size),
@@ -217,7 +220,8 @@ impl Catalog {
     /// The files that are known to be missing or damaged. Changes after a snapshot that was never
     /// finished are only a gap, unless they are the newest.
     pub(super) fn problems(&self) -> Vec<String> {
-        let (head, mut problems) = (self.head(), Vec::new());
+        let head = self.head();
+        let mut problems = Vec::new();
         for (nth, segment) in self.segments.iter().enumerate() {
             if let Snapshot::Damaged(problem) = &segment.snapshot {
                 problems.push(problem.clone());

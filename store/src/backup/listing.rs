@@ -126,7 +126,8 @@ pub(super) async fn catalog(timeline: &Location, extent: Extent) -> Result<Catal
     let names: Vec<_> = folders.iter().rev().filter_map(|name| SegmentName::parse(name)).collect();
     let listings = stream::iter(names).map(|name| segment(timeline, name));
     let mut listings = listings.buffered(REQUESTS_MAX);
-    let (mut segments, mut snapshot) = (Vec::new(), None);
+    let mut segments = Vec::new();
+    let mut snapshot = None;
     while let Some(segment) = listings.next().await.transpose()? {
         if snapshot.is_some_and(|entry| segment.name.base.entry < entry) {
             break;

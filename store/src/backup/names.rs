@@ -56,7 +56,8 @@ impl SegmentName {
 impl fmt::Display for SegmentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Point { entry, revision, time } = self.base;
-        let (time, parent) = (time.as_microsecond(), self.parent.unwrap_or(0));
+        let time = time.as_microsecond();
+        let parent = self.parent.unwrap_or(0);
         write!(f, "{entry:020}-{revision}-{time}-{:016x}-{parent:016x}", self.id)
     }
 }

@@ -90,15 +90,18 @@ impl Replay<'_> {
         let Snapshot::Complete { parts, .. } = segment.snapshot else {
             unreachable!("a chain that can be restored begins with a snapshot")
         };
-        let (name, timeline) = (segment.name, self.timeline.clone());
-        let (directory, identity) = (self.directory.clone(), self.identity);
+        let name = segment.name;
+        let timeline = self.timeline.clone();
+        let directory = self.directory.clone();
+        let identity = self.identity;
         let mut engine = blocking(move || empty_engine(&directory, identity)).await?;
         let files = stream::iter(0..parts).map(|n| file::read(&timeline, &name, FileName::Part(n)));
         let mut files = files.buffered(REQUESTS_MAX / 2);
         let mut receiving = None;
         for number in 0..parts {
             let records = files.next().await.expect("one file for each part")?;
-            let (reader, url) = (engine.reader(), timeline.url(&name.path(FileName::Part(number))));
+            let reader = engine.reader();
+            let url = timeline.url(&name.path(FileName::Part(number)));
             let taken = blocking(move || {
                 let mut records = records.into_iter();
                 let mut receiving: Receiving = match receiving {
@@ -129,7 +132,8 @@ impl Replay<'_> {
         segment: &SegmentName,
         parts: u32,
     ) -> impl Future<Output = Result<u32, Error>> + use<> {
-        let (timeline, segment) = (self.timeline.clone(), *segment);
+        let timeline = self.timeline.clone();
+        let segment = *segment;
         async move {
             let end = FileName::SnapshotEnd { parts };
             let records = file::read(&timeline, &segment, end).await?;
@@ -150,7 +154,8 @@ impl Replay<'_> {
         if target.is_reached(store.at) {
             return Ok(store);
         }
-        let (name, timeline) = (self.catalog.segments()[nth].name, self.timeline.clone());
+        let name = self.catalog.segments()[nth].name;
+        let timeline = self.timeline.clone();
         let mut wanted = listing::changes(&timeline, &name).await?;
         let Some(last) = wanted.iter().position(|(_, end)| target.is_reached(*end)) else {
             return Err(Error::damaged(&timeline.url(&name.to_string()), "it has lost files"));

@@ -72,8 +72,10 @@ pub(crate) async fn restore(
 
     let (name, catalog, target) =
         select::timeline(timelines, request.timeline.as_deref(), request.target)?;
-    let (timeline, directory) = (location.below(&name), directory.to_owned());
-    let (checks_digest, reported) = (false, Instant::now());
+    let timeline = location.below(&name);
+    let directory = directory.to_owned();
+    let checks_digest = false;
+    let reported = Instant::now();
     let mut replay =
         Replay { timeline, catalog, directory, identity, checks_digest, progress, reported };
     // An older snapshot may lead to the same point as a damaged one. Each round rules out a file.

@@ -96,7 +96,8 @@ fn read_log(log: &Tail, first: u64, last: Point) -> Option<Vec<Change>> {
 
 fn cursor(service: &Service<'_>, catalog: &Catalog, head: usize) -> Cursor {
     let segments = catalog.segments();
-    let (chain, end) = (catalog.chain(head), segments[head].end);
+    let chain = catalog.chain(head);
+    let end = segments[head].end;
     let first = &segments[chain[0]];
     let base = match first.snapshot {
         Snapshot::Complete { bytes, .. } if catalog.reach(head) == Ok(end) => {

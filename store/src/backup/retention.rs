@@ -42,7 +42,8 @@ pub(super) async fn run(writer: &Writer<'_>) -> Infallible {
 async fn pass(writer: &Writer<'_>) -> Result<(), Error> {
     // Before the listing, which so has all that these name.
     let monitor = &writer.service.member.monitor;
-    let (written, before) = (writer.written.load(Relaxed), monitor.status());
+    let written = writer.written.load(Relaxed);
+    let before = monitor.status();
     let catalog = listing::catalog(&writer.timeline, Extent::All).await?;
     writer.fence.sweep().await?;
 

@@ -36,11 +36,13 @@ pub(super) struct Job {
 }
 
 pub(super) async fn run(writer: &Writer<'_>, mut jobs: mpsc::Receiver<Job>) -> Infallible {
-    let (monitor, mut backoff) = (&writer.service.member.monitor, RETRY);
+    let monitor = &writer.service.member.monitor;
+    let mut backoff = RETRY;
     while let Some(Job { segment, snapshot, done }) = jobs.recv().await {
         let began = Instant::now();
         if let Some(bytes) = upload(writer, segment, snapshot).await {
-            let (revision, took) = (segment.base.revision, began.elapsed());
+            let revision = segment.base.revision;
+            let took = began.elapsed();
             tracing::info!(revision, bytes, ?took, "saved a snapshot in the backup");
             monitor.update(|status| status.snapshots += 1);
             // The receiver lives as long as this loop.
@@ -108,7 +110,8 @@ fn produce(
     let send = |(name, file): (FileName, Builder)| {
         files.blocking_send((name, file.finish())).map_err(|_| abandoned())
     };
-    let (mut part, mut parts) = (begin(FileName::Part(0)), 1);
+    let mut part = begin(FileName::Part(0));
+    let mut parts = 1;
     part.1.record(&[&snapshot.head().to_bytes()]);
     snapshot.send(Position::START, &mut |chunk| {
         if part.1.is_full() {

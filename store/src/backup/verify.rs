@@ -48,8 +48,10 @@ pub fn verify<'a>(
         let timelines = existing_timelines(location).await?;
         let (name, catalog, _) = select::timeline(timelines, timeline, Target::Newest)?;
         let directory = scratch.join(format!("store-verify-{:08x}", Random::from_system().salt()));
-        let (timeline, identity) = (location.below(&name), Identity::default());
-        let (checks_digest, reported) = (true, Instant::now());
+        let timeline = location.below(&name);
+        let identity = Identity::default();
+        let checks_digest = true;
+        let reported = Instant::now();
         let mut replay =
             Replay { timeline, catalog, directory, identity, checks_digest, progress, reported };
         let verified = verify_timeline(&mut replay, name).await;
@@ -87,7 +89,8 @@ async fn verify_timeline(replay: &mut Replay<'_>, timeline: String) -> Result<Ve
 /// Marks damaged files in the catalog. Returns the snapshots that contradict the changes before
 /// them, and HashKV of the newest point.
 async fn restore_all(replay: &mut Replay<'_>) -> Result<(Vec<String>, u32), Error> {
-    let (mut problems, mut hash) = (Vec::new(), 0);
+    let mut problems = Vec::new();
+    let mut hash = 0;
     for nth in 0..replay.catalog.segments().len() {
         while let Some(end) = end_of_chain(&replay.catalog, nth) {
             let chain = replay.catalog.chain(nth);

@@ -207,7 +207,8 @@ impl Writer<'_> {
     ) -> Infallible {
         let config = &self.service.config;
         let monitor = &self.service.member.monitor;
-        let (mut owner, mut upload) = (None, None);
+        let mut owner = None;
+        let mut upload = None;
         loop {
             let next_round = sleep(config.interval);
             if self.is_broken.swap(false, Relaxed) {
@@ -280,9 +281,11 @@ impl Writer<'_> {
         chain: &mut Option<Cursor>,
         jobs: &mpsc::Sender<snapshot::Job>,
     ) -> Option<oneshot::Receiver<Base>> {
-        let (monitor, reader) = (&self.service.member.monitor, self.service.member.reader.clone());
+        let monitor = &self.service.member.monitor;
+        let reader = self.service.member.reader.clone();
         let snapshot = blocking(move || reader.consistent_snapshot()).await;
-        let (entry, revision) = (snapshot.applied?, snapshot.view.revision().0);
+        let entry = snapshot.applied?;
+        let revision = snapshot.view.revision().0;
         // The Raft thread hands over an entry right after it has applied it.
         let handed_over = async {
             while monitor.buffer().next() <= entry {

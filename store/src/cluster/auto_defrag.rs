@@ -102,14 +102,16 @@ impl Policy {
 /// Defragments whenever half of the file has been unused for `delay`. Runs until dropped.
 pub(crate) async fn run(member: Arc<Member>, delay: Duration) {
     let interval = (delay / 10).clamp(Duration::from_millis(100), Duration::from_secs(10));
-    let (mut policy, start) = (Policy::new(delay), Instant::now());
+    let mut policy = Policy::new(delay);
+    let start = Instant::now();
     loop {
         sleep(interval).await;
         let usage = member.reader.usage();
         let Some(usage) = usage.filter(|usage| policy.is_due(start.elapsed(), *usage)) else {
             continue;
         };
-        let (needed, free) = (policy.room(usage), usage.free);
+        let needed = policy.room(usage);
+        let free = usage.free;
         if free < needed {
             tracing::warn!(needed, free, "too few free bytes on the disk to defragment");
             continue;

@@ -325,7 +325,8 @@ impl Reader {
 
     fn put(&mut self) -> Result<Put, DecodeError> {
         let [prev_kv, ignore_value, ignore_lease] = self.flags()?;
-        let (key, value) = (self.bytes()?, self.bytes()?);
+        let key = self.bytes()?;
+        let value = self.bytes()?;
         Ok(Put { key, value, lease: self.lease()?, prev_kv, ignore_value, ignore_lease })
     }
 

@@ -124,7 +124,8 @@ impl FeatureGates {
             let Some((name, value)) = pair.split_once('=') else {
                 return Err(format!("missing bool value for {}", pair.trim()));
             };
-            let (name, value) = (name.trim(), value.trim());
+            let name = name.trim();
+            let value = value.trim();
             let on = go_bool(value).ok_or_else(|| {
                 format!("invalid value of {name}={value}, err: parsing {value:?}: invalid syntax")
             })?;

@@ -229,7 +229,8 @@ fn identity(
         }
         (None, None) => {}
         _ => {
-            let (cert, key) = (flags.cert, flags.key);
+            let cert = flags.cert;
+            let key = flags.key;
             return Err(invalid(format!(
                 "--{cert} and --{key} must both be present or both be absent"
             )));

@@ -368,7 +368,8 @@ impl Pace {
     fn start_background_sync(self: &Arc<Self>, file: &Arc<dyn File>) -> io::Result<()> {
         self.join_background_sync()?;
         self.unsynced.store(0, Ordering::Relaxed);
-        let (pace, file) = (Arc::clone(self), Arc::clone(file));
+        let pace = Arc::clone(self);
+        let file = Arc::clone(file);
         let thread = std::thread::Builder::new().name("sync".into());
         let thread = thread.spawn(move || pace.sync_file(&*file))?;
         *self.background_sync.lock() = Some(thread);

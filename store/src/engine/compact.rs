@@ -178,7 +178,8 @@ fn remove_neighbours(
     if dead.len() < SCAN_VERSIONS_MIN {
         return dead.iter().try_for_each(|at| Ok(hist.remove(&hist_key(*at)).map(drop)?));
     }
-    let (first, last) = (hist_key(dead[0]), hist_key(dead[dead.len() - 1]));
+    let first = hist_key(dead[0]);
+    let last = hist_key(dead[dead.len() - 1]);
     hist.retain_in::<&HistKey, _>(&first..=&last, |key, _| {
         dead.binary_search(&read_hist_key(key)).is_err()
     })?;

@@ -310,7 +310,8 @@ impl Counts {
         if !self.differ_from(written) {
             return Ok(());
         }
-        let (mut new, mut old) = (0, 0);
+        let mut new = 0;
+        let mut old = 0;
         loop {
             match (self.fences.get(new), written.fences.get(old)) {
                 (None, None) => return Ok(()),

@@ -22,7 +22,8 @@ impl Engine {
         raft: Bytes,
         raised: Option<Revision>,
     ) -> Result<(), Fault> {
-        let (db_dir, identity) = (self.reader.db_dir.clone(), self.identity());
+        let db_dir = self.reader.db_dir.clone();
+        let identity = self.identity();
         self.close()?;
         // The database has all that they hold, and they name entries of the former log.
         for run in db_dir.runs()? {

@@ -91,7 +91,8 @@ impl Engine {
         let mut counts = before.counts.clone();
         write_tombstones(&transaction, &tables, &mut deletion, &mut counts)?;
         counts.write(&transaction, Some(&before.counts))?;
-        let (revision, sizes) = (deletion.revision, deletion.sizes);
+        let revision = deletion.revision;
+        let sizes = deletion.sizes;
         let after = SpillState { applied: Some(index), revision, sizes, counts, ..before };
         meta::write_state(&transaction, &after)?;
         transaction.commit()?;

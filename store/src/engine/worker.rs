@@ -155,7 +155,8 @@ impl Worker {
     fn job(&mut self, queue: &mut Queue) -> Option<Job> {
         let is_settled = !queue.spilling && queue.frozen.is_empty();
         let is_scheduled = queue.open.as_ref().is_some_and(|open| {
-            let (last, now) = (self.writer.last.sizes, open.spill_state.sizes);
+            let last = self.writer.last.sizes;
+            let now = open.spill_state.sizes;
             self.schedule.is_turn(queue.phase, last, now)
                 || self.schedule.is_due_when_small(queue.phase, self.written.elapsed(), last, now)
         });

@@ -31,7 +31,8 @@ impl WrittenPages {
     pub(super) fn is_repeat(&self, file: &dyn File, offset: u64, data: &[u8]) -> io::Result<bool> {
         let State { bits, buffer } = &mut *self.0.lock();
         let page = usize::try_from(offset / PAGE_BYTES).map_err(io::Error::other)?;
-        let (word, bit) = (page / 64, 1 << (page % 64));
+        let word = page / 64;
+        let bit = 1 << (page % 64);
         bits.resize(bits.len().max(word + 1), 0);
         if bits[word] & bit == 0 {
             bits[word] |= bit;

@@ -96,7 +96,8 @@ pub(super) fn revision_key(at: Version, is_tombstone: bool) -> Vec<u8> {
 pub(super) fn read_revision_key(key: &[u8]) -> Result<(Version, bool), Malformed> {
     let (at, mark) = key.split_at_checked(REVISION_BYTES).ok_or(Malformed)?;
     let number = |bytes: &[u8]| i64::from_be_bytes(bytes.try_into().expect("eight bytes"));
-    let (main, sub) = (number(&at[..8]), number(&at[9..]));
+    let main = number(&at[..8]);
+    let sub = number(&at[9..]);
     let is_tombstone = match mark {
         [] => false,
         [b't'] => true,

@@ -44,7 +44,8 @@ impl Node {
         let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("items are below 4 GiB");
         // Where the data begin is known only when the last element is.
         let pos = length(&self.data);
-        let (key_length, value_length) = (length(key), length(value));
+        let key_length = length(key);
+        let value_length = length(value);
         self.elements.push(Element { flags, pos, key: key_length, value: value_length, child });
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);

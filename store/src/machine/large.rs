@@ -99,7 +99,9 @@ impl<'a> Deletion<'a> {
             Keys::Range(range) => rows.count(range, state.revision)?,
             Keys::Lease(id) => state.leases.get(id).map_or(0, |lease| lease.keys.len() as u64),
         };
-        let (revision, mut sizes, leases) = (state.revision.next(), state.sizes, BTreeSet::new());
+        let revision = state.revision.next();
+        let mut sizes = state.sizes;
+        let leases = BTreeSet::new();
         sizes.next_revision();
         let deletion = Self { keys, succeeded, revision, sizes, deleted: 0, leases };
         Ok((count >= keys_min.max(1)).then_some(deletion))

@@ -234,7 +234,8 @@ impl CollectedRows {
 
 impl RowSink for CollectedRows {
     fn row(&mut self, key: RowBytes<'_>, meta: &Meta, value: RowBytes<'_>) {
-        let (key, value) = (self.arena.piece(key), self.arena.piece(value));
+        let key = self.arena.piece(key);
+        let value = self.arena.piece(value);
         self.rows.push((*meta, key, value));
     }
 }

@@ -154,7 +154,8 @@ async fn open_now(
         }
         let engine = Engine::open(engine_config)?;
         let identity = engine.identity();
-        let (cluster, node) = (identity.cluster, identity.member);
+        let cluster = identity.cluster;
+        let node = identity.member;
         let wal = Wal::open(log, wal::Config { segment_bytes, cluster, node, salt })?;
         // Restored data have a term and no log yet: the first election must be for a later one.
         let term = crate::raft::describe(engine.applied().1)?.term;

@@ -20,7 +20,8 @@ pub(super) fn print_segment(source: &mut impl Source) -> Result<(), Failure> {
     let mut printed = Ok(());
     let end = scan(source, &header, true, |_, record| {
         if let (Record::Entry(entry), true) = (record, printed.is_ok()) {
-            let (term, index) = (entry.id.term, entry.id.index);
+            let term = entry.id.term;
+            let index = entry.id.index;
             printed = raft::commands(entry).map_err(Failure::from).and_then(|commands| {
                 let requests: Vec<Value> = commands.iter().filter_map(request).collect();
                 print::line(

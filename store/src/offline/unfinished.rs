@@ -29,7 +29,8 @@ pub(super) struct Unfinished {
 impl Unfinished {
     /// Claims a directory that is missing, empty, or left by a restore that was killed.
     pub(super) fn begin(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Self, Failure> {
-        let (path, member) = (data_dir.join(MARKER), data_dir.join("member"));
+        let path = data_dir.join(MARKER);
+        let member = data_dir.join("member");
         let has_files = |dir: &Path| fs::read_dir(dir).is_ok_and(|mut all| all.next().is_some());
         let is_repeated = path.exists();
         if !is_repeated && has_files(data_dir) {

@@ -260,7 +260,8 @@ impl<S: StateMachine> Machine<S> {
     /// Applies Raft's part of an entry, and returns the state machine's.
     fn begin(&mut self, entry: &Entry) -> io::Result<Work> {
         let _guard = AbortOnPanic("applying an entry");
-        let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
+        let term = entry.log_id.leader_id.term;
+        let index = entry.log_id.index;
         assert!(
             self.applied.as_ref().is_none_or(|applied| applied.index < index),
             "entry {index} applied twice"

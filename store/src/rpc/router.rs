@@ -268,7 +268,8 @@ impl Router {
         let is_removed = |id| self.member.raft.is_removed(id);
         let versions = self.member.cluster.versions;
         let history = self.member.peers.history();
-        let (me, links) = (self.member.ids, &self.member.links);
+        let me = self.member.ids;
+        let links = &self.member.links;
         if let Err(refused) = peer::admit(&request, me, versions, history, links, is_removed) {
             return respond_now(refused.into_http());
         }

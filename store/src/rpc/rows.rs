@@ -68,7 +68,8 @@ impl RangeFrame {
 
 impl RowSink for RangeFrame {
     fn row(&mut self, key: RowBytes<'_>, meta: &Meta, value: RowBytes<'_>) {
-        let (key, value) = (key.as_slice(), value.as_slice());
+        let key = key.as_slice();
+        let value = value.as_slice();
         let create = meta.create.0;
         let modified = meta.at.main.0;
         let length = bytes_length(key)

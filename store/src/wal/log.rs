@@ -217,7 +217,8 @@ impl Log {
         if let Some(fault) = &self.failed {
             return Err(fault.clone());
         }
-        let (file, offset) = (&self.tip.file, self.tip.position - 1);
+        let file = &self.tip.file;
+        let offset = self.tip.position - 1;
         let mut last = [0];
         file.read_at(offset, &mut last)
             .and_then(|filled| file.write_at(offset, &last[..filled]))
@@ -469,7 +470,8 @@ pub(super) fn read_headers(
             }
         };
         if (header.cluster, header.node) != (config.cluster, config.node) {
-            let (cluster, node) = (header.cluster, header.node);
+            let cluster = header.cluster;
+            let node = header.node;
             return Err(Fault::Foreign { file: described, cluster, node });
         }
         headers.push((header, file));

@@ -147,7 +147,8 @@ fn refresh(node: &mut Node) {
 
 fn balance(mut node: Box<Node>) -> Box<Node> {
     refresh(&mut node);
-    let (left, right) = (height(&node.left), height(&node.right));
+    let left = height(&node.left);
+    let right = height(&node.right);
     if left > right + 1 {
         let child = node.left.take().expect("the higher side is not empty");
         node.left = Some(if height(&child.left) < height(&child.right) {

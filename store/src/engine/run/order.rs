@@ -133,7 +133,8 @@ fn leap(length: usize, is_before: impl Fn(usize) -> bool) -> usize {
         step *= 2;
     }
     // All up to half a step are before it, and the one at a step is not.
-    let (mut low, mut high) = (step / 2, (step - 1).min(length));
+    let mut low = step / 2;
+    let mut high = (step - 1).min(length);
     while low < high {
         let middle = low + (high - low) / 2;
         if is_before(middle) { low = middle + 1 } else { high = middle }

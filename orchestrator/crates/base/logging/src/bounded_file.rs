@@ -26,8 +26,8 @@ impl BoundedFile {
         let file = File::options().append(true).create(true).mode(0o600).open(path)?;
         let metadata = file.metadata()?;
         // A device or a pipe must keep its name.
-        let (bytes, bytes_max) =
-            (metadata.len(), if metadata.is_file() { bytes_max } else { u64::MAX });
+        let bytes = metadata.len();
+        let bytes_max = if metadata.is_file() { bytes_max } else { u64::MAX };
         Ok(Self { path: path.to_owned(), file, bytes, bytes_max, backups_max })
     }
 

@@ -44,8 +44,10 @@ impl Checks {
     pub fn page(&self) -> Page {
         let mut page = Page::with_start_time();
         for (&(check, endpoint), tally) in &*self.0.lock() {
-            let (name, endpoint) = (("name", check), ("type", endpoint));
-            let (help, last) = ("Whether a check passed when it last ran.", tally.passed_last);
+            let name = ("name", check);
+            let endpoint = ("type", endpoint);
+            let help = "Whether a check passed when it last ran.";
+            let last = tally.passed_last;
             page.sample("kubernetes_healthcheck", help, &[name, endpoint], u8::from(last).into());
             for (status, count) in [("success", tally.successes), ("error", tally.errors)] {
                 let labels = [name, ("status", status), endpoint];

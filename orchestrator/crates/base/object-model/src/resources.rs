@@ -304,7 +304,8 @@ impl PodResources {
 
     #[doc(hidden)]
     pub fn of_containers(&self, side: fn(&Resources) -> ResourceList) -> ResourceList {
-        let (mut starting, mut sidecars) = (ResourceList::new(), ResourceList::new());
+        let mut starting = ResourceList::new();
+        let mut sidecars = ResourceList::new();
         for container in &self.init_containers {
             let mut own = side(&container.resources);
             if container.restart_policy == "Always" {

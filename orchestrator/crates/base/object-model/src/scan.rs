@@ -253,7 +253,8 @@ fn string_end(bytes: &[u8], at: usize) -> Option<(usize, bool)> {
     if *bytes.get(at)? != b'"' {
         return None;
     }
-    let (mut at, mut escaped) = (at + 1, false);
+    let mut at = at + 1;
+    let mut escaped = false;
     loop {
         at += ordinary_bytes(&bytes[at..]);
         at += match &bytes[at..] {
@@ -269,7 +270,9 @@ fn string_end(bytes: &[u8], at: usize) -> Option<(usize, bool)> {
 /// The end of the object or array at `at` in valid JSON. Counts the brackets outside strings, in
 /// eight bytes at once if these have no backslash and too few brackets to close it.
 fn bracket_end(bytes: &[u8], at: usize, open: u8, close: u8) -> Option<usize> {
-    let (mut at, mut depth, mut in_string) = (at + 1, 1_u64, false);
+    let mut at = at + 1;
+    let mut depth = 1_u64;
+    let mut in_string = false;
     loop {
         while let Some(word) = bytes.get(at..)?.first_chunk::<8>() {
             let word = u64::from_le_bytes(*word);

@@ -28,7 +28,8 @@ pub fn openapi_duration(text: &str) -> Option<String> {
     if duration_seconds(text).is_some() {
         return Some(text.to_owned());
     }
-    let (mut rest, mut total) = (text, None::<u64>);
+    let mut rest = text;
+    let mut total = None::<u64>;
     while let Some(start) = rest.find(|letter: char| letter.is_ascii_digit()) {
         let after = rest[start..].trim_start_matches(|letter: char| letter.is_ascii_digit());
         let count: u64 = rest[start..rest.len() - after.len()].parse().ok()?;
@@ -66,7 +67,9 @@ pub fn age(since: Timestamp, now: Timestamp) -> String {
 
 /// A number of seconds as kubectl prints it.
 pub fn human(seconds: i64) -> String {
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
     let pair = |big: i64, unit: char, small: i64, sub: char| {
         if small == 0 { format!("{big}{unit}") } else { format!("{big}{unit}{small}{sub}") }
     };

@@ -64,8 +64,8 @@ impl Request {
         let (_, parsed) =
             X509CertificationRequest::from_der(der).map_err(|error| error.to_string())?;
         let info = &parsed.certification_request_info;
-        let (key, signature) =
-            (&info.subject_pki.subject_public_key.data, &parsed.signature_value.data);
+        let key = &info.subject_pki.subject_public_key.data;
+        let signature = &parsed.signature_value.data;
         #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
         let known = rustls::crypto::ring::default_provider().signature_verification_algorithms.all;
         if !known

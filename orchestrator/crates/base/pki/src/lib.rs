@@ -295,8 +295,8 @@ pub fn store_client_files(dir: &Path) -> Result<[PathBuf; 3], Error> {
 /// The administrator's certificate and key, unless they are being replaced just now.
 pub fn admin(dir: &Path) -> Option<(String, String)> {
     let (certificate, key) = pair(dir, Role::Admin.file());
-    let (certificate, key) =
-        (read_required(&certificate).ok()?, machine::MachineKey::read(&key).ok()?);
+    let certificate = read_required(&certificate).ok()?;
+    let key = machine::MachineKey::read(&key).ok()?;
     (machine::Fingerprint::of_pem(&certificate)? == key.fingerprint())
         .then(|| (certificate, key.pem()))
 }

@@ -52,7 +52,8 @@ pub struct Args {
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
-        let (max, min) = (self.max, self.min.unwrap_or(0));
+        let max = self.max;
+        let min = self.min.unwrap_or(0);
         ensure!(max > 0, "--max=MAXPODS is required and must be at least 1, max: {max}");
         ensure!(
             max >= min,
@@ -66,7 +67,8 @@ impl Args {
         let printer = self.flags.printer()?;
         let verb = if self.flags.dry_run == DryRun::Client { "created" } else { "autoscaled" };
         let client = Client::connect(&self.options).await?;
-        let (words, files) = (self.words.clone(), self.files.clone());
+        let words = self.words.clone();
+        let files = self.files.clone();
         let selection = Selection { words, files, ..Selection::default() };
         for_each(selection.find(&client, &self.options).await?, async |selected| {
             let mut autoscaler = self.autoscaler(&selected, &metrics)?;
@@ -80,7 +82,8 @@ impl Args {
     }
 
     fn autoscaler(&self, selected: &Selected, metrics: &[Value]) -> Result<Value> {
-        let (resource, name) = (&selected.target.resource, selected.object.name());
+        let resource = &selected.target.resource;
+        let name = selected.object.name();
         ensure!(
             resource.subresources.iter().any(|subresource| subresource == "scale"),
             "cannot autoscale a {}: it has no subresource scale",

@@ -79,7 +79,8 @@ impl Requests {
 impl Decision {
     async fn write(&self, writer: &Writer, request: Selected) -> Result<()> {
         let Self { condition, opposite, reason, command } = self;
-        let (kind, name) = (request.group_kind(), request.object.name());
+        let kind = request.group_kind();
+        let name = request.object.name();
         ensure!(
             kind == "CertificateSigningRequest.certificates.k8s.io",
             "can only handle CertificateSigningRequest.certificates.k8s.io objects, got {kind}"

@@ -94,7 +94,8 @@ fn table(file: &Kubeconfig, names: &[String], only_names: bool, no_headers: bool
         let named = file.contexts.iter().find(|named| named.name == name);
         let context = named.and_then(|named| named.context.clone()).unwrap_or_default();
         let mark = if file.current_context.as_ref() == Some(&name) { "*" } else { " " };
-        let (user, namespace) = (context.user.unwrap_or_default(), context.namespace);
+        let user = context.user.unwrap_or_default();
+        let namespace = context.namespace;
         table.row([mark, &name, &context.cluster, &user, &namespace.unwrap_or_default()]);
     }
     table.flush()

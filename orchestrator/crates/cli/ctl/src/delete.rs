@@ -177,8 +177,8 @@ impl Args {
             ensure!(self.selects(), "resource(s) were provided, but no name was specified");
             match client.get(&target.path(), METADATA_LIST).await {
                 Ok(list) => found.extend(items(&list["items"]).iter().map(|item| {
-                    let (namespace, name) =
-                        (&item["metadata"]["namespace"], &item["metadata"]["name"]);
+                    let namespace = &item["metadata"]["namespace"];
+                    let name = &item["metadata"]["name"];
                     Target::named(&target.resource, text(namespace), text(name))
                 })),
                 Err(error) => found.push(Err(error.into())),

@@ -141,8 +141,8 @@ impl Args {
                 .for_each(|object| drop(object.remove(MANAGED_FIELDS)));
         }
         let name = file_name(&merged);
-        let (mut live, mut merged) =
-            (live.map_or(Value::Null, Object::into_value), merged.into_value());
+        let mut live = live.map_or(Value::Null, Object::into_value);
+        let mut merged = merged.into_value();
         if !self.show_secrets && merged["apiVersion"] == "v1" && merged["kind"] == "Secret" {
             mask_secret(&mut live, &mut merged);
         }

@@ -69,7 +69,8 @@ impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         let printer = self.flags.printer()?;
         let client = Client::connect(&self.options).await?;
-        let (words, files) = (self.words.clone(), self.files.clone());
+        let words = self.words.clone();
+        let files = self.files.clone();
         let selection = Selection { words, files, ..Selection::default() };
         for_each(selection.find(&client, &self.options).await?, async |selected| {
             let mut service = self.service(&selected)?;
@@ -83,7 +84,8 @@ impl Args {
     }
 
     fn service(&self, selected: &Selected) -> Result<Value> {
-        let (kind, exposed) = (selected.group_kind(), selected.object.as_value());
+        let kind = selected.group_kind();
+        let exposed = selected.object.as_value();
         let own_selector = match kind.as_str() {
             "Pod" => &exposed["metadata"]["labels"],
             "Service" | "ReplicationController" => &exposed["spec"]["selector"],

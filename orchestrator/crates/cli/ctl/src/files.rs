@@ -139,7 +139,8 @@ impl FileObject {
         let Self { place, object } = self;
         let name = object.name();
         let own = object.namespace().unwrap_or_default();
-        let (version, kind) = (object.api_version(), object.kind());
+        let version = object.api_version();
+        let kind = object.kind();
         let resource = discovery.of_kind(version, kind).with_context(|| {
             format!(
                 "resource mapping not found for name: {name:?} namespace: {own:?} from {place:?}: \

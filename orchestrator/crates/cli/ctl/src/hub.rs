@@ -31,7 +31,8 @@ pub(crate) fn need_of_list(resource: &Resource) -> Option<Need> {
 /// Why a hub's template does not run where it should.
 pub(crate) fn failure(template: &Object) -> Option<String> {
     let condition = template.condition(FAILURE)?;
-    let (reason, message) = (text(&condition["reason"]), text(&condition["message"]));
+    let reason = text(&condition["reason"]);
+    let message = text(&condition["message"]);
     Some(format!("{}: {reason}: {message}", crate::print::name(template.as_value())))
 }
 

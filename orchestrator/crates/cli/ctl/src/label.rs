@@ -101,7 +101,8 @@ impl Args {
         if !self.list {
             return writer.printer.print(object.as_value(), verb);
         }
-        let (kind, group) = (object.kind(), &selected.target.resource.group);
+        let kind = object.kind();
+        let group = &selected.target.resource.group;
         let (mut lines, indent) = match is_single {
             true => (String::new(), ""),
             false => (format!("Listing {name} for {kind}.{group}/{}:\n", object.name()), " "),

@@ -71,12 +71,15 @@ impl Args {
         let (fatal, mut failures) = mpsc::channel(1);
         let mut interrupt =
             tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt())?;
-        let (mut servers, mut lines) = (Vec::new(), String::new());
+        let mut servers = Vec::new();
+        let mut lines = String::new();
         for (local, remote, path) in pairs {
             for listener in self.listen(local).await? {
                 let address = listener.local_addr()?;
                 lines += &format!("Forwarding from {address} -> {remote}\n");
-                let (client, path, fatal) = (client.clone(), path.clone(), fatal.clone());
+                let client = client.clone();
+                let path = path.clone();
+                let fatal = fatal.clone();
                 let forward = Forward { client, path, local: address.port(), fatal };
                 servers.push(forward.serve(listener).boxed_local());
             }

@@ -115,7 +115,8 @@ impl Args {
         if !attaches {
             return printer.print(&pod, "created").map(|()| ExitCode::SUCCESS);
         }
-        let (client, pod) = (Client::connect(&self.options).await?, object_of(pod)?);
+        let client = Client::connect(&self.options).await?;
+        let pod = object_of(pod)?;
         let namespace = pod.namespace().unwrap_or_default();
         let target = Target::named(&choose::pods(), namespace, pod.name())?;
         let ended = tokio::select! {
@@ -245,7 +246,8 @@ fn exit_code(pod: &Object) -> Result<ExitCode> {
     let Some(Ok(code @ 1..)) = ended["exitCode"].as_u64().map(u8::try_from) else {
         bail!("pod {} failed with unknown exit code", pod.key());
     };
-    let (reason, message) = (text(&ended["reason"]), text(&ended["message"]));
+    let reason = text(&ended["reason"]);
+    let message = text(&ended["message"]);
     print::note(format!("pod {} terminated ({reason})\n{message}", pod.key()).trim_end());
     Ok(code.into())
 }

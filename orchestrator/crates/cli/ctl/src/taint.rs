@@ -59,7 +59,8 @@ impl Args {
     }
 
     async fn taint(&self, writer: &Writer, node: &Selected, changes: &Changes) -> Result<()> {
-        let (kind, name) = (node.group_kind(), node.object.name());
+        let kind = node.group_kind();
+        let name = node.object.name();
         ensure!(kind == "Node", "invalid resource type {kind}, only node types are supported");
         let (replaced, mut kept): (Vec<_>, Vec<_>) = node
             .object

@@ -71,7 +71,8 @@ impl Contexts {
 
     fn keep(&self, upstream: Upstream, tasks: &Tasks) -> Arc<Upstream> {
         let upstream = Arc::new(upstream);
-        let (own, connected) = (Arc::clone(&upstream), Arc::clone(&self.connected));
+        let own = Arc::clone(&upstream);
+        let connected = Arc::clone(&self.connected);
         tasks.spawn_transient(Box::pin(async move {
             let idle = async {
                 loop {

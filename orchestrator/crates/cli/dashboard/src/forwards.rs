@@ -59,7 +59,8 @@ impl Forwards {
         let target = api_path(request["path"].as_str().unwrap_or_default())
             .map_err(user_client::Error::from)?;
         let port = request["port"].as_str().filter(|port| !port.contains(':'));
-        let (target, port) = (target.to_string(), port.context("name one port")?.to_owned());
+        let target = target.to_string();
+        let port = port.context("name one port")?.to_owned();
         let local: Option<u16> = serde_json::from_value(request["local"].clone())
             .context("the local port is not valid")?;
         let route = Mutex::new(Route::find(&upstream.link(), &target, &port).await?);

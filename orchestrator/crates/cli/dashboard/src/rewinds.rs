@@ -53,7 +53,8 @@ async fn review(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Vec
 /// Goes on after a refusal. Once the server is out of reach, the other steps fail untried.
 async fn write(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Vec<Value> {
     let mut writer = Writer::new(client, contents);
-    let (mut results, mut failure) = (Vec::new(), None);
+    let mut results = Vec::new();
+    let mut failure = None;
     for step in steps.iter().filter(|step| is_write(step)) {
         if !matches!(failure, Some(Error::Unreachable { .. })) {
             failure = writer.write(step).await.err();

@@ -184,7 +184,8 @@ impl Server {
             None => (None, route),
         };
         let upstream = self.contexts.get(context.as_deref(), &self.tasks).await?;
-        let (context, has_token) = (upstream.context(), token.is_some());
+        let context = upstream.context();
+        let has_token = token.is_some();
         let answer =
             User { server: Arc::clone(self), upstream, token, owner: Owner::Cluster, slot }
                 .route(route, request)

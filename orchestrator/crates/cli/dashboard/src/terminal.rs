@@ -90,7 +90,8 @@ pub(crate) async fn run(
 
 fn path(request: &Value) -> String {
     let text = |name| request[name].as_str().unwrap_or_default();
-    let (namespace, pod) = (escape(text("namespace")), escape(text("pod")));
+    let namespace = escape(text("namespace"));
+    let pod = escape(text("pod"));
     let path =
         format!("/api/v1/namespaces/{namespace}/pods/{pod}/exec?stdin=true&stdout=true&tty=true");
     let words = request["command"].as_array().into_iter().flatten().filter_map(Value::as_str);

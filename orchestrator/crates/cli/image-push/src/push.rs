@@ -50,8 +50,9 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
         if std::io::stderr().is_terminal() {
             let _ = write!(std::io::stderr(), "reading {}", args.name);
         }
-        let (from, name, scratch) =
-            (args.from.clone(), args.name.clone(), scratch.path().to_owned());
+        let from = args.from.clone();
+        let name = args.name.clone();
+        let scratch = scratch.path().to_owned();
         let read =
             tokio::task::spawn_blocking(move || source::read(from.as_ref(), &name, &scratch));
         let (export, origin) = read.await??;
@@ -71,8 +72,9 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
     }
 
     let total = size::decimal(export.blobs.iter().map(|blob| blob.size).sum());
-    let (namespace, sent, digest) =
-        (push.registry.namespace(), size::decimal(sent), export.digest());
+    let namespace = push.registry.namespace();
+    let sent = size::decimal(sent);
+    let digest = export.digest();
     Ok(writeln!(
         std::io::stdout(),
         "pushed {repository}:{tag} from {origin} to namespace {namespace} (sent {sent} of {total}, {digest})"

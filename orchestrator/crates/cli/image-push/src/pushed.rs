@@ -65,7 +65,8 @@ async fn list(registry: &Registry) -> anyhow::Result<()> {
     }
     std::io::stdout().write_all(base::table::render(rows).as_bytes())?;
     if let (Some(bytes @ 1..), Some(limit)) = (list["bytes"].as_u64(), list["bytesMax"].as_u64()) {
-        let (bytes, limit) = (size::binary(bytes), size::binary(limit));
+        let bytes = size::binary(bytes);
+        let limit = size::binary(limit);
         writeln!(std::io::stderr(), "Namespace {namespace} uses {bytes} of {limit}.")?;
     }
     Ok(())

@@ -54,7 +54,8 @@ pub(crate) async fn run(args: &Args) -> anyhow::Result<()> {
             "Warning: Tilt and the like will not find the relay: {error}"
         );
     });
-    let (namespace, context) = (registry.namespace(), registry.client.context());
+    let namespace = registry.namespace();
+    let context = registry.client.context();
     writeln!(
         std::io::stdout(),
         "{host} leads to namespace {namespace} of context {context:?}:\n  \

@@ -32,7 +32,8 @@ impl Progress {
 
     /// Prints a line for each second in which a count has changed.
     pub(crate) async fn report(&self, nodes: usize) {
-        let (start, mut shown) = (Instant::now(), [0; 4]);
+        let start = Instant::now();
+        let mut shown = [0; 4];
         loop {
             sleep(PERIOD).await;
             let seconds = start.elapsed().as_secs();

@@ -142,7 +142,8 @@ impl Dialer {
                 attempt.map_err(|why| format!("{server}: {why}"))
             });
         }
-        let (mut failures, mut last_resort) = (Vec::new(), None);
+        let mut failures = Vec::new();
+        let mut last_resort = None;
         while let Some(attempt) = attempts.next().await {
             match attempt {
                 Ok(connection) if connection.was_ready => return Ok(connection),

@@ -42,7 +42,8 @@ impl Client {
     /// In a task of its own, since the caller may give up first.
     fn start_recheck(&self, connection: &Arc<Connection>) {
         let Ok(turn) = Arc::clone(&self.shared.rechecking).try_lock_owned() else { return };
-        let (client, connection) = (self.clone(), Arc::clone(connection));
+        let client = self.clone();
+        let connection = Arc::clone(connection);
         self.shared.dialer.tasks.spawn_transient(Box::pin(async move {
             client.recheck(connection).await;
             sleep(PAUSE).await;
@@ -61,7 +62,8 @@ impl Client {
         let Some(other) = other.ok().filter(|other| other.was_ready) else { return };
         let mut state = self.shared.state.lock().await;
         if matches!(&*state, State::Connected(current) if Arc::ptr_eq(current, &suspect)) {
-            let (server, to) = (&suspect.server, &other.server);
+            let server = &suspect.server;
+            let to = &other.server;
             logging::warn!(server, why = "it is not ready", to, "leaving the API server");
             *state = State::Connected(Arc::new(other));
         }

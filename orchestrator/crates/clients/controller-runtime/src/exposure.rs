@@ -147,7 +147,8 @@ impl IngressServer {
         let is_routable =
             matches!(address, IpAddr::V4(v4) if !v4.is_loopback() && !v4.is_link_local());
         let is_shared = listens_everywhere && is_routable;
-        let (node, ports) = (node.to_owned(), BTreeMap::new());
+        let node = node.to_owned();
+        let ports = BTreeMap::new();
         Self { node, address, ports, is_shared, is_ready: true, accepts_relays: false }
     }
 

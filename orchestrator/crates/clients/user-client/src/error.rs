@@ -129,7 +129,8 @@ fn as_kubectl(status: &Value) -> String {
         "" => format!("Error from server: {message}"),
         "Unauthorized" => format!("error: You must be logged in to the server ({message})"),
         "Invalid" if details["kind"].is_string() && !causes.is_empty() => {
-            let (kind, name) = (text(&details["kind"]), text(&details["name"]));
+            let kind = text(&details["kind"]);
+            let name = text(&details["name"]);
             let list = if causes.len() > 1 { "\n* " } else { "" };
             format!("The {kind} {name:?} is invalid: {list}{}", causes.join("\n* "))
         }

@@ -8,7 +8,8 @@ use crate::{Client, Error, JSON, Resource, pages, with_query};
 
 /// The resource of pods, for which no discovery is needed.
 pub fn resource() -> Resource {
-    let (version, plural) = ("v1".into(), "pods".into());
+    let version = "v1".into();
+    let plural = "pods".into();
     Resource { version, plural, namespaced: true, ..Resource::default() }
 }
 

@@ -96,7 +96,8 @@ async fn datagrams(socket: &UdpSocket, server: SocketAddr) -> Infallible {
         let length = tokio::time::timeout(QUERY_TIMEOUT, upstream.recv(&mut answer)).await??;
         socket.send_to(&answer[..length], client).await
     };
-    let (mut open, mut query) = (FuturesUnordered::new(), vec![0; DATAGRAM_BYTES]);
+    let mut open = FuturesUnordered::new();
+    let mut query = vec![0; DATAGRAM_BYTES];
     loop {
         tokio::select! {
             received = socket.recv_from(&mut query), if open.len() < IN_FLIGHT_MAX => match received {

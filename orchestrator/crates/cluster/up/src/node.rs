@@ -136,7 +136,8 @@ impl NodeSetup<'_> {
 
     /// The ports that no Service or pod gets.
     fn cluster_ports(&self) -> proxy::ClusterPorts {
-        let (flags, settings) = (&self.config.flags, &self.membership.settings);
+        let flags = &self.config.flags;
+        let settings = &self.membership.settings;
         let has_store = self.is_master() && flags.store.remote.store_endpoints.is_empty();
         proxy::ClusterPorts {
             kubelet: Some(flags.node.kubelet_port),

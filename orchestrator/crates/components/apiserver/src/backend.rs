@@ -140,7 +140,8 @@ pub(super) async fn call_kubelet(
     let mut request = Request::get(path).body(respond::full("")).map_err(Status::internal)?;
     *request.headers_mut() = headers;
     let kubelet = Backend::kubelet(server, node)?;
-    let (name, tunnel) = (node.name(), kubelet.tunnel_permit(server, owner)?);
+    let name = node.name();
+    let tunnel = kubelet.tunnel_permit(server, owner)?;
     let exchange = tokio::time::timeout(RESPONSE_TIMEOUT, kubelet.send(server, request, tunnel))
         .await
         .map_err(|_| Status::internal(format!("the kubelet of node {name:?} does not answer")))?
@@ -194,7 +195,8 @@ impl Exchange {
         slot: Option<Permit>,
     ) -> Response<Body> {
         let Self { mut response, connection, tunnel } = self;
-        let (stop, permits) = (server.stop.clone(), [slot, tunnel]);
+        let stop = server.stop.clone();
+        let permits = [slot, tunnel];
         let Some(upgrade) =
             upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         else {
@@ -221,7 +223,8 @@ impl Exchange {
 async fn splice(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + AsyncWrite) {
     let (from_client, to_client) = tokio::io::split(client);
     let (from_backend, to_backend) = tokio::io::split(backend);
-    let (up, down) = (copy(from_client, to_backend), copy(from_backend, to_client));
+    let up = copy(from_client, to_backend);
+    let down = copy(from_backend, to_client);
     tokio::pin!(up, down);
     tokio::select! {
         () = &mut up => drop(tokio::time::timeout(CLOSE_TIMEOUT, down).await),

@@ -243,7 +243,8 @@ impl http_body::Body for Charged {
         let began = Instant::now();
         let polled = Pin::new(body).poll_frame(context);
         if let Poll::Ready(Some(Ok(frame))) = &polled {
-            let (now, bytes) = (Instant::now(), frame.data_ref().map_or(0, Bytes::len));
+            let now = Instant::now();
+            let bytes = frame.data_ref().map_or(0, Bytes::len);
             bucket.charge(now - began + cost_of(bytes), now);
         }
         polled

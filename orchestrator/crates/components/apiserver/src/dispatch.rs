@@ -150,7 +150,8 @@ impl Handler for Server {
 
     async fn handle(self: &Arc<Self>, peer: &Peer, request: Request<Incoming>) -> Response<Body> {
         let (parts, body) = request.into_parts();
-        let (method, uri) = (parts.method.clone(), parts.uri.clone());
+        let method = parts.method.clone();
+        let uri = parts.uri.clone();
         let about = || format!("{method} {}", uri.path());
         let accepts_gzip = super::gzip::is_accepted(&parts.headers);
         let negotiation_headers = [ACCEPT, USER_AGENT].map(|name| parts.headers.get(name).cloned());

@@ -91,7 +91,8 @@ pub(super) async fn open(server: &Server, node: &str, path: &str) -> Result<Body
         return Err(Status::unavailable("the kubelet has stopped posting its status"));
     }
     // These requests are short, and their seats bound them.
-    let (owner, headers) = (&Owner::Cluster, HeaderMap::new());
+    let owner = &Owner::Cluster;
+    let headers = HeaderMap::new();
     let exchange =
         backend::call_kubelet(server, owner, &node, path, headers, StatusCode::OK).await?;
     Ok(exchange.relay(server, None, None).into_body())

@@ -93,7 +93,8 @@ impl<H: Handler> ConnectionServer<H> {
                 Some(_) = connections.join_next() => continue,
                 accepted = accepting => accepted,
             };
-            let (server, stop) = (Arc::clone(&self), stop.clone());
+            let server = Arc::clone(&self);
+            let stop = stop.clone();
             let slot = server.limiter.take();
             connections.spawn(async move {
                 if let Err(reason) = server.open(stream, slot, stop).await {
@@ -191,12 +192,14 @@ async fn serve<H: Handler>(
     handler: Arc<H>,
     stop: CancellationToken,
 ) -> Result<(), String> {
-    let (shared_peer, shared_handler) = (Arc::clone(&peer), Arc::clone(&handler));
+    let shared_peer = Arc::clone(&peer);
+    let shared_handler = Arc::clone(&handler);
     let upgrade_slot = UpgradeSlot::default();
     let request_slot = upgrade_slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(request_slot.clone());
-        let (handler, peer) = (Arc::clone(&shared_handler), Arc::clone(&shared_peer));
+        let handler = Arc::clone(&shared_handler);
+        let peer = Arc::clone(&shared_peer);
         // Boxed, or the task of a watch would keep this future's memory to its end.
         Box::pin(async move {
             let running = peer.request();

@@ -44,7 +44,8 @@ async fn text(
         other => other?,
     };
     let path = format!("/containerLogs/{namespace}/{name}/{container}{options}");
-    let (owner, headers) = (Owner::of(&request.actor), HeaderMap::new());
+    let owner = Owner::of(&request.actor);
+    let headers = HeaderMap::new();
     let log = backend::call_kubelet(server, &owner, &node, &path, headers, StatusCode::OK).await?;
     let mut response = Response::new(log.relay(server, None, slot).into_body());
     let headers = response.headers_mut();

@@ -236,7 +236,8 @@ impl RequestMetrics {
             let help = "Whether an APIService is unavailable.";
             page.sample("aggregator_unavailable_apiservice", help, &[name], value);
             for (&reason, &count) in &one.outages {
-                let (help, labels) = ("Outages of an APIService.", [name, ("reason", reason)]);
+                let help = "Outages of an APIService.";
+                let labels = [name, ("reason", reason)];
                 page.sample("aggregator_unavailable_apiservice_total", help, &labels, count.into());
             }
         }

@@ -340,7 +340,8 @@ pub(super) fn posted(
 
 /// Checks the type of an object. Kind and version may be left out and are then those of the path.
 fn check_type(expected: &Kind, object: &mut Object) -> Result<(), Status> {
-    let (kind, api_version) = (object.kind(), object.api_version());
+    let kind = object.kind();
+    let api_version = object.api_version();
     if !kind.is_empty() && kind != expected.kind {
         return Err(Status::bad_request(format!(
             "{kind} in version {:?} cannot be handled as a {1}: the path takes a {1}",

@@ -226,7 +226,8 @@ fn check(review: &Object, user: &Actor, local: Option<&str>) -> Causes {
     let mut causes = Causes::default();
     let path = Path::root("spec");
     let spec = &review.as_value()["spec"];
-    let (resource, other) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let other = &spec["nonResourceAttributes"];
     if resource.is_null() == other.is_null() {
         let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
         causes.invalid(&path, other.clone(), why);

@@ -68,9 +68,11 @@ impl Rewrites {
         if !is_counted(request) {
             return Ok(());
         }
-        let (target, now) = (&request.target, Instant::now());
+        let target = &request.target;
+        let now = Instant::now();
         if let Some(overflow) = self.by_path.overflow(&path(target), now) {
-            let (resource, name) = (&target.resource, target.name.as_deref().unwrap_or_default());
+            let resource = &target.resource;
+            let name = target.name.as_deref().unwrap_or_default();
             let what = format!("{resource} {name:?} is rewritten too fast");
             return Err(OBJECT_RATE.refusal(&what, "one object may be written", overflow));
         }
@@ -103,7 +105,8 @@ impl Rewrites {
         let stored = (!format.is_compact_object()).then(|| Stored::of(&object).as_str().len());
         let response = format.respond_written(code, kind, object);
         let bytes = stored.map_or_else(|| response.body().size_hint().lower(), |len| len as u64);
-        let (owner, now) = (Owner::of(&request.actor), Instant::now());
+        let owner = Owner::of(&request.actor);
+        let now = Instant::now();
         let has_bucket = bytes >= COUNTED_BYTES_MIN && request.verb != "create";
         let is_new = !has_bucket || self.by_path.fill(path(&request.target), revision, bytes, now);
         if is_new && owner != Owner::Cluster {

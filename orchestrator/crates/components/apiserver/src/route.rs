@@ -204,7 +204,8 @@ fn parse(path: &str) -> Route {
         }),
         ["orchestrator", "v1", "tunnel"] => Route::Tunnel,
         ["orchestrator", "v1", "summaries", resource @ ("pods" | "nodes")] => {
-            let (version, resource) = ("v1".to_owned(), (*resource).to_owned());
+            let version = "v1".to_owned();
+            let resource = (*resource).to_owned();
             Route::Resource(Target { version, resource, summaries: true, ..Target::default() })
         }
         ["orchestrator", "v1", "usage", rest @ ..] => usage(rest),

@@ -54,7 +54,8 @@ pub(crate) async fn handle(
     let mut headers: HeaderMap =
         handshake.map(|(name, value)| (name.clone(), value.clone())).collect();
     headers.extend(request.upgrade.iter().flat_map(Upgrade::headers));
-    let (owner, expected) = (Owner::of(&request.actor), StatusCode::SWITCHING_PROTOCOLS);
+    let owner = Owner::of(&request.actor);
+    let expected = StatusCode::SWITCHING_PROTOCOLS;
     let agreed = backend::call_kubelet(server, &owner, &node, &path, headers, expected);
     Ok(agreed.await?.relay(server, request.upgrade.take(), slot))
 }

@@ -82,7 +82,8 @@ pub(super) fn handle(
     let mut response = Response::new(respond::full(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response.headers_mut().extend(upgrade.headers());
-    let (tunnels, stop) = (Arc::clone(&server.tunnels), server.stop.clone());
+    let tunnels = Arc::clone(&server.tunnels);
+    let stop = server.stop.clone();
     upgrade.then(move |connection| async move {
         let Ok((tunnel, running)) = Tunnel::accept(connection).await else { return };
         let _registration = tunnels.register(&node, tunnel);

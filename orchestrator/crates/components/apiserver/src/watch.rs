@@ -111,7 +111,8 @@ pub(crate) async fn handle(
 
 /// Resolves when a watch is to end.
 fn end(server: &Server, kind: &Kind, life: Duration) -> impl Future<Output = ()> + use<> {
-    let (stop, kind) = (server.stop.clone(), kind.clone());
+    let stop = server.stop.clone();
+    let kind = kind.clone();
     let mut kinds = server.registry.catalog().follow();
     let replaced = async move {
         drop(kinds.wait_for(|kinds| !kinds.iter().any(|served| served.is(&kind))).await);

@@ -75,7 +75,8 @@ impl NodeLifecycleController {
         let heartbeats = Arc::clone(&this.heartbeats);
         let zones = Arc::clone(&this.zones);
         this.nodes.subscribe(move |change| {
-            let (old, new) = (change.old.map(AsRef::as_ref), change.new.map(AsRef::as_ref));
+            let old = change.old.map(AsRef::as_ref);
+            let new = change.new.map(AsRef::as_ref);
             zones.lock().replace(old, new);
             let mut heartbeats = heartbeats.lock();
             let beat = |node: &Node| node.condition("Ready").and_then(|ready| ready.update);

@@ -23,7 +23,8 @@ pub(super) struct NodeIpamController {
 
 impl NodeIpamController {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Key>) {
-        let (nodes, work) = (context.caches.get::<Node>(), WorkQueue::default());
+        let nodes = context.caches.get::<Node>();
+        let work = WorkQueue::default();
         nodes.subscribe(enqueue_if(&work, lacks_range));
         (Self { nodes, reserved: Mutex::default() }, work)
     }

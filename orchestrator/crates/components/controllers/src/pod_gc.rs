@@ -93,7 +93,8 @@ impl PodGc {
         match self.quarantine_left(name, node.is_none() && self.pods.count(Index::Node, name) > 0) {
             Some(left) if !left.is_zero() => return Ok(Next::After(left)),
             Some(_) if api.get(&NODE, &key).await?.is_none() => {
-                let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
+                let reason = "DeletionByPodGC";
+                let message = "PodGC: node no longer exists";
                 let why = Condition { kind: "DisruptionTarget", status: "True", reason, message };
                 remove(pods(), Some(why), api).await?;
             }

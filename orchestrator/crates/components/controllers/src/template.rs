@@ -27,7 +27,8 @@ pub(super) fn same(one: &Value, other: &Value) -> bool {
     if one["spec"] == other["spec"] && metadata(one) == metadata(other) {
         return true;
     }
-    let (one, other) = (complete(one), complete(other));
+    let one = complete(one);
+    let other = complete(other);
     schema::semantic_eq("io.k8s.api.core.v1.PodTemplateSpec", Some(&one), Some(&other))
 }
 

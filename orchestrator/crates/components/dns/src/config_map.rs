@@ -85,7 +85,8 @@ fn count(entries: usize) -> String {
 
 fn warn(api: &Api, map: &Object, reason: &str, message: String) {
     logging::warn!(config_map = %map.key(), "{message}");
-    let (key, uid) = (map.key(), map.uid().to_owned());
+    let key = map.key();
+    let uid = map.uid().to_owned();
     let about = ObjectRef { kind: CONFIG_MAP.clone(), key, uid, revision: 0 };
     api.report(&about, Severity::Warning, reason, message);
 }

@@ -55,7 +55,8 @@ impl Custom {
     }
 
     fn add_alias(&mut self, name: &str, target: &str, domain: &str) -> Result<(), String> {
-        let (key, target) = (outside(name, domain)?, parse(target)?);
+        let key = outside(name, domain)?;
+        let target = parse(target)?;
         if self.entries.contains_key(&key) {
             return Err(format!("{name} has an address or an alias already"));
         }

@@ -111,7 +111,8 @@ impl Forwarder {
         servers: Option<&[SocketAddr]>,
     ) -> UpstreamResponse {
         let servers = servers.map_or_else(|| self.resolvers(), <[_]>::to_vec);
-        let (mut name, mut response) = (name.clone(), UpstreamResponse::failed());
+        let mut name = name.clone();
+        let mut response = UpstreamResponse::failed();
         name.set_fqdn(true);
         let question = (name, kind);
         for (nth, address) in servers.iter().enumerate() {

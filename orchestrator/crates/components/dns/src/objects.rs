@@ -66,7 +66,8 @@ impl Caches {
 
 /// The hashes of a slice's addresses, and of its host names together with its Service.
 fn addresses_and_hosts(slice: &EndpointSlice) -> BTreeSet<u64> {
-    let (service, mut terms) = (slice.service(), BTreeSet::new());
+    let service = slice.service();
+    let mut terms = BTreeSet::new();
     for endpoint in slice.endpoints.iter() {
         terms.extend(endpoint.addresses.iter().flat_map(str::parse::<IpAddr>).map(hash));
         if !endpoint.hostname.is_empty() {

@@ -30,7 +30,8 @@ const RETRY: Duration = Duration::from_secs(5);
 pub(super) async fn run(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV4>) {
     let caches = &api.context().caches;
     let changed = Arc::new(Notify::new());
-    let (service, slice) = (Arc::clone(&changed), Arc::clone(&changed));
+    let service = Arc::clone(&changed);
+    let slice = Arc::clone(&changed);
     let ours = |name: &str, namespace: &str| name == NAME && namespace == NAMESPACE;
     caches.get::<Service>().subscribe(move |change| {
         if ours(&change.key.name, &change.latest().meta().namespace) {
@@ -86,7 +87,8 @@ async fn ensure(api: &Api, kind: &Kind, desired: Value, fields: &[&str]) -> Resu
             object.set_label(label, value.as_str().unwrap_or_default());
         }
         for field in fields {
-            let (pointer, mut value) = (format!("/{field}"), desired[field].clone());
+            let pointer = format!("/{field}");
+            let mut value = desired[field].clone();
             // With `--expose-metrics`, `up` keeps a subset of its own in the Endpoints.
             if let Some(items) = value.as_array_mut() {
                 let of_metrics = |subset: &&Value| subset["ports"][0]["name"] == "metrics";

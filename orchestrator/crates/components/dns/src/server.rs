@@ -103,7 +103,8 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
                 send(&socket, responder, query, &response, client).await
             }
             Some(Reply::Forward(pending)) => {
-                let (socket, responder) = (Arc::clone(&socket), Arc::clone(responder));
+                let socket = Arc::clone(&socket);
+                let responder = Arc::clone(responder);
                 waiting.spawn(async move {
                     let response = responder.finish(pending).await;
                     send(&socket, &responder, query, &response, client).await;

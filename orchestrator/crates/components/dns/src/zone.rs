@@ -167,7 +167,8 @@ impl Zone {
         if !self.is_own(name, objects, custom) {
             return self.reverse(name, kind, objects, custom);
         }
-        let (mut aliases, mut name) = (Vec::new(), name.clone());
+        let mut aliases = Vec::new();
+        let mut name = name.clone();
         while aliases.len() < ALIASES_MAX {
             let alias = match self.find(&name, objects, custom) {
                 None if aliases.is_empty() => return Lookup::NoName,
@@ -281,7 +282,8 @@ impl Zone {
         let with_port: BTreeSet<(&Target, u16)> =
             targets.iter().filter_map(|target| Some((target, target.port?))).collect();
         let weight = 100 / u16::try_from(with_port.len().clamp(1, 100)).unwrap_or(100);
-        let (mut records, mut addresses) = (Vec::new(), BTreeSet::new());
+        let mut records = Vec::new();
+        let mut addresses = BTreeSet::new();
         let domain = self.domain_of(name).unwrap_or(&self.domain);
         for (target, port) in with_port {
             let host = name_in(domain, &target.host.iter().map(String::as_str).collect::<Vec<_>>());
@@ -452,7 +454,8 @@ fn endpoints(
         .ports
         .iter()
         .filter(|port| {
-            let (name, protocol) = (text(port, "name"), text(port, "protocol"));
+            let name = text(port, "name");
+            let protocol = text(port, "protocol");
             target_filter.has_port(name.as_deref(), protocol.as_deref())
         })
         .map(|port| port["port"].as_i64().and_then(number))

@@ -99,7 +99,8 @@ pub(super) fn check_ports(
             .map(|pod| pod.requested_ports())
             .unwrap_or_default()
     };
-    let (wanted, mut held) = (ports(pod), others.flat_map(|other| ports(&other)));
+    let wanted = ports(pod);
+    let mut held = others.flat_map(|other| ports(&other));
     if wanted.is_empty() || !held.any(|port| wanted.iter().any(|wanted| wanted.conflicts(&port))) {
         return Ok(());
     }

@@ -74,8 +74,10 @@ impl LogReader {
         let Some(mut file) = newer.pop() else { return self.send_missing(pieces, "").await };
         let mut filter = Filter::new(&self.query, now, lines);
         let is_running = {
-            let (running, key) = (Arc::clone(&self.running), self.key.clone());
-            let (container, attempt) = (self.container.clone(), self.attempt);
+            let running = Arc::clone(&self.running);
+            let key = self.key.clone();
+            let container = self.container.clone();
+            let attempt = self.attempt;
             move || running.is_running(&key, &container, attempt)
         };
         let follow = || all.followed.changes_of(&self.path, is_running.clone());

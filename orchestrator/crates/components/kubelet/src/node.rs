@@ -140,7 +140,8 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     let ready = if not_ready(shared).is_some() { "False" } else { "True" };
     let address = shared.config.node_ip.to_string();
     let internal = node.status.addresses.iter().find(|entry| entry["type"] == "InternalIP");
-    let (devices, mut usable) = (shared.devices.counts(), node.status.capacity.clone());
+    let devices = shared.devices.counts();
+    let mut usable = node.status.capacity.clone();
     usable.extend(devices.healthy);
     node.status.allocatable == allocatable(&shared.config.node, usable)
         && devices.all.iter().all(|(name, count)| node.status.capacity.get(name) == Some(count))
@@ -221,7 +222,8 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
     let name = &shared.config.node_name;
     let update = |node: &mut Object| {
         let pressures = shared.evictions.pressures.borrow().clone();
-        let (old, not_ready) = (node.items("/status/conditions"), not_ready(shared));
+        let old = node.items("/status/conditions");
+        let not_ready = not_ready(shared);
         let conditions = conditions(old, &pressures, not_ready.as_deref(), Timestamp::now());
         node.set("/status/conditions", conditions);
         allocatable::report(

@@ -52,7 +52,8 @@ pub(super) async fn run(shared: &Shared) {
         cluster_cidr: shared.config.network.cluster_cidr,
         has_vxlan: options.vxlan.is_some(),
     };
-    let (nodes, peers) = (shared.context.caches.summaries::<Node>(), Peers::default());
+    let nodes = shared.context.caches.summaries::<Node>();
+    let peers = Peers::default();
     let handle = peers.clone();
     nodes.subscribe(move |change| {
         let peer = |node: Option<&Arc<Node>>| own.peer(node?);

@@ -52,7 +52,8 @@ pub(super) struct Pod {
 
 /// Accepts a session in the protocol that the client offers.
 pub(super) fn accept(pod: Pod, head: &Parts, upgrade: Upgrade) -> Result<Response<()>, String> {
-    let (pod, headers) = (Arc::new(pod), &head.headers);
+    let pod = Arc::new(pod);
+    let headers = &head.headers;
     if !upgrade.is_websocket() {
         let session = |_, connection| over_spdy(pod, connection);
         return upgrade.accept_spdy(headers, &[PROTOCOL], session);
@@ -150,7 +151,8 @@ async fn over_channels(
 ) {
     let (mut sink, mut stream) = (&mut socket).split();
     let (output, mut queued) = mpsc::channel::<Message>(QUEUED_MAX);
-    let (mut tasks, mut inputs) = (JoinSet::new(), BTreeMap::new());
+    let mut tasks = JoinSet::new();
+    let mut inputs = BTreeMap::new();
     for (port, data) in ports.into_iter().zip((0..).step_by(2)) {
         for channel in [data, data + 1] {
             if sink.send(protocol.message(channel, &port.get().to_le_bytes())).await.is_err() {
@@ -159,7 +161,8 @@ async fn over_channels(
         }
         let (sender, input) = mpsc::channel(QUEUED_MAX);
         inputs.insert(data, sender);
-        let (pod, output) = (Arc::clone(&pod), output.clone());
+        let pod = Arc::clone(&pod);
+        let output = output.clone();
         tasks.spawn(async move {
             match pod.dial(port).await {
                 Ok(stream) => {
@@ -300,7 +303,8 @@ impl Session {
 
     fn forward(&mut self, port: NonZeroU16, data: StreamId, error: StreamId) {
         let (sender, input) = mpsc::channel(QUEUED_MAX);
-        let (pod, replies) = (Arc::clone(&self.pod), self.replies.clone());
+        let pod = Arc::clone(&self.pod);
+        let replies = self.replies.clone();
         // A reply that cannot be queued means that the session is over.
         let task = self.tasks.spawn(async move {
             match pod.dial(port).await {

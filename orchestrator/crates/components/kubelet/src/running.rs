@@ -40,7 +40,8 @@ pub(super) struct PodView {
 
 impl Entry {
     fn view(&self) -> PodView {
-        let (object, runtime) = (Arc::clone(&self.object), Arc::clone(&self.runtime));
+        let object = Arc::clone(&self.object);
+        let runtime = Arc::clone(&self.runtime);
         PodView { object, state: self.state.clone(), runtime }
     }
 }

@@ -159,7 +159,8 @@ impl Server {
         let server = Arc::new(self);
         let limiter = Limiter::new(UNAUTHENTICATED_MAX, KUBELET_CONNECTIONS_MAX);
         let serve = |stream, _| {
-            let (server, slot) = (Arc::clone(&server), Arc::new(limiter.take()));
+            let server = Arc::clone(&server);
+            let slot = Arc::new(limiter.take());
             async move {
                 tokio::select! {
                     () = server.serve(stream, Arc::clone(&slot)) => {}
@@ -191,8 +192,8 @@ impl Server {
             }
             Err(_) => return,
         };
-        let (chain, opened) =
-            (stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec(), UnixTime::now());
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let opened = UnixTime::now();
         let is_trusted = || {
             chain.split_first().zip(self.security()).is_none_or(|((own, between), now)| {
                 now.verifier.verify_client_cert(own, between, opened).is_ok()
@@ -217,7 +218,8 @@ impl Server {
         let afterwards = UpgradeSlot::default();
         let later = afterwards.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
-            let (server, slot) = (Arc::clone(&self), Arc::clone(&slot));
+            let server = Arc::clone(&self);
+            let slot = Arc::clone(&slot);
             request.extensions_mut().insert(later.clone());
             async move {
                 Ok::<_, std::convert::Infallible>(if admitted {
@@ -298,8 +300,8 @@ impl Server {
                 }
             }
             ["stats", "routes"] => {
-                let (routes, query) =
-                    (&self.shared.settings.routes, head.uri.query().unwrap_or(""));
+                let routes = &self.shared.settings.routes;
+                let query = head.uri.query().unwrap_or("");
                 document("application/jsonl", routes.iter().map(|it| it.report(query)).collect())
             }
             ["metrics"] => {

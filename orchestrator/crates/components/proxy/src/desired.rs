@@ -55,7 +55,8 @@ pub(super) struct DesiredState {
 
 impl DesiredState {
     pub(super) fn new(context: Context, config: Config) -> Self {
-        let (slices, nodes) = (context.caches.get(), context.caches.summaries());
+        let slices = context.caches.get();
+        let nodes = context.caches.summaries();
         let Config { cluster_ports, is_master, service_cidr, .. } = config;
         Self {
             conflicts: Conflicts::new(
@@ -94,7 +95,8 @@ impl DesiredState {
             let services = change.sides().filter_map(|slice| slice.service());
             services.for_each(|service| marks.add(service.to_string()));
         });
-        let (marks, services) = (dirty.clone(), self.services.clone());
+        let marks = dirty.clone();
+        let services = self.services.clone();
         let own = self.config.node_name.clone();
         self.own_node.subscribe(move |change| {
             if change.key.name != own {
@@ -105,7 +107,9 @@ impl DesiredState {
                 services.keys().iter().for_each(|key| marks.add(key.to_string()));
             }
         });
-        let (marks, slices, nodes) = (dirty.clone(), self.slices.clone(), self.nodes.clone());
+        let marks = dirty.clone();
+        let slices = self.slices.clone();
+        let nodes = self.nodes.clone();
         self.nodes.subscribe(move |change| {
             let servers = IngressServer::all(&slices, &nodes);
             if servers.iter().any(|server| server.node == change.key.name) {
@@ -121,8 +125,9 @@ impl DesiredState {
 
     /// Marks the changes that decide which frontends the cluster itself needs.
     fn follow_cluster_ports(&self, dirty: &DirtySet) {
-        let (marks, services, api) =
-            (dirty.clone(), self.services.clone(), cluster_ports::api_slice());
+        let marks = dirty.clone();
+        let services = self.services.clone();
+        let api = cluster_ports::api_slice();
         let host_ports = self.host_ports.clone();
         self.slices.subscribe(move |change| {
             if change.sides().any(|slice| !cluster_ports::gateway_ports(slice).is_empty()) {
@@ -168,7 +173,8 @@ impl DesiredState {
             dirty.insert(PORTS.to_owned());
         }
         let mut changes = Changes::default();
-        let (mut there, mut gone) = (Vec::new(), Vec::new());
+        let mut there = Vec::new();
+        let mut gone = Vec::new();
         let neighbours = Neighbours::of(&self.config.table);
         let mut neighbours = neighbours.unwrap_or_else(|error| {
             logging::warn!(%error, "cannot see which node ports other clusters forward");
@@ -288,7 +294,9 @@ impl DesiredState {
             (self.config.is_master || !has_master()).then(|| ObjectRef::to(&*service))
         };
         let Some(about) = self.host_ports.reference(name).or_else(service) else { return };
-        let (protocol, owner, kind) = (protocol.name(), owner.name(), &about.kind.kind);
+        let protocol = protocol.name();
+        let owner = owner.name();
+        let kind = &about.kind.kind;
         let place = if address.is_unspecified() {
             format!("node {}", self.config.node_name)
         } else {

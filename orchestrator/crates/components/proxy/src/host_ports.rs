@@ -117,7 +117,8 @@ fn ports(object: &Object) -> Option<(Service, Slice)> {
     }
     let pod: Pod = object.typed().ok()?;
     let address = pod.addresses.first()?.parse().ok().filter(|_| !pod.is_terminal())?;
-    let (mut service, mut slice) = (Service::default(), Slice::default());
+    let mut service = Service::default();
+    let mut slice = Slice::default();
     for (nth, port) in pod.spec.host_ports.iter().enumerate() {
         let (Ok(outside), Ok(inside), Some(protocol)) = (
             u16::try_from(port.host_port),

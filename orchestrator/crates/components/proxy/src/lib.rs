@@ -140,7 +140,8 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     let node = config.node_name.clone();
     let policies = policy::enforce(&context, config.clone());
     let mut desired = DesiredState::new(context.clone(), config);
-    let (own_node, reserved) = (desired.own_node.clone(), desired.reserved.subscribe());
+    let own_node = desired.own_node.clone();
+    let reserved = desired.reserved.subscribe();
     let report =
         reservations::report(context.api(COMPONENT), own_node, Key::cluster(&node), reserved);
     let dirty = DirtySet::default();

@@ -154,7 +154,10 @@ pub(super) struct Endpoint {
 impl Endpoint {
     /// A ready endpoint on this node, without hints.
     pub(super) fn local(address: Ipv4Addr) -> Self {
-        let (ready, serving, terminating, local) = (true, true, false, true);
+        let ready = true;
+        let serving = true;
+        let terminating = false;
+        let local = true;
         Self { address, ready, serving, terminating, local, for_node: None, for_zone: None }
     }
 }

@@ -110,7 +110,8 @@ impl Reservations {
 
     /// Sockets are released last, so that a port which is still wanted is never free.
     fn sync_load_balancers(&mut self, report: &mut ReservedPorts) {
-        let (mut released, mut granted) = (Vec::new(), Vec::new());
+        let mut released = Vec::new();
+        let mut granted = Vec::new();
         visits::add(self.pending.len());
         for service in std::mem::take(&mut self.pending) {
             released.extend(self.granted.remove(&service).into_iter().flatten());

@@ -226,7 +226,8 @@ impl Writer {
         }
         batch.add_base_chain("input", Filter, Hook::Input, priority::FILTER);
         if let Some(socket) = self.private {
-            let (address, port) = (socket.ip().octets(), socket.port().to_be_bytes());
+            let address = socket.ip().octets();
+            let port = socket.port().to_be_bytes();
             let to_socket =
                 load_frontend().between(KEY, &address, &address).between(KEY + 2, &port, &port);
             let from_no_pod = rule().range(Source, IsNot, cluster).and(&to_socket);
@@ -247,7 +248,8 @@ impl Writer {
             Hook::Prerouting => rule().range(Source, Is, self.ranges.cluster),
             _ => rule(),
         };
-        let (internal, external) = (Dispatch::of(true), Dispatch::of(false));
+        let internal = Dispatch::of(true);
+        let external = Dispatch::of(false);
         let by_address = |map| load_frontend().verdict_map(map, KEY);
         batch.add_rule(chain, from_inside.clone().and(&by_address(internal.services)));
         batch.add_rule(chain, by_address(external.services));

@@ -66,7 +66,8 @@ impl Nominations {
 
     /// Makes the snapshot hold the nominations that count for a pod of this priority.
     pub(super) fn count_for(&mut self, snapshot: &mut Snapshot, priority: i32) {
-        let (low, high) = (self.priority.min(priority), self.priority.max(priority));
+        let low = self.priority.min(priority);
+        let high = self.priority.max(priority);
         for (_, nomination) in self.all.range((low, String::new())..(high, String::new())) {
             nomination.update(snapshot, priority);
         }

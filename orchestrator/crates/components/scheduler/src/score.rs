@@ -78,7 +78,8 @@ fn soft_taints(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
 
 fn node_affinity_score(snapshot: &Snapshot, slot: usize, pod: &Pod) -> i64 {
     let terms = pod.spec.affinity.node_affinity.preferred.iter();
-    let (name, labels) = (&snapshot.names[slot], &snapshot.traits[slot].labels);
+    let name = &snapshot.names[slot];
+    let labels = &snapshot.traits[slot].labels;
     terms.filter(|term| term.preference.holds(name, labels)).map(|term| term.weight).sum()
 }
 

@@ -105,11 +105,13 @@ impl Download<'_> {
         mut peer: Option<PeerLayer<'_>>,
         progress: &Layer,
     ) -> Result<(), Failure> {
-        let (stored, size) = (partial.length.min(descriptor.size), descriptor.size);
+        let stored = partial.length.min(descriptor.size);
+        let size = descriptor.size;
         progress.add_received(stored);
         let (sender, receiver) = mpsc::channel(PIECES);
         let incoming = Incoming { partial, at: 0, stored, size, piece: Bytes::new(), receiver };
-        let (held, claim) = (Arc::clone(self.ingest), claim.clone());
+        let held = Arc::clone(self.ingest);
+        let claim = claim.clone();
         let shared_as = self.peers.as_ref().and_then(|peers| peers.name_to_keep(&claim.digest));
         // It ends with the sender: when all has come, or when this pull is dropped.
         let unpack = move || incoming.unpack(held.store(), &claim, shared_as.as_deref());

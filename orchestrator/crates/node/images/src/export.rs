@@ -166,7 +166,8 @@ impl Export {
                 format!("has {} layers and {} diff ids", entry.layers.len(), diff_ids.len());
             return Err(files.invalid_archive(counts));
         }
-        let (mut layers, mut suffixes) = (Vec::new(), Vec::new());
+        let mut layers = Vec::new();
+        let mut suffixes = Vec::new();
         for (name, diff_id) in entry.layers.iter().zip(diff_ids) {
             let mut magic = Vec::new();
             files.open(name)?.take(4).read_to_end(&mut magic).map_err(at(name))?;
@@ -214,7 +215,8 @@ impl Export {
     }
 
     fn add_manifest(&mut self, media_type: &str, text: Vec<u8>) {
-        let (digest, media_type) = (digest_of(&text), media_type.to_owned());
+        let digest = digest_of(&text);
+        let media_type = media_type.to_owned();
         self.manifests.push(ExportedManifest { digest, media_type, text });
     }
 }

@@ -51,7 +51,8 @@ pub async fn maintain(
             () = tokio::time::sleep(PERIOD) => {}
             () = stop.cancelled() => return,
         }
-        let (store, free_other) = (store.clone(), Arc::clone(&free_other));
+        let store = store.clone();
+        let free_other = Arc::clone(&free_other);
         let work = move || {
             store.settle()?;
             collect(&store, thresholds, || used(store.root()), &*free_other)

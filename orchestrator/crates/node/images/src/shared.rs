@@ -69,7 +69,8 @@ impl Peers {
         if self.have_failed.load(Ordering::Relaxed) {
             return None;
         }
-        let (name, image) = (self.file_name(digest), &self.repository);
+        let name = self.file_name(digest);
+        let image = &self.repository;
         let request = http::Request::get(format!("/v2/_layers/{name}?image={image}"));
         let response = timeout(PATIENCE, self.masters.send(request.body(Bytes::new()).ok()?)).await;
         let response = response.ok().and_then(Result::ok);

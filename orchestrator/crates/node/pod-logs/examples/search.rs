@@ -61,8 +61,10 @@ fn measure(megabytes: usize) -> Result<()> {
 
 /// Has the pods write so many files in turns. Returns the time that archiving them took.
 fn fill(archive: &Archive, dir: &Path, files: usize) -> Result<Duration> {
-    let (mut time, mut seed) = (Timestamp::now() - SignedDuration::from_hours(24), 1_u64);
-    let (path, mut archiving) = (dir.join("pod/container/0.log"), Duration::ZERO);
+    let mut time = Timestamp::now() - SignedDuration::from_hours(24);
+    let mut seed = 1_u64;
+    let path = dir.join("pod/container/0.log");
+    let mut archiving = Duration::ZERO;
     fs::create_dir_all(dir.join("pod/container"))?;
     fs::create_dir(dir.join("zstd"))?;
     for file in 0..files {
@@ -86,7 +88,9 @@ fn fill(archive: &Archive, dir: &Path, files: usize) -> Result<Duration> {
 }
 
 fn line(random: u64, is_json: bool) -> String {
-    let (item, millis, is_error) = (random % 9973, (random >> 16) % 1500, (random >> 32) % 500 < 1);
+    let item = random % 9973;
+    let millis = (random >> 16) % 1500;
+    let is_error = (random >> 32) % 500 < 1;
     if is_json {
         let (level, text) =
             if is_error { ("error", "Deadlock detected") } else { ("info", "request served") };
@@ -94,7 +98,8 @@ fn line(random: u64, is_json: bool) -> String {
             r#"{{"level":"{level}","caller":"api/handler.go:118","msg":"{text}","path":"/items/{item}","ms":{millis},"trace":"{random:016x}"}}"#
         );
     }
-    let (client, status) = ((random >> 48) % 250, if is_error { 503 } else { 200 });
+    let client = (random >> 48) % 250;
+    let status = if is_error { 503 } else { 200 };
     format!(r#"10.42.0.{client} - - "GET /items/{item} HTTP/1.1" "Mozilla/5.0" {status} {millis}"#)
 }
 

@@ -149,12 +149,11 @@ async fn ensure_routes(
     gateway: Ipv4Addr,
     routes: &[(RouteMessage, Route)],
 ) -> Result<(), NetworkError> {
-    let (pods, cluster) = (config.pod_cidr, config.cluster_cidr);
+    let pods = config.pod_cidr;
+    let cluster = config.cluster_cidr;
     let has = |wanted: &dyn Fn(&Route) -> bool| routes.iter().any(|(_, route)| wanted(route));
-    let (has_pods, has_cluster) = (
-        has(&|route| route.range == pods && route.link.as_ref() == Some(&config.bridge)),
-        has(&|route| route.range == cluster && route.metric == config.metric),
-    );
+    let has_pods = has(&|route| route.range == pods && route.link.as_ref() == Some(&config.bridge));
+    let has_cluster = has(&|route| route.range == cluster && route.metric == config.metric);
     if !has_pods {
         // The route that the kernel made with the address.
         let route = RouteMessageBuilder::<Ipv4Addr>::new()

@@ -44,7 +44,8 @@ pub(crate) fn trust_sources(
         return Ok(());
     }
     let present = words(trusted(&["--list-sources".to_owned()]).map_err(kernel(TABLE))?);
-    let (missing, stale) = (wanted - &present, &(&ours & &present) - wanted);
+    let missing = wanted - &present;
+    let stale = &(&ours & &present) - wanted;
     let flags = |flag: &str, sources: &BTreeSet<String>| {
         Vec::from_iter(sources.iter().map(|source| format!("--{flag}-source={source}")))
     };

@@ -57,7 +57,8 @@ impl Monitor {
     }
 
     fn of(route_groups: u32) -> io::Result<Self> {
-        let (routes, filters) = (Listener::routes(route_groups)?, Listener::tables().ok());
+        let routes = Listener::routes(route_groups)?;
+        let filters = Listener::tables().ok();
         Ok(Self { routes, filters, addresses: Mutex::default() })
     }
 

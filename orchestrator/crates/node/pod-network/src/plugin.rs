@@ -35,7 +35,8 @@ pub struct Installation {
 impl Installation {
     /// Makes what is missing. Refused if the runtime serves another node.
     pub fn ensure(&self, program: &Path) -> Result<(), NetworkError> {
-        let (config, link) = (self.conf_dir.join(CONFIG_FILE), self.bin_dir.join(NAME));
+        let config = self.conf_dir.join(CONFIG_FILE);
+        let link = self.bin_dir.join(NAME);
         let user = self.user();
         let install = || {
             if let Some(other) = user.as_ref().filter(|dir| **dir != self.pods_dir && dir.exists())
@@ -83,7 +84,8 @@ impl Installation {
 
 /// Lets the plugin connect a pod, and returns the address that it will give.
 pub fn prepare(network: &Network, uid: &str, pod_dir: &Path) -> Result<Ipv4Addr, NetworkError> {
-    let (port, file) = (network.port(uid)?, pod_dir.join(PORT_FILE));
+    let port = network.port(uid)?;
+    let file = pod_dir.join(PORT_FILE);
     std::fs::write(&file, json!(port).to_string()).map_err(kernel(file.display().to_string()))?;
     Ok(port.address)
 }

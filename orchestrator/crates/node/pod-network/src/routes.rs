@@ -122,7 +122,8 @@ pub(super) async fn list(
 fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Route> {
     let mut table = u32::from(route.header.table);
     let mut metric = 0;
-    let (mut network, mut index) = (Ipv4Addr::UNSPECIFIED, None);
+    let mut network = Ipv4Addr::UNSPECIFIED;
+    let mut index = None;
     for attribute in &route.attributes {
         match attribute {
             RouteAttribute::Table(number) => table = *number,

@@ -91,7 +91,8 @@ pub(super) fn in_mount_namespace(pid: i32, work: &dyn Fn() -> io::Result<()>) ->
 fn mount_all(root: &Root, input: &Value, users: Option<&UserNamespace>) -> io::Result<()> {
     users.map_or(Ok(()), UserNamespace::own_new_files)?;
     for bind in input["binds"].as_array().into_iter().flatten() {
-        let (source, destination) = (path(bind, "source"), path(bind, "destination"));
+        let source = path(bind, "source");
+        let destination = path(bind, "destination");
         if destination == Path::new(TERMINATION_LOG) && root.has_node_dev() {
             continue;
         }

@@ -126,7 +126,8 @@ fn mount_mapped_root(
 
 /// Completes the spec for the mounted root, and writes libcontainer's part of it.
 fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<Value> {
-    let (root, mut spec) = (bundle.join("rootfs"), request.spec.clone());
+    let root = bundle.join("rootfs");
+    let mut spec = request.spec.clone();
     devices::clear_mount_point(&root)?;
     mounts::resolve(bundle, &root, &mut spec)?;
     let readonly = spec.pointer("/root/readonly").and_then(Value::as_bool);

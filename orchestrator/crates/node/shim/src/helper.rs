@@ -98,8 +98,10 @@ pub(super) fn exit_now(code: i32) -> ! {
 /// The new process inherits the signal mask and every ignored signal: give it a clean slate.
 fn reset_signals() -> nix::Result<()> {
     // The kernel's `struct sigaction` for the default action, and the size of its signal mask.
-    let (default, mask_bytes) = ([0_u64; 4], size_of::<u64>());
-    let (new, old) = (default.as_ptr(), std::ptr::null_mut::<u64>());
+    let default = [0_u64; 4];
+    let mask_bytes = size_of::<u64>();
+    let new = default.as_ptr();
+    let old = std::ptr::null_mut::<u64>();
     // A shell starts background jobs with SIGQUIT ignored, which is the stop signal of some images.
     // glibc starts programs with 32 and 33 ignored, and its `sigaction` refuses these two.
     for signal in (1..=libc::SIGRTMAX()).filter(|n| !matches!(*n, libc::SIGKILL | libc::SIGSTOP)) {

@@ -86,7 +86,8 @@ impl Client {
     pub(super) fn send_with(&mut self, response: &Response, files: &[BorrowedFd<'_>]) {
         let mut line = serde_json::to_vec(response).unwrap_or_default();
         line.push(b'\n');
-        let (mut rest, mut files) = (&line[..], files);
+        let mut rest = &line[..];
+        let mut files = files;
         while !rest.is_empty() {
             match descriptors::send(self.stream.as_fd(), rest, files) {
                 Ok(sent) => (rest, files) = (&rest[sent..], &[]),
@@ -155,7 +156,8 @@ impl Live {
         taps.end((&self.request.id, which));
         let output = &mut self.outputs[which];
         output.pipe = None;
-        let (time, mut entries) = (now_text(), Vec::new());
+        let time = now_text();
+        let mut entries = Vec::new();
         output.cutter.finish(|text, full| {
             format_entry(&mut entries, &time, output.name, text, full);
         });

@@ -47,7 +47,8 @@ pub(super) struct Root {
 impl Root {
     /// The caller must still see the node's `/dev`. `path` is opened at each use.
     pub(super) fn new(path: &Path) -> io::Result<Self> {
-        let (dev, top) = (stat("/dev")?.st_dev, stat("/")?.st_dev);
+        let dev = stat("/dev")?.st_dev;
+        let top = stat("/")?.st_dev;
         Ok(Self { path: path.to_owned(), node_dev: (dev != top).then_some(dev) })
     }
 

@@ -194,7 +194,8 @@ impl Exit {
                 return Ok(serde_json::from_slice(&line)?);
             }
             let mut chunk = [0; 1024];
-            let (stream, files) = (&self.stream, &mut self.files);
+            let stream = &self.stream;
+            let files = &mut self.files;
             let receive = || descriptors::receive(stream.as_fd(), &mut chunk, files);
             let length = stream.async_io(Interest::READABLE, receive).await?;
             if length == 0 {

@@ -138,7 +138,8 @@ fn map_and_join(pod: &Path, root: u32, child: u32) -> io::Result<()> {
     for map in ["uid_map", "gid_map"] {
         std::fs::write(format!("/proc/{child}/{map}"), format!("0 {root} {ID_COUNT}"))?;
     }
-    let (source, handle) = (format!("/proc/{child}/ns/user"), pod.join(HANDLE_FILE));
+    let source = format!("/proc/{child}/ns/user");
+    let handle = pod.join(HANDLE_FILE);
     std::fs::write(&handle, "")?;
     mount(Some(source.as_str()), &handle, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
     for kind in ["net", "ipc", "uts"] {

@@ -46,7 +46,9 @@ pub(crate) fn encode_entries(entries: &[Entry]) -> Vec<u8> {
 }
 
 pub(crate) fn decode_entries(mut input: &[u8]) -> Result<Vec<Entry>> {
-    let (mut entries, mut budget, input) = (Vec::new(), Budget::default(), &mut input);
+    let mut entries = Vec::new();
+    let mut budget = Budget::default();
+    let input = &mut input;
     while !input.is_empty() {
         let mut entry = Entry {
             path: take_bytes(input)?.to_vec(),
@@ -132,7 +134,8 @@ pub(crate) fn encode_chunks(chunks: &[Chunk]) -> Vec<u8> {
 }
 
 pub(crate) fn decode_chunks(payload: &Bytes) -> Result<Vec<Chunk>> {
-    let (mut chunks, mut input) = (Vec::new(), &payload[..]);
+    let mut chunks = Vec::new();
+    let mut input = &payload[..];
     while !input.is_empty() {
         if chunks.len() == BATCH_CHUNKS_MAX {
             return Err(Error::invalid("a batch has too many chunks"));

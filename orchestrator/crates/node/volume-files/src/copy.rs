@@ -119,7 +119,8 @@ pub async fn copy(
         bytes_sent += bytes;
         if let Some(state) = listing.state {
             sink.commit().await?;
-            let (entries, bytes) = (listing.entries().len() as u64, listing.bytes());
+            let entries = listing.entries().len() as u64;
+            let bytes = listing.bytes();
             return Ok(Summary { entries, bytes, bytes_sent, rounds: round, state });
         }
     }
@@ -193,7 +194,8 @@ async fn send(
     let is_last_round = listing.state.is_some();
     let mut progress = Progress { round, is_last_round, bytes_total, bytes_done: 0 };
     on_progress(progress);
-    let (mut ready, mut bytes_sent) = (Vec::new(), 0);
+    let mut ready = Vec::new();
+    let mut bytes_sent = 0;
     for (ids, bytes) in batches {
         let writing = async { if ready.is_empty() { Ok(()) } else { sink.write(ready).await } };
         (ready, ()) = tokio::try_join!(read_checked(source, listing, ids), writing)?;
@@ -209,7 +211,9 @@ async fn send(
 
 /// Divides chunks into batches, each with its bytes.
 fn batches<'a>(listing: &Listing, chunks: &'a [ChunkId]) -> Result<Vec<(&'a [ChunkId], u64)>> {
-    let (mut all, mut start, mut bytes) = (Vec::new(), 0, 0);
+    let mut all = Vec::new();
+    let mut start = 0;
+    let mut bytes = 0;
     for (position, id) in chunks.iter().enumerate() {
         let (_, length) = listing.chunk(*id)?;
         if position - start == BATCH_CHUNKS_MAX || bytes + length > BATCH_BYTES_MAX {
@@ -229,7 +233,8 @@ async fn read_checked(
     ids: &[ChunkId],
 ) -> Result<Vec<Chunk>> {
     let read = source.read(ids).await?;
-    let (listing, ids) = (Arc::clone(listing), ids.to_vec());
+    let listing = Arc::clone(listing);
+    let ids = ids.to_vec();
     blocking(move |_| {
         let mut chunks = read.iter().peekable();
         for id in ids {

@@ -131,7 +131,8 @@ impl Index {
         let mut index = Self::default();
         while !input.is_empty() {
             let path = codec::take_bytes(&mut input)?.to_vec();
-            let (inode, changed) = (input.try_get_u64()?, codec::take_time(&mut input)?);
+            let inode = input.try_get_u64()?;
+            let changed = codec::take_time(&mut input)?;
             let (size, chunks) = codec::take_content(&mut input)?;
             index.0.insert(path, (Stamp { inode, size, changed }, chunks));
         }

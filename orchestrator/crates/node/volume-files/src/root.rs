@@ -47,7 +47,8 @@ impl Root {
 
     /// Fails if the directory has been removed, which must not pass for an empty volume.
     pub(crate) fn check_in_place(&self) -> Result<()> {
-        let (own, present) = (self.directory.metadata()?, Self::open(&self.path)?);
+        let own = self.directory.metadata()?;
+        let present = Self::open(&self.path)?;
         if own.ino() == present.directory.metadata()?.ino() {
             return Ok(());
         }
@@ -177,7 +178,8 @@ impl Inode {
             Err(Errno::OPNOTSUPP) => Vec::new(),
             Err(errno) => return Err(errno.into()),
         };
-        let (mut attributes, mut budget) = (BTreeMap::new(), Budget::default());
+        let mut attributes = BTreeMap::new();
+        let mut budget = Budget::default();
         // XFS lists each ACL a second time, in a format of its own.
         let is_kept = |name: &&[u8]| !name.is_empty() && !name.starts_with(b"trusted.SGI_ACL_");
         for name in names.split(|byte| *byte == 0).filter(is_kept) {

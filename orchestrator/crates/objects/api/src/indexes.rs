@@ -70,7 +70,8 @@ impl Indexes {
     /// The intersection of two sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        let (mut one, mut two) = (self.0.iter().peekable(), other.0.iter().peekable());
+        let mut one = self.0.iter().peekable();
+        let mut two = other.0.iter().peekable();
         let mut both = Vec::new();
         while let (Some((first, last)), Some((begin, end))) = (one.peek(), two.peek()) {
             let shared = (*first.max(begin), *last.min(end));

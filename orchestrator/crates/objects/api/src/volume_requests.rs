@@ -239,7 +239,8 @@ pub fn group(
     first: impl IntoIterator<Item = String>,
     claims_beside: &dyn Fn(&str) -> Vec<String>,
 ) -> BTreeSet<String> {
-    let (mut group, mut open) = (BTreeSet::new(), Vec::from_iter(first));
+    let mut group = BTreeSet::new();
+    let mut open = Vec::from_iter(first);
     while let Some(claim) = open.pop() {
         if group.insert(claim.clone()) {
             open.extend(claims_beside(&claim));

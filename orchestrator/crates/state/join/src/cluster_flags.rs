@@ -75,7 +75,8 @@ impl Settings {
 
     /// What is different from `before`, as flags.
     pub fn changes_since(&self, before: &Self) -> Vec<String> {
-        let (before, now) = (before.as_flags(), self.as_flags());
+        let before = before.as_flags();
+        let now = self.as_flags();
         let flags = BTreeSet::from_iter(before.keys().chain(now.keys())).into_iter();
         let changed = flags.filter(|flag| before.get(*flag) != now.get(*flag));
         changed.map(|flag| describe(flag, now.get(flag))).collect()

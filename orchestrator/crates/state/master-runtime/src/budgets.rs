@@ -56,7 +56,8 @@ impl Budgets {
             decrement(&mut budget)?;
         } else {
             let server = Actor::new("system:apiserver", &[user::MASTERS]);
-            let (registry, kind) = (&self.context.registry, &POD_DISRUPTION_BUDGET);
+            let registry = &self.context.registry;
+            let kind = &POD_DISRUPTION_BUDGET;
             registry.modify(&server, kind, &budget.key(), Subresource::Status, decrement).await?;
         }
         Ok(false)
@@ -89,8 +90,8 @@ impl Budgets {
             let message = message.to_owned();
             return Err(Status { message, details: None, ..Status::internal("") });
         }
-        let (healthy, desired) =
-            (count(&budget, "currentHealthy"), count(&budget, "desiredHealthy"));
+        let healthy = count(&budget, "currentHealthy");
+        let desired = count(&budget, "desiredHealthy");
         let lenient = budget.text("/spec/unhealthyPodEvictionPolicy") == Some("AlwaysAllow");
         let ready = pod.condition("Ready").is_some_and(|ready| ready["status"] == "True");
         if !ready && (lenient || (desired > 0 && healthy >= desired)) {

@@ -34,7 +34,8 @@ impl Call<'_> {
         namespace: &str,
         name: &str,
     ) -> Result<(), Error> {
-        let (group, resource) = (GROUP, RESOURCE);
+        let group = GROUP;
+        let resource = RESOURCE;
         let request =
             Attributes { verb, group, resource, namespace, name, ..Attributes::default() };
         Ok(self.server.authorize(self.user, &request).await?)

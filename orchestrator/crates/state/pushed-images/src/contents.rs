@@ -192,7 +192,8 @@ pub(crate) mod tests {
             ("two", "base top-2", "", None),
             ("old", "base top-0", "", None),
         ] {
-            let (blobs, manifests) = (digests(blobs), digests(manifests));
+            let blobs = digests(blobs);
+            let manifests = digests(manifests);
             let record = ManifestRecord { blobs, manifests, subject, ..ManifestRecord::default() };
             let record = serde_json::to_string(&record).unwrap();
             contents.add(IMAGE_MANIFESTS, of(name).as_str(), &record, 1).unwrap();
@@ -227,8 +228,8 @@ pub(crate) mod tests {
 
     #[test]
     fn a_removal_spares_what_other_images_need() {
-        let (tag, digest) =
-            (|tag: &str| Version::Tag(tag.into()), |name| Version::Digest(of(name)));
+        let tag = |tag: &str| Version::Tag(tag.into());
+        let digest = |name| Version::Digest(of(name));
         for (version, cascade, expected) in [
             (tag("v2"), false, "v2"),
             (tag("v2"), true, "index top-2 two v2"),

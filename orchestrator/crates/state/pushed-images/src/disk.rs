@@ -130,7 +130,8 @@ impl Disk {
         if disk.blocks() == 0 || in_bytes(disk.blocks_available()) >= bytes.saturating_add(kept) {
             return Ok(());
         }
-        let (root, kept) = (self.root.display(), size::binary(kept));
+        let root = self.root.display();
+        let kept = size::binary(kept);
         let why = format!("no room in {root}, where {kept} must stay free");
         Err(io::Error::new(io::ErrorKind::StorageFull, why))
     }
@@ -153,7 +154,8 @@ impl Disk {
         blob: &Blob,
         range: Option<Range<u64>>,
     ) -> io::Result<Option<Body>> {
-        let (disk, blob) = (Arc::clone(self), blob.clone());
+        let disk = Arc::clone(self);
+        let blob = blob.clone();
         let reader = blocking(move || {
             if !disk.has(&blob) {
                 return Ok(None);

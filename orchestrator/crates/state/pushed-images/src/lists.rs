@@ -54,7 +54,8 @@ impl ImageRegistry {
         let last = call.parameter("last").unwrap_or_default();
         let rest = contents.referrers(subject).iter().filter(|digest| digest.as_str() > &*last);
         let mut rest = rest.filter_map(|digest| Some((digest, contents.manifests.get(digest)?)));
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         let mut reply = Reply::new(StatusCode::OK);
         while let Some((digest, record)) = rest.next() {
             let blob = Blob { digest: digest.clone(), size: record.size };

@@ -123,7 +123,9 @@ impl ImageRegistry {
         if missing.is_empty() {
             return true;
         }
-        let (count, mut failures, mut last_error) = (missing.len(), 0, None);
+        let count = missing.len();
+        let mut failures = 0;
+        let mut last_error = None;
         for (digest, size) in missing {
             if let Err(error) = self.fetch(Blob { digest, size }).await {
                 (failures, last_error) = (failures + 1, Some(error));

@@ -153,7 +153,8 @@ impl ImageRegistry {
             }
             let masters = answers.len();
             let majority = masters / 2 + 1;
-            let (mut holders, mut failures) = (0, Vec::new());
+            let mut holders = 0;
+            let mut failures = Vec::new();
             while let Some((name, held)) = answers.next().await {
                 match held {
                     Ok(has_all) => holders += usize::from(has_all),
@@ -201,7 +202,8 @@ impl ImageRegistry {
         }
         let start = || {
             let (outcome, fetch) = watch::channel(None);
-            let (registry, blob) = (self.this.upgrade().expect("it is borrowed"), blob.clone());
+            let registry = self.this.upgrade().expect("it is borrowed");
+            let blob = blob.clone();
             self.tasks.spawn_transient(Box::pin(async move {
                 let copied = registry.copy(&blob).await;
                 registry.replicas.fetches.lock().remove(&blob.digest);

@@ -54,7 +54,9 @@ impl<'a> Change<'a> {
         before: Option<&'a Object>,
         after: Option<&'a Object>,
     ) -> Self {
-        let (unchanged, acquire, release) = (Vec::new(), Vec::new(), Vec::new());
+        let unchanged = Vec::new();
+        let acquire = Vec::new();
+        let release = Vec::new();
         let kind = kind.stored();
         let author = Author::default();
         Self { kind, key, before, after, lease: 0, unchanged, acquire, release, author }
@@ -96,7 +98,8 @@ impl<'a> Change<'a> {
         let node = |object: Option<&'a Object>| {
             object.and_then(|object| self.kind.scheme().node_name(object))
         };
-        let (old, new) = (node(self.before), node(self.after));
+        let old = node(self.before);
+        let new = node(self.after);
         if let Some(old) = old.filter(|old| Some(*old) != new) {
             txn = txn.delete(key::pod_by_node(old, self.key));
         }

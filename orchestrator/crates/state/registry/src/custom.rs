@@ -208,7 +208,8 @@ impl Definitions {
 /// manager owns its spec, so a server-side apply of another copy meets no conflict.
 #[tasks::boxed]
 pub async fn install(registry: &Registry, mut definition: Object) -> Result<(), Status> {
-    let (kind, now) = (&*CUSTOM_RESOURCE_DEFINITION, super::now());
+    let kind = &*CUSTOM_RESOURCE_DEFINITION;
+    let now = super::now();
     lifecycle::before_create(kind, &mut definition, &super::new_uid(), now)?;
     normalize(kind, &mut definition);
     accept(&mut definition, None, now);
@@ -219,7 +220,8 @@ pub async fn install(registry: &Registry, mut definition: Object) -> Result<(), 
         "fieldsType": "FieldsV1", "fieldsV1": {"f:status": {"f:acceptedNames": {"f:kind": {}}}},
     });
     definition.set(MANAGED_FIELDS, vec![manager]);
-    let (key, actor) = (definition.key(), Actor::system(API_SERVER));
+    let key = definition.key();
+    let actor = Actor::system(API_SERVER);
     let change = Change::new(kind, &key, None, Some(&definition)).by(&actor, None);
     registry.commit(&change).await.map(drop)
 }

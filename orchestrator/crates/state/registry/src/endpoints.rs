@@ -49,7 +49,8 @@ impl Registry {
     /// Where the `service` of a webhook or an `APIService` leads.
     #[tasks::boxed]
     pub async fn destination(&self, reference: &Value) -> Result<Destination, Status> {
-        let (namespace, name) = (text(reference, "namespace"), text(reference, "name"));
+        let namespace = text(reference, "namespace");
+        let name = text(reference, "name");
         let port = reference["port"].as_u64().and_then(|port| port.try_into().ok()).unwrap_or(443);
         let service = self.get(&SERVICE, &Key::namespaced(namespace, name)).await?;
         if service.text("/spec/type") == Some("ExternalName") {
@@ -93,7 +94,8 @@ impl Registry {
 /// The ready endpoints of a named port, or else those that terminate and still serve, as the
 /// Service proxy chooses.
 fn usable(slices: &[Object], port: &str) -> Vec<Endpoint> {
-    let (mut ready, mut serving) = (Vec::new(), Vec::new());
+    let mut ready = Vec::new();
+    let mut serving = Vec::new();
     for slice in slices {
         let named = slice.items("/ports").iter().find(|candidate| text(candidate, "name") == port);
         let number = named.and_then(|named| u16::try_from(named["port"].as_u64()?).ok());

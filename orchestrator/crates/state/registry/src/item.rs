@@ -233,7 +233,9 @@ fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
     }
     let text = std::str::from_utf8(&entry.value).ok()?;
     let mut from = Scanner::strict(text);
-    let (mut has_version, mut has_kind, mut has_metadata) = (false, false, false);
+    let mut has_version = false;
+    let mut has_kind = false;
+    let mut has_metadata = false;
     from.object(|from, key| {
         match key.plain() {
             Some("apiVersion") => has_version = from.string()?.plain()? == kind.api_version(),

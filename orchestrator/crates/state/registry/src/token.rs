@@ -80,7 +80,8 @@ pub fn common_audiences(
     let common: Vec<_> =
         own.iter().filter(|audience| accepted.contains(audience)).cloned().collect();
     if common.is_empty() {
-        let (own, accepted) = (quoted(&own), quoted(accepted));
+        let own = quoted(&own);
+        let accepted = quoted(accepted);
         let why = format!("token audiences {own} is invalid for the target audiences {accepted}");
         return Err(Rejection::Invalid(why));
     }

@@ -309,7 +309,8 @@ impl Write<'_> {
         let Some(admission) = self.admission("UPDATE", self.subresource.name(), key).await? else {
             return Ok(());
         };
-        let (old, mut new) = (self.as_sent(current).await?, self.as_sent(next).await?);
+        let old = self.as_sent(current).await?;
+        let mut new = self.as_sent(next).await?;
         new.copy(&old, "/metadata/generation");
         if let Some(mutated) = admission.mutate(Some(&old), Some(&new)).await? {
             let mutated = self.registry.convert(self.kind, self.kind.hub(), mutated).await?;
@@ -447,7 +448,8 @@ pub(super) fn inactive(kind: &Kind) -> Vec<String> {
 
 /// Fills in or checks the object's `apiVersion` and `kind`.
 pub fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
-    let (version, own) = (kind.api_version(), object.api_version());
+    let version = kind.api_version();
+    let own = object.api_version();
     if !own.is_empty() && own != version {
         return Err(Status::bad_request(format!(
             "the API version in the data ({own}) does not match the expected API version ({version})"

@@ -131,7 +131,8 @@ impl Registry {
         let Some((stored, mod_revision)) = self.shared.last_written.take(&path) else {
             return Ok((Guess(None), self.entry(kind, key).await?));
         };
-        let (key, value) = (path.into(), Bytes::from_owner(stored.clone()));
+        let key = path.into();
+        let value = Bytes::from_owner(stored.clone());
         let entry = Entry { key, value, mod_revision, create_revision: 0, version: 0, lease: 0 };
         Ok((Guess(Some((stored, mod_revision))), entry))
     }

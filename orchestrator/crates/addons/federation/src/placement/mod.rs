@@ -73,7 +73,8 @@ struct Placer {
 
 /// Runs until it is dropped.
 pub(crate) async fn run(hub: &Hub) {
-    let (queue, reviews) = (WorkQueue::default(), Due::default());
+    let queue = WorkQueue::default();
+    let reviews = Due::default();
     let placer = Arc::new(Placer {
         hub: hub.clone(),
         templates: Templates::new(&hub.api, queue.clone(), reviews.clone()),

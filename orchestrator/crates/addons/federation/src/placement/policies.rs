@@ -83,7 +83,8 @@ pub(super) async fn run(hub: &Hub, templates: &Templates, due: &Due) {
             changed.all();
         }
     });
-    let (events, started) = (Events::default(), Instant::now());
+    let events = Events::default();
+    let started = Instant::now();
     let reviewer = Reviewer { hub, templates, due, stored, events, started };
     let review = async {
         reviewer.stored.synced().await;
@@ -140,7 +141,8 @@ impl Reviewer<'_> {
         }
         review.findings.retain(|(reason, _)| *reason != NO_OBJECT);
         let id = &ObjectId::new(POLICY.plural, policy.namespace(), policy.name());
-        let (api_version, kind) = (POLICY.api_version, POLICY.kind);
+        let api_version = POLICY.api_version;
+        let kind = POLICY.kind;
         let subject = Subject { id, api_version, kind, uid: policy.uid() };
         self.events.record(api, subject, &review.findings).await
     }

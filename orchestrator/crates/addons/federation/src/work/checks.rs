@@ -84,7 +84,8 @@ impl Checks {
     async fn check(&self, name: String) -> Reconciled {
         let known = self.unready.lock().get(&name).map(|it| (Arc::clone(&it.order), it.since));
         let Some((order, since)) = known else { return Ok(None) };
-        let (spec, began) = (&order.work.spec, Instant::now());
+        let spec = &order.work.spec;
+        let began = Instant::now();
         let Some(copy) = self.api.get(&spec.object.path(&spec.version)).await? else {
             return Ok(None);
         };
@@ -102,7 +103,8 @@ impl Checks {
     async fn find(&self, id: &ObjectId, copy: &Object, has_ended: bool) -> Result<String, Error> {
         let mut causes = Vec::from_iter(cause::of_conditions(copy));
         if let Some((parameter, selector)) = cause::pod_selector(id, copy) {
-            let (mut pods, now) = (Pods::default(), Timestamp::now());
+            let mut pods = Pods::default();
+            let now = Timestamp::now();
             let path = with_query(&POD.list_path(copy.namespace()), &[(parameter, &selector)]);
             self.api.list_each(&path, &mut |pod| pods.add(pod, has_ended, now)).await?;
             if let Some(pod) = pods.suspect() {

@@ -94,7 +94,8 @@ struct Applier<'a> {
 
 /// Runs until it is dropped.
 pub(crate) async fn run(agent: &Agent) {
-    let (applies, reports) = (WorkQueue::default(), WorkQueue::default());
+    let applies = WorkQueue::default();
+    let reports = WorkQueue::default();
     let applier = Applier {
         agent,
         orders: agent.hub.project(WORK.list_path(Some(&agent.namespace)), Order::of),

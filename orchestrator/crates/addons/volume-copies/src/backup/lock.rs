@@ -105,7 +105,8 @@ impl Lock {
     }
 
     fn new(store: Store, lease: i64) -> Self {
-        let (mut renewal, renewing) = (JoinSet::new(), store.clone());
+        let mut renewal = JoinSet::new();
+        let renewing = store.clone();
         renewal.spawn(async move {
             loop {
                 sleep(RENEWAL).await;

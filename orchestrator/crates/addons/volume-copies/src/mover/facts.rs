@@ -58,7 +58,9 @@ impl Mover {
             if newest <= seen {
                 return Some(facts);
             }
-            let (pods, claims, nodes) = (&self.pods, &self.claims, &self.nodes);
+            let pods = &self.pods;
+            let claims = &self.claims;
+            let nodes = &self.nodes;
             tokio::join!(pods.wait_for(newest), claims.wait_for(newest), nodes.wait_for(newest));
         }
     }
@@ -163,7 +165,8 @@ impl Mover {
             let node = self.nodes.get(&Key::cluster(name))?;
             let paths = old().map(|directory| directory.path.clone());
             let retiring = paths.filter(|path| bin::is_retiring(&node.meta, path.as_ref()));
-            let (uid, is_ready) = (node.meta.uid.clone(), is_ready(&node));
+            let uid = node.meta.uid.clone();
+            let is_ready = is_ready(&node);
             Some((name.to_owned(), plan::Node { uid, is_ready, retiring: retiring.collect() }))
         };
         names.chain(target).filter_map(node).collect()

@@ -152,7 +152,8 @@ impl Mover {
                 members.for_each(|member| queue.add(Key::cluster(member.volume)));
             }
         });
-        let (queue, volumes) = (work.clone(), this.volumes.clone());
+        let queue = work.clone();
+        let volumes = this.volumes.clone();
         this.pods.subscribe(move |change| {
             let pod = change.latest();
             for used in &pod.claims {
@@ -162,7 +163,8 @@ impl Mover {
                 holds.for_each(|hold| queue.add(Key::cluster(plan::holder(hold))));
             }
         });
-        let (queue, index) = (work.clone(), this.index.clone());
+        let queue = work.clone();
+        let index = this.index.clone();
         this.nodes.subscribe(move |change| {
             let waiting = index.get(&Watched::OldCopyOn(change.key.name.clone()));
             waiting.into_iter().for_each(|key| queue.add(key));

@@ -177,7 +177,8 @@ impl Mover {
             let found = found.map_err(|error| Outcome::Interrupted(error.to_string()))?;
             let node = found.as_ref().and_then(|owner| owner.text("/spec/template/spec/nodeName"));
             if node == Some(facts.volume.node()) {
-                let (kind, name) = (&owner.kind, &owner.name);
+                let kind = &owner.kind;
+                let name = &owner.name;
                 return Err(Outcome::Failed(format!(
                     "{kind} {name} puts its pods on node {} by spec.nodeName",
                     facts.volume.node()

@@ -45,7 +45,9 @@ impl Repository {
         for damaged in index.damaged.iter().chain(index.lost.first().map(|(_, damaged)| damaged)) {
             logging::warn!("{damaged}; what the volume still has of it is saved again");
         }
-        let (repository, writer, host) = (self.clone(), Writer::new(self.clone()), host.to_owned());
+        let repository = self.clone();
+        let writer = Writer::new(self.clone());
+        let host = host.to_owned();
         Ok(Backup { repository, lock, index, writer, host, tags, listing: None, saved: None })
     }
 }
@@ -84,7 +86,8 @@ impl Backup {
         if self.has(zeros) || !listing.chunks().any(|(_, digest)| digest == zeros) {
             return Ok(());
         }
-        let (key, id) = (&self.repository.key, Id(zeros.0));
+        let key = &self.repository.key;
+        let id = Id(zeros.0);
         let sealed = Blob::seal(key, BlobType::Data, id, &vec![0; CHUNK_BYTES])?;
         self.writer.add(sealed).await
     }
@@ -106,7 +109,8 @@ impl Backup {
 
     /// Adds the trees that the repository lacks, and returns the top one.
     async fn add_trees(&mut self, listing: Arc<Listing>) -> anyhow::Result<Id> {
-        let (key, index) = (Arc::clone(&self.repository.key), Arc::clone(&self.index));
+        let key = Arc::clone(&self.repository.key);
+        let index = Arc::clone(&self.index);
         let build = move || {
             let mut new: Vec<Sealed> = Vec::new();
             let top = tree::build(&listing, &mut |id, json| {

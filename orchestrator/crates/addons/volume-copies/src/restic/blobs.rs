@@ -157,7 +157,8 @@ impl<'a> Trees<'a> {
     }
 
     pub(crate) async fn load(&mut self, id: Id) -> anyhow::Result<Tree> {
-        let (handle, repository) = ((BlobType::Tree, id), self.repository.clone());
+        let handle = (BlobType::Tree, id);
+        let repository = self.repository.clone();
         let found = self.index.find(handle);
         let (pack, blob) = found.ok_or_else(|| self.index.missing(&repository, handle))?;
         let path = FileType::Pack.path(pack);

@@ -83,7 +83,8 @@ impl Repository {
 
     /// If the pack is damaged: how, and the blobs that cannot be read.
     async fn check_pack(&self, pack: Pack) -> anyhow::Result<Option<(Damaged, Vec<Handle>)>> {
-        let (this, path) = (self.clone(), FileType::Pack.path(pack.id));
+        let this = self.clone();
+        let path = FileType::Pack.path(pack.id);
         let bytes = self.files.get(&path).await?.unwrap_or_default();
         let check = move || {
             let unreadable = pack.blobs.iter().filter(|blob| {

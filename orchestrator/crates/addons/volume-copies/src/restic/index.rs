@@ -103,7 +103,8 @@ impl Repository {
     pub(crate) async fn save_index(&self, packs: Vec<Pack>) -> anyhow::Result<()> {
         let mut packs = packs.into_iter().peekable();
         while packs.peek().is_some() {
-            let (mut file, mut blobs) = (IndexFile { packs: Vec::new() }, 0);
+            let mut file = IndexFile { packs: Vec::new() };
+            let mut blobs = 0;
             while let Some(pack) = packs.next_if(|_| blobs < BLOBS_PER_FILE) {
                 blobs += pack.blobs.len();
                 file.packs.push(pack);

@@ -78,7 +78,8 @@ struct MacKey {
 impl Key {
     /// A new master key, and its key file.
     pub(crate) fn generate(password: &str, now: Timestamp) -> anyhow::Result<(Self, Vec<u8>)> {
-        let (key, salt) = (random::<64>()?, random::<64>()?);
+        let key = random::<64>()?;
+        let salt = random::<64>()?;
         let part = |from: usize, to: usize| Base64(key[from..to].to_vec());
         let master =
             MasterKey { encrypt: part(0, 32), mac: MacKey { k: part(32, 48), r: part(48, 64) } };
@@ -128,8 +129,9 @@ impl Key {
         ensure!(sealed.len() >= NONCE_BYTES + TAG_BYTES, "it is cut short");
         let (nonce, rest) = sealed.split_at(NONCE_BYTES);
         let (text, tag) = rest.split_at(rest.len() - TAG_BYTES);
-        let (nonce, tag, mut plain) =
-            (Nonce::from_slice(nonce), Tag::from_slice(tag), text.to_vec());
+        let nonce = Nonce::from_slice(nonce);
+        let tag = Tag::from_slice(tag);
+        let mut plain = text.to_vec();
         let opened = self.cipher().decrypt_in_place_detached(nonce, &[], &mut plain, tag);
         opened.map_err(|_| anyhow!("its authentication code does not match"))?;
         Ok(plain)

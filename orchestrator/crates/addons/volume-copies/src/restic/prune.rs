@@ -97,7 +97,8 @@ impl Repository {
         if let Some(damaged) = damaged.pop() {
             return Err(damaged.into());
         }
-        let (mut used, mut trees) = (HashSet::new(), Trees::new(self, index));
+        let mut used = HashSet::new();
+        let mut trees = Trees::new(self, index);
         for (_, file) in files {
             trees.collect(file.tree, &mut used).await?;
         }
@@ -144,7 +145,8 @@ impl Repository {
         if blobs.is_empty() {
             return Ok(());
         }
-        let (this, path) = (self.clone(), FileType::Pack.path(pack));
+        let this = self.clone();
+        let path = FileType::Pack.path(pack);
         let bytes = self.files.get(&path).await?;
         let verify = move || {
             let verified = blobs.into_iter().map(|blob| {

@@ -90,7 +90,8 @@ impl Repository {
     pub(crate) async fn snapshot_files(
         &self,
     ) -> anyhow::Result<(Vec<(Id, SnapshotFile)>, Vec<Damaged>)> {
-        let (mut files, mut damaged) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut damaged = Vec::new();
         for id in self.files.list(FileType::Snapshot).await?.into_keys() {
             match self.load_json::<SnapshotFile>(FileType::Snapshot, id).await {
                 Ok(file) => files.extend(file.map(|file| (id, file))),

@@ -150,9 +150,12 @@ impl SnapshotController {
     async fn copy(&self, job: &Job) -> volume_files::Result<Timestamp> {
         let Job { source, target, size, .. } = job;
         let directory = Target { directory: target.name.clone(), size: *size };
-        let (from, to) = ((&*source.node, &*source.name), (&*target.node, &directory));
+        let from = (&*source.node, &*source.name);
+        let to = (&*target.node, &directory);
         let summary = self.nodes.copy(from, to, PAUSE_DEFAULT, &drop).await?;
-        let (from, to, bytes) = (source.handle(), target.handle(), summary.bytes);
+        let from = source.handle();
+        let to = target.handle();
+        let bytes = summary.bytes;
         logging::info!(from, to, bytes, pause = ?summary.state.pause, "copied a volume's files");
         let Time { seconds, nanoseconds } = summary.state.time;
         Timestamp::new(seconds, nanoseconds.cast_signed()).map_err(volume_files::Error::invalid)

@@ -307,7 +307,8 @@ impl Resource {
         kind: &'static str,
         verbs: &'static [&'static str],
     ) -> Self {
-        let (group, version) = ("".into(), "v1".into());
+        let group = "".into();
+        let version = "v1".into();
         self.with(SubresourceInfo { name, group, version, kind: kind.into(), verbs })
     }
 
@@ -319,7 +320,9 @@ impl Resource {
         group: &'static str,
         kind: &'static str,
     ) -> Self {
-        let (group, version, kind) = (group.into(), "v1".into(), kind.into());
+        let group = group.into();
+        let version = "v1".into();
+        let kind = kind.into();
         self.with(SubresourceInfo { name, group, version, kind, verbs: &["create"] })
     }
 
@@ -332,7 +335,8 @@ impl Resource {
     /// Adds a subresource that is read and written as a whole object of the kind.
     #[must_use]
     pub fn with_subresource(self, name: &'static str) -> Self {
-        let (group, version) = (self.group.clone(), self.version.clone());
+        let group = self.group.clone();
+        let version = self.version.clone();
         let kind = self.kind.clone();
         let verbs = GET_PATCH_UPDATE;
         self.with(SubresourceInfo { name, group, version, kind, verbs })
@@ -350,7 +354,8 @@ impl Resource {
     /// Adds the `scale` subresource.
     #[must_use]
     pub fn with_scale(self) -> Self {
-        let (group, version) = ("autoscaling".into(), "v1".into());
+        let group = "autoscaling".into();
+        let version = "v1".into();
         let kind = "Scale".into();
         let verbs = GET_PATCH_UPDATE;
         self.with(SubresourceInfo { name: "scale", group, version, kind, verbs })

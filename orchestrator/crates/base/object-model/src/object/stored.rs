@@ -92,7 +92,8 @@ impl Stored {
     }
 
     fn assemble(&self, parse: &mut dyn FnMut(&str) -> Option<Value>) -> Option<Object> {
-        let (mut shallow, mut end) = (String::with_capacity(1024), 0);
+        let mut shallow = String::with_capacity(1024);
+        let mut end = 0;
         for (_, place) in self.parts() {
             shallow.extend([&self.text[end..place.bytes.start], "null"]);
             end = place.bytes.end;
@@ -142,7 +143,8 @@ impl Writer<'_> {
     }
 
     fn part(&mut self, part: Part, own: &Value) {
-        let (start, slot) = (self.to.len(), self.object.slot(part));
+        let start = self.to.len();
+        let slot = self.object.slot(part);
         match self.object.part_text(part) {
             Some(text) => self.to.extend_from_slice(text.as_bytes()),
             None => self.value(slot.map_or(own, |slot| slot.content.tree())),

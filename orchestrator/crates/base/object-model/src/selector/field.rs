@@ -159,7 +159,8 @@ fn term(kind: &Kind, part: &str) -> Result<Term, Status> {
             "invalid selector: '{part}'; can't understand '{part}'"
         )));
     };
-    let (left, right) = (&part[..at], &part[at + 1..]);
+    let left = &part[..at];
+    let right = &part[at + 1..];
     let (field, equal) = match left.strip_suffix('!') {
         Some(field) => (field, false),
         None => (left, true),

@@ -188,7 +188,8 @@ impl Resources {
     pub(crate) fn expect_kinds_of(&mut self, object: &Object) {
         if object.kind() == "CustomResourceDefinition" {
             let spec = &object.as_value()["spec"];
-            let (group, kind) = (print::text(&spec["group"]), print::text(&spec["names"]["kind"]));
+            let group = print::text(&spec["group"]);
+            let kind = print::text(&spec["names"]["kind"]);
             let served =
                 print::items(&spec["versions"]).iter().filter(|version| version["served"] == true);
             let versions =

@@ -152,7 +152,8 @@ impl Versions<'_> {
     ) -> Vec<(String, Value)> {
         let wanted = Vec::from_iter(items(self.modified).iter().chain(foreign));
         let is_unchanged = |(index, modified): (usize, &&Value)| {
-            let (original, current) = (&self.original[index], &self.current[index]);
+            let original = &self.original[index];
+            let current = &self.current[index];
             Versions { original, modified, current }.of_map(rule).is_empty()
         };
         if wanted.len() == items(self.current).len() && wanted.iter().enumerate().all(is_unchanged)

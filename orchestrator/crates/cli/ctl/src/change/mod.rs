@@ -125,7 +125,8 @@ impl Writer {
         selected: &Selected,
         changed: &Object,
     ) -> Result<Option<Object>, Error> {
-        let (before, after) = (selected.object.as_value(), changed.as_value());
+        let before = selected.object.as_value();
+        let after = changed.as_value();
         if before == after {
             return Ok(None);
         }

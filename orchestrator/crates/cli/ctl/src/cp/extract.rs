@@ -33,7 +33,8 @@ pub(super) fn all(archive: &mut dyn Read, root: &Path, destination: &Path) -> Re
         allowance.set(u64::MAX);
         let name = member.path()?.into_owned();
         let link = member.link_name()?.unwrap_or_default().into_owned();
-        let (kind, mode) = (member.header().entry_type(), member.header().mode()?);
+        let kind = member.header().entry_type();
+        let mode = member.header().mode()?;
         let target = Destination { path: destination, root };
         match (below(root, &name), kind) {
             (None, _) => warn(&format!("file {name:?} is outside target destination, skipping")),

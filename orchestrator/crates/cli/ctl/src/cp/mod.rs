@@ -89,7 +89,8 @@ impl Args {
         }
         let session = container.connect(&command, true, false).await?;
         let (reader, writer) = io::pipe()?;
-        let (source, name) = (PathBuf::from(local), name.to_owned());
+        let source = PathBuf::from(local);
+        let name = name.to_owned();
         let packing = std::thread::spawn(move || pack(&source, &name, writer));
         let code = session.run(Streams { input: reader.into(), ..Streams::standard()? }).await?;
         match packing.join().expect("packing does not panic") {
@@ -106,7 +107,8 @@ async fn download(container: &Container<'_>, remote: &str, local: &str) -> Resul
     let command = ["tar", "-cf", "-", "-C", folder, &member];
     let session = container.connect(&command, false, false).await?;
     let (mut reader, writer) = io::pipe()?;
-    let (root, destination) = (PathBuf::from(name), PathBuf::from(local));
+    let root = PathBuf::from(name);
+    let destination = PathBuf::from(local);
     let unpacking = std::thread::spawn(move || extract::all(&mut reader, &root, &destination));
     let ended = session.run(Streams { output: writer.into(), ..Streams::standard()? }).await;
     // Each failure causes the other, so both are told. Neither is that of a closed standard output.

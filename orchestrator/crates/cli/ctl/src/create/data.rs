@@ -86,14 +86,16 @@ struct Entries(Vec<(String, Vec<u8>)>);
 impl Sources {
     /// What is not UTF-8 goes into `binaryData`.
     pub(super) fn config_map(&self) -> Result<Value> {
-        let (mut texts, mut binaries) = (Map::new(), Map::new());
+        let mut texts = Map::new();
+        let mut binaries = Map::new();
         for (key, bytes) in self.read()?.0 {
             match str::from_utf8(&bytes) {
                 Ok(text) => texts.insert(key, text.into()),
                 Err(_) => binaries.insert(key, encode(&bytes).into()),
             };
         }
-        let (texts, binaries) = (unless_empty(texts.into()), unless_empty(binaries.into()));
+        let texts = unless_empty(texts.into());
+        let binaries = unless_empty(binaries.into());
         Ok(object("v1", "ConfigMap", &self.name, json!({"data": texts, "binaryData": binaries})))
     }
 
@@ -127,7 +129,8 @@ impl Secret {
         let (name, kind, entries) = match self {
             Self::Generic { sources, kind } => (&sources.name, kind.as_deref(), sources.read()?),
             Self::Tls { name, cert, key } => {
-                let (chain, key) = (read(cert)?, read(key)?);
+                let chain = read(cert)?;
+                let key = read(key)?;
                 check_key_pair(&chain, &key)?;
                 let entries = vec![("tls.crt".to_owned(), chain), ("tls.key".to_owned(), key)];
                 (name, Some("kubernetes.io/tls"), Entries(entries))

@@ -198,7 +198,8 @@ impl Args {
         );
         ensure!(!token.name.is_empty(), "service account name is required");
         let client = Client::connect(&self.options).await?;
-        let (namespace, name) = (escape(client.namespace()), escape(&token.name));
+        let namespace = escape(client.namespace());
+        let name = escape(&token.name);
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token");
         let mut spec = json!({"audiences": token.audience});
         if let Some(lifetime) = lifetime {

@@ -15,7 +15,8 @@ const METRICS: [(&str, &str); 5] = [
 ];
 
 pub(super) fn autoscaler(page: &mut Page, autoscaler: &Value) {
-    let (spec, status) = (&autoscaler["spec"], &autoscaler["status"]);
+    let spec = &autoscaler["spec"];
+    let status = &autoscaler["status"];
     let reference = "Reference:\t{spec.scaleTargetRef.kind}/{spec.scaleTargetRef.name}";
     page.lines(autoscaler, &[NAME, NAMESPACE, LABELS, ANNOTATIONS, CREATED, reference]);
     page.line("Metrics:\t( current / target )");

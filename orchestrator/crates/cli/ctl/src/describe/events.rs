@@ -12,7 +12,8 @@ use crate::print::text;
 pub(super) async fn of(object: &Value, reader: &Reader) -> Vec<Value> {
     let kind = text(&object["kind"]);
     let metadata = &object["metadata"];
-    let (name, namespace) = (text(&metadata["name"]), text(&metadata["namespace"]));
+    let name = text(&metadata["name"]);
+    let namespace = text(&metadata["namespace"]);
     let mirrored = metadata["annotations"]["kubernetes.io/config.mirror"].as_str();
     // Kubelets use the name of their node as its UID, and report on a static pod, not its mirror.
     let uids = match (kind, mirrored) {

@@ -137,7 +137,8 @@ fn allocation(page: &mut Page, pods: &[Value], allocatable: &ResourceList) {
         let Some(object) = Object::from_value(pod.clone()) else { continue };
         let effective = Amounts::of(pod, PodResources::effective_of(&object));
         let name = page.text(pod, "{metadata.namespace}\t{metadata.name}");
-        let (cpu, memory) = (shares(&effective, "cpu"), shares(&effective, "memory"));
+        let cpu = shares(&effective, "cpu");
+        let memory = shares(&effective, "memory");
         let age = page.text(pod, "{metadata.creationTimestamp:age|<unknown>}");
         page.line(&format!("  {name}\t\t{cpu}\t{memory}\t{age}"));
         let spec = PodResources::of(&object);

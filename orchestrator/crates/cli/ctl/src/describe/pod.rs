@@ -7,7 +7,8 @@ use super::{container, volume};
 use crate::print::{items, text};
 
 pub(super) fn pod(page: &mut Page, pod: &Value) {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     summary(page, pod);
     page.optional(&spec["resources"], &["Resources:"]);
     container::resources(page, &spec["resources"], "  ");

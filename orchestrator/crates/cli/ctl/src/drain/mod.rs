@@ -137,7 +137,8 @@ impl Args {
             "--pod-selector=<pod_selector> must be a valid label selector"
         );
         let (writer, nodes) = self.nodes.cordon(true).await?;
-        let (mut pending, mut all_errors) = (String::new(), Vec::new());
+        let mut pending = String::new();
+        let mut all_errors = Vec::new();
         for node in &nodes {
             let name = node.object.name();
             let errors = self.drain(&writer, name).await;

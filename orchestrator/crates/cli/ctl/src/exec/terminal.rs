@@ -22,8 +22,8 @@ impl Drop for Restore {
 pub(super) async fn in_raw_mode(session: impl Future<Output = Result<u8>>) -> Result<u8> {
     let mut hangup = signal(SignalKind::hangup())?;
     let mut quit = signal(SignalKind::quit())?;
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let saved = Restore(tcgetattr(stdin()).context("cannot read the terminal's settings")?);
     let mut raw = saved.0.clone();
     cfmakeraw(&mut raw);

@@ -81,8 +81,8 @@ pub(super) async fn run(
     let Some(last) = log.newest.as_ref().filter(|_| !log.containers.is_empty()) else {
         return Ok(None);
     };
-    let (pod, kept) =
-        (last.pod.clone(), format!("this is the log that node {} has kept", last.node));
+    let pod = last.pod.clone();
+    let kept = format!("this is the log that node {} has kept", last.node);
     note(&match (last.gone, uid) {
         (true, _) => format!("Pod {pod} is gone; {kept}."),
         (false, "") => format!("Using pod/{pod}, which wrote last."),
@@ -142,8 +142,8 @@ impl Log {
     fn print(mut self, args: &Args, pod: String) -> Result<()> {
         let printer = Printer::for_pod(args, self.containers.len() > 1);
         let limit = usize::try_from(args.limit_bytes).ok().filter(|bytes| *bytes > 0);
-        let (mut bytes_left, mut line) =
-            (limit.unwrap_or(usize::MAX), Line { pod, ..Line::default() });
+        let mut bytes_left = limit.unwrap_or(usize::MAX);
+        let mut line = Line { pod, ..Line::default() };
         while bytes_left > 0
             && let Some(rows) = self.pop_oldest()?
         {

@@ -89,7 +89,8 @@ fn path(client: &Client, args: &Args, pod: &Object, container: &str) -> Result<S
             (None, api::time::seconds(moment.seen_from(Timestamp::now(), TimeZone::system())?))
         }
     };
-    let (namespace, name) = (escape(client.namespace()), escape(pod.name()));
+    let namespace = escape(client.namespace());
+    let name = escape(pod.name());
     let parameters = [
         ("container", container),
         ("follow", flag(args.follow)),

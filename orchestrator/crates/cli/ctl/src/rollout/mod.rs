@@ -219,7 +219,8 @@ async fn find(
 }
 
 fn restarted(workload: &Selected) -> Result<Object> {
-    let (title, mut object) = (workload.title(), workload.object.clone());
+    let title = workload.title();
+    let mut object = workload.object.clone();
     ensure!(WORKLOADS.contains(&&*workload.group_kind()), "{title} restarting is not supported");
     ensure!(
         !object.flag("/spec/paused"),
@@ -230,7 +231,8 @@ fn restarted(workload: &Selected) -> Result<Object> {
 }
 
 fn paused(workload: &Selected, is_paused: bool) -> Result<Object> {
-    let (title, mut object) = (workload.title(), workload.object.clone());
+    let title = workload.title();
+    let mut object = workload.object.clone();
     let (doing, state) =
         if is_paused { ("pausing", "already paused") } else { ("resuming", "not paused") };
     ensure!(workload.group_kind() == DEPLOYMENT, "{title} {doing} is not supported");

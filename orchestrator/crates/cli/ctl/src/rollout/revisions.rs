@@ -72,7 +72,8 @@ pub(super) fn table(revisions: &[Revision]) -> String {
 
 /// Goes back to the revision `number`, or with 0 to the one before the newest.
 pub(super) async fn undo(writer: &Writer, workload: &Selected, number: i64) -> Result<()> {
-    let (kind, object) = (workload.group_kind(), &workload.object);
+    let kind = workload.group_kind();
+    let object = &workload.object;
     ensure!(WORKLOADS.contains(&&*kind), "no rollbacker has been implemented for {kind:?}");
     if object.annotation(LAST_APPLIED).is_some() {
         warn(&format!(

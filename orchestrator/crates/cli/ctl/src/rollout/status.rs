@@ -62,8 +62,8 @@ fn of_daemon_set(set: &Object) -> Progress {
     }
     let name = format!("daemon set {:?}", set.name());
     let wanted = count(set, "desiredNumberScheduled");
-    let (updated, available) =
-        (count(set, "updatedNumberScheduled"), count(set, "numberAvailable"));
+    let updated = count(set, "updatedNumberScheduled");
+    let available = count(set, "numberAvailable");
     let state = if updated < wanted {
         format!("{updated} out of {wanted} new pods have been updated")
     } else if available < wanted {
@@ -79,7 +79,8 @@ fn of_stateful_set(set: &Object) -> Progress {
         return Waiting("Waiting for statefulset spec update to be observed...".to_owned());
     }
     let wanted = set.int("/spec/replicas").unwrap_or(0);
-    let (ready, updated) = (count(set, "readyReplicas"), count(set, "updatedReplicas"));
+    let ready = count(set, "readyReplicas");
+    let updated = count(set, "updatedReplicas");
     if ready < wanted {
         return Waiting(format!("Waiting for {} pods to be ready...", wanted - ready));
     }

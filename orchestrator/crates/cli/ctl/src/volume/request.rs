@@ -137,7 +137,8 @@ impl Claimed {
         let path = self.target()?.path();
         let ours =
             |value: Value| Self::of(object_of(value)?).context("the volume has been replaced");
-        let (mut seen, mut conflicts) = (self.clone(), 0);
+        let mut seen = self.clone();
+        let mut conflicts = 0;
         loop {
             let metadata = json!({
                 "resourceVersion": seen.object.get("/metadata/resourceVersion"),

@@ -94,7 +94,8 @@ impl Args {
             class.filter(|class| class.text("/provisioner") == Some(LOCAL_PATH_PROVISIONER));
         let class = class
             .with_context(|| format!("{name:?} is not a class of the built-in provisioner"))?;
-        let (source, to) = (Some(self.claim.clone()), self.to.clone());
+        let source = Some(self.claim.clone());
+        let to = self.to.clone();
         let request = Request { id: new_id(), claim: source, to, ..request };
         let volume = empty_volume(&checked, &class, &request);
         create(client, &PERSISTENT_VOLUME, &volume, "All").await?;

@@ -33,7 +33,8 @@ pub async fn relay(mut local: TcpStream, connection: kube::client::Connection) -
     local.set_nodelay(true)?;
     let (mut reader, mut writer) = local.split();
     let (mut sink, mut stream) = connection.into_stream().split();
-    let (is_answered, silence_max) = (AtomicBool::new(false), SetOnce::new());
+    let is_answered = AtomicBool::new(false);
+    let silence_max = SetOnce::new();
     let inward = async {
         let mut buffer = vec![DATA; 1 + CHUNK_BYTES];
         loop {

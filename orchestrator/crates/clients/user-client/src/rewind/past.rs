@@ -128,7 +128,8 @@ impl Contents {
                 }
             }
             for (name, [past, live]) in by_name {
-                let (resource, namespace) = (resource.clone(), namespace.to_owned());
+                let resource = resource.clone();
+                let namespace = namespace.to_owned();
                 contents.objects.push(Versions {
                     resource,
                     namespace,

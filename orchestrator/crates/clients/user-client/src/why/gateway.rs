@@ -36,8 +36,8 @@ async fn get(
     kind: &str,
     key: &Key,
 ) -> Result<Option<Object>, Error> {
-    let (namespace, name) =
-        (escape(key.namespace.as_deref().unwrap_or_default()), escape(&key.name));
+    let namespace = escape(key.namespace.as_deref().unwrap_or_default());
+    let name = escape(&key.name);
     let path = format!("/{root}/namespaces/{namespace}/{}s/{name}", kind.to_lowercase());
     reader.get(&format!("{kind} {key}"), &path).await.map(Object::from_value)
 }

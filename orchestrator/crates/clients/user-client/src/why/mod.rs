@@ -31,7 +31,8 @@ pub fn has_explanation(resource: &Resource) -> bool {
 /// Says why an object does not do its work, and goes on with the objects that hold it up.
 #[tasks::boxed]
 pub async fn explain(client: &Client, object: Object) -> Explanation {
-    let (mut parts, mut waits) = (Vec::new(), false);
+    let mut parts = Vec::new();
+    let mut waits = false;
     let mut pending = vec![object];
     while let Some(object) = pending.pop() {
         let subject = Subject::of(object.api_version(), object.kind());

@@ -160,7 +160,8 @@ async fn replace_lost_machines(
     place: &Path,
     wanted: Wanted,
 ) -> anyhow::Result<()> {
-    let (dir, flags) = (&config.data_dir, &config.flags.snapshots);
+    let dir = &config.data_dir;
+    let flags = &config.flags.snapshots;
     crate::backup::print(&format!("Restoring from {}.", place.display()))?;
     let private_registry = config.images.registries.clone();
     let settings = Settings { private_registry, config: flags.config.clone() };

@@ -218,7 +218,8 @@ impl Stage<'_> {
         if let Some(folder) = self.with_changes {
             self.find_own_snapshot(store, folder).await?;
         }
-        let (new, dir) = (self.new.as_path(), self.to.dir);
+        let new = self.new.as_path();
+        let dir = self.to.dir;
         let mut notes = Vec::new();
         let mut keys_in = dir;
         if let Some(manifest) = &self.snapshot.manifest {

@@ -102,7 +102,8 @@ impl Roster {
     }
 
     fn sharing_address(&self, member: &Member) -> impl Iterator<Item = &Member> {
-        let (id, address) = (member.id, member.address());
+        let id = member.id;
+        let address = member.address();
         let others = self.members.iter().filter(move |other| other.id != id);
         others.filter(move |other| address.is_some() && other.address() == address)
     }

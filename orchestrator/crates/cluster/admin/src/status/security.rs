@@ -43,7 +43,8 @@ fn encryption(data_dir: &Path) -> anyhow::Result<Line> {
 }
 
 async fn seccomp(registry: &Registry) -> anyhow::Result<Line> {
-    let (mut names, mut count) = (Vec::new(), 0);
+    let mut names = Vec::new();
+    let mut count = 0;
     each(registry, &NODE, |node| {
         if node.label(SECCOMP_LABEL).is_none() {
             count += 1;

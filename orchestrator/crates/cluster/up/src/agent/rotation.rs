@@ -48,7 +48,8 @@ async fn apply(
     step: &str,
     token_key: Option<&str>,
 ) -> anyhow::Result<()> {
-    let (data_dir, name) = (&setup.config.data_dir, &setup.config.node_name);
+    let data_dir = &setup.config.data_dir;
+    let name = &setup.config.node_name;
     join::renew(data_dir, name, &[setup.node_ip]).await?;
     let Credentials { ca, client_certificate, serving_certificate, key } =
         Credentials::read(data_dir)?;

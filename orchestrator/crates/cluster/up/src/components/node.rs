@@ -135,7 +135,8 @@ impl Kubelet<'_> {
             log_sinks: flags.logs.sinks.clone(),
             credentials: self.keys.status.clone(),
         };
-        let (masters, routes) = (self.masters, self.routes);
+        let masters = self.masters;
+        let routes = self.routes;
         let store_reserve = self.is_master.then_some(admin::datastore::reserve::bytes_wanted as _);
         let settings = kubelet::Settings {
             masters,

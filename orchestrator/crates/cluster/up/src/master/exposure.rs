@@ -19,7 +19,8 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Creates the definitions of the Gateway API, if this master serves Gateways. A store that is full
 /// must not keep it from starting.
 pub(super) async fn install_definitions(setup: &Setup<'_>, registry: &Registry) {
-    let (config, flags) = (setup.config, &setup.config.flags);
+    let config = setup.config;
+    let flags = &setup.config.flags;
     let serves = config.has_node() && !setup.is_hub && !flags.exposure.no_ingress;
     if serves
         && !flags.gateway.no_gateway_definitions
@@ -69,7 +70,8 @@ pub(super) fn start(
 }
 
 fn ingress_settings(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingress::Settings {
-    let (flags, cluster) = (&setup.config.flags.ingress_clients, &setup.membership.settings);
+    let flags = &setup.config.flags.ingress_clients;
+    let cluster = &setup.membership.settings;
     // A plugin may give a pod the address that the masters would trust.
     let has_plugin = cluster.transport == join::Transport::Cni;
     if flags.ingress_preserve_client_ip && has_plugin {

@@ -550,7 +550,8 @@ async fn start_store(
     match &config.store {
         StoreConfig::Embedded(listen) => {
             let peering = member.peering().await?;
-            let (dir, metrics) = (&config.data_dir, config.flags.metrics);
+            let dir = &config.data_dir;
+            let metrics = config.flags.metrics;
             let backend = Backend::embed(listen, pki, dir, &peering, metrics).await?;
             progress.done("store", &listen.url);
             if !listen.tls {

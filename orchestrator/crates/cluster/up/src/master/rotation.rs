@@ -49,8 +49,10 @@ struct Follower<'a> {
 impl Follower<'_> {
     /// Returns the revision that it has caught up with.
     async fn catch_up(&mut self) -> anyhow::Result<i64> {
-        let (setup, backend) = (self.setup, self.backend);
-        let (store, dir) = (&backend.store, setup.pki.dir());
+        let setup = self.setup;
+        let backend = self.backend;
+        let store = &backend.store;
+        let dir = setup.pki.dir();
         let (rotation, revision) = Rotation::read(store).await?;
         let Some(rotation) = rotation else {
             if !matches!(Pending::read(dir), Ok(None)) {

@@ -317,7 +317,8 @@ pub(super) mod tests {
         let config = &config(&format!("{role:?}"), flags);
         let given = shared_flags::given(&config.flags).expect("valid flags");
         let known = vec!["first".to_owned(), "joined".to_owned()];
-        let (ranges, previous) = (Ranges::default(), Values::new());
+        let ranges = Ranges::default();
+        let previous = Values::new();
         let start = Start { config, given, ranges, role, known, store_id: None, previous };
         start.merge(stored).map_err(|error| error.to_string())
     }

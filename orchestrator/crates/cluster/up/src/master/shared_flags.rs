@@ -100,7 +100,8 @@ fn given_acme(flags: &AcmeFlags) -> anyhow::Result<Option<Value>> {
         ca = certificates(base::text::decode_lossy(&pem).as_bytes());
         anyhow::ensure!(!ca.is_empty(), "{name} holds no certificate in PEM");
     }
-    let (directory, limit) = (&flags.acme_directory, flags.acme_namespace_limit);
+    let directory = &flags.acme_directory;
+    let limit = flags.acme_namespace_limit;
     Ok(Some(json!({"email": email, "directory": directory, "ca": ca, "namespaceLimit": limit})))
 }
 

@@ -98,7 +98,8 @@ impl Setup<'_> {
         progress.done("control plane", &format!("https://{}", config.api));
         let local = self.backups.apply_flags(progress).await?;
         control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
-        let (pods, is_embedded) = (self.ranges.cluster, config.has_embedded_store());
+        let pods = self.ranges.cluster;
+        let is_embedded = config.has_embedded_store();
         monitoring::start_discovery(control, context.separate().into(), pods, is_embedded);
         self.start_manifests(control, &context)?;
 

@@ -152,6 +152,8 @@ fn gratuitous_arp(mac: [u8; 6], ip: Ipv4Addr) -> Vec<u8> {
     const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
     // Ethernet, IPv4, the lengths of their addresses, and the operation.
     const REQUEST: [u8; 8] = [0, 1, 0x08, 0, 6, 4, 0, 1];
-    let (broadcast, unknown, ip) = ([0xff; 6], [0; 6], ip.octets());
+    let broadcast = [0xff; 6];
+    let unknown = [0; 6];
+    let ip = ip.octets();
     [&broadcast[..], &mac, &ETHERTYPE_ARP, &REQUEST, &mac, &ip, &unknown, &ip].concat()
 }

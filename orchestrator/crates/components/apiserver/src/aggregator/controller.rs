@@ -55,7 +55,8 @@ fn actor() -> Actor {
 
 /// Reconciles all `APIServices`, then waits for a change or for the next probe.
 async fn round(server: &Server) -> Result<(), Status> {
-    let (registry, mut kinds) = (&server.registry, server.registry.catalog().follow());
+    let registry = &server.registry;
+    let mut kinds = server.registry.catalog().follow();
     let all = registry.list(&API_SERVICE, None, &ListOptions::default()).await?;
     // A new group is unavailable until it is probed: a 404 would say that its objects are gone.
     let known = server.aggregator.remotes();
@@ -67,8 +68,8 @@ async fn round(server: &Server) -> Result<(), Status> {
     let failures = probes.iter().map(|probe| probe.served.is_none().then_some(probe.reason));
     server.metrics.probed(all.items.iter().map(Object::name).zip(failures));
     let remotes = server.aggregator.remotes();
-    let (any, all_available) =
-        (!remotes.is_empty(), remotes.values().all(|remote| remote.served.is_some()));
+    let any = !remotes.is_empty();
+    let all_available = remotes.values().all(|remote| remote.served.is_some());
     for (api, probe) in all.items.iter().zip(&probes) {
         update_condition(server, api, probe).await?;
     }
@@ -181,8 +182,8 @@ async fn update_condition(server: &Server, api: &Object, probe: &Probe) -> Resul
 async fn register(server: &Server, all: &[Object]) -> Result<(), Status> {
     let registry = &server.registry;
     let actor = actor();
-    let (served, built_in) =
-        (discovery::groups(&registry.catalog().now()), discovery::groups(&Default::default()));
+    let served = discovery::groups(&registry.catalog().now());
+    let built_in = discovery::groups(&Default::default());
     for api in all
         .iter()
         .filter(|api| api.label(AUTOMANAGED) == Some("true") && api.get("/spec/service").is_none())

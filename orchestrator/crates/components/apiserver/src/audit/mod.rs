@@ -76,7 +76,8 @@ impl Audit {
         if config.level == Level::None {
             return None;
         }
-        let (annotations, is_anonymous) = (Annotations::current(), sender.is_none());
+        let annotations = Annotations::current();
+        let is_anonymous = sender.is_none();
         let field = |text: &str| bounded(text, FIELD_BYTES_MAX, &annotations);
         let header = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
         let id = header("audit-id").filter(|id| !id.is_empty());

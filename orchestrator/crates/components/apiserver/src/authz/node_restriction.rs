@@ -181,7 +181,8 @@ fn of_node(node: &str, attempt: &Attempt<'_>) -> Option<String> {
 /// A kubelet sets taints only when it registers. A joined node's Node is there before that, so it
 /// may add taints until it has first reported its status.
 fn keeps_taints(before: &Object, after: &Object, joined: bool) -> bool {
-    let (old, new) = (before.items("/spec/taints"), after.items("/spec/taints"));
+    let old = before.items("/spec/taints");
+    let new = after.items("/spec/taints");
     let is_registering = joined && !has_registered(before);
     old == new || (is_registering && old.iter().all(|taint| new.contains(taint)))
 }

@@ -46,7 +46,8 @@ impl Authorizer {
         let old = before.map(|before| before.items("/status/addresses")).unwrap_or_default();
         let mut added = Vec::new();
         for entry in node.items("/status/addresses").iter().filter(|entry| !old.contains(entry)) {
-            let (kind, address) = (text(entry, "type"), text(entry, "address"));
+            let kind = text(entry, "type");
+            let address = text(entry, "address");
             match parse_ip(address) {
                 Some(ip) => added.push(ip),
                 None if !kind.ends_with("IP") && (!joined || address == node.name()) => {}

@@ -114,7 +114,8 @@ impl Endpoint {
         let machines = Range { limit: 2, keys_only: true, ..Range::prefix(key::MACHINES) };
         let both = Txn::new().read(&machines).read(&Range::prefix(key::API_SERVERS));
         let mut reads = self.registry.store().txn(both).await?.reads;
-        let (mut servers, machines) = (reads.pop().unwrap_or_default(), reads.concat().len());
+        let mut servers = reads.pop().unwrap_or_default();
+        let machines = reads.concat().len();
         if servers.iter().all(|server| server.key == self.key.as_bytes()) {
             return Ok(vec![if machines > 1 { self.address } else { self.local }]);
         }

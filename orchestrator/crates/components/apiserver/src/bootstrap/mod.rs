@@ -104,8 +104,8 @@ async fn ensure(registry: &Registry, actor: &Actor, endpoint: &Endpoint) -> Resu
 
 /// Manifests for k3s name this class. Nothing else needs it, so a refusal does not hold up the start.
 async fn add_nvidia_class(registry: &Registry, actor: &Actor) {
-    let (key, desired) =
-        (Key::cluster("nvidia"), |class: &mut Object| class.set("/handler", "nvidia"));
+    let key = Key::cluster("nvidia");
+    let desired = |class: &mut Object| class.set("/handler", "nvidia");
     if let Err(status) =
         create_if_missing(registry, actor, &kinds::RUNTIME_CLASS, &key, desired).await
     {

@@ -93,7 +93,8 @@ impl Claim {
 pub(super) fn allocate(claims: &[Claim]) -> Vec<usize> {
     let all_seats: f64 = claims.iter().map(|claim| claim.bounds.nominal as f64).sum();
     // Bisects for the supply that hands out all seats.
-    let (mut low, mut high) = (-1.0, all_seats);
+    let mut low = -1.0;
+    let mut high = all_seats;
     for _ in 0..50 {
         let supply = f64::midpoint(low, high);
         if claims.iter().map(|claim| claim.seats(supply)).sum::<f64>() > all_seats {

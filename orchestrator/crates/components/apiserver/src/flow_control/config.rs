@@ -104,7 +104,8 @@ impl Config {
 /// The UID and the spec of each object, by name.
 fn parse<T: DeserializeOwned>(objects: &[Object]) -> BTreeMap<&str, (HeaderValue, T)> {
     let parsed = objects.iter().filter_map(|object| {
-        let (kind, name) = (object.kind(), object.name());
+        let kind = object.kind();
+        let name = object.name();
         let spec = T::deserialize(&object.as_value()["spec"])
             .inspect_err(|error| logging::warn!("the {kind} {name} is ignored: {error}"));
         Some((name, (HeaderValue::from_str(object.uid()).ok()?, spec.ok()?)))

@@ -67,7 +67,8 @@ impl Controller<'_> {
         let registry = self.registry;
         let all = ListOptions::default();
         let levels = registry.list(&PRIORITY_LEVEL_CONFIGURATION, None, &all).await?;
-        let (revision, levels) = (levels.end.resource_version, levels.items);
+        let revision = levels.end.resource_version;
+        let levels = levels.items;
         let schemas = registry.list(&FLOW_SCHEMA, None, &all).await?.items;
         let [default_levels, default_schemas] = objects::defaults();
         let level_writes = objects::upkeep(&levels, &default_levels);

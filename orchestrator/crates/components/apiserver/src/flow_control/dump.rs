@@ -93,7 +93,8 @@ fn queues(level: &str, state: &State) -> Vec<Row> {
     let idle = Queue::default();
     let rows = (0..count).chain(active.range(count..).map(|(index, _)| *index)).map(|index| {
         let queue = active.get(&index).unwrap_or(&idle);
-        let (waiting, seats) = (queue.waiting.len(), queue.seats_waiting);
+        let waiting = queue.waiting.len();
+        let seats = queue.seats_waiting;
         let [start, work] = [queue.virtual_start, seats as f64 * ESTIMATED_SECONDS]
             .map(|seat_seconds| format!("{seat_seconds:.8}ss"));
         row![level, index, waiting, queue.executing, queue.seats_in_use, start, seats, seats, work]

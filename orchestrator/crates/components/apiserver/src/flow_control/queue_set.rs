@@ -132,7 +132,8 @@ impl<T> QueueSet<T> {
                 (None, Some(self.now))
             }
         };
-        let (arrived, virtual_arrival) = (self.now, self.virtual_now);
+        let arrived = self.now;
+        let virtual_arrival = self.virtual_now;
         let capped_flow = (flow.is_capped && queue.is_some()).then_some(flow.hash);
         let request =
             Request { capped_flow, seats, queue, arrived, started, virtual_arrival, payload };

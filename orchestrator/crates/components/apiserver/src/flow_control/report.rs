@@ -115,7 +115,9 @@ impl FlowControl {
 }
 
 fn report_gauges(page: &mut Page, level: &str, state: &State, schemas: &[&str]) {
-    let (level, claim, bounds) = (("priority_level", level), state.claim, state.claim.bounds);
+    let level = ("priority_level", level);
+    let claim = state.claim;
+    let bounds = state.claim.bounds;
     let seats = [bounds.nominal, bounds.lower, bounds.upper, state.queue_set.limit, claim.peak];
     let values = seats.into_iter().map(|seats| seats as f64).chain([claim.smoothed]);
     for ((name, help), value) in LEVEL_GAUGES.into_iter().zip(values) {

@@ -66,7 +66,8 @@ impl Follow {
     ) -> Self {
         let began = query.since.unwrap_or(began).max(began);
         let retry = Instant::now() + RETRY;
-        let (mut nodes, mut events) = (BTreeMap::new(), SelectAll::new());
+        let mut nodes = BTreeMap::new();
+        let mut events = SelectAll::new();
         for (name, answer) in answers {
             let replies = answer.ok().and_then(|(_, replies)| replies);
             let is_active = replies.is_some();
@@ -152,7 +153,8 @@ impl Follow {
             if std::mem::replace(&mut node.is_active, true) {
                 continue;
             }
-            let (server, owner) = (Arc::clone(&self.server), self.owner.clone());
+            let server = Arc::clone(&self.server);
+            let owner = self.owner.clone();
             let since = Some(node.since);
             let query = Query { since, limit: CATCH_UP_MAX, histogram: None, ..self.query.clone() };
             let connect = async move {

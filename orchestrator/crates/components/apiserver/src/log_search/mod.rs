@@ -143,7 +143,8 @@ async fn search(server: Arc<Server>, actor: &Actor, query: Query) -> Result<Body
 /// Resolves when a followed search is to end: with the server, or with its user's rights.
 async fn follower_end(server: Arc<Server>, actor: Actor, query: Query) {
     let no_parameters = route::Query::default();
-    let (namespace, name) = (&*query.namespace, &*query.pod);
+    let namespace = &*query.namespace;
+    let name = &*query.pod;
     let wanted = Attributes { namespace, name, ..attributes(&no_parameters) };
     let revoked = async {
         loop {

@@ -63,7 +63,8 @@ pub(super) async fn ask(
     merged: &Mutex<Merged>,
 ) -> Result<(Option<String>, Replies), String> {
     let body = timeout(SILENCE_MAX, post(server, owner, node, query)).await.map_err(|_| LATE)??;
-    let (owner, memory) = (owner.clone(), Arc::clone(&server.log_searches.replies));
+    let owner = owner.clone();
+    let memory = Arc::clone(&server.log_searches.replies);
     let mut replies = Replies { node: node.to_owned(), body, unread: Bytes::new(), owner, memory };
     let filters = query.newer_filters();
     if !filters.is_empty()

@@ -94,7 +94,8 @@ pub(super) fn histogram(mut histogram: Histogram, query: &Query, now: i64) -> By
         histogram.add(time.div_euclid(NANOS_PER_MILLI), [0, 0]);
     }
     let (counts, errors): (Vec<_>, Vec<_>) = histogram.counts().map(<(u64, u64)>::from).unzip();
-    let (start, step) = (histogram.start(), histogram.step());
+    let start = histogram.start();
+    let step = histogram.step();
     note(&json!({
         "type": "histogram", "start": start, "stepMs": step, "counts": counts, "errors": errors,
     }))

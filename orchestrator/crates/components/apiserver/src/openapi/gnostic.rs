@@ -69,7 +69,8 @@ impl Message {
     fn extensions(&mut self, field: u64, value: &Value) {
         let fields = value.as_object().into_iter().flatten();
         for (name, value) in fields.filter(|(name, _)| name.starts_with("x-")) {
-            let (mut entry, mut any) = (Self::default(), Self::default());
+            let mut entry = Self::default();
+            let mut any = Self::default();
             any.bytes(2, value.to_string().as_bytes());
             entry.bytes(1, name.as_bytes());
             entry.bytes(2, &any.0);

@@ -80,8 +80,8 @@ impl Paths {
         let base = root(&kind.group, &kind.version);
         let (scope, within) =
             if kind.namespaced { ("/namespaces/{namespace}", "Namespaced") } else { ("", "") };
-        let (collection, noun) =
-            (format!("/{base}{scope}/{}", kind.plural), format!("{within}{}", kind.kind));
+        let collection = format!("/{base}{scope}/{}", kind.plural);
+        let noun = format!("{within}{}", kind.kind);
         let item = format!("{collection}/{{name}}");
         for verb in kind.verbs.iter().copied().filter_map(Verb::new) {
             let is_collective = matches!(verb.action, "list" | "post" | "deletecollection");
@@ -98,8 +98,8 @@ impl Paths {
             }
         }
         for sub in &kind.subresources {
-            let (path, noun) =
-                (format!("{item}/{}", sub.name), format!("{noun}{}", title(sub.name)));
+            let path = format!("{item}/{}", sub.name);
+            let noun = format!("{noun}{}", title(sub.name));
             for verb in sub.verbs.iter().copied().filter_map(Verb::new) {
                 self.operation(&path, &verb.on(sub), &noun, kind, Some(sub));
             }

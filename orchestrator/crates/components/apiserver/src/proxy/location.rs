@@ -42,7 +42,8 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
         ("nodes", None) => {
             let kubelet =
                 Backend::kubelet(server, &registry.get(&NODE, &Key::cluster(name)).await?)?;
-            let (ip, own) = (kubelet.endpoint.address.ip(), kubelet.endpoint.address.port());
+            let ip = kubelet.endpoint.address.ip();
+            let own = kubelet.endpoint.address.port();
             let own = i64::from(own);
             match number(own)? {
                 // Its certificate says that it is the kubelet, whatever its address.

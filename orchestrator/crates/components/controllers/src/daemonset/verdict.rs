@@ -260,7 +260,8 @@ impl<'a> Policy<'a> {
             verdict.count(Count::Updating, true);
             return;
         }
-        let (new, old) = (new.first(), old.first());
+        let new = new.first();
+        let old = old.first();
         verdict.count(Count::Serving, old.or(new).is_some_and(|pod| self.is_available(pod)));
         let Some(&old) = old else { return };
         match (new, self.is_available(old)) {

@@ -23,7 +23,9 @@ pub(super) fn endpoint<'a>(service: &Service, family: &str, pod: &'a Pod) -> Opt
     let serving = pod.is_ready();
     let terminating = pod.meta.is_deleting();
     let ready = service.spec.publish_not_ready_addresses || (serving && !terminating);
-    let (namespace, name, uid) = (&pod.meta.namespace, &pod.meta.name, &pod.meta.uid);
+    let namespace = &pod.meta.namespace;
+    let name = &pod.meta.name;
+    let uid = &pod.meta.uid;
     (!pod.is_terminal()).then(|| Endpoint {
         addresses: Names::one(ip),
         conditions: EndpointConditions { ready, serving, terminating },

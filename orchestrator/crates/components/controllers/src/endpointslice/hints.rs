@@ -36,7 +36,8 @@ pub(super) struct Capacity {
 impl Capacity {
     /// Takes in the change of one node, and returns whether it matters.
     pub(super) fn update(&mut self, old: Option<&Node>, new: Option<&Node>) -> bool {
-        let (old, new) = (old.and_then(share), new.and_then(share));
+        let old = old.and_then(share);
+        let new = new.and_then(share);
         for (share, sign) in [(old, -1), (new, 1)] {
             match share {
                 Some((Some(zone), cpu @ 1..)) => {

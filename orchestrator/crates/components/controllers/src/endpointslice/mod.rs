@@ -90,7 +90,8 @@ impl EndpointSliceController {
         let tracker = Arc::clone(&this.tracker);
         let zones = Arc::clone(&this.zones);
         this.nodes.subscribe(move |change| {
-            let (old, new) = (change.old.map(Arc::as_ref), change.new.map(Arc::as_ref));
+            let old = change.old.map(Arc::as_ref);
+            let new = change.new.map(Arc::as_ref);
             if old.and_then(Node::zone) != new.and_then(Node::zone) {
                 let pods = tracker.pods.by(Index::Node, &change.key.name);
                 pods.iter().for_each(|pod| tracker.pod_changed(pod));

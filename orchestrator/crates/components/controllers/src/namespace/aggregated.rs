@@ -79,7 +79,8 @@ pub(super) async fn delete_content(
     let mut seen = BTreeSet::new();
     for service in services {
         let spec = &service.as_value()["spec"];
-        let (group, version) = (text(spec, "group"), text(spec, "version"));
+        let group = text(spec, "group");
+        let version = text(spec, "version");
         let found = match client.request(api, Method::GET, &[group, version], &[]).await {
             Ok(found) => found,
             Err(why) => {

@@ -73,7 +73,8 @@ impl<T: Replicated> ReplicaSetController<T> {
         let planner = Planner::new(&pods, T::kind(), &adopters);
         sets.subscribe(enqueue_object(&work));
         pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, T::kind(), adopters)));
-        let (status_writes, refusals) = (Throttle::default(), Throttle::default());
+        let status_writes = Throttle::default();
+        let refusals = Throttle::default();
         (Self { sets, planner, status_writes, refusals }, work)
     }
 }

@@ -119,7 +119,8 @@ pub(super) struct Csi {
 
 impl Csi {
     pub(super) fn new(config: &Config, metrics: VolumeMetrics, devices: Arc<Devices>) -> Self {
-        let (root, mut state) = (Root::of(&config.data_dir), State::default());
+        let root = Root::of(&config.data_dir);
+        let mut state = State::default();
         for (volume, user) in root.records() {
             state
                 .volumes
@@ -151,7 +152,8 @@ impl Csi {
         if stop.run_until_cancelled(self.needed.wait()).await.is_none() {
             return;
         }
-        let (work, key) = (self.work.clone(), Key::cluster(&self.node));
+        let work = self.work.clone();
+        let key = Key::cluster(&self.node);
         context.caches.named::<Node>(&key).subscribe(move |change| {
             if change
                 .new
@@ -270,7 +272,8 @@ impl Csi {
             return Ok(Next::Await);
         };
         let operation = Operation { csi: self, api, volume };
-        let (mut next, mut failure) = (Next::Await, None);
+        let mut next = Next::Await;
+        let mut failure = None;
         for (user, usage) in &users {
             match Box::pin(self.sync_user(&operation, user, usage)).await {
                 Ok(wanted) => next = next.sooner(wanted),

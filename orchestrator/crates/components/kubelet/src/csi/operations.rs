@@ -38,7 +38,8 @@ pub(super) struct Operation<'a> {
 
 impl Operation<'_> {
     pub(super) async fn publish(&self, user: &User, mount: &Mount) -> anyhow::Result<Published> {
-        let (began, outcome) = (Instant::now(), self.stage_and_publish(user, mount).await);
+        let began = Instant::now();
+        let outcome = self.stage_and_publish(user, mount).await;
         if !outcome.as_ref().is_err_and(anyhow::Error::is::<Unattached>) {
             self.record("volume_mount", began, outcome.is_ok());
         }
@@ -50,7 +51,8 @@ impl Operation<'_> {
     }
 
     async fn stage_and_publish(&self, user: &User, mount: &Mount) -> anyhow::Result<Published> {
-        let (driver, source) = (self.csi.driver(&self.volume.driver)?, &mount.spec["csi"]);
+        let driver = self.csi.driver(&self.volume.driver)?;
+        let source = &mount.spec["csi"];
         let driver_spec = self.driver_spec(mount).await?;
         let mut request = rpc::NodePublishVolumeRequest {
             volume_id: self.volume.volume_handle.clone(),
@@ -141,7 +143,8 @@ impl Operation<'_> {
         attach: bool,
         publish: &mut rpc::NodePublishVolumeRequest,
     ) -> anyhow::Result<()> {
-        let (root, point) = (&self.csi.root, staging(self.volume));
+        let root = &self.csi.root;
+        let point = staging(self.volume);
         root.record(&point, self.volume).await?;
         if attach {
             // Mark it in use first, so that it is not detached after it was seen attached.
@@ -208,7 +211,8 @@ impl Operation<'_> {
     }
 
     pub(super) async fn unstage(&self) -> anyhow::Result<()> {
-        let (root, point) = (&self.csi.root, staging(self.volume));
+        let root = &self.csi.root;
+        let point = staging(self.volume);
         if root.is_recorded(&point) {
             if root.has(&point)? {
                 self.undo("NodeUnstageVolume", "unmount_device", &point).await?;
@@ -224,7 +228,8 @@ impl Operation<'_> {
             volume_id: self.volume.volume_handle.clone(),
             path: for_driver(point),
         };
-        let (driver, began) = (self.csi.driver(&self.volume.driver)?, Instant::now());
+        let driver = self.csi.driver(&self.volume.driver)?;
+        let began = Instant::now();
         let outcome = driver.call(method, request).await;
         self.record(operation, began, outcome.is_ok());
         outcome
@@ -310,7 +315,8 @@ impl Operation<'_> {
     async fn tokens(&self, pod: &Object, wanted: &[Value]) -> anyhow::Result<Value> {
         let name = pod.text("/spec/serviceAccountName").unwrap_or_default().to_owned();
         let account = Key { name, ..pod.key() };
-        let (backend, keys) = (self.api.context().backend(), &self.csi.token_keys);
+        let backend = self.api.context().backend();
+        let keys = &self.csi.token_keys;
         let bound = BoundObject {
             api_version: POD.api_version(),
             kind: POD.kind.clone(),

@@ -137,7 +137,8 @@ impl Root {
     }
 
     pub(super) async fn record(&self, point: &str, volume: &CsiVolume) -> io::Result<()> {
-        let (file, text) = (self.0.join(point).with_file_name(RECORD), serde_json::to_vec(volume)?);
+        let file = self.0.join(point).with_file_name(RECORD);
+        let text = serde_json::to_vec(volume)?;
         if std::fs::read(&file).is_ok_and(|old| old == text) {
             return Ok(());
         }

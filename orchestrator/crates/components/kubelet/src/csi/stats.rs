@@ -13,7 +13,8 @@ impl Csi {
         let driver = self.driver(&volume.driver)?;
         ensure!(driver.can(rpc::GET_VOLUME_STATS), "the driver has no statistics");
         let user = self.user_of(volume, uid).context("the volume is not published")?;
-        let (volume_id, path) = (volume.volume_handle.clone(), for_driver(&target(&user)));
+        let volume_id = volume.volume_handle.clone();
+        let path = for_driver(&target(&user));
         let request = rpc::VolumePathRequest { volume_id, path };
         Ok(disk(&driver.call("NodeGetVolumeStats", request).await?))
     }

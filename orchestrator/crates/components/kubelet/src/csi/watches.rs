@@ -27,7 +27,8 @@ impl Operation<'_> {
         let start = || {
             let scope = Scope::Named(key.clone());
             let mut reflector = self.api.context().backend().reflector(kind, scope);
-            let (work, volume) = (self.csi.work.clone(), self.volume.clone());
+            let work = self.csi.work.clone();
+            let volume = self.volume.clone();
             let mut task = JoinSet::new();
             task.spawn(async move {
                 loop {

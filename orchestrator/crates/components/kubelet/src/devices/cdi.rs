@@ -46,7 +46,8 @@ impl Catalog {
     /// Adds a file. Its devices replace those of a lower `priority`, whose files must come first.
     pub(super) fn add(&mut self, text: &[u8], priority: usize) -> Result<(), String> {
         let Spec { kind, devices, container_edits, .. } = parse(text)?;
-        let (common, mut outcome) = (Arc::new(container_edits), Ok(()));
+        let common = Arc::new(container_edits);
+        let mut outcome = Ok(());
         let known = self.0.entry(kind.clone()).or_default();
         for SpecDevice { name, container_edits } in devices {
             let conflicts = known.get(&name).is_some_and(|old| old.priority == priority);
@@ -60,7 +61,8 @@ impl Catalog {
     }
 
     pub(super) fn resolve(&self, names: &[String]) -> Result<Edits, String> {
-        let (mut edits, mut unknown) = (Edits::default(), Vec::new());
+        let mut edits = Edits::default();
+        let mut unknown = Vec::new();
         for name in names {
             match name.split_once('=').and_then(|(kind, name)| self.0.get(kind)?.get(name)) {
                 Some(Entry { common, own: Some(own), .. }) => {

@@ -100,7 +100,8 @@ impl Devices {
 
     /// Offers what the CDI files have now, and returns their problems.
     async fn scan(&self) -> BTreeSet<String> {
-        let (files, offers_files) = (Arc::clone(&self.files), self.offers_files);
+        let files = Arc::clone(&self.files);
+        let offers_files = self.offers_files;
         let (offers, mut problems) = run_blocking(move || {
             let mut files = files.lock();
             files.refresh();
@@ -143,7 +144,8 @@ impl Devices {
         if names.is_empty() {
             return Ok(Edits::default());
         }
-        let (files, names) = (Arc::clone(&self.files), names.to_vec());
+        let files = Arc::clone(&self.files);
+        let names = names.to_vec();
         run_blocking(move || files.lock().resolve(&names)).await
     }
 

@@ -40,7 +40,8 @@ fn add(node: &DeviceNode, found: &mut Vec<Located>) -> io::Result<()> {
 fn add_folder(folder: &DeviceNode, found: &mut Vec<Located>) -> io::Result<()> {
     for entry in std::fs::read_dir(folder.on_host())? {
         let entry = entry?;
-        let (kind, name) = (entry.file_type()?, entry.file_name());
+        let kind = entry.file_type()?;
+        let name = entry.file_name();
         if kind.is_dir() || kind.is_char_device() || kind.is_block_device() {
             let [path, host_path] = [folder.path.as_str(), folder.on_host()]
                 .map(|above| format!("{}/{}", above.trim_end_matches('/'), name.display()));

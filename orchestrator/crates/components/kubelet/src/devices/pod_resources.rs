@@ -49,7 +49,8 @@ fn of_pod(inventory: &Inventory, pod: &Object) -> PodResources {
     let sidecars =
         pod.items("/spec/initContainers").iter().filter(|init| init["restartPolicy"] == "Always");
     let containers = sidecars.chain(pod.items("/spec/containers")).map(|container| {
-        let (name, mut devices) = (text(container, "name").to_owned(), Vec::new());
+        let name = text(container, "name").to_owned();
+        let mut devices = Vec::new();
         for held in inventory.of_pod(pod.uid()).iter().filter(|held| held.container == name) {
             devices.extend(held.ids.iter().map(|id| device(inventory, &held.resource, id)));
         }

@@ -122,7 +122,8 @@ impl Manager<'_> {
     /// Reads the signals and publishes the pressure conditions.
     fn assess(&mut self) -> Assessment {
         let assessment = self.tracker.update(signals::observe(self.shared), self.started.elapsed());
-        let (pressures, node) = (&self.shared.evictions.pressures, &self.shared.config.node_name);
+        let pressures = &self.shared.evictions.pressures;
+        let node = &self.shared.config.node_name;
         let before = pressures.borrow().clone();
         for changed in before.symmetric_difference(&assessment.pressures) {
             let (reason, message) = changed.describe(!before.contains(changed));
@@ -144,12 +145,14 @@ impl Manager<'_> {
     /// Removes a volume from the bin, images or kept logs, or evicts one pod.
     /// Returns whether anything was freed.
     async fn relieve(&mut self, shortage: Shortage) -> bool {
-        let (signal, resource) = (shortage.signal, shortage.signal.resource());
+        let signal = shortage.signal;
+        let resource = shortage.signal.resource();
         if self.reported.replace(signal) != Some(signal) {
             let text = format!("Attempting to reclaim {}", resource.name());
             node::event(self.shared, Severity::Warning, "EvictionThresholdMet", text);
         }
-        let (data_dir, disk) = (self.shared.config.data_dir.clone(), disk_of(self.shared, signal));
+        let data_dir = self.shared.config.data_dir.clone();
+        let disk = disk_of(self.shared, signal);
         let empty_bin = move || local_path::free_oldest(&data_dir, &disk);
         if signal.pressure() == Pressure::Disk && run_blocking(empty_bin).await {
             return true;
@@ -213,10 +216,12 @@ impl Manager<'_> {
             pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(30).saturating_mul(1000);
         let grace_ms = failure.grace_ms.map_or(own_ms, |grace_ms| grace_ms.min(own_ms));
         let patience = Duration::from_millis(grace_ms.unsigned_abs()) + CLEANUP_TIMEOUT;
-        let (victim, began) = (&self.shared.evictions.victim, Instant::now());
+        let victim = &self.shared.evictions.victim;
+        let began = Instant::now();
         self.evicted.insert(pod.uid().to_owned());
         victim.send_replace(Some((pod.uid().to_owned(), failure)));
-        let (dir, mut changes) = (self.shared.pod_dir(pod.uid()), victim.subscribe());
+        let dir = self.shared.pod_dir(pod.uid());
+        let mut changes = victim.subscribe();
         while victim.borrow().is_some() && dir.exists() && began.elapsed() < patience {
             let _ = tokio::time::timeout(INTERVAL_NEAR, changes.wait_for(Option::is_none)).await;
             // A pod's long grace period must not hold up a hard eviction.
@@ -249,7 +254,8 @@ fn measure(shared: &Shared, signal: Signal, view: &PodView) -> Option<Candidate>
     let class = PodResources::of(pod).qos_class();
     let group = cgroup::of_pod(&shared.config.cgroup_root, class, pod.uid());
     let files = || {
-        let (logs, spec) = (shared.log_dir(&pod.key(), pod.uid()), pod.typed::<Pod>().ok()?.spec?);
+        let logs = shared.log_dir(&pod.key(), pod.uid());
+        let spec = pod.typed::<Pod>().ok()?.spec?;
         let files = PodFiles::new(&dir, &logs, &spec, state).with_layers_of(&**runtime, state);
         Some(files.on_disk_of(&disk_of(shared, signal)))
     };

@@ -76,7 +76,8 @@ impl Default for Policy {
     /// more room than a single machine's pods need.
     fn default() -> Self {
         let five_percent = |quantity| Amount { share: Some(WHOLE / 20), quantity };
-        let (bytes, inodes) = (five_percent(2 << 30), five_percent(100_000));
+        let bytes = five_percent(2 << 30);
+        let inodes = five_percent(100_000);
         Self {
             hard: BTreeMap::from([
                 (Signal::Memory, Amount { share: None, quantity: 100 << 20 }),

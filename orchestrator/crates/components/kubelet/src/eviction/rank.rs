@@ -51,7 +51,8 @@ pub(super) fn failure(victim: &Candidate, shortage: &Shortage, policy: &Policy) 
         let requested = scalar(&resources::read(&container["resources"]["requests"]), name);
         let used = victim.containers.get(container_name).copied().unwrap_or(0);
         if used > requested {
-            let (used, requested) = (resource.text(used), resource.text(requested));
+            let used = resource.text(used);
+            let requested = resource.text(requested);
             let _ = write!(
                 message,
                 "Container {container_name} was using {used}, request is {requested}, has larger \

@@ -12,7 +12,8 @@ use crate::{Shared, host};
 
 /// Every signal that this kernel and these file systems have.
 pub(crate) fn observe(shared: &Shared) -> Observations {
-    let (data_dir, machine) = (&shared.config.data_dir, memory());
+    let data_dir = &shared.config.data_dir;
+    let machine = memory();
     let limit = machine.capacity - shared.config.node.reserved("memory").units();
     let allocatable = counters::unreclaimable_memory(&shared.config.cgroup_root)
         .map(|used| remainder(limit, used));

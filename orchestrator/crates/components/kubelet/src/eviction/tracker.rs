@@ -100,7 +100,8 @@ impl Tracker {
         for threshold in &mut self.thresholds {
             let signal = threshold.signal;
             let Some(&observed) = observations.get(&signal) else { continue };
-            let (amount, available) = (threshold.amount.of(observed.capacity), observed.available);
+            let amount = threshold.amount.of(observed.capacity);
+            let available = observed.available;
             threshold.update(observed, now);
             if threshold.met_since.is_some() {
                 self.last_met.insert(signal.pressure(), now);

@@ -79,7 +79,8 @@ impl Writer {
     fn at(dir: PathBuf, node: &TeardownConfig) -> Option<Self> {
         let pod = worker::read_record(&dir).filter(|pod| !is_critical(pod))?;
         let spec = pod.typed::<Pod>().ok()?.spec?;
-        let (namespace, uid) = (pod.namespace().unwrap_or_default(), pod.uid());
+        let namespace = pod.namespace().unwrap_or_default();
+        let uid = pod.uid();
         let logs = server::log_directory(&node.log_dir, namespace, pod.name(), uid);
         let state = runtime::recorded_state(&dir);
         let paths = PodFiles::new(&dir, &logs, &spec, &state).on_disk_of(&dir).all();

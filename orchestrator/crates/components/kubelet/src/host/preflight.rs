@@ -37,7 +37,8 @@ impl Finding {
     }
 
     fn warning(path: impl AsRef<Path>, message: impl ToString, remedy: impl ToString) -> Self {
-        let (message, remedy) = (message.to_string(), remedy.to_string());
+        let message = message.to_string();
+        let remedy = remedy.to_string();
         Self { fatal: false, message, remedy, path: path.as_ref().to_owned() }
     }
 }
@@ -151,7 +152,8 @@ fn overlay(disk: &Path) -> Option<Finding> {
 /// Mounts an empty root the way a shim does, where no other process sees it.
 fn try_overlay(disk: &Path) -> io::Result<()> {
     let scratch = disk.join(format!(".overlay-probe-{}", nix::unistd::gettid()));
-    let (lower, root) = ([scratch.join("lower")], scratch.join("root"));
+    let lower = [scratch.join("lower")];
+    let root = scratch.join("root");
     let outcome = in_private_namespace(|| {
         std::fs::create_dir_all(&lower[0])?;
         std::fs::create_dir_all(&root)?;

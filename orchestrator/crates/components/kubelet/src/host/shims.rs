@@ -13,7 +13,8 @@ pub(crate) fn cgroup(cgroup_root: &str) -> String {
 
 /// Moves a shim and its pause process there. A pod runs without that too.
 pub(crate) async fn detach(cgroup_root: &str, state: &State) {
-    let (cgroup, pids) = (cgroup(cgroup_root), [Some(state.pid), state.pause]);
+    let cgroup = cgroup(cgroup_root);
+    let pids = [Some(state.pid), state.pause];
     let join =
         move || pids.into_iter().flatten().try_for_each(|pid| linux::cgroupfs::join(&cgroup, pid));
     if let Ok(Err(error)) = tokio::task::spawn_blocking(join).await {

@@ -97,7 +97,8 @@ impl KeptLogs {
 
     /// Archives the logs at or below `path`, and removes their files.
     pub(crate) async fn release(&self, path: &Path) {
-        let (archive, path) = (self.archive.clone(), path.to_owned());
+        let archive = self.archive.clone();
+        let path = path.to_owned();
         run_blocking(move || archive.release(&path)).await;
         self.due.notify_one();
     }
@@ -164,7 +165,8 @@ pub(crate) async fn run(shared: &Shared, stop: CancellationToken) {
 }
 
 async fn maintain(shared: &Shared) {
-    let (logs, mut due) = (&shared.logs, Instant::now());
+    let logs = &shared.logs;
+    let mut due = Instant::now();
     loop {
         let can_wait = tokio::select! {
             events = logs.inotify.next() => logs.touch(events),
@@ -182,7 +184,8 @@ async fn maintain(shared: &Shared) {
 
 /// Returns the time until the next pass, if nothing happens.
 async fn pass(shared: &Shared) -> Duration {
-    let (logs, archive) = (&shared.logs, shared.logs.archive.clone());
+    let logs = &shared.logs;
+    let archive = shared.logs.archive.clone();
     let may_grow = !shared.evictions.pressures.borrow().contains(&Pressure::Disk);
     let is_polling = logs.inotify.has_failed();
     if is_polling {
@@ -199,6 +202,7 @@ pub(crate) async fn ship(shared: &Shared, stop: &CancellationToken) {
     let Shared { config, logs, .. } = shared;
     // As a follower, so that new lines are noticed at once.
     let _following = (!config.log_sinks.sinks.is_empty()).then(|| logs.changed());
-    let (node, dir) = (&config.node_name, &config.data_dir);
+    let node = &config.node_name;
+    let dir = &config.data_dir;
     pod_logs::sink::run(&config.log_sinks, &logs.archive, node, dir, &logs.shipped, stop).await;
 }

@@ -90,7 +90,8 @@ pub(crate) async fn accept(
     let body = Limited::new(body, QUERY_BYTES_MAX).collect().await;
     let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
     let query: Query = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
-    let (limits, follows) = (&shared.logs.searches, query.follow);
+    let limits = &shared.logs.searches;
+    let follows = query.follow;
     let mut permit = limits.followers.empty_share(&owner);
     let mut admit = |weight| match !follows || permit.resize(weight) {
         true => Ok(()),
@@ -118,7 +119,8 @@ pub(crate) async fn accept(
 async fn answer(shared: &Shared, owner: &Owner, search: Search, pieces: &Pieces) -> Option<()> {
     let changed = search.query().follow.then(|| shared.logs.changed());
     let limits = &shared.logs.searches;
-    let (archive, cancel) = (shared.logs.archive.clone(), Cancel::default());
+    let archive = shared.logs.archive.clone();
+    let cancel = Cancel::default();
     let is_cancelled = Arc::clone(&cancel.0);
     let scan = move || archive.search(&search, SEARCH_TIMEOUT, &is_cancelled);
     let (Outcome { found, histogram, problem, follower }, turn) =

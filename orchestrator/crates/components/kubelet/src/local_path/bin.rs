@@ -81,7 +81,8 @@ impl Bin<'_> {
 
     /// Makes the files of a deleted claim the volume `name`. Its record stays for [`Self::put_back`].
     pub(super) fn take(&self, uid: &str, name: &str, is_sized: bool) -> io::Result<()> {
-        let (files, target) = (self.folder(uid)?.join(FILES), place(self.0, name)?);
+        let files = self.folder(uid)?.join(FILES);
+        let target = place(self.0, name)?;
         let _moving = MOVING.lock();
         let has_record = files.with_file_name(RECORD).exists();
         let Some(found) = files.metadata().ok().filter(|_| has_record) else {

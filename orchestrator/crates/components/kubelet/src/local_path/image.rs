@@ -152,7 +152,8 @@ impl Image {
     /// Grows it by a step beyond its claim's `size`. False if it is not full, or has had all steps.
     pub(super) fn enlarge_if_full(&self, size: u64) -> io::Result<bool> {
         let is_full = |disk: Disk| disk.available_bytes < FULL_BYTES || disk.inodes_free == 0;
-        let (size, length) = (size.max(BYTES_MIN), self.file.metadata()?.len());
+        let size = size.max(BYTES_MIN);
+        let length = self.file.metadata()?.len();
         let step = size / ENLARGE_STEP_PART;
         let may_grow = length < size + ENLARGE_STEPS_MAX * step;
         if !may_grow || !Disk::of(&self.mount()?).is_some_and(is_full) {
@@ -177,7 +178,8 @@ impl Image {
 
     /// Lengthens the image to whole blocks of at least `bytes`, and returns its length.
     fn extend(&self, file: &File, bytes: u64) -> io::Result<u64> {
-        let (old, disk) = (file.metadata()?.len(), Disk::of(&self.file));
+        let old = file.metadata()?.len();
+        let disk = Disk::of(&self.file);
         let disk = disk.map(|disk| disk.capacity_bytes).filter(|bytes| *bytes > 0);
         if let Some(disk) = disk.filter(|disk| bytes > old.max(*disk)) {
             let [bytes, disk] = [bytes, disk].map(base::size::binary);

@@ -74,7 +74,8 @@ impl LoopDevice {
     }
 
     fn find(image: &Path) -> Option<Self> {
-        let (name, image) = (image.file_name()?, image.metadata().ok()?);
+        let name = image.file_name()?;
+        let image = image.metadata().ok()?;
         std::fs::read_dir("/sys/block").ok()?.flatten().find_map(|entry| {
             let backing = std::fs::read_to_string(entry.path().join("loop/backing_file")).ok()?;
             let backing =

@@ -101,7 +101,8 @@ impl Directories {
         let node = api.get(&NODE, &self.node).await?;
         let open = node.and_then(|node| Order::read(&node, volume)).filter(Order::is_open);
         let Some(order) = open else { return Ok(()) };
-        let (data_dir, name) = (self.data_dir.clone(), volume.to_owned());
+        let data_dir = self.data_dir.clone();
+        let name = volume.to_owned();
         let mut answer = order.clone();
         let (answer, in_bin) = run_blocking(move || {
             let failure = carry_out(&data_dir, &name, &answer).err();
@@ -130,8 +131,8 @@ impl Directories {
         if retiring(&node.meta).all(|asked| asked != path) {
             return Ok(());
         }
-        let (data_dir, name) =
-            (self.data_dir.clone(), name_of(path).unwrap_or_default().to_owned());
+        let data_dir = self.data_dir.clone();
+        let name = name_of(path).unwrap_or_default().to_owned();
         let put = run_blocking(move || Bin(&data_dir).put(&name, None, bin::now())).await;
         put.map_err(|error| Status::internal(super::at(path)(error)))?;
         self.bin_changed.notify_one();
@@ -199,7 +200,8 @@ impl Directories {
 pub(super) fn carry_out(data_dir: &Path, volume: &str, order: &Order) -> io::Result<()> {
     let path = locate(data_dir, volume, &order.path)
         .ok_or_else(|| io::Error::other("it is not in this node's data directory"))?;
-    let (name, bin) = (name_of(&path).unwrap_or_default(), Bin(data_dir));
+    let name = name_of(&path).unwrap_or_default();
+    let bin = Bin(data_dir);
     match (order.action, &order.from_bin, &order.to_bin) {
         (Action::Make, from_bin, _) => {
             match from_bin {

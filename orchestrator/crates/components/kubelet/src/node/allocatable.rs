@@ -119,7 +119,8 @@ pub(super) fn report(node: &mut Object, options: &NodeOptions, data_dir: &Path, 
 
 /// Limits the pods' cgroup to the capacity less the reservations, and tries until that is done.
 pub(super) async fn enforce(shared: &Shared) {
-    let (options, root) = (&shared.config.node, &shared.config.cgroup_root);
+    let options = &shared.config.node;
+    let root = &shared.config.cgroup_root;
     let limit = |name, capacity: i64| {
         let reserved = options.reserved(name).units();
         (reserved > 0).then_some(capacity - reserved)

@@ -13,8 +13,10 @@ use base::duration;
 use controller_runtime::view::Taint;
 
 pub(crate) fn configz(shared: &Shared) -> Value {
-    let (config, node) = (&shared.config, &shared.config.node);
-    let (eviction, observed) = (&node.eviction, signals::observe(shared));
+    let config = &shared.config;
+    let node = &shared.config.node;
+    let eviction = &node.eviction;
+    let observed = signals::observe(shared);
     let amounts = |amounts: &BTreeMap<Signal, Amount>| -> Map<String, Value> {
         let text = |(signal, amount): (&Signal, &Amount)| {
             let capacity = observed.get(signal).map_or(0, |observed| observed.capacity);

@@ -86,7 +86,8 @@ pub(super) fn oci_rules(privileged: bool) -> Vec<Value> {
 }
 
 pub(crate) fn oci_rule(rule: &DeviceRule) -> Value {
-    let (kind, access) = (rule.kind.letter(), rule.permissions.letters());
+    let kind = rule.kind.letter();
+    let access = rule.permissions.letters();
     let mut value = json!({"allow": true, "type": kind, "access": access});
     for (name, number) in [("major", rule.major), ("minor", rule.minor)] {
         if let Some(number) = number {

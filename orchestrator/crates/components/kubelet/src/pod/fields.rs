@@ -146,7 +146,8 @@ fn extract(
         "cpu" => (amount.milli(), divisor.milli()),
         _ => (amount.units(), divisor.units()),
     };
-    let (amount, divisor) = (i128::from(amount), i128::from(divisor.max(1)));
+    let amount = i128::from(amount);
+    let divisor = i128::from(divisor.max(1));
     Ok(((amount + divisor - 1) / divisor).to_string())
 }
 

@@ -262,7 +262,8 @@ impl Planner<'_> {
     /// Runs the init containers and keeps sidecars running. Returns whether the main containers may
     /// run, which is always so once one of them has started.
     fn initialize(&mut self, round_ms: i64, sandbox_ms: i64) -> bool {
-        let (state, inherited) = (self.state, self.plan_state.inherited.clone());
+        let state = self.state;
+        let inherited = self.plan_state.inherited.clone();
         let current = |desired: &DesiredContainer| {
             latest_attempt(state, &desired.name).filter(|(id, container)| {
                 let in_sandbox = match &inherited {

@@ -16,7 +16,8 @@ fn has_address(service: &Service) -> bool {
 }
 
 fn of_service(service: &Service) -> Vec<(String, String)> {
-    let (address, name) = (&service.spec.cluster_ip, env_name(&service.meta.name));
+    let address = &service.spec.cluster_ip;
+    let name = env_name(&service.meta.name);
     let mut all = vec![(format!("{name}_SERVICE_HOST"), address.clone())];
     for (nth, port) in service.spec.ports.iter().enumerate() {
         if nth == 0 {

@@ -162,7 +162,8 @@ fn timestamp(ms: i64) -> Timestamp {
 }
 
 fn phase(input: &StatusInput<'_>, init: &[Value]) -> &'static str {
-    let (desired_pod, state) = (input.wish, input.state);
+    let desired_pod = input.wish;
+    let state = input.state;
     // No terminal phase while a container runs: a replacement pod must not start yet.
     if !any_running(state) {
         if input.memory.failed.is_some() {

@@ -80,7 +80,8 @@ struct StopRequest<'a> {
 impl Planner<'_> {
     /// Stops every container, then releases the sandbox, or removes the pod if it is being deleted.
     pub(super) fn stop_all(&mut self) {
-        let (desired_pod, state) = (self.desired_pod, self.state);
+        let desired_pod = self.desired_pod;
+        let state = self.state;
         let failed = self.plan_state.failed.as_ref().and_then(|failure| failure.grace_ms);
         let grace_ms =
             desired_pod.deleting.unwrap_or(desired_pod.grace_ms).min(failed.unwrap_or(i64::MAX));
@@ -175,11 +176,13 @@ impl Planner<'_> {
     }
 
     fn stop(&mut self, request: &StopRequest<'_>) {
-        let (id, now) = (request.id.to_owned(), self.now);
+        let id = request.id.to_owned();
+        let now = self.now;
         let deadline_ms = request.since_ms + request.grace_ms;
         let plan = &mut self.plan;
         let stop = self.plan_state.stops.entry(id.clone()).or_insert_with(|| {
-            let (name, why) = (request.name.to_owned(), request.why.clone());
+            let name = request.name.to_owned();
+            let why = request.why.clone();
             plan.actions.push(Action::Killing { name, why });
             Stop {
                 deadline_ms,

@@ -79,7 +79,8 @@ pub(crate) fn check_non_root(
     container: &Container,
     image_user: &str,
 ) -> Result<(), ConfigError> {
-    let (pod, own) = (spec.security_context.as_ref(), container.security_context.as_ref());
+    let pod = spec.security_context.as_ref();
+    let own = container.security_context.as_ref();
     if own.and_then(|c| c.run_as_non_root).or_else(|| pod?.run_as_non_root) != Some(true) {
         return Ok(());
     }
@@ -100,7 +101,8 @@ pub(crate) fn check_non_root(
 fn memberships<'a>(user: &'a str, group: Option<&'a str>) -> impl Iterator<Item = u32> + 'a {
     group.unwrap_or("").lines().filter_map(move |line| {
         let mut fields = line.split(':');
-        let (name, gid) = (fields.next()?, fields.nth(1)?);
+        let name = fields.next()?;
+        let gid = fields.nth(1)?;
         let member = fields.next()?.split(',').any(|member| member.trim() == user);
         if member && name != user { gid.parse().ok() } else { None }
     })

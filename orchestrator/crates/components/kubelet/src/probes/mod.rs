@@ -107,7 +107,8 @@ pub enum ProbeResult {
 /// Runs a probe once.
 pub(crate) async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResult {
     let limit = timing(probe).timeout;
-    let (container, address) = (&target.container, target.address.to_string());
+    let container = &target.container;
+    let address = target.address.to_string();
     if let Some(action) = &probe.exec {
         return run_exec_probe(action, target, limit).await;
     }

@@ -42,7 +42,8 @@ impl Schedule {
     /// For a container that started at `started_ms` and is probed from `now_ms` on.
     pub fn new(probe: &Probe, probe_type: ProbeType, started_ms: i64, now_ms: i64) -> Self {
         let Timing { initial_delay, period, .. } = timing(probe);
-        let (delay_ms, period_ms) = (millis(initial_delay), millis(period));
+        let delay_ms = millis(initial_delay);
+        let period_ms = millis(period);
         let first = if delay_ms > 0 { delay_ms } else { period_ms };
         let next_ms = started_ms.saturating_add(first).max(now_ms);
         let early = Early { at_ms: now_ms, pause_ms: EARLY_PAUSE_MS };

@@ -46,7 +46,8 @@ fn pool(text: &str) -> Option<Range<u32>> {
         (ids > 0 && ids.is_multiple_of(ID_COUNT)).then_some(ids / ID_COUNT)
     };
     let (start, length) = line.split_once(':')?;
-    let (start, length) = (units(start)?, units(length)?);
+    let start = units(start)?;
+    let length = units(length)?;
     // The highest id is not valid.
     lines.next().is_none().then(|| start..(start + length).min(u32::MAX / ID_COUNT))
 }

@@ -68,7 +68,8 @@ impl Folder {
         let count = self.pods.len();
         self.pods.retain(|name, _| is_there(name));
         self.read.retain(|name, _| is_there(name));
-        let (removed, unsettled) = (self.pods.len() < count, listing != before);
+        let removed = self.pods.len() < count;
+        let unsettled = listing != before;
         let mut changed = Vec::new();
         for (name, file) in listing {
             if before.get(&name) == Some(&file) && self.read.get(&name) != Some(&file) {

@@ -199,7 +199,8 @@ async fn load(
     path: PathBuf,
 ) -> Result<(Object, Vec<String>), String> {
     run_blocking(move || {
-        let (node, cluster) = (&shared.config.node_name, &shared.config.cgroup_root);
+        let node = &shared.config.node_name;
+        let cluster = &shared.config.cgroup_root;
         let origin = Origin { file: &file, node, cluster, now: Timestamp::now() };
         from_manifest(&folder::read(&path).map_err(|error| error.to_string())?, &origin)
     })

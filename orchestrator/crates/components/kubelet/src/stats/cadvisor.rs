@@ -100,7 +100,8 @@ pub(super) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
             network(&mut page, sandbox, &state.pid.to_string());
         }
         for (id, one) in &state.containers {
-            let (name, id) = (runtime.container_digits(id), &cgroups[id]);
+            let name = runtime.container_digits(id);
+            let id = &cgroups[id];
             let group = Group { id, container: &one.name, image: &one.image, name: &name, ..pod };
             usage(&mut page, sample, group);
             cpu_spec(&mut page, group);
@@ -117,7 +118,8 @@ pub(super) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
 
 fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
     let Some(usage) = sample.usage.get(group.id) else { return };
-    let (id, v2) = (group.id, cgroup::is_v2());
+    let id = group.id;
+    let v2 = cgroup::is_v2();
     let about = ["container_cpu_usage_seconds_total", "CPU time consumed."];
     group.add(page, about, Some(("cpu", "total")), usage.cpu_ns as f64 / 1e9);
     let memory = cgroup::read(id, "memory", "memory.stat").unwrap_or_default();
@@ -153,7 +155,8 @@ fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
     }
     if let Some(Throttling { periods, throttled_periods, throttled_ns }) = counters::throttling(id)
     {
-        let (throttled, seconds) = (throttled_periods as f64, throttled_ns as f64 / 1e9);
+        let throttled = throttled_periods as f64;
+        let seconds = throttled_ns as f64 / 1e9;
         add("container_cpu_cfs_periods_total", "Periods of the CPU limit.", periods as f64);
         add("container_cpu_cfs_throttled_periods_total", "Periods throttled.", throttled);
         add("container_cpu_cfs_throttled_seconds_total", "Time throttled.", seconds);
@@ -189,7 +192,8 @@ fn cpu_spec(page: &mut Page, group: Group<'_>) {
 fn cpu_spec_v2(max: &str, weight: &str) -> [Option<i64>; 3] {
     let number = |text: &str| text.trim().parse::<i64>().ok();
     let (quota, period) = max.split_once(' ').unwrap_or_default();
-    let (least, most) = (SHARES_MIN.cast_signed(), SHARES_MAX.cast_signed());
+    let least = SHARES_MIN.cast_signed();
+    let most = SHARES_MAX.cast_signed();
     let shares = number(weight).map(|weight| least + (weight - 1) * (most - least) / 9999);
     [number(quota), number(period), shares]
 }

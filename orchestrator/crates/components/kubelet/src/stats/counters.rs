@@ -64,7 +64,8 @@ pub(crate) fn working_set(group: &str) -> Option<i64> {
 }
 
 fn memory_in_use(group: &str) -> Option<Memory> {
-    let (stat, v2) = (cgroup::read(group, "memory", "memory.stat")?, cgroup::is_v2());
+    let stat = cgroup::read(group, "memory", "memory.stat")?;
+    let v2 = cgroup::is_v2();
     let of = |old: &str, new: &str| field(&stat, if v2 { new } else { old });
     let rss_bytes = of("total_rss", "anon");
     // The root of v2 has no file for it.

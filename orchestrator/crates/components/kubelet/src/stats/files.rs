@@ -36,9 +36,11 @@ pub(crate) struct DiskUsage {
 
 impl PodFiles {
     pub(crate) fn new(dir: &Path, log_dir: &Path, spec: &PodSpec, state: &State) -> Self {
-        let (mut layers, mut logs) = (PathsByName::new(), PathsByName::new());
+        let mut layers = PathsByName::new();
+        let mut logs = PathsByName::new();
         for (id, container) in &state.containers {
-            let (name, bundle) = (&container.name, dir.join("containers").join(id));
+            let name = &container.name;
+            let bundle = dir.join("containers").join(id);
             let paths = [bundle.join("upper"), bundle.join("volumes")];
             layers.entry(name.clone()).or_default().extend(paths);
             logs.insert(name.clone(), vec![log_dir.join(name)]);

@@ -51,7 +51,8 @@ pub(crate) struct Metrics {
 impl Default for Metrics {
     fn default() -> Self {
         const OPERATION: [&str; 1] = ["operation_type"];
-        let (evictions, checks) = (GaugeVec::new(["eviction_signal"]), Checks::default());
+        let evictions = GaugeVec::new(["eviction_signal"]);
+        let checks = Checks::default();
         // A rate sees the first eviction only in a series that was there before it.
         for signal in Signal::ALL.map(Signal::name).into_iter().chain(LIMIT_SIGNALS) {
             evictions.with([signal]);
@@ -93,7 +94,8 @@ impl Metrics {
 
     /// Times the `create`, `update` or `destroy` of a pod's cgroup.
     pub(crate) fn cgroup_operation<T>(&self, name: &'static str, work: impl FnOnce() -> T) -> T {
-        let (began, outcome) = (Instant::now(), work());
+        let began = Instant::now();
+        let outcome = work();
         self.cgroup_manager.with([name]).observe(began.elapsed().as_secs_f64());
         outcome
     }
@@ -136,7 +138,8 @@ impl Metrics {
 }
 
 pub(crate) async fn page(shared: &Shared) -> String {
-    let (mut page, node) = (Page::of_component(), [("node", shared.config.node_name.as_str())]);
+    let mut page = Page::of_component();
+    let node = [("node", shared.config.node_name.as_str())];
     page.sample("kubelet_node_name", "The node's name.", &node, 1.0);
     running(&mut page, shared);
     certificates(&mut page, shared);
@@ -147,7 +150,8 @@ pub(crate) async fn page(shared: &Shared) -> String {
 }
 
 fn running(page: &mut Page, shared: &Shared) {
-    let (mut pods, mut containers) = (0, [("created", 0), ("running", 0), ("exited", 0)]);
+    let mut pods = 0;
+    let mut containers = [("created", 0), ("running", 0), ("exited", 0)];
     for PodView { state, .. } in shared.running.states() {
         let phases = || state.containers.values().map(|container| &container.phase);
         pods += i32::from(phases().any(|phase| *phase == ContainerPhase::Running));

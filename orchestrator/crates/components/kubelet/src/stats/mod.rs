@@ -116,9 +116,11 @@ impl Sample {
     }
 
     fn read(shared: &Shared, before: Option<&Self>) -> Self {
-        let (taken, time) = (Instant::now(), Timestamp::now());
+        let taken = Instant::now();
+        let time = Timestamp::now();
         let window = before.map_or(WINDOW_MIN, |before| taken - before.taken);
-        let (mut usage, mut pods) = (BTreeMap::new(), Vec::new());
+        let mut usage = BTreeMap::new();
+        let mut pods = Vec::new();
         let mut count = |group: String, started_ms: i64| {
             let Some((cpu_ns, memory)) = counters::cpu(&group).zip(counters::memory(&group)) else {
                 return;

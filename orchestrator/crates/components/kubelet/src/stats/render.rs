@@ -20,13 +20,15 @@ pub(super) fn summary(
     claims: &BTreeMap<Key, Disk>,
     full: bool,
 ) -> Value {
-    let (now, mut node) = (time::seconds(sample.time), usage(sample, ROOT));
+    let now = time::seconds(sample.time);
+    let mut node = usage(sample, ROOT);
     node["nodeName"] = shared.config.node_name.as_str().into();
     if node["memory"].is_object() {
         node["memory"]["availableBytes"] = signals::memory().available.into();
     }
     if full {
-        let (data_dir, pids) = (&shared.config.data_dir, signals::pids());
+        let data_dir = &shared.config.data_dir;
+        let pids = signals::pids();
         node["fs"] = disk(data_dir, &now);
         node["runtime"] = json!({"imageFs": disk(&shared.runtime.images().folder(), &now)});
         node["rlimit"] = json!({"time": now, "maxpid": pids.capacity, "curproc": pids.capacity - pids.available});
@@ -49,7 +51,8 @@ pub(super) fn summary(
 
 fn usage(sample: &Sample, group: &str) -> Value {
     let Some(usage) = sample.usage.get(group) else { return json!({}) };
-    let (time, mut memory) = (time::seconds(sample.time), json!(usage.memory));
+    let time = time::seconds(sample.time);
+    let mut memory = json!(usage.memory);
     memory["time"] = time.as_str().into();
     let cpu = json!({
         "time": time, "usageNanoCores": usage.nano_cores, "usageCoreNanoSeconds": usage.cpu_ns,
@@ -102,7 +105,8 @@ fn add_storage(
     shared: &Shared,
     disk: &Value,
 ) {
-    let (own, logs) = (shared.pod_dir(object.uid()), shared.log_dir(&object.key(), object.uid()));
+    let own = shared.pod_dir(object.uid());
+    let logs = shared.log_dir(&object.key(), object.uid());
     let used = |DiskUsage { bytes, inodes }| {
         let mut stats = disk.clone();
         (stats["usedBytes"], stats["inodesUsed"]) = (bytes.into(), inodes.into());

@@ -277,7 +277,8 @@ async fn on_thread(work: impl FnOnce() + Send + 'static) {
 
 /// The numbers of a directory's disk, with what the directory itself uses.
 fn count(path: &Path) -> Option<Disk> {
-    let (own, inside) = (path.metadata().ok()?, files::usage(&[path.to_owned()]));
+    let own = path.metadata().ok()?;
+    let inside = files::usage(&[path.to_owned()]);
     Some(Disk {
         used_bytes: own.blocks() * 512 + inside.bytes.unsigned_abs(),
         inodes_used: 1 + inside.inodes.unsigned_abs(),

@@ -109,7 +109,8 @@ impl Record {
     pub(super) fn record(&mut self, now: i64, container: &str, metric: Metric, value: f32) {
         let is_it = |series: &Series| series.metric() == metric && series.container == container;
         let index = self.series.iter().position(is_it).unwrap_or_else(|| {
-            let (container, metric) = (container.to_owned(), metric.into());
+            let container = container.to_owned();
+            let metric = metric.into();
             self.series.reserve_exact(1);
             self.series.push(Series { container, metric, ..Series::default() });
             self.series.len() - 1
@@ -246,7 +247,8 @@ pub(super) mod tests {
 
     #[test]
     fn of_too_many_ended_pods_the_oldest_go_and_none_that_runs() {
-        let (mut history, count) = (History::default(), 10_000);
+        let mut history = History::default();
+        let count = 10_000;
         for nth in 0..count {
             history.pod(&pod(&format!("job{nth}"))).record(NOON + nth, "c", Metric::Cpu, 1.0);
         }

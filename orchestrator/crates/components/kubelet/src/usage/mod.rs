@@ -53,7 +53,8 @@ pub(crate) struct Usage {
 impl Usage {
     /// Reads the history that an earlier kubelet has saved.
     pub(crate) fn load(path: PathBuf) -> Self {
-        let (mut history, now) = (file::load(&path), Timestamp::now().as_second());
+        let mut history = file::load(&path);
+        let now = Timestamp::now().as_second();
         // The clock was set back meanwhile, by at least this much.
         history.shift((now - history.node.updated).min(0));
         Self { path, history: Mutex::new(history), booted: Mutex::new(boot_time(now)) }
@@ -129,7 +130,8 @@ async fn sample(shared: &Arc<Shared>, passed: &Notify, stop: &CancellationToken)
         let shared = Arc::clone(shared);
         run_blocking(move || shared.usage.save())
     };
-    let (mut sampler, mut saved) = (Sampler::new(shared.config.node_ip), Instant::now());
+    let mut sampler = Sampler::new(shared.config.node_ip);
+    let mut saved = Instant::now();
     while !stop.is_cancelled() {
         let own = Arc::clone(shared);
         let pass = run_blocking(move || {
@@ -164,7 +166,8 @@ async fn next_pass(shared: &Shared, sampled: i64, has_new_sources: bool) {
 
 /// Answers `/stats/usage`. The error says what is wrong with the query.
 pub(crate) async fn report(shared: &Arc<Shared>, query: &str) -> Result<String, String> {
-    let (shared, query) = (Arc::clone(shared), query.to_owned());
+    let shared = Arc::clone(shared);
+    let query = query.to_owned();
     run_blocking(move || {
         let query = Query::parse(&query, shared.usage.now())?;
         let live = shared.running.live_uids();

@@ -188,7 +188,8 @@ impl Pass<'_> {
         if source.done == Some(self.slot) {
             return Vec::new();
         }
-        let (now, reading) = (Instant::now(), read(&source.path));
+        let now = Instant::now();
+        let reading = read(&source.path);
         let last = source.last.replace((now, reading));
         source.done = last.map(|_| self.slot);
         let (then, before) = last.unwrap_or_else(|| (now, Reading::default()));

@@ -94,7 +94,8 @@ impl Gate {
         volumes: &[String],
         try_enter: &(dyn Fn(&mut BTreeMap<String, Use>) -> Result<bool> + Sync),
     ) -> Result<Permit> {
-        let (mut ended, deadline) = (self.0.subscribe(), tokio::time::Instant::now() + WAIT_MAX);
+        let mut ended = self.0.subscribe();
+        let deadline = tokio::time::Instant::now() + WAIT_MAX;
         loop {
             let mut entered = Ok(false);
             // Only the end of a use is of interest to those who wait.

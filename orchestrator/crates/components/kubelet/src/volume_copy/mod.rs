@@ -103,7 +103,8 @@ struct Session {
 #[async_trait]
 impl Directories for Session {
     async fn status(&self, name: &str) -> Result<DirectoryStatus> {
-        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let name = name.to_owned();
         run_blocking(move || {
             let exists = local_path::exists(&shared.config.data_dir, &name);
             let users = if exists { users::of(&shared, &name)? } else { Vec::new() };
@@ -123,7 +124,8 @@ impl Directories for Session {
 
     async fn source(&self, name: &str, pause_max: Duration) -> Result<Box<dyn Source>> {
         self.shared.copies.gate.check_not_filling(name)?;
-        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
+        let shared = Arc::clone(&self.shared);
+        let name = name.to_owned();
         let (path, live) = run_blocking(move || {
             let data_dir = &shared.config.data_dir;
             let path = local_path::open(data_dir, &name).map_err(|error| at(&name, error))?;
@@ -142,9 +144,11 @@ impl Directories for Session {
 
     async fn sink(&self, target: &Target) -> Result<Box<dyn Sink>> {
         let filling = self.shared.copies.gate.fill(&target.directory, &self.superseded).await?;
-        let (shared, target) = (Arc::clone(&self.shared), target.clone());
+        let shared = Arc::clone(&self.shared);
+        let target = target.clone();
         let destination = run_blocking(move || {
-            let (data_dir, name) = (&shared.config.data_dir, &target.directory);
+            let data_dir = &shared.config.data_dir;
+            let name = &target.directory;
             if local_path::exists(data_dir, name)
                 && let Some(user) = users::of(&shared, name)?.first()
             {
@@ -176,7 +180,8 @@ fn at(name: &str, error: io::Error) -> Error {
 
 /// The thresholds of eviction, and the reserve of a master's store. The bin gives way to a copy.
 fn reserve(shared: &Shared) -> Result<Reserve> {
-    let (data_dir, policy) = (&shared.config.data_dir, &shared.config.node.eviction);
+    let data_dir = &shared.config.data_dir;
+    let policy = &shared.config.node.eviction;
     let storage = data_dir.join(controller_runtime::local_path::ROOT);
     let disk = nix::sys::statvfs::statvfs(&storage).map_err(io::Error::from)?;
     let threshold = |signal, capacity: u64| {

@@ -71,7 +71,8 @@ impl Pods {
     }
 
     async fn users(&self) -> io::Result<Vec<users::User>> {
-        let (shared, volume) = (Arc::clone(&self.shared), self.volume.clone());
+        let shared = Arc::clone(&self.shared);
+        let volume = self.volume.clone();
         run_blocking(move || users::of(&shared, &volume)).await
     }
 }
@@ -133,7 +134,8 @@ impl Pause {
         let watchdog = ThawWatchdog::spawn(&config.program, &self.cgroups, bound + WATCHDOG_DELAY)?;
         let watchdog = self.watchdog.insert(watchdog);
         // systemd kills what is in the kubelet's cgroup together with it.
-        let (beside_shims, pid) = (shims::cgroup(&config.cgroup_root), watchdog.pid());
+        let beside_shims = shims::cgroup(&config.cgroup_root);
+        let pid = watchdog.pid();
         let join = move || pid.map_or(Ok(()), |pid| linux::cgroupfs::join(&beside_shims, pid));
         if let Err(error) = run_blocking(join).await {
             logging::warn!(%error, "the watchdog of a pause stays in the kubelet's cgroup");

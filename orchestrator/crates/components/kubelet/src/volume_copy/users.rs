@@ -53,7 +53,8 @@ pub(crate) async fn begin_start(
     let failed = |message| VolumeError::SetUp { volume: volumes.join(", "), message };
     let permit =
         pod.shared().copies.gate.start(&volumes).await.map_err(|why| failed(why.message))?;
-    let (folder, names) = (pod.dir().join(RECORD_FOLDER), volumes.clone());
+    let folder = pod.dir().join(RECORD_FOLDER);
+    let names = volumes.clone();
     let record = move || {
         std::fs::create_dir_all(&folder)?;
         names.iter().try_for_each(|name| std::fs::write(folder.join(name), ""))
@@ -74,7 +75,8 @@ fn volumes_in(spec: &PodSpec, data_dir: &Path) -> Vec<String> {
 
 /// The users of a volume that exists. It blocks.
 pub(super) fn of(shared: &Shared, volume: &str) -> io::Result<Vec<User>> {
-    let (pods, live) = (shared.running.states(), shared.running.live_uids());
+    let pods = shared.running.states();
+    let live = shared.running.live_uids();
     let mut users = Vec::new();
     for dir in std::fs::read_dir(shared.config.data_dir.join("pods"))? {
         let dir = dir?;

@@ -131,7 +131,8 @@ fn make_parents(data: &Path, path: &Path) -> io::Result<()> {
 
 /// Makes the visible name of a file or directory below `..data`.
 fn link(volume: &Path, name: &OsStr, first: bool) -> io::Result<()> {
-    let (visible, target) = (volume.join(name), Path::new(DATA).join(name));
+    let visible = volume.join(name);
+    let target = Path::new(DATA).join(name);
     match visible.symlink_metadata() {
         Ok(present) if present.is_symlink() => return Ok(()),
         // Another volume is mounted there, in some container.

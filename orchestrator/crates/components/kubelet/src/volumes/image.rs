@@ -78,7 +78,8 @@ pub(crate) fn mount_image(
     namespace: MountNamespace,
 ) -> io::Result<()> {
     // An overlay without an upper directory needs two lower ones.
-    let (at, empty) = (super::directory(pod_dir, volume), pod_dir.join("empty"));
+    let at = super::directory(pod_dir, volume);
+    let empty = pod_dir.join("empty");
     std::fs::create_dir_all(&empty)?;
     let lower: Vec<PathBuf> =
         layers.iter().map(|layer| layers_dir.join(layer)).chain([empty]).collect();
@@ -117,7 +118,8 @@ fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(source)? {
         let (from, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
-        let (to, kind) = (target.join(name), from.symlink_metadata()?.file_type());
+        let to = target.join(name);
+        let kind = from.symlink_metadata()?.file_type();
         if kind.is_dir() {
             std::fs::create_dir(&to)?;
             copy(&from, &to)?;

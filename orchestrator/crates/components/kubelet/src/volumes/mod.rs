@@ -166,7 +166,8 @@ pub(super) fn set_up(
     let measured = |volume: &Volume, mount: &dyn Fn() -> Result<(), VolumeError>| {
         let plugin = plugin(&serde_json::json!(volume));
         metrics.desired(uid, &volume.name, plugin);
-        let (began, outcome) = (Instant::now(), mount());
+        let began = Instant::now();
+        let outcome = mount();
         metrics.operation(plugin, "volume_mount", began, outcome.is_ok());
         outcome.inspect(|()| metrics.mounted(uid, &volume.name, None))
     };

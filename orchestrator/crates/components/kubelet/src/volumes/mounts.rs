@@ -43,7 +43,8 @@ pub(crate) struct Mount {
 
 /// A container's bind mounts: its volumes and the pod's own files.
 pub(crate) fn container_mounts(input: &MountInput) -> Result<Vec<Mount>, ConfigError> {
-    let (container, pod_dir) = (&input.container, input.pod_dir.as_path());
+    let container = &input.container;
+    let pod_dir = input.pod_dir.as_path();
     let mut binds = own_files(container, pod_dir, &input.id);
     let mut resolved = Vec::new();
     let budget = Budget::new("the paths of the volumeMounts", SUBPATH_BYTES_MAX);

@@ -75,7 +75,8 @@ impl Mounter {
         pod_dir: &Path,
         namespace: MountNamespace,
     ) -> Result<(), VolumeError> {
-        let (mut outcome, mut failure) = (Ok(()), None);
+        let mut outcome = Ok(());
+        let mut failure = None;
         for (volume, share) in shares {
             let message = match self.attempts.get(&volume) {
                 Some(Attempt::Mounted) => continue,
@@ -85,7 +86,8 @@ impl Mounter {
                     Some(message.clone())
                 }
                 Some(Attempt::Failed { .. }) | None => {
-                    let (name, target) = (volume.clone(), directory(pod_dir, &volume));
+                    let name = volume.clone();
+                    let target = directory(pod_dir, &volume);
                     self.running
                         .spawn(async move { (name, mount(share, target, namespace).await) });
                     self.attempts

@@ -103,7 +103,8 @@ pub(crate) async fn resolve(
             done.map(|done| existing(&done.path, is_block, done.chown, Meter::Driver(id)))
                 .map_err(failed)
         };
-        let (mut plugin, mut claim) = (stats::plugin(volume), None);
+        let mut plugin = stats::plugin(volume);
+        let mut claim = None;
         let mut folder = name.to_owned();
         let found = if let Some(used) = view.claims.iter().find(|used| used.volume == name) {
             let (meta, persistent, spec) =
@@ -132,7 +133,8 @@ pub(crate) async fn resolve(
                 volume.clone(),
             )
         } else if let Some(source) = volume.get("nfs") {
-            let (server, path) = (text(source, "server"), text(source, "path"));
+            let server = text(source, "server");
+            let path = text(source, "path");
             Ok(Source::Nfs(Share::new(server, path, Vec::new(), source["readOnly"] == true)))
         } else {
             continue;
@@ -205,7 +207,8 @@ async fn built_in(
             };
             let capacity = spec.capacity.and_then(|all| Quantity::parse(&all.get("storage")?.0));
             let capacity = capacity.unwrap_or_default().units().unsigned_abs();
-            let (data_dir, volume) = (data_dir.to_owned(), present.clone());
+            let data_dir = data_dir.to_owned();
+            let volume = present.clone();
             let open = move || local_path::open_for_pod(&data_dir, volume, capacity);
             let files = run_blocking(open).await?;
             let meter = if files == present { Meter::Directory } else { Meter::Image };
@@ -245,7 +248,8 @@ pub(crate) fn substitute(
             volume.nfs.get_or_insert_with(NFSVolumeSource::default);
             continue;
         };
-        let (began, checked) = (Instant::now(), host_path::check(source));
+        let began = Instant::now();
+        let checked = host_path::check(source);
         // A driver's calls were timed where they were made.
         if !matches!(meter, Some(Meter::Driver(_))) {
             metrics.operation(plugin, "volume_mount", began, checked.is_ok());

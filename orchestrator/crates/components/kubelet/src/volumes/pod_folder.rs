@@ -80,7 +80,8 @@ pub(crate) fn fill(
 
 /// Unmounts what [`fill`] has mounted, and removes the folder unless CSI volumes are still in it.
 pub(crate) fn clear(folder: &Path) -> Result<(), VolumeError> {
-    let (volumes, of_drivers) = (folder.join("volumes"), of_plugin(folder, CSI));
+    let volumes = folder.join("volumes");
+    let of_drivers = of_plugin(folder, CSI);
     let mut outcome = Ok(());
     for plugin in subfolders(&volumes).into_iter().filter(|path| *path != of_drivers) {
         for point in subfolders(&plugin) {

@@ -78,7 +78,8 @@ pub(super) fn copy(file: &OwnedFd, whole: bool) -> io::Result<OwnedFd> {
 /// Makes a cloned mount read-only, with all below it.
 pub(super) fn seal(tree: &OwnedFd) -> Result<(), ConfigError> {
     let to = MountAttr { attr_set: MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
-    let (flags, size) = (AT_EMPTY_PATH | AT_RECURSIVE, size_of::<MountAttr>());
+    let flags = AT_EMPTY_PATH | AT_RECURSIVE;
+    let size = size_of::<MountAttr>();
     let set = create_syscall().mount_setattr(tree.as_fd(), Path::new(""), flags, &to, size);
     set.map_err(|error| ConfigError(format!("recursiveReadOnly: {error}")))
 }

@@ -92,7 +92,8 @@ impl ResolvedMount {
         };
         let of_node = volume.host_path.is_some();
         let kind = volume.host_path.as_ref().and_then(|path| path.type_.as_deref());
-        let (name, must_exist) = (mount.name.clone(), kind == Some("Directory"));
+        let name = mount.name.clone();
+        let must_exist = kind == Some("Directory");
         let staged = Staged { nth, name, sub_path, propagation, of_node, must_exist };
         let whole = staged.sub_path.as_os_str().is_empty();
         let needed = of_node || !whole || is_shared(spec, &volume.name);

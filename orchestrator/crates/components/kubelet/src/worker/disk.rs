@@ -33,7 +33,8 @@ impl DiskMonitor {
             self.measuring.abort_all();
         } else if self.measuring.is_empty() {
             let files = files(pod, state);
-            let (runtime, state) = (Arc::clone(pod.runtime()), state.clone());
+            let runtime = Arc::clone(pod.runtime());
+            let state = state.clone();
             self.measuring.spawn(async move {
                 tokio::time::sleep(EVERY).await;
                 run_blocking(move || files.with_layers_of(&*runtime, &state).bytes()).await

@@ -114,7 +114,8 @@ impl Resizer {
         let admitted =
             pod.shared().allocations.admit(pod.uid(), wanted, &pod.shared().allocatable());
         if let Err(rejection) = admitted {
-            let (reason, message) = ("Deferred", rejection.message);
+            let reason = "Deferred";
+            let message = rejection.message;
             if last.is_none_or(|last| last.generation != generation) {
                 let text = resize::event_text(reason, &desired, generation, &message);
                 pod.event(Severity::Warning, &format!("Resize{reason}"), text);

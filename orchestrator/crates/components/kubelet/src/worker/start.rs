@@ -172,7 +172,8 @@ impl ContainerStart<'_> {
         &self,
         context: &PodContext,
     ) -> Result<Vec<(String, String)>, ConfigError> {
-        let (pod, namespace) = (self.pod, self.sandbox.mounts(self.pod));
+        let pod = self.pod;
+        let namespace = self.sandbox.mounts(self.pod);
         let container =
             env_files::resolve(pod.spec(), self.container.clone(), pod.dir(), namespace).await?;
         environment(pod.allocated(), &container, context)
@@ -186,7 +187,8 @@ impl ContainerStart<'_> {
         context: &PodContext,
         mut grant: Grant,
     ) -> Result<ContainerConfig, StartError> {
-        let (container, attempt) = (self.container, self.attempt);
+        let container = self.container;
+        let attempt = self.attempt;
         let id = id(&container.name, attempt);
         let volume_use_files = self.mount_images().await?;
         let environment = Box::pin(self.environment(context)).await?;

@@ -206,7 +206,8 @@ impl Rules {
         if !is_unknown && !spec.policy_types.iter().any(|kind| kind == direction) {
             return None;
         }
-        let (namespace, pods) = (meta.namespace.clone(), spec.pod_selector.clone());
+        let namespace = meta.namespace.clone();
+        let pods = spec.pod_selector.clone();
         let subjects = self.intern(Set::Pods { namespace, pods });
         let mut allowed = Vec::new();
         let is_egress = direction == "Egress";

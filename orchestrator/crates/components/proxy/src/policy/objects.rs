@@ -48,7 +48,9 @@ impl Objects {
         dirty: &DirtySet,
     ) -> Self {
         let caches = &context.caches;
-        let (namespaces, slices, nodes) = (caches.get(), caches.get(), caches.summaries());
+        let namespaces = caches.get();
+        let slices = caches.get();
+        let nodes = caches.summaries();
         let this =
             Self { pods: Mutex::default(), namespaces, slices, nodes, own_node, own_dns_server };
         let marks = dirty.clone();
@@ -70,7 +72,8 @@ impl Objects {
             let Some((old, new)) = change.old.zip(change.new) else {
                 return marks.add(format!("{NAMESPACE}{name}"));
             };
-            let (old, new) = (&old.meta.labels, &new.meta.labels);
+            let old = &old.meta.labels;
+            let new = &new.meta.labels;
             for key in old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)) {
                 marks.add(format!("{LABEL}{name}/{key}"));
             }

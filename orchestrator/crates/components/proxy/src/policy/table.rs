@@ -116,7 +116,8 @@ fn update_direction(
         if diff.was_used { batch.flush_chain(name) } else { batch.add_chain(name) }
     }
     for (&nth, &allows) in &diff.groups {
-        let (prefix, group) = (format!("{name}-{nth}"), &rules.groups[nth]);
+        let prefix = format!("{name}-{nth}");
+        let group = &rules.groups[nth];
         for stage in STAGES.map(|stage| format!("{prefix}-{stage}")) {
             match (allows, group.is_empty()) {
                 (None, true) => {}
@@ -244,7 +245,8 @@ fn match_peer(address: Address, peer: &Peer) -> Rule {
         Peer::Any => rule(),
         Peer::Set(set) => rule().in_set(&[address], &set_name(*set)),
         Peer::Addresses(range) => {
-            let (first, last) = (range.start().to_be_bytes(), range.end().to_be_bytes());
+            let first = range.start().to_be_bytes();
+            let last = range.end().to_be_bytes();
             rule().load_address(address, KEY).between(KEY, &first, &last)
         }
     }
@@ -254,7 +256,8 @@ fn match_port(port: &Port) -> Rule {
     let (protocol, ports) = match port {
         Port::Any => return rule(),
         Port::Numbers(protocol, range) => {
-            let (first, last) = (range.start().to_be_bytes(), range.end().to_be_bytes());
+            let first = range.start().to_be_bytes();
+            let last = range.end().to_be_bytes();
             (protocol, rule().between(KEY + 1, &first, &last))
         }
         Port::Named(protocol, set) => (protocol, frontend_in(&set_name(*set))),

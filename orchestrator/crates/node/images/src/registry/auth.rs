@@ -38,7 +38,8 @@ pub(super) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
                 named.next().map(|(_, value)| value.to_unescaped())
             };
             if challenge.scheme.eq_ignore_ascii_case("bearer") {
-                let (service, scope) = (parameter("service"), parameter("scope"));
+                let service = parameter("service");
+                let scope = parameter("scope");
                 return Some(Challenge::Bearer { realm: parameter("realm")?, service, scope });
             }
             if challenge.scheme.eq_ignore_ascii_case("basic") {

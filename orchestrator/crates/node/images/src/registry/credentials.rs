@@ -242,7 +242,8 @@ pub(super) fn matches(key: &str, image: &str) -> bool {
     let (key_host, key_port, key_path) = split(key);
     let (host, port, path) = split(image);
     let parts = |host: &str| host.split('.').map(str::to_owned).collect::<Vec<_>>();
-    let (patterns, parts) = (parts(&key_host), parts(&host));
+    let patterns = parts(&key_host);
+    let parts = parts(&host);
     key_port == port
         && path.starts_with(&key_path)
         && patterns.len() == parts.len()

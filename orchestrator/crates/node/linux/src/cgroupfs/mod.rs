@@ -67,7 +67,8 @@ pub fn exists(cgroup: &str) -> bool {
 
 /// On v2, makes a container's cgroup ahead of libcontainer, and returns its directory.
 pub fn create_for_container(cgroup: &str) -> io::Result<PathBuf> {
-    let (root, cgroup) = (Path::new(MOUNT), relative(cgroup));
+    let root = Path::new(MOUNT);
+    let cgroup = relative(cgroup);
     std::fs::create_dir_all(root.join(cgroup))?;
     // libcontainer enables the controllers only for a cgroup that it makes itself.
     for controller in std::fs::read_to_string(root.join("cgroup.controllers"))?.split_whitespace() {

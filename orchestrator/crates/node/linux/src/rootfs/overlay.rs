@@ -29,7 +29,8 @@ pub fn mount(lower: &[PathBuf], writable: Option<&Path>, target: &Path) -> io::R
         std::fs::create_dir_all(writable.join(name))?;
         directory(&writable.join(name))
     });
-    let (upper, work) = (upper?, work?);
+    let upper = upper?;
+    let work = work?;
     // An earlier volatile mount, even one that failed, has left a mark here, because of which the
     // kernel would answer EINVAL.
     let _ = std::fs::remove_dir_all(writable.join("work/work"));

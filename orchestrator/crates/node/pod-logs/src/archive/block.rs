@@ -67,8 +67,10 @@ impl Block {
     /// Its span, given where it starts. That of a block without lines holds no time.
     pub(crate) fn span(&self, start: u64) -> Span {
         let times = || self.heads.iter().map(|head| head.time);
-        let (oldest, newest) = (times().min(), times().max());
-        let (oldest, newest) = (oldest.unwrap_or(i64::MAX), newest.unwrap_or(i64::MIN));
+        let oldest = times().min();
+        let newest = times().max();
+        let oldest = oldest.unwrap_or(i64::MAX);
+        let newest = newest.unwrap_or(i64::MIN);
         Span { start, end: self.end, oldest, newest }
     }
 

@@ -195,7 +195,8 @@ fn klog(line: &[u8]) -> Option<Level> {
 fn logfmt(mut rest: &[u8]) -> Option<Level> {
     loop {
         let at = memchr::memchr2(b'=', b'"', rest)?;
-        let (before, after) = (&rest[..at], &rest[at + 1..]);
+        let before = &rest[..at];
+        let after = &rest[at + 1..];
         if rest[at] == b'"' {
             rest = quoted(after)?.1;
             continue;
@@ -244,7 +245,8 @@ fn label(message: &[u8]) -> Option<Level> {
     let message = message.strip_prefix(b"NOTICE: PHP message: ").unwrap_or(message);
     let message = message.strip_prefix(b"PHP ").unwrap_or(message);
     let mut words = message[..message.len().min(PLAIN_BYTES)].split(|byte| *byte == b' ');
-    let (first, second) = (words.next()?, words.next().unwrap_or_default());
+    let first = words.next()?;
+    let second = words.next().unwrap_or_default();
     let of_label = |word: &[u8]| {
         let name = word.strip_suffix(b":")?;
         named(name).or_else(|| name.ends_with(b"Warning").then_some(Level::Warn))

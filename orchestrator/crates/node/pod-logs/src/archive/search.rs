@@ -73,7 +73,8 @@ impl Archive {
             }
             Follower::new(self.clone(), search.clone(), &catalog)
         };
-        let (since, until) = (*search.times.start(), *search.times.end());
+        let since = *search.times.start();
+        let until = *search.times.end();
         let wants_stored = search.query.limit > 0 || search.query.histogram.is_some();
         for (stream, (_, places)) in streams.iter().enumerate().filter(|_| wants_stored) {
             let spans = places.iter().map(|place| place.span).enumerate();
@@ -178,7 +179,8 @@ impl Scan<'_> {
         let around = if has_entries { least.max(ENTRY_LINES_MAX) } else { least };
         let (Some(first), Some(last)) = (matches.first(), matches.last()) else { return };
         let lines = block.heads.len();
-        let (earlier, later) = (places[..=at].windows(2).rev(), places[at..].windows(2));
+        let earlier = places[..=at].windows(2).rev();
+        let later = places[at..].windows(2);
         let is_adjacent = |pair: &&[Place]| pair[0].span.end == pair[1].span.start;
         let mut earlier = earlier.take_while(is_adjacent).map(|pair| &pair[0]);
         let mut later = later.take_while(is_adjacent).map(|pair| &pair[1]);

@@ -133,7 +133,8 @@ impl Entries {
         let line = without_escapes(line);
         let latest = &mut self.latest[output as usize];
         latest.take_if(|entry| entry.has_expired(time));
-        let (shape, stated) = (Shape::of(&line), Level::of(&line));
+        let shape = Shape::of(&line);
+        let stated = Level::of(&line);
         let Some(entry) = entry_of(shape, stated, time, *latest) else {
             *latest = latest.map(|entry| Entry { is_interrupted: true, ..entry });
             return None;

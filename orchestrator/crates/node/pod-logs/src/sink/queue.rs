@@ -150,7 +150,8 @@ impl Queue {
                 turn = Turn { next: *end, lost_bytes, is_removed: true, ..turn };
             }
             Err(error) => {
-                let (namespace, pod) = (&source.namespace, &source.pod);
+                let namespace = &source.namespace;
+                let pod = &source.pod;
                 batch.error = Some(format!("cannot read the log of {namespace}/{pod}: {error}"));
             }
         }

@@ -84,7 +84,8 @@ impl Reporter {
     }
 
     pub(crate) fn count(&mut self, tally: Tally) {
-        let (accepted, dropped) = (tally.accepted as u64, tally.dropped as u64);
+        let accepted = tally.accepted as u64;
+        let dropped = tally.dropped as u64;
         self.counters.accepted.inc_by(accepted);
         self.counters.rejected.inc_by(dropped);
         self.report.dropped += dropped;

@@ -99,7 +99,8 @@ impl<'a> Links<'a> {
         routes: &[(RouteMessage, Route)],
         links: &[LinkMessage],
     ) -> Result<u32, NetworkError> {
-        let (network, options) = (self.network, self.options);
+        let network = self.network;
+        let options = self.options;
         self.underlay = link_with(handle, options.address).await?;
         let mtu = mtu(options, network.config.mtu, self.underlay, routes, links);
         let name = self.name.as_str();

@@ -282,7 +282,8 @@ impl<'a> Mesh<'a> {
     /// Writes everything, and removes what is left of other peers. `afresh` distrusts the table.
     async fn sync(&mut self, afresh: bool) -> Result<(), NetworkError> {
         let (needs_table, needs_device) = self.needs();
-        let (filter, bridge) = (self.filter.clone(), self.network.config.bridge.clone());
+        let filter = self.filter.clone();
+        let bridge = self.network.config.bridge.clone();
         // The port is guarded before it opens, and until it has closed.
         if needs_table {
             let addresses = self.peers.values().map(|peer| peer.address).collect();

@@ -71,7 +71,8 @@ impl Connection {
         pause_max: Duration,
         on_progress: &(dyn Fn(Progress) + Send + Sync),
     ) -> Result<Summary> {
-        let (directory, target) = (directory.into(), target.clone());
+        let directory = directory.into();
+        let target = target.clone();
         match self
             .call(Request::CopyWithin { directory, target, pause_max }, &[], on_progress)
             .await?

@@ -146,11 +146,13 @@ impl Channel {
 
     async fn receive<T: DeserializeOwned>(&mut self) -> Result<(T, Bytes)> {
         let mut lengths = self.read(8).await?;
-        let (head, payload) = (u64::from(lengths.get_u32()), u64::from(lengths.get_u32()));
+        let head = u64::from(lengths.get_u32());
+        let payload = u64::from(lengths.get_u32());
         if head > HEAD_BYTES_MAX || payload > LISTING_BYTES_MAX {
             return Err(Error::invalid("a message is too large"));
         }
-        let (head, payload) = (self.read(head).await?, self.read(payload).await?);
+        let head = self.read(head).await?;
+        let payload = self.read(payload).await?;
         let head = serde_json::from_slice(&head);
         Ok((head.map_err(|why| Error::invalid(format!("an unknown message: {why}")))?, payload))
     }

@@ -43,7 +43,8 @@ enum Session {
 /// Answers a master until it leaves or a request fails.
 #[tasks::boxed]
 pub async fn serve(stream: Box<dyn Stream>, directories: &dyn Directories) {
-    let (mut channel, mut session) = (Channel { stream, silence_max: SILENCE_MAX }, Session::New);
+    let mut channel = Channel { stream, silence_max: SILENCE_MAX };
+    let mut session = Session::New;
     let failure = loop {
         if let Err(error) = serve_request(&mut channel, &mut session, directories).await {
             break Response::Failed(error);

@@ -55,7 +55,8 @@ fn create(root: &Root, entry: &Entry, entries: &[Entry], reserve: &Reserve) -> R
 /// The order matters: a change of owner clears setuid and capabilities, and an ACL changes the mode.
 fn set_metadata(inode: &Inode, entry: &Entry, buffer: &mut [u8]) -> Result<()> {
     let path = inode.proc_path();
-    let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
+    let uid = Uid::from_raw(entry.uid);
+    let gid = Gid::from_raw(entry.gid);
     rustix::fs::chownat(inode, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
     let present = inode.attributes(buffer)?;
     let failed = |name: &[u8], errno| {

@@ -44,7 +44,8 @@ impl Held {
     fn resize(&mut self, size: u64) {
         let mut old = std::mem::take(&mut self.chunks).into_iter();
         for offset in (0..size).step_by(CHUNK_BYTES) {
-            let (before, after) = (chunk_length(self.size, offset), chunk_length(size, offset));
+            let before = chunk_length(self.size, offset);
+            let after = chunk_length(size, offset);
             self.chunks.push(match old.next() {
                 Some(digest) if before == after => digest,
                 None if after == CHUNK_BYTES => Some(Digest::zeros()),
@@ -89,7 +90,8 @@ impl Files {
             self.index = self.index_file.as_deref().map(Index::load);
         }
         let disk_bytes_held = self.remove_unlisted(&listing, cancel)?;
-        let (mut missing, mut missing_bytes) = (Vec::new(), 0);
+        let mut missing = Vec::new();
+        let mut missing_bytes = 0;
         for (position, entry) in (0..).zip(listing.entries()) {
             cancel.check()?;
             let indexes = self.prepare(entry, cancel).map_err(|error| error.at(&entry.path))?;
@@ -120,7 +122,8 @@ impl Files {
 
     /// Keeps only the listed directories and regular files, and returns their bytes on the disk.
     fn remove_unlisted(&mut self, listing: &Listing, cancel: &Cancel) -> Result<u64> {
-        let (mut unlisted, mut disk_bytes) = (Vec::new(), 0);
+        let mut unlisted = Vec::new();
+        let mut disk_bytes = 0;
         let mut found = 0;
         self.root.walk(cancel, &mut |path, inode| {
             found += 1;
@@ -153,7 +156,8 @@ impl Files {
 
     /// Makes a directory, or gives a file its size and holes. Returns the chunks that it lacks.
     fn prepare(&mut self, entry: &Entry, cancel: &Cancel) -> Result<Vec<u32>> {
-        let (path, mut missing) = (&entry.path, Vec::new());
+        let path = &entry.path;
+        let mut missing = Vec::new();
         if entry.kind == Kind::Directory && self.root.find(path)?.is_none() {
             self.take_room(0, 1)?;
             rustix::fs::mkdirat(self.root.get(split(path).0)?, entry.name(), Mode::RWXU)?;
@@ -186,7 +190,8 @@ impl Files {
     fn open_or_create(&mut self, path: &[u8], cancel: &Cancel) -> Result<(File, Held)> {
         match self.root.find(path)? {
             Some(inode) if inode.metadata.nlink() == 1 => {
-                let (file, size) = (inode.open(OFlags::RDWR)?, inode.metadata.len());
+                let file = inode.open(OFlags::RDWR)?;
+                let size = inode.metadata.len();
                 if let Some(held) = self.held.remove(path) {
                     return Ok((file, held));
                 }
@@ -273,7 +278,8 @@ impl Files {
         for (path, held) in &self.held {
             cancel.check()?;
             let inode = self.root.get(path)?;
-            let (file, stamp) = (inode.open(OFlags::RDONLY)?, Stamp::of(&inode.metadata));
+            let file = inode.open(OFlags::RDONLY)?;
+            let stamp = Stamp::of(&inode.metadata);
             if index::settle(&file, stamp)? {
                 index.insert(path, stamp, &held.digests(&file)?);
             }
@@ -287,7 +293,8 @@ impl Files {
 /// system, or has changed since.
 fn reflink(file: &File, chunk: &Chunk) -> Result<bool> {
     let Some((origin, from)) = &chunk.origin else { return Ok(false) };
-    let (to, length) = (chunk.id.offset(), chunk.data.len());
+    let to = chunk.id.offset();
+    let length = chunk.data.len();
     Ok(origin.metadata()?.dev() == file.metadata()?.dev()
         && content::copy_range((origin, *from), (file, to), length as u64).is_ok()
         && content::read(file, to, length)? == chunk.data)

@@ -33,7 +33,8 @@ impl DirectorySink {
     pub async fn open(path: &Path, reserve: Reserve) -> Result<Self> {
         let path = path.to_owned();
         blocking(move |cancel| {
-            let (root, began) = (Root::open(&path)?, Instant::now());
+            let root = Root::open(&path)?;
+            let began = Instant::now();
             while let Err(errno) =
                 rustix::fs::flock(&root, FlockOperation::NonBlockingLockExclusive)
             {

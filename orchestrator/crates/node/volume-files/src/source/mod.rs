@@ -277,7 +277,8 @@ impl Source for DirectorySource {
     async fn read(&mut self, chunks: &[ChunkId]) -> Result<Vec<Chunk>> {
         let round = self.round.clone();
         let (listing, spool) = round.ok_or_else(|| Error::invalid("no round has begun"))?;
-        let (files, ids) = (Arc::clone(&self.files), chunks.to_vec());
+        let files = Arc::clone(&self.files);
+        let ids = chunks.to_vec();
         blocking(move |_| files.read(&listing, spool.as_deref(), &ids)).await
     }
 }

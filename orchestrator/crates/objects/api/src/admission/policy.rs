@@ -44,7 +44,8 @@ pub struct Input<'a> {
 
 impl<'a> Input<'a> {
     fn evaluator(&self, budget: usize, variables: &'a [(String, Program)]) -> Evaluator<'a> {
-        let (mut evaluator, request) = (Evaluator::new(budget, variables), self.request);
+        let mut evaluator = Evaluator::new(budget, variables);
+        let request = self.request;
         let objects = [
             ("object", self.object),
             ("oldObject", self.old),
@@ -175,7 +176,8 @@ impl Policy {
             other => return (other.err().map(Denial::error).into_iter().collect(), Vec::new()),
         }
         let mut evaluator = input.evaluator(cel::BUDGET, &self.variables);
-        let (mut denials, mut annotations) = (Vec::new(), Vec::new());
+        let mut denials = Vec::new();
+        let mut annotations = Vec::new();
         for (index, ((program, message), spec)) in
             self.validations.iter().zip(list(&self.spec["validations"])).enumerate()
         {

@@ -27,7 +27,8 @@ pub fn response(review: &Value, reply: &Value) -> Result<Value, String> {
         .filter(|response| response.is_object())
         .ok_or("webhook response was absent")?;
     let gvk = |of| format!("{}, Kind={}", text(of, "apiVersion"), text(of, "kind"));
-    let (expected, got) = (text(&review["request"], "uid"), text(response, "uid"));
+    let expected = text(&review["request"], "uid");
+    let got = text(response, "uid");
     if is_strict(review) && expected != got {
         Err(format!("expected response.uid={expected:?}, got {got:?}"))
     } else if is_strict(review) && gvk(review) != gvk(reply) {

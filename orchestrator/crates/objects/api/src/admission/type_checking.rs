@@ -24,7 +24,8 @@ pub fn type_checking(spec: &Value, kinds: &Kinds) -> Value {
         }
     }
     for kind in kinds.iter().filter(|kind| is_named(spec, kind)).take(KINDS_MAX) {
-        let (object, mut variables) = (Type::of_kind(kind), BTreeMap::new());
+        let object = Type::of_kind(kind);
+        let mut variables = BTreeMap::new();
         let check = |program: &Program, variables: &BTreeMap<String, Type>| {
             let variables = Type::object(variables.clone());
             program.check(&[

@@ -127,7 +127,8 @@ impl<'a> Scope<'a> {
 
     fn comprehension(&mut self, comprehension: &'a Comprehension) -> Checked {
         let Comprehension { kind, range, names, filter, body } = comprehension;
-        let (range, once) = (self.node(range)?, matches!(kind, Macro::OptMap | Macro::OptFlatMap));
+        let range = self.node(range)?;
+        let once = matches!(kind, Macro::OptMap | Macro::OptFlatMap);
         let (key, value) = match (range.of.name, range.of.params.as_slice(), once) {
             ("list", [item], false) | ("optional_type", [item], true) => {
                 (Type::plain("int"), item.clone())

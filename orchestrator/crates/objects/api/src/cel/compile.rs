@@ -190,7 +190,8 @@ impl Compiler<'_> {
     }
 
     fn call(&mut self, call: &CallExpr) -> Compiled {
-        let (mut name, mut receiver) = (call.func_name.clone(), call.target.as_deref());
+        let mut name = call.func_name.clone();
+        let mut receiver = call.target.as_deref();
         if let (Some(range), Some((kind, count))) = (receiver, macro_named(&name, call.args.len()))
         {
             let (names, rest) = call.args.split_at(count);
@@ -258,10 +259,11 @@ impl Compiler<'_> {
         filter: Option<&IdedExpr>,
         body: &IdedExpr,
     ) -> Compiled {
-        let (range, outer) = (self.node(range)?, self.bound.len());
+        let range = self.node(range)?;
+        let outer = self.bound.len();
         self.bound.extend(names);
-        let (filter, body) =
-            (filter.map(|filter| self.node(filter)).transpose()?, self.node(body)?);
+        let filter = filter.map(|filter| self.node(filter)).transpose()?;
+        let body = self.node(body)?;
         let names = self.bound.split_off(outer);
         Ok(Node::Comprehension(Box::new(Comprehension { kind, range, names, filter, body })))
     }

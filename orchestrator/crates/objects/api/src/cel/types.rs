@@ -126,7 +126,8 @@ impl Type {
     }
 
     fn of_properties(schema: &Json, resource: bool) -> Self {
-        let (mut fields, mut bytes_min) = (BTreeMap::new(), 2);
+        let mut fields = BTreeMap::new();
+        let mut bytes_min = 2;
         for (name, property) in entries(schema, "properties") {
             let field = Self::of_schema(property, false);
             if list(&schema["required"]).iter().any(|required| required == name)
@@ -168,7 +169,8 @@ impl Type {
         let definition =
             schema::get(name).filter(|definition| !definition.opaque && !outer.contains(&name));
         let Some(definition) = definition else { return Self::DYN };
-        let (outer, fields) = ([outer, &[name]].concat(), definition.fields.iter());
+        let outer = [outer, &[name]].concat();
+        let fields = definition.fields.iter();
         Self::object(
             fields.map(|(name, one)| (name.clone(), Self::of_shape(&one.shape, &outer))).collect(),
         )

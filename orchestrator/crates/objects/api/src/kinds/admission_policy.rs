@@ -159,7 +159,8 @@ fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a s
 }
 
 fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes: &mut Causes) {
-    let (spec, lists) = (&policy["spec"], ["validations", "auditAnnotations"]);
+    let spec = &policy["spec"];
+    let lists = ["validations", "auditAnnotations"];
     if lists.iter().all(|list| spec.get(list).is_none()) {
         for list in lists {
             causes.required(
@@ -310,7 +311,8 @@ fn parameters(reference: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn actions(spec: &Value, path: &Path, causes: &mut Causes) {
-    let (mut seen, field) = (BTreeSet::new(), path.child("validationActions"));
+    let mut seen = BTreeSet::new();
+    let field = path.child("validationActions");
     for (path, action) in items(spec, "validationActions", path) {
         causes.supported(&path, Some(action), &["Audit", "Deny", "Warn"]);
         if !seen.insert(action.as_str().unwrap_or("")) {
@@ -367,7 +369,8 @@ fn one_of(value: &Value, field: &str, known: &[&str], path: &Path, causes: &mut 
 }
 
 fn parameter_kind(kind: &Value, path: &Path, causes: &mut Causes) {
-    let (whole, field) = (text(kind, "apiVersion"), path.child("apiVersion"));
+    let whole = text(kind, "apiVersion");
+    let field = path.child("apiVersion");
     match whole.split_once('/').unwrap_or(("", whole)) {
         ("", "") => causes.required(&field, ""),
         (_, version) if version.contains('/') => {

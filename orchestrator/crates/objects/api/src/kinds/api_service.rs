@@ -79,7 +79,8 @@ impl Validation for ApiServices {
 
     fn validate(&self, api: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         let (spec, path) = (&api["spec"], Path::root("spec"));
-        let (group, version) = (text(spec, "group"), text(spec, "version"));
+        let group = text(spec, "group");
+        let version = text(spec, "version");
         if !api.name().is_empty() && api.name() != format!("{version}.{group}") {
             let why = format!("must be `spec.version+\".\"+spec.group`: \"{version}.{group}\"");
             causes.invalid(&Path::root("metadata.name"), api.name(), &why);

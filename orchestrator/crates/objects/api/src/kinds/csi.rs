@@ -226,7 +226,8 @@ fn check_node(node: &Object, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     for (path, driver) in items(spec, "drivers", &Path::root("spec")) {
         driver_name(driver, "name", &path, causes);
-        let (id, field) = (text(driver, "nodeID"), path.child("nodeID"));
+        let id = text(driver, "nodeID");
+        let field = path.child("nodeID");
         if id.is_empty() {
             causes.required(&field, "");
         } else if id.len() > NODE_ID_MAX {
@@ -397,7 +398,8 @@ impl TableConvertor for Attachments {
 impl_defaults!(Attachments: Scheme, DeleteStrategy, Allocation);
 
 fn check_attachment(attachment: &Object, causes: &mut Causes) {
-    let (path, none) = (Path::root("spec"), Value::Null);
+    let path = Path::root("spec");
+    let none = Value::Null;
     let spec = attachment.get("/spec").unwrap_or(&none);
     driver_name(spec, "attacher", &path, causes);
     let field = path.child("source");
@@ -440,7 +442,8 @@ impl Validation for AttributesClasses {
     }
 
     fn validate(&self, class: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (driver, field) = (class.text("/driverName").unwrap_or(""), Path::root("driverName"));
+        let driver = class.text("/driverName").unwrap_or("");
+        let field = Path::root("driverName");
         match driver {
             "" => causes.required(&field, ""),
             _ => {

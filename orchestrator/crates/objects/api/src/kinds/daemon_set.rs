@@ -80,7 +80,8 @@ impl UpdateStrategy for DaemonSets {
             }
             template.get("template").cloned()
         };
-        let (old, new) = (template(before), template(after));
+        let old = template(before);
+        let new = template(after);
         let changed = !schema::semantic_eq(TEMPLATE, old.as_ref(), new.as_ref());
         let count = count.unwrap_or(1) + i64::from(changed);
         after.set_annotation(GENERATION, &count.to_string());
@@ -119,7 +120,8 @@ fn check(set: &Object, causes: &mut Causes) {
     validate_selector_and_template(&spec, &path, "daemonset", causes);
     validate_restart_always(&spec, &path, "DaemonSet", causes);
     validate_non_negative(&spec, &path, &["minReadySeconds", "revisionHistoryLimit"], causes);
-    let (path, empty) = (path.child("updateStrategy"), json!({}));
+    let path = path.child("updateStrategy");
+    let empty = json!({});
     let strategy = spec.get("updateStrategy").unwrap_or(&empty);
     match (text(strategy, "type"), strategy.get("rollingUpdate")) {
         ("OnDelete", _) => {}
@@ -133,7 +135,8 @@ fn check(set: &Object, causes: &mut Causes) {
 
 /// Exactly one of `maxSurge` and `maxUnavailable` must be non-zero.
 fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
-    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
+    let unavailable = rolling.get("maxUnavailable");
+    let surge = rolling.get("maxSurge");
     validate_int_or_percent(unavailable, &path.child("maxUnavailable"), true, causes);
     validate_int_or_percent(surge, &path.child("maxSurge"), true, causes);
     match (is_zero_or_unset(unavailable), is_zero_or_unset(surge)) {

@@ -134,7 +134,8 @@ fn check_strategy(strategy: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn check_rolling(rolling: &Value, path: &Path, causes: &mut Causes) {
-    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
+    let unavailable = rolling.get("maxUnavailable");
+    let surge = rolling.get("maxSurge");
     validate_int_or_percent(unavailable, &path.child("maxUnavailable"), true, causes);
     validate_int_or_percent(surge, &path.child("maxSurge"), false, causes);
     if is_zero_or_unset(unavailable) && is_zero_or_unset(surge) {

@@ -113,7 +113,8 @@ pub fn validate_endpoint_ip(address: IpAddr) -> Option<String> {
 
 /// The first three of all pairs of address and port, and how many more there are.
 fn summary(subsets: &[Value]) -> String {
-    let (mut shown, mut count) = (Vec::new(), 0);
+    let mut shown = Vec::new();
+    let mut count = 0;
     for subset in subsets {
         let addresses = list(&subset["addresses"]);
         for nth in 0..list(&subset["ports"]).len().max(1) {

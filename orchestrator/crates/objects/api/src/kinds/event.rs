@@ -198,7 +198,8 @@ fn check_reporter(event: &Value, controller: &str, causes: &mut Causes) {
     if event["eventTime"].is_null() {
         return;
     }
-    let (name, path) = (text(event, "reportingComponent"), Path::root(controller));
+    let name = text(event, "reportingComponent");
+    let path = Path::root(controller);
     if name.is_empty() {
         causes.required(&path, "");
     }

@@ -75,7 +75,8 @@ fn check(range: &Object, causes: &mut Causes) {
     let Some(spec) = range.get("/spec") else { return };
     let mut seen = BTreeSet::new();
     for (path, limit) in items(spec, "limits", &Path::root("spec")) {
-        let (kind, field) = (text(limit, "type"), path.child("type"));
+        let kind = text(limit, "type");
+        let field = path.child("type");
         let wrong = names::qualified_name(kind);
         if wrong.is_empty()
             && !kind.contains('/')

@@ -70,7 +70,8 @@ pub fn uses_secrets(pod: &Object) -> bool {
 
 /// Whether a variable or a volume comes from a `source`, which is `secret` or `configMap`.
 fn names_any(spec: &Value, source: &str) -> bool {
-    let (whole, one_key) = (format!("{source}Ref"), format!("{source}KeyRef"));
+    let whole = format!("{source}Ref");
+    let one_key = format!("{source}KeyRef");
     let in_container = |container: &Value| {
         list(&container["envFrom"]).iter().any(|source| !source[&whole].is_null())
             || list(&container["env"])

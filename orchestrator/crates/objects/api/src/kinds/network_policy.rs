@@ -112,7 +112,8 @@ fn check(policy: &Object, before: Option<&Object>, causes: &mut Causes) {
 
 fn port(port: &Value, path: &Path, causes: &mut Causes) {
     causes.supported(&path.child("protocol"), port.get("protocol"), &["TCP", "UDP", "SCTP"]);
-    let (field, end_field) = (path.child("port"), path.child("endPort"));
+    let field = path.child("port");
+    let end_field = path.child("endPort");
     let end = port.get("endPort").and_then(Value::as_i64);
     let mut refuse = |why: &str| {
         if let Some(end) = end {

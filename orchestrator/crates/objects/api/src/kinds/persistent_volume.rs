@@ -147,7 +147,8 @@ impl TableConvertor for PersistentVolumes {
 impl_defaults!(PersistentVolumes: DeleteStrategy, Allocation);
 
 fn check(volume: &Object, causes: &mut Causes) {
-    let (path, none) = (Path::root("spec"), Value::Null);
+    let path = Path::root("spec");
+    let none = Value::Null;
     let spec = volume.get("/spec").unwrap_or(&none);
     access_modes(spec, &path, "", causes);
     let field = path.child("capacity");
@@ -252,7 +253,8 @@ fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
         let parts = SOURCES.iter().map(|name| volume.get(&format!("/spec/{name}")).cloned());
         parts.collect::<Vec<_>>()
     };
-    let (old, mut new) = (sources(before), after.clone());
+    let old = sources(before);
+    let mut new = after.clone();
     if before.get("/spec/csi").is_some_and(|csi| csi.get("controllerExpandSecretRef").is_none()) {
         // It may be added to a volume that was created before the field existed.
         new.remove("/spec/csi/controllerExpandSecretRef");

@@ -51,7 +51,8 @@ impl CreateStrategy for PersistentVolumeClaims {
     fn default_class(&self, claim: &Object) -> Option<ClassChoice> {
         let named = claim.get("/spec/storageClassName").is_some();
         let named = named || claim.annotation(CLASS_ANNOTATION).is_some();
-        let (field, is_default) = ("/spec/storageClassName", storage_class::is_default);
+        let field = "/spec/storageClassName";
+        let is_default = storage_class::is_default;
         (!named).then_some(ClassChoice { of: &STORAGE_CLASS, field, is_default })
     }
 
@@ -181,7 +182,8 @@ fn data_source(source: &Value, path: &Path, causes: &mut Causes) {
             causes.required(&path.child(field), "");
         }
     }
-    let (group, kind) = (text(source, "apiGroup"), text(source, "kind"));
+    let group = text(source, "apiGroup");
+    let kind = text(source, "kind");
     if group.is_empty() && kind != "PersistentVolumeClaim" {
         let why = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
         causes.invalid(path, kind, why);
@@ -198,7 +200,8 @@ fn data_source(source: &Value, path: &Path, causes: &mut Causes) {
 /// The spec is immutable, except that volume and class may be set once, and a bound claim may be
 /// resized.
 fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
-    let (mut old, mut new) = (before.clone(), after.clone());
+    let mut old = before.clone();
+    let mut new = after.clone();
     if old.text("/spec/volumeName").is_none_or(str::is_empty) {
         old.copy(after, "/spec/volumeName");
     }
@@ -229,7 +232,8 @@ fn check_change(before: &Object, after: &Object, causes: &mut Causes) {
         causes.forbidden(&Path::root("spec"), why);
     }
     let amount = |object: &Object, pointer: &str| object.get(pointer).and_then(Quantity::from_json);
-    let (old_size, new_size) = (amount(before, SIZE), amount(after, SIZE));
+    let old_size = amount(before, SIZE);
+    let new_size = amount(after, SIZE);
     let there = amount(before, "/status/capacity/storage").unwrap_or_default();
     if new_size < old_size && new_size.is_none_or(|size| size <= there) {
         let field = Path::root("spec.resources.requests.storage");

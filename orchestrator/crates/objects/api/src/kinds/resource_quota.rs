@@ -78,12 +78,13 @@ impl CreateStrategy for ResourceQuotas {
     fn warnings_on_create(&self, quota: &Object) -> Vec<String> {
         let hard = &quota["spec"]["hard"];
         let warning = |resource: &str| {
-            let (mut request, limit) =
-                (format!("requests.{resource}"), format!("limits.{resource}"));
+            let mut request = format!("requests.{resource}");
+            let limit = format!("limits.{resource}");
             if hard.get(&request).is_none() && !resource.ends_with("storage") {
                 resource.clone_into(&mut request);
             }
-            let (requested, allowed) = (text(hard, &request), text(hard, &limit));
+            let requested = text(hard, &request);
+            let allowed = text(hard, &limit);
             (Quantity::parse(requested)? > Quantity::parse(allowed)?).then(|| {
                 format!(
                     "ResourceQuota {request} ({requested}) should be less than {limit} ({allowed})"
@@ -170,7 +171,8 @@ fn check(quota: &Object, causes: &mut Causes) {
     let limited: Vec<&str> = entries(spec, "hard").map(|(name, _)| name.as_str()).collect();
     let fits = |scope: &str| limited.iter().filter(|name| !applies(scope, name)).count();
 
-    let (given, field) = (json!(quota.items("/spec/scopes")), path.child("scopes"));
+    let given = json!(quota.items("/spec/scopes"));
+    let field = path.child("scopes");
     let mut scopes: Vec<&str> =
         quota.items("/spec/scopes").iter().filter_map(Value::as_str).collect();
     for scope in &scopes {

@@ -130,7 +130,8 @@ fn rules(role: &Object, within_namespace: bool, causes: &mut Causes) {
             }
             continue;
         }
-        let (field, urls) = (path.child("nonResourceURLs"), &rule["nonResourceURLs"]);
+        let field = path.child("nonResourceURLs");
+        let urls = &rule["nonResourceURLs"];
         if within_namespace {
             let why = "namespaced rules cannot apply to non-resource URLs";
             causes.invalid(&field, urls.clone(), why);

@@ -112,7 +112,8 @@ fn default_api_groups(binding: &mut Object) {
 }
 
 fn check(binding: &Object, roles: &[&str], causes: &mut Causes) {
-    let (none, path) = (Value::Null, Path::root("roleRef"));
+    let none = Value::Null;
+    let path = Path::root("roleRef");
     let role = binding.get("/roleRef").unwrap_or(&none);
     causes.supported(&path.child("apiGroup"), Some(&text(role, "apiGroup").into()), &[GROUP]);
     causes.supported(&path.child("kind"), Some(&text(role, "kind").into()), roles);

@@ -33,7 +33,8 @@ impl Validation for ServiceCidrs {
     }
 
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (field, ranges) = (Path::root("spec.cidrs"), texts(object.items("/spec/cidrs")));
+        let field = Path::root("spec.cidrs");
+        let ranges = texts(object.items("/spec/cidrs"));
         for (nth, range) in ranges.iter().enumerate() {
             if let Some(why) = ip::cidr_error(range) {
                 causes.invalid(&field.item(nth), range.as_str(), why);

@@ -93,7 +93,8 @@ impl Validation for StatefulSets {
     }
 
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        let (before, after) = (spec(before), spec(after));
+        let before = spec(before);
+        let after = spec(after);
         let (Value::Object(before), Value::Object(after)) = (before, after) else { return };
         for field in ["selector", "volumeClaimTemplates", "serviceName", "podManagementPolicy"] {
             if !schema::semantic_eq_field(SPEC, field, &before, &after) {
@@ -173,11 +174,13 @@ fn with_volumes(mut spec: Value) -> Value {
 
 fn check_strategy(spec: &Value, path: &Path, causes: &mut Causes) {
     let Some(strategy) = spec.get("updateStrategy") else { return causes.required(path, "") };
-    let (field, rolling) = (path.child("rollingUpdate"), strategy.get("rollingUpdate"));
+    let field = path.child("rollingUpdate");
+    let rolling = strategy.get("rollingUpdate");
     match (text(strategy, "type"), rolling) {
         ("RollingUpdate", Some(rolling)) => {
             causes.not_negative(&field.child("partition"), rolling.get("partition"));
-            let (path, most) = (field.child("maxUnavailable"), rolling.get("maxUnavailable"));
+            let path = field.child("maxUnavailable");
+            let most = rolling.get("maxUnavailable");
             validate_int_or_percent(most, &path, true, causes);
             if let Some(most) = most.filter(|most| is_zero_or_unset(Some(most))) {
                 causes.invalid(&path, most.clone(), "cannot be 0");
@@ -197,7 +200,8 @@ fn check_strategy(spec: &Value, path: &Path, causes: &mut Causes) {
 const LAYOUT: Layout = Layout {
     columns: &[column("Name"), column("Ready"), column("Age"), wide("Containers"), wide("Images")],
     cells: |set, now| {
-        let (ready, wanted) = (int(set, "/status/readyReplicas"), int(set, "/spec/replicas"));
+        let ready = int(set, "/status/readyReplicas");
+        let wanted = int(set, "/spec/replicas");
         vec![
             name(set),
             format!("{ready}/{wanted}").into(),

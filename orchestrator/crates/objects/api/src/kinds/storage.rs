@@ -67,7 +67,8 @@ pub(super) fn class_name(spec: &Value, field: &str, path: &Path, causes: &mut Ca
 
 /// Validates the CSI driver name at a field.
 pub(super) fn driver_name(owner: &Value, field: &str, path: &Path, causes: &mut Causes) {
-    let (driver, field) = (text(owner, field), path.child(field));
+    let driver = text(owner, field);
+    let field = path.child(field);
     if driver.is_empty() {
         causes.required(&field, "");
         return;

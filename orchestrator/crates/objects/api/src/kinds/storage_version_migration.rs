@@ -35,7 +35,8 @@ impl UpdateStrategy for Migrations {
 
 impl Validation for Migrations {
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (resource, path) = (&object["spec"]["resource"], Path::root("spec.resource"));
+        let resource = &object["spec"]["resource"];
+        let path = Path::root("spec.resource");
         causes.name(resource, "resource", &path, names::dns_1035_label);
         causes.optional_name(resource, "group", &path, names::dns_subdomain);
     }

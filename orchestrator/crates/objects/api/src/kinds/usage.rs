@@ -104,7 +104,8 @@ fn of_pod(pod: &Object, now: Timestamp) -> ResourceList {
 }
 
 fn of_service(service: &Object) -> ResourceList {
-    let (ports, kind) = (service.items("/spec/ports"), service.text("/spec/type").unwrap_or(""));
+    let ports = service.items("/spec/ports");
+    let kind = service.text("/spec/type").unwrap_or("");
     let on_nodes = match (kind, service.get("/spec/allocateLoadBalancerNodePorts")) {
         ("LoadBalancer", Some(Value::Bool(false))) => {
             ports.iter().filter(|port| port["nodePort"].as_i64().unwrap_or(0) != 0).count()
@@ -204,7 +205,8 @@ pub fn missing_constraints(pod: &Object, hard: &ResourceList) -> Vec<String> {
 
 /// Formats a sum, which has lost the suffixes of its parts: bytes take the shorter form.
 pub fn show(name: &str, amount: Quantity) -> String {
-    let (decimal, binary) = (amount.to_text(Format::Decimal), amount.to_text(Format::Binary));
+    let decimal = amount.to_text(Format::Decimal);
+    let binary = amount.to_text(Format::Binary);
     let bytes =
         name.ends_with("memory") || name.ends_with("storage") || name.contains("hugepages-");
     if bytes && binary.len() <= decimal.len() { binary } else { decimal }

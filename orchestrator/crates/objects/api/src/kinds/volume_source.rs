@@ -194,7 +194,8 @@ fn iscsi(source: &Value, owner: Owner<'_>, parent: &Path, causes: &mut Causes) {
         Regex::new(&format!("^({qualified}|eui.[[:alnum:]]{{16}}|naa.[[:alnum:]]{{32}})$"))
             .expect("a valid pattern")
     });
-    let (path, of_pod) = (&parent.child("iscsi"), matches!(owner, Owner::Pod(_)));
+    let path = &parent.child("iscsi");
+    let of_pod = matches!(owner, Owner::Pod(_));
     let initiator = source["initiatorName"].as_str();
     for (field, name) in [
         ("iqn", source["iqn"].as_str().filter(|name| !name.is_empty())),

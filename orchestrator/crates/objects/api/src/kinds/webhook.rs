@@ -166,7 +166,8 @@ pub(super) fn expression(
 
 /// Validates `matchConditions`.
 pub(super) fn conditions(hook: &Value, path: &Path, causes: &mut Causes) {
-    let (mut seen, mut count) = (BTreeSet::new(), 0);
+    let mut seen = BTreeSet::new();
+    let mut count = 0;
     for (path, condition) in items(hook, "matchConditions", path) {
         count += 1;
         expression(hook, &[], text(condition, "expression"), &path.child("expression"), causes);
@@ -191,7 +192,8 @@ pub(super) fn reviews(versions: &Value, path: &Path, causes: &mut Causes) {
         return;
     }
     for (nth, version) in versions.iter().enumerate() {
-        let (field, given) = (path.item(nth), version.as_str().unwrap_or(""));
+        let field = path.item(nth);
+        let given = version.as_str().unwrap_or("");
         if versions[..nth].contains(version) {
             causes.invalid(&field, given, "duplicate version");
         } else {
@@ -309,7 +311,8 @@ pub(super) fn service(service: &Value, path: &Path, causes: &mut Causes) {
         let why = "port is not valid: must be between 1 and 65535, inclusive";
         causes.invalid(&path.child("port"), port, why);
     }
-    let (given, field) = (text(service, "path"), path.child("path"));
+    let given = text(service, "path");
+    let field = path.child("path");
     if given.is_empty() || given == "/" {
         return;
     }

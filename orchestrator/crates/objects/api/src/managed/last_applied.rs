@@ -22,7 +22,8 @@ pub fn unchanged(of: Type<'_>, live: &Object) -> FieldSet {
     let Some(last) = last.filter(|last| last["apiVersion"] == live.api_version()) else {
         return FieldSet::default();
     };
-    let (mut fields, since) = (of.fields(&last), of.compare(&last, live.as_value()));
+    let mut fields = of.fields(&last);
+    let since = of.compare(&last, live.as_value());
     fields.subtract(&since.changed);
     fields.subtract(&since.removed);
     fields

@@ -104,7 +104,8 @@ impl Managers {
         if old.differences(new).next().is_some() || old.same_at(new, MANAGED_FIELDS) {
             return;
         }
-        let (ours, theirs) = (old.items(MANAGED_FIELDS), new.items(MANAGED_FIELDS));
+        let ours = old.items(MANAGED_FIELDS);
+        let theirs = new.items(MANAGED_FIELDS);
         if ours.len() == theirs.len()
             && ours.iter().all(|a| theirs.iter().any(|b| timeless(a).eq(timeless(b))))
         {
@@ -125,7 +126,8 @@ impl Managers {
                 return;
             }
             let Some(mut entry) = self.0.remove(&manager) else { continue };
-            let (name, subresource) = ("ancient-changes".into(), String::new());
+            let name = "ancient-changes".into();
+            let subresource = String::new();
             let bucket = Manager { name, subresource, ..manager };
             if let Some(earlier) = self.0.remove(&bucket) {
                 entry.fields.extend(earlier.fields);
@@ -144,7 +146,8 @@ fn read_entry(entry: &Value) -> Option<(Manager, Entry)> {
 
 /// [`read_entry`] from a scanner of `text`.
 fn scan_entry(text: &Json, from: &mut Scanner<'_>) -> Option<(Manager, Entry)> {
-    let (mut strings, mut fields) = (STRINGS.map(|_| Cow::Borrowed("")), FieldSet::default());
+    let mut strings = STRINGS.map(|_| Cow::Borrowed(""));
+    let mut fields = FieldSet::default();
     from.object(|from, key| {
         let key = key.plain()?;
         match STRINGS.iter().position(|name| *name == key) {

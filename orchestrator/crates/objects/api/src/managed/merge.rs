@@ -92,7 +92,8 @@ fn merge_items(live: &[Child<'_, '_>], config: &[Child<'_, '_>]) -> Value {
     let stated: BTreeSet<&str> = config.iter().map(|item| item.element.as_str()).collect();
     let is_shared = |item: &Child<'_, '_>| present.contains_key(item.element.as_str());
     let is_stated = |item: &&Child<'_, '_>| stated.contains(item.element.as_str());
-    let (mut live, mut merged) = (live.iter(), Vec::new());
+    let mut live = live.iter();
+    let mut merged = Vec::new();
     for run in config.split_inclusive(is_shared) {
         let last = run.last().map(|item| &item.element);
         let passed = live.by_ref().take_while(|item| Some(&item.element) != last);

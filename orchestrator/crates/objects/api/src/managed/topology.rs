@@ -94,7 +94,8 @@ impl<'a> Type<'a> {
                 Some((Self::BuiltIn(&Shape::Text, None), true))
             }
             Self::Custom { schema, open, .. } => {
-                let (named, others) = (&schema["properties"], &schema["additionalProperties"]);
+                let named = &schema["properties"];
+                let others = &schema["additionalProperties"];
                 match named.get(name) {
                     Some(schema) => Some((Self::custom(schema, false, open), true)),
                     None if others.is_object() => Some((Self::custom(others, false, open), false)),
@@ -220,7 +221,8 @@ impl<'a> Type<'a> {
                 Some(fields.iter().map(child).collect())
             }
             Value::Array(items) => {
-                let (keys, of) = (self.keys()?, self.item());
+                let keys = self.keys()?;
+                let of = self.item();
                 let child =
                     |value| Child { element: of.element(&keys, value), of, named: false, value };
                 Some(items.iter().map(child).collect())

@@ -336,7 +336,8 @@ fn in_order(
     others.sort_by_cached_key(|item| server_order.find(key, item));
 
     let mut ordered = Vec::with_capacity(named.len() + others.len());
-    let (mut named, mut others) = (named.into_iter().peekable(), others.into_iter().peekable());
+    let mut named = named.into_iter().peekable();
+    let mut others = others.into_iter().peekable();
     while let (Some(other), Some(name)) = (others.peek(), named.peek()) {
         let before = match (server_order.find(key, other), server_order.find(key, name)) {
             (Some(other), Some(name)) => other < name,

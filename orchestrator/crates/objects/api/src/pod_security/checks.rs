@@ -129,7 +129,8 @@ impl Offenders {
         all: impl IntoIterator<Item = &'a Value>,
         forbidden: impl Fn(&'a Value) -> V,
     ) -> Option<Self> {
-        let (mut names, mut values) = (Vec::new(), BTreeSet::new());
+        let mut names = Vec::new();
+        let mut values = BTreeSet::new();
         for one in all {
             let mut own = forbidden(one).into_iter().peekable();
             names.extend(own.peek().map(|_| text(one, "name").to_owned()));

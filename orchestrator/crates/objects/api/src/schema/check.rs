@@ -341,7 +341,8 @@ fn bad_time(text: &str) -> ScalarError {
 /// The Go type of a definition as the decoder names it: `v1.Container`.
 fn go_name(definition_name: &str) -> String {
     let mut parts = definition_name.rsplit('.');
-    let (name, package) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+    let name = parts.next().unwrap_or("");
+    let package = parts.next().unwrap_or("");
     format!("{package}.{name}")
 }
 

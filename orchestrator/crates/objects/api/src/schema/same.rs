@@ -13,7 +13,8 @@ static NOTHING: Value = Value::Null;
 
 /// Whether two values of a definition are semantically equal.
 pub fn semantic_eq(definition_name: &str, one: Option<&Value>, other: Option<&Value>) -> bool {
-    let (one, other) = (one.unwrap_or(&NOTHING), other.unwrap_or(&NOTHING));
+    let one = one.unwrap_or(&NOTHING);
+    let other = other.unwrap_or(&NOTHING);
     let Some(definition) = super::get(definition_name).filter(|found| !found.opaque) else {
         return one == other;
     };

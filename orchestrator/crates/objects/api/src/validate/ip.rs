@@ -128,7 +128,8 @@ pub(crate) fn cidr_error(text: &str) -> Option<&'static str> {
 /// The warnings about a valid CIDR in non-canonical form.
 pub(crate) fn range_warnings(field: &str, text: &str) -> Vec<String> {
     let Some(range) = Range::parse_sloppy(text) else { return Vec::new() };
-    let (usual, mut warnings) = (range.usual(), Vec::new());
+    let usual = range.usual();
+    let mut warnings = Vec::new();
     if range.first() != range.address {
         let one = format!("{}/{}", range.address, bits(range.address));
         warnings.push(format!(

@@ -75,7 +75,8 @@ fn finalizers(kind: &Kind, object: &Object, path: &Path, causes: &mut Causes) {
 }
 
 fn owners(object: &Object, path: &Path, causes: &mut Causes) {
-    let (path, all) = (path.child("ownerReferences"), object.items("/metadata/ownerReferences"));
+    let path = path.child("ownerReferences");
+    let all = object.items("/metadata/ownerReferences");
     let mut controller = None;
     for (nth, owner) in all.iter().enumerate() {
         let item = path.item(nth);

@@ -70,7 +70,8 @@ pub(super) async fn list(
         if let Some(last) = page.entries.last().filter(|_| page.more) {
             // The smallest key after the last one.
             range.key = [&last.key[..], &[0]].concat().into();
-            let (store, mut next) = (store.clone(), range.clone());
+            let store = store.clone();
+            let mut next = range.clone();
             reading.spawn(async move {
                 let page = store.page(&mut next).await;
                 page.map(|page| (page, next))

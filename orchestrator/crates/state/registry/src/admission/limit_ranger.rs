@@ -102,7 +102,8 @@ fn violations(limit: &Value, own: &Resources) -> Vec<String> {
     let kind = text(limit, "type");
     let mut found = Vec::new();
     let is_claim = kind == PERSISTENT_VOLUME_CLAIM.kind;
-    let (request, cap) = (("request", &own.requests), ("limit", &own.limits));
+    let request = ("request", &own.requests);
+    let cap = ("limit", &own.limits);
     // The first of each pair is required.
     let upper = if is_claim { [request, cap] } else { [cap, request] };
     for (field, sides) in [("min", [request, cap]), ("max", upper)] {

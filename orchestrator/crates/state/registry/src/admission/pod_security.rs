@@ -127,7 +127,8 @@ impl Registry {
         if config.defaults.enforce.level == Level::Privileged {
             return Ok(Vec::new());
         }
-        let (all, mut standards) = (ListOptions::default(), BTreeMap::new());
+        let all = ListOptions::default();
+        let mut standards = BTreeMap::new();
         let mut namespaces = self.listing(&NAMESPACE, None, &all).await?;
         while let Some(namespace) = namespaces.next().await? {
             if namespace.label(ENFORCE).is_none() && !config.exempts_namespace(namespace.name()) {

@@ -34,7 +34,8 @@ impl Registry {
         let allocatable = resources::read(&node["status"]["allocatable"]);
         let requests = PodResources::of(attempt.object()).requests();
         let lacking = RESIZABLE.iter().filter_map(|name| {
-            let (wants, has) = (scalar(&requests, name), scalar(&allocatable, name));
+            let wants = scalar(&requests, name);
+            let has = scalar(&allocatable, name);
             (wants > has).then(|| format!("{name}, requested: {wants}, allocatable: {has}"))
         });
         let lacking = lacking.collect::<Vec<_>>().join("; ");

@@ -40,7 +40,8 @@ impl Cache {
         let start_revision = after + 1;
         let from = WatchFrom { key, range_end, start_revision, prev_kv: true, progress: false };
         let mut stream = store.watch(from).await.ok()?;
-        let (recent, mut compressor) = (Arc::default(), Compressor::default());
+        let recent = Arc::default();
+        let mut compressor = Compressor::default();
         let mut encode = |entry: &Entry| {
             key::parse(&self.kind, &entry.key)?;
             Encoded::cached(&self.kind, entry, &recent, Some(&mut compressor))
@@ -55,7 +56,8 @@ impl Cache {
             };
             let batch = batch?.ok()?;
             for event in batch.events.iter().filter(|event| event.entry.mod_revision <= until) {
-                let (entry, is_put) = (&event.entry, event.kind == EventKind::Put);
+                let entry = &event.entry;
+                let is_put = event.kind == EventKind::Put;
                 let is_created = is_put && entry.version == 1;
                 let old = if is_created { None } else { encode(event.prev.as_ref()?) };
                 let new = if is_put { encode(entry) } else { None };

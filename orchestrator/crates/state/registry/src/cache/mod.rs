@@ -79,7 +79,8 @@ impl Caches {
         let mut running = self.running.lock();
         running.retain(|_, (_, task)| task.try_join_next().is_none());
         if !running.get(kind).is_some_and(|(cache, _)| cache.kind.is(kind)) {
-            let (reflector, mut task) = (Reflector::new(registry, kind), JoinSet::new());
+            let reflector = Reflector::new(registry, kind);
+            let mut task = JoinSet::new();
             let cache = Arc::clone(&reflector.cache);
             task.spawn(reflector.run());
             running.insert(kind.clone(), (cache, task));
@@ -254,7 +255,9 @@ impl Reflector {
     async fn follow(&mut self) -> Result<(), Failure> {
         let all = Range::prefix(key::prefix(&self.cache.kind, None));
         let mut mark = self.load(Range { limit: PAGE_MIN, ..all.clone() }).await?;
-        let (key, range_end, start_revision) = (all.key, all.range_end, mark + 1);
+        let key = all.key;
+        let range_end = all.range_end;
+        let start_revision = mark + 1;
         let from = WatchFrom { key, range_end, start_revision, ..WatchFrom::default() };
         let mut changes = self.store.watch(from).await?;
         let mut periods = interval_at(Instant::now() + PERIOD, PERIOD);

@@ -390,7 +390,8 @@ impl State {
             }
             _ => (seek(&self.objects, keys, topic), seek(&self.by_key, keys, topic)),
         };
-        let (mut now, mut changed) = (now.peekable(), changed.peekable());
+        let mut now = now.peekable();
+        let mut changed = changed.peekable();
         let merged = std::iter::from_fn(move || {
             #[cfg(test)]
             tests::visit();

@@ -124,7 +124,8 @@ impl Admission<'_> {
 
 impl HookCall<'_> {
     pub(super) async fn validate_by(&self, policy: &Policy) -> Result<(), Status> {
-        let (name, binding) = (&policy.name, &self.hook.name);
+        let name = &policy.name;
+        let binding = &self.hook.name;
         let namespace = self.admission.namespace_object().await?;
         let actions = self.hook.spec["validationActions"].as_array();
         let does =
@@ -194,7 +195,9 @@ impl HookCall<'_> {
             return Ok(());
         }
         let what = if policy.mutations.is_empty() { "ValidatingAdmissionPolicy" } else { "policy" };
-        let (name, binding, why) = (&policy.name, &self.hook.name, &denial.message);
+        let name = &policy.name;
+        let binding = &self.hook.name;
+        let why = &denial.message;
         let message = format!("{what} '{name}' with binding '{binding}' denied request: {why}");
         let mut status = Status {
             code: denial.code,
@@ -212,7 +215,8 @@ impl HookCall<'_> {
     /// The parameter objects: the policy is evaluated once for each.
     async fn params(&self, policy: &Policy) -> Result<Vec<Option<Object>>, Status> {
         let Some(of) = policy.spec.get("paramKind") else { return Ok(vec![None]) };
-        let (version, name) = (text(of, "apiVersion"), text(of, "kind"));
+        let version = text(of, "apiVersion");
+        let name = text(of, "kind");
         let kinds = self.admission.registry.catalog().now();
         let why = match (kinds.of(version, name), self.hook.spec.get("paramRef")) {
             (None, _) => format!(

@@ -109,7 +109,8 @@ fn index<'a>(items: &'a Keyed<'a>) -> BTreeMap<&'a str, &'a Value> {
 }
 
 fn compare_keyed(path: &str, key: &str, old: &Keyed<'_>, new: &Keyed<'_>, found: &mut Vec<Value>) {
-    let (in_old, in_new) = (index(old), index(new));
+    let in_old = index(old);
+    let in_new = index(new);
     let added = new.iter().filter(|(name, _)| !in_old.contains_key(name.as_str()));
     for (name, _) in old.iter().chain(added) {
         let path = format!("{path}[{key}={name}]");

@@ -85,7 +85,8 @@ impl History {
         let newest = self.registry.newest_revision().await?;
         let now = super::now();
         if is_future(at, now) {
-            let (at, now) = (time::seconds(at), time::seconds(now));
+            let at = time::seconds(at);
+            let now = time::seconds(now);
             let why = format!("{at} is in the future: the cluster's time is {now}");
             return Err(Status::bad_request(why));
         }

@@ -33,7 +33,8 @@ pub(crate) async fn bisect(
     revisions: std::ops::Range<i64>,
     holds: &(dyn Fn(Option<&Entry>) -> bool + Sync),
 ) -> Result<i64, StoreError> {
-    let (mut low, mut high) = (revisions.start, revisions.end);
+    let mut low = revisions.start;
+    let mut high = revisions.end;
     while low < high {
         let middle = low + (high - low) / 2;
         match entry_at(store, key, middle).await {

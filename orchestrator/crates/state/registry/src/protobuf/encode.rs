@@ -102,7 +102,8 @@ fn fields(message: &'static Message, value: &Value, to: &mut Vec<u8>) {
             let layout = message.layout();
             for (name, value) in values.iter().filter(|(_, value)| !value.is_null()) {
                 let Some(member) = layout.member(name) else { continue };
-                let (number, ty) = (member.field.number, &member.field.ty);
+                let number = member.field.number;
+                let ty = &member.field.ty;
                 inlined(&member.within, to, |to| field(number, ty, value, to));
             }
         }
@@ -211,7 +212,8 @@ pub(super) fn nested<T>(
 }
 
 fn set_length(start: usize, to: &mut Vec<u8>) {
-    let (end, length) = (to.len(), (to.len() - start) as u64);
+    let end = to.len();
+    let length = (to.len() - start) as u64;
     let extra = encoded_len_varint(length) - 1;
     if extra > 0 {
         to.resize(end + extra, 0);

@@ -287,7 +287,8 @@ fn int_or_string(bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
 
 /// Go writes the zero time for an unset time.
 fn time(bytes: &[u8], name: &'static str, micro: bool) -> Result<Value, Malformed> {
-    let (mut seconds, mut nanos) = (0_i64, 0_i64);
+    let mut seconds = 0_i64;
+    let mut nanos = 0_i64;
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next()? {
         match number {

@@ -104,7 +104,8 @@ impl Table {
     fn parse(text: &'static str) -> Self {
         let names = text.lines().filter_map(|line| line.strip_prefix(':')?.split(' ').next());
         let ids: HashMap<_, _> = names.zip((0..).map(MessageId)).collect();
-        let (mut messages, mut kinds) = (Vec::new(), HashMap::new());
+        let mut messages = Vec::new();
+        let mut kinds = HashMap::new();
         for line in text.lines() {
             let mut columns = line.split(' ');
             let first = columns.next().expect("split yields at least one part");
@@ -115,7 +116,8 @@ impl Table {
             }
             let message = messages.last_mut().expect("a message line comes first");
             let number = first.parse().expect("field lines start with a number");
-            let (name, ty) = (columns.next(), columns.next());
+            let name = columns.next();
+            let ty = columns.next();
             let (Some(name), Some(ty)) = (name, ty) else { panic!("short line: {line}") };
             if ty == "list" {
                 message.is_list = true;

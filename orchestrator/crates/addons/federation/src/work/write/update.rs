@@ -19,8 +19,10 @@ pub(super) fn is_needed(kind: &Kind, config: &Object, live: Option<&Object>) -> 
 
 /// `live` with the fields of `config`, and without those that only earlier manifests had.
 pub(super) fn applied(kind: &Kind, config: &Object, live: &Object) -> Value {
-    let (of, config) = (Type::of(kind), config.as_value());
-    let (mut earlier, mut owned) = (FieldSet::default(), of.fields(config));
+    let of = Type::of(kind);
+    let config = config.as_value();
+    let mut earlier = FieldSet::default();
+    let mut owned = of.fields(config);
     for (manager, entry) in Managers::read(live).unwrap_or_default().0 {
         let fields = if is_agent(&manager) { &mut earlier } else { &mut owned };
         fields.extend(entry.fields);

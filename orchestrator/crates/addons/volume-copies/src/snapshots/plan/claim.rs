@@ -140,7 +140,8 @@ impl Cluster {
         if !content.is_ours() {
             return Err(format!("snapshot {name} was not taken by the driver {PROVISIONER}"));
         }
-        let (size, needed) = (claim.size(), content.status["restoreSize"].as_i64().unwrap_or(0));
+        let size = claim.size();
+        let needed = content.status["restoreSize"].as_i64().unwrap_or(0);
         if size < Quantity::from_units(needed) {
             return Err(format!(
                 "requested volume size {} is less than the size {needed} for the source snapshot \
@@ -181,7 +182,8 @@ fn asks_in_time(claim: &PersistentVolumeClaim, source: &Meta) -> bool {
 
 /// Removes the finalizers of a claim that is no longer copied.
 pub(super) fn release(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Vec<Action> {
-    let (meta, key) = (&claim.meta, claim.meta.key());
+    let meta = &claim.meta;
+    let key = claim.meta.key();
     let snapshots = cluster.snapshots_of(&key);
     let clones = cluster.dependents(&Source::Claim(key), meta);
     let needs = [

@@ -125,7 +125,8 @@ impl Request {
             }
             Owner::Claim(uid) => {
                 let claim = caches.claims.by(Index::Uid, uid).pop()?;
-                let (source, class) = (Source::of_unbound(&claim)?, cluster.our_class(&claim)?);
+                let source = Source::of_unbound(&claim)?;
+                let class = cluster.our_class(&claim)?;
                 let has_volume = caches.volumes.get(&Key::cluster(owner.id())).is_some();
                 let waits = !has_volume && claim.meta.malformed.is_none();
                 waits.then_some(Self::Claim(claim, class, source))
@@ -146,7 +147,8 @@ impl Request {
                 if content.volume() != Some(&source.volume.meta.name) {
                     return Err(format!("the PVC {} has another volume now", claim.name).into());
                 }
-                let (protect, size) = (source.protect(CLAIM_AS_SOURCE)?, source.volume.size());
+                let protect = source.protect(CLAIM_AS_SOURCE)?;
+                let size = source.volume.size();
                 let target = Directory::of_snapshot(&source.directory.node, &snapshot.meta);
                 let wanted =
                     Wanted::new(cluster, &snapshot.meta.namespace, source.directory, target)?;

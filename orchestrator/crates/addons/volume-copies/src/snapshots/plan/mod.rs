@@ -142,7 +142,8 @@ impl Cluster {
         add: &Arc<dyn Fn(Item) + Send + Sync>,
         concerned: fn(&Self, &Change<'_, T>) -> Vec<Item>,
     ) {
-        let (this, add) = (Arc::downgrade(self), Arc::clone(add));
+        let this = Arc::downgrade(self);
+        let add = Arc::clone(add);
         cache.subscribe(move |change| {
             let items = this.upgrade().map(|this| concerned(&this, change));
             items.into_iter().flatten().for_each(&*add);

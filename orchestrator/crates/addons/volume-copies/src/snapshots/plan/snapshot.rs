@@ -113,7 +113,8 @@ fn default_class(cluster: &Cluster) -> Result<Arc<Class>, Failure> {
 
 /// The content decides whom it serves: a user can name any in a snapshot.
 fn bind(snapshot: &Snapshot, content: &Content) -> Result<Vec<Action>, Failure> {
-    let (meta, name) = (&snapshot.meta, &content.meta.name);
+    let meta = &snapshot.meta;
+    let name = &content.meta.name;
     let mismatch = match (snapshot.claim().is_some(), content.volume().is_some()) {
         (true, false) => Some("pre-provisioned while expecting a dynamically provisioned one"),
         (false, true) => Some("dynamically provisioned while expecting a pre-provisioned one"),

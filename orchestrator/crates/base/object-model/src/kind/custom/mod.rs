@@ -197,7 +197,9 @@ fn resource(definition: &Object, version: &str) -> Resource {
         let all = definition.items(&format!("/spec/names/{field}")).iter();
         all.filter_map(|name| Some(name.as_str()?.to_owned())).collect()
     };
-    let (group, kind, plural) = (text("group"), text("names/kind"), text("names/plural"));
+    let group = text("group");
+    let kind = text("names/kind");
+    let plural = text("names/plural");
     let package: Vec<&str> = group.rsplit('.').collect();
     let mut resource = Resource {
         version: version.to_owned(),

@@ -185,7 +185,8 @@ fn array(value: &Value) -> Result<&[Value]> {
 fn slice(items: &[Value], from: i64, to: Option<i64>) -> Result<&[Value]> {
     let length = i64::try_from(items.len())?;
     let absolute = |index: i64| if index < 0 { index + length } else { index };
-    let (from, to) = (absolute(from), to.map_or(length, absolute));
+    let from = absolute(from);
+    let to = to.map_or(length, absolute);
     if from == to {
         return Ok(&[]);
     }
@@ -204,7 +205,8 @@ fn compare(
     right: &[Step],
     missing: Missing,
 ) -> Result<Option<Ordering>> {
-    let (left, right) = (follow(left, vec![item], missing)?, follow(right, vec![item], missing)?);
+    let left = follow(left, vec![item], missing)?;
+    let right = follow(right, vec![item], missing)?;
     Ok(match (left.as_slice(), right.as_slice()) {
         ([] | [Value::Null], _) | (_, [] | [Value::Null]) => None,
         ([Value::String(left)], [Value::String(right)]) => Some(left.cmp(right)),

@@ -33,7 +33,8 @@ fn nodes(rest: &mut &str, depth: usize) -> Result<(Vec<Node>, bool)> {
         if !skip(rest, "{") {
             return Ok((parsed, false));
         }
-        let (is_range, is_end) = (keyword(rest, "range"), keyword(rest, "end"));
+        let is_range = keyword(rest, "range");
+        let is_end = keyword(rest, "end");
         let path = steps(rest, 0)?;
         if is_end {
             return Ok((parsed, true));

@@ -94,8 +94,10 @@ impl LocalPathProvisioner {
     pub(crate) fn new(context: &Context, retention: Duration) -> (Self, WorkQueue<Item>) {
         let work = WorkQueue::default();
         let caches = &context.caches;
-        let (claims, volumes) = (caches.get(), caches.get());
-        let (classes, nodes) = (caches.get(), caches.get());
+        let claims = caches.get();
+        let volumes = caches.get();
+        let classes = caches.get();
+        let nodes = caches.get();
         let this = Self { claims, volumes, classes, nodes, retention, work: work.clone() };
         let queue = work.clone();
         this.claims.subscribe(move |change| {
@@ -230,7 +232,8 @@ impl LocalPathProvisioner {
         uid: &str,
         api: &Api,
     ) -> Result<Next, Error> {
-        let (volume, nodes) = (volume_name(claim), self.nodes.list());
+        let volume = volume_name(claim);
+        let nodes = self.nodes.list();
         let is_taking = |node: &Arc<Node>| {
             Order::cached(&node.meta, &volume).is_some_and(|order| order.from_bin.is_some())
         };

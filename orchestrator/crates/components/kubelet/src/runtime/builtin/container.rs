@@ -101,7 +101,8 @@ async fn read_image(
     pod: &ManagedPod,
     config: &ContainerConfig,
 ) -> Result<(ImageConfig, User), RuntimeError> {
-    let (store, image) = (pod.shared().own_images.store.clone(), config.image.clone());
+    let store = pod.shared().own_images.store.clone();
+    let image = config.image.clone();
     let read = move || {
         (
             store.config(&image),

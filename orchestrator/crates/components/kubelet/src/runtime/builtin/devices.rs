@@ -62,7 +62,8 @@ fn apply(mut edits: Edits, folder: &Path, oci: &mut Value) -> Result<Vec<DeviceR
     let in_pod = |id: u32| id.checked_sub(root).unwrap_or(id);
     let groups = Vec::from_iter(edits.groups().map(on_node));
     edits.additional_gids = groups;
-    let (mut in_dev, mut rules) = (Vec::new(), Vec::new());
+    let mut in_dev = Vec::new();
+    let mut rules = Vec::new();
     for (nth, node) in locate(&edits.device_nodes)?.into_iter().enumerate() {
         rules.push(node.rule);
         if node.path.starts_with("/dev/") {

@@ -54,7 +54,8 @@ impl Images {
 
     /// A layer that this node keeps for others.
     pub(crate) async fn shared_layer(&self, name: &str) -> Option<BoxBody<Bytes, io::Error>> {
-        let (store, name) = (self.store.clone(), name.to_owned());
+        let store = self.store.clone();
+        let name = name.to_owned();
         let file = run_blocking(move || store.open_shared_layer(&name)).await?;
         let pieces = ReaderStream::with_capacity(tokio::fs::File::from_std(file), PIECE_BYTES);
         Some(StreamBody::new(pieces.map_ok(Frame::data)).boxed())
@@ -75,7 +76,8 @@ impl Masters for ApiServers {
 #[async_trait]
 impl ImageService for Images {
     async fn find(&self, reference: &Reference) -> Result<Option<Image>, String> {
-        let (store, reference) = (self.store.clone(), reference.clone());
+        let store = self.store.clone();
+        let reference = reference.clone();
         let find = move || {
             let found = store.find(&reference)?;
             found.iter().for_each(|image| store.touch(image));

@@ -73,7 +73,8 @@ impl Runtime for Builtin {
 #[async_trait]
 impl PodRuntime for Shim {
     async fn run_sandbox(&self, pod: &ManagedPod) -> Result<Option<Ipv4Addr>, String> {
-        let (spec, shared) = (pod.spec(), pod.shared());
+        let spec = pod.spec();
+        let shared = pod.shared();
         let sandbox = shim::Sandbox {
             hostname: pod.hostname()?,
             host_network: pod.host_network(),

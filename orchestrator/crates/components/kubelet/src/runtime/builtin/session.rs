@@ -53,7 +53,8 @@ async fn transfer(
     early: Option<Input>,
 ) -> Option<End> {
     let Session { stdin, stdout, stderr, terminal, mut exit } = session;
-    let (protocol, options) = (client.protocol, &client.options);
+    let protocol = client.protocol;
+    let options = &client.options;
     let attached = options.command.is_empty();
     let code = async {
         if attached {

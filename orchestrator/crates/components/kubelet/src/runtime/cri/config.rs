@@ -89,7 +89,8 @@ impl PodInput<'_> {
 }
 
 pub(super) fn sandbox(pod: &PodInput<'_>) -> cri::PodSandboxConfig {
-    let (spec, resolver) = (pod.spec, &pod.resolver);
+    let spec = pod.spec;
+    let resolver = &pod.resolver;
     let user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
     let privileged = containers(spec).chain(&ephemeral(spec)).any(oci::is_privileged);
     cri::PodSandboxConfig {

@@ -97,7 +97,8 @@ impl Images {
                 continue;
             }
             while let Some(data_dir) = data_dir.filter(|_| self.used_percent() > percent) {
-                let (data_dir, disk) = (data_dir.to_owned(), self.folder.clone());
+                let data_dir = data_dir.to_owned();
+                let disk = self.folder.clone();
                 if !run_blocking(move || local_path::free_oldest(&data_dir, &disk)).await {
                     break;
                 }
@@ -184,7 +185,8 @@ impl Images {
         }
         let request = request(&reference.to_string(), login);
         let pulled: Id = self.client.within(PULL_TIMEOUT).call("PullImage", request).await?;
-        let (records, repository) = (Arc::clone(&self.records), reference.name());
+        let records = Arc::clone(&self.records);
+        let repository = reference.name();
         run_blocking(move || records.pulled(&repository, secret.as_deref())).await?;
         self.take(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
     }

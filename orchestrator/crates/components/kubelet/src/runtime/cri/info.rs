@@ -90,7 +90,9 @@ pub(super) fn problem(answer: &StatusResponse) -> Option<String> {
             "NetworkReady" => "container runtime network",
             _ => return None,
         };
-        let (kind, reason, message) = (&condition.kind, &condition.reason, &condition.message);
+        let kind = &condition.kind;
+        let reason = &condition.reason;
+        let message = &condition.message;
         Some(format!("{what} not ready: {kind}=false reason:{reason} message:{message}"))
     })
 }

@@ -87,7 +87,8 @@ impl Cri {
         config: &Config,
         masters: Option<Arc<dyn Masters>>,
     ) -> Result<Self, String> {
-        let (client, began) = (Client::new(socket), Instant::now());
+        let client = Client::new(socket);
+        let began = Instant::now();
         let info = loop {
             match Info::ask(&client.within(PATIENCE)).await {
                 Ok(info) => break info,

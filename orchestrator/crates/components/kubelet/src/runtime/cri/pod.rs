@@ -263,17 +263,20 @@ impl PodRuntime for Pod {
         _state: &State,
     ) -> Result<(), RuntimeError> {
         self.lock_images(&config.volume_use_files)?;
-        let (metrics, began) = (&pod.shared().metrics, Instant::now());
+        let metrics = &pod.shared().metrics;
+        let began = Instant::now();
         let created = Box::pin(self.create_container(pod, config)).await;
         metrics.runtime_operation("create_container", began, created.is_ok());
-        let (id, began) = (created?, Instant::now());
+        let id = created?;
+        let began = Instant::now();
         let started = self.client().act("StartContainer", &id).await;
         metrics.runtime_operation("start_container", began, started.is_ok());
         Ok(started?)
     }
 
     async fn terminate(&self, id: &str, _spec: Option<&Container>) -> Result<(), RuntimeError> {
-        let (remote, id) = (Arc::clone(&self.tracker.remote), self.id(id)?);
+        let remote = Arc::clone(&self.tracker.remote);
+        let id = self.id(id)?;
         let mut stops = self.stops.lock();
         while stops.try_join_next().is_some() {}
         stops.spawn(async move {

@@ -32,8 +32,8 @@ impl Record {
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), String> {
-        let (path, text) =
-            (data_dir.join(FILE), serde_json::to_vec(self).map_err(|error| error.to_string())?);
+        let path = data_dir.join(FILE);
+        let text = serde_json::to_vec(self).map_err(|error| error.to_string())?;
         // A full disk must not keep the node from starting again.
         if std::fs::read(&path).is_ok_and(|old| old == text) {
             return Ok(());

@@ -73,7 +73,8 @@ impl Relay {
 async fn serve_connection(route: Arc<Route>, stream: TcpStream) -> hyper::Result<()> {
     let _ = stream.set_nodelay(true);
     let service = service_fn(|request: Request<_>| {
-        let (route, request) = (Arc::clone(&route), request.map(drop));
+        let route = Arc::clone(&route);
+        let request = request.map(drop);
         Box::pin(async move { Ok::<_, Infallible>(route.respond(&request).await) })
     });
     let mut builder = http1::Builder::new();

@@ -128,7 +128,8 @@ pub(super) struct Watch {
 
 impl Watch {
     pub(super) fn new(tracker: Arc<Tracker>) -> Self {
-        let (alive, version) = (tracker.remote.alive.subscribe(), tracker.state().version);
+        let alive = tracker.remote.alive.subscribe();
+        let version = tracker.state().version;
         Self { tracker, alive, version, is_due: false, is_lost: false }
     }
 }

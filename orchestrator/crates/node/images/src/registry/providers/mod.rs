@@ -89,7 +89,8 @@ impl CredentialProviders {
 
     /// The credentials of all providers that match the image. One that fails is logged and skipped.
     pub async fn lookup(&self, image: &Reference) -> Vec<Credential> {
-        let (name, mut found) = (image.name(), Vec::new());
+        let name = image.name();
+        let mut found = Vec::new();
         for provider in &self.0 {
             if !provider.config.match_images.iter().any(|pattern| matches(pattern, &name)) {
                 continue;
@@ -185,7 +186,8 @@ impl Provider {
 }
 
 async fn read(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
-    let (mut pipe, mut bytes) = (pipe.expect("it is piped").take(OUTPUT_BYTES_MAX), Vec::new());
+    let mut pipe = pipe.expect("it is piped").take(OUTPUT_BYTES_MAX);
+    let mut bytes = Vec::new();
     pipe.read_to_end(&mut bytes).await?;
     if pipe.limit() == 0 {
         return Err(io::Error::other(format!("it printed {OUTPUT_BYTES_MAX} bytes or more")));

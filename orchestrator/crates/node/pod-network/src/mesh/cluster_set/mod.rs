@@ -111,7 +111,8 @@ impl ClusterMesh<'_> {
         }
         let failed = || kernel("watching the host's network");
         let mut monitor = Monitor::with_neighbours().map_err(failed())?;
-        let (own, mut afresh) = (self.network.config.cluster_cidr, true);
+        let own = self.network.config.cluster_cidr;
+        let mut afresh = true;
         loop {
             let (filter, sets) = self.table.clone();
             write_table(move || filter.ensure(&sets, afresh)).await?;
@@ -136,7 +137,8 @@ impl ClusterMesh<'_> {
         let links = link::all(handle).await?;
         let present = routes::list(handle, &links).await?;
         let mtu = self.links.sync_device(handle, self.options.vxlan, &present, &links).await?;
-        let (mut host, mut own) = (Vec::new(), BTreeSet::new());
+        let mut host = Vec::new();
+        let mut own = BTreeSet::new();
         for (message, route) in present {
             if !links::leads_to_cluster(&message) {
                 host.push(route);

@@ -100,7 +100,8 @@ impl ClusterSet {
             }
         }
         for tunnel in self.tunnels(own) {
-            let (cluster, pods) = (tunnel.cluster, tunnel.peer.pod_cidr);
+            let cluster = tunnel.cluster;
+            let pods = tunnel.peer.pod_cidr;
             match host.iter().find(|route| route.range.overlaps(pods)) {
                 None => _ = routes.by_range.insert(pods, Some(tunnel)),
                 Some(Route { range, link: Some(link), .. }) if !is_cluster_bridge(link) => {

@@ -71,7 +71,8 @@ impl Validation for PodRequests {
         check_signer(signer(request), causes);
         check_annotations(spec, &path, causes);
         for owner in ["pod", "serviceAccount", "node"] {
-            let (name, uid) = (format!("{owner}Name"), format!("{owner}UID"));
+            let name = format!("{owner}Name");
+            let uid = format!("{owner}UID");
             causes.invalid_all(
                 &path.child(&name),
                 text(spec, &name),
@@ -84,7 +85,8 @@ impl Validation for PodRequests {
             }
         }
         let days = if format!(".{}", signer(request)).contains(".kubernetes.io/") { 1 } else { 91 };
-        let (seconds, most) = (lifetime_max(request), days * 24 * HOUR);
+        let seconds = lifetime_max(request);
+        let most = days * 24 * HOUR;
         if !(HOUR..=most).contains(&seconds) {
             causes.invalid(
                 &path.child("maxExpirationSeconds"),
@@ -157,7 +159,8 @@ fn stub(request: &Object) -> Vec<u8> {
 }
 
 fn check_annotations(spec: &Value, path: &Path, causes: &mut Causes) {
-    let (field, mut size) = (path.child("unverifiedUserAnnotations"), 0);
+    let field = path.child("unverifiedUserAnnotations");
+    let mut size = 0;
     for (key, value) in entries(spec, "unverifiedUserAnnotations") {
         size += key.len() + value.as_str().map_or(0, str::len);
         let key = key.to_lowercase();
@@ -201,7 +204,8 @@ fn check_stub(der: &[u8], path: &Path, causes: &mut Causes) {
 }
 
 fn check_issued(request: &Object, path: &Path, causes: &mut Causes) {
-    let (status, field) = (&request["status"], path.child("certificateChain"));
+    let status = &request["status"];
+    let field = path.child("certificateChain");
     let chain = text(status, "certificateChain");
     if chain.len() > CHAIN_MAX {
         return causes.too_long(&field, CHAIN_MAX);
@@ -265,8 +269,8 @@ fn validity(request: &Object, chain: &str) -> Result<(i64, i64), String> {
     if leaf.public_key().raw != Request::from_der(&stub(request))?.public_key {
         return Err("leaf certificate was not issued to the requested public key".into());
     }
-    let (from, to) =
-        (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
+    let from = leaf.validity().not_before.timestamp();
+    let to = leaf.validity().not_after.timestamp();
     match lifetime_max(request) {
         _ if to - from < HOUR => Err("leaf certificate lifetime must be >= 1 hour".into()),
         most if to - from > most => {
@@ -304,7 +308,8 @@ const LAYOUT: Layout = Layout {
         column("UnverifiedUserAnnotations"),
     ],
     cells: |request, _| {
-        let (spec, mut cells) = (&request["spec"], vec![name(request)]);
+        let spec = &request["spec"];
+        let mut cells = vec![name(request)];
         cells.extend(
             ["podName", "serviceAccountName", "nodeName", "signerName"]
                 .map(|field| Value::from(text(spec, field))),

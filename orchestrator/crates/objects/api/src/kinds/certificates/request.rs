@@ -104,7 +104,8 @@ impl Validation for SigningRequests {
     }
 
     fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         if let Err(why) = parse(object) {
             causes.invalid(&path.child("request"), text(spec, "request"), &why);
         }

@@ -42,7 +42,8 @@ impl Validation for TrustBundles {
     }
 
     fn validate(&self, bundle: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (name, signer) = (bundle.name(), signer(bundle));
+        let name = bundle.name();
+        let signer = signer(bundle);
 
         if !name.is_empty() {
             causes.invalid_all(&Path::root("metadata.name"), name, check_name(name, signer));
@@ -73,7 +74,8 @@ impl TableConvertor for TrustBundles {
 impl_defaults!(TrustBundles: CreateStrategy, DeleteStrategy, Allocation);
 
 fn check_anchors(text: &str) -> Result<(), String> {
-    let (blocks, mut seen) = (x509::blocks(text.as_bytes())?, BTreeMap::new());
+    let blocks = x509::blocks(text.as_bytes())?;
+    let mut seen = BTreeMap::new();
     blocks.first().ok_or("at least one trust anchor must be provided")?;
     for (nth, block) in blocks.iter().enumerate() {
         return Err(

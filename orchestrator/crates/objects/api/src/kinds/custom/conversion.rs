@@ -28,7 +28,8 @@ pub fn converted(to: &Kind, sent: &[Object], response: &Value) -> Result<Vec<Obj
 
 fn one(to: &Kind, sent: &Object, made: &Value) -> Result<Object, String> {
     let mut made = Object::from_value(made.clone()).ok_or("it is no object")?;
-    let (expected, received) = (to.api_version(), made.api_version());
+    let expected = to.api_version();
+    let received = made.api_version();
     if expected != received {
         return Err(format!("invalid groupVersion (expected {expected}, received {received})"));
     }

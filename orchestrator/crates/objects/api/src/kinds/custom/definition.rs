@@ -27,7 +27,8 @@ pub(in crate::kinds) struct Definitions;
 
 impl KindStrategy for Definitions {
     fn resource(&self) -> Resource {
-        let (group, plural) = ("apiextensions.k8s.io", "customresourcedefinitions");
+        let group = "apiextensions.k8s.io";
+        let plural = "customresourcedefinitions";
         Resource {
             definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.\
                          CustomResourceDefinition"
@@ -124,7 +125,8 @@ pub fn is_established(definition: &Object) -> bool {
 }
 
 fn check(definition: &Object, causes: &mut Causes) {
-    let (path, none) = (Path::root("spec"), Value::Null);
+    let path = Path::root("spec");
+    let none = Value::Null;
     let spec = definition.get("/spec").unwrap_or(&none);
     let (group, field) = (text(spec, "group"), path.child("group"));
     let wrong = names::dns_subdomain(group);
@@ -261,7 +263,8 @@ fn approval(definition: &Object, group: &str, causes: &mut Causes) {
 fn selectable(version: &Value, schema: &Value, path: &Path, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     for (path, field) in items(version, "selectableFields", path) {
-        let (given, path) = (text(field, "jsonPath"), path.child("jsonPath"));
+        let given = text(field, "jsonPath");
+        let path = path.child("jsonPath");
         let names = given.strip_prefix('.').filter(|names| !names.contains(['[', '/']));
         let found =
             names.and_then(|names| names.split('.').try_fold(schema, super::structure::property));
@@ -336,7 +339,8 @@ fn validate_scale(scale: &Value, path: &Path, causes: &mut Causes) {
 
 fn check_names(all: &Value, path: &Path, causes: &mut Causes) {
     for field in ["plural", "singular", "kind", "listKind"] {
-        let (given, path) = (text(all, field), path.child(field));
+        let given = text(all, field);
+        let path = path.child(field);
         if given.is_empty() {
             causes.required(&path, "");
             continue;

@@ -68,7 +68,8 @@ pub(super) fn allows(format: &str, text: &str) -> bool {
         "ssn" => is_match!(text, r"^\d{3}[- ]\d\d[- ]\d{4}$"),
         "uri" => is_match!(text, r"^(\*|(/|[A-Za-z][A-Za-z0-9+.-]*:)[^[:cntrl:]]*)$"),
         uuid @ ("uuid" | "uuid3" | "uuid4" | "uuid5") => {
-            let (digits, version) = (text.replace('-', "").to_lowercase(), &uuid[4..]);
+            let digits = text.replace('-', "").to_lowercase();
+            let version = &uuid[4..];
             is_match!(text, "^[[:xdigit:]]{8}(-?[[:xdigit:]]{4}){3}-?[[:xdigit:]]{12}$")
                 && digits[12..].starts_with(version)
                 && (version < "4" || digits[16..].starts_with(['8', '9', 'a', 'b']))

@@ -73,7 +73,8 @@ impl Walk<'_> {
     }
 
     fn rule(&mut self, rule: &Value, this: &Type, path: &Path, at: SchemaContext<'_>) {
-        let (given, message) = (text(rule, "rule"), text(rule, "message"));
+        let given = text(rule, "rule");
+        let message = text(rule, "message");
         if given.trim().is_empty() {
             return self.causes.required(&path.child("rule"), "rule is not specified");
         }

@@ -61,7 +61,8 @@ impl Rules {
         causes: &mut Causes,
     ) {
         let mut evaluator = Evaluator::new(cel::BUDGET, &[]);
-        let (new, old) = (visible(new), old.map(visible));
+        let new = visible(new);
+        let old = old.map(visible);
         let imported = evaluator.import(&new, schema);
         let imported_old = old.as_ref().map(|old| evaluator.import(old, schema));
         let at = Cursor {
@@ -118,7 +119,8 @@ impl<'v> Cursor<'v> {
     fn field(&self, name: &str, path: String) -> Option<Self> {
         let field =
             |(json, imported): JsonAndCel<'v>| json.get(name).zip(cel::field(imported, name));
-        let (new, old) = (field(self.new)?, self.old.and_then(field));
+        let new = field(self.new)?;
+        let old = self.old.and_then(field);
         Some(Self {
             schema: property(self.schema, name)?,
             path,

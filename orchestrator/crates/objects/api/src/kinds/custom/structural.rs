@@ -115,7 +115,8 @@ fn node(schema: &Value, position: &str, path: &Path, causes: &mut Causes) {
         }
         items => node(items, "for specified array items", &path.child("items"), causes),
     }
-    let (values, field) = (&schema["additionalProperties"], path.child("additionalProperties"));
+    let values = &schema["additionalProperties"];
+    let field = path.child("additionalProperties");
     if has("properties") && !values.is_null() && values != true {
         causes.forbidden(&field, "additionalProperties and properties are mutual exclusive");
     }
@@ -194,7 +195,8 @@ fn topology(schema: &Value, path: &Path, causes: &mut Causes) {
         require(schema, (LIST_TYPE, "map"), &format!("if {LIST_KEYS} is non-empty"), path, causes);
     }
     let merged @ ("set" | "map") = text(schema, LIST_TYPE) else { return };
-    let (item, field) = (&schema["items"], path.child("items"));
+    let item = &schema["items"];
+    let field = path.child("items");
     if is_set(&item["nullable"]) {
         causes.forbidden(
             &field.child("nullable"),

@@ -85,7 +85,8 @@ impl Structure {
 
     /// Reports a default that its own schema would prune or reject.
     pub(super) fn check_default(schema: &Value, path: &Path, causes: &mut Causes) {
-        let (default, mut unknown) = (&schema["default"], Vec::new());
+        let default = &schema["default"];
+        let mut unknown = Vec::new();
         prune(Some(schema), &mut default.clone(), "", false, &mut unknown);
         // The fields of metadata need not be declared.
         if !unknown.is_empty() && !path.as_str().contains("[metadata]") {
@@ -332,7 +333,8 @@ fn wrong_type<'a>(schema: &'a Value, value: &Value) -> Option<&'a str> {
 
 fn number(schema: &Value, value: &Value, path: &str, causes: &mut Causes) {
     let Some(actual) = value.as_f64() else { return };
-    let (kind, format) = (text(schema, "type"), text(schema, "format"));
+    let kind = text(schema, "type");
+    let format = text(schema, "format");
     let fits = match (kind, format) {
         ("integer", "int32") => (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&actual),
         ("number", "float") => actual.abs() <= f64::from(f32::MAX),

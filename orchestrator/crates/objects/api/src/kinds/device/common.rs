@@ -117,7 +117,8 @@ pub(super) fn conditions(owner: &Value, path: &Path, causes: &mut Causes) {
 }
 
 pub(super) fn binding_conditions(owner: &Value, path: &Path, causes: &mut Causes) {
-    let (success, failure) = ("bindingConditions", "bindingFailureConditions");
+    let success = "bindingConditions";
+    let failure = "bindingFailureConditions";
     for (field, other) in [(success, failure), (failure, success)] {
         causes.format_each(owner, field, path, names::qualified_name);
         for (path, one) in set(owner, field, 4, &[], path, causes) {

@@ -15,7 +15,8 @@ use crate::validate::names;
 const PER_DEVICE: &str = "`perDeviceNodeSelection` is set to true in the ResourceSlice spec";
 
 static SEMVER: LazyLock<Regex> = LazyLock::new(|| {
-    let (number, word) = ("(0|[1-9][0-9]*)", "[0-9a-zA-Z-]");
+    let number = "(0|[1-9][0-9]*)";
+    let word = "[0-9a-zA-Z-]";
     let stage = format!("({number}|[0-9]*[a-zA-Z-]{word}*)");
     let suffixes = format!(r"(-{stage}(\.{stage})*)?(\+{word}+(\.{word}+)*)?");
     Regex::new(&format!(r"^{number}(\.{number}){{2}}{suffixes}$")).expect("a valid pattern")

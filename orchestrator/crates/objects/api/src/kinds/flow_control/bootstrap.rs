@@ -47,8 +47,8 @@ pub fn priority_levels() -> Specs {
 pub fn flow_schemas() -> Specs {
     let group = |name: &str| json!({"kind": "Group", "group": {"name": name}});
     let user = |name: &str| json!({"kind": "User", "user": {"name": name}});
-    let (manager, scheduler) =
-        (user("system:kube-controller-manager"), user("system:kube-scheduler"));
+    let manager = user("system:kube-controller-manager");
+    let scheduler = user("system:kube-scheduler");
     let kube_system = json!({"namespace": "kube-system", "name": "*"});
     let kube_system = json!({"kind": "ServiceAccount", "serviceAccount": kube_system});
     let everybody = [group(UNAUTHENTICATED), group(AUTHENTICATED)];
@@ -65,7 +65,8 @@ pub fn flow_schemas() -> Specs {
     });
     let accounts = all_of(&[group("system:serviceaccounts")]);
 
-    let (by_user, by_namespace) = (Some("ByUser"), Some("ByNamespace"));
+    let by_user = Some("ByUser");
+    let by_namespace = Some("ByNamespace");
     let high = |precedence, who| schema(precedence, "workload-high", by_namespace, all_of(&[who]));
     vec![
         (EXEMPT, schema(1, EXEMPT, None, all_of(&[group(MASTERS)]))),

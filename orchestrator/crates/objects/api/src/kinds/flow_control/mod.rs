@@ -48,7 +48,8 @@ impl UpdateStrategy for FlowSchemas {
 
 impl Validation for FlowSchemas {
     fn validate(&self, schema: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (path, spec) = (Path::root("spec"), &schema["spec"]);
+        let path = Path::root("spec");
+        let spec = &schema["spec"];
         number(spec, "matchingPrecedence", &path, causes, |own| match own {
             ..=0 => Some("must be a positive value"),
             1 if schema.name() != EXEMPT => {
@@ -88,7 +89,8 @@ impl_defaults!(FlowSchemas: CreateStrategy, DeleteStrategy, Allocation);
 
 /// Validates that a mandatory object has its default spec.
 fn fixed_spec(object: &Object, defaults: &Specs, causes: &mut Causes) {
-    let (name, spec) = (object.name(), &object["spec"]);
+    let name = object.name();
+    let spec = &object["spec"];
     if defaults.iter().any(|(known, fixed)| *known == name && fixed != spec) {
         let why = format!("spec of '{name}' must equal the fixed value");
         causes.invalid(&Path::root("spec"), spec.clone(), &why);
@@ -176,7 +178,8 @@ fn choice(
     path: &Path,
     causes: &mut Causes,
 ) {
-    let (all, path) = (list(&rule[field]), path.child(field));
+    let all = list(&rule[field]);
+    let path = path.child(field);
     if all.is_empty() {
         causes.required(&path, missing);
     } else if all.len() > 1 && all.iter().any(|item| item == "*") {
@@ -267,7 +270,8 @@ impl UpdateStrategy for PriorityLevels {
 
 impl Validation for PriorityLevels {
     fn validate(&self, level: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        let (path, spec) = (Path::root("spec"), &level["spec"]);
+        let path = Path::root("spec");
+        let spec = &level["spec"];
         let kind = text(spec, "type");
         if (level.name() == EXEMPT) != (kind == "Exempt") {
             causes.invalid(

@@ -140,7 +140,8 @@ pub(super) fn from_v2(mut autoscaler: Object) -> Object {
         Some(Value::Array(items)) => items,
         _ => Vec::new(),
     };
-    let (metrics, statuses) = (take("/spec/metrics"), take("/status/currentMetrics"));
+    let metrics = take("/spec/metrics");
+    let statuses = take("/status/currentMetrics");
     let conditions = take("/status/conditions");
     let behavior = autoscaler.remove("/spec/behavior");
     drop_annotations(&mut autoscaler);

@@ -129,7 +129,8 @@ fn metrics(
 }
 
 fn check_metric(metric: &Value, version: Version, path: &Path, causes: &mut Causes) {
-    let (kind, field) = (text(metric, "type"), path.child("type"));
+    let kind = text(metric, "type");
+    let field = path.child("type");
     if kind.is_empty() {
         causes.required(&field, "must specify a metric source type");
     }
@@ -207,7 +208,8 @@ fn check_source(name: &str, source: &Value, version: Version, path: &Path, cause
 
 /// Validates the resource, and the container, of a resource metric.
 fn measured_resource(name: &str, source: &Value, path: &Path, causes: &mut Causes) {
-    let (resource, field) = (text(source, "name"), path.child("name"));
+    let resource = text(source, "name");
+    let field = path.child("name");
     if resource.is_empty() {
         causes.required(&field, "must specify a resource name");
     }
@@ -225,7 +227,8 @@ fn measured_resource(name: &str, source: &Value, path: &Path, causes: &mut Cause
 }
 
 fn check_target(target: &Value, path: &Path, causes: &mut Causes) {
-    let (kind, field) = (text(target, "type"), path.child("type"));
+    let kind = text(target, "type");
+    let field = path.child("type");
     if kind.is_empty() {
         causes.required(&field, "must specify a metric target type");
     }

@@ -49,7 +49,8 @@ pub(super) fn check_failure(spec: &Value, path: &Path, causes: &mut Causes) {
             causes.invalid(&path.child("action"), "FailIndex", why);
         }
         choice(rule, "action", &ACTIONS, &path, causes);
-        let (codes, conditions) = (rule.get("onExitCodes"), count(rule, "onPodConditions"));
+        let codes = rule.get("onExitCodes");
+        let conditions = count(rule, "onPodConditions");
         if let Some(codes) = codes {
             check_codes(codes, &containers, &path.child("onExitCodes"), causes);
         }

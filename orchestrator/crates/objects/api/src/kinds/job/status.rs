@@ -100,8 +100,10 @@ impl Change<'_> {
         let is = |condition: &str| is_true(self.after, condition);
         let was = |condition: &str| is_true(self.before, condition);
         let flipped = |one: &str, other: &str| self.flipped(one) || self.flipped(other);
-        let (complete, failed) = (is("Complete"), is("Failed"));
-        let (met, target) = (is("SuccessCriteriaMet"), is("FailureTarget"));
+        let complete = is("Complete");
+        let failed = is("Failed");
+        let met = is("SuccessCriteriaMet");
+        let target = is("FailureTarget");
         let lost = ["Failed", "Complete", "FailureTarget"].into_iter();
         for condition in lost.filter(|condition| was(condition) && !is(condition)) {
             let why = format!("cannot disable the terminal {condition}=True condition");
@@ -141,7 +143,8 @@ impl Change<'_> {
     }
 
     fn times(&self, causes: &mut Causes) {
-        let (start, end) = (self.text("startTime"), self.text("completionTime"));
+        let start = self.text("startTime");
+        let end = self.text("completionTime");
         let complete = is_true(self.after, "Complete");
         if self.flipped("Complete") || self.changed("completionTime") {
             match end {

@@ -30,7 +30,8 @@ pub(super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     let empty = serde_json::Map::new();
     let fields =
         |job: &Object| job.get("/spec").and_then(Value::as_object).unwrap_or(&empty).clone();
-    let (old, new) = (fields(before), fields(after));
+    let old = fields(before);
+    let new = fields(after);
     for field in [
         "selector",
         "completionMode",
@@ -62,7 +63,8 @@ fn check_completions(before: &Object, after: &Object, path: &Path, causes: &mut 
 
 fn check_template(before: &Object, after: &Object, path: &Path, causes: &mut Causes) {
     let template = |job: &Object| job.get("/spec/template").cloned().unwrap_or_default();
-    let (mut old, new) = (template(before), template(after));
+    let mut old = template(before);
+    let new = template(after);
     let suspended = before.get("/spec/suspend") == Some(&Value::Bool(true));
     let idle = before.text("/status/startTime").is_none() || is_true(before, "Suspended");
     let is_mutable = suspended && idle && before.int("/status/active").unwrap_or(0) == 0;

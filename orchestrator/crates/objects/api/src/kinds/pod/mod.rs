@@ -93,7 +93,8 @@ impl CreateStrategy for Pods {
 
     fn default_class(&self, pod: &Object) -> Option<ClassChoice> {
         let named = pod.text("/spec/priorityClassName").is_some_and(|class| !class.is_empty());
-        let (field, is_default) = ("/spec/priorityClassName", is_default as fn(&Object) -> bool);
+        let field = "/spec/priorityClassName";
+        let is_default = is_default as fn(&Object) -> bool;
         (!named).then_some(ClassChoice { of: &PRIORITY_CLASS, field, is_default })
     }
 

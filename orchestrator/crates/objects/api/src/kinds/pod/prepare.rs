@@ -87,15 +87,13 @@ fn pod_level_resources(pod: &mut Object) {
         return;
     }
     let all = PodResources::of(pod);
-    let (requested, limited) = (
-        all.of_containers(|own| own.requests.clone()),
-        all.of_containers(|own| own.limits.clone()),
-    );
+    let requested = all.of_containers(|own| own.requests.clone());
+    let limited = all.of_containers(|own| own.limits.clone());
     let own = ensure(ensure(pod.content_mut(), "spec"), "resources");
     let named: BTreeSet<&String> = requested.keys().chain(all.resources.limits.keys()).collect();
     for name in named.into_iter().filter(|name| Resources::counts_for_the_pod(name)) {
-        let (mut request, mut limit) =
-            (all.resources.requests.get(name), all.resources.limits.get(name));
+        let mut request = all.resources.requests.get(name);
+        let mut limit = all.resources.limits.get(name);
         if overcommits(name) {
             request = request.or_else(|| requested.get(name));
         } else if request.is_none() {

@@ -22,7 +22,8 @@ pub(super) fn merge(subresource: Subresource, current: &Object, desired: &Object
         next.copy(desired, "/spec/resources");
     }
     for at in LISTS.map(|name| format!("/spec/{name}")) {
-        let (old, new) = (current.items(&at), desired.items(&at));
+        let old = current.items(&at);
+        let new = desired.items(&at);
         if old
             .iter()
             .map(|container| &container["name"])
@@ -64,7 +65,8 @@ fn check_ephemeral(before: &Object, after: &Object, causes: &mut Causes) {
     for old in before.items(EPHEMERAL) {
         let new = after.items(EPHEMERAL).iter().find(|new| new["name"] == old["name"]);
         if !schema::semantic_eq("io.k8s.api.core.v1.EphemeralContainer", Some(old), new) {
-            let (name, fate) = (text(old, "name"), new.map_or("removed", |_| "changed"));
+            let name = text(old, "name");
+            let fate = new.map_or("removed", |_| "changed");
             let why = format!("existing ephemeral containers {name:?} may not be {fate}\n");
             causes.forbidden(&Path::root("spec.ephemeralContainers"), &why);
         }
@@ -72,11 +74,13 @@ fn check_ephemeral(before: &Object, after: &Object, causes: &mut Causes) {
 }
 
 fn check_resize(before: &Object, after: &Object, causes: &mut Causes) {
-    let (spec, class) = (Path::root("spec"), PodResources::of(before).qos_class());
+    let spec = Path::root("spec");
+    let class = PodResources::of(before).qos_class();
     if PodResources::of(after).qos_class() != class {
         causes.invalid(&spec, class.text(), "Pod QOS Class may not change as a result of resizing");
     }
-    let (old, new) = (&before["spec"], &after["spec"]);
+    let old = &before["spec"];
+    let new = &after["spec"];
     check_removals(old, new, "pod-level resource", &spec, causes);
     if changes_other_resources(old, new) {
         causes.forbidden(&spec, "only cpu and memory resources are mutable at pod-level");

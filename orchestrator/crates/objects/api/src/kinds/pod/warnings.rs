@@ -21,7 +21,8 @@ const BYTES: [&str; 2] = ["memory", "ephemeral-storage"];
 pub(in crate::kinds) fn warnings(object: &Object, pointer: &str) -> Vec<String> {
     let Some((metadata, spec)) = metadata_and_spec(object, pointer) else { return Vec::new() };
     let root = Path::root(&pointer.trim_start_matches('/').replace('/', "."));
-    let (path, mut all) = (&root.child("spec"), Vec::new());
+    let path = &root.child("spec");
+    let mut all = Vec::new();
     placement(spec, path, &mut all);
     annotations(metadata, spec, &root, &mut all);
     for (path, volume) in items(spec, "volumes", path) {
@@ -83,7 +84,8 @@ fn placement(spec: &Value, path: &Path, all: &mut Vec<String>) {
                 one.get("podAffinityTerm")
                     .and_then(|term| unselective(term, &path.child("podAffinityTerm"))),
             );
-            let (term, path) = (&one["preference"], path.child("preference"));
+            let term = &one["preference"];
+            let path = path.child("preference");
             all.extend(node_label::in_expressions(term, &path));
             for (path, value) in items(term, "matchExpressions", &path)
                 .flat_map(|(path, one)| strings(one, "values", &path))
@@ -147,7 +149,8 @@ fn container(container: &Value, path: &Path, all: &mut Vec<String>) {
     for (path, variable) in
         items(container, "env", path).filter(|(_, one)| !seen.insert(text(one, "name")))
     {
-        let (name, value) = (text(variable, "name"), text(variable, "value"));
+        let name = text(variable, "name");
+        let value = text(variable, "value");
         let earlier = format!("$({name})");
         if value == earlier || !value.contains(&earlier) {
             let why = "which may be dropped when using apply";
@@ -166,7 +169,8 @@ fn ports(spec: &Value, path: &Path, all: &mut Vec<String>) {
         let address = text(port, "hostIP");
         let earlier = &ports[..nth];
         if !address.is_empty() && port["hostPort"].is_null() {
-            let (number, protocol) = (&port["containerPort"], text(port, "protocol"));
+            let number = &port["containerPort"];
+            let protocol = text(port, "protocol");
             all.push(format!(
                 "{path}: hostIP set without hostPort: {{Name:{name} HostPort:0 \
                  ContainerPort:{number} Protocol:{protocol} HostIP:{address}}}"
@@ -194,7 +198,8 @@ fn ports(spec: &Value, path: &Path, all: &mut Vec<String>) {
 
 /// One warning for each file that is, or lies in or around, an earlier one.
 fn overlapping_files(volume: &Value, all: &mut Vec<String>) {
-    let (name, projected) = (text(volume, "name"), list(&volume["projected"]["sources"]));
+    let name = text(volume, "name");
+    let projected = list(&volume["projected"]["sources"]);
     if projected.contains(&json!({})) {
         all.push(format!("volume {name:?} (Projected) has no sources provided"));
     }
@@ -214,7 +219,8 @@ fn overlapping_files(volume: &Value, all: &mut Vec<String>) {
         else {
             continue;
         };
-        let (source, theirs) = (describe(*source), describe(*theirs));
+        let source = describe(*source);
+        let theirs = describe(*theirs);
         let (kind, pair) = match projected {
             [] => (source.as_str(), format!("{file:?} with {other:?}")),
             _ => ("Projected", format!("{file:?} ({source}) with {other:?} ({theirs})")),

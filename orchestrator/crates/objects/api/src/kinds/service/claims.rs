@@ -207,7 +207,8 @@ fn keep_node_ports(current: &Object, desired: &mut Object) {
     let numbers = |service: &Object| {
         service.items("/spec/ports").iter().filter_map(node_port).collect::<BTreeSet<_>>()
     };
-    let (used, keeps) = (numbers(desired), has_node_ports(current) && has_node_ports(desired));
+    let used = numbers(desired);
+    let keeps = has_node_ports(current) && has_node_ports(desired);
     let drops = !uses_node_ports(desired) && used.is_subset(&numbers(current));
     let old: BTreeMap<&str, u16> = current
         .items("/spec/ports")

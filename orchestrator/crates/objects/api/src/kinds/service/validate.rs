@@ -160,7 +160,8 @@ fn cluster_ips(spec: &Value) -> Vec<&str> {
 
 /// Addresses and families are well formed, and agree.
 fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
-    let (all, field) = (cluster_ips(spec), path.child("clusterIPs"));
+    let all = cluster_ips(spec);
+    let field = path.child("clusterIPs");
     items(spec, "ipFamilies", path)
         .for_each(|(path, family)| causes.supported(&path, Some(family), &["IPv4", "IPv6"]));
     causes.unique(spec, "ipFamilies", path, &[]);
@@ -202,7 +203,8 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
 /// Rejects what a single-stack IPv4 cluster cannot allocate.
 fn families(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
     let spec = &service["spec"];
-    let (all, field) = (cluster_ips(spec), path.child("clusterIPs"));
+    let all = cluster_ips(spec);
+    let field = path.child("clusterIPs");
     let is_single = spec
         .get("ipFamilyPolicy")
         .map_or_else(|| !is_headless_selectorless(service), |own| own == "SingleStack");
@@ -242,9 +244,12 @@ fn families(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) 
 
 fn ports(spec: &Value, kind: &str, path: &Path, limits: Limits, causes: &mut Causes) {
     let count = spec.get("ports").and_then(Value::as_array).map_or(0, Vec::len);
-    let (mut names_seen, mut seen, mut nodes) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut names_seen = BTreeSet::new();
+    let mut seen = BTreeSet::new();
+    let mut nodes = BTreeSet::new();
     for (path, port) in items(spec, "ports", path) {
-        let (name, protocol) = (text(port, "name"), text(port, "protocol"));
+        let name = text(port, "name");
+        let protocol = text(port, "protocol");
         if name.is_empty() {
             if count > 1 {
                 causes.required(&path.child("name"), "");
@@ -318,7 +323,8 @@ pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
         return;
     }
     let address = |service: &Object| service.text("/spec/clusterIP").unwrap_or("").to_owned();
-    let (old, new) = (address(before), address(after));
+    let old = address(before);
+    let new = address(after);
     if !old.is_empty() && old != new {
         let path = Path::root("spec.clusterIPs").item(0);
         causes.invalid(&path, json!([new]), "may not change once set");

@@ -8,7 +8,8 @@ use crate::validate::ip;
 pub(super) fn of(service: &Object) -> Vec<String> {
     let (spec, path) = (&service["spec"], Path::root("spec"));
     let has = |field: &str| spec.get(field).is_some();
-    let (headless, alias) = (spec["clusterIP"] == "None", spec["type"] == "ExternalName");
+    let headless = spec["clusterIP"] == "None";
+    let alias = spec["type"] == "ExternalName";
     let hints =
         format!("annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead");
     let rules = [

@@ -33,8 +33,10 @@ fn target<'a>(route: &Object, reference: &'a Value, default_kind: &'a str) -> (&
 }
 
 pub(super) fn explain(route: &Object, related: &Related) -> Explanation {
-    let (mut findings, mut waits) = (Vec::new(), false);
-    let (mut accepting, mut seen) = (BTreeSet::new(), BTreeSet::new());
+    let mut findings = Vec::new();
+    let mut waits = false;
+    let mut accepting = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     for reference in route.items("/spec/parentRefs") {
         let (kind, key) = target(route, reference, "Gateway");
         let parent = format!("{kind} {key}");

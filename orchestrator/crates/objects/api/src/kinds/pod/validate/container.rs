@@ -125,7 +125,8 @@ fn value_source(kind: &str, from: &Value, path: &Path, causes: &mut Causes) {
         "fieldRef" => reference::field(from, &reference::IN_VARIABLES, path, causes),
         "resourceFieldRef" => reference::resource(from, false, path, causes),
         "configMapKeyRef" | "secretKeyRef" => {
-            let (name, key) = (text(from, "name"), text(from, "key"));
+            let name = text(from, "name");
+            let key = text(from, "key");
             causes.invalid_all(&path.child("name"), name, names::dns_subdomain(name));
             if key.is_empty() {
                 causes.required(&path.child("key"), "");
@@ -152,7 +153,8 @@ fn environment_from(container: &Value, path: &Path, causes: &mut Causes) {
         for kind in ["configMapRef", "secretRef"] {
             let Some(source) = from.get(kind) else { continue };
             sources += 1;
-            let (path, name) = (path.child(kind).child("name"), text(source, "name"));
+            let path = path.child(kind).child("name");
+            let name = text(source, "name");
             if name.is_empty() {
                 causes.required(&path, "");
             } else {
@@ -186,7 +188,8 @@ fn mounts(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, caus
         if !seen.insert(at) {
             causes.invalid(&path.child("mountPath"), at, "must be unique");
         }
-        let (sub, expression) = (text(mount, "subPath"), text(mount, "subPathExpr"));
+        let sub = text(mount, "subPath");
+        let expression = text(mount, "subPathExpr");
         descending(sub, &list.child("subPath"), causes);
         descending(expression, &list.child("subPathExpr"), causes);
         if !sub.is_empty() && !expression.is_empty() {
@@ -244,7 +247,8 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
             causes.invalid_field(device, "devicePath", &path, "can not contain backsteps ('..')");
         }
     }
-    let (mounts, devices) = (("volumeMounts", "mountPath"), ("volumeDevices", "devicePath"));
+    let mounts = ("volumeMounts", "mountPath");
+    let devices = ("volumeDevices", "devicePath");
     for ((own, own_path), (other, other_path)) in [(mounts, devices), (devices, mounts)] {
         for (field, theirs, how) in [("name", "name", ""), (own_path, other_path, " as a path")] {
             let taken: BTreeSet<&str> =

@@ -198,7 +198,8 @@ fn containers(context: &PodContext<'_>, path: &Path, causes: &mut Causes) {
     let shares_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
 
     let grace = spec.get("terminationGracePeriodSeconds").and_then(Value::as_i64);
-    let (mut seen, mut together) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut together = BTreeSet::new();
     for list in ["containers", "initContainers"] {
         let init = list == "initContainers";
         for (path, one) in items(spec, list, path) {
@@ -228,7 +229,8 @@ fn containers(context: &PodContext<'_>, path: &Path, causes: &mut Causes) {
     let mut ephemeral = BTreeSet::new();
     for (path, one) in items(spec, "ephemeralContainers", path) {
         container::check(one, context, &path, causes);
-        let (name, target) = (text(one, "name"), text(one, "targetContainerName"));
+        let name = text(one, "name");
+        let target = text(one, "targetContainerName");
         if seen.contains(name) || !ephemeral.insert(name) {
             causes.duplicate(&path.child("name"), name);
         }

@@ -56,7 +56,8 @@ pub(super) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
 
 fn host_processes(spec: &Value, path: &Path, causes: &mut Causes) {
     let flag = |owner: &Value| owner["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
-    let (mut any, mut all) = (false, true);
+    let mut any = false;
+    let mut all = true;
     for (path, container) in all_containers(spec, path) {
         if let (Some(pod), Some(own)) = (flag(spec), flag(container))
             && pod != own

@@ -32,8 +32,9 @@ pub(in crate::kinds) fn check(spec: &Value, path: &Path, causes: &mut Causes) {
 }
 
 fn toleration(toleration: &Value, path: &Path, causes: &mut Causes) {
-    let (key, operator, effect) =
-        (text(toleration, "key"), text(toleration, "operator"), text(toleration, "effect"));
+    let key = text(toleration, "key");
+    let operator = text(toleration, "operator");
+    let effect = text(toleration, "effect");
     if !key.is_empty() {
         causes.invalid_all(&path.child("key"), key, names::qualified_name(key));
     }
@@ -171,7 +172,8 @@ fn pod_term(term: &Value, path: &Path, causes: &mut Causes) {
         causes.invalid_all(&path.child("namespace"), name, names::dns_label(name));
     }
     label_keys(term, path, causes);
-    let (key, path) = (text(term, "topologyKey"), path.child("topologyKey"));
+    let key = text(term, "topologyKey");
+    let path = path.child("topologyKey");
     if key.is_empty() {
         causes.required(&path, "can not be empty");
     }
@@ -185,7 +187,8 @@ fn spread(spec: &Value, path: &Path, causes: &mut Causes) {
         if skew <= 0 {
             causes.invalid(&path.child("maxSkew"), skew, "must be greater than zero");
         }
-        let (key, action) = (text(one, "topologyKey"), text(one, "whenUnsatisfiable"));
+        let key = text(one, "topologyKey");
+        let action = text(one, "whenUnsatisfiable");
         if key.is_empty() {
             causes.required(&path.child("topologyKey"), "can not be empty");
         }

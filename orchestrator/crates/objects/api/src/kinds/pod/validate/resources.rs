@@ -90,7 +90,8 @@ fn amount(name: &str, given: &Value, path: &Path, causes: &mut Causes) {
 pub(super) fn claims(resources: &Value, known: &BTreeSet<&str>, path: &Path, causes: &mut Causes) {
     let mut seen: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for (path, claim) in items(resources, "claims", path) {
-        let (name, request) = (text(claim, "name"), text(claim, "request"));
+        let name = text(claim, "name");
+        let request = text(claim, "request");
         if name.is_empty() {
             causes.required(&path, "");
             continue;
@@ -134,7 +135,8 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
         ("requests", pod.of_containers(|own| own.requests.clone())),
     ] {
         for (name, given) in entries(resources, side) {
-            let (path, wrong) = (path.child(side).key(name), resource_quota::resource_name(name));
+            let path = path.child(side).key(name);
+            let wrong = resource_quota::resource_name(name);
             if wrong.is_empty() && !Resources::counts_for_the_pod(name) {
                 causes.unsupported(&path, &json!(name), &["cpu", "hugepages-", "memory"]);
             }

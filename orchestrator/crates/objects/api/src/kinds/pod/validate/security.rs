@@ -81,7 +81,8 @@ fn sysctls(spec: &Value, context: &Value, path: &Path, causes: &mut Causes) {
     let shares = |field: &str| spec.get(field) == Some(&Value::Bool(true));
     let mut seen = BTreeSet::new();
     for (path, sysctl) in items(context, "sysctls", path) {
-        let (path, name) = (path.child("name"), text(sysctl, "name"));
+        let path = path.child("name");
+        let name = text(sysctl, "name");
         if name.is_empty() {
             causes.required(&path, "");
         } else if !is_sysctl(name) {

@@ -14,7 +14,8 @@ const NOT_NEGATIVE: &str = "must be a non-negative integer";
 
 pub(in super::super) fn check(before: &Object, after: &Object, causes: &mut Causes) {
     annotations::check_change(before, after, causes);
-    let (old, status) = (&before["status"], &after["status"]);
+    let old = &before["status"];
+    let status = &after["status"];
     // Most updates never read the spec, which then is not parsed.
     let spec = || &after["spec"];
     let path = &Path::root("status");
@@ -140,7 +141,8 @@ fn extended_claim(
     if list(&claim["requestMappings"]).is_empty() {
         causes.required(&path.child("requestMappings"), "at least one request mapping is required");
     }
-    let (fields, mut seen) = (["containerName", "resourceName", "requestName"], BTreeSet::new());
+    let fields = ["containerName", "resourceName", "requestName"];
+    let mut seen = BTreeSet::new();
     for (item, mapping) in items(claim, "requestMappings", path) {
         let key @ [container, resource, _] = fields.map(|field| text(mapping, field));
         match containers

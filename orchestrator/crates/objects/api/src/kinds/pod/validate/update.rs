@@ -129,7 +129,8 @@ fn node_selector(old: &Value, new: &Value, causes: &mut Causes) {
 /// While a pod is gated, each node affinity term may get further requirements.
 fn node_affinity(old: &Value, new: &Value, causes: &mut Causes) {
     let path = Path::root("spec").child(&TERMS[1..].replace('/', "."));
-    let (was, is) = (list(old, TERMS), list(new, TERMS));
+    let was = list(old, TERMS);
+    let is = list(new, TERMS);
     if !was.is_empty() && was.len() != is.len() {
         let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
         return causes.invalid(&path, new.pointer(TERMS).cloned(), why);

@@ -69,7 +69,8 @@ pub(super) fn check<'a>(
     let claims: BTreeSet<String> = list(&spec["volumes"]).iter().filter_map(made_for).collect();
     let mut valid = BTreeMap::new();
     for (path, volume) in items(spec, "volumes", path) {
-        let (name, count) = (text(volume, "name"), causes.count());
+        let name = text(volume, "name");
+        let count = causes.count();
         source(volume, &path, causes);
         if let Some(claim) = made_for(volume).filter(|_| !name.is_empty()) {
             for why in names::dns_subdomain(&claim) {
@@ -94,7 +95,8 @@ pub(super) fn check<'a>(
 
 fn source(volume: &Value, parent: &Path, causes: &mut Causes) {
     let Some(kind) = volume_source::only(volume, SOURCES, parent, causes) else { return };
-    let (first, path) = (&volume[kind], parent.child(kind));
+    let first = &volume[kind];
+    let path = parent.child(kind);
     match kind {
         "emptyDir" => {
             let limit = first.get("sizeLimit").and_then(Quantity::from_json);
