@@ -232,7 +232,7 @@ ALL = (
     Suite(
         "containerd",
         "pods by containerd: streams, handlers, restarts and `down`",
-        commands=('python3 -B tests/tools/cri "$BINARIES/orchestrator"',),
+        commands=('python3 -B tests/suites/cri "$BINARIES/orchestrator"',),
         needs="root and containerd",
         tools="containerd-shim-runsc-v1",
         packages="containerd runc runsc",
@@ -319,7 +319,7 @@ ALL = (
     Suite(
         "arm64",
         "the workspace compiles for ARM64",
-        commands=("tests/tools/arm64",),
+        commands=("tests/suites/arm64",),
         needs="Rust's standard library and a C compiler for ARM64",
         packages="gcc-aarch64-linux-gnu libc6-dev-arm64-cross",
         paths=(
@@ -336,14 +336,14 @@ EMULATED = (
     Suite(
         "cgroup2",
         "the node on cgroup v2",
-        commands=("tests/tools/cgroup2 shim:: devices:: statuses_say nested_cgroup",),
+        commands=("tests/suites/cgroup2 shim:: devices:: statuses_say nested_cgroup",),
         needs=QEMU,
         packages="qemu-system-x86 cpio",
     ),
     Suite(
         "debian",
         "the packages on a real Debian",
-        commands=('python3 -B tests/tools/debian --binaries "$BINARIES" run',),
+        commands=('python3 -B tests/suites/debian --binaries "$BINARIES" run',),
         needs=QEMU,
         packages="qemu-system-x86 mmdebstrap openssh-client debian-archive-keyring binutils",
     ),

@@ -1,5 +1,5 @@
 //! The packages and the service, as far as they can be tested without a machine to boot. For the
-//! rest, see `tests/tools/debian`.
+//! rest, see `tests/suites/debian`.
 
 mod container;
 mod contents;

@@ -1,7 +1,11 @@
 """The accepted differences hide no faults, and are those of the manual."""
 
 import re
+import sys
 import unittest
+from pathlib import Path
+
+sys.path.insert(1, str(Path(__file__).resolve().parents[2] / "lib"))
 
 import known
 import views

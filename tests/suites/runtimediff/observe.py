@@ -8,12 +8,15 @@ import os
 import signal
 import struct
 import subprocess
+import sys
 import tempfile
 import termios
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+
+sys.path.insert(1, str(Path(__file__).resolve().parents[2] / "lib"))
 
 import cases
 import fixtures

@@ -4,7 +4,11 @@ import contextlib
 import dataclasses
 import io
 import subprocess
+import sys
 import unittest
+from pathlib import Path
+
+sys.path.insert(1, str(Path(__file__).resolve().parents[2] / "lib"))
 
 import cases
 import compare
