@@ -51,7 +51,7 @@ impl std::fmt::Display for Revision {
 pub struct LeaseId(pub i64);
 
 impl LeaseId {
-    /// What a key without a lease carries.
+    /// The lease id of a key without a lease.
     pub const NONE: Self = Self(0);
 }
 
@@ -97,7 +97,7 @@ impl KeyRange {
         }
     }
 
-    /// Everything there is.
+    /// The range of all keys.
     #[must_use]
     pub fn all() -> Self {
         Self::From(Bytes::new())
@@ -127,7 +127,7 @@ impl KeyRange {
     }
 }
 
-/// The order in which a range answers.
+/// The order of a range's rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
     #[default]
@@ -136,7 +136,7 @@ pub enum SortOrder {
     Descend,
 }
 
-/// What a range is sorted by.
+/// The field that a range is sorted by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortTarget {
     #[default]
@@ -220,7 +220,7 @@ pub struct DeleteRange {
     pub prev_kv: bool,
 }
 
-/// The side of a comparison that is given, which also says what it is compared with.
+/// The field that a comparison tests, with the operand to compare it with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CompareTarget {
     Version(i64),
@@ -230,7 +230,7 @@ pub enum CompareTarget {
     Value(Bytes),
 }
 
-/// How what is stored must relate to what is given.
+/// How the stored field must relate to the operand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompareResult {
     Equal,
@@ -273,7 +273,7 @@ impl Txn {
     }
 }
 
-/// What is wrong with a member.
+/// The cause of an alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AlarmKind {
     NoSpace,
@@ -296,7 +296,8 @@ pub struct Member {
     pub client_urls: Vec<String>,
 }
 
-/// One entry of the log holds any number of these; each takes its own revision.
+/// A change of the store. A log entry holds any number of commands, and each one that changes a key
+/// takes its own revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     Put(Put),
@@ -304,7 +305,7 @@ pub enum Command {
     Txn(Txn),
     /// Forgets the history before a revision.
     Compact(Revision),
-    /// The id and the time to live in seconds, as the proposer settled them.
+    /// Creates a lease. The proposer has settled its id and its time to live, in seconds.
     LeaseGrant {
         id: LeaseId,
         ttl: i64,
@@ -316,8 +317,8 @@ pub enum Command {
     RaiseAlarm(Alarm),
     ClearAlarm(Alarm),
     MemberAttributes(Member),
-    /// The bytes the store may hold, and the member to name should it hold more. Zero is no
-    /// bound. It is a flag of each member, hence settled through the log.
+    /// Sets the space quota (zero for none), and the member that a NOSPACE alarm will name. Each
+    /// member has its own flag for the quota, so they agree on one value through the log.
     Quota {
         bytes: u64,
         member: MemberId,
@@ -356,7 +357,7 @@ pub struct RangeResult {
     pub kvs: Vec<KeyValue>,
     /// The limit left rows out.
     pub more: bool,
-    /// All keys of the range, whatever the limit and the filters.
+    /// The number of keys in the range, whatever the limit and the filters.
     pub count: i64,
 }
 
@@ -457,9 +458,9 @@ pub enum EventKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub kind: EventKind,
-    /// Of a deletion only `key` and `modified` are set.
+    /// The new version. For a deletion only `key` and `modified` are set.
     pub kv: KeyValue,
-    /// What the change replaced; absent for a new key and where history no longer has it.
+    /// The replaced version; absent for a new key and where history no longer has it.
     pub prev: Option<KeyValue>,
 }
 

@@ -27,7 +27,7 @@ use crate::varint;
 /// The layout written by this version of the program.
 const VERSION: u8 = 1;
 
-/// Why bytes are not an entry.
+/// Why an entry cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("entry of layout {0}, but only layouts up to {VERSION} are known")]
@@ -63,6 +63,7 @@ pub fn decode(entry: Bytes) -> Result<Vec<Command>, DecodeError> {
         VERSION => {}
         version => return Err(DecodeError::UnknownVersion(version)),
     }
+
     let commands = input.seq(Reader::command)?;
     match input.rest.len() {
         0 => Ok(commands),
@@ -179,6 +180,7 @@ impl Writer {
             CompareResult::Less => 2,
             CompareResult::NotEqual => 3,
         });
+
         let (tag, number) = match &compare.target {
             CompareTarget::Version(version) => (0, *version),
             CompareTarget::Create(revision) => (1, revision.0),
@@ -263,6 +265,7 @@ impl Writer {
         );
     }
 
+    /// Writes a number in zigzag encoding, which keeps small negative numbers short.
     fn signed(&mut self, number: i64) {
         self.unsigned(((number << 1) ^ (number >> 63)).cast_unsigned());
     }
@@ -288,7 +291,7 @@ impl Reader {
         }
     }
 
-    /// A command that does not say who sent it.
+    /// Reads any command but [`Command::Sent`], which does not nest.
     fn unsent(&mut self, tag: u8) -> Result<Command, DecodeError> {
         Ok(match tag {
             PUT => Command::Put(self.put()?),
@@ -411,8 +414,8 @@ impl Reader {
         Ok(Alarm { member, kind })
     }
 
-    /// The count is checked against what is left (an item takes a byte at least), and nothing is
-    /// reserved for it: memory grows only with items that were really there.
+    /// Reads a count and that many items. The count is checked against the remaining bytes (an item
+    /// takes at least one), and nothing is reserved for it: memory grows only with real items.
     fn seq<T>(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
@@ -465,7 +468,8 @@ impl Reader {
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for one bit; a final zero byte says nothing.
+
+            // The tenth byte has room for one bit. A final zero byte would be an overlong encoding.
             if (shift == 63 && bits > 1) || (shift > 0 && byte == 0) {
                 return Err(DecodeError::Integer);
             }

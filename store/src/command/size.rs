@@ -3,12 +3,12 @@
 
 use super::{AuthOp, Command, Compare, CompareTarget, KeyRange, Op, Sender, Txn};
 
-/// What a command, a step or a compare takes at most beside its keys, values and texts: a range
-/// query has six integers of ten bytes each, two lengths, and some flags.
+/// The most bytes that a command, an operation or a compare takes beside its keys, values and
+/// texts: a range query has six integers of ten bytes each, two lengths, and some flags.
 const FIXED: usize = 80;
 
 impl Command {
-    /// At most so many bytes, and not many fewer where it is long.
+    /// An upper bound of the command's encoded size, which is close for large commands.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
         FIXED
@@ -66,7 +66,7 @@ impl Op {
 }
 
 impl KeyRange {
-    /// The bytes of its keys.
+    /// The total length of the range's bounds.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Key(key) | Self::From(key) => key.len(),
@@ -76,7 +76,7 @@ impl KeyRange {
 }
 
 impl AuthOp {
-    /// The bytes of the names and of the hash in it.
+    /// The total length of the operation's names and password hash.
     fn text_bytes(&self) -> usize {
         match self {
             Self::Enable | Self::Disable => 0,

@@ -109,9 +109,9 @@ pub(super) struct DbDirectory {
 /// discarded.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Draft {
-    /// What a defragmentation writes.
+    /// The copy that a defragmentation writes.
     Copy,
-    /// What another member sends.
+    /// The snapshot that another member sends.
     Snapshot,
 }
 
@@ -124,7 +124,7 @@ impl Draft {
     }
 }
 
-/// After the number of a run, in 16 hexadecimal digits.
+/// The suffix of a run's file name, which follows its number in 16 hexadecimal digits.
 const RUN: &str = ".run";
 
 impl DbDirectory {
@@ -142,16 +142,19 @@ impl DbDirectory {
     pub(super) fn database(&self, identity: Identity) -> Result<Arc<Store>, Fault> {
         self.discard(Draft::Copy)?;
         self.discard(Draft::Snapshot)?;
+
         let names = self.disk.list().map_err(|error| self.fault("list", "", error))?;
         let file = if names.iter().any(|name| name == Self::DATABASE) {
             self.disk.open(Self::DATABASE)
         } else {
             self.disk.create(Self::DATABASE)
         };
-        // The file's name must survive a power cut as its contents do, be it new or given by a
-        // process that was killed before it could see to that.
+
+        // Sync the directory even for an existing file: its creator may have been killed before
+        // that.
         let file = file.and_then(|file| self.disk.sync_dir().map(|()| file));
         let file = file.map_err(|error| self.fault("open", Self::DATABASE, error))?;
+
         let store = self.store(Self::DATABASE, file, false)?;
         match meta::format(&store.database)? {
             None => meta::initialise(&store.database, identity)?,
@@ -189,7 +192,7 @@ impl DbDirectory {
 
     /// Makes an empty database beside the one in use, where there is room for so many bytes.
     pub(super) fn draft(&self, draft: Draft, bytes: u64) -> Result<Arc<Store>, Fault> {
-        // A small one takes no room that matters, and small disks are defragmented too.
+        // The reserve is at most the draft's own size, so that small disks can be defragmented too.
         let name = draft.name();
         let spared = bytes.min(DEFRAGMENT_SPARED_BYTES);
         let file = spare_room(&*self.disk, bytes, spared).and_then(|()| self.disk.create(name));
@@ -241,7 +244,7 @@ impl DbDirectory {
         self.remove(&run_name(number))
     }
 
-    /// What to call a run in a message.
+    /// A run's file name for messages.
     pub(super) fn describe_run(&self, number: u64) -> String {
         self.disk.describe(&run_name(number))
     }
@@ -252,11 +255,13 @@ impl DbDirectory {
         let name = draft.name();
         let adopted = self.disk.rename(name, Self::DATABASE).and_then(|()| self.disk.sync_dir());
         adopted.map_err(|error| self.fault("rename", name, error))?;
-        // From now on it takes what room there is.
+
+        // The file is no longer optional, and may use all free space.
         store.pace.spare(0);
         Ok(())
     }
 
+    /// Opens redb on a file. With `check`, every page is verified.
     fn store(&self, name: &str, file: Arc<dyn File>, check: bool) -> Result<Arc<Store>, Fault> {
         let bytes = Arc::new(AtomicU64::new(0));
         let pace = Arc::new(Pace::new(&self.syncs));
@@ -269,14 +274,17 @@ impl DbDirectory {
             disk: Arc::clone(&self.disk),
         };
         backend.len().map_err(|error| self.fault("read", name, error))?;
+
         let mut builder = redb::Builder::new();
         builder.set_cache_size(self.cache_bytes).set_check_integrity_on_open(check);
-        // redb checks what it opens by assertions, in parts.
+
+        // redb panics on some kinds of damage.
         let open = AssertUnwindSafe(|| builder.create_with_backend(backend));
         let opened = std::panic::catch_unwind(open).map_err(|_| {
             let name = self.disk.describe(name);
             Fault::Damaged(format!("{name} makes no sense; {}", crate::remedy::remedies().verify))
         })?;
+
         let database = opened.map_err(|error| {
             let name = self.disk.describe(name);
             let damaged = |how: &dyn std::fmt::Display| {
@@ -376,16 +384,19 @@ impl Pace {
         Ok(())
     }
 
+    /// Counts a write. Once enough is unsynced, syncs the file, and then pauses unless in a hurry.
     fn wrote(self: &Arc<Self>, bytes: usize, file: &Arc<dyn File>) -> io::Result<()> {
         let unsynced = self.unsynced.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
         if self.in_background.load(Ordering::Relaxed) {
             let is_due = unsynced >= BACKGROUND_SYNC_BYTES;
             return if is_due { self.start_background_sync(file) } else { Ok(()) };
         }
+
         let hurry = self.hurry.load(Ordering::Relaxed);
         if unsynced < CHECKPOINT_SYNC_BYTES * u64::from(hurry.max(1)) {
             return Ok(());
         }
+
         let started = Instant::now();
         self.sync(&**file)?;
         if hurry == 0 {
@@ -405,6 +416,7 @@ impl Pace {
         if self.failed.load(Ordering::Relaxed) {
             return Err(io::Error::other("an earlier sync has failed"));
         }
+
         let started = Instant::now();
         let synced = file.sync();
         self.syncs.observe_time(started.elapsed());
@@ -462,6 +474,7 @@ impl StorageBackend for DatabaseFile {
         if self.written.is_repeat(&*self.file, offset, data)? {
             return Ok(());
         }
+
         let spared = self.pace.spared.load(Ordering::Relaxed);
         // Asks the file system after each sync, and whenever 1/64 of the reserve has been written.
         let interval = (spared / 64).max(1);
@@ -469,6 +482,7 @@ impl StorageBackend for DatabaseFile {
         if spared > 0 && (unchecked == 0 || unchecked + data.len() as u64 > interval) {
             spare_room(&*self.disk, data.len() as u64, spared)?;
         }
+
         self.file.write_at(offset, data)?;
         self.pace.wrote(data.len(), &self.file)
     }

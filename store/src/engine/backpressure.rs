@@ -9,7 +9,7 @@
 //! hundred puts fills as much as a hundred puts.
 //!
 //! ```text
-//!  run being written   ████████████░░░░░░░░   60 %: the rest takes as long again as two thirds of this
+//!  run being written   ████████████░░░░░░░░   60 %: the rest needs 2/3 of the time so far
 //!  run being filled    ███████████████░░░░░   75 %: writes may add the last quarter in that time
 //! ```
 
@@ -27,24 +27,24 @@ use crate::{
 /// Shorter delays are added up: a thread cannot sleep for less.
 pub(super) const DELAY_MIN: Duration = Duration::from_micros(50);
 
-/// From this lead on writes are held to the whole schedule; below it, to a part that grows with it, so
-/// that a burst for which there is room loses little. In parts of a run.
+/// The [lead](State::lead), as a fraction of a run, from which writes get the full delay. Below it
+/// the delay shrinks in proportion, so that a burst for which there is room loses little.
 const LEAD_FULL: f64 = 0.2;
 
 /// While entries wait this long for the checkpoint, its speed matters more than short syncs do.
 const HELD_UP: Duration = Duration::from_millis(5);
 const HELD_UP_LATELY: Duration = Duration::from_secs(2);
 
-/// What remains of a checkpoint that takes longer than expected, as a part of what it has taken.
+/// The time assumed to remain of an overdue checkpoint, as a fraction of its time so far.
 const OVERDUE: f64 = 0.1;
 
 /// From this share of the rows on, progress is used to estimate the remaining time.
 const ESTIMATE_FROM_PERCENT: usize = 2;
 
-/// The run being filled beside the one being written.
+/// Computes write delays from the progress of the run being filled and of the one being written.
 pub(super) struct Backpressure {
     limits: RunLimits,
-    /// What memtables take when the run is full, in parts of a run.
+    /// The room that frozen memtables offer once the run is full, as a fraction of a run.
     slack: f64,
     state: Mutex<State>,
 }
@@ -53,7 +53,7 @@ struct State {
     /// How full the run being filled is; 1 is full.
     filled: f64,
     checkpoint: Option<Checkpoint>,
-    /// What a full run took the last time.
+    /// The duration of the last large checkpoint, scaled to a full run.
     last: Duration,
     /// Accumulated delays that were too short to sleep.
     owed: Duration,
@@ -64,9 +64,11 @@ struct State {
 /// The run being written.
 struct Checkpoint {
     began: Instant,
-    /// How full it is.
+    /// How full the run is; 1 is full.
     size: f64,
+    /// The checkpoint's progress, from 0 to 1.
     done: f64,
+    /// The estimated duration of the whole checkpoint.
     expected: Duration,
 }
 
@@ -84,7 +86,8 @@ impl Backpressure {
         self.state.lock()
     }
 
-    /// What an entry has added to a run, in parts of a full one.
+    /// The fraction of a full run that an entry has added, by versions or by bytes, whichever is
+    /// more.
     pub(super) fn share(&self, added: &[Arc<RevisionEvents>]) -> f64 {
         let mut versions = 0;
         let mut bytes = 0;
@@ -92,6 +95,7 @@ impl Backpressure {
             versions += 1;
             bytes += event.kv.key.len() + event.kv.value.len();
         }
+
         let of_versions = f64::from(versions) / self.limits.versions.max(1) as f64;
         of_versions.max(bytes as f64 / self.limits.bytes.max(1) as f64)
     }
@@ -117,8 +121,9 @@ impl Backpressure {
         if percent >= ESTIMATE_FROM_PERCENT {
             let whole = (now - checkpoint.began).div_f64(checkpoint.done);
             checkpoint.expected = checkpoint.expected.max(whole);
-            // Where the commit takes half the time, rows say too much: writes would use up the room
-            // early, and crawl during the commit.
+
+            // If the commit takes half the time, the rows overstate the progress: writes would use
+            // up the room early, and crawl during the commit.
             let by_time = (now - checkpoint.began).div_duration_f64(checkpoint.expected);
             checkpoint.done = checkpoint.done.min(by_time);
         }
@@ -128,7 +133,8 @@ impl Backpressure {
     pub(super) fn end(&self, now: Instant) {
         let mut state = self.state();
         let Some(checkpoint) = state.checkpoint.take() else { return };
-        // Of a small run most of the time is the same for a large one.
+
+        // A small run's time is mostly fixed cost, and says little about a full one.
         if checkpoint.size >= 0.5 {
             state.last = (now - checkpoint.began).div_f64(checkpoint.size);
         }
@@ -143,15 +149,20 @@ impl Backpressure {
         }
     }
 
-    /// How long to wait after an entry that has added this share of a run. Less than `least` is owed.
+    /// How long to wait after an entry that has added this share of a run. Delays accumulate until
+    /// they reach `least`.
     pub(super) fn delay(&self, share: f64, least: Duration, now: Instant) -> Option<Duration> {
         let mut state = self.state();
         let delay = state.delay(share, self.slack, now);
         if delay >= HELD_UP {
             state.held_up = Some(now);
         }
+
         state.owed += delay;
-        (state.owed >= least).then(|| std::mem::take(&mut state.owed).min(ENTRY_DELAY_MAX))
+        if state.owed < least {
+            return None;
+        }
+        Some(std::mem::take(&mut state.owed).min(ENTRY_DELAY_MAX))
     }
 }
 
@@ -162,9 +173,10 @@ impl State {
     }
 
     fn delay(&self, share: f64, slack: f64, now: Instant) -> Duration {
-        let (lead, Some(checkpoint)) = (self.lead(), &self.checkpoint) else {
-            return Duration::ZERO;
-        };
+        let lead = self.lead();
+        let Some(checkpoint) = &self.checkpoint else { return Duration::ZERO };
+
+        // An entry that takes a tenth of the remaining room waits a tenth of the remaining time.
         let elapsed = now - checkpoint.began;
         let left = checkpoint.expected.saturating_sub(elapsed).max(elapsed.mul_f64(OVERDUE));
         let room = 1.0 - self.filled + slack;

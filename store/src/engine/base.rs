@@ -46,7 +46,7 @@ type CurEntry = (AccessGuard<'static, &'static [u8]>, AccessGuard<'static, &'sta
 pub(super) struct Base {
     /// `None` once the engine has been closed.
     stored: Option<Stored>,
-    /// The newest revision in it.
+    /// The newest revision in the checkpoint.
     pub(super) revision: Revision,
 }
 
@@ -81,7 +81,7 @@ impl Base {
         self.stored.as_ref().ok_or(Fault::Stopped)
     }
 
-    /// The database it is in.
+    /// The database that holds the checkpoint.
     pub(super) fn store(&self) -> Result<&Arc<Store>, Fault> {
         Ok(&self.stored()?.store)
     }
@@ -98,6 +98,7 @@ impl Base {
         if meta.at.main > at {
             return Ok(self.older(&meta, at)?.map(|found| (found.meta, found.value)));
         }
+
         let value = match place {
             ValueLocation::Inline(value) => Bytes::copy_from_slice(value),
             ValueLocation::History => self.value(meta.at)?,
@@ -183,12 +184,12 @@ impl Base {
         Ok(())
     }
 
-    /// A version by its name, if it is retained.
+    /// Looks up a version, if it is retained.
     pub(super) fn version(&self, at: Version) -> Result<Option<StoredVersion>, Fault> {
         self.look_at(at, |row| StoredVersion { meta: row.meta, value: row.value() })
     }
 
-    /// Shows a row of the history, if it is there.
+    /// Calls `look` with a version's row of `hist`, if it is retained.
     pub(super) fn look_at<T>(
         &self,
         at: Version,
@@ -232,6 +233,7 @@ pub(super) fn read_leases(database: &Database) -> Result<crate::machine::lease::
         let (ttl, remaining) = row.value();
         leases.restore(LeaseId(id.value()), ttl, remaining);
     }
+
     for row in read.open_table(LEASE_KEYS)?.range::<(i64, &[u8])>(..)? {
         let (row, _) = row?;
         let (id, key) = row.value();

@@ -41,13 +41,13 @@ pub(super) struct Frozen {
     pub(super) spill_state: SpillState,
 }
 
-/// The database as the checkpoint thread has it.
+/// The checkpoint thread's write access to the database.
 pub(super) struct Writer {
     pub(super) store: Arc<Store>,
     pub(super) progress: Progress,
-    /// What the last checkpoint contained, for transactions of compaction alone.
+    /// The state of the last checkpoint, which a transaction of compaction alone writes again.
     pub(super) last: SpillState,
-    /// Versions that compaction looks at in one transaction, and before it rests.
+    /// The versions that compaction looks at in one transaction.
     pub(super) compact_slice: usize,
     pub(super) compact_gather: usize,
     pub(super) gathered: Option<Gathered>,
@@ -60,9 +60,10 @@ pub(super) struct Writer {
 /// Rows written between two progress updates.
 const ROWS_AT_ONCE: usize = 512;
 
-/// Of the time a run takes, the part of its newest versions, which are scattered, and of all of them
-/// together; the rest is the commit's, which reads every new page for its checksum. In percent.
+/// The percentage of a checkpoint's time that has passed once `cur` is written.
 const CURRENT_PERCENT: usize = 55;
+/// The same once `hist` is written too. The rest is the commit, which reads every new page for its
+/// checksum.
 const ROWS_PERCENT: usize = 80;
 
 /// Rows in a leaf of `cur`, a low estimate: an insert rewrites them all.
@@ -72,8 +73,8 @@ const LEAF_ROWS: u64 = 6;
 const PACKED_ROWS_MIN: usize = 24;
 
 impl Writer {
-    /// Writes a run, and opens what was written for reading. Removes compacted versions on the way,
-    /// if it may.
+    /// Writes a run, and opens the new checkpoint for reading. With `compact`, the same transaction
+    /// removes compacted versions.
     pub(super) fn checkpoint(
         &mut self,
         run: &Run,
@@ -82,10 +83,13 @@ impl Writer {
         shared: &Shared,
     ) -> Result<Arc<Base>, Fault> {
         let written = self.last.counts.clone();
-        let share = compact.then(|| run.len());
+        let share = if compact { Some(run.len()) } else { None };
         let before = Base::open(&self.store, self.last.revision)?;
+
         let base = self.commit(&spill_state, share, shared, |transaction| {
             spill_state.counts.write(transaction, Some(&written))?;
+
+            // Rebuild `cur` if inserts would rewrite two thirds of it anyway.
             let rows = transaction.open_table(CUR)?.len()?;
             if rows_rewritten(run, &written) * 3 >= rows * 2 {
                 merge_current(transaction, &before, run, shared)?;
@@ -94,6 +98,7 @@ impl Writer {
             }
             write_history(transaction, run, shared)
         })?;
+
         self.last = spill_state.written();
         Ok(base)
     }
@@ -104,7 +109,7 @@ impl Writer {
         self.commit(&spill_state, Some(0), shared, |_| Ok(()))
     }
 
-    /// Whether compacted versions are left that the last checkpoint knows of.
+    /// Whether the database still holds versions that were compacted as of the last checkpoint.
     pub(super) fn compaction_is_due(&self) -> bool {
         self.progress.is_due(self.last.compacted)
     }
@@ -115,6 +120,8 @@ impl Writer {
         self.retired.push(old);
     }
 
+    /// Runs one durable transaction: `write`, some compaction, and the metadata. `compact` is the
+    /// `share` for [`Self::remove`], or `None` to remove nothing.
     fn commit(
         &mut self,
         spill_state: &SpillState,
@@ -125,12 +132,14 @@ impl Writer {
         let mut transaction = self.store.database.begin_write()?;
         // Saves the allocator's state with the commit, so that opening never walks the file.
         transaction.set_quick_repair(true);
+
         write(&transaction)?;
         let progress = match compact {
             Some(share) => self.remove(&transaction, spill_state.compacted, share, shared)?,
             None => self.progress,
         };
         meta::write(&transaction, spill_state, progress)?;
+
         let written = Instant::now();
         transaction.commit()?;
         self.store.written.clear();
@@ -162,6 +171,7 @@ impl Writer {
             let is_done = !progress.is_due(compacted);
             self.counters.removed(removed, begun.elapsed(), is_done);
             left -= versions;
+
             let calm = shared.rest(self.compact_rest);
             if is_done || !calm && slice - left >= share {
                 break;
@@ -179,6 +189,7 @@ fn rows_rewritten(run: &Run, counts: &Counts) -> u64 {
     counts.ranges().map(of_bucket).sum()
 }
 
+/// Inserts the newest version of each of the run's keys into `cur`.
 fn update_current(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> Result<(), Fault> {
     let mut cur = transaction.open_table(CUR)?;
     let mut rows = Vec::with_capacity(ROWS_AT_ONCE);
@@ -204,6 +215,7 @@ fn insert_sorted(
             None => rows.len(),
         };
         let (now, later) = rows.split_at(in_gap.max(PACKED_ROWS_MIN).min(rows.len()));
+
         if in_gap < PACKED_ROWS_MIN {
             for (key, row) in now {
                 cur.insert(&key[..], &row[..])?;
@@ -239,6 +251,7 @@ fn merge_current(
         }
         Ok(end.insert_before(key, row)?)
     };
+
     each_current(run, shared, |key, row| {
         while let Some((old_key, old_row)) = old.key().filter(|old| *old <= key).zip(old.row()) {
             if old_key != key {
@@ -248,6 +261,7 @@ fn merge_current(
         }
         push(key, row)
     })?;
+
     while let Some((key, row)) = old.key().zip(old.row()) {
         push(key, row)?;
         old.advance()?;
@@ -276,6 +290,7 @@ fn each_current(
     })
 }
 
+/// Appends all of the run's versions to `hist`, and reports the progress.
 fn write_history(transaction: &WriteTransaction, run: &Run, shared: &Shared) -> Result<(), Fault> {
     let mut hist = transaction.open_table(HIST)?;
     let mut end = hist.upper_bound_mut(Bound::<&[u8; 12]>::Unbounded)?;

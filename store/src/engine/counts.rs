@@ -47,6 +47,7 @@ pub(super) type Median<'a> = &'a dyn Fn(&KeyRange, u32) -> Result<Option<(Bytes,
 pub(super) struct Counts {
     /// Where buckets begin, ascending; the first is the empty key.
     fences: Arc<Vec<Bytes>>,
+    /// The number of live keys in each bucket.
     live: Arc<Vec<u32>>,
     total: u64,
     /// A bucket fuller than this is split.
@@ -70,7 +71,7 @@ impl Counts {
         Self { bucket_keys: keys_max.max(1), ..self }
     }
 
-    /// All live keys.
+    /// The number of live keys.
     pub(super) fn total(&self) -> u64 {
         self.total
     }
@@ -98,8 +99,8 @@ impl Counts {
         }
     }
 
-    /// Grows with the store, so that the number of buckets, and with it what publishing copies,
-    /// stays bounded.
+    /// The most keys that a bucket should hold. It grows with the store, so that the number of
+    /// buckets, which publishing copies, stays bounded.
     fn bucket_max(&self) -> u64 {
         self.bucket_keys.max(self.total / BUCKETS_PER_STORE)
     }
@@ -111,6 +112,7 @@ impl Counts {
             KeyRange::Key(_) => return walk(range),
             KeyRange::Span(start, _) | KeyRange::From(start) => start,
         };
+
         // Whole buckets are first..last.
         let first = self.fences.partition_point(|fence| fence < start);
         let last = match range {
@@ -120,6 +122,7 @@ impl Counts {
         if first > last {
             return walk(range);
         }
+
         let head = match self.fences.get(first) {
             Some(fence) if start < fence => walk(&KeyRange::Span(start.clone(), fence.clone()))?,
             Some(_) => 0,
@@ -135,7 +138,7 @@ impl Counts {
         Ok(head + whole + tail)
     }
 
-    /// At least as many as a range has, without a walk.
+    /// An upper bound of a range's live keys, found without a walk.
     pub(super) fn at_most(&self, range: &KeyRange) -> u64 {
         let first = self.bucket(range.start());
         let last = match range {
@@ -164,7 +167,8 @@ impl Counts {
                     *live += 1;
                     let live = u64::from(*live);
                     let max = self.bucket_max();
-                    // One that could not be split at once is tried again when it has grown some more.
+
+                    // A bucket that stayed too full is tried again after every `max / 8` new keys.
                     if live > max && (live - max - 1).is_multiple_of((max / 8).max(1)) {
                         overfull.push(event.kv.key.clone());
                     }
@@ -172,6 +176,7 @@ impl Counts {
                 _ => self.remove(&event.kv.key),
             }
         }
+
         for key in overfull {
             self.split(&key, median)?;
         }
@@ -203,8 +208,8 @@ impl Counts {
         }
     }
 
-    /// Cuts off half a bucket from that of a key, for as long as it is too full and this is quickly
-    /// done.
+    /// Cuts half-full buckets off the bucket of `key`, until it is small enough or a walk ends
+    /// early.
     fn split(&mut self, key: &[u8], median: Median<'_>) -> Result<(), Fault> {
         loop {
             let bucket = self.bucket(key);
@@ -212,6 +217,7 @@ impl Counts {
             if u64::from(keys) <= self.bucket_max() {
                 return Ok(());
             }
+
             let half = u32::try_from(self.bucket_max() / 2).expect("it is less than half").max(1);
             let Some((fence, passed)) = median(&self.range_of(bucket), half)? else {
                 return Err(Fault::Damaged("there are fewer keys than were counted".into()));
@@ -220,6 +226,7 @@ impl Counts {
             let live = Arc::make_mut(&mut self.live);
             live[bucket] = passed;
             live.insert(bucket + 1, keys - passed);
+
             if passed < half {
                 self.join(bucket);
                 return Ok(());
@@ -227,7 +234,7 @@ impl Counts {
         }
     }
 
-    /// Adds a live key beyond all others: how counts are made from a walk.
+    /// Adds a live key that sorts after all others, to build the index from a scan.
     pub(super) fn push(&mut self, key: &[u8]) {
         self.total += 1;
         let half = self.bucket_max() / 2;
@@ -237,6 +244,7 @@ impl Counts {
             *last += 1;
             return;
         }
+
         live.push(1);
         Arc::make_mut(&mut self.fences).push(Bytes::copy_from_slice(key));
         if self.live.len() as u64 > 2 * BUCKETS_PER_STORE {
@@ -259,7 +267,9 @@ impl Counts {
                 }
             }
         }
-        (self.fences, self.live) = (Arc::new(fences), Arc::new(live));
+
+        self.fences = Arc::new(fences);
+        self.live = Arc::new(live);
     }
 
     /// Whether the counts may differ from `other`.
@@ -281,12 +291,13 @@ impl Counts {
         {
             return Err(Fault::Damaged("the counts of keys make no sense".into()));
         }
+
         let total = live.iter().copied().map(u64::from).sum();
         let bucket_keys = self.bucket_keys;
         Ok(Self { fences: Arc::new(fences), live: Arc::new(live), total, bucket_keys })
     }
 
-    /// Reads what checkpoints have written.
+    /// Reads the index from the table `count`.
     pub(super) fn read(table: &impl ReadableTable<&'static [u8], u32>) -> Result<Self, Fault> {
         let mut fences = Vec::new();
         let mut live = Vec::new();
@@ -298,7 +309,7 @@ impl Counts {
         Self::default().with_buckets(fences, live)
     }
 
-    /// Writes what differs from what is in the table.
+    /// Writes the buckets that differ from `written`, the table's present contents.
     pub(super) fn write(
         &self,
         transaction: &WriteTransaction,
@@ -310,6 +321,8 @@ impl Counts {
         if !self.differ_from(written) {
             return Ok(());
         }
+
+        // Merge the two sorted lists of fences.
         let mut new = 0;
         let mut old = 0;
         loop {
@@ -327,7 +340,8 @@ impl Counts {
                     if self.live[new] != written.live[old] {
                         table.insert(&fence[..], self.live[new])?;
                     }
-                    (new, old) = (new + 1, old + 1);
+                    new += 1;
+                    old += 1;
                 }
                 (None, Some(_)) => unreachable!("handled as gone"),
             }

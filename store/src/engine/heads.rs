@@ -25,13 +25,16 @@ pub(super) struct Heads {
 /// The result of a look-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Head {
+    /// The run does not have the key.
     None,
+    /// A reference to the key's newest version.
     At(u32),
+    /// A later spill has written the slot, so the caller must search its run.
     Unknown,
 }
 
 impl Heads {
-    /// Room for so many keys at least; most are in their first slot then.
+    /// Creates a table that this many keys fill at most by half, so most are in their first slot.
     pub(super) fn for_keys(keys: usize) -> Self {
         let slots = keys.saturating_mul(2).max(8).next_power_of_two();
         let slots = (0..slots).map(|_| AtomicU64::new(0)).collect();
@@ -43,7 +46,7 @@ impl Heads {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Whether so many more keys may come.
+    /// Whether the table stays at most half full with `more` keys.
     pub(super) fn have_room_for(&self, more: usize) -> bool {
         self.len() + more <= self.slots.len() / 2
     }
@@ -80,8 +83,8 @@ impl Heads {
             if found == 0 {
                 break;
             }
-            let (of, version_ref) = split(found);
-            if of == tag {
+            let (slot_tag, version_ref) = split(found);
+            if slot_tag == tag {
                 match is_key(version_ref) {
                     Some(true) => return Head::At(version_ref),
                     Some(false) => {}

@@ -27,10 +27,10 @@ use crate::{
     },
 };
 
-/// What an entry takes beside its key and value, in the map and in the log.
+/// The memory that a version takes beside its key and value, in the map and in the log.
 const ENTRY_BYTES_OVERHEAD: usize = 512;
 
-/// Counts what an event holds of the version it replaced, which came from below.
+/// The total size of the previous values that a revision's events keep in memory.
 fn replaced_bytes(revised: &RevisionEvents) -> usize {
     let prevs = revised.events.iter().filter_map(|event| event.prev.as_ref());
     prevs.map(|prev| prev.value.len()).sum()
@@ -81,7 +81,7 @@ impl Memtable {
         self.log.push(revised, traces);
     }
 
-    /// Counts memory that goes with the memtable though it is elsewhere.
+    /// Adds to the memtable's size memory that is held elsewhere on its behalf.
     pub(super) fn count(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -91,7 +91,7 @@ impl Memtable {
         assert!(removed.is_some(), "only what was written is taken back");
     }
 
-    /// Memory taken, roughly; what was taken back still counts.
+    /// The approximate memory taken; versions that were rolled back still count.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -101,9 +101,10 @@ impl Memtable {
         if !self.filter.may_have(key) {
             return None;
         }
+
         let entry = self.rows.lower_bound(Bound::Included(&MemKey::seek(key.clone(), at)))?;
         let stored = entry.value();
-        (entry.key().key == key).then(|| (stored.meta, stored.value.clone()))
+        if entry.key().key == key { Some((stored.meta, stored.value.clone())) } else { None }
     }
 
     /// One version of a key.
@@ -121,7 +122,7 @@ impl Memtable {
         self.rows.front().map(key).zip(self.rows.back().map(key))
     }
 
-    /// Visits all versions, by key, of each the newest first.
+    /// Visits all versions in key order, each key's newest first.
     pub(super) fn each(&self, visit: &mut dyn FnMut(&[u8], Version)) {
         for entry in &self.rows {
             visit(&entry.key().key, entry.key().at.0);
@@ -176,11 +177,13 @@ impl Cursor<'_> {
                 return self.settle();
             }
         }
+
         self.entry = self.rows.lower_bound(Bound::Excluded(&MemKey::beyond(key)));
         self.settle();
     }
 
-    /// From the first version of a key moves on to one that is old enough.
+    /// Skips versions newer than the cursor's revision, and ends the cursor when it leaves its
+    /// range.
     fn settle(&mut self) {
         let mut steps = 0;
         while let Some(entry) = &mut self.entry {
@@ -211,7 +214,7 @@ pub(super) struct Logged {
 }
 
 impl Logged {
-    /// The versions it has made, with what is counted as dead after each.
+    /// The revision's versions, each with the total of dead bytes after it.
     pub(super) fn versions(&self) -> impl Iterator<Item = (Meta, u64, &KeyValue)> {
         let events = self.revised.events.iter().zip(&*self.traces).enumerate();
         events.map(|(nth, (event, trace))| {

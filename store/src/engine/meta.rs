@@ -35,9 +35,9 @@ pub struct Identity {
 /// tombstone at exactly the target is met again by the next walk, which begins there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Progress {
-    /// All is removed up to here.
+    /// Removal is complete for a compaction at this revision.
     pub(super) done: Revision,
-    /// What the present walk goes to; equal to `done` between walks.
+    /// The revision that the present walk goes to; equal to `done` between walks.
     pub(super) target: Revision,
     /// The first version not yet looked at.
     pub(super) next: Version,
@@ -104,6 +104,7 @@ pub(super) struct Opened {
     pub(super) progress: Progress,
 }
 
+/// Writes all metadata but the counts.
 pub(super) fn write(
     transaction: &WriteTransaction,
     spill_state: &SpillState,
@@ -147,6 +148,7 @@ pub(super) fn write_installed(
     Ok(())
 }
 
+/// Writes the tables of leases, alarms, members, users and roles.
 fn write_small(transaction: &WriteTransaction, spill_state: &SpillState) -> Result<(), Fault> {
     let mut leases = transaction.open_table(LEASE)?;
     for (id, lease) in &spill_state.touched.leases {
@@ -155,27 +157,30 @@ fn write_small(transaction: &WriteTransaction, spill_state: &SpillState) -> Resu
             None => drop(leases.remove(id.0)?),
         }
     }
+
     let mut keys = transaction.open_table(LEASE_KEYS)?;
     for ((id, key), attached) in &spill_state.touched.keys {
         let row = (id.0, &key[..]);
         if *attached { drop(keys.insert(row, ())?) } else { drop(keys.remove(row)?) }
     }
+
     let mut alarms = transaction.open_table(ALARM)?;
     alarms.retain(|_, ()| false)?;
     for alarm in &spill_state.alarms {
         alarms.insert((alarm.member.0, alarm_number(alarm.kind)), ())?;
     }
+
     let mut members = transaction.open_table(MEMBER)?;
     for member in &spill_state.members {
         let command = Command::MemberAttributes(member.clone());
         members.insert(member.id.0, &command::encode(&[command])[..])?;
     }
     drop(members);
+
     write_auth(transaction, &spill_state.auth)
 }
 
-/// Users and roles are few and change rarely: if anything about them changed, and the revision that
-/// counts their changes says so, all are written anew.
+/// Rewrites all users and roles if the auth state has changed. They are few, and change rarely.
 fn write_auth(transaction: &WriteTransaction, auth: &Auth) -> Result<(), Fault> {
     let facts = numbers([u64::from(auth.enabled()), auth.revision()]);
     let mut meta = transaction.open_table(META)?;
@@ -183,11 +188,13 @@ fn write_auth(transaction: &WriteTransaction, auth: &Auth) -> Result<(), Fault> 
         return Ok(());
     }
     meta.insert("auth", &facts[..])?;
+
     let mut users = transaction.open_table(AUTH_USER)?;
     users.retain(|_, _| false)?;
     for user in auth.users() {
         users.insert(user.name.as_str(), &command::encode_user(user)[..])?;
     }
+
     let mut roles = transaction.open_table(AUTH_ROLE)?;
     roles.retain(|_, _| false)?;
     for (name, role) in auth.roles() {
@@ -196,12 +203,13 @@ fn write_auth(transaction: &WriteTransaction, auth: &Auth) -> Result<(), Fault> 
     Ok(())
 }
 
-/// A database from before there were users has none.
+/// Reads the users and roles. A database without an `auth` record has none.
 fn read_auth(transaction: &ReadTransaction) -> Result<Auth, Fault> {
     let meta = transaction.open_table(META)?;
     if meta.get("auth")?.is_none() {
         return Ok(Auth::default());
     }
+
     let [enabled, revision] = read(&meta, "auth", u64::from_le_bytes)?;
     let mut users = Vec::new();
     let mut roles = Vec::new();
@@ -227,6 +235,7 @@ pub(super) fn initialise(database: &Database, identity: Identity) -> Result<(), 
         transaction.open_table(CUR)?;
         transaction.open_table(HIST)?;
     }
+
     let spill_state = SpillState::of(&State::default(), Counts::default(), None, Bytes::new());
     spill_state.counts.write(&transaction, None)?;
     write(&transaction, &spill_state, Progress::default())?;
@@ -269,6 +278,7 @@ pub(super) fn revision(transaction: &ReadTransaction) -> Result<Revision, Fault>
     Ok(Revision(revision))
 }
 
+/// Reads all metadata of a database.
 pub(super) fn open(database: &Database) -> Result<Opened, Fault> {
     let transaction = database.begin_read()?;
     let meta = transaction.open_table(META)?;
@@ -286,6 +296,7 @@ pub(super) fn open(database: &Database) -> Result<Opened, Fault> {
     let [cluster, member] = read(&meta, "identity", u64::from_le_bytes)?;
     let [done, target, main, sub] = read(&meta, "compaction", i64::from_le_bytes)?;
     let sub = u32::try_from(sub).map_err(|_| missing("compaction"))?;
+
     let mut state = State {
         revision,
         compacted,
@@ -309,6 +320,7 @@ pub(super) fn open(database: &Database) -> Result<Opened, Fault> {
             _ => return Err(missing("member")),
         }
     }
+
     Ok(Opened {
         identity: Identity { cluster, member },
         applied,
@@ -339,6 +351,7 @@ fn numbers<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
 }
 
+/// Reads a record of `meta` that consists of `N` numbers of `WIDTH` bytes each.
 fn read<T, const N: usize, const WIDTH: usize>(
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
     name: &str,

@@ -100,21 +100,23 @@ pub struct EngineConfig {
     pub identity: Identity,
     pub memtable_bytes: usize,
     pub run: RunLimits,
-    /// The longest that a change is in the log only.
+    /// The longest that a change stays in the log alone, before it is spilled.
     pub spill_age: Duration,
-    /// The longest that it is not in the database, while others go on.
+    /// The longest that a change stays outside the database while writes continue.
     pub age: Duration,
     /// After so long without a change everything is spilled, and a large run is checkpointed.
     pub idle: Duration,
     pub cache_bytes: usize,
     /// Versions removed by compaction in one transaction.
     pub compact_slice: usize,
-    /// Names of versions it gathers before it removes any.
+    /// How many versions compaction gathers before it removes any.
     pub compact_gather: usize,
-    /// Versions it removes before it rests, and how long it rests.
+    /// How many versions compaction removes between two pauses.
     pub compact_batch: usize,
+    /// The length of such a pause.
     pub compact_rest: Duration,
-    /// Live keys counted together: what a count may have to walk at each end of a range.
+    /// Live keys in a bucket of the count index. A count may walk one bucket at each end of a
+    /// range.
     pub bucket_keys: u64,
 }
 
@@ -150,7 +152,7 @@ impl EngineConfig {
 #[derive(Clone, Debug)]
 pub struct Applied {
     pub index: u64,
-    /// One for each command.
+    /// One outcome for each command.
     pub outcomes: Vec<Outcome>,
     /// The revisions made, in order.
     pub events: Vec<Arc<RevisionEvents>>,
@@ -163,7 +165,7 @@ pub struct Engine {
     config: EngineConfig,
     /// The last log entry of the snapshot that the database began as, if it did.
     installed: Option<u64>,
-    /// What the last entry has added to a run, in parts of a full one.
+    /// The fraction of a full run that the last entry has added, for backpressure.
     share: f64,
     threads: Vec<JoinHandle<()>>,
 }
@@ -177,6 +179,7 @@ impl Engine {
         let identity = found.identity;
         let installed = found.installed;
         let (contents, backlog) = opening::open(&db_dir, store, found, config.bucket_keys)?;
+
         let shared = Shared::new(contents, identity, config.memtable_bytes, config.run);
         let reader = Reader { shared: Arc::new(shared), db_dir };
         let mut engine = Self { reader, config, installed, share: 0.0, threads: Vec::new() };
@@ -186,7 +189,9 @@ impl Engine {
 
     /// Starts the threads in the background.
     fn start(&mut self, backlog: Backlog) -> Result<(), Fault> {
-        let (Reader { shared, db_dir }, config) = (self.reader.clone(), &self.config);
+        let Reader { shared, db_dir } = self.reader.clone();
+        let config = &self.config;
+
         let writer = Writer {
             store: backlog.store,
             progress: backlog.progress,
@@ -202,10 +207,12 @@ impl Engine {
         let schedule = Schedule::new(config);
         let sealed = backlog.sealed;
         let worker = Worker::new(Arc::clone(&shared), db_dir.clone(), writer, schedule, sealed);
+
         let age = config.spill_age;
         let next = backlog.next_run;
         let last = backlog.spilled;
         let spiller = Spiller::new(shared, db_dir, age, next, last);
+
         let steps = &self.reader.shared.steps;
         self.threads.push(start("checkpoint", steps.clone(), move || worker.run())?);
         self.threads.push(start("spill", steps.clone(), move || spiller.run())?);
@@ -234,8 +241,8 @@ impl Engine {
         self.reader.shared.identity
     }
 
-    /// The last entry applied, and what raft gave with it: after opening, the last that is on disk
-    /// beside the log.
+    /// The index of the last applied entry, and Raft's state at it. After opening, that is the last
+    /// entry in a run or in the database.
     #[must_use]
     pub fn applied(&self) -> (Option<u64>, Bytes) {
         let core = self.reader.shared.core();
@@ -254,8 +261,9 @@ impl Engine {
         self.reader.clone()
     }
 
-    /// From now on nothing is spilled before this log has it on the disk. An entry that the other members
-    /// have committed is applied sooner than that, and a start refuses data that are ahead of the log.
+    /// Makes each spill wait until `log` has its entries on the disk. An entry that the other
+    /// members have committed can be applied sooner, and a start refuses data that are ahead of the
+    /// log.
     pub fn stay_behind(&self, log: &crate::wal::Wal) {
         self.reader.shared.log_barrier.get_or_init(|| Box::new(log.barrier()));
     }
@@ -281,14 +289,16 @@ impl Engine {
     ) -> Result<Applied, Fault> {
         let shared = &self.reader.shared;
         shared.make_room(self.share)?;
+
         let mut guard = shared.core();
         let core = &mut *guard;
         assert!(core.applied.is_none_or(|applied| applied < index), "entry {index} applied twice");
         let tables = shared.current().tables;
         let mut applied =
             Applied { index, outcomes: Vec::with_capacity(commands.len()), events: Vec::new() };
+
         core.dirty = true;
-        let touched = core.state.leases.touched().len();
+        let touched_before = core.state.leases.touched().len();
         for command in commands {
             if let Err(fault) = apply_one(core, &tables, command, &mut applied) {
                 // Half an entry must not be written; `core` is still held, so nobody has frozen it.
@@ -296,8 +306,12 @@ impl Engine {
                 return Err(fault);
             }
         }
-        let touched = core.state.leases.touched().len().saturating_sub(touched);
+
+        // Lease changes stay in memory until they are written, so they fill the memtable too.
+        let touched = core.state.leases.touched().len().saturating_sub(touched_before);
         tables.active.count(touched * TOUCHED_BYTES);
+
+        // Readers see all of the entry at once.
         core.applied = Some(index);
         if let Some(raft) = raft {
             core.raft = raft;
@@ -326,6 +340,7 @@ impl Drop for Engine {
     }
 }
 
+/// Applies one command, and records its revision in the count index and in the memtable's log.
 fn apply_one(
     core: &mut Core,
     tables: &Tables,
@@ -336,6 +351,7 @@ fn apply_one(
     let rows = Snapshot { tables, counts: &core.counts, revision };
     let done = machine::apply(&mut core.state, &rows, command)?;
     applied.outcomes.push(done.outcome);
+
     if let Some((revised, traces)) = done.revised {
         snapshot::note(&mut core.counts, tables, &revised)?;
         tables.active.push(revised.clone(), traces);
@@ -361,6 +377,7 @@ fn start(
             }
         }
     }
+
     std::thread::Builder::new()
         .name(name.into())
         .spawn(move || {

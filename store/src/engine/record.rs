@@ -99,10 +99,10 @@ pub(super) fn read_cur_size(row: &[u8]) -> Result<(Meta, usize), Fault> {
     Ok((meta, bytes))
 }
 
-/// A row of `hist`, read.
+/// A decoded row of `hist`.
 pub(super) struct HistRow<'a> {
     pub(super) meta: Meta,
-    /// See `machine::size`.
+    /// The store's total of dead bytes after this version; see `machine::size`.
     pub(super) dead: u64,
     pub(super) key: &'a [u8],
     pub(super) value: &'a [u8],
@@ -151,6 +151,7 @@ fn flags(meta: &Meta) -> u8 {
     .fold(0, |flags, (flag, set)| if *set { flags | flag } else { flags })
 }
 
+/// Writes the optional fields that the version's flags announce.
 fn fields(out: &mut Vec<u8>, meta: &Meta) {
     let flags = flags(meta);
     if flags & (TOMBSTONE | FIRST) == 0 {
@@ -188,12 +189,14 @@ impl Input<'_> {
             _ => (Revision(0), 0),
         };
         let lease = if flags & LEASE == 0 { LeaseId::NONE } else { LeaseId(self.i64()?) };
+
         let mut links = Links { depth: 1, prev: Version::NONE, jump: Version::NONE };
         if flags & CHAINED != 0 {
             links.depth = self.u32()?;
             links.prev = self.version()?;
             links.jump = if flags & JUMP == 0 { links.prev } else { self.version()? };
-            // Readers follow the links until they are far enough back.
+
+            // A link that does not lead backwards could make a reader loop forever.
             if links.prev >= at || links.jump >= at {
                 let what = format!("a version follows itself (revision {})", at.main);
                 return Err(Fault::Damaged(what));

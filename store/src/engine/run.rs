@@ -55,23 +55,24 @@ use crate::{
     wal::disk::File,
 };
 
-/// When a run is written into the database.
+/// The limits at which a run is full, and is written into the database.
 #[derive(Clone, Copy, Debug)]
 pub struct RunLimits {
     pub versions: usize,
-    /// Keys, which are kept in memory.
+    /// The total size of the keys, which are kept in memory.
     pub key_bytes: usize,
-    /// The file.
+    /// The size of the file.
     pub bytes: u64,
 }
 
 pub(super) struct Run {
     file: Arc<dyn File>,
-    /// Names the file.
+    /// The number in the file's name.
     pub(super) number: u64,
     blocks: Vec<Arc<SpillBlock>>,
     by_key: Order,
-    /// Shared by successive runs of one file; an earlier one may meet what a later one has added.
+    /// Shared by successive runs of one file, so it may refer to blocks that this run does not
+    /// have.
     heads: Arc<Heads>,
     key_bytes: usize,
     /// Where the next block begins.
@@ -123,6 +124,7 @@ impl Run {
         // Blocks of a spill whose state record has not come yet.
         let mut pending = Vec::new();
         let mut end = 0;
+
         while let Some(found) = block::read(&*run.file, end, size)? {
             end = found.end;
             if found.block.len() > 0 {
@@ -131,6 +133,7 @@ impl Run {
             if found.spill_state.is_empty() {
                 continue;
             }
+
             let (follows, mut spill_state) =
                 spill_state::decode(&found.spill_state, last.as_ref().unwrap_or(before))?;
             match last.take() {
@@ -143,18 +146,22 @@ impl Run {
                     spill_state.touched.extend(later);
                 }
             }
+
             check_order(&run, &pending, &spill_state)?;
             run.blocks.append(&mut pending);
             if run.blocks.len() > VersionRef::BLOCKS_MAX {
                 return Err(Fault::Damaged("a run has too many blocks".into()));
             }
-            (run.end, run.revision) = (end, spill_state.revision);
+            run.end = end;
+            run.revision = spill_state.revision;
             last = Some(spill_state);
         }
+
         if block::is_followed(&*run.file, run.end, size)? {
             return Err(Fault::Damaged(format!("its checksums do not fit at byte {}", run.end)));
         }
         let Some(spill_state) = last else { return Ok(None) };
+
         run.key_bytes = run.blocks.iter().map(|block| block.key_bytes()).sum();
         run.by_key = Order::of(run.all(), |version_ref| run.key(version_ref));
         run.make_heads(run.len());
@@ -168,23 +175,23 @@ impl Run {
         settled.map_err(|error| Fault::io("sync a run", error))
     }
 
-    /// How many versions are in it.
+    /// The number of versions in the run.
     pub(super) fn len(&self) -> usize {
         self.by_key.version_refs().len()
     }
 
-    /// How many different keys are in it.
+    /// The number of distinct keys in the run.
     pub(super) fn key_count(&self) -> usize {
         self.heads.len()
     }
 
-    /// Whether it should be written out before more is added.
+    /// Whether the run should be checkpointed before more is added.
     pub(super) fn is_full(&self, limits: RunLimits) -> bool {
         // Half of the addressable blocks: one memtable adds only a few.
         self.percent(limits) >= 100 || self.blocks.len() >= VersionRef::BLOCKS_MAX / 2
     }
 
-    /// How full it is.
+    /// How full the run is, by the limit that it is closest to.
     pub(super) fn percent(&self, limits: RunLimits) -> usize {
         let of = |part: usize, whole: usize| part.saturating_mul(100) / whole.max(1);
         let bytes = usize::try_from(self.end.saturating_mul(100) / limits.bytes.max(1));
@@ -193,7 +200,7 @@ impl Run {
             .max(bytes.unwrap_or(usize::MAX))
     }
 
-    /// This run and a memtable after it, whose state has been encoded. On return it is on the disk.
+    /// Appends a memtable and its encoded state to the file, syncs it, and returns the grown run.
     pub(super) fn with(
         &self,
         table: &Memtable,
@@ -210,6 +217,8 @@ impl Run {
         };
         grown.append(table, spill_state)?;
         grown.file.sync().map_err(|error| Fault::io("sync a run", error))?;
+
+        // Merge the new versions into the index by key.
         let more = grown.blocks[self.blocks.len()..].iter();
         // The newest version of each key that has one in the memtable.
         let mut newest: Vec<VersionRef> = Vec::new();
@@ -231,7 +240,7 @@ impl Run {
         Ok(grown)
     }
 
-    /// Writes the versions of a memtable behind those that are here.
+    /// Writes the versions of a memtable at the end of the file, in revision order.
     fn append(&mut self, table: &Memtable, spill_state: &[u8]) -> Result<(), Fault> {
         let file = Arc::clone(&self.file);
         let mut writer = Writer::new(&*file, self.end);
@@ -247,6 +256,7 @@ impl Run {
                 writer.push(&meta, dead, kv)?;
             }
         }
+
         self.add(writer.finish(spill_state)?);
         Ok(())
     }
@@ -254,7 +264,8 @@ impl Run {
     fn add(&mut self, (block, end): (SpillBlock, u64)) {
         self.end = end;
         self.key_bytes += block.key_bytes();
-        // There may be none where only leases or members have changed.
+
+        // A block has no versions if only leases or members have changed.
         if block.len() > 0 {
             self.blocks.push(Arc::new(block));
         }
@@ -271,7 +282,7 @@ impl Run {
         }
     }
 
-    /// Makes a table of all keys with room for so many.
+    /// Rebuilds [`Heads`] from all keys, with capacity for `room` keys.
     fn make_heads(&mut self, room: usize) {
         let heads = Heads::for_keys(room);
         let mut last = None;
@@ -299,7 +310,7 @@ impl Run {
         self.blocks[version_ref.block()].at(version_ref.nth())
     }
 
-    /// Where a version is.
+    /// Finds a version's block, and its index there.
     fn find(&self, at: Version) -> Option<VersionRef> {
         let nth = self.blocks.partition_point(|block| block.last() < Some(at));
         let found = self.blocks.get(nth)?.find(at);
@@ -318,6 +329,7 @@ impl Run {
         record::read_hist(block.at(version_ref.nth()), buffer)
     }
 
+    /// Reads the bytes `start..end` of the file into `buffer`.
     fn fill(&self, start: u64, end: u64, buffer: &mut Vec<u8>) -> Result<(), Fault> {
         let length = usize::try_from(end - start).expect("it was in memory before");
         super::steps::step();
@@ -352,7 +364,8 @@ impl Run {
         // References added after this run cannot be resolved.
         let is_key = |version_ref| {
             let version_ref = VersionRef(version_ref);
-            (version_ref.block() < self.blocks.len()).then(|| self.key(version_ref) == key)
+            let is_in_run = version_ref.block() < self.blocks.len();
+            if is_in_run { Some(self.key(version_ref) == key) } else { None }
         };
         match self.heads.get(key, is_key) {
             Head::None => return Ok(None),
@@ -361,6 +374,8 @@ impl Run {
             }
             Head::At(_) | Head::Unknown => {}
         }
+
+        // The key's newest version is too new for this read: search for an older one.
         let newest =
             self.by_key.version_refs().get(self.seek(key, Version { main: at, sub: u32::MAX }));
         match newest {
@@ -371,7 +386,7 @@ impl Run {
         }
     }
 
-    /// A version by its name.
+    /// Looks up a version, if the run has it.
     pub(super) fn version(&self, at: Version) -> Result<Option<StoredVersion>, Fault> {
         self.find(at).map(|version_ref| self.found(version_ref)).transpose()
     }
@@ -386,8 +401,8 @@ impl Run {
         Ok(dead)
     }
 
-    /// Visits the versions from one revision to another, both included, in order, for as long as
-    /// `visit` answers true; whether it always did.
+    /// Visits the versions from one revision to another, both included, in order. Stops and returns
+    /// false as soon as `visit` does.
     pub(super) fn versions(
         &self,
         from: Revision,
@@ -408,6 +423,7 @@ impl Run {
         for block in &self.blocks {
             let mut left = block.of(from, upto);
             while let Some(first) = left.next() {
+                // Fetch as many consecutive rows as fit into one read.
                 let (start, mut end) = block.row(first);
                 let mut portion = first..first + 1;
                 while !left.is_empty() && block.row(left.start).1 - start <= RUN_IO_BYTES as u64 {
@@ -416,10 +432,11 @@ impl Run {
                     left.next();
                 }
                 self.fill(start, end, &mut buffer)?;
+
                 for nth in portion {
-                    let version_ref = |at: u64| usize::try_from(at - start).expect("as above");
+                    let in_buffer = |at: u64| usize::try_from(at - start).expect("as above");
                     let (begin, end) = block.row(nth);
-                    if !look(block.at(nth), &buffer[version_ref(begin)..version_ref(end)])? {
+                    if !look(block.at(nth), &buffer[in_buffer(begin)..in_buffer(end)])? {
                         return Ok(false);
                     }
                 }
@@ -445,7 +462,7 @@ impl Run {
         Ok(())
     }
 
-    /// How many different keys of a range are in it, counted up to `max`.
+    /// Counts the run's distinct keys in a range, up to `max`.
     pub(super) fn keys_in(&self, range: &KeyRange, max: u64) -> u64 {
         let mut cursor = self.cursor(range, self.revision);
         let mut keys = 0;
@@ -465,7 +482,7 @@ impl Run {
     }
 }
 
-/// Versions ascend from what came before to the state record.
+/// Checks that a spill's versions follow those of the run, and are not newer than its state record.
 fn check_order(
     run: &Run,
     blocks: &[Arc<SpillBlock>],
@@ -489,7 +506,7 @@ pub(super) struct Cursor<'a> {
     run: &'a Run,
     range: KeyRange,
     at: Revision,
-    /// In `by_key`; at its end when there are no more.
+    /// The position in `by_key`; its length once the cursor has ended.
     next: usize,
 }
 
@@ -519,11 +536,13 @@ impl<'a> Cursor<'a> {
                 return self.settle();
             }
         }
+
         self.next = self.run.seek(key, Version::NONE);
         self.settle();
     }
 
-    /// From the first version of a key moves on to one that is old enough.
+    /// Skips versions newer than the cursor's revision, and ends the cursor when it leaves its
+    /// range.
     fn settle(&mut self) {
         let mut steps = 0;
         while let Some(version_ref) = self.version_ref() {

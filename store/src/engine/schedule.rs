@@ -54,7 +54,7 @@ pub(super) struct Schedule {
     age: Duration,
     /// The store is idle after so long without a change.
     pub(super) idle: Duration,
-    /// About what a full run holds, counted as [`Sizes::written`] is.
+    /// The approximate size of a full run, counted as [`Sizes::written`] is.
     period_max: u64,
 }
 
@@ -67,10 +67,11 @@ impl Schedule {
 
     /// Whether this member's turn has come between its `last` checkpoint and `now`.
     pub(super) fn is_turn(&self, phase: Phase, last: Sizes, now: Sizes) -> bool {
-        // Few lengths, so that members whose last checkpoints differ agree on one.
+        // There are only three periods, so that members whose last checkpoints differ agree on one.
         let shorter = [self.period_max / 4, self.period_max / 2];
         let period = shorter.into_iter().find(|period| *period >= last.live());
         let period = period.unwrap_or(self.period_max).max(1);
+
         let ahead = period - period / u64::from(phase.members) * u64::from(phase.rank);
         let turns = |written: u64| written.saturating_add(ahead) / period;
         // A turn that comes right after a checkpoint is skipped.

@@ -92,7 +92,7 @@ impl Metadata {
     }
 }
 
-/// What readers see. Replaced piece by piece, under one lock, so that they see it whole.
+/// The state that readers see. Its fields change under one lock, so a reader's copy is consistent.
 #[derive(Clone)]
 pub(super) struct Current {
     pub(super) tables: Arc<Tables>,
@@ -119,23 +119,24 @@ pub(super) struct Core {
     pub(super) dirty: bool,
 }
 
+/// The work of the two background threads, and the requests and flags that steer them.
 #[derive(Default)]
 pub(super) struct Queue {
     /// Memtables to be spilled, oldest first.
     pub(super) frozen: VecDeque<Arc<Frozen>>,
-    /// One of them is being spilled; the open run is with it.
+    /// The oldest frozen memtable is being spilled, and the spill thread has taken `open` for that.
     pub(super) spilling: bool,
     /// The run being filled.
     pub(super) open: Option<Open>,
-    /// Spill what there is, without waiting for it to be large or old.
+    /// A request to spill the active memtable, without waiting for it to be large or old.
     pub(super) spill: bool,
-    /// Write it into the database, too.
+    /// A request to write everything applied into the database.
     pub(super) force: bool,
     pub(super) stop: bool,
     pub(super) failed: Option<Fault>,
     /// The checkpoint thread is in the middle of a transaction.
     pub(super) busy: bool,
-    /// A defragmentation is under way: it may miss nothing, so nothing is removed.
+    /// A defragmentation is copying the database, so compaction must remove nothing.
     pub(super) keep: bool,
     /// A defragmentation is in its last step: nothing is written into the database.
     pub(super) hold: bool,
@@ -143,9 +144,9 @@ pub(super) struct Queue {
     pub(super) deleting: bool,
     /// The state that such a delete has left, until the checkpoint thread has taken it.
     pub(super) written: Option<SpillState>,
-    /// The same for the spill thread.
+    /// The same state, until the spill thread has taken it.
     pub(super) spilled: Option<SpillState>,
-    /// What the database retains, unless it holds compacted versions too.
+    /// The bytes of the database's retained versions; `None` while it holds compacted ones too.
     pub(super) stored_bytes: Option<u64>,
     /// The database to write to from now on.
     pub(super) moved: Option<Arc<Store>>,
@@ -189,7 +190,7 @@ pub(super) struct Shared {
 type LogBarrier = Box<dyn Fn() -> Result<(), crate::wal::Fault> + Send + Sync>;
 
 /// A delay that grows quadratically with `part / whole`, up to `longest`.
-fn square(part: usize, whole: usize, longest: Duration) -> Duration {
+fn quadratic_delay(part: usize, whole: usize, longest: Duration) -> Duration {
     let percent = u32::try_from(part.saturating_mul(100) / whole.max(1)).unwrap_or(100).min(100);
     longest * (percent * percent) / 10_000
 }
@@ -259,6 +260,7 @@ impl Shared {
         *held = core;
         self.auth_enabled.store(current.metadata.auth.enabled(), Ordering::Release);
         let before = std::mem::replace(&mut *self.current.write().expect(HELD), current);
+
         // Before taking the lock: waiters read this value while they hold it.
         self.durable.send_replace(durable);
         let mut queue = self.queue();
@@ -303,7 +305,7 @@ impl Shared {
         self.set_pace();
     }
 
-    /// Tells how much of the run being written is in the database.
+    /// Records how much of the run being written is in the database.
     pub(super) fn set_done(&self, percent: usize) {
         self.pressure.progress(percent, Instant::now());
         self.set_pace();
@@ -321,7 +323,8 @@ impl Shared {
         self.pressure.set_filled(percent);
     }
 
-    /// Lets a checkpoint that falls behind take the disk as it can, and others be gentle with it.
+    /// Lets a checkpoint write at full speed if it falls behind or a caller waits for it. Otherwise
+    /// it pauses, to leave the disk to the log.
     fn set_pace(&self) {
         let hurry =
             self.pressure.hurry(Instant::now()).max(self.urgent.load(Ordering::Relaxed).into());
@@ -347,25 +350,28 @@ impl Shared {
         calm(&mut waited.expect(HELD).0)
     }
 
-    /// Before an entry is applied: freezes the active memtable if it is full. When versions come
-    /// quicker than they can be written into the database, each entry waits for the share of a run
-    /// that the one before has taken ([`Backpressure`]). While as many memtables as may be are frozen
-    /// already, each entry is held up a little longer than the one before, until one is spilled or
-    /// the hard bound is reached.
+    /// Runs before an entry is applied: slows it down if the background threads are behind, and
+    /// freezes the active memtable if it is full. `share` is the fraction of a run that the
+    /// previous entry has added.
     pub(super) fn make_room(&self, share: f64) -> Result<(), Fault> {
         let bytes = self.current().tables.active.bytes();
+
+        // While checkpoints fall behind, each entry waits in proportion to that share.
         let delay = self.pressure.delay(share, DELAY_MIN, Instant::now());
         let mut queue = self.queue();
         if let Some(delay) = delay {
-            let check_running = |queue: &mut Queue| queue.failed.is_none();
-            let waited = self.queue_changed.wait_timeout_while(queue, delay, check_running);
+            let has_not_failed = |queue: &mut Queue| queue.failed.is_none();
+            let waited = self.queue_changed.wait_timeout_while(queue, delay, has_not_failed);
             queue = waited.expect(HELD).0;
         }
+
+        // While no more memtables can be frozen, the delay grows with the active one. At its hard
+        // bound, wait for a spill.
         let behind = |queue: &mut Queue| queue.is_behind();
         if behind(&mut queue) {
             let bytes_max = self.memtable_bytes_max();
             if bytes < bytes_max {
-                let delay = square(bytes, bytes_max, APPLY_DELAY_MAX);
+                let delay = quadratic_delay(bytes, bytes_max, APPLY_DELAY_MAX);
                 let waited = self.queue_changed.wait_timeout_while(queue, delay, behind);
                 queue = waited.expect(HELD).0;
             } else {
@@ -375,6 +381,7 @@ impl Shared {
         if let Some(fault) = &queue.failed {
             return Err(fault.clone());
         }
+
         let freeze = bytes >= self.memtable_bytes && queue.frozen.len() < MEMTABLES_FROZEN_MAX;
         drop(queue);
         if freeze {
@@ -390,7 +397,9 @@ impl Shared {
         let is_behind = self.queue().is_behind();
         let is_full =
             is_behind && self.current().tables.active.bytes() >= self.memtable_bytes_max();
-        self.pressure.delay(share, LEAST, Instant::now()).or_else(|| is_full.then_some(LEAST))
+
+        let delay = self.pressure.delay(share, LEAST, Instant::now());
+        if delay.is_none() && is_full { Some(LEAST) } else { delay }
     }
 
     fn memtable_bytes_max(&self) -> usize {
@@ -404,6 +413,7 @@ impl Shared {
         if !core.dirty || self.queue().failed.is_some() {
             return;
         }
+
         core.dirty = false;
         let spill_state = SpillState {
             applied: core.applied,
@@ -418,6 +428,7 @@ impl Shared {
             members: core.state.members.values().cloned().collect(),
             auth: core.state.auth.clone(),
         };
+
         let table = {
             let mut current = self.current.write().expect(HELD);
             let tables = &current.tables;
@@ -431,6 +442,7 @@ impl Shared {
             });
             table
         };
+
         self.queue().frozen.push_back(Arc::new(Frozen { table, spill_state }));
         self.queue_changed.notify_all();
     }
@@ -441,8 +453,9 @@ impl Shared {
         self.set_pace();
     }
 
-    /// After the oldest memtable was spilled: reads go to the run instead, which takes the place of
-    /// `before` if there was one. Gives back the log that was kept until now, if this one is kept.
+    /// Switches readers from the oldest frozen memtable to the run that it was spilled into, which
+    /// replaces `before`. If the memtable has revisions, its log becomes [`Tables::recent`], and
+    /// the previous one is returned.
     pub(super) fn spilled(
         &self,
         table: &Arc<Memtable>,
@@ -450,7 +463,7 @@ impl Shared {
         open: Open,
     ) -> Option<Arc<Log>> {
         let run = &open.run;
-        let kept = self.change_tables(|tables| {
+        let replaced_log = self.change_tables(|tables| {
             let oldest = tables.frozen.pop().expect("what was spilled is frozen");
             assert!(Arc::ptr_eq(&oldest, table), "memtables are spilled in order");
             match before {
@@ -460,9 +473,15 @@ impl Shared {
                     assert!(Arc::ptr_eq(&newest, before), "a run grows by its own successor");
                 }
             }
+
             let has_revisions = oldest.log.first().is_some();
-            has_revisions.then(|| std::mem::replace(&mut tables.recent, oldest.log.clone()))
+            if has_revisions {
+                Some(std::mem::replace(&mut tables.recent, oldest.log.clone()))
+            } else {
+                None
+            }
         });
+
         let mut queue = self.queue();
         queue.frozen.pop_front();
         queue.spilling = false;
@@ -470,10 +489,10 @@ impl Shared {
         self.update_fill_level(&queue);
         self.set_pace();
         self.queue_changed.notify_all();
-        kept
+        replaced_log
     }
 
-    /// After the oldest run was written: reads go to the database instead.
+    /// Switches readers from the oldest run to the checkpoint that it was written into.
     pub(super) fn written(&self, run: &Arc<Run>, base: Arc<Base>) {
         self.change_tables(|tables| {
             let oldest = tables.runs.pop().expect("what was written is there");
@@ -500,7 +519,7 @@ impl Shared {
         changed
     }
 
-    /// Asks the checkpoint thread to spill what has been applied.
+    /// Asks the spill thread to spill what has been applied.
     pub(super) fn request_spill(&self) {
         self.queue().spill = true;
         self.queue_changed.notify_all();
@@ -517,8 +536,8 @@ impl Shared {
         self.queue_changed.notify_all();
     }
 
-    /// After the checkpoint thread has ended: releases the database, so that it is closed when the
-    /// last view is gone, and what readers still ask is refused.
+    /// Releases the database after the checkpoint thread has ended. It closes with the last view,
+    /// and later reads fail.
     pub(super) fn close(&self) {
         self.wait_for_defragmentation().moved = None;
         let revision = self.current().tables.base.revision;
@@ -566,18 +585,20 @@ impl Shared {
     /// Lets the background threads go on from the state that the caller has written.
     pub(super) fn return_database(&self, state: SpillState) {
         self.durable.send_modify(|durable| {
-            (durable.index, durable.written) = (state.applied, state.applied);
+            durable.index = state.applied;
+            durable.written = state.applied;
             durable.revision = state.revision;
         });
+
         let mut queue = self.queue();
-        (queue.written, queue.spilled) = (Some(state.clone()), Some(state));
+        queue.written = Some(state.clone());
+        queue.spilled = Some(state);
         queue.deleting = false;
         self.set_pace();
         self.queue_changed.notify_all();
     }
 
-    /// Begins a defragmentation: from the return on nothing is removed from the database, which is
-    /// given.
+    /// Begins a defragmentation, and returns the database. From then on nothing is removed from it.
     pub(super) fn keep(&self) -> Result<Arc<Store>, Fault> {
         let mut queue = self.queue();
         queue.keep = true;
@@ -628,7 +649,8 @@ impl Shared {
     /// Ends a defragmentation.
     pub(super) fn release(&self) {
         let mut queue = self.queue();
-        (queue.keep, queue.hold) = (false, false);
+        queue.keep = false;
+        queue.hold = false;
         self.checkpoint_ends();
         self.queue_changed.notify_all();
     }

@@ -22,7 +22,7 @@ const KEYS_MET_PER_PASSED: u32 = 8;
 pub(super) struct Snapshot<'a> {
     pub(super) tables: &'a Tables,
     pub(super) counts: &'a Counts,
-    /// What the counts are of.
+    /// The revision that the counts belong to.
     pub(super) revision: Revision,
 }
 
@@ -77,6 +77,7 @@ impl Rows for Snapshot<'_> {
         if later > self.counts.at_most(range) {
             return self.tables.count(range, at);
         }
+
         let grown = self.tables.growth(range, at, self.revision)?;
         let then = self.count_now(range)?.checked_add_signed(-grown);
         then.ok_or_else(|| Fault::Damaged("more keys were created than there are".into()))

@@ -29,11 +29,11 @@ pub(super) struct Spiller {
     db_dir: DbDirectory,
     /// The longest that a change is in the log only.
     age: Duration,
-    /// Names the next run.
+    /// The number of the next run.
     next: u64,
     /// The state after the last spill.
     last: SpillState,
-    /// When that was, or should have been.
+    /// When the last spill happened, or was due.
     spilled: Instant,
     retired: Retired,
 }
@@ -90,6 +90,7 @@ impl Spiller {
             if let Some(spilled) = queue.spilled.take() {
                 self.last = spilled;
             }
+
             if self.retired.has_unused() {
                 return Job::Free;
             }
@@ -102,6 +103,7 @@ impl Spiller {
                 self.spilled = Instant::now();
                 return Job::Freeze;
             }
+
             let mut left = match queue.frozen.is_empty() {
                 true => self.age.saturating_sub(self.spilled.elapsed()),
                 // Waiting for room in a run, which is signalled.
@@ -115,8 +117,13 @@ impl Spiller {
         }
     }
 
+    /// Appends a frozen memtable to the open run, or to a new one, and switches readers to it.
     fn spill(&mut self, frozen: &Frozen, into: Option<Box<Open>>) -> Result<(), Fault> {
+        // The data on the disk must never be ahead of the log.
         self.shared.wait_for_log()?;
+
+        // The file records only this spill's lease changes. The checkpoint needs those of the whole
+        // run.
         let mut spill_state = frozen.spill_state.clone();
         let encoded = spill_state::encode(&frozen.spill_state, &self.last);
         let before = into.map(|open| {
@@ -125,6 +132,7 @@ impl Spiller {
             spill_state.touched.extend(later);
             run
         });
+
         let run = match &before {
             Some(before) => before.with(&frozen.table, spill_state.revision, &encoded)?,
             None => {
@@ -133,6 +141,8 @@ impl Spiller {
                 empty.with(&frozen.table, spill_state.revision, &encoded)?
             }
         };
+
+        // The run is synced: Raft may purge the log up to here.
         self.last = frozen.spill_state.clone().written();
         self.spilled = Instant::now();
         self.shared.durable.send_modify(|durable| {
@@ -140,6 +150,7 @@ impl Spiller {
             durable.raft = spill_state.raft.clone();
             durable.revision = spill_state.revision;
         });
+
         let open = Open { run: Arc::new(run), spill_state };
         let log = self.shared.spilled(&frozen.table, before.as_ref(), open);
         self.retired.push(Arc::clone(&frozen.table) as _);

@@ -44,7 +44,7 @@ struct SpillStateMessage {
     lease_keys: Vec<LeaseKeyMessage>,
     #[prost(message, repeated, tag = "11")]
     alarms: Vec<AlarmMessage>,
-    /// Each the log entry that set its attributes.
+    /// Each member's attributes, encoded as the command that set them.
     #[prost(bytes = "bytes", repeated, tag = "12")]
     members: Vec<Bytes>,
     #[prost(message, optional, tag = "13")]
@@ -88,7 +88,7 @@ struct AuthMessage {
     enabled: bool,
     #[prost(uint64, tag = "2")]
     revision: u64,
-    /// As the database has them.
+    /// The users, encoded as in the database; so are the roles.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     users: Vec<Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "4")]
@@ -103,7 +103,7 @@ struct CountsMessage {
     live: Vec<u32>,
 }
 
-/// Writes a record; `before` is the one before it.
+/// Encodes a state record. `before` is the state of the previous record.
 pub(super) fn encode(spill_state: &SpillState, before: &SpillState) -> Vec<u8> {
     let Sizes { written, dead, tombstones, freed } = spill_state.sizes;
     let leases = spill_state.touched.leases.iter().map(|(id, lease)| LeaseMessage {
@@ -122,18 +122,16 @@ pub(super) fn encode(spill_state: &SpillState, before: &SpillState) -> Vec<u8> {
         .members
         .iter()
         .map(|member| Bytes::from(command::encode(&[Command::MemberAttributes(member.clone())])));
-    let auth = (!Arc::ptr_eq(&spill_state.auth, &before.auth)).then(|| AuthMessage {
-        enabled: spill_state.auth.enabled(),
-        revision: spill_state.auth.revision(),
-        users: spill_state.auth.users().map(|user| command::encode_user(user).into()).collect(),
-        roles: (spill_state.auth.roles())
-            .map(|(name, role)| command::encode_role(name, role.permissions()).into())
-            .collect(),
-    });
-    let counts = spill_state.counts.differ_from(&before.counts).then(|| {
+
+    let auth_changed = !Arc::ptr_eq(&spill_state.auth, &before.auth);
+    let auth = if auth_changed { Some(auth_message(&spill_state.auth)) } else { None };
+    let counts = if spill_state.counts.differ_from(&before.counts) {
         let (fences, live) = spill_state.counts.buckets();
-        CountsMessage { fences: fences.to_vec(), live: live.to_vec() }
-    });
+        Some(CountsMessage { fences: fences.to_vec(), live: live.to_vec() })
+    } else {
+        None
+    };
+
     SpillStateMessage {
         after: before.applied,
         applied: spill_state.applied,
@@ -153,14 +151,15 @@ pub(super) fn encode(spill_state: &SpillState, before: &SpillState) -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// Reads a record, and the log entry of the one before it. `before` is that one, if the entries say
-/// so.
+/// Decodes a state record, and returns it with the log index of the previous one. Omitted parts are
+/// taken from `before`, so the state is valid only if that index is `before.applied`.
 pub(super) fn decode(
     bytes: &[u8],
     before: &SpillState,
 ) -> Result<(Option<u64>, SpillState), Fault> {
     let message = SpillStateMessage::decode(bytes).map_err(|_| damaged())?;
     let [written, dead, tombstones, freed] = message.sizes[..] else { return Err(damaged()) };
+
     let mut touched = LeaseChanges::default();
     for lease in message.leases {
         let seconds = lease.granted.map(|granted| (granted, lease.remaining));
@@ -169,6 +168,7 @@ pub(super) fn decode(
     for LeaseKeyMessage { id, key, is_attached } in message.lease_keys {
         touched.keys.insert((LeaseId(id), key), is_attached);
     }
+
     let alarm = |alarm: AlarmMessage| {
         let kind = u8::try_from(alarm.kind).ok().and_then(alarm_kind).ok_or_else(damaged)?;
         Ok(Alarm { member: MemberId(alarm.member), kind })
@@ -177,6 +177,7 @@ pub(super) fn decode(
         Ok([Command::MemberAttributes(member)]) => Ok(member.clone()),
         _ => Err(damaged()),
     };
+
     let spill_state = SpillState {
         applied: message.applied,
         raft: message.raft,
@@ -197,6 +198,18 @@ pub(super) fn decode(
         },
     };
     Ok((message.after, spill_state))
+}
+
+fn auth_message(auth: &Auth) -> AuthMessage {
+    AuthMessage {
+        enabled: auth.enabled(),
+        revision: auth.revision(),
+        users: auth.users().map(|user| command::encode_user(user).into()).collect(),
+        roles: auth
+            .roles()
+            .map(|(name, role)| command::encode_role(name, role.permissions()).into())
+            .collect(),
+    }
 }
 
 fn restored(auth: AuthMessage) -> Result<Auth, Fault> {

@@ -27,7 +27,7 @@ use crate::{
 /// Revisions taken from a log under one hold of its lock.
 const LOGGED_AT_ONCE: usize = 1024;
 
-/// Everything there is to read. Replaced as a whole when something moves down.
+/// All tables that a read merges. Replaced as a whole by each freeze, spill and checkpoint.
 #[derive(Clone)]
 pub(super) struct Tables {
     pub(super) active: Arc<Memtable>,
@@ -51,7 +51,7 @@ impl Tables {
         std::iter::once(&*self.recent).chain(frozen).chain(std::iter::once(&*self.active.log))
     }
 
-    /// The first revision that is in a log; all after it are too.
+    /// The oldest revision in the memtables' logs, which hold all later ones too.
     pub(super) fn first_logged(&self) -> Option<Revision> {
         self.logs().find_map(Log::first)
     }
@@ -77,16 +77,17 @@ impl Tables {
         upto: Revision,
         visit: &mut dyn FnMut(&HistRow<'_>) -> Result<bool, Fault>,
     ) -> Result<(), Fault> {
-        let mut check_running = true;
+        let mut wants_more = true;
         self.base.versions(from, upto.min(self.base.revision), &mut |row| {
-            check_running = visit(row)?;
-            Ok(check_running)
+            wants_more = visit(row)?;
+            Ok(wants_more)
         })?;
+
         for run in self.runs.iter().rev() {
-            if !check_running {
+            if !wants_more {
                 break;
             }
-            check_running = run.versions(from, upto, visit)?;
+            wants_more = run.versions(from, upto, visit)?;
         }
         Ok(())
     }
@@ -96,7 +97,7 @@ impl Tables {
         self.runs.iter().rev().find(|run| revision <= run.revision).map(|run| &**run)
     }
 
-    /// One of them by its name, if it is retained.
+    /// Looks up a version in the runs or the database, if it is retained.
     pub(super) fn version(&self, at: Version) -> Result<Option<StoredVersion>, Fault> {
         if at.main <= self.base.revision {
             return self.base.version(at);
@@ -113,6 +114,8 @@ impl Tables {
     ) -> Result<i64, Fault> {
         let mut growth = 0;
         let mut next = after.next();
+
+        // Older revisions come from the disk, newer ones from the memtables' logs.
         let logged_from = self.first_logged().unwrap_or_else(|| self.stored().next());
         let stored_upto = upto.min(Revision(logged_from.0 - 1));
         self.versions(next, stored_upto, &mut |row| {
@@ -125,6 +128,7 @@ impl Tables {
             }
             Ok(true)
         })?;
+
         next = next.max(logged_from);
         while next <= upto {
             let batch = self.logged(next, LOGGED_AT_ONCE);
@@ -138,7 +142,7 @@ impl Tables {
         Ok(growth)
     }
 
-    /// As [`Rows::scan`], with the keys that are deleted.
+    /// Like [`Rows::scan`], but visits tombstones too.
     pub(super) fn scan_all(
         &self,
         range: &KeyRange,
@@ -152,9 +156,12 @@ impl Tables {
         let mut walk = self.base.walk(range)?;
         let mut key = Vec::new();
         let mut buffer = Vec::new();
+
         while let Some(nth) = newest(&cursors) {
             key.clear();
             key.extend_from_slice(cursors[nth].key().expect("it stands on the smallest key"));
+
+            // The database's smaller keys come first. Its row of this very key is outdated.
             while walk.key().is_some_and(|base_key| base_key < &key[..]) {
                 if !self.visit_base(&walk, at, visit)? {
                     return Ok(());
@@ -164,6 +171,7 @@ impl Tables {
             if walk.key() == Some(&key[..]) {
                 walk.advance()?;
             }
+
             if !cursors[nth].visit(&mut buffer, visit)? {
                 return Ok(());
             }
@@ -173,6 +181,8 @@ impl Tables {
                 }
             }
         }
+
+        // The remaining keys are only in the database.
         while walk.key().is_some() {
             if !self.visit_base(&walk, at, visit)? {
                 return Ok(());
@@ -182,6 +192,7 @@ impl Tables {
         Ok(())
     }
 
+    /// Visits the key under the database's cursor, in the version that it had at revision `at`.
     fn visit_base(
         &self,
         walk: &Walk,
@@ -200,6 +211,7 @@ impl Tables {
                 None => Ok(true),
             };
         }
+
         let value = match place {
             ValueLocation::Inline(value) => Some(RowBytes::Borrowed(value)),
             ValueLocation::History => None,
@@ -255,7 +267,7 @@ impl Cursor<'_> {
     }
 }
 
-/// The newest of the tables that stand on the smallest key.
+/// The index of the cursor with the smallest key; among equals, that of the newest table.
 fn newest(cursors: &[Cursor<'_>]) -> Option<usize> {
     let keys = cursors.iter().enumerate().filter_map(|(nth, cursor)| Some((cursor.key()?, nth)));
     keys.min().map(|(_, nth)| nth)

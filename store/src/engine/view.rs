@@ -45,9 +45,9 @@ pub struct Reader {
 pub struct StoreSizes {
     /// Retained versions; equal on all members, and what the quota is about.
     pub retained: u64,
-    /// Of those, what the newest state needs.
+    /// The retained versions that the newest state needs.
     pub live: u64,
-    /// Live keys.
+    /// The number of live keys.
     pub keys: u64,
     /// The file of the database.
     pub file: u64,
@@ -59,7 +59,7 @@ impl Reader {
         &self.db_dir.syncs
     }
 
-    /// What was counted since the start.
+    /// The engine's counters since the start.
     pub(crate) fn counters(&self) -> &super::counters::Counters {
         &self.shared.counters
     }
@@ -111,13 +111,13 @@ impl Reader {
         self.shared.core().applied
     }
 
-    /// Changes whenever something more is on disk.
+    /// Subscribes to the progress of spills and checkpoints.
     #[must_use]
     pub fn durable(&self) -> watch::Receiver<Durable> {
         self.shared.durable.subscribe()
     }
 
-    /// Turns to a fault when checkpoints have become impossible; the node must stop then.
+    /// Subscribes to the engine's fatal error, after which the node must stop.
     #[must_use]
     pub fn fault(&self) -> watch::Receiver<Option<Fault>> {
         self.shared.fault.subscribe()
@@ -131,7 +131,8 @@ impl Reader {
         applied
     }
 
-    /// Asks for a checkpoint: that it be written into the database. Wait for it as `written`.
+    /// Requests that everything applied be written into the database. Returns the index to wait for
+    /// as `written` in [`Self::durable`].
     pub fn request_checkpoint(&self) -> Option<u64> {
         let applied = self.applied();
         self.shared.request_checkpoint();
@@ -219,6 +220,7 @@ impl View {
         if from < self.compacted() {
             return Err(Refusal::Compacted { compacted: self.compacted() }.into());
         }
+
         // The first change ever makes the revision after the first.
         let from = from.max(Revision::FIRST.next());
         let current = &self.current;
@@ -276,10 +278,11 @@ impl View {
         if upto > current {
             return Err(Refusal::FutureRevision { current }.into());
         }
+
         let mut hasher = Hasher::default();
         let needed_at = self.needed_at(upto)?;
         self.each_version(Revision(0), upto, &mut |row| {
-            if self.counts(row, needed_at)? {
+            if self.is_hashed(row, needed_at)? {
                 let key = bytes::Bytes::copy_from_slice(row.key);
                 if row.meta.is_tombstone() {
                     hasher.tombstone(row.meta.at, &key);
@@ -309,7 +312,8 @@ impl View {
         Ok(hasher.finish())
     }
 
-    /// Of compacted versions those count that are needed at this revision; see [`machine::digest`].
+    /// The revision at which a compacted version must be live to be hashed; see
+    /// [`machine::digest`].
     fn needed_at(&self, upto: Revision) -> Result<Revision, Fault> {
         let mut any = false;
         self.current.tables.scan(&KeyRange::all(), upto, &mut |_| {
@@ -319,13 +323,15 @@ impl View {
         Ok(if any { upto } else { self.compacted() })
     }
 
-    fn counts(&self, row: &HistRow<'_>, needed_at: Revision) -> Result<bool, Fault> {
+    /// Whether HashKV includes a version.
+    fn is_hashed(&self, row: &HistRow<'_>, needed_at: Revision) -> Result<bool, Fault> {
         if row.meta.at.main > self.compacted() {
             return Ok(true);
         }
         if row.meta.is_tombstone() {
             return Ok(false);
         }
+
         let key = bytes::Bytes::copy_from_slice(row.key);
         let newest = self.current.tables.get(&key, needed_at)?;
         Ok(newest.is_some_and(|(meta, _)| meta.at == row.meta.at))
@@ -341,6 +347,7 @@ impl View {
     ) -> Result<(), Fault> {
         let tables = &self.current.tables;
         tables.versions(from, upto, visit)?;
+
         let mut next = from.max(tables.stored().next());
         while next <= upto {
             let batch = tables.logged(next, 1024);

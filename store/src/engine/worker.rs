@@ -19,9 +19,11 @@ use super::{
 use crate::fault::Fault;
 
 enum Job {
-    /// Whether compacted versions may go in the same transaction.
+    /// Checkpoint a run. The flag allows removing compacted versions in the same transaction.
     Write(Box<Open>, bool),
+    /// Remove compacted versions.
     Compact,
+    /// Freeze the active memtable, so that it reaches the run.
     Freeze,
     /// Drop retired runs and databases.
     Free,
@@ -37,13 +39,13 @@ pub(super) struct Worker {
     sealed: VecDeque<Open>,
     /// The open run is to be written, full or not.
     seal: bool,
-    /// A caller has requested that.
+    /// `seal` was set at a caller's request, which makes the checkpoint urgent.
     requested: bool,
     /// When a run was written last, or should have been.
     written: Instant,
-    /// The last entry when there was nothing to do last.
+    /// The last applied entry at the end of the previous idle interval.
     seen: Option<u64>,
-    /// For how many of the schedule's idle intervals that has been the last entry.
+    /// The number of idle intervals in a row in which nothing was applied.
     idle: u32,
 }
 
@@ -82,12 +84,14 @@ impl Worker {
                     compacted.map(|base| self.shared.rebase(base))
                 }
             };
+
             match done {
                 Ok(()) => {}
                 // Given up in the middle of a transaction, which leaves nothing.
                 Err(Fault::Stopped) => return,
                 Err(fault) => return self.shared.fail(fault),
             }
+
             self.shared.durable.send_modify(|durable| {
                 durable.written = self.writer.last.applied;
                 durable.compacted = self.writer.progress.done;
@@ -95,6 +99,7 @@ impl Worker {
         }
     }
 
+    /// Checkpoints a run, switches readers to the database, and removes the run's file.
     fn write(&mut self, open: Open, compact: bool) -> Result<(), Fault> {
         let Open { run, spill_state } = open;
         let base = self.writer.checkpoint(&run, spill_state, compact, &self.shared)?;
@@ -105,6 +110,7 @@ impl Worker {
         Ok(())
     }
 
+    /// Reports the end of the previous job, and waits for the next.
     fn next_job(&mut self) -> Job {
         let shared = Arc::clone(&self.shared);
         let mut queue = shared.queue();
@@ -115,10 +121,13 @@ impl Worker {
         // Also wakes the waiters for the durable state that was just published. Taking the lock
         // first keeps them from reading the old state and then sleeping.
         shared.queue_changed.notify_all();
+
         loop {
             if queue.stop || queue.failed.is_some() {
                 return Job::Stop;
             }
+
+            // Catch up with a defragmentation or a large delete.
             if let Some(store) = queue.moved.take() {
                 self.writer.move_to(store);
             }
@@ -126,7 +135,9 @@ impl Worker {
                 self.writer.last = written;
             }
             let is_swept = !self.writer.compaction_is_due();
-            queue.stored_bytes = is_swept.then(|| self.writer.last.sizes.retained());
+            queue.stored_bytes =
+                if is_swept { Some(self.writer.last.sizes.retained()) } else { None };
+
             if self.writer.retired.has_unused() {
                 return Job::Free;
             }
@@ -136,6 +147,7 @@ impl Worker {
             {
                 return job;
             }
+
             let (waited, timed_out) =
                 shared.queue_changed.wait_timeout(queue, self.schedule.idle).expect(HELD);
             queue = waited;
@@ -151,42 +163,56 @@ impl Worker {
         }
     }
 
-    /// What there is to do in the database.
+    /// Picks the most urgent work on the database, if there is any.
     fn job(&mut self, queue: &mut Queue) -> Option<Job> {
-        let is_settled = !queue.spilling && queue.frozen.is_empty();
+        let is_all_spilled = !queue.spilling && queue.frozen.is_empty();
         let is_scheduled = queue.open.as_ref().is_some_and(|open| {
             let last = self.writer.last.sizes;
             let now = open.spill_state.sizes;
             self.schedule.is_turn(queue.phase, last, now)
                 || self.schedule.is_due_when_small(queue.phase, self.written.elapsed(), last, now)
         });
-        let is_due = is_scheduled || self.shared.is_full(queue) || self.seal && is_settled;
-        let run = self.sealed.pop_front().or_else(|| queue.open.take_if(|_| is_due));
+        let is_due = is_scheduled || self.shared.is_full(queue) || self.seal && is_all_spilled;
+
+        let mut run = self.sealed.pop_front();
+        if run.is_none() && is_due {
+            run = queue.open.take();
+        }
         if let Some(open) = run {
             self.shared.set_urgent(self.requested);
-            // What was not spilled yet has to follow.
-            self.seal &= !is_settled || !self.sealed.is_empty() || queue.open.is_some();
+
+            // Stay sealed if memtables or other runs have yet to follow this one.
+            self.seal &= !is_all_spilled || !self.sealed.is_empty() || queue.open.is_some();
             self.requested &= self.seal;
             queue.busy = true;
-            // There is room for what is frozen now.
+
+            // The spill thread can start a new run now.
             self.shared.queue_changed.notify_all();
             self.shared.update_fill_level(queue);
             self.shared.checkpoint_begins(open.run.percent(self.shared.run_limits));
             return Some(Job::Write(Box::new(open), !queue.keep));
         }
-        if self.seal && !is_settled {
+
+        // A sealed run waits for the frozen memtables to be spilled into it.
+        if self.seal && !is_all_spilled {
             return None;
         }
-        (self.seal, self.requested) = (false, false);
+        self.seal = false;
+        self.requested = false;
+
         if std::mem::take(&mut queue.force) {
-            (self.seal, self.requested) = (true, true);
+            self.seal = true;
+            self.requested = true;
             return Some(Job::Freeze);
         }
-        // Before what may take long.
+
+        // An old run goes before compaction, which may take long.
         if self.written.elapsed() >= self.schedule.age(queue.phase) {
-            (self.seal, self.written) = (true, Instant::now());
+            self.seal = true;
+            self.written = Instant::now();
             return Some(Job::Freeze);
         }
+
         if self.writer.compaction_is_due() && !queue.keep {
             queue.busy = true;
             return Some(Job::Compact);
@@ -202,16 +228,19 @@ impl Worker {
         let sizes = core.state.sizes;
         let compacted = core.state.compacted;
         drop(core);
+
         let previous = std::mem::replace(&mut self.seen, applied);
         if previous != applied {
             self.idle = 0;
             return;
         }
         self.idle = self.idle.saturating_add(1);
+
         if let Some(log) = self.shared.take_recent() {
             self.writer.retired.push(log);
         }
         self.shared.freeze();
+
         let last = &self.writer.last;
         self.seal = compacted > last.compacted
             || self.schedule.is_due_when_idle(phase, self.idle, last.sizes, sizes);

@@ -38,6 +38,7 @@ impl WrittenPages {
             bits[word] |= bit;
             return Ok(false);
         }
+
         buffer.resize(data.len(), 0);
         Ok(file.read_at(offset, buffer)? == data.len() && buffer == data)
     }

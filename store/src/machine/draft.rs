@@ -52,6 +52,7 @@ struct LiveVersion {
     replaced: Replaced,
 }
 
+/// A revision under construction.
 pub(super) struct Draft<'a, R> {
     pub(super) rows: &'a R,
     pub(super) leases: &'a Leases,
@@ -59,7 +60,7 @@ pub(super) struct Draft<'a, R> {
     /// The revision before this one.
     pub(super) base: Revision,
     pub(super) changes: Vec<Change>,
-    /// Of the values replaced so far.
+    /// The total size of the values replaced so far.
     pub(super) replaced_bytes: usize,
 }
 
@@ -84,29 +85,36 @@ impl<R: RowsMut> Draft<'_, R> {
             requested if requested < self.compacted => {
                 return Err(Refusal::Compacted { compacted: self.compacted }.into());
             }
-            // Of negative numbers only −1, and only before the first compaction.
+
+            // The only negative revision that gets here is −1, before the first compaction.
             requested if requested.0 < 0 => self.current(),
             requested => requested,
         };
+
         let count = |range: &KeyRange| self.count(range, at);
         let mut kept = range::CollectedRows::default();
         let summary = range::write(self.rows, at, query, &count, &mut kept)?;
         Ok(kept.into_result(self.current(), summary))
     }
 
-    /// Counts are kept of finished revisions; what this one has made and deleted comes on top.
+    /// Counts the live keys of a range. The count index covers only finished revisions, so the
+    /// draft's own changes are added to it.
     fn count(&self, range: &KeyRange, at: Revision) -> Result<u64, Fault> {
         let finished = self.rows.count(range, at.min(self.base))?;
         if at <= self.base {
             return Ok(finished);
         }
+
         let changed = self.changes.iter().filter(|change| range.contains(&change.event.kv.key));
         let more: i64 = changed.map(|change| change.event.growth()).sum();
         Ok(finished.checked_add_signed(more).expect("only live keys are deleted"))
     }
 
+    /// Writes a new version of one key.
     pub(super) fn put(&mut self, put: &Put) -> Result<PutResult, Error> {
         self.check(put)?;
+
+        // Read at the draft's revision, to see the earlier steps of the same transaction.
         let prior = self.rows.get(&put.key, self.next())?;
         if prior.as_ref().is_some_and(|(meta, _)| meta.at.main == self.next()) {
             return Err(Refusal::DuplicateKey.into());
@@ -115,11 +123,16 @@ impl<R: RowsMut> Draft<'_, R> {
         if (put.ignore_value || put.ignore_lease) && live.is_none() {
             return Err(Refusal::KeyNotFound.into());
         }
-        let lease = live.filter(|_| put.ignore_lease).map_or(put.lease, |(meta, _)| meta.lease);
+
+        let lease = match live {
+            Some((meta, _)) if put.ignore_lease => meta.lease,
+            _ => put.lease,
+        };
         let (create, version) = match live {
             Some((meta, _)) => (meta.create, meta.version + 1),
             None => (self.next(), 1),
         };
+
         // Copies, because the command is a slice of a whole batch that would stay in memory.
         let key = Bytes::copy_from_slice(&put.key);
         let value = match live {
@@ -132,11 +145,14 @@ impl<R: RowsMut> Draft<'_, R> {
             lease,
             ..self.successor(&key, prior.as_ref().map(|(meta, _)| meta))?
         };
+
+        // The event gets the previous version even without `prev_kv`: a watcher may want it.
         let replaced = live.map(|(meta, value)| Replaced::new(meta, &key, value));
         self.replaced_bytes += live.map_or(0, |(_, value)| value.len());
         let prev = live.map(|(meta, value)| meta.with(key.clone(), value.clone()));
-        let answer =
-            PutResult { revision: self.next(), prev: prev.clone().filter(|_| put.prev_kv) };
+        let prev_for_caller = if put.prev_kv { prev.clone() } else { None };
+        let answer = PutResult { revision: self.next(), prev: prev_for_caller };
+
         let kv = meta.with(key, value);
         self.record(Change { event: Event { kind: EventKind::Put, kv, prev }, meta, replaced });
         Ok(answer)
@@ -158,17 +174,21 @@ impl<R: RowsMut> Draft<'_, R> {
         Ok(())
     }
 
+    /// Writes a tombstone for each live key of a range.
     pub(super) fn delete(&mut self, delete: &DeleteRange) -> Result<DeleteResult, Error> {
-        let victim = self.live(&delete.range, delete.prev_kv)?;
+        let victims = self.live(&delete.range, delete.prev_kv)?;
         // Deleting again what this revision has deleted is fine: it is no longer there.
-        if victim.iter().any(|victim| victim.meta.at.main == self.next()) {
+        if victims.iter().any(|victim| victim.meta.at.main == self.next()) {
             return Err(Refusal::DuplicateKey.into());
         }
+
         let mut answer = DeleteResult::default();
-        for victim in victim {
+        for victim in victims {
             let prev = self.write_tombstone(victim)?;
             answer.deleted += 1;
-            answer.prevs.extend(prev.filter(|_| delete.prev_kv));
+            if delete.prev_kv {
+                answer.prevs.extend(prev);
+            }
         }
         answer.revision = self.current();
         Ok(answer)
@@ -185,9 +205,10 @@ impl<R: RowsMut> Draft<'_, R> {
             let replaced = Replaced::new(&meta, key.as_slice(), value.as_slice());
             self.replaced_bytes += value.as_slice().len();
             let keeps_value = with_values || self.replaced_bytes <= REPLACED_BYTES_MAX;
-            let value = keeps_value.then(|| arena.piece(value));
+            let value = if keeps_value { Some(arena.piece(value)) } else { None };
             found.push(LiveVersion { meta, key: arena.piece(key), value, replaced });
         };
+
         if let KeyRange::Key(key) = range {
             let newest = rows.get(key, at)?;
             if let Some((meta, value)) = newest.filter(|(meta, _)| !meta.is_tombstone()) {
@@ -195,6 +216,7 @@ impl<R: RowsMut> Draft<'_, R> {
             }
             return Ok(found);
         }
+
         rows.scan(range, at, &mut |row| {
             row.with_value(rows, |value| add(row.meta, row.key, value))?;
             Ok(true)
@@ -207,6 +229,7 @@ impl<R: RowsMut> Draft<'_, R> {
         let LiveVersion { meta: live, key, value, replaced } = victim;
         let key = Bytes::copy_from_slice(&key);
         let prev = value.map(|value| live.with(key.clone(), value));
+
         let meta = self.successor(&key, Some(&live))?;
         let kv = KeyValue { key, modified: meta.at.main, ..KeyValue::default() };
         let event = Event { kind: EventKind::Delete, kv, prev: prev.clone() };
@@ -214,7 +237,7 @@ impl<R: RowsMut> Draft<'_, R> {
         Ok(prev)
     }
 
-    /// The name and the links of a new version.
+    /// The metadata of the version that follows `prior`, with only its position and its links set.
     fn successor(&self, key: &Bytes, prior: Option<&Meta>) -> Result<Meta, Fault> {
         let sub = u32::try_from(self.changes.len()).expect("a revision changes fewer keys");
         let at = Version { main: self.next(), sub };

@@ -30,10 +30,10 @@ pub struct Leases {
     touched: LeaseChanges,
 }
 
-/// What has changed since the last checkpoint began.
+/// Changes of leases and of their keys that are not in the database yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseChanges {
-    /// Leases as they are now; absent if gone.
+    /// The granted and remaining seconds of each changed lease; `None` if it is gone.
     pub leases: BTreeMap<LeaseId, Option<(i64, i64)>>,
     /// Attached (true) and detached (false) keys.
     pub keys: BTreeMap<(LeaseId, Bytes), bool>,
@@ -90,11 +90,13 @@ impl Leases {
             match lease {
                 Some((ttl, remaining)) => {
                     let lease = self.by_id.entry(*id).or_default();
-                    (lease.ttl, lease.remaining) = (*ttl, *remaining);
+                    lease.ttl = *ttl;
+                    lease.remaining = *remaining;
                 }
                 None => drop(self.by_id.remove(id)),
             }
         }
+
         touched.keys.iter().all(|((id, key), is_attached)| {
             match (self.by_id.get_mut(id), is_attached) {
                 (Some(lease), true) => drop(lease.keys.insert(key.clone())),
@@ -126,6 +128,7 @@ impl Leases {
         if self.contains(id) {
             return Err(Refusal::LeaseExists);
         }
+
         self.by_id.insert(id, Lease { ttl, remaining: 0, keys: BTreeSet::new() });
         self.touched.leases.insert(id, Some((ttl, 0)));
         Ok(())
@@ -145,7 +148,8 @@ impl Leases {
         if from == to {
             return;
         }
-        // As it comes, a key may be a slice of a whole entry of the log, which it would keep.
+
+        // Copy the key: it may be a slice of a log entry, and would keep all of that in memory.
         let key = Bytes::copy_from_slice(key);
         if let Some(lease) = self.by_id.get_mut(&from) {
             lease.keys.remove(&key);

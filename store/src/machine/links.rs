@@ -32,6 +32,7 @@ pub fn after(
     let Some(prior) = prior else {
         return Ok(Links { depth: 1, prev: Version::NONE, jump: Version::NONE });
     };
+
     // A chain that outgrows its counter starts a new count; its jumps stay jumps to ancestors.
     let depth = prior.links.depth.checked_add(1).unwrap_or(1);
     let far = match smallest_term(depth) {

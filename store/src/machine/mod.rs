@@ -59,7 +59,7 @@ pub struct Quota {
     pub member: MemberId,
 }
 
-/// All that commands change, but for the versions of keys.
+/// Everything that commands change, except the versions of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
     pub revision: Revision,
@@ -103,8 +103,9 @@ pub fn apply(state: &mut State, rows: &impl RowsMut, command: &Command) -> Resul
         .allow(command)
         .and_then(|()| state.authorise(by, command))
         .and_then(|()| state.claim_space(command));
-    let run = allowed.map_err(Error::from).and_then(|()| run(state, rows, command));
-    let (result, revised) = match run {
+
+    let executed = allowed.map_err(Error::from).and_then(|()| run(state, rows, command));
+    let (result, revised) = match executed {
         Ok((response, revised)) => (Ok(response), revised),
         Err(Error::Refused(refusal)) => (Err(refusal), None),
         Err(Error::Failed(fault)) => return Err(fault),
@@ -122,9 +123,11 @@ pub fn read_only_txn(
     txn::read_only_txn(rows, compacted, current, txn)
 }
 
-type Run = (Response, Option<(Arc<RevisionEvents>, Vec<ChangeMeta>)>);
+/// A command's response, and the events of its revision if it made one.
+type Executed = (Response, Option<(Arc<RevisionEvents>, Vec<ChangeMeta>)>);
 
-fn run(state: &mut State, rows: &impl RowsMut, command: &Command) -> Result<Run, Error> {
+/// Executes a command that alarms, permissions and the quota allow.
+fn run(state: &mut State, rows: &impl RowsMut, command: &Command) -> Result<Executed, Error> {
     let response = match command {
         Command::Put(put) => {
             return state.revise(rows, |draft| draft.put(put).map(Response::Put));
@@ -170,7 +173,7 @@ fn run(state: &mut State, rows: &impl RowsMut, command: &Command) -> Result<Run,
     Ok((response, None))
 }
 
-/// Space that a command may take, at most; what only frees some takes none.
+/// The most space that a command may take; zero for one that only frees space.
 fn space(command: &Command) -> u64 {
     match command {
         Command::Put(put) => size::cost(&put.key, &put.value),
@@ -208,6 +211,7 @@ impl State {
             | Command::Auth(_) => false,
             Command::Sent { command, .. } => return self.allow(command),
         };
+
         if changes_data && self.has_alarm(AlarmKind::Corrupt) {
             return Err(Refusal::Corrupt);
         }
@@ -217,14 +221,15 @@ impl State {
         Ok(())
     }
 
-    /// Refuses what the quota has no room for, and raises the alarm: from then on operators know, and
-    /// smaller writes do not slip in.
+    /// Refuses a command that the quota has no room for, and raises NOSPACE: from then on operators
+    /// know, and smaller writes do not slip in.
     fn claim_space(&mut self, command: &Command) -> Result<(), Refusal> {
         let cost = space(command);
         let quota = self.quota;
         if cost == 0 || quota.bytes == 0 || self.sizes.retained() + cost < quota.bytes {
             return Ok(());
         }
+
         self.alarms.insert(Alarm { member: quota.member, kind: AlarmKind::NoSpace });
         Err(Refusal::NoSpace)
     }
@@ -242,12 +247,12 @@ impl State {
         self.alarms.iter().any(|alarm| alarm.kind == kind)
     }
 
-    /// Makes a revision of what `steps` do, or nothing if they are refused.
+    /// Runs `steps` on a draft of the next revision. Commits it, or rolls it back if they fail.
     fn revise<R: RowsMut>(
         &mut self,
         rows: &R,
         steps: impl FnOnce(&mut Draft<'_, R>) -> Result<Response, Error>,
-    ) -> Result<Run, Error> {
+    ) -> Result<Executed, Error> {
         let mut draft = Draft {
             rows,
             leases: &self.leases,
@@ -256,6 +261,7 @@ impl State {
             changes: Vec::new(),
             replaced_bytes: 0,
         };
+
         match steps(&mut draft) {
             Ok(response) => {
                 let bare = draft.replaced_bytes > REPLACED_BYTES_MAX;
@@ -269,7 +275,8 @@ impl State {
         }
     }
 
-    /// The events of a `bare` revision do not keep what they replaced.
+    /// Makes `changes`, if there are any, the next revision: updates sizes and leases, and returns
+    /// the events. Those of a `bare` revision omit their previous values.
     fn commit(
         &mut self,
         changes: Vec<draft::Change>,
@@ -278,8 +285,10 @@ impl State {
         if changes.is_empty() {
             return None;
         }
+
         self.revision = self.revision.next();
         self.sizes.next_revision();
+
         let mut traces = Vec::with_capacity(changes.len());
         let mut events = Vec::with_capacity(changes.len());
         for draft::Change { mut event, meta, replaced } in changes {
@@ -288,15 +297,18 @@ impl State {
             self.sizes.change(new, replaced.as_ref().map(|old| old.cost), meta.is_tombstone());
             let lease = replaced.map_or(LeaseId::NONE, |old| old.lease);
             self.leases.move_key(&event.kv.key, lease, event.kv.lease);
+
             traces.push(ChangeMeta { links: meta.links, dead: self.sizes.dead });
-            event.prev = event.prev.filter(|_| !bare);
+            if bare {
+                event.prev = None;
+            }
             events.push(event);
         }
         Some((Arc::new(RevisionEvents { revision: self.revision, events, bare }), traces))
     }
 
     /// Deletes the keys of a lease in one revision, in key order, and then the lease.
-    fn revoke(&mut self, rows: &impl RowsMut, id: LeaseId) -> Result<Run, Error> {
+    fn revoke(&mut self, rows: &impl RowsMut, id: LeaseId) -> Result<Executed, Error> {
         let lease = self.leases.get(id).ok_or(Refusal::LeaseNotFound)?;
         let keys: Vec<_> = lease.keys.iter().cloned().collect();
         let run = self.revise(rows, |draft| {
@@ -317,6 +329,7 @@ impl State {
         if upto > self.revision {
             return Err(Refusal::FutureRevision { current: self.revision }.into());
         }
+
         if let Some(dead) = rows.dead(upto)? {
             self.sizes.freed = dead;
         }

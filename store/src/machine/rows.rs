@@ -102,7 +102,7 @@ pub struct Row<'a> {
 }
 
 impl Row<'_> {
-    /// Shows the value, which is fetched where it has to be.
+    /// Calls `show` with the row's value, fetched from the history if the row does not carry it.
     pub(super) fn with_value<T>(
         &self,
         rows: &impl Rows,
@@ -129,7 +129,7 @@ pub trait Rows {
         visit: &mut dyn FnMut(&Row<'_>) -> Result<bool, Fault>,
     ) -> Result<(), Fault>;
 
-    /// How many live keys a range has at a revision. This walks; a store that keeps counts knows.
+    /// Counts the live keys of a range at a revision. The default scans; the engine has an index.
     fn count(&self, range: &KeyRange, at: Revision) -> Result<u64, Fault> {
         let mut count = 0;
         self.scan(range, at, &mut |_| {

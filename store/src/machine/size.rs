@@ -17,13 +17,13 @@ pub use crate::released::size::*;
 /// Running totals since the store was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sizes {
+    /// Bytes of all versions ever written.
     pub written: u64,
-    /// Of what was written, what the next compaction at the newest revision frees, but for the
-    /// newest revision's tombstones.
+    /// Bytes of all versions that have died. The newest revision's tombstones have not, yet.
     pub dead: u64,
-    /// Tombstones of the newest revision.
+    /// Bytes of the newest revision's tombstones.
     pub tombstones: u64,
-    /// Of what has died, what compaction has freed.
+    /// Bytes of the dead versions that compaction has freed.
     pub freed: u64,
 }
 
@@ -56,7 +56,7 @@ impl Sizes {
     }
 }
 
-/// What one version counts.
+/// The bytes that one version counts towards the quota.
 #[must_use]
 pub fn cost(key: &[u8], value: &[u8]) -> u64 {
     VERSION_BYTES_OVERHEAD + key.len() as u64 + value.len() as u64

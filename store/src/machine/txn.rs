@@ -46,10 +46,12 @@ pub(super) fn read_only_txn(
 ) -> Result<TxnResult, Error> {
     assert!(txn.is_read_only(), "a transaction that writes goes through the log");
     let path = choose(rows, current, txn)?;
+
     let mut answers = Vec::new();
     for op in branch(txn, &path) {
         if let Op::Range(query) = op {
-            // Outside a transaction a negative revision is the newest one.
+            // A plain range takes a negative revision for the newest. In a transaction it is
+            // compared with the compacted revision, like any other.
             if query.revision.0 < 0 && query.revision < compacted {
                 return Err(crate::command::Refusal::Compacted { compacted }.into());
             }
@@ -77,6 +79,7 @@ pub(super) fn succeeds(
     Ok(true)
 }
 
+/// Evaluates the compares of a transaction, and of those nested in the branch that it takes.
 fn choose(rows: &impl super::rows::Rows, at: Revision, txn: &Txn) -> Result<Path, Fault> {
     let mut path = Path { success: succeeds(rows, at, txn)?, nested: Vec::new() };
     for op in branch(txn, &path) {
@@ -87,6 +90,7 @@ fn choose(rows: &impl super::rows::Rows, at: Revision, txn: &Txn) -> Result<Path
     Ok(path)
 }
 
+/// Runs the operations of the branches that `path` has chosen.
 fn follow<R: RowsMut>(
     draft: &mut Draft<'_, R>,
     txn: &Txn,
@@ -108,8 +112,8 @@ fn follow<R: RowsMut>(
     Ok(TxnResult { succeeded: path.success, answers })
 }
 
-/// Every key of the range must meet the condition. A range without keys is judged as one absent
-/// key, whose metadata are zero; a value that is not there meets no condition on values.
+/// Whether every key of the range meets the condition. A range without keys is judged as one absent
+/// key, whose metadata are zero and which meets no condition on values.
 fn holds(rows: &impl super::rows::Rows, at: Revision, compare: &Compare) -> Result<bool, Fault> {
     if let KeyRange::Key(key) = &compare.range {
         let found = rows.get(key, at)?.filter(|(meta, _)| !meta.is_tombstone());
@@ -118,16 +122,17 @@ fn holds(rows: &impl super::rows::Rows, at: Revision, compare: &Compare) -> Resu
             None => absent_meets(compare),
         });
     }
+
     let with_value = matches!(compare.target, CompareTarget::Value(_));
-    let mut any = false;
-    let mut all = true;
+    let mut has_keys = false;
+    let mut all_meet = true;
     let mut arena = super::range::Arena::default();
     rows.scan(&compare.range, at, &mut |row| {
-        any = true;
-        all = meets(compare, &arena.keep(rows, row, with_value)?);
-        Ok(all)
+        has_keys = true;
+        all_meet = meets(compare, &arena.keep(rows, row, with_value)?);
+        Ok(all_meet)
     })?;
-    Ok(if any { all } else { absent_meets(compare) })
+    Ok(if has_keys { all_meet } else { absent_meets(compare) })
 }
 
 fn absent_meets(compare: &Compare) -> bool {

@@ -77,12 +77,13 @@ impl Acks {
         });
     }
 
-    /// A member whose disk hangs still acknowledges heartbeats, so this is kept apart from them.
+    /// Since when each member has owed an acknowledgement of entries. Heartbeats do not count: a
+    /// member whose disk hangs still acknowledges them.
     pub(super) fn stalled(&self) -> MutexGuard<'_, BTreeMap<u64, Instant>> {
         self.stalled.lock()
     }
 
-    /// Changes with each acknowledgement.
+    /// Subscribes to the acknowledgements.
     pub(super) fn subscribe(&self) -> watch::Receiver<BTreeMap<u64, Stamp>> {
         self.newest.subscribe()
     }

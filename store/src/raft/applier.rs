@@ -82,6 +82,8 @@ impl<O: Observer> StateMachine for Applier<O> {
         let begun = Instant::now();
         let _counting = self.engine.count_steps();
         let observer = self.observer.get_mut();
+
+        // Only an entry that holds nothing but the delete can take the path for large deletes.
         let mut applied = if let ([command], None) = (commands, &raft_state)
             && observer.reads_large_deletes()
             && let Some(applied) = self.engine.apply_large_delete(index, command)?
@@ -91,6 +93,7 @@ impl<O: Observer> StateMachine for Applier<O> {
         } else {
             self.engine.apply(index, raft_state, commands)?
         };
+
         let took = begun.elapsed();
         observer.applied(commands, &mut applied, took);
         Ok(applied.outcomes)
@@ -161,6 +164,7 @@ impl Incoming for Receiving {
     fn take(&mut self, chunk: Bytes) -> Result<(), Failure> {
         let (before, _) = self.progress();
         Self::take(self, chunk)?;
+
         let (received, retained) = self.progress();
         if received / PROGRESS_BYTES > before / PROGRESS_BYTES {
             let [received, retained] = [received, retained].map(base::size::binary);

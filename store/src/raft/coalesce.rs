@@ -24,7 +24,7 @@ const HOLD_MAX: Duration = Duration::from_millis(5);
 /// A message of this size is worth its cost.
 pub(super) const HOLD_BYTES_MAX: usize = 64 << 10;
 
-/// What to do with the append that is held.
+/// When the held append must be sent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Due {
     Now,
@@ -39,7 +39,7 @@ pub(super) struct Coalescer {
     held_bytes: usize,
     /// The last entry that was sent, until it is acknowledged.
     unacknowledged: Option<LogId>,
-    /// The newest commit index that was sent, and when it was first.
+    /// The newest commit index that was sent, and when it first went out.
     committed: Option<(LogId, Instant)>,
     /// Indexes of the follower's own proposals that it does not know to be committed.
     awaited: VecDeque<u64>,
@@ -56,6 +56,7 @@ impl Coalescer {
     ) {
         self.awaited.extend(own);
         self.held_bytes += append.entries.iter().map(|entry| entry.body.len()).sum::<usize>();
+
         let Some((held, _)) = &mut self.held else {
             self.held = Some((append, now));
             return;
@@ -89,6 +90,7 @@ impl Coalescer {
         let (append, _) = self.held.take()?;
         self.held_bytes = 0;
         self.unacknowledged = append.entries.last().map(|entry| entry.id).or(self.unacknowledged);
+
         if let Some(committed) = append.committed {
             self.awaited.retain(|index| *index > committed.index);
             if self.committed.is_none_or(|(sent, _)| sent < committed) {

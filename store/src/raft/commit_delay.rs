@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-/// An entry with so many proposals starts or prolongs a burst.
+/// An entry with at least this many proposals starts or prolongs a burst.
 const BURST_PROPOSALS: usize = 8;
 /// A burst ends after so many smaller entries in a row.
 const BURST_ENTRIES: u32 = 32;
@@ -16,20 +16,21 @@ const DISTANCE: Duration = Duration::from_millis(2);
 /// So many queued proposals gain nothing by waiting for more.
 pub(super) const ENOUGH_PROPOSALS: usize = 32;
 
-/// Tells bursts by the sizes of the last entries.
+/// Detects bursts by the sizes of the last entries.
 #[derive(Default)]
 pub(super) struct CommitDelay {
     entries_left: u32,
 }
 
 impl CommitDelay {
-    /// The least time between an entry with so many proposals and the next one.
+    /// Records an entry with this many proposals. During a burst, returns the pause before the
+    /// next.
     pub(super) fn after(&mut self, proposals: usize) -> Option<Duration> {
         self.entries_left = match proposals {
             BURST_PROPOSALS.. => BURST_ENTRIES,
             _ => self.entries_left.saturating_sub(1),
         };
-        (self.entries_left > 0).then_some(DISTANCE)
+        if self.entries_left > 0 { Some(DISTANCE) } else { None }
     }
 }
 

@@ -54,6 +54,7 @@ const DISCONNECT_BACKOFF: Duration = Duration::from_millis(100);
 pub(crate) struct PendingProposals {
     me: u64,
     next: AtomicU64,
+    /// The callers of each entry, by its proposal number.
     waiting: Mutex<HashMap<u64, Waiter>>,
 }
 
@@ -135,6 +136,7 @@ pub(super) async fn propose_locally<S: StateMachine>(
     if progress.watchdog.sidelined().is_some() || progress.backlog() > BACKLOG_MAX {
         return ProposeResult::Refused;
     }
+
     let (done, outcome) = oneshot::channel();
     let callback =
         Callback(Box::new(move |result: ClientWriteResult<Types>| drop(done.send(result))));
@@ -142,6 +144,7 @@ pub(super) async fn propose_locally<S: StateMachine>(
     if raft.write(batch).with_leader(leader).responder(callback).await.is_err() {
         return ProposeResult::MaybeAppended;
     }
+
     match outcome.await {
         Ok(Err(ClientWriteError::ForwardToLeader(_))) => ProposeResult::Refused,
         _ => ProposeResult::MaybeAppended,
@@ -169,9 +172,12 @@ impl<S: StateMachine, P: Clone> Clone for Forwarder<S, P> {
 }
 
 impl<S: StateMachine, P: Peers> EntrySink for Forwarder<S, P> {
-    /// `None` for a sole voter that leads.
+    /// Allocates an origin, unless this member is the sole voter and leads.
     fn origin(&self) -> Option<Origin> {
-        (!self.progress.is_ready_sole_voter()).then(|| self.progress.pending_proposals.origin())
+        if self.progress.is_ready_sole_voter() {
+            return None;
+        }
+        Some(self.progress.pending_proposals.origin())
     }
 
     fn delays_commits(&self) -> bool {
@@ -179,10 +185,13 @@ impl<S: StateMachine, P: Peers> EntrySink for Forwarder<S, P> {
     }
 
     async fn write(&self, batch: Batch, callers: Callers) -> bool {
+        // A sole voter gets the outcomes straight from openraft.
         let Some(origin) = batch.origin else {
             let callback = Callback(Box::new(move |result| callers.complete(reply(result))));
             return self.raft.client_write_ff(batch, Some(callback)).await.is_ok();
         };
+
+        // In a cluster, the callers are completed when this member applies the entry.
         let resolved = self.progress.pending_proposals.register(origin.number, callers);
         let forwarder = self.clone();
         tokio::task::spawn(async move {
@@ -220,17 +229,21 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
             else {
                 return;
             };
-            // Nobody waits either if it was applied just before the later term that suggests its loss.
+
+            // Stop if no caller waits any more. That includes an entry that was applied just before
+            // the later term that suggests its loss.
             let Some(awaited) = self.progress.pending_proposals.awaited(number, batch) else {
                 return;
             };
             batch = awaited;
+
             let leader = now.leader.expect("was waited for");
             let result = tokio::select! {
                 result = self.send_to_leader(leader, now.term, &batch) => result,
                 // The leader may hang; the others have a new one.
                 () = self.progress.wait_for_later_term(now.term) => continue,
             };
+
             match result {
                 ProposeResult::Refused => tokio::select! {
                     _ = leadership.changed() => {}
@@ -247,6 +260,7 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
         if leader == self.progress.me() {
             return propose_locally(&self.raft, &self.progress, term, batch.clone()).await;
         }
+
         let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
         match self.peers.propose(&to, term, batch.body().clone()).await {
             Ok(false) => ProposeResult::Refused,
@@ -262,16 +276,19 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
     async fn after_broken_connection(&self, leader: u64, term: u64) -> ProposeResult {
         loop {
             sleep(DISCONNECT_BACKOFF).await;
-            // Such a leader answers, but may be about to hand over.
+
+            // A leader that large messages do not reach still answers, but may be about to hand
+            // over.
             if self.progress.watchdog.is_cut_from(leader) {
                 continue;
             }
+
             // The connection may have broken because the leader's URLs have changed.
             let to = PeerAddress { id: leader, urls: self.progress.urls_of(leader) };
             if let Ok(Some(read)) = self.peers.read_index_in_term(&to, term).await {
                 let is_applied = super::reads::applied(&self.raft, read.index).await.is_ok();
-                let lives = is_applied && self.progress.leadership().term == term;
-                return if lives { ProposeResult::Abandoned } else { ProposeResult::MaybeAppended };
+                let is_still_leader = is_applied && self.progress.leadership().term == term;
+                return if is_still_leader { ProposeResult::Abandoned } else { ProposeResult::MaybeAppended };
             }
         }
     }

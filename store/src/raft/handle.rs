@@ -86,6 +86,7 @@ impl Handle {
         self.propose_counted(commands, false).await
     }
 
+    /// Like [`Self::try_propose`], and counts a failure for the metrics.
     async fn propose_counted(
         &self,
         commands: Vec<Command>,
@@ -110,6 +111,8 @@ impl Handle {
         }
     }
 
+    /// Queues commands for the batcher, unless the member is overloaded, and waits for their
+    /// outcomes.
     async fn try_propose(
         &self,
         commands: Vec<Command>,
@@ -118,6 +121,8 @@ impl Handle {
         if self.progress.backlog() > BACKLOG_MAX {
             return Err(Unavailable::Overloaded);
         }
+
+        // The channel bounds the number of queued proposals, and `waiting` bounds their bytes.
         let (caller, outcome) = Caller::channel();
         let bytes = commands.iter().map(Command::bytes_max).sum();
         let before = self.waiting.fetch_add(bytes, Ordering::Relaxed);
@@ -129,6 +134,7 @@ impl Handle {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
         }
         sent?;
+
         self.await_outcome(outcome).await
     }
 
@@ -158,6 +164,7 @@ impl Handle {
         if self.may_skip_read_index() || is_skipped {
             return Ok(());
         }
+
         let result = self.confirm_read_index(time_limit).await;
         if let Err(unavailable) = result {
             let counts = &self.progress.counts;
@@ -225,7 +232,7 @@ impl Handle {
         self.progress.members()
     }
 
-    /// Returns when the members are others than `known`.
+    /// Returns once the membership differs from `known`.
     pub(crate) async fn members_changed(&self, known: &[ClusterMember]) {
         self.progress.wait_for_membership(|this| this.members()[..] != *known).await;
     }
@@ -286,7 +293,7 @@ impl Handle {
         &self.progress.counts
     }
 
-    /// Proposals that wait to become an entry, and entries that wait to be applied.
+    /// The number of queued proposals, plus that of entries that are not applied yet.
     pub(crate) fn pending(&self) -> u64 {
         let waiting = self.proposals.max_capacity() - self.proposals.capacity();
         waiting as u64 + self.progress.last().saturating_sub(self.progress.applied())
@@ -306,7 +313,7 @@ impl Handle {
         }
     }
 
-    /// Changes with every change of the leader.
+    /// Subscribes to changes of the leadership.
     pub fn subscribe(&self) -> watch::Receiver<Leadership> {
         self.progress.subscribe()
     }
@@ -323,7 +330,7 @@ impl Handle {
         }
     }
 
-    /// Stops the member when it is dropped, unless it is disarmed first.
+    /// Returns a guard that stops the member when it is dropped, unless it is disarmed first.
     pub fn stop_on_drop(&self) -> DropGuard {
         self.stop.clone().drop_guard()
     }

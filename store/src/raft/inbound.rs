@@ -58,6 +58,7 @@ fn request(append: AppendEntries) -> Result<AppendEntriesRequest<Types>, Unavail
     if !(first..).zip(&append.entries).all(|(index, entry)| entry.id.index == index) {
         return Err(refuse("its entries do not follow one another"));
     }
+
     let entries = append.entries.into_iter().map(from_wal).collect::<Result<_, _>>();
     Ok(AppendEntriesRequest {
         vote: types::vote(append.vote),
@@ -87,6 +88,7 @@ fn vote_reply(response: VoteResponse<Types>) -> RequestVoteReply {
     }
 }
 
+/// Logs why a message of the leader is unusable, and returns the error for it.
 fn refuse(error: impl Display) -> Unavailable {
     tracing::error!(%error, "a message of the leader cannot be read");
     Unavailable::Stopped
@@ -103,6 +105,7 @@ impl<S: StateMachine> Inbound<S> {
             if leader.is_some() && (leader == to || (to.is_none() && leader != Some(me))) {
                 return Ok(());
             }
+
             if leader == Some(me)
                 && let Some(to) = self.pick_transferee(to)
             {
@@ -123,6 +126,7 @@ impl<S: StateMachine> Inbound<S> {
         let replication = metrics.borrow_watched().replication.clone()?;
         let others = self.raft.voter_ids().filter(|id| *id != self.progress.me());
         let others = others.filter(|id| !self.progress.watchdog.is_peer_stalled(*id));
+
         let ranked =
             others.filter(|id| wanted.is_none_or(|wanted| wanted == *id)).filter_map(|id| {
                 let silence = self
@@ -130,11 +134,8 @@ impl<S: StateMachine> Inbound<S> {
                     .since_last_ack(id)
                     .filter(|time| *time <= self.election_timeout)?;
                 let matched = replication.get(&id)?.as_ref()?.index;
-                (matched + CAUGHT_UP_BEHIND_MAX >= self.progress.last()).then_some((
-                    matched,
-                    Reverse(silence),
-                    id,
-                ))
+                let is_caught_up = matched + CAUGHT_UP_BEHIND_MAX >= self.progress.last();
+                if is_caught_up { Some((matched, Reverse(silence), id)) } else { None }
             });
         ranked.max().map(|(.., id)| id)
     }
@@ -154,7 +155,8 @@ impl<S: StateMachine> Inbound<S> {
             leader_commit: last,
         };
         Ok(match self.raft.append_entries(request).await? {
-            Ok(upto) => (upto == last).then_some(vote),
+            Ok(upto) if upto == last => Some(vote),
+            Ok(_) => None,
             Err(AppendError::HigherVote(higher)) => Some(wal_vote(&higher)),
             Err(AppendError::Conflict { .. }) => None,
         })
@@ -177,9 +179,12 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
                 }
                 return Ok(AppendEntriesReply::Matched(last));
             }
+
             let request = request(append)?;
             let appended = append_reply(self.raft.append_entries(request).await.map_err(stopped)?);
-            // A heartbeat follows the last entry that this member has acknowledged.
+
+            // A heartbeat follows the last entry that this member has acknowledged. So a conflict
+            // means that the member has lost entries, and it must stop.
             if matches!(appended, AppendEntriesReply::Conflict(_)) {
                 self.progress.reverted.cancel();
                 return Err(Unavailable::Stopped);
@@ -203,6 +208,7 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
             let leader = request.vote.leader_id;
             progress.record_leader_contact(leader.term, leader.voted_for);
         });
+
         let replies = self.raft.stream_append(requests.boxed());
         replies.map(|reply| reply.map(append_reply).map_err(stopped)).boxed()
     }
@@ -253,6 +259,7 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
             let (vote, checkpoint, whole) = self.snapshot_receiver.take(chunks).await?;
             let snapshot = snapshot(&checkpoint, Contents::Whole(Box::new(whole)))?;
             let last = snapshot.meta.last_log_id;
+
             // openraft mishandles a snapshot that this member does not need: it acknowledges one of
             // committed entries before they are durable, and loses its place in a log that goes further.
             let mut held = self.commit_through(vote, last).await?;
@@ -260,6 +267,7 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
                 self.raft.install_full_snapshot(types::vote(vote), snapshot).await?;
                 held = self.commit_through(vote, last).await?;
             }
+
             self.progress.record_leader_contact(vote.term, vote.node);
             Ok(held.ok_or("it was not installed")?)
         })
@@ -271,8 +279,9 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
             let Ok(mut batch) = Batch::with_origin(body) else { return Ok(false) };
             let Ok(commands) = batch.commands() else { return Ok(false) };
             batch.commands = Some(commands);
-            Ok(propose_locally(&self.raft, &self.progress, term, batch).await
-                != ProposeResult::Refused)
+
+            let result = propose_locally(&self.raft, &self.progress, term, batch).await;
+            Ok(result != ProposeResult::Refused)
         })
     }
 

@@ -216,7 +216,7 @@ impl Progress {
     /// The current term, if this member has won its election. It may have lost its quorum since.
     pub(super) fn elected_term(&self) -> Option<u64> {
         let elected = self.elected.load(Ordering::Acquire);
-        (elected > 0 && elected == self.leadership().term).then_some(elected)
+        if elected > 0 && elected == self.leadership().term { Some(elected) } else { None }
     }
 
     /// Committed entries that wait to be applied.
@@ -225,14 +225,15 @@ impl Progress {
         self.committed.load(Ordering::Acquire).saturating_sub(applied)
     }
 
-    /// A vote was saved, and no other member knows of it yet.
+    /// Records a vote that was just saved, before any other member knows of it.
     pub(crate) fn voted(&self, vote: &Vote) {
         let term = vote.leader_id.term;
         let leader = vote.leader_id.voted_for;
         if vote.committed && leader == self.me {
             self.elected.store(term, Ordering::Release);
         }
-        self.set_leader(term, vote.committed.then_some(leader));
+        // An uncommitted vote names only a candidate.
+        self.set_leader(term, if vote.committed { Some(leader) } else { None });
     }
 
     /// Records contact with the leader of `term`. Older terms are ignored.
@@ -242,6 +243,7 @@ impl Progress {
             return;
         }
         self.last_contact_ms.store(self.now(), Ordering::Relaxed);
+
         // A stalled member cannot save the new leader's vote, but can still forward requests to it.
         let is_news =
             if term == now.term { now.leader.is_none() } else { self.watchdog.is_stalled() };
@@ -253,7 +255,7 @@ impl Progress {
     /// The time of the last contact with a leader.
     pub(super) fn last_leader_contact(&self) -> Option<Instant> {
         let millis = self.last_contact_ms.load(Ordering::Relaxed);
-        (millis > 0).then(|| self.epoch + Duration::from_millis(millis))
+        if millis > 0 { Some(self.epoch + Duration::from_millis(millis)) } else { None }
     }
 
     /// Time since the last contact with a leader, or since the start.
@@ -277,17 +279,21 @@ impl Progress {
         let requester = match requester {
             Some(id)
                 if Bug::LearnerCountsForQuorum.is_seeded()
-                    && !voters.clone().any(|it| it == id) =>
+                    && !voters.clone().any(|voter| voter == id) =>
             {
                 voters.clone().find(|voter| *voter != self.me)
             }
             requester => requester,
         };
+
         let is_in_term = |voter| voter == self.me || Some(voter) == requester;
+        let acked = self.acks.of_quorum(voters, is_in_term, term)?;
+
         // In a later term the voters may be those of another leader's log.
-        self.acks.of_quorum(voters, is_in_term, term).filter(|_| self.leadership().term == term)
+        if self.leadership().term == term { Some(acked) } else { None }
     }
 
+    /// Milliseconds since `epoch`.
     fn now(&self) -> u64 {
         u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
@@ -304,10 +310,12 @@ impl Progress {
             if term < now.term || now.term == term && now.leader == leader {
                 return false;
             }
+
             if leader.is_some() && now.leader != leader {
                 self.last_contact_ms.store(self.now(), Ordering::Relaxed);
                 self.counts.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
+
             let caught_up = self.applied_term() == term;
             let ready = leader == Some(self.me) && caught_up;
             self.ready.store(ready, Ordering::Release);
@@ -338,17 +346,20 @@ impl Progress {
         self.configure(|configurations| drop(configurations.pending.insert(at, members)));
     }
 
+    /// Changes the configurations, and updates the atomics that are derived from them.
     fn configure(&self, change: impl FnOnce(&mut Configurations)) {
         let mut configurations = self.configurations();
         change(&mut configurations);
         let applied_at = configurations.applied_at;
         configurations.pending.retain(|at, _| Some(*at) > applied_at);
+
         let mut all = configurations.pending.values().chain([&configurations.applied]);
         if all.any(|members| members.iter().any(|member| member.id != self.me)) {
             self.last_shared.store(u64::MAX, Ordering::Release);
         } else {
             self.last_shared.fetch_min(self.last.load(Ordering::Acquire), Ordering::AcqRel);
         }
+
         let newest = configurations.newest();
         let voters = newest.iter().filter(|member| member.has_vote()).map(|voter| voter.id);
         self.sole_voter.store(voters.eq([self.me]), Ordering::Release);
@@ -427,6 +438,7 @@ impl Progress {
         self.configure(|configurations| configurations.pending.retain(|at, _| *at < next));
     }
 
+    /// Records that the log ends just before index `next`.
     pub(crate) fn cut(&self, next: u64) {
         self.last.store(next, Ordering::Release);
     }
@@ -450,6 +462,8 @@ impl Progress {
         if self.applied_term.swap(term, Ordering::AcqRel) != term {
             self.terms.send_replace(term);
         }
+
+        // A leader becomes ready with the first applied entry of its own term.
         if self.ready.load(Ordering::Acquire) {
             return;
         }

@@ -28,9 +28,9 @@ use parking_lot::Mutex;
 
 /// Encoded bytes of recent entries kept in memory.
 const CACHE_BYTES_MAX: usize = 2 << 20;
-/// The same while they wait to be applied.
+/// The cache may grow to this size to keep entries that wait to be applied.
 const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
-/// Applied entries kept in memory, whatever their size.
+/// The most applied entries kept in memory, however small they are.
 const CACHE_ENTRIES_MAX: usize = 1024;
 /// Bytes of entries in one message to a peer, unless its first entry is larger; as in etcd.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
@@ -104,7 +104,7 @@ struct Cache {
 struct Cached {
     entry: Entry,
     bytes: usize,
-    /// The request that makes it durable.
+    /// The number of the write request that makes the entry durable.
     request: u64,
 }
 
@@ -117,11 +117,13 @@ impl LogStore {
         if let Some(vote) = state.vote.as_mut().filter(|vote| vote.node != progress.me()) {
             vote.committed = false;
         }
+
         progress.restarted(state.vote.map_or(0, |vote| vote.term));
         progress.cut(state.last.map_or(0, |last| last.index + 1));
         if let Some(purged) = state.purged {
             progress.purge(purged.index);
         }
+
         let shared = Shared { state, cache: Cache::default(), kept: RetainedBytes::default() };
         Self { wal, shared: Arc::new(Mutex::new(shared)), progress }
     }
@@ -146,13 +148,17 @@ impl LogStore {
         if from >= cached_from {
             return Ok(cached);
         }
+
+        // The range starts before the cache, so its first entries come from the segments.
         let stored = self.wal.read(from, cached_from, bytes_max).map_err(io::Error::other)?;
         let bytes: usize = stored.iter().map(|entry| entry.body.len()).sum();
-        // Nothing in front of what is cached: the log begins there, or was just purged up to there.
-        let whole = stored.last().is_none_or(|last| last.id.index + 1 == cached_from);
+
+        // If none were found, the log begins with the cached entries, or was just purged up to
+        // them.
+        let adjoins_cache = stored.last().is_none_or(|last| last.id.index + 1 == cached_from);
         let stored = stored.into_iter().map(|entry| from_wal(entry).map_err(io::Error::other));
         let mut entries = stored.collect::<io::Result<Vec<_>>>()?;
-        if whole && bytes < bytes_max {
+        if adjoins_cache && bytes < bytes_max {
             entries.extend(cached);
         }
         Ok(entries)
@@ -173,8 +179,12 @@ impl LogStore {
         if !has_others {
             return covered.min(saved);
         }
+
         let last = shared.state.last.map_or(0, |last| last.index);
         let mut upto = last.saturating_sub(entries).max(shared.kept.reaches(KEPT_BYTES_MAX));
+
+        // Keep the entries after a snapshot that is being sent, unless its receiver is too far
+        // behind.
         let abandoned = covered.min(shared.kept.reaches(KEPT_WHILE_SENDING_BYTES_MAX));
         self.progress.abandoned.send_replace(abandoned);
         if let Some(sent) = self.progress.sending.oldest() {
@@ -191,10 +201,12 @@ impl LogStore {
         if state.purged.is_some_and(|purged| purged.index >= index) {
             return Ok(());
         }
+
         let around = self.read(index.saturating_sub(1), index + 1, usize::MAX, false)?;
         if around.iter().any(|entry| entry.log_id == snapshot) {
             return Ok(());
         }
+
         let before = around.first().filter(|entry| entry.log_id.index < index);
         self.truncate_after(before.map(|entry| entry.log_id)).await?;
         self.purge(snapshot).await
@@ -207,6 +219,7 @@ impl LogStore {
         let alone = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)]));
         let payload = EntryPayload::Membership(alone.expect("a voter with its addresses"));
         let log_id = types::log_id(wal::LogId { index: last.index + 1, ..last });
+
         let cause = crate::remedy::remedies().force_new_cluster;
         tracing::warn!("{cause}: this member goes on alone; all others are removed");
         self.append([Entry { log_id, payload }], IOFlushed::noop()).await
@@ -219,9 +232,12 @@ impl LogStore {
 }
 
 impl Cache {
+    /// Adds the newest entry, and evicts the oldest while the cache is too large. Only durable
+    /// entries are evicted: `completed` is the number of the last finished write request.
     fn push(&mut self, cached: Cached, completed: u64, applied: u64) {
         self.bytes += cached.bytes;
         self.entries.push_back(cached);
+
         while self.bytes > CACHE_BYTES_MAX || self.entries.len() > CACHE_ENTRIES_MAX {
             match self.entries.front() {
                 Some(oldest)
@@ -244,6 +260,7 @@ impl Cache {
         let Some(first) = self.first() else { return Vec::new() };
         let skip = usize::try_from(from.saturating_sub(first)).unwrap_or(usize::MAX);
         let count = usize::try_from(until.saturating_sub(from.max(first))).unwrap_or(usize::MAX);
+
         let mut entries = Vec::new();
         let mut bytes = 0;
         for cached in self.entries.iter_mut().skip(skip).take(count) {
@@ -272,6 +289,7 @@ impl Cache {
     }
 }
 
+/// Converts any range into `from..until`.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,
@@ -295,8 +313,9 @@ impl RaftLogReader<Types> for LogStore {
         self.read(from, until, usize::MAX, true)
     }
 
-    /// Has placeholders for batches, which apply reads with [`LogStore::read_to_apply`]. openraft
-    /// collects this stream ahead of apply, and after a stall gigabytes may wait.
+    /// Streams entries with placeholders for their batches, which apply reads with
+    /// [`LogStore::read_to_apply`]. openraft collects this stream ahead of apply, and after a stall
+    /// gigabytes may wait.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -311,11 +330,13 @@ impl RaftLogReader<Types> for LogStore {
                 // This thread also sends and answers heartbeats.
                 tokio::task::yield_now().await;
             }
+
             let step = match self.read(from, until, MESSAGE_BYTES_MAX, false) {
                 Ok(step) => step,
                 Err(error) => return stream::iter(vec![Err(error)]),
             };
             from = step.last().map_or(until, |last| last.index() + 1);
+
             for mut entry in step {
                 if let EntryPayload::Normal(batch) = &mut entry.payload {
                     *batch = Batch::placeholder();
@@ -362,10 +383,12 @@ impl RaftLogStorage<Types> for LogStore {
         let saved = types::wal_vote(vote);
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let done: Done = Box::new(move |outcome| drop(sender.send(outcome)));
+
         let began = Instant::now();
         self.progress.vote_sync.send_replace(VoteSync::Pending);
         self.wal.submit(vec![Record::Vote(saved)], Some(done));
         receiver.await.unwrap_or(Err(Fault::Closed)).map_err(io::Error::other)?;
+
         self.shared.lock().state.vote = Some(saved);
         self.progress.voted(vote);
         self.progress.vote_sync.send_replace(VoteSync::Done { took: began.elapsed() });
@@ -396,6 +419,7 @@ impl RaftLogStorage<Types> for LogStore {
         let sizes: Vec<_> = records.iter().map(Record::span).collect();
         let done: Done =
             Box::new(move |outcome| callback.io_completed(outcome.map_err(io::Error::other)));
+
         // A sole voter has nothing else to do meanwhile, so this thread writes the entries itself.
         let request = if Bug::AcknowledgeBeforeFsync.is_seeded() {
             done(Ok(()));
@@ -405,6 +429,8 @@ impl RaftLogStorage<Types> for LogStore {
         } else {
             self.wal.submit(records, Some(done))
         };
+
+        // openraft may read the entries as soon as this returns, before they are on the disk.
         let completed = self.wal.completed();
         let mut shared = self.shared.lock();
         for (entry, bytes) in entries.into_iter().zip(sizes) {
@@ -423,11 +449,13 @@ impl RaftLogStorage<Types> for LogStore {
         if shared.state.last.is_none_or(|newest| newest.index < since) {
             return Ok(());
         }
+
         shared.cache.truncate(since);
         shared.state.last = last;
         shared.kept.truncate(since);
         self.progress.truncated(since);
         drop(shared);
+
         self.submit_detached(Record::Truncate { since, last });
         Ok(())
     }
@@ -442,6 +470,7 @@ impl RaftLogStorage<Types> for LogStore {
         shared.state.last = shared.state.last.max(Some(id));
         self.progress.cut(shared.state.last.map_or(0, |last| last.index + 1));
         drop(shared);
+
         self.submit_detached(Record::Purge(id));
         Ok(())
     }

@@ -42,7 +42,7 @@ const APPLY_SLICE: Duration = Duration::from_millis(5);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub index: u64,
-    /// What [`StateMachine::apply`] was given last, up to this index.
+    /// The last `raft_state` that [`StateMachine::apply`] was given, up to this index.
     pub raft_state: Bytes,
 }
 
@@ -72,7 +72,7 @@ pub trait StateMachine: Send + Sync + 'static {
 
     fn checkpoints(&self) -> Self::Checkpoints;
 
-    /// No checkpoint may become durable before its entries are in this log.
+    /// Makes each checkpoint wait until its entries are durable in `log`.
     fn stay_behind(&self, log: &wal::Wal);
 
     /// Replaces the whole state by a newer snapshot from another member.
@@ -123,7 +123,7 @@ pub(crate) struct Machine<S: StateMachine> {
     applied: Option<LogId>,
     state: AppliedState,
     progress: Arc<Progress>,
-    /// Has the batches for which openraft passes placeholders.
+    /// The source of the batches for which openraft passes placeholders.
     log: Option<LogStore>,
     /// Time used of the current [`APPLY_SLICE`].
     busy: Duration,
@@ -169,6 +169,7 @@ impl<S: StateMachine> Machine<S> {
             progress.commit(applied.index);
             progress.apply_membership(&state, applied.index);
         }
+
         let inner = Arc::new(Mutex::new(inner));
         Ok(Self { inner, applied, state, progress, log: None, busy: Duration::ZERO })
     }
@@ -188,6 +189,7 @@ impl<S: StateMachine> Machine<S> {
         if !matches!(&entry.payload, EntryPayload::Normal(batch) if batch.is_placeholder()) {
             return Ok(entry);
         }
+
         let index = entry.log_id.index;
         if let (None, Some(log)) = (&loaded, &self.log) {
             *ahead = log.read_to_apply(index, index + 1 + following as u64)?.into();
@@ -205,7 +207,8 @@ impl<S: StateMachine> Machine<S> {
 
     /// The last entry, if nothing was applied since a snapshot was installed.
     pub(super) fn installed(&self) -> Option<LogId> {
-        self.applied.filter(|_| self.inner.lock().is_as_installed())
+        let applied = self.applied?;
+        if self.inner.lock().is_as_installed() { Some(applied) } else { None }
     }
 
     #[cfg(test)]
@@ -257,7 +260,7 @@ impl<S: StateMachine> Machine<S> {
         Ok(outcomes)
     }
 
-    /// Applies Raft's part of an entry, and returns the state machine's.
+    /// Applies Raft's part of an entry (term and membership), and returns the state machine's part.
     fn begin(&mut self, entry: &Entry) -> io::Result<Work> {
         let _guard = AbortOnPanic("applying an entry");
         let term = entry.log_id.leader_id.term;
@@ -266,7 +269,8 @@ impl<S: StateMachine> Machine<S> {
             self.applied.as_ref().is_none_or(|applied| applied.index < index),
             "entry {index} applied twice"
         );
-        let mut changed = self.state.term != term || self.applied.is_none();
+
+        let mut raft_state_changed = self.state.term != term || self.applied.is_none();
         self.state.term = term;
         let commands = match &entry.payload {
             EntryPayload::Blank => Arc::default(),
@@ -279,11 +283,13 @@ impl<S: StateMachine> Machine<S> {
             EntryPayload::Membership(membership) => {
                 self.state.change(StoredMembership::new(Some(entry.log_id), membership.clone()));
                 self.progress.apply_membership(&self.state, index);
-                changed = true;
+                raft_state_changed = true;
                 Arc::default()
             }
         };
-        Ok(Work { index, raft_state: changed.then(|| self.state.encode()), commands })
+
+        let raft_state = if raft_state_changed { Some(self.state.encode()) } else { None };
+        Ok(Work { index, raft_state, commands })
     }
 
     /// Records that an entry is applied.
@@ -330,19 +336,25 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             self.progress.watchdog.wait_for_log().await;
-            // This thread also sends and answers heartbeats.
+
+            // Sleep instead of blocking: this thread also sends and answers heartbeats.
             while let Some(wait) = self.backpressure() {
                 tokio::time::sleep(wait).await;
             }
+
             let began = Instant::now();
             let entry = self.load(entry, entries.size_hint().0, &mut ahead)?;
             let mut outcomes = self.apply_without_blocking(&entry).await?;
+
+            // In a cluster the callers wait at the entry's origin. Those of a sole voter wait
+            // behind openraft's responder.
             if let EntryPayload::Normal(Batch { origin: Some(origin), .. }) = &entry.payload {
                 self.progress.pending_proposals.applied(*origin, std::mem::take(&mut outcomes));
             }
             if let Some(responder) = responder {
                 responder.send(outcomes);
             }
+
             self.busy += began.elapsed();
             if self.busy > APPLY_SLICE {
                 self.busy = Duration::ZERO;
@@ -355,7 +367,10 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Self::SnapshotBuilder> {
         let checkpoints = self.inner.lock().checkpoints();
         // Without `force` openraft follows a checkpoint that was just reported.
-        (force || checkpoints.durable().is_some()).then_some(Builder { checkpoints, force })
+        if !force && checkpoints.durable().is_none() {
+            return None;
+        }
+        Some(Builder { checkpoints, force })
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
@@ -371,9 +386,11 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
         let (Contents::Whole(whole), Some(last)) = (snapshot, meta.last_log_id) else {
             return Err(io::Error::other(NoContents));
         };
+
         self.inner.lock().install(*whole).map_err(io::Error::other)?;
         (self.applied, self.state) = read(self.inner.lock().applied().as_ref())?;
         assert_eq!(self.applied, Some(last), "the snapshot is what it was taken for");
+
         self.progress.apply_membership(&self.state, last.index);
         // Fail pending proposals first: the snapshot's later term would mark them as lost and have
         // them resent.

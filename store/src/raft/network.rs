@@ -126,14 +126,18 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         if self.heartbeats {
             return stream_append_sequential(self, input, option);
         }
+
         Box::pin(async move {
             // Connect only when there is something to send.
             let Some(first) = input.next().await else {
                 return Ok(Box::pin(futures_util::stream::empty()) as BoxStream<'s, _>);
             };
-            let (to, (queue, appends)) = (self.to(), mpsc::channel(APPENDS_WAITING_MAX));
+
+            let to = self.to();
+            let (queue, appends) = mpsc::channel(APPENDS_WAITING_MAX);
             let follower = (to.id, &mut self.matched);
             let mut session = Session::new(&self.progress, follower, (&first, input), &queue);
+
             let opening = self.peers.replicate(&to, appends).boxed();
             let mut replies = call(OPENING_DEADLINE, opening).await?;
             let replicated =
@@ -173,11 +177,15 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
             let error = Unreachable::from_string("a snapshot without contents");
             return Err(StreamingError::Unreachable(error));
         };
+
         let member = format!("{:x}", self.to.id);
         let entry = snapshot.meta.last_log_id;
         let entry = entry.map_or(0, |last| last.index);
+
+        // The follower needs the entries after the snapshot next: this guard keeps them in the log.
         let _entries_after_it = self.progress.sending.begin(entry);
         tracing::info!(member, entry, "sending a snapshot to a member that needs older entries");
+
         let sent = async {
             let sent = snapshots::send(&self.peers, &self.to(), wal_vote(&vote), *contents).await;
             if let Err(error) = &sent {

@@ -66,9 +66,9 @@ pub enum Unavailable {
 /// Commands that stay together, and their caller.
 pub(crate) struct Proposal {
     pub(crate) commands: Vec<Command>,
-    /// An upper bound of their size in the log.
+    /// An upper bound of the commands' size in the log.
     pub(crate) bytes: usize,
-    /// They need an entry of their own.
+    /// The commands need an entry of their own.
     pub(crate) is_alone: bool,
     pub(crate) caller: Caller,
 }
@@ -83,7 +83,8 @@ pub(crate) trait EntrySink {
         false
     }
 
-    /// Submits one entry. `callers` get the reply, or are dropped if the node stops.
+    /// Submits one entry. `callers` get the reply. Returns false, and drops them, if the node
+    /// stops.
     fn write(&self, batch: Batch, callers: Callers) -> impl Future<Output = bool>;
 }
 
@@ -99,18 +100,24 @@ pub(crate) async fn batch(
     let in_flight = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX));
     let bytes_max = usize::try_from(segment_bytes / 8).unwrap_or(usize::MAX);
     let bytes_max = bytes_max.min(PROPOSAL_BYTES_PER_ENTRY);
-    let mut held: Option<Proposal> = None;
+
+    // A proposal that could not join the previous entry, and starts the next.
+    let mut carried_over: Option<Proposal> = None;
     let mut hold = pin!(sleep(HOLD_MAX));
     let mut delay = CommitDelay::default();
+
     loop {
         let permit = in_flight.clone().acquire_owned().await.expect("never closed");
-        let first = match held.take() {
+        let first = match carried_over.take() {
             Some(proposal) => proposal,
             None => match proposals.recv().await {
                 Some(proposal) => proposal,
                 None => return,
             },
         };
+
+        // Only entries of a cluster have an origin. There, a small entry waits until no other is in
+        // flight, or until the hold expires.
         let origin = entries.origin();
         if origin.is_some() {
             if waiting.load(Ordering::Relaxed) < HOLD_BYTES_MAX {
@@ -123,27 +130,32 @@ pub(crate) async fn batch(
             }
             hold.as_mut().reset(Instant::now() + HOLD_MAX);
         }
+
+        // Fill the entry with the proposals that are queued by now.
         let mut pending = PendingEntry { bytes_max, ..PendingEntry::default() };
         let is_alone = first.is_alone;
         pending.take(first);
         while !is_alone && pending.has_room() {
             let Ok(next) = proposals.try_recv() else { break };
             if next.is_alone || !pending.fits(&next) {
-                held = Some(next);
+                carried_over = Some(next);
                 break;
             }
             pending.take(next);
         }
         waiting.fetch_sub(pending.bytes, Ordering::Relaxed);
-        let distance = delay.after(pending.waiting.len());
+
+        let pause = delay.after(pending.waiting.len());
         pending.send(&entries, origin, permit, segment_bytes).await;
-        let has_backlog = held.is_some() || proposals.len() >= ENOUGH_PROPOSALS;
-        if let Some(distance) = distance
+
+        // During a burst, a sole voter may pause so that more proposals share the next sync.
+        let has_backlog = carried_over.is_some() || proposals.len() >= ENOUGH_PROPOSALS;
+        if let Some(pause) = pause
             && origin.is_none()
             && !has_backlog
             && entries.delays_commits()
         {
-            sleep(distance).await;
+            sleep(pause).await;
         }
     }
 }
@@ -152,13 +164,14 @@ pub(crate) async fn batch(
 #[derive(Default)]
 struct PendingEntry {
     commands: Vec<Command>,
-    /// Total of the proposals taken.
+    /// The total size of the proposals taken, including cancelled ones.
     bytes: usize,
     bytes_max: usize,
     waiting: Vec<Waiter>,
 }
 
 struct Waiter {
+    /// How many of the entry's commands are this caller's.
     commands: usize,
     caller: Caller,
 }
@@ -183,6 +196,7 @@ impl PendingEntry {
         self.commands.extend(proposal.commands);
     }
 
+    /// Encodes the entry and submits it, unless all its callers have given up.
     async fn send(
         self,
         entries: &impl EntrySink,
@@ -194,12 +208,14 @@ impl PendingEntry {
         if waiting.is_empty() {
             return;
         }
+
         let batch = Batch::new(self.commands, origin);
         let bytes = batch.body().len();
         // Only a single proposal can be too large: several are batched by their upper bounds.
         if check_size(bytes, segment_bytes).is_err() {
             return refuse(waiting, Unavailable::TooLarge { bytes });
         }
+
         if !entries.write(batch, Callers { waiting, permit }).await {
             tracing::debug!("an entry came too late: the node stops");
         }
@@ -218,6 +234,7 @@ fn refuse(waiting: Vec<Waiter>, why: Unavailable) {
 pub(crate) struct Callers {
     /// In the order of their commands.
     waiting: Vec<Waiter>,
+    /// The entry's place among those in flight.
     permit: OwnedSemaphorePermit,
 }
 
@@ -229,6 +246,7 @@ impl Callers {
             Ok(outcomes) => outcomes.into_iter(),
             Err(why) => return refuse(self.waiting, why),
         };
+
         let mut reply_batch = ReplyBatch::default();
         for waiter in self.waiting {
             let own: Vec<_> = outcomes.by_ref().take(waiter.commands).collect();
@@ -243,6 +261,7 @@ impl Callers {
         if !self.waiting.iter().any(|waiter| waiter.caller.is_cancelled()) {
             return Some(batch);
         }
+
         let commands = batch.commands().expect("this member has encoded them");
         let mut rest = commands.as_slice();
         let mut kept = Vec::new();
@@ -254,7 +273,8 @@ impl Callers {
             }
             waits
         });
-        (!self.waiting.is_empty()).then(|| Batch::new(kept, batch.origin))
+
+        if self.waiting.is_empty() { None } else { Some(Batch::new(kept, batch.origin)) }
     }
 
     /// One caller without commands, and the receiver of its reply.

@@ -30,7 +30,7 @@ pub(super) type Replicated = Result<AppendResult<Types>, RPCError<Types>>;
 pub(super) struct Session<'a, S> {
     progress: &'a Progress,
     to: u64,
-    /// `None` once it has ended.
+    /// openraft's stream of requests; `None` once it has ended.
     input: Option<S>,
     unsent: Coalescer,
     /// Expires when the unsent append is due.
@@ -40,6 +40,7 @@ pub(super) struct Session<'a, S> {
     in_flight: VecDeque<Stamp>,
     /// The entry after which the stream began.
     from: u64,
+    /// The follower's match index.
     matched: &'a mut Option<u64>,
     /// openraft purges nothing that a stream has yet to deliver, so a stream that falls behind this
     /// index is ended.
@@ -74,6 +75,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
             leadership: WatchStream::from_changes(progress.subscribe()),
             has_failed: false,
         };
+
         session.push(first);
         outgoing.try_send(session.take().expect("was pushed")).expect("the queue is new");
         session
@@ -106,6 +108,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
                 return end("the term has ended");
             }
         }
+
         if let Err(why) = self.send(context) {
             return end(why);
         }
@@ -114,19 +117,25 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
                 return end("it is too far behind");
             }
         }
+
         let reply = ready!(replies.poll_next_unpin(context));
         if let Some(Ok(appended)) = reply
             && let Some(stamp) = self.in_flight.pop_front()
         {
             self.progress.acks.record_reply(self.to, stamp, appended);
         }
+
         match reply {
             Some(Ok(AppendEntriesReply::Matched(Some(upto)))) => {
                 *self.matched = Some(upto.index);
-                match self.unsent.matched(upto).then(Instant::now) {
-                    Some(now) => self.progress.acks.stalled().insert(self.to, now),
-                    None => self.progress.acks.stalled().remove(&self.to),
-                };
+                let has_more_in_flight = self.unsent.matched(upto);
+                if has_more_in_flight {
+                    // The follower makes progress, so its stall timer restarts.
+                    let now = Instant::now();
+                    self.progress.acks.stalled().insert(self.to, now);
+                } else {
+                    self.progress.acks.stalled().remove(&self.to);
+                }
             }
             // openraft would send the same again at once. The member stops at the next heartbeat.
             Some(Ok(AppendEntriesReply::Conflict(at))) if Some(at.index) <= *self.matched => {
@@ -147,6 +156,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
                 drop(self.outgoing.send_item(append));
                 continue;
             }
+
             let Some(input) = &mut self.input else {
                 self.outgoing.abort_send();
                 self.outgoing.close();
@@ -168,6 +178,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
         Ok(())
     }
 
+    /// Whether the held append must go out now. If it is due later, arms the timer.
     fn is_due(&mut self, context: &mut Context<'_>) -> bool {
         match self.unsent.due() {
             None => false,
@@ -181,6 +192,8 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
         }
     }
 
+    /// Hands a request to the coalescer, with the indexes of the entries that the follower
+    /// proposed.
     fn push(&mut self, request: &AppendEntriesRequest<Types>) {
         let own = request.entries.iter().filter(|entry| match &entry.payload {
             EntryPayload::Normal(batch) => {
@@ -192,6 +205,7 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Session<'a, S> {
         self.unsent.push(outgoing(self.progress, request), own, Instant::now());
     }
 
+    /// Takes the held append from the coalescer, and records it as in flight.
     fn take(&mut self) -> Option<AppendEntries> {
         let now = Instant::now();
         let append = self.unsent.take(now)?;

@@ -7,8 +7,8 @@
 //! the callers, which on their own thread is only a push onto the run queue.
 //!
 //! ```text
-//!  Raft thread:    entry applied ─▶ Delivery ─▶ mailbox of client-0 ─▶ (one wake) dispatcher ─▶ tasks
-//!                                           └─▶ mailbox of client-1 ─▶ (one wake) dispatcher ─▶ tasks
+//!  Raft thread:    entry applied ─▶ ReplyBatch ─▶ mailbox of client-0 ─▶ (one wake) dispatcher ─▶ tasks
+//!                                             └─▶ mailbox of client-1 ─▶ (one wake) dispatcher ─▶ tasks
 //! ```
 //!
 //! While replies arrive, the dispatcher also keeps a short timer running. A caller's timeout is some
@@ -27,7 +27,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// Far below the callers' timeout, and far above the time between two replies.
+/// The period of the dispatcher's timer: far below the callers' timeout, and far above the time
+/// between two replies.
 const TICK: Duration = Duration::from_secs(1);
 
 /// A task that waits for a reply, and the mailbox of its thread.
@@ -113,6 +114,7 @@ pub(crate) async fn dispatch_replies() {
     let mailbox = LOCAL_MAILBOX.with(|local| local.get_or_init(Mailbox::default).clone());
     let mut tick = interval(TICK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     let mut pending_replies = Vec::new();
     let mut ticking = false;
     loop {

@@ -15,14 +15,15 @@ use crate::command::{Command, LeaseId};
 pub(super) struct Revocations(Mutex<BTreeMap<LeaseId, u64>>);
 
 impl Revocations {
-    /// The entries of a leader's own term come decoded, and it serves only after it has applied
-    /// all others.
+    /// Records the revocations of an appended entry. Looking at decoded commands is enough: the
+    /// entries of a leader's own term come decoded, and it serves only after applying all others.
     pub(super) fn appended(&self, batch: &Batch, index: u64, applied: u64) {
         let commands = batch.commands.iter().flat_map(|commands| commands.iter());
         let revoked = commands.filter_map(|command| match command.parts().1 {
             Command::LeaseRevoke(id) => Some((*id, index)),
             _ => None,
         });
+
         let mut revoked = revoked.peekable();
         if revoked.peek().is_some() {
             let mut pending = self.0.lock();

@@ -57,7 +57,7 @@ pub struct RaftConfig {
     pub election_timeout: Duration,
     /// How long a caller waits for a response.
     pub request_timeout: Duration,
-    /// As in the log's own configuration: bounds an entry.
+    /// The size of a log segment, which bounds an entry.
     pub segment_bytes: u64,
     /// Entries that are kept behind a checkpoint for members which are a little behind.
     pub catch_up_entries: u64,
@@ -108,6 +108,7 @@ pub async fn start<S: StateMachine>(
     let id = config.id;
     let request_timeout = config.request_timeout;
     let (started, outcome) = oneshot::channel();
+
     let member = Member {
         config,
         wal,
@@ -119,6 +120,8 @@ pub async fn start<S: StateMachine>(
         stop: stop.clone(),
         report,
     };
+
+    // Stops the thread if the caller gives up before Raft runs.
     let unfinished = stop.clone().drop_guard();
     let spawned = thread::Builder::new().name("raft".into()).spawn(move || {
         let _guard = AbortOnPanic("the Raft thread");
@@ -135,6 +138,7 @@ pub async fn start<S: StateMachine>(
         }
     });
     spawned.map_err(StartError::Thread)?;
+
     let ended = |_| StartError::Raft("its thread ended".to_owned());
     let (inbound, runtime) = outcome.await.map_err(ended)??;
     unfinished.disarm();
@@ -187,6 +191,7 @@ impl Member {
                 return Box::new(move || drop(started.send(Err(error))));
             }
         };
+
         let progress = self.progress;
         let RaftConfig { segment_bytes, heartbeat, election_timeout, request_timeout, .. } =
             self.config;
@@ -220,6 +225,7 @@ impl Member {
             election_timeout,
             request_timeout,
         };
+
         // Ends only with the runtime: apply may wait for it, and openraft's shutdown for apply.
         spawn(watchdog::run(
             progress.clone(),
@@ -238,10 +244,12 @@ impl Member {
             spawn(election::run(raft.clone(), progress.clone(), election_timeout)),
             spawn(snapshot_receiver.expire_partial()),
         ];
+
         // The send fails only if the caller gave up, and then it has cancelled `stop`.
         drop(started.send(Ok((Arc::downgrade(&inbound), tokio::runtime::Handle::current()))));
         let log = Log { wal: &self.wal, log, catch_up_entries: self.config.catch_up_entries };
         let stop = supervise(&raft, log, checkpoints, &progress, self.stop).await;
+
         drop(inbound);
         helpers.iter().for_each(tokio::task::JoinHandle::abort);
         shut_down(raft).await;
@@ -259,6 +267,8 @@ impl Member {
     ) -> Result<Node<S>, StartError> {
         let id = self.config.id;
         let config = Arc::new(openraft_config(&self.config)?);
+
+        // The log and the state machine must fit together before openraft reads them.
         if let Some(checkpoint) = machine.checkpoints().durable() {
             self.wal.covered(checkpoint.index);
         }
@@ -268,9 +278,12 @@ impl Member {
             log.align_with_snapshot(installed).await.map_err(StartError::State)?;
         }
         check_log_matches_state(&self.wal, &machine)?;
-        if let Some(peer) = self.config.members.get(&id).filter(|_| self.config.bereft) {
+        if self.config.bereft
+            && let Some(peer) = self.config.members.get(&id)
+        {
             log.force_new_cluster(id, peer.clone()).await.map_err(StartError::State)?;
         }
+
         let progress = Arc::clone(&self.progress);
         let network: Network<_, S::Checkpoints> =
             Network { peers, progress, snapshots: PhantomData };
@@ -280,6 +293,7 @@ impl Member {
             RaftError::APIError(error) => StartError::Config(error.to_string()),
             RaftError::Fatal(error) => StartError::Raft(fatal_text(&error)),
         })?;
+
         let formed_before = raft.is_initialized().await;
         let formed_before = formed_before.map_err(|error| StartError::Raft(fatal_text(&error)))?;
         if !formed_before && !self.config.members.is_empty() {
@@ -291,6 +305,7 @@ impl Member {
             let formed = raft.initialize(self.config.members.clone()).await;
             formed.map_err(|error| StartError::Raft(error.to_string()))?;
         }
+
         let known = raft.with_raft_state(|state| {
             [state.membership_state.committed().clone(), state.membership_state.effective().clone()]
         });
@@ -299,6 +314,7 @@ impl Member {
                 self.progress.configured(known.membership(), at.index);
             }
         }
+
         if formed_before && self.progress.is_sole_voter() {
             // Nobody else can lead: there is no reason to wait for a timeout.
             let elected = raft.trigger().elect(false).await;
@@ -341,6 +357,7 @@ fn openraft_config(config: &RaftConfig) -> Result<openraft::Config, StartError> 
     // vote, and the leader's lease, which must end before a follower campaigns.
     let election_timeout_max = millis(config.election_timeout).saturating_mul(9) / 10;
     let election_timeout_min = election_timeout_max.saturating_sub(1);
+
     let config = openraft::Config {
         // This interval is also the deadline of a heartbeat's reply, and etcd's users set theirs to
         // about one round trip. So this is as long as allowed, and `check_quorum` sends
@@ -371,7 +388,8 @@ struct Log<'a> {
     catch_up_entries: u64,
 }
 
-/// A member that has forgotten entries could help to elect a leader without them.
+/// The message of a member that stops because it has lost entries: it could help to elect a leader
+/// without them.
 const REVERTED: &str = "the log lacks entries that this member has acknowledged. Was the raft log \
     corrupted, truncated, or lost?";
 

@@ -75,7 +75,7 @@ const ORIGIN_BYTES: usize = 16;
 /// The commands of one entry.
 #[derive(Clone)]
 pub(crate) struct Batch {
-    /// As `command::encode` wrote them, and the origin if there is one.
+    /// The commands as `command::encode` wrote them, followed by the origin if there is one.
     body: Bytes,
     pub(crate) origin: Option<Origin>,
     /// The decoded commands, if available.
@@ -119,8 +119,8 @@ impl Batch {
         match &self.commands {
             Some(commands) => Ok(commands.clone()),
             None => {
-                let behind = if self.origin.is_some() { ORIGIN_BYTES } else { 0 };
-                decode(self.body.slice(..self.body.len() - behind)).map(Arc::new)
+                let origin_bytes = if self.origin.is_some() { ORIGIN_BYTES } else { 0 };
+                decode(self.body.slice(..self.body.len() - origin_bytes)).map(Arc::new)
             }
         }
     }
@@ -172,7 +172,7 @@ pub(crate) fn wal_vote(vote: &Vote) -> wal::Vote {
     wal::Vote { term: leader.term, node: leader.voted_for, committed: vote.committed }
 }
 
-/// An entry as the log keeps it.
+/// Converts an entry into the write-ahead log's form.
 pub(crate) fn to_wal(entry: &Entry) -> wal::Entry {
     let (tag, body) = match &entry.payload {
         EntryPayload::Blank => (BLANK, Bytes::new()),
@@ -189,7 +189,7 @@ pub(crate) fn to_wal(entry: &Entry) -> wal::Entry {
     wal::Entry { id: wal_id(&entry.log_id), tag, body }
 }
 
-/// An entry as the log kept it; the commands stay encoded.
+/// Converts an entry of the write-ahead log into openraft's form; the commands stay encoded.
 pub(crate) fn from_wal(entry: wal::Entry) -> Result<Entry, Malformed> {
     let payload = match entry.tag {
         BLANK => EntryPayload::Blank,
@@ -204,7 +204,7 @@ pub(crate) fn from_wal(entry: wal::Entry) -> Result<Entry, Malformed> {
     Ok(Entry { log_id: log_id(entry.id), payload })
 }
 
-/// Bytes that are no membership, or an entry of an unknown kind.
+/// An entry of an unknown kind, or an origin, membership or applied state that cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("an entry of the replicated log is malformed")]
 pub(crate) struct Malformed;
@@ -232,6 +232,7 @@ impl AppliedState {
         let version = if self.removed.is_empty() { STATE_VERSION } else { STATE_VERSION_REMOVED };
         let mut out = vec![version];
         out.put_u64_le(self.term);
+
         match self.membership.log_id() {
             None => out.put_u8(0),
             Some(id) => {
@@ -241,6 +242,7 @@ impl AppliedState {
             }
         }
         put_membership(&mut out, self.membership.membership());
+
         if !self.removed.is_empty() {
             out.put_u32_le(u32::try_from(self.removed.len()).expect("they are few"));
             self.removed.iter().for_each(|id| out.put_u64_le(*id));
@@ -263,21 +265,23 @@ impl AppliedState {
         if ![STATE_VERSION, STATE_VERSION_REMOVED].contains(&version) {
             return Err(Malformed);
         }
-        let long = |bytes: &mut Bytes| bytes.try_get_u64_le().map_err(|_| Malformed);
-        let term = long(&mut bytes)?;
+
+        let read_u64 = |bytes: &mut Bytes| bytes.try_get_u64_le().map_err(|_| Malformed);
+        let term = read_u64(&mut bytes)?;
         let id = match bytes.try_get_u8().map_err(|_| Malformed)? {
             0 => None,
             1 => {
-                let term = long(&mut bytes)?;
-                Some(log_id(wal::LogId { term, index: long(&mut bytes)? }))
+                let term = read_u64(&mut bytes)?;
+                Some(log_id(wal::LogId { term, index: read_u64(&mut bytes)? }))
             }
             _ => return Err(Malformed),
         };
         let membership = StoredMembership::new(id, get_membership(&mut bytes)?);
+
         let mut removed = Vec::new();
         if version == STATE_VERSION_REMOVED {
             for _ in 0..bytes.try_get_u32_le().map_err(|_| Malformed)? {
-                removed.push(long(&mut bytes)?);
+                removed.push(read_u64(&mut bytes)?);
             }
         }
         if bytes.is_empty() { Ok(Self { term, membership, removed }) } else { Err(Malformed) }
@@ -287,7 +291,8 @@ impl AppliedState {
 /// Flag in the count of a node's URLs: the node is joining.
 const JOINS: u32 = 1 << 31;
 
-/// Counts and ids in order: voters of each configuration, then every node with its URLs.
+/// Encodes a membership: the voters of each configuration, then every node with its URLs. Each list
+/// starts with its length.
 fn put_membership(out: &mut Vec<u8>, membership: &Membership<u64, Peer>) {
     let count = |length: usize| u32::try_from(length).expect("a cluster has few members");
     let configs = membership.get_joint_config();
@@ -296,6 +301,7 @@ fn put_membership(out: &mut Vec<u8>, membership: &Membership<u64, Peer>) {
         out.put_u32_le(count(voters.len()));
         voters.iter().for_each(|id| out.put_u64_le(*id));
     }
+
     out.put_u32_le(count(membership.nodes().count()));
     for (id, peer) in membership.nodes() {
         out.put_u64_le(*id);
@@ -310,6 +316,7 @@ fn put_membership(out: &mut Vec<u8>, membership: &Membership<u64, Peer>) {
 fn get_membership(bytes: &mut Bytes) -> Result<Membership<u64, Peer>, Malformed> {
     let count = |bytes: &mut Bytes| bytes.try_get_u32_le().map_err(|_| Malformed);
     let id = |bytes: &mut Bytes| bytes.try_get_u64_le().map_err(|_| Malformed);
+
     // Nothing is reserved for a count: each item takes bytes that must be there.
     let mut configs = Vec::new();
     for _ in 0..count(bytes)? {
@@ -322,12 +329,13 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership<u64, Peer>, Malformed>
         }
         configs.push(voters);
     }
+
     let mut nodes = BTreeMap::new();
     for _ in 0..count(bytes)? {
         let node = id(bytes)?;
         let mut urls = Vec::new();
-        let length = count(bytes)?;
-        for _ in 0..length & !JOINS {
+        let count_and_flag = count(bytes)?;
+        for _ in 0..count_and_flag & !JOINS {
             let length = count(bytes)? as usize;
             if length > bytes.len() {
                 return Err(Malformed);
@@ -335,7 +343,7 @@ fn get_membership(bytes: &mut Bytes) -> Result<Membership<u64, Peer>, Malformed>
             let url = bytes.split_to(length);
             urls.push(str::from_utf8(&url).map_err(|_| Malformed)?.to_owned());
         }
-        nodes.insert(node, Peer { urls, joins: length & JOINS != 0 });
+        nodes.insert(node, Peer { urls, joins: count_and_flag & JOINS != 0 });
     }
     Membership::new(configs, nodes).map_err(|_| Malformed)
 }

@@ -122,10 +122,12 @@ impl Credentials {
     ) -> Self {
         let token = TOKEN_HEADERS.into_iter().find_map(&header);
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_owned());
+
         // A gateway, ours or another, acts for a client that does not own the certificate.
         let relayed =
             extensions.get::<ThroughGateway>().is_some() || header("grpcgateway-accept").is_some();
-        Self { token, certificate: extensions.get().filter(|_| !relayed).cloned() }
+        let certificate = if relayed { None } else { extensions.get().cloned() };
+        Self { token, certificate }
     }
 }
 
@@ -142,6 +144,7 @@ impl Caller {
         if !auth.enabled() {
             return Ok(());
         }
+
         let by = self.0.as_ref();
         Ok(request.each(&mut |need| {
             assert!(
@@ -163,12 +166,14 @@ impl Member {
         if !self.reader.auth_enabled() {
             return Ok(());
         }
+
         let need = match rule(request.uri().path()) {
             Some(Rule::Public | Rule::Content | Rule::Steps) => return Ok(()),
             Some(Rule::Login) => Requirement::Login,
             Some(Rule::Root) => Requirement::Root,
             None => return Err(status::undeclared()),
         };
+
         let header = |name| request.headers().get(name)?.to_str().ok();
         let credentials = Credentials::new(header, request.extensions());
         self.allow(&self.authenticate_caller(&credentials)?, &need)
@@ -181,15 +186,18 @@ impl Member {
         {
             return None;
         }
+
         let header = |name| request.headers().get(name)?.to_str().ok();
         let token = Credentials::new(header, request.extensions()).token?;
         let is_newer = self.gate.entry_of(&token)? > self.raft.status().applied;
-        (is_newer || (self.reader.auth_enabled() && self.gate.is_strange(&token))).then_some(token)
+        let is_unknown = is_newer || (self.reader.auth_enabled() && self.gate.is_strange(&token));
+        if is_unknown { Some(token) } else { None }
     }
 
     /// Catches up with the token's auth revision, and looks the token up at the other members.
     pub(super) async fn look_up_token(&self, token: &str) {
         self.wait_applied(self.gate.entry_of(token).unwrap_or(0)).await;
+
         let others = self.others();
         let mut responses: FuturesUnordered<_> =
             others.iter().map(|other| self.peers.look_up_token(other, token)).collect();
@@ -232,11 +240,14 @@ impl Member {
         if self.raft.is_sole_voter() || self.gate.entry_of(token).is_none() {
             return;
         }
+
         let others = self.other_voters();
         let mut responses: FuturesUnordered<_> = others
             .iter()
             .map(|other| self.peers.share_token(other, token, login.clone()))
             .collect();
+
+        // A voter counts itself towards the majority; a learner does not.
         let mut missing = match self.raft.is_learner() {
             true => others.len() / 2 + 1,
             false => others.len().div_ceil(2),
@@ -264,7 +275,9 @@ impl Member {
         if !auth.enabled() {
             return Ok(Caller::default());
         }
-        let certificate = credentials.certificate.as_ref().filter(|_| self.gate.names_count());
+
+        let certificate =
+            if self.gate.names_count() { credentials.certificate.as_ref() } else { None };
         let login = match (&credentials.token, certificate) {
             (Some(token), _) => {
                 Some(self.gate.authenticate_token(token, auth).map_err(status::denied)?)
@@ -282,6 +295,7 @@ impl Member {
         self.check(caller, request).map_err(status::refusal)
     }
 
+    /// Like [`Self::allow`], but returns the refusal itself.
     pub(super) fn check(
         &self,
         caller: &Caller,
@@ -290,6 +304,7 @@ impl Member {
         if !self.reader.auth_enabled() {
             return Ok(());
         }
+
         let view = self.reader.view();
         let by = caller.0.as_ref();
         Ok(request.each(&mut |need| match need {

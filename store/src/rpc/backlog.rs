@@ -20,10 +20,10 @@ use tokio::sync::Notify;
 
 use crate::limits::UNREAD_RESPONSE_BYTES_MAX;
 
-/// The most that one piece counts towards a crowded connection.
+/// The most bytes that one chunk counts towards a crowded connection.
 const SHARE_BYTES_MAX: usize = 1 << 20;
 
-/// What one piece counts beside its bytes: the stream it belongs to, and the trailers behind it.
+/// The overhead counted for each chunk: the stream it belongs to, and the trailers behind it.
 const PIECE_BYTES: usize = 1024;
 
 /// The unread responses of one connection.
@@ -32,7 +32,9 @@ pub(crate) struct Backlog(Arc<BacklogState>);
 
 #[derive(Debug, Default)]
 struct BacklogState {
+    /// The total size of the unread chunks.
     bytes: AtomicUsize,
+    /// The same total, with each chunk capped at [`SHARE_BYTES_MAX`].
     shares: AtomicUsize,
     /// Woken when there is room again: the connection's task, and handlers that wait.
     driver: AtomicWaker,
@@ -57,7 +59,7 @@ impl Backlog {
         self.wait_while(Self::is_full).await;
     }
 
-    /// Waits until there is room for a small one.
+    /// Waits until there is room for a small response.
     pub(crate) async fn some_room(&self) {
         self.wait_while(Self::is_crowded).await;
     }
@@ -100,15 +102,17 @@ pub(crate) struct OutgoingChunk {
 
 impl Drop for OutgoingChunk {
     fn drop(&mut self) {
-        let kept = &self.backlog.0;
-        let makes_room = |kept: &AtomicUsize, counted: usize| {
-            let before = kept.fetch_sub(counted, Ordering::SeqCst);
+        let state = &self.backlog.0;
+        let makes_room = |total: &AtomicUsize, counted: usize| {
+            let before = total.fetch_sub(counted, Ordering::SeqCst);
             before > UNREAD_RESPONSE_BYTES_MAX && before - counted <= UNREAD_RESPONSE_BYTES_MAX
         };
-        let for_large = makes_room(&kept.bytes, self.counted);
-        if makes_room(&kept.shares, share(self.counted)) || for_large {
-            kept.driver.wake();
-            kept.freed.notify_waiters();
+
+        let for_large = makes_room(&state.bytes, self.counted);
+        let for_small = makes_room(&state.shares, share(self.counted));
+        if for_small || for_large {
+            state.driver.wake();
+            state.freed.notify_waiters();
         }
     }
 }

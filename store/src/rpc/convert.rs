@@ -36,6 +36,7 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, Invalid> {
     if request.key.is_empty() {
         return Err(Invalid::EmptyKey);
     }
+
     let order = match pb::range_request::SortOrder::try_from(request.sort_order) {
         Ok(pb::range_request::SortOrder::None) => SortOrder::None,
         Ok(pb::range_request::SortOrder::Ascend) => SortOrder::Ascend,
@@ -50,6 +51,7 @@ pub(crate) fn range(request: pb::RangeRequest) -> Result<RangeQuery, Invalid> {
         Ok(pb::range_request::SortTarget::Value) => SortTarget::Value,
         Err(_) => return Err(Invalid::SortOption),
     };
+
     Ok(RangeQuery {
         range: KeyRange::new(request.key, request.range_end),
         revision: Revision(request.revision),
@@ -76,6 +78,7 @@ pub(crate) fn put(request: pb::PutRequest) -> Result<Put, Invalid> {
     if request.ignore_lease && request.lease != 0 {
         return Err(Invalid::LeaseProvided);
     }
+
     Ok(Put {
         key: request.key,
         value: request.value,
@@ -97,15 +100,19 @@ pub(crate) fn delete(request: pb::DeleteRangeRequest) -> Result<DeleteRange, Inv
 /// Validates and converts a transaction; `max_ops` bounds each branch.
 pub(crate) fn txn(request: pb::TxnRequest, max_ops: usize) -> Result<Txn, Invalid> {
     let txn = txn_within(request, max_ops, TXN_DEPTH_MAX)?;
+
+    // Neither branch may change a key twice.
     changes(&txn.success)?;
     changes(&txn.failure)?;
     Ok(txn)
 }
 
+/// Converts one level of a transaction, within the operations and the depth that its parents left.
 fn txn_within(request: pb::TxnRequest, budget: usize, depth: usize) -> Result<Txn, Invalid> {
     let widest = request.compare.len().max(request.success.len()).max(request.failure.len());
     let left = budget.checked_sub(widest).ok_or(Invalid::TooManyOps)?;
     let depth = depth.checked_sub(1).ok_or(Invalid::TooManyOps)?;
+
     let branch = |steps: Vec<pb::RequestOp>| {
         steps.into_iter().map(|step| op(step, left, depth)).collect::<Result<Vec<_>, _>>()
     };
@@ -127,15 +134,16 @@ fn op(step: pb::RequestOp, budget: usize, depth: usize) -> Result<Op, Invalid> {
     }
 }
 
-/// An unset side of a comparison is zero, or nothing. As in etcd a number outside the enums is no
-/// error: an unknown target counts as equal, an unknown result as met.
+/// Converts a comparison. An unset operand is zero or empty. As in etcd a number outside the enums
+/// is no error: an unknown target counts as equal, an unknown result as met.
 fn compare(compare: pb::Compare) -> Result<Compare, Invalid> {
     use pb::compare::{CompareResult as Wanted, CompareTarget as Target, TargetUnion as Given};
     if compare.key.is_empty() {
         return Err(Invalid::EmptyKey);
     }
     let range = KeyRange::new(compare.key, compare.range_end);
-    // The side that is set counts only if it is the one that the target asks for.
+
+    // The operand counts only if it is of the kind that the target names.
     let version = match compare.target_union {
         Some(Given::Version(number)) => number,
         _ => 0,
@@ -152,18 +160,20 @@ fn compare(compare: pb::Compare) -> Result<Compare, Invalid> {
         Some(Given::Lease(number)) => number,
         _ => 0,
     };
+
     let result = match Wanted::try_from(compare.result) {
         Ok(Wanted::Equal) => CompareResult::Equal,
         Ok(Wanted::Greater) => CompareResult::Greater,
         Ok(Wanted::Less) => CompareResult::Less,
         Ok(Wanted::NotEqual) => CompareResult::NotEqual,
-        // Met by everything, but for a value that is not there: that meets nothing.
+        // A missing key fails every comparison of its value, so this one tests for existence.
         Err(_) if Target::try_from(compare.target) == Ok(Target::Value) => {
             let target = CompareTarget::Version(0);
             return Ok(Compare { range, target, result: CompareResult::Greater });
         }
-        Err(_) => return Ok(settled(range, true)),
+        Err(_) => return Ok(constant_compare(range, true)),
     };
+
     let target = match Target::try_from(compare.target) {
         Ok(Target::Version) => CompareTarget::Version(version),
         Ok(Target::Create) => CompareTarget::Create(Revision(create)),
@@ -173,13 +183,13 @@ fn compare(compare: pb::Compare) -> Result<Compare, Invalid> {
             Some(Given::Value(value)) => value,
             _ => Bytes::new(),
         }),
-        Err(_) => return Ok(settled(range, result == CompareResult::Equal)),
+        Err(_) => return Ok(constant_compare(range, result == CompareResult::Equal)),
     };
     Ok(Compare { range, target, result })
 }
 
-/// A comparison whose outcome is known: no version is below zero.
-fn settled(range: KeyRange, holds: bool) -> Compare {
+/// Builds a comparison that always holds or always fails: no version is below zero.
+fn constant_compare(range: KeyRange, holds: bool) -> Compare {
     let result = if holds { CompareResult::Greater } else { CompareResult::Less };
     Compare { range, target: CompareTarget::Version(-1), result }
 }
@@ -194,6 +204,7 @@ fn changes(steps: &[Op]) -> Result<(BTreeSet<&Bytes>, Spans<'_>), Invalid> {
             deleted.add(&delete.range);
         }
     }
+
     let mut puts = BTreeSet::new();
     for step in steps {
         let Op::Txn(nested) = step else { continue };
@@ -201,23 +212,24 @@ fn changes(steps: &[Op]) -> Result<(BTreeSet<&Bytes>, Spans<'_>), Invalid> {
         let (else_puts, else_deleted) = changes(&nested.failure)?;
         let either: BTreeSet<&Bytes> = then_puts.union(&else_puts).copied().collect();
         for key in either {
-            if !puts.insert(key) || deleted.hold(key) {
+            if !puts.insert(key) || deleted.contains(key) {
                 return Err(Invalid::DuplicateKey);
             }
         }
         deleted.join(then_deleted);
         deleted.join(else_deleted);
     }
+
     for step in steps {
         let Op::Put(put) = step else { continue };
-        if !puts.insert(&put.key) || deleted.hold(&put.key) {
+        if !puts.insert(&put.key) || deleted.contains(&put.key) {
             return Err(Invalid::DuplicateKey);
         }
     }
     Ok((puts, deleted))
 }
 
-/// A union of key ranges: start → end, disjoint; no end is open.
+/// A union of key ranges, as a map from the start of each span to its end.
 #[derive(Default)]
 struct Spans<'a> {
     spans: BTreeMap<&'a [u8], SpanEnd<'a>>,
@@ -225,8 +237,9 @@ struct Spans<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SpanEnd<'a> {
-    /// The key just after this one.
+    /// The span includes this key, and ends there.
     After(&'a [u8]),
+    /// The span ends just before this key.
     Before(&'a [u8]),
     Open,
 }
@@ -255,6 +268,8 @@ impl<'a> Spans<'a> {
         if self.around(start).is_some_and(|around| later(around, end) == around) {
             return;
         }
+
+        // Absorb the spans that start inside the new one.
         let held: Vec<&[u8]> =
             self.spans.range(start..).map(|(s, _)| *s).take_while(|s| end.covers(s)).collect();
         let mut end = end;
@@ -271,7 +286,7 @@ impl<'a> Spans<'a> {
         end.covers(key).then_some(*end)
     }
 
-    fn hold(&self, key: &[u8]) -> bool {
+    fn contains(&self, key: &[u8]) -> bool {
         self.around(key).is_some()
     }
 
@@ -282,6 +297,7 @@ impl<'a> Spans<'a> {
     }
 }
 
+/// The later of two ends.
 fn later<'a>(a: SpanEnd<'a>, b: SpanEnd<'a>) -> SpanEnd<'a> {
     let covers_more = match (a, b) {
         (SpanEnd::Open, _) => true,
@@ -311,10 +327,11 @@ pub(crate) fn event(event: &Event, with_previous: bool) -> mvccpb::Event {
         EventKind::Put => mvccpb::event::EventType::Put,
         EventKind::Delete => mvccpb::event::EventType::Delete,
     };
+
     mvccpb::Event {
         r#type: kind.into(),
         kv: Some(key_value(event.kv.clone())),
-        prev_kv: event.prev.clone().filter(|_| with_previous).map(key_value),
+        prev_kv: if with_previous { event.prev.clone().map(key_value) } else { None },
     }
 }
 
@@ -353,8 +370,8 @@ pub(crate) fn txn_response(response: TxnResult, header: pb::ResponseHeader) -> p
     }
 }
 
-/// Inside a transaction a response's header holds a revision and nothing else; that of a nested
-/// transaction not even that.
+/// Converts the result of one operation of a transaction. Its header holds only a revision, and the
+/// header of a nested transaction is empty.
 fn op_response(answer: OpResult) -> pb::ResponseOp {
     use pb::response_op::Response;
     let at = |revision: Revision| pb::ResponseHeader { revision: revision.0, ..Default::default() };
@@ -378,7 +395,7 @@ fn op_response(answer: OpResult) -> pb::ResponseOp {
 
 // ---- permissions ----
 
-/// `None` for an unknown permission type.
+/// Converts a permission that is to be granted; `None` if its type is unknown.
 pub(crate) fn granted(permission: authpb::Permission) -> Option<Permission> {
     use authpb::permission::Type;
     let access = match Type::try_from(permission.perm_type) {
@@ -387,7 +404,8 @@ pub(crate) fn granted(permission: authpb::Permission) -> Option<Permission> {
         Ok(Type::Readwrite) => Access::ReadWrite,
         Err(_) => return None,
     };
-    // Copies: what is kept must not hold on to the request's frame.
+
+    // Copy the keys, so that a stored permission does not keep the request's frame alive.
     let [key, end] = [permission.key, permission.range_end].map(|key| Bytes::copy_from_slice(&key));
     Some(Permission { access, range: KeyRange::new(key, end) })
 }

@@ -39,6 +39,8 @@ impl Messages {
                 bytes = &bytes[skipped..];
                 continue;
             }
+
+            // The first byte of a prefix is the compressed flag.
             if self.prefix > 0 {
                 self.length = self.length << 8 | u32::from(*first);
             }
@@ -47,7 +49,8 @@ impl Messages {
             if self.prefix == PREFIX {
                 begun += 1;
                 self.left = self.length as usize;
-                (self.prefix, self.length) = (0, 0);
+                self.prefix = 0;
+                self.length = 0;
             }
         }
         begun

@@ -42,21 +42,21 @@ pub(super) fn unit(name: &str) -> Option<Duration> {
     })
 }
 
-/// The deadline of a call that arrived at `came`; `None` if it has none.
+/// The deadline of a call that arrived at `received_at`; `None` if it has none.
 pub(super) fn of(
     headers: &HeaderMap,
-    came: impl Fn() -> Instant,
+    received_at: impl Fn() -> Instant,
 ) -> Result<Option<Instant>, Malformed> {
     let mut deadline = None;
     for requested in headers.get_all(const { HeaderName::from_static("grpc-timeout") }) {
         let timeout = timeout(&String::from_utf8_lossy(requested.as_bytes()))?;
         // A deadline that overflows the clock is no deadline.
-        deadline = came().checked_add(timeout);
+        deadline = received_at().checked_add(timeout);
     }
     Ok(deadline)
 }
 
-/// Up to eight digits and a unit.
+/// Parses a `grpc-timeout` value: up to eight digits and a unit.
 fn timeout(text: &str) -> Result<Duration, Malformed> {
     const LENGTH_MAX: usize = 9;
     if text.len() < 2 {
@@ -65,16 +65,18 @@ fn timeout(text: &str) -> Result<Duration, Malformed> {
     if text.len() > LENGTH_MAX {
         return Err(Malformed::TooLong(text.to_owned()));
     }
+
     let split = text.split_at_checked(text.len() - 1);
     let named = split.and_then(|(number, name)| Some((number, unit(name)?)));
     let Some((number, unit)) = named else { return Err(Malformed::Unit(text.to_owned())) };
-    let digits = number.bytes().all(|byte| byte.is_ascii_digit());
-    let number = digits.then(|| number.parse().ok()).flatten();
+
+    let is_all_digits = number.bytes().all(|byte| byte.is_ascii_digit());
+    let number = if is_all_digits { number.parse().ok() } else { None };
     let number: u32 = number.ok_or_else(|| Malformed::Number(text[..text.len() - 1].to_owned()))?;
     Ok(unit.saturating_mul(number))
 }
 
-/// Waits until the deadline at the most.
+/// Awaits `responded`, or fails with DEADLINE_EXCEEDED when the deadline passes.
 pub(super) fn within<F: Future>(
     deadline: Option<Instant>,
     responded: F,
@@ -96,11 +98,12 @@ pub(super) struct Until {
 }
 
 impl Until {
-    /// Until the deadline.
+    /// Ends `body` at the deadline.
     pub(super) fn new(body: Body, deadline: Instant) -> Self {
         Self::ended_by(body, sleep_until(deadline).map(|()| status::deadline_exceeded()))
     }
 
+    /// Ends `body` with the status that `over` resolves to.
     pub(super) fn ended_by(
         body: Body,
         over: impl Future<Output = Status> + Send + 'static,
@@ -123,10 +126,11 @@ impl http_body::Body for Until {
         let Poll::Ready(status) = this.over.as_mut().poll(context) else {
             return Pin::new(body).poll_frame(context);
         };
+
         this.body = None;
         let mut trailers = HeaderMap::new();
-        let told = status.add_header(&mut trailers);
-        Poll::Ready(Some(told.map(|()| Frame::trailers(trailers))))
+        let added = status.add_header(&mut trailers);
+        Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }
 
     fn is_end_stream(&self) -> bool {

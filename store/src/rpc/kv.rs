@@ -54,12 +54,13 @@ impl pb::kv_server::Kv for Kv {
         let caller = self.member.caller(&request);
         let backlog = self.backlog(&request);
         let query = convert::range(request.into_inner()).map_err(status::invalid)?;
-        if !plainly_ordered(&query) && !sorted_by_default(&query) {
+        if !is_in_key_order(&query) && !sorted_by_default(&query) {
             return Err(status::stream_unsupported("custom sort orders"));
         }
         if query.has_filters() {
             return Err(status::stream_unsupported("revision filters"));
         }
+
         let caller = caller?;
         if !query.serializable {
             self.member.linearize().await.map_err(status::unavailable)?;
@@ -71,10 +72,12 @@ impl pb::kv_server::Kv for Kv {
         &self,
         request: Request<pb::PutRequest>,
     ) -> Result<Response<pb::PutResponse>, Status> {
+        // `caller` is unwrapped only after validation: an invalid request is reported first.
         let caller = self.member.caller(&request);
         let request = request.into_inner();
         let bytes = request.encoded_len();
         let put = convert::put(request).map_err(status::invalid)?;
+
         match self.member.propose(caller?, Command::Put(put), bytes).await? {
             (revision, Answer::Put(response)) => {
                 Ok(Response::new(convert::put_response(response, self.member.header(revision))))
@@ -91,6 +94,7 @@ impl pb::kv_server::Kv for Kv {
         let request = request.into_inner();
         let bytes = request.encoded_len();
         let delete = convert::delete(request).map_err(status::invalid)?;
+
         match self.member.propose(caller?, Command::Delete(delete), bytes).await? {
             (revision, Answer::Delete(response)) => {
                 Ok(Response::new(convert::delete_response(response, self.member.header(revision))))
@@ -109,6 +113,7 @@ impl pb::kv_server::Kv for Kv {
         let bytes = request.encoded_len();
         let txn =
             convert::txn(request, self.member.requests.max_txn_ops).map_err(status::invalid)?;
+
         if txn.is_read_only() {
             return self.read_only(backlog.as_ref(), caller?, txn).await;
         }
@@ -127,6 +132,7 @@ impl pb::kv_server::Kv for Kv {
         let caller = self.member.caller(&request)?;
         let request = request.into_inner();
         let upto = Revision(request.revision);
+
         let (revision, _) = self.member.propose(caller, Command::Compact(upto), 16).await?;
         if request.physical {
             self.await_removal(upto).await?;
@@ -140,8 +146,8 @@ impl Kv {
         Self { member, backlog: None }
     }
 
-    /// For the calls of one connection.
-    pub(super) fn of(self, backlog: Option<&Backlog>) -> Self {
+    /// Sets the backlog of the connection whose calls this serves.
+    pub(super) fn with_backlog(self, backlog: Option<&Backlog>) -> Self {
         Self { backlog: backlog.cloned(), ..self }
     }
 
@@ -158,6 +164,7 @@ impl Kv {
         let backlog = self.backlog(&request);
         let query = convert::range(request.into_inner()).map_err(status::invalid)?;
         let caller = caller?;
+
         if !query.serializable {
             self.member.linearize().await.map_err(status::unavailable)?;
         }
@@ -165,10 +172,12 @@ impl Kv {
         if let Some(backlog) = &backlog {
             backlog.some_room().await;
         }
+
         let view = self.member.reader.view();
         if is_cheap(&query, view.revision()) {
             return frame(&self.member, &view, &caller, &query);
         }
+
         drop(view);
         let member = Arc::clone(&self.member);
         let read = move || frame(&member, &member.reader.view(), &caller, &query);
@@ -185,20 +194,22 @@ impl Kv {
         if !is_serializable(&txn) {
             self.member.linearize().await.map_err(status::unavailable)?;
         }
+
         let reader = self.member.reader.clone();
         let is_cheap = reads_single_keys(&txn);
-        let ask = move || {
+        let run_txn = move || {
             let view = reader.view();
             caller.may(&view, &txn)?;
             Ok::<_, Error>((view.revision(), view.txn(&txn)?))
         };
+
         let read = if is_cheap {
             if let Some(backlog) = backlog {
                 backlog.some_room().await;
             }
-            ask()
+            run_txn()
         } else {
-            self.member.slow_read(backlog, ask).await?
+            self.member.slow_read(backlog, run_txn).await?
         };
         let (revision, response) = read.map_err(read_error)?;
         Ok(Response::new(convert::txn_response(response, self.member.header(revision))))
@@ -210,6 +221,7 @@ impl Kv {
         let mut fault = self.member.reader.fault();
         // Request a checkpoint that includes the compaction; removal then continues by itself.
         self.member.reader.request_checkpoint();
+
         while durable.borrow_and_update().compacted < upto {
             tokio::select! {
                 changed = durable.changed() => {
@@ -254,7 +266,7 @@ fn is_serializable(txn: &Txn) -> bool {
 
 /// Whether a transaction is only a batch of gets, and so is sure to be short.
 fn reads_single_keys(txn: &Txn) -> bool {
-    let is_get = |step: &Op| matches!(step, Op::Range(it) if matches!(it.range, KeyRange::Key(_)));
+    let is_get = |step: &Op| matches!(step, Op::Range(get) if matches!(get.range, KeyRange::Key(_)));
     let is_short = i64::try_from(txn.success.len()).is_ok_and(|rows| rows <= CHEAP_READ_ROWS_MAX);
     txn.compares.is_empty() && is_short && txn.success.iter().all(is_get)
 }
@@ -268,18 +280,18 @@ fn is_cheap(query: &RangeQuery, current: Revision) -> bool {
                 query.revision.0 <= 0 || current.0 - query.revision.0 <= CHEAP_READ_REVISIONS_MAX;
             recent
                 && (1..=CHEAP_READ_ROWS_MAX).contains(&query.limit)
-                && plainly_ordered(query)
+                && is_in_key_order(query)
                 && !query.has_filters()
         }
     }
 }
 
-/// By key, ascending: the order the rows are in.
-fn plainly_ordered(query: &RangeQuery) -> bool {
+/// Whether a query wants its rows by ascending key, the order in which they are stored.
+fn is_in_key_order(query: &RangeQuery) -> bool {
     query.target == SortTarget::Key && query.order != SortOrder::Descend
 }
 
-/// By something else than the key, in no order that was asked for: ascending, says the API.
+/// Whether a query names a sort target other than the key, but no order. That means ascending.
 fn sorted_by_default(query: &RangeQuery) -> bool {
     query.target != SortTarget::Key && query.order == SortOrder::None
 }
@@ -315,13 +327,14 @@ mod stream {
         query: RangeQuery,
         /// Rows left of the request's limit, if it has one.
         remaining: Option<i64>,
+        /// The row limit of the next piece.
         rows: i64,
         started: Option<Start>,
         ready: VecDeque<pb::RangeResponse>,
         done: bool,
     }
 
-    /// What the last piece repeats from the first.
+    /// The revision and count of the first piece, which the last one reports, and the rows sent.
     struct Start {
         revision: Revision,
         count: i64,
@@ -377,9 +390,12 @@ mod stream {
                 self.cut(response);
                 return Ok(());
             }
+
             let mut query = self.query.clone();
             query.limit = self.remaining.map_or(self.rows, |remaining| remaining.min(self.rows));
             let response = self.read_only(query).await?;
+
+            // The first piece pins the revision of all later ones.
             let start = self.started.get_or_insert(Start {
                 revision: response.revision,
                 count: response.count,
@@ -388,6 +404,7 @@ mod stream {
             if self.query.revision.0 <= 0 {
                 self.query.revision = start.revision;
             }
+
             start.sent += i64::try_from(response.kvs.len()).expect("rows fit in memory");
             let sent = start.sent;
             let count = start.count;
@@ -397,6 +414,7 @@ mod stream {
             }
             self.done = !response.more || self.remaining == Some(0) || self.query.count_only;
             self.advance(&response.kvs);
+
             let kvs = response.kvs.into_iter().map(convert::key_value).collect();
             let mut piece = pb::RangeResponse { kvs, ..Default::default() };
             if self.done {
@@ -427,8 +445,10 @@ mod stream {
                     bytes = 0;
                 }
             }
+
             piece.header = Some(self.member.header(response.revision));
-            (piece.count, piece.more) = (response.count, response.more);
+            piece.count = response.count;
+            piece.more = response.more;
             self.ready.push_back(piece);
             self.done = true;
         }
@@ -442,6 +462,7 @@ mod stream {
                 KeyRange::Span(_, end) => KeyRange::Span(after, end),
                 KeyRange::From(_) => KeyRange::From(after),
             };
+
             let bytes: usize = kvs.iter().map(size).sum();
             let target = self.member.requests.max_bytes;
             if bytes < target / 2 {

@@ -101,7 +101,7 @@ pub(crate) struct Member {
     pub(crate) leases: Arc<Leases>,
     /// Callers that gave up waiting for a lock or an election.
     pub(crate) abandoned_waiters: mpsc::Sender<queue::AbandonedWaiter>,
-    /// Cancelled once it has caught up with a majority, for the first time since it started.
+    /// Cancelled when this member has caught up with a majority for the first time since its start.
     pub(crate) ready: CancellationToken,
     /// Cancelled when the member begins to drain its clients.
     pub(crate) stopping: CancellationToken,
@@ -109,12 +109,14 @@ pub(crate) struct Member {
     pub(crate) stopping_peers: CancellationToken,
     /// Tells the TLS connections and the links that are open to finish their calls and close.
     pub(crate) drains: tokio::sync::watch::Sender<()>,
+    /// Permits for [`Self::slow_read`].
     pub(crate) slow_reads: Arc<Semaphore>,
-    /// Reads of history for watchers that lag.
+    /// Permits for reading history on behalf of lagging watchers.
     pub(crate) catch_ups: Arc<Semaphore>,
-    /// Snapshots being sent.
+    /// Permits for sending snapshots.
     pub(crate) snapshots: Arc<Semaphore>,
     pub(crate) random: Random,
+    /// Checks passwords, and issues and validates tokens.
     pub(crate) gate: Arc<Gate>,
     pub(crate) election_timeout: Duration,
     /// How long a request may wait for a response.
@@ -137,7 +139,8 @@ impl Member {
         self.header(self.reader.view().revision())
     }
 
-    /// Puts a caller's command through the log. `bytes` is the request's size on the wire.
+    /// Authorizes a command, proposes it to Raft, and waits until this member has applied it.
+    /// `bytes` is the request's size on the wire.
     async fn propose(
         &self,
         caller: Caller,
@@ -150,15 +153,20 @@ impl Member {
         if bytes > self.requests.max_bytes {
             return Err(status::invalid(convert::Invalid::TooLarge));
         }
+
         if self.check(&caller, &command).is_err() {
-            // What was granted a moment ago may not have reached this member yet.
+            // A permission that was granted a moment ago may not have reached this member yet.
             self.linearize().await.map_err(status::unavailable)?;
             self.allow(&caller, &command)?;
         }
+
+        // The state machine authorizes the command again, and needs its sender for that.
         let command = match caller.into_sender() {
             Some(sender) => command.by(sender),
             None => command,
         };
+
+        // A large delete takes bounded memory only if it has a log entry to itself.
         let is_alone = self.reader.may_be_large_delete(&command);
         let proposed = self.raft.propose_one(command, is_alone).await;
         let Outcome { revision, result } = proposed.map_err(status::unavailable)?;

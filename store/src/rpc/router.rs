@@ -92,9 +92,9 @@ pub(crate) enum PendingResponse {
 
 /// The response of the fast path.
 pub(crate) enum Reply {
-    /// A message with its prefix; the status behind it is success.
+    /// A length-prefixed message, to be followed by trailers with the status OK.
     Message(Bytes),
-    /// All of a response that has no body.
+    /// An error, whose status is in the headers (gRPC's Trailers-Only response).
     Failure(::http::Response<()>),
 }
 
@@ -146,6 +146,7 @@ pub(super) struct CallOptions<'a> {
 /// A call in progress.
 #[derive(Clone, Copy)]
 struct Call {
+    /// An index into [`METHODS`].
     method: usize,
     began: Instant,
     deadline: Option<Instant>,
@@ -153,7 +154,7 @@ struct Call {
     requires_leader: bool,
 }
 
-/// What a connection may do, and how its silence is taken.
+/// The HTTP/2 settings of each connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Connections {
     pub(crate) max_concurrent_streams: u32,
@@ -178,6 +179,7 @@ impl Router {
                     .send_compressed(CompressionEncoding::Gzip)
             };
         }
+
         let own = || Arc::clone(&member);
         Self {
             kv: serving!(pb::kv_server::KvServer::new(Kv::new(own()))),
@@ -252,10 +254,11 @@ impl Router {
                 http::failed()
             }
         };
-        caught(panicked, move || match grpc {
+
+        catch_panics(panicked, move || match grpc {
             true if surface == Surface::Peers => router.peer_call(request),
             true => router.call(request, backlog),
-            false => router.page(request.map(Body::new), surface, secure, backlog),
+            false => router.plain_http(request.map(Body::new), surface, secure, backlog),
         })
     }
 
@@ -273,6 +276,7 @@ impl Router {
         if let Err(refused) = peer::admit(&request, me, versions, history, links, is_removed) {
             return respond_now(refused.into_http());
         }
+
         let stats = self.member.peers.stats_of_sender(request.headers());
         let request = request.map(|body| stats.count(body, |stats| &stats.received_bytes));
         let responded = self.peers.clone().call(request);
@@ -281,8 +285,8 @@ impl Router {
         ))
     }
 
-    /// Answers what is not gRPC.
-    fn page(
+    /// Answers a request that is not gRPC.
+    fn plain_http(
         self: Arc<Self>,
         mut request: ::http::Request<Body>,
         surface: Surface,
@@ -331,16 +335,18 @@ impl Router {
         B: http_body::Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError> + Send,
     {
+        // Another member may have issued the token. Look it up there, then start over.
         if let Some(token) = self.member.unknown_token(&request) {
             let backlog = backlog.cloned();
             return PendingResponse::Response(Box::pin(async move {
                 self.member.look_up_token(&token).await;
                 request.extensions_mut().insert(TokenLookedUp);
-                let terms = CallOptions { backlog: backlog.as_ref(), deadline };
-                let answering = Arc::clone(&self).grpc(request, terms);
+                let options = CallOptions { backlog: backlog.as_ref(), deadline };
+                let answering = Arc::clone(&self).grpc(request, options);
                 answering.whole().await
             }));
         }
+
         let began = Instant::now();
         let Some(method) = metrics::find(request.uri().path()) else {
             let path = request.uri().path();
@@ -354,29 +360,31 @@ impl Router {
             return respond_now(status::invalid_client_version().into_http());
         };
         self.metrics.started(method, version);
+
         let requires_leader = requires_leader(&request);
         if requires_leader && self.member.raft.status().leader.is_none() {
             self.metrics.handled(method, Code::Unavailable, Duration::ZERO);
             let status = status::unavailable(Unavailable::NoLeader { leader: None });
             return respond_now(status.into_http());
         }
+
         let call = Call { method, began, deadline, requires_leader };
-        let refused =
-            match self.member.raft.is_learner() && !LEARNERS.contains(&METHODS[method].path) {
-                true => Err(status::learner()),
-                false => self.member.check_method(&request),
-            };
-        if let Err(status) = refused {
+        let needs_voter =
+            self.member.raft.is_learner() && !LEARNER_METHODS.contains(&METHODS[method].path);
+        let admission =
+            if needs_voter { Err(status::learner()) } else { self.member.check_method(&request) };
+        if let Err(status) = admission {
             return self.finish_response(call, std::future::ready(status.into_http()));
         }
+
         if METHODS[method].shape == Shape::BidiStream {
             let metrics = Arc::clone(&self.metrics);
             let request = request.map(|body| Body::new(CountedRequest::new(body, metrics, method)));
             return self.via_tonic(call, request, backlog);
         }
         match METHODS[method].fast_path {
-            Some(quick) if unary::is_plain(&request) => {
-                self.fast_path(quick, call, request, backlog)
+            Some(method_kind) if unary::is_plain(&request) => {
+                self.fast_path(method_kind, call, request, backlog)
             }
             _ => self.via_tonic(call, request.map(Body::new), backlog),
         }
@@ -385,7 +393,7 @@ impl Router {
     /// Handles the most frequent calls without tonic's layers ([`unary`]).
     fn fast_path<B>(
         self: Arc<Self>,
-        quick: FastPath,
+        method_kind: FastPath,
         call: Call,
         request: ::http::Request<B>,
         backlog: Option<&Backlog>,
@@ -395,33 +403,34 @@ impl Router {
         B::Error: Into<BoxError> + Send,
     {
         let max = self.message_bytes_max;
-        let kv = Kv::new(Arc::clone(&self.member)).of(backlog);
-        match quick {
+        let kv = Kv::new(Arc::clone(&self.member)).with_backlog(backlog);
+        match method_kind {
             FastPath::Put => {
-                let response = |put| async move { framed(kv.put(put).await) };
-                self.finish_unary(call, unary::serve(request, max, response))
+                let handler = |put| async move { framed(kv.put(put).await) };
+                self.finish_unary(call, unary::serve(request, max, handler))
             }
             FastPath::Range => {
-                let response = |range| async move { kv.range_framed(range).await };
-                self.finish_unary(call, unary::serve(request, max, response))
+                let handler = |range| async move { kv.range_framed(range).await };
+                self.finish_unary(call, unary::serve(request, max, handler))
             }
             FastPath::Txn => {
-                let response = |txn| async move { framed(kv.txn(txn).await) };
-                self.finish_unary(call, unary::serve(request, max, response))
+                let handler = |txn| async move { framed(kv.txn(txn).await) };
+                self.finish_unary(call, unary::serve(request, max, handler))
             }
             FastPath::DeleteRange => {
-                let response = |delete| async move { framed(kv.delete_range(delete).await) };
-                self.finish_unary(call, unary::serve(request, max, response))
+                let handler = |delete| async move { framed(kv.delete_range(delete).await) };
+                self.finish_unary(call, unary::serve(request, max, handler))
             }
             FastPath::LeaseGrant => {
                 let lease = LeaseService(Arc::clone(&self.member));
-                let response = |grant| async move { framed(lease.lease_grant(grant).await) };
-                self.finish_unary(call, unary::serve(request, max, response))
+                let handler = |grant| async move { framed(lease.lease_grant(grant).await) };
+                self.finish_unary(call, unary::serve(request, max, handler))
             }
         }
     }
 
-    /// Any method, by tonic. The body is boxed, or every method would be compiled for each type of body.
+    /// Serves any method through tonic. The body is boxed, or every method would be compiled for
+    /// each type of body.
     fn via_tonic(
         self: Arc<Self>,
         call: Call,
@@ -471,11 +480,13 @@ impl Router {
         })))
     }
 
+    /// Counts a handler's panic, and returns the status for its client.
     fn panicked(&self) -> Status {
         self.metrics.panicked();
         status::handler_panicked()
     }
 
+    /// Hands a request to the tonic server of its service.
     async fn dispatch(&self, request: ::http::Request<Body>) -> ::http::Response<Body> {
         let path = request.uri().path();
         let service = split(path).map_or("", |(service, _)| service);
@@ -532,6 +543,7 @@ impl Router {
         if unary {
             self.slow.request(METHODS[method].path, code.unwrap_or(Code::Ok), took);
         }
+
         if let Some(code) = code {
             let oversize = status::oversize(&response, code);
             self.metrics.handled(method, oversize.as_ref().map_or(code, Status::code), took);
@@ -541,6 +553,8 @@ impl Router {
             self.metrics.handled(method, Code::Ok, took);
             return response;
         }
+
+        // A stream outlives its handler, so its body enforces the deadline and `hasleader`.
         let metrics = Arc::clone(&self.metrics);
         response.map(|body| {
             let body = match deadline {
@@ -560,7 +574,7 @@ pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Runs a handler and turns a panic into a response, both while it builds its future and inside the
 /// future.
-fn caught(
+fn catch_panics(
     panicked: impl Fn() -> ::http::Response<Body> + Send + 'static,
     answer: impl FnOnce() -> PendingResponse,
 ) -> PendingResponse {
@@ -597,7 +611,7 @@ fn framed<A: prost::Message>(
 
 /// The methods that a learner serves. [`Member::propose`] refuses the transactions and alarm requests
 /// that would write.
-const LEARNERS: [&str; 9] = [
+const LEARNER_METHODS: [&str; 9] = [
     "/etcdserverpb.Auth/AuthStatus",
     "/etcdserverpb.Auth/Authenticate",
     "/etcdserverpb.KV/Range",
@@ -617,8 +631,8 @@ fn requires_leader<B>(request: &::http::Request<B>) -> bool {
         .is_some_and(|value| value == "true")
 }
 
-/// Has tonic compress answers as grpc-go does: as the request was. Most clients say that they could
-/// read compressed ones, and few want to.
+/// Makes tonic compress a response only if the request was compressed, as grpc-go does. Most
+/// clients declare that they accept compressed responses, and few want them.
 fn mirror_compression(headers: &mut HeaderMap) {
     const ACCEPTED: &str = "grpc-accept-encoding";
     match headers.get("grpc-encoding").cloned() {
@@ -646,14 +660,14 @@ mod tests {
     #[tokio::test]
     async fn a_panic_is_an_answer() {
         let failed = || status::handler_panicked().into_http();
-        let early = caught(failed, || panic!("before there is a future"));
+        let early = catch_panics(failed, || panic!("before there is a future"));
         let late: BoxFuture<'static, _> = Box::pin(async { panic!("in it") });
-        let late = caught(failed, || PendingResponse::Response(late));
+        let late = catch_panics(failed, || PendingResponse::Response(late));
         for answering in [early, late] {
             let response = answering.whole().await;
             assert_eq!(response.headers()["grpc-status"], "13");
         }
-        let responded = caught(failed, || respond_now(::http::Response::new(Body::empty())));
+        let responded = catch_panics(failed, || respond_now(::http::Response::new(Body::empty())));
         assert!(!responded.whole().await.headers().contains_key("grpc-status"));
     }
 }

@@ -97,7 +97,7 @@ pub(crate) fn permission_not_given() -> Status {
     etcd(Code::InvalidArgument, "permission not given")
 }
 
-/// A method that has no rule who may call it.
+/// The status for a method that has no authorization rule.
 pub(crate) fn undeclared() -> Status {
     auth_refusal(AuthRefusal::PermissionDenied)
 }
@@ -179,7 +179,7 @@ pub(crate) fn invalid_client_version() -> Status {
     etcd(Code::InvalidArgument, "invalid client api version")
 }
 
-/// What a canceled watch gives as its reason.
+/// The `cancel_reason` of a watcher that could not be created.
 pub(crate) fn watch_refusal(reason: CreateRefusal) -> String {
     let text = match reason {
         CreateRefusal::Denied(text) => return text,
@@ -191,7 +191,7 @@ pub(crate) fn watch_refusal(reason: CreateRefusal) -> String {
     text.to_owned()
 }
 
-/// The message of an active alarm in `Status.errors`.
+/// The entry of `Status.errors` while there is no leader.
 pub(crate) fn no_leader_text() -> &'static str {
     "etcdserver: no leader"
 }
@@ -201,7 +201,7 @@ pub(crate) fn auth_not_enabled() -> Status {
     etcd(Code::FailedPrecondition, "authentication is not enabled")
 }
 
-/// `RangeStream` cannot sort or filter: no prefix, as in etcd.
+/// `RangeStream` cannot sort or filter. As in etcd, the message lacks the usual prefix.
 pub(crate) fn stream_unsupported(what: &str) -> Status {
     Status::unimplemented(format!("RangeStream does not support {what}"))
 }
@@ -235,7 +235,7 @@ pub(crate) fn members(refusal: MemberChangeError) -> Status {
     etcd(code, text)
 }
 
-/// There are no peer URLs, or they are no URLs.
+/// The peer URLs are missing or malformed.
 pub(crate) fn bad_peer_urls() -> Status {
     etcd(Code::InvalidArgument, "given member URLs are invalid")
 }
@@ -261,17 +261,17 @@ pub(crate) const REMOVED: &str = "the member has been permanently removed from t
 /// Why a peer's call is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerRefusal {
-    /// It speaks another protocol.
+    /// The caller speaks an incompatible version of the protocol.
     Version,
-    /// It is of another cluster.
+    /// The caller belongs to another cluster.
     Cluster,
-    /// It is addressed to another member.
+    /// The call is addressed to another member.
     Member,
-    /// It is no member any more.
+    /// The caller was removed from the cluster.
     Removed,
-    /// It has another history.
+    /// The caller has another history id.
     History,
-    /// It has another history and was removed, as by `--force-new-cluster`.
+    /// The caller has another history id and was removed, as by `--force-new-cluster`.
     HistoryAndRemoved,
     /// Another process of the same member has a link to this one. The refusal ends with that link.
     Duplicate,
@@ -293,7 +293,7 @@ impl PeerRefusal {
         }
     }
 
-    /// Its value of [`PEER_REFUSAL`].
+    /// The refusal's value in the [`PEER_REFUSAL`] metadata.
     fn code(self) -> &'static str {
         match self {
             Self::Version => "version",
@@ -346,18 +346,18 @@ pub(crate) fn is_unknown_call(status: &Status) -> bool {
     status.code() == Code::Unimplemented
 }
 
-/// A message between members without what it must have.
+/// A peer's message lacks a required field.
 pub(crate) fn peer_field_missing() -> Status {
     Status::invalid_argument("the message of another member lacks a field")
 }
 
-/// The snapshot of another member is not taken.
+/// Logs why another member's snapshot was rejected, and returns the status for its sender.
 pub(crate) fn snapshot_refused(error: &dyn std::error::Error) -> Status {
     tracing::warn!(%error, "a snapshot of another member was not taken");
     Status::aborted(error.to_string())
 }
 
-/// A version that the cluster cannot go down to, or that is none.
+/// The target version of a downgrade is unsupported, or malformed.
 pub(crate) fn downgrade_target(well_formed: bool) -> Status {
     let text = if well_formed {
         "invalid downgrade target version"
@@ -416,8 +416,8 @@ pub(crate) fn unknown_health_service() -> Status {
     Status::not_found("unknown service")
 }
 
-/// tonic says OutOfRange when a message is larger than it may be; grpc-go says ResourceExhausted,
-/// and clients go by that. Both tell how large it was and might have been.
+/// Converts tonic's OutOfRange for an oversized message into grpc-go's ResourceExhausted, which
+/// clients expect. `None` for any other response.
 pub(crate) fn oversize<B>(response: &http::Response<B>, code: Code) -> Option<Status> {
     let message = response.headers().get("grpc-message")?.to_str().ok()?;
     if code != Code::OutOfRange || !message.starts_with("Error,%20decoded") {
@@ -443,8 +443,8 @@ pub(crate) fn incomplete(empty: bool) -> Status {
     Status::internal(if empty { "the request has no message" } else { "the message is cut short" })
 }
 
-/// Bytes that are not the message they should be, or are it deeper than the reader goes. Only
-/// transactions nest, and one nested that deep is refused as one with too many steps is.
+/// The status for a request that cannot be decoded. Only transactions nest, so reaching the
+/// decoder's recursion limit is reported as too many operations.
 pub(crate) fn undecodable(error: &dyn std::error::Error) -> Status {
     let text = error.to_string();
     match text.ends_with("recursion limit reached") {
@@ -453,7 +453,7 @@ pub(crate) fn undecodable(error: &dyn std::error::Error) -> Status {
     }
 }
 
-/// A message marked as compressed in a request that names no compression, or marked as nothing.
+/// A message has a non-zero compressed flag, but its request has no `grpc-encoding`.
 pub(crate) fn bad_compression(mark: u8) -> Status {
     Status::internal(format!("a message is marked {mark}, but the request names no compression"))
 }

@@ -26,7 +26,7 @@ use tonic::metadata::MetadataMap;
 use super::router::BoxError;
 use super::status;
 
-/// In front of each message: whether it is compressed, and its length.
+/// The bytes in front of each gRPC message: one for the compressed flag, four for the length.
 pub(super) const PREFIX: usize = 5;
 
 /// Whether a request can take the fast path.
@@ -34,7 +34,7 @@ pub(super) fn is_plain<B>(request: &Request<B>) -> bool {
     !request.headers().contains_key(const { HeaderName::from_static("grpc-encoding") })
 }
 
-/// An encoded answer with its prefix.
+/// An encoded response with its length prefix.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Framed(Bytes);
 
@@ -46,7 +46,7 @@ impl Framed {
         Self::finish(frame)
     }
 
-    /// From a buffer that begins with room for the prefix.
+    /// Fills in the prefix of an encoded message. The buffer must begin with room for it.
     pub(super) fn finish(mut frame: Vec<u8>) -> Result<Self, Status> {
         // HTTP/2 counts what may be sent at once with 31 bits.
         if i32::try_from(frame.len()).is_err() {
@@ -61,7 +61,7 @@ impl Framed {
         self.0
     }
 
-    /// The message again.
+    /// Decodes the message again, for a call that tonic serves.
     pub(super) fn decode<A: Message + Default>(&self) -> Result<A, Status> {
         A::decode(self.0.slice(PREFIX..)).map_err(|error| status::undecodable(&error))
     }
@@ -88,7 +88,7 @@ where
     }
 }
 
-/// A response in the form that tonic gives it.
+/// Wraps a length-prefixed message in the HTTP response that tonic would build.
 pub(super) fn respond(answer: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::new(UnaryBody::Message(answer)));
     let kind = HeaderValue::from_static("application/grpc");
@@ -96,8 +96,8 @@ pub(super) fn respond(answer: Bytes) -> Response<Body> {
     response
 }
 
-/// The one message of a request. Frames after it are waited for, as a request ends with its body,
-/// and ignored.
+/// Reads and decodes the one message of a request. Later frames are awaited, since a request ends
+/// with its body, and ignored.
 async fn read<B, Q>(body: B, bytes_max: usize) -> Result<Q, Status>
 where
     B: http_body::Body,
@@ -114,6 +114,8 @@ where
         if message.is_some() {
             continue;
         }
+
+        // A message that arrives in a single frame is not copied.
         let data = data.copy_to_bytes(data.remaining());
         read = if read.is_empty() {
             data
@@ -122,6 +124,7 @@ where
             joined.extend_from_slice(&data);
             joined.freeze()
         };
+
         if let Some(length) = length(&read, bytes_max)?
             && let Some(encoded) = read.get(PREFIX..PREFIX + length)
         {
@@ -133,7 +136,7 @@ where
     message.ok_or_else(|| status::incomplete(read.is_empty()))
 }
 
-/// The length that a prefix gives, once it is there.
+/// The message length that the prefix declares; `None` until the whole prefix has arrived.
 fn length(read: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
     let Some(prefix) = read.first_chunk::<PREFIX>() else { return Ok(None) };
     let [compressed, length @ ..] = *prefix;

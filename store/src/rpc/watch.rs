@@ -62,6 +62,7 @@ pub(super) fn embedded(member: &Arc<Member>, requests: Requests) -> Frames {
     frames(Session::new(Arc::clone(member), Credentials::default(), requests, memory_bytes))
 }
 
+/// Turns a session into its stream of responses, which ends after the first error.
 fn frames(session: Session) -> Frames {
     let member = Arc::clone(&session.member);
     // On the heap: it is moved for every message.
@@ -73,6 +74,7 @@ fn frames(session: Session) -> Frames {
             Err(status) => Some((Err(status), None)),
         }
     });
+
     // After a crash a member may be behind the writes it has acknowledged, if other members
     // formed the quorum. A watch "from now" would receive those writes again. A learner sees to
     // that itself, within a time limit: see `Session::await_learner`.
@@ -91,7 +93,7 @@ const MESSAGES_PER_TAKE: usize = 64;
 /// Frames sent between two polls of the client's requests, when the outbox is never empty.
 const FRAMES_PER_REQUEST_POLL: usize = 16;
 
-/// What one catch-up step reads.
+/// The most history that one catch-up step reads.
 const CATCH_UP: Budget = Budget { revisions: CATCH_UP_REVISIONS, bytes: CATCH_UP_BYTES };
 
 /// One client's Watch call.
@@ -103,13 +105,14 @@ struct Session {
     measure: Measure,
     /// The client may still send requests.
     open: bool,
+    /// Messages that were taken from the outbox and are not sent yet.
     taken: VecDeque<Message>,
     /// The client's credentials, checked for each new watcher.
     credentials: Credentials,
     /// The rest of a revision that is sent in fragments.
     fragments: VecDeque<Frame>,
     sent_since_poll: usize,
-    /// The outbox was found empty and nobody lagging, and nothing has happened since.
+    /// The outbox was found empty and no watcher lagging, and nothing has happened since.
     idle: bool,
     /// The member is a learner, and has not caught up since this stream began.
     may_be_behind: bool,
@@ -130,10 +133,12 @@ impl Session {
         measure: Measure,
     ) -> Self {
         let (stream, wake) = member.watching.open();
+
         let period = jittered(member.requests.watch_progress_interval, member.random.fraction());
         let start = tokio::time::Instant::now() + period;
         let mut progress = tokio::time::interval_at(start, period);
         progress.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         Self {
             may_be_behind: member.raft.is_learner(),
             member,
@@ -157,13 +162,16 @@ impl Session {
             if self.sent_since_poll >= FRAMES_PER_REQUEST_POLL {
                 self.poll_requests().await?;
             }
+
             if let Some(frame) = self.frame() {
                 self.sent_since_poll += 1;
                 return Ok(frame);
             }
+
             if !self.idle && catch_up(&self.member, self.stream).await? {
                 continue;
             }
+
             tokio::select! {
                 request = self.requests.next(), if self.open => self.serve(request).await?,
                 () = self.wake.notified() => self.idle = false,
@@ -191,6 +199,7 @@ impl Session {
         Ok(())
     }
 
+    /// Serves one request of the client: create, cancel or progress.
     async fn serve(
         &mut self,
         request: Option<Result<pb::WatchRequest, Status>>,
@@ -202,12 +211,14 @@ impl Session {
             return Ok(());
         };
         self.idle = false;
+
         if let Some(RequestUnion::CreateRequest(create)) = &request.request_union {
             self.await_learner(create.start_revision).await?;
         }
         // The client may have read a revision that the hub has not received yet. A watch "from now"
         // must start after it, and no response may name an earlier revision.
         self.member.watching.wait_for_revision(self.member.reader.view().revision()).await;
+
         let lock = || self.member.watching.lock();
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
@@ -261,6 +272,7 @@ impl Session {
         if let Some(fragment) = self.fragments.pop_front() {
             return Some(fragment);
         }
+
         self.refill();
         let header = |revision| self.member.header(revision);
         let response = match self.taken.pop_front()? {
@@ -303,12 +315,13 @@ impl Session {
         Some(Frame { response, batches: Vec::new() })
     }
 
-    /// One frame of events: all that waits in a row for the same watcher, or the first fragment of
-    /// a revision that is larger than one message may be.
+    /// Builds one frame of events: all consecutive messages for the same watcher, or the first
+    /// fragment of a revision that is larger than one message may be.
     fn events(&mut self, id: i64, first: EventBatch, fragment: bool) -> Frame {
         let bound = self.member.requests.max_bytes + REQUEST_BYTES_SLACK;
         let measure = self.measure;
         let mut bytes = measure(&first.group, &first.picks, first.form);
+
         if fragment && bytes >= bound {
             let mut pieces = first.cut(bound).into_iter().peekable();
             while let Some(piece) = pieces.next() {
@@ -318,6 +331,7 @@ impl Session {
             }
             return self.fragments.pop_front().expect("cut gives at least one piece");
         }
+
         let mut batches = vec![first];
         while bytes < WATCH_RESPONSE_BYTES && !Bug::SplitRevision.is_seeded() {
             self.refill();
@@ -351,17 +365,19 @@ impl Session {
     }
 }
 
-/// Reads one piece of history for a stream's lagging watchers, if there are any.
+/// Reads one step of history for a stream's lagging watchers. Returns false if none lags.
 pub(super) async fn catch_up(member: &Member, stream: StreamId) -> Result<bool, Status> {
     let Some(wanted) = member.watching.lock().hub.lagging(stream) else {
         return Ok(false);
     };
+
     let reader = member.reader.clone();
     let read = move || match wanted.with_previous {
         true => reader.view().history(wanted.from, CATCH_UP),
         false => reader.view().bare_history(wanted.from, CATCH_UP),
     };
     let history = member.catch_up(read).await?;
+
     let hub = &mut member.watching.lock().hub;
     match history {
         Ok(history) => {
@@ -377,7 +393,7 @@ pub(super) async fn catch_up(member: &Member, stream: StreamId) -> Result<bool, 
     Ok(true)
 }
 
-/// What a frame carries of one revision.
+/// The events of one revision that a frame carries.
 struct EventBatch {
     group: Arc<Group>,
     picks: EventSelection,
@@ -391,22 +407,23 @@ impl EventBatch {
         wire_bytes(&self.group, &self.picks, self.form)
     }
 
-    /// Splits it so that each piece stays below the bound, or holds one event.
+    /// Splits the batch so that each piece stays below `bound` bytes, or holds one event.
     fn cut(&self, bound: usize) -> Vec<Self> {
         let mut pieces: Vec<Vec<u32>> = vec![Vec::new()];
         let mut bytes = 0;
         let places = self.picks.indices(&self.group);
-        for (place, event) in places.zip(wire(&self.group, &self.picks, self.form)) {
-            let place = u32::try_from(place).expect("a revision has fewer events");
+        for (index, event) in places.zip(wire(&self.group, &self.picks, self.form)) {
+            let index = u32::try_from(index).expect("a revision has fewer events");
             let piece = pieces.last_mut().expect("never empty");
             if !piece.is_empty() && bytes + event.len() >= bound {
                 bytes = event.len();
-                pieces.push(vec![place]);
+                pieces.push(vec![index]);
             } else {
                 bytes += event.len();
-                piece.push(place);
+                piece.push(index);
             }
         }
+
         let piece = |places: Vec<u32>| Self {
             group: Arc::clone(&self.group),
             picks: EventSelection::Some(places.into()),
@@ -441,7 +458,7 @@ fn create(request: pb::WatchCreateRequest) -> Create {
     }
 }
 
-/// The encoded events that are picked of a revision.
+/// The picked events of a revision, encoded.
 fn wire<'a>(
     group: &'a Group,
     picks: &'a EventSelection,
@@ -455,7 +472,7 @@ fn wire_bytes(group: &Group, picks: &EventSelection, form: Form) -> usize {
     wire(group, picks, form).map(Bytes::len).sum()
 }
 
-/// An estimate that encodes nothing: the memory of the whole revision.
+/// A [`Measure`] that encodes nothing: it estimates by the memory of the whole revision.
 fn memory_bytes(group: &Group, _: &EventSelection, _: Form) -> usize {
     group.bytes()
 }

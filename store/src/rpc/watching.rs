@@ -26,7 +26,7 @@ pub(crate) struct SharedHub {
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) hub: Hub,
-    /// By stream.
+    /// The waker of each open stream, indexed by its id.
     wake: Vec<Option<Arc<Notify>>>,
 }
 
@@ -46,14 +46,15 @@ impl SharedHub {
         self.published.notify_waiters();
     }
 
-    /// Advances the revision without events if there are no watchers; later watchers read history.
+    /// If there are no watchers, advances the revision without events and returns true. Later
+    /// watchers read history.
     fn advance(&self, revision: Revision) -> bool {
         let hub = &mut self.lock().hub;
-        let alone = hub.counts().0 == 0;
-        if alone {
+        let is_unwatched = hub.counts().0 == 0;
+        if is_unwatched {
             hub.advance(revision);
         }
-        alone
+        is_unwatched
     }
 
     fn distribute(&self, changes: Vec<Arc<RevisionEvents>>) {
@@ -102,12 +103,12 @@ impl SharedHub {
         }
     }
 
-    /// Watchers and streams.
+    /// The numbers of watchers and of streams.
     pub(crate) fn counts(&self) -> (usize, usize) {
         self.lock().hub.counts()
     }
 
-    /// Watchers that are behind, and events that wait to be sent.
+    /// The numbers of lagging watchers and of events that wait to be sent.
     pub(crate) fn backlog(&self) -> (usize, usize) {
         self.lock().hub.backlog()
     }
@@ -126,6 +127,7 @@ impl SharedHub {
         self.inner.lock().expect("a panic under this lock ends the process")
     }
 
+    /// Opens a stream. Returns its id and its waker.
     pub(super) fn open(&self) -> (StreamId, Arc<Notify>) {
         let mut inner = self.lock();
         let stream = inner.hub.open();

@@ -3,7 +3,8 @@
 //! They ask little of a disk: create, open, rename, remove, list, make the directory durable; and
 //! of a file: its length, read, write, sync. Three implementations exist: real files here;
 //! [`super::memory`], which models what a power cut may do to writes that were not yet synced and
-//! injects errors; and [`super::volatile`], for stores that keep nothing. Offsets are absolute, so no file has a position that two users could disturb.
+//! injects errors; and [`super::volatile`], for stores that keep nothing. Offsets are absolute, so
+//! no file has a position that two users could disturb.
 //!
 //! `sync` is `fdatasync`: the log reads back only data and length, and the length changes rarely
 //! (segments are filled with zeros before they are used), so most syncs commit no journal entry.
@@ -36,7 +37,7 @@ pub trait Disk: Send + Sync + 'static {
     fn free_bytes(&self) -> io::Result<u64> {
         Ok(u64::MAX)
     }
-    /// What to call `name` in a message.
+    /// The file's name for messages, such as its path.
     fn describe(&self, name: &str) -> String;
 }
 
@@ -44,7 +45,7 @@ pub trait Disk: Send + Sync + 'static {
 pub trait File: Send + Sync + 'static {
     /// Length in bytes.
     fn size(&self) -> io::Result<u64>;
-    /// Bytes that it takes on the disk: fewer than its length if it has holes.
+    /// The space that the file takes on the disk: less than its length if it has holes.
     fn allocated_bytes(&self) -> io::Result<u64> {
         self.size()
     }
@@ -66,28 +67,29 @@ pub struct RealDisk {
     _lock: fs::File,
 }
 
-/// A longer file is given back to the file system on a thread of its own: for a gigabyte that took
-/// 0.4 s, and what a crash has left behind is removed before the first answer.
+/// A larger file is freed on a thread of its own. Freeing a gigabyte takes 0.4 s, and a crash's
+/// leftovers are removed before the first request is served.
 const REMOVED_HERE_BYTES_MAX: u64 = 128 << 20;
 
 /// The name of the file that carries the lock.
 const LOCK: &str = "LOCK";
 
-/// Makes a directory, and those above it that are missing: for their owner only, as they will hold
-/// every value, and each durable in the one above, for what is synced in a directory is lost with it.
+/// Creates a directory and its missing parents, with mode 0700 because they will hold every value.
+/// Syncs each parent: synced files are still lost if their directory is.
 pub fn make_directory(dir: &Path) -> io::Result<()> {
     if dir.is_dir() {
         return Ok(());
     }
-    let above = dir.parent().filter(|above| !above.as_os_str().is_empty());
-    let above = above.unwrap_or_else(|| Path::new("."));
-    make_directory(above)?;
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or_else(|| Path::new("."));
+    make_directory(parent)?;
+
     match fs::DirBuilder::new().mode(0o700).create(dir) {
         // Another process created it first.
         Err(_) if dir.is_dir() => {}
         made => made?,
     }
-    fs::File::open(above)?.sync_all()
+    fs::File::open(parent)?.sync_all()
 }
 
 impl RealDisk {
@@ -153,8 +155,8 @@ impl Disk for RealDisk {
         let file = fs::File::open(&path)?;
         fs::remove_file(path)?;
         if file.metadata()?.len() > REMOVED_HERE_BYTES_MAX {
-            // The name is gone, and so is the file once nobody has it open. Where no thread is to be
-            // had, that is here and now.
+            // Closing the last descriptor frees the blocks. If no thread can be started, that
+            // happens right here.
             drop(thread::Builder::new().name("remove".into()).spawn(move || drop(file)));
         }
         Ok(())
@@ -218,8 +220,8 @@ impl File for RealFile {
             return Ok(());
         }
         self.file.sync_data().inspect_err(|_| {
-            // Linux takes the pages for written after it has reported once that they are not, and
-            // would show them until the power goes. Dropped, they are read from the disk again.
+            // After reporting a failed sync once, Linux marks the pages clean and keeps serving
+            // them from its cache. Drop them, so that reads show what is really on the disk.
             let dropped = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             if let Err(error) = dropped {
                 tracing::warn!(%error, "cannot drop what the disk has not written");

@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub struct Index {
     pub state: State,
     pub segments: VecDeque<Segment>,
-    /// Where a log begins from which nothing was purged: wherever its first entry was.
+    /// The index of the first entry, as long as nothing was purged.
     base: u64,
 }
 
@@ -42,10 +42,10 @@ impl Segment {
 
     /// Index after the last entry, if there are entries.
     fn end(&self) -> Option<u64> {
-        (!self.offsets.is_empty()).then(|| self.first + self.offsets.len() as u64)
+        if self.offsets.is_empty() { None } else { Some(self.first + self.offsets.len() as u64) }
     }
 
-    /// Whether everything in it is at or below `limit`.
+    /// Whether all of the segment's entries are at or below the index `limit`.
     pub fn is_below(&self, limit: u64) -> bool {
         self.end().is_none_or(|end| end <= limit.saturating_add(1))
     }
@@ -81,7 +81,7 @@ impl Index {
         self.state.purged.map_or(self.base, |purged| purged.index + 1)
     }
 
-    /// Takes one record, which stands at `offset` of the newest segment, into account.
+    /// Applies one record, which is at `offset` in the newest segment.
     pub fn apply(&mut self, offset: u64, record: &Record) -> Result<(), String> {
         match record {
             Record::Checkpoint(state) => self.checkpoint(state),
@@ -102,7 +102,8 @@ impl Index {
         }
     }
 
-    /// Opens a segment. All but the first one that is left must repeat what is known already.
+    /// Applies the record that opens a segment. In all segments but the oldest it must equal the
+    /// state so far.
     fn checkpoint(&mut self, state: &State) -> Result<(), String> {
         if self.segments.len() > 1 && self.state != *state {
             return Err(
@@ -122,6 +123,7 @@ impl Index {
         if self.state.last.is_some_and(|last| last.term > id.term) {
             return Err(format!("entry {} has a smaller term than the one before", id.index));
         }
+
         let newest = self.segments.back_mut().ok_or("an entry outside of any segment")?;
         newest.push(id.index, offset);
         self.state.last = Some(id);
@@ -134,6 +136,7 @@ impl Index {
             let next = self.next();
             return Err(format!("a cut at {since} of a log that holds {first} up to {next}"));
         }
+
         for segment in self.segments.iter_mut().rev() {
             if segment.end().is_some_and(|end| end <= since) {
                 break;
@@ -154,7 +157,8 @@ impl Index {
         }
     }
 
-    /// Checks, once all segments are read, that every entry which must be there is.
+    /// Checks, once all segments are read, that no entry is missing. The error holds the first and
+    /// the last index of a gap.
     pub fn check_complete(&self) -> Result<(), (u64, u64)> {
         let mut expected = self.first();
         for segment in &self.segments {
@@ -186,7 +190,7 @@ impl Index {
     }
 }
 
-/// Where an entry stands.
+/// The location of an entry on the disk.
 pub struct Location {
     pub file: Arc<dyn File>,
     pub name: String,

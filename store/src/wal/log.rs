@@ -32,14 +32,14 @@ use tokio::time::Instant;
 const SUFFIX: &str = ".wal";
 const SPARE: &str = "spare-";
 const PREPARING: &str = "preparing";
-/// Spares kept; more are removed.
+/// The most spare files that are kept; more are removed.
 const SPARES_MAX: usize = 2;
 /// Zeros are written in steps of this, each synced, so that no sync has to flush a whole segment.
 const ZERO_STEP: usize = 1 << 20;
 /// Zeros in one system call. The page cache makes its folios as large as the writes, and each later
 /// write and sync of a record walks a whole folio.
 const ZERO_WRITE: usize = 32 << 10;
-/// Zeros in front of a file that has to be used before a spare is ready.
+/// The initial size of a segment that has to be used before a spare is ready.
 const GROWN_START: usize = 64 << 10;
 
 /// The log's files and the place where the next record goes.
@@ -51,7 +51,7 @@ pub struct Log {
     spares: Vec<String>,
     buffer: Vec<u8>,
     timings: Arc<Timings>,
-    /// Set by the first error; everything after it answers with the same.
+    /// The first error, which every later write returns too.
     failed: Option<Fault>,
 }
 
@@ -89,7 +89,7 @@ pub(super) fn fault<'a>(
     action: &'static str,
     name: &'a str,
 ) -> impl FnOnce(io::Error) -> Fault + 'a {
-    // Described only when it failed: this runs forevery write.
+    // Describe the file only after a failure: this runs for every write.
     move |error| Fault::Io { action, file: disk.describe(name), error: Arc::new(error) }
 }
 
@@ -105,7 +105,8 @@ impl Log {
         }
     }
 
-    /// Spares of the right size. Others (a crash while one was made, or another segment size) go.
+    /// Returns the spares of the right size. Removes the others, left by a crash or by another
+    /// segment size.
     fn spares(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<Vec<String>, Fault> {
         let mut spares = Vec::new();
         for name in names {
@@ -143,6 +144,7 @@ impl Log {
         Self { disk, config, index, tip, spares, buffer, timings, failed: None }
     }
 
+    /// Rebuilds the index from the segments with these `numbers`, and continues the last one.
     fn recover(
         disk: Arc<dyn Disk>,
         config: Config,
@@ -161,6 +163,7 @@ impl Log {
         }
         let end = end.expect("there is at least one segment");
         index.check_complete().map_err(|(from, until)| Fault::Incomplete { from, until })?;
+
         let (header, file) = headers.last().expect("there is at least one segment").clone();
         let name = name_of(header.number);
         let len = file.size().map_err(fault(&*disk, "measure", &name))?;
@@ -177,16 +180,18 @@ impl Log {
                 "cut the tail of a write that a crash interrupted; it was never acknowledged"
             );
         }
-        // What was found, name and contents, may be in memory only: a process that was killed does
-        // not sync. From here on it is built on, and no power cut may take it.
+
+        // A killed process does not sync, so the segment's name and contents may be only in the
+        // page cache. Make them durable before new records build on them.
         file.sync().map_err(fault(&*disk, "sync", &name))?;
         disk.sync_dir().map_err(fault(&*disk, "sync the directory of", &name))?;
+
         let preallocated = len >= config.segment_bytes;
         let tip = Tip { file, header, position: end.offset, crc: end.crc, preallocated };
         Ok(Self::assemble(disk, config, index, tip, spares))
     }
 
-    /// The state and places of entries, shared with readers.
+    /// The log's state and the locations of its entries, shared with readers.
     pub fn index(&self) -> Arc<Mutex<Index>> {
         self.index.clone()
     }
@@ -217,6 +222,7 @@ impl Log {
         if let Some(fault) = &self.failed {
             return Err(fault.clone());
         }
+
         let file = &self.tip.file;
         let offset = self.tip.position - 1;
         let mut last = [0];
@@ -233,17 +239,22 @@ impl Log {
         &mut self,
         records: impl IntoIterator<Item = &'a Record>,
     ) -> Result<(), Fault> {
-        let first = START + Record::Checkpoint(State::default()).span() as u64;
+        let empty_segment_end = START + Record::Checkpoint(State::default()).span() as u64;
+
+        // Leave a growing file as soon as a spare is ready, whose syncs are cheaper.
         if !self.tip.preallocated && !self.spares.is_empty() {
             self.roll()?;
         }
+
         for record in records {
+            // Start a new segment if the record does not fit, unless this one is still empty.
             let mut offset = self.tip.position + self.buffer.len() as u64;
-            if offset + record.span() as u64 > self.config.segment_bytes && offset > first {
+            if offset + record.span() as u64 > self.config.segment_bytes && offset > empty_segment_end {
                 self.flush()?;
                 self.roll()?;
                 offset = self.tip.position;
             }
+
             lock(&self.index).apply(offset, record).map_err(Fault::Misuse)?;
             let tip = &mut self.tip;
             tip.crc = record.encode(&mut self.buffer, tip.header.seed, tip.crc, tip.position);
@@ -251,10 +262,12 @@ impl Log {
         self.flush()
     }
 
+    /// Writes the buffer at the tip, and syncs it.
     fn flush(&mut self) -> Result<(), Fault> {
         if self.buffer.is_empty() {
             return Ok(());
         }
+
         let disk = &*self.disk;
         let tip = &mut self.tip;
         let name = || name_of(tip.header.number);
@@ -264,9 +277,11 @@ impl Log {
             .map_err(|error| fault(disk, "write to", &name())(error))?;
         let written = Instant::now();
         tip.file.sync().map_err(|error| fault(disk, "sync", &name())(error))?;
+
         self.timings.write.observe_time(written - begun);
         self.timings.sync.observe_time(written.elapsed());
         self.timings.wrote(self.buffer.len());
+
         tip.position += self.buffer.len() as u64;
         self.buffer.clear();
         // One large batch should not hold its memory forever.
@@ -274,6 +289,7 @@ impl Log {
         Ok(())
     }
 
+    /// Moves the tip to a new segment.
     fn roll(&mut self) -> Result<(), Fault> {
         let number = self.tip.header.number + 1;
         let link = self.tip.crc;
@@ -300,6 +316,7 @@ impl Log {
         if freed.is_empty() {
             return Ok(());
         }
+
         let disk = self.disk.clone();
         for segment in freed {
             let name = segment.name;
@@ -312,6 +329,7 @@ impl Log {
                 disk.remove(&name).map_err(fault(&*disk, "remove", &name))?;
             }
         }
+
         // Before a spare is overwritten its old name must be gone for good.
         disk.sync_dir().map_err(fault(&*disk, "sync the directory of", ""))
     }
@@ -321,8 +339,8 @@ impl Log {
         self.spares.is_empty() && self.failed.is_none()
     }
 
-    /// A job that fills a spare with zeros, to be run beside the log. It may take so long that the
-    /// present segment has become a spare meanwhile, so that one's name is not taken.
+    /// Returns a job that fills a spare with zeros, to be run beside the log. Its name differs from
+    /// that of a recycled segment, because the current segment may be recycled before the job ends.
     pub fn prepare(&self) -> Preparation {
         let name = format!("{SPARE}zeros-{:016x}", self.tip.header.number);
         Preparation { disk: self.disk.clone(), bytes: self.config.segment_bytes, name }
@@ -330,7 +348,7 @@ impl Log {
 
     /// Takes a spare that a [`Preparation`] has made.
     pub fn adopt(&mut self, spare: String) {
-        // One made twice beside the same segment is one file.
+        // Two preparations during the same segment produce the same file.
         if !self.spares.contains(&spare) {
             self.spares.push(spare);
         }
@@ -361,6 +379,7 @@ fn next_segment(
             (PREPARING.to_owned(), file, false)
         }
     };
+
     let seed = seed(config.salt, number, link);
     let first = index.next();
     let cluster = config.cluster;
@@ -374,11 +393,14 @@ fn next_segment(
         let zeros = usize::try_from(config.segment_bytes).unwrap_or(usize::MAX).min(GROWN_START);
         bytes.resize(bytes.len().max(zeros), 0);
     }
+
+    // Rename only after the sync, so that a file with a segment's name always has a valid header.
     let name = name_of(number);
     file.write_at(0, &bytes).map_err(fault(disk, "write to", &from))?;
     file.sync().map_err(fault(disk, "sync", &from))?;
     disk.rename(&from, &name).map_err(fault(disk, "rename", &from))?;
     disk.sync_dir().map_err(fault(disk, "sync the directory of", &name))?;
+
     index.segments.push_back(Segment::new(number, seed, name, file.clone()));
     index.apply(START, &checkpoint).expect("a state leads to itself");
     Ok(Tip { file, header, position, crc, preallocated })
@@ -396,8 +418,8 @@ const FILLING: &str = "spare-filling";
 
 impl Preparation {
     /// Writes the zeros, calling `pause` between steps, and returns the name of the spare. A pause
-    /// that returns `false` gives up. What was written in vain is removed: on a full disk it would
-    /// take the room that the log itself needs.
+    /// that returns `false` gives up. An unfinished file is removed: on a full disk it would take
+    /// the room that the log itself needs.
     pub fn run(self, pause: impl FnMut() -> bool) -> io::Result<Option<String>> {
         let outcome = self.fill(pause);
         if !matches!(outcome, Ok(Some(_))) {
@@ -412,6 +434,7 @@ impl Preparation {
         if self.disk.free_bytes().is_ok_and(|free| free < 2 * self.bytes) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         let file = self.disk.create(FILLING)?;
         let zeros = vec![0; ZERO_STEP.min(usize::try_from(self.bytes).unwrap_or(ZERO_STEP))];
         let mut offset = 0;
@@ -427,6 +450,7 @@ impl Preparation {
                 return Ok(None);
             }
         }
+
         self.disk.rename(FILLING, &self.name)?;
         self.disk.sync_dir()?;
         Ok(Some(self.name.clone()))
@@ -451,6 +475,7 @@ pub(super) fn read_headers(
         {
             return Err(Fault::Missing { file: disk.describe(&name_of(previous.number + 1)) });
         }
+
         let file = disk.open(&name).map_err(fault(disk, "open", &name))?;
         let mut bytes = [0; HEADER_BYTES];
         let filled = file.read_at(0, &mut bytes).map_err(fault(disk, "read", &name))?;
@@ -469,6 +494,7 @@ pub(super) fn read_headers(
                 });
             }
         };
+
         if (header.cluster, header.node) != (config.cluster, config.node) {
             let cluster = header.cluster;
             let node = header.node;
@@ -489,21 +515,23 @@ pub(super) fn read_segment(
     index: &mut Index,
 ) -> Result<super::segment::End, Fault> {
     let mut window = Window::new(file.clone()).map_err(fault(disk, "read", name))?;
-    let mut opened = false;
+    let mut has_checkpoint = false;
     let end = scan(&mut window, header, next.is_none(), |offset, record| {
-        if !opened && !matches!(record, Record::Checkpoint(_)) {
+        if !has_checkpoint && !matches!(record, Record::Checkpoint(_)) {
             return Err("the segment does not open with a checkpoint".to_owned());
         }
-        opened = true;
+        has_checkpoint = true;
         index.apply(offset, &record)
     })
     .map_err(fault(disk, "read", name))?;
+
     let reason = match &end.tail {
         Tail::Damaged { reason } => Some(reason.clone()),
-        _ if !opened => Some("the checkpoint that opens the segment is unreadable".to_owned()),
-        _ => next
-            .filter(|next| next.link != end.crc)
-            .map(|_| "the next segment does not continue here".to_owned()),
+        _ if !has_checkpoint => Some("the checkpoint that opens the segment is unreadable".to_owned()),
+        _ if next.is_some_and(|next| next.link != end.crc) => {
+            Some("the next segment does not continue here".to_owned())
+        }
+        _ => None,
     };
     match reason {
         None => Ok(end),
@@ -516,6 +544,7 @@ pub(super) fn read_segment(
     }
 }
 
+/// Overwrites `from..until` with zeros, durably.
 pub(super) fn wipe(file: &dyn File, from: u64, until: u64) -> io::Result<()> {
     let bytes = usize::try_from(until - from).expect("a torn write was once a buffer");
     file.write_at(from, &vec![0; bytes])?;

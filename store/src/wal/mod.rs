@@ -74,12 +74,12 @@ pub struct Vote {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub id: LogId,
-    /// What kind of body this is, for its owner.
+    /// The kind of the body. Only the log's owner interprets it.
     pub tag: u8,
     pub body: Bytes,
 }
 
-/// What all records up to some point add up to.
+/// The state of the log after all records up to some point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub vote: Option<Vote>,
@@ -87,7 +87,7 @@ pub struct State {
     pub purged: Option<LogId>,
     /// The last entry, or `purged` where none is left.
     pub last: Option<LogId>,
-    /// A lower bound of what was committed.
+    /// A lower bound of the last committed entry.
     pub committed: Option<LogId>,
 }
 

@@ -34,7 +34,7 @@ pub const MAX_BODY: usize = 32 << 20;
 
 const CHECKPOINT_BODY: usize = 4 * 24;
 
-/// What a record says.
+/// One record of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// The whole state before this point; opens each segment, so that any prefix can be dropped.
@@ -51,7 +51,7 @@ pub enum Record {
     Committed(LogId),
 }
 
-/// The fixed part of a record as found in a file, before anything about it is believed.
+/// The fixed part of a record as found in a file, before its checksum is verified.
 #[derive(Clone, Copy, Debug)]
 pub struct Header {
     pub crc: u32,
@@ -92,6 +92,8 @@ impl Record {
         let start = out.len();
         let (kind, tag, term, index) = self.fixed();
         let unit = u32::try_from(batch / ALIGN as u64).expect("segments are far below 32 GiB");
+
+        // The checksum and the length are zeros for now, and are filled in below.
         out.extend_from_slice(&[0; 4]);
         out.extend_from_slice(&prev.to_le_bytes());
         out.extend_from_slice(&[0; 4]);
@@ -104,16 +106,19 @@ impl Record {
             Self::Checkpoint(state) => encode_state(state, out),
             _ => {}
         }
+
         let length = out.len() - start - HEADER;
         assert!(length <= MAX_BODY, "a body of {length} bytes passed the check at submission");
         let length = u32::try_from(length).expect("bounded by MAX_BODY");
         out[start + 8..start + 12].copy_from_slice(&length.to_le_bytes());
         out.resize(start + (out.len() - start).next_multiple_of(ALIGN), 0);
+
         let crc = checksum(seed, &out[start + 4..]);
         out[start..start + 4].copy_from_slice(&crc.to_le_bytes());
         crc
     }
 
+    /// The header fields `(kind, tag, term, index)`. A vote keeps its node in `index`.
     fn fixed(&self) -> (u8, u8, u64, u64) {
         match self {
             Self::Checkpoint(_) => (CHECKPOINT, 0, 0, 0),
@@ -135,6 +140,7 @@ impl Header {
         let bytes = bytes.get(..HEADER)?;
         let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
         let long = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
+
         let length = word(8) as usize;
         let kind = bytes[16];
         let fits = match kind {
@@ -146,6 +152,7 @@ impl Header {
         if !fits || bytes[18..24] != [0; 6] {
             return None;
         }
+
         Some(Self {
             crc: word(0),
             prev: word(4),
@@ -223,6 +230,7 @@ fn decode_state(body: &[u8]) -> Option<State> {
         (1, term, index) => Some(Some(LogId { term, index })),
         _ => None,
     };
+
     let vote = match slot(0) {
         (0, 0, 0) => None,
         (flag @ (1 | 2), term, node) => Some(Vote { term, node, committed: flag == 2 }),

@@ -31,14 +31,14 @@ pub const HEADER_BYTES: usize = 64;
 const MAGIC: [u8; 8] = *b"storelog";
 const VERSION: u32 = 1;
 
-/// What a segment says about itself.
+/// The header of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     /// Counts up from 1; the file is named after it.
     pub number: u64,
-    /// Index of the first entry that could be in it.
+    /// The index of the first entry that the segment could hold.
     pub first: u64,
-    /// Where checksums start, so that a recycled file's old records never verify.
+    /// The initial value of checksums, so that a recycled file's old records never verify.
     pub seed: u32,
     /// Checksum of the last record of the segment before.
     pub link: u32,
@@ -68,6 +68,7 @@ impl SegmentHeader {
         bytes[32..40].copy_from_slice(&self.cluster.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.node.to_le_bytes());
         bytes[48..52].copy_from_slice(&self.link.to_le_bytes());
+
         let crc = crc32fast::hash(&bytes[..60]);
         bytes[60..64].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -77,6 +78,7 @@ impl SegmentHeader {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(BadHeader::Damaged)?;
         let word = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
         let long = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
+
         if bytes[..8] != MAGIC {
             return Err(BadHeader::Damaged);
         }
@@ -87,6 +89,7 @@ impl SegmentHeader {
         if word(60) != crc32fast::hash(&bytes[..60]) {
             return Err(BadHeader::Damaged);
         }
+
         Ok(Self {
             seed: word(12),
             number: long(16),
@@ -100,7 +103,7 @@ impl SegmentHeader {
 
 /// Bytes to be scanned.
 pub trait Source {
-    /// How many there are.
+    /// The total number of bytes.
     fn size(&self) -> u64;
     /// Up to `length` bytes at `offset`, fewer only at the end.
     fn fetch(&mut self, offset: u64, length: usize) -> io::Result<&[u8]>;
@@ -152,6 +155,7 @@ impl Source for Window {
             self.bytes.truncate(filled);
             self.start = offset;
         }
+
         let from = usize::try_from(offset - self.start).expect("inside the window");
         let until = (from + length).min(self.bytes.len());
         Ok(&self.bytes[from.min(until)..until])
@@ -161,11 +165,11 @@ impl Source for Window {
 /// Where the chain ended and what lies behind it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
-    /// Offset after the last record that holds.
+    /// The offset after the last valid record.
     pub offset: u64,
     /// Checksum of that record.
     pub crc: u32,
-    /// What the rest of the segment proves.
+    /// The verdict on the rest of the segment.
     pub tail: Tail,
 }
 
@@ -176,13 +180,13 @@ pub enum Tail {
     Clean,
     /// Sound records of the same write lie behind, up to this offset: a torn write.
     Torn { until: u64 },
-    /// What lies here had been acknowledged.
+    /// Records that had been acknowledged are unreadable.
     Damaged { reason: String },
 }
 
-/// Follows the chain and hands each record that holds, with its offset, to `each`, which may find
-/// it impossible in its place. The rest of the segment is examined only when `last` is set; the
-/// end of an earlier segment is judged by the `link` of the next.
+/// Follows the chain and hands each valid record, with its offset, to `each`, whose error counts as
+/// damage. The rest of the segment is examined only when `last` is set; the end of an earlier
+/// segment is judged by the `link` of the next.
 pub fn scan(
     source: &mut impl Source,
     header: &SegmentHeader,
@@ -196,6 +200,7 @@ pub fn scan(
         if found.prev != crc || found.batch < batch || found.batch > offset {
             break;
         }
+
         let bytes = source.fetch(offset, found.span())?;
         let fault = match found.decode(bytes) {
             Some(record) => each(offset, record).err(),
@@ -204,9 +209,12 @@ pub fn scan(
         if let Some(reason) = fault {
             return Ok(End { offset, crc, tail: Tail::Damaged { reason } });
         }
+
         offset += found.span() as u64;
-        (crc, batch) = (found.crc, found.batch);
+        crc = found.crc;
+        batch = found.batch;
     }
+
     let tail = if last { survey(source, offset, header.seed)? } else { Tail::Clean };
     Ok(End { offset, crc, tail })
 }
@@ -222,7 +230,7 @@ pub(super) fn sound_at(
         return Ok(None);
     }
     let bytes = source.fetch(offset, found.span())?;
-    Ok(found.verifies(bytes, seed).then_some(found))
+    if found.verifies(bytes, seed) { Ok(Some(found)) } else { Ok(None) }
 }
 
 /// Judges what lies behind `end`, where the chain stopped.

@@ -80,6 +80,7 @@ impl Contents {
         let chunks = len.div_ceil(CHUNK as u64);
         let chunks = usize::try_from(chunks).map_err(|_| io::ErrorKind::FileTooLarge)?;
         self.chunks.resize(chunks, None);
+
         let kept = usize::try_from(len % CHUNK as u64).expect("less than a chunk");
         // What lies beyond the end must be zero if the file grows again.
         if len < self.len
@@ -93,7 +94,7 @@ impl Contents {
     }
 }
 
-/// The chunk, the place in it, and how much of `left` bytes it takes.
+/// Returns the chunk that holds `offset`, the offset within it, and how many of `left` bytes fit.
 fn locate(offset: u64, left: usize) -> io::Result<(usize, usize, usize)> {
     let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
     let within = offset % CHUNK;
@@ -109,6 +110,7 @@ impl File for VolatileFile {
         let contents = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let there = usize::try_from(contents.len.saturating_sub(offset)).unwrap_or(usize::MAX);
         let wanted = into.len().min(there);
+
         let mut done = 0;
         while done < wanted {
             let (chunk, within, count) = locate(offset + done as u64, wanted - done)?;
@@ -128,6 +130,7 @@ impl File for VolatileFile {
         if end > contents.len {
             contents.resize(end)?;
         }
+
         let mut done = 0;
         while done < bytes.len() {
             let (chunk, within, count) = locate(offset + done as u64, bytes.len() - done)?;

@@ -41,7 +41,7 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 const BATCH_BYTES_MAX: usize = 8 << 20;
 /// The polling interval of a [`Wal::barrier`]: about one sync.
 const BARRIER_PAUSE: Duration = Duration::from_micros(500);
-/// Between steps of filling a spare, so that syncs of the log come first.
+/// The pause between steps of filling a spare, so that syncs of the log come first.
 const PREPARE_PAUSE: Duration = Duration::from_millis(3);
 /// Wait before retrying after a spare could not be filled.
 const PREPARE_AGAIN: Duration = Duration::from_secs(30);
@@ -70,14 +70,15 @@ struct Shared {
     index: Arc<Mutex<Index>>,
     /// Requests up to this one are durable.
     completed: AtomicU64,
-    /// What the state machine's durable checkpoint covers, plus one.
+    /// The last index that the state machine's durable checkpoint covers, plus one; 0 for none.
     durable: AtomicU64,
+    /// The first entry that the backup still needs; `u64::MAX` for none.
     kept_from: AtomicU64,
     counts: Counts,
     timings: Arc<Timings>,
 }
 
-/// What the log has done since it was opened.
+/// The log's totals since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Batches: one write and one `fdatasync` each.
@@ -98,9 +99,11 @@ struct Counts {
 struct Queue {
     requests: VecDeque<Request>,
     bytes: usize,
+    /// The number of the last request.
     submitted: u64,
+    /// The newest commit hint, to be written with the next batch.
     committed: Option<LogId>,
-    /// The writer waits for work. Waking it costs a system call, so only then.
+    /// The writer waits for work. It is notified only then, since that costs a system call.
     idle: bool,
     /// A finished spare.
     spare: Option<String>,
@@ -136,6 +139,7 @@ impl Wal {
             timings: log.timings(),
             writer: Mutex::new(Writer { hinted: log.state().committed, log, filling: None }),
         });
+
         let run = shared.clone();
         let spawned = thread::Builder::new().name("wal".into()).spawn(move || {
             let _guard = AbortOnPanic("the log thread");
@@ -158,6 +162,7 @@ impl Wal {
         while queue.bytes > QUEUE_BYTES_MAX && !queue.closed && queue.failed.is_none() {
             queue = self.shared.room.wait(queue).unwrap_or_else(PoisonError::into_inner);
         }
+
         let refused = if queue.closed { Some(Fault::Closed) } else { queue.failed.clone() };
         if let Some(fault) = refused {
             drop(queue);
@@ -166,33 +171,37 @@ impl Wal {
             }
             return u64::MAX;
         }
+
         queue.submitted += 1;
         queue.bytes += bytes;
         queue.requests.push_back(Request { records, bytes, done });
         let number = queue.submitted;
         let idle = queue.idle;
         drop(queue);
+
         if idle {
             self.shared.work.notify_one();
         }
         number
     }
 
-    /// As [`Self::submit`], but where the thread has nothing to do the caller writes by itself, and
-    /// is back only when the records are durable.
+    /// Like [`Self::submit`], but if the writer thread is idle, the caller writes the records
+    /// itself and returns only when they are durable.
     pub fn write_here(&self, records: Vec<Record>, done: Done) -> u64 {
         let mut queue = self.shared.lock();
-        let free =
+        let is_thread_idle =
             queue.idle && queue.requests.is_empty() && !queue.closed && queue.failed.is_none();
-        let writer = if free { self.shared.writer.try_lock().ok() } else { None };
+        let writer = if is_thread_idle { self.shared.writer.try_lock().ok() } else { None };
         let Some(mut writer) = writer else {
             drop(queue);
             return self.submit(records, Some(done));
         };
+
         queue.submitted += 1;
         let number = queue.submitted;
         let committed = queue.committed;
         drop(queue);
+
         let requests = vec![Request { records, bytes: 0, done: Some(done) }];
         let outcome = writer.write(&requests, committed, &self.shared.counts);
         drop(writer);
@@ -234,13 +243,14 @@ impl Wal {
                 shared.lock().failed.clone().map_or(Ok(()), Err)?;
                 thread::sleep(BARRIER_PAUSE);
             }
-            // What a log has refused was not counted.
+
+            // A failed log refuses requests without counting them in `submitted`.
             let queue = shared.lock();
             queue.failed.clone().map_or(Ok(()), Err)
         }
     }
 
-    /// Notes what is committed. It travels with the next record that is written anyway.
+    /// Notes the last committed entry. The hint goes out with the next write, and causes none.
     pub fn hint_committed(&self, id: LogId) {
         let mut queue = self.shared.lock();
         queue.committed = queue.committed.max(Some(id));
@@ -262,7 +272,7 @@ impl Wal {
         Arc::clone(&self.shared.timings)
     }
 
-    /// What was done so far.
+    /// The log's totals since it was opened.
     pub fn counters(&self) -> Counters {
         let counts = &self.shared.counts;
         Counters {
@@ -321,11 +331,13 @@ impl Thread {
         self.shared.lock().closed = true;
         self.shared.work.notify_all();
         self.shared.room.notify_all();
+
         let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
-        // The last clone may go inside of a `Done`, on the very thread; it ends by itself then.
+
+        // The last clone may be dropped by a `Done` on the writer thread, which cannot join itself.
         if let Some(handle) = handle.filter(|handle| handle.thread().id() != thread::current().id())
         {
-            // It ends by returning: a panic on it aborts the process.
+            // The join cannot fail: a panic on that thread aborts the process.
             drop(handle.join());
         }
     }
@@ -347,6 +359,7 @@ fn read_entry(location: &Location, index: u64) -> Result<Entry, Fault> {
     };
     let io =
         |error| Fault::Io { action: "read", file: location.name.clone(), error: Arc::new(error) };
+
     // Most entries fit into one read.
     let mut bytes = vec![0; 4096];
     let filled = location.file.read_at(location.offset, &mut bytes).map_err(io)?;
@@ -357,6 +370,7 @@ fn read_entry(location: &Location, index: u64) -> Result<Entry, Fault> {
         let filled = location.file.read_at(location.offset, &mut bytes).map_err(io)?;
         bytes.truncate(filled);
     }
+
     if !header.verifies(&bytes, location.seed) {
         return Err(damaged("the checksum of an entry does not hold"));
     }
@@ -366,7 +380,8 @@ fn read_entry(location: &Location, index: u64) -> Result<Entry, Fault> {
     }
 }
 
-/// A panic in the log would leave others waiting forever, or worse, going on without it.
+/// A guard that aborts the process if the named code panics. Other threads would wait for it
+/// forever, or worse, go on without it.
 pub(crate) struct AbortOnPanic(pub(crate) &'static str);
 
 impl Drop for AbortOnPanic {
@@ -381,14 +396,14 @@ impl Drop for AbortOnPanic {
 /// The log, and what its writers remember from one write to the next.
 struct Writer {
     log: Log,
-    /// The newest hint of what is committed that was written.
+    /// The newest commit hint that was written.
     hinted: Option<LogId>,
     /// The thread that fills a spare, and when it was started.
     filling: Option<(JoinHandle<()>, Instant)>,
 }
 
 impl Writer {
-    /// One write and one sync for all of it.
+    /// Writes all requests, and the commit hint if it is new, with one write and one sync.
     fn write(
         &mut self,
         requests: &[Request],
@@ -398,12 +413,15 @@ impl Writer {
         if requests.iter().all(Request::is_probe) {
             return self.log.probe();
         }
+
         let hint =
             committed.filter(|committed| Some(*committed) > self.hinted).map(Record::Committed);
         self.hinted = self.hinted.max(committed);
+
         let started = Instant::now();
         let records = requests.iter().flat_map(|request| &request.records).chain(&hint);
         let outcome = self.log.write(records);
+
         let nanos = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let records: usize = requests.iter().map(|request| request.records.len()).sum();
         counts.syncs.fetch_add(1, Ordering::Relaxed);
@@ -422,13 +440,16 @@ impl Writer {
                 self.log.recycle(covered)?;
             }
         }
+
         if self.filling.is_some()
             && let Some(spare) = shared.lock().spare.take()
         {
             self.log.adopt(spare);
             self.filling = None;
         }
-        // One that ended and left no spare has failed, and will for some time.
+
+        // A thread that ended without leaving a spare has failed, and an early retry would fail
+        // too.
         let may_fill = self
             .filling
             .as_ref()
@@ -497,13 +518,15 @@ impl Shared {
             let outcome = self.writer().write(&requests, committed, &self.counts);
             self.settle(requests, outcome);
         }
+
         let filling = self.writer().filling.take();
         if let Some((filling, _)) = filling {
             drop(filling.join());
         }
     }
 
-    /// Waits for work and takes it. Nothing means: closed, and all is written.
+    /// Waits for requests, and takes a batch of them with the commit hint. Returns `None` once the
+    /// log is closed and the queue is empty.
     fn next(&self) -> Option<(Vec<Request>, Option<LogId>)> {
         let mut queue = self.lock();
         while queue.requests.is_empty() {
@@ -514,6 +537,7 @@ impl Shared {
             queue = self.work.wait(queue).unwrap_or_else(PoisonError::into_inner);
             queue.idle = false;
         }
+
         let mut taken = Vec::new();
         let mut bytes = 0;
         while let Some(request) = queue.requests.front() {
@@ -523,13 +547,15 @@ impl Shared {
             bytes += request.bytes;
             taken.extend(queue.requests.pop_front());
         }
-        let full = queue.bytes > QUEUE_BYTES_MAX;
+        let was_full = queue.bytes > QUEUE_BYTES_MAX;
         queue.bytes -= bytes;
-        // Never ahead of the records that it speaks of: until a cut that is still queued has reached
-        // the disk, other entries stand in their place.
-        let committed = queue.committed.filter(|_| queue.requests.is_empty());
+
+        // The hint must not overtake queued records: until a queued truncation reaches the disk,
+        // the indexes that it covers hold other entries there.
+        let committed = if queue.requests.is_empty() { queue.committed } else { None };
         drop(queue);
-        if full {
+
+        if was_full {
             self.room.notify_all();
         }
         Some((taken, committed))
@@ -555,11 +581,13 @@ impl Shared {
     fn fail(&self, requests: Vec<Request>, fault: Fault) {
         // The node's owner reports the failure: see `Node::failed`.
         tracing::debug!(%fault, "the log failed; this node cannot go on");
+
         let mut queue = self.lock();
         queue.failed = Some(fault.clone());
         let waiting = std::mem::take(&mut queue.requests);
         queue.bytes = 0;
         drop(queue);
+
         self.room.notify_all();
         for request in requests.into_iter().chain(waiting) {
             if let Some(done) = request.done {

@@ -23,6 +23,7 @@ pub enum Form {
 #[derive(Debug)]
 pub struct Group {
     revised: Arc<RevisionEvents>,
+    /// Each event's encoding in each [`Form`], made on first use.
     wire: Vec<[OnceLock<Bytes>; 2]>,
     bytes: usize,
 }
@@ -61,6 +62,7 @@ impl Group {
     }
 }
 
+/// The approximate memory of an event.
 fn weight(event: &Event) -> usize {
     const OVERHEAD: usize = 64;
     let previous = event.prev.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());

@@ -49,9 +49,13 @@ pub struct Hub {
     /// Indexed by [`StreamId`]; slots of closed streams are reused.
     streams: Vec<Option<Stream>>,
     free_streams: Vec<StreamId>,
+    /// The watchers, indexed by [`Slot`].
     slots: Vec<Option<Watcher>>,
+    /// Slots that can be reused.
     free: Vec<Slot>,
+    /// The watchers of single keys.
     keys: BTreeMap<Bytes, BTreeSet<Slot>>,
+    /// The watchers of ranges.
     ranges: Ranges,
     /// Scratch space for the matches of the revisions being published.
     matches: Vec<Match>,
@@ -87,13 +91,13 @@ impl Hub {
         self.revision
     }
 
-    /// Watchers and streams there are.
+    /// The numbers of watchers and of streams.
     pub fn counts(&self) -> (usize, usize) {
         let streams = self.streams.len() - self.free_streams.len();
         (self.slots.len() - self.free.len(), streams)
     }
 
-    /// Watchers that are behind, and events that wait to be sent, for the metrics.
+    /// The numbers of lagging watchers and of events that wait to be sent, for the metrics.
     pub fn backlog(&self) -> (usize, usize) {
         let streams = || self.streams.iter().flatten();
         let behind = streams().map(|stream| stream.lagging.len()).sum();
@@ -127,6 +131,8 @@ impl Hub {
             Ok(id) => id,
             Err(reason) => return self.refuse(stream, reason),
         };
+
+        // A watcher from now, or from a future revision, has no history to read.
         let synced = create.start.0 == 0 || create.start > revision;
         let next = if synced { create.start.max(revision.next()) } else { create.start };
         let watcher = Watcher {
@@ -142,6 +148,7 @@ impl Hub {
             progress: create.progress,
             busy: false,
         };
+
         let slot = match self.free.pop() {
             Some(slot) => slot,
             None => {
@@ -157,6 +164,7 @@ impl Hub {
             Some((start, end)) => self.ranges.insert(start, end, slot),
         }
         self.slots[slot.0 as usize] = Some(watcher);
+
         let state = self.stream_mut(stream).expect("looked up above");
         state.ids.insert(id, slot);
         if !synced {
@@ -190,6 +198,7 @@ impl Hub {
         if state.ids.is_empty() || !state.ids.values().all(current) {
             return;
         }
+
         let message = Message::Progress { id: None, revision: self.revision };
         self.stream_mut(stream).expect("looked up above").push(message);
     }
@@ -198,6 +207,7 @@ impl Hub {
     pub fn progress_tick(&mut self, stream: StreamId) {
         let revision = self.revision;
         let Some(state) = self.streams.get_mut(stream.0).and_then(Option::as_mut) else { return };
+
         let mut due = Vec::new();
         for slot in state.ids.values() {
             let watcher = self.slots[slot.0 as usize].as_mut().expect("ids name live watchers");
@@ -218,6 +228,7 @@ impl Hub {
             assert!(revision > self.revision, "{revision} published after {}", self.revision);
             self.revision = revision;
         }
+
         self.find_matches(groups);
         for chunk in self.matches.chunk_by(|left, right| left.slot == right.slot) {
             let slot = chunk[0].slot;
@@ -226,25 +237,29 @@ impl Hub {
             if !watcher.synced {
                 continue;
             }
+
             let id = watcher.stream;
             let stream = self.streams[id.0].as_mut().expect("a watcher's stream is open");
-            let mut concerned = false;
+            let mut has_events = false;
             for found in chunk.chunk_by(|left, right| left.group == right.group) {
                 let group = &groups[found[0].group as usize];
                 let Some(picks) = watcher.choose(found, group) else { continue };
-                concerned = true;
+                has_events = true;
                 if !stream.offer(watcher, group, picks) {
+                    // The watcher will read this revision, and the later ones, from history.
                     watcher.synced = false;
                     watcher.next = group.revision();
                     stream.lagging.insert(slot);
                     break;
                 }
             }
-            if concerned && !stream.notified {
+
+            if has_events && !stream.notified {
                 stream.notified = true;
                 wake.push(id);
             }
         }
+
         self.matches.clear();
         self.matches.shrink_to(MATCHES_CAPACITY_KEPT);
     }
@@ -295,23 +310,27 @@ impl Hub {
         self.publish(&[group], wake);
     }
 
-    /// Has the synced watchers of some ranges read the revisions up to `revision` from history.
+    /// Makes the synced watchers of the affected ranges read up to `revision` from history.
     fn unsync(
         &mut self,
         revision: Revision,
         wake: &mut Vec<StreamId>,
-        is_meant: impl Fn(&KeyRange) -> bool,
+        is_affected: impl Fn(&KeyRange) -> bool,
     ) {
         let first = self.revision.next();
         for (slot, watcher) in (0u32..).map(Slot).zip(&mut self.slots) {
-            let watcher = watcher.as_mut().filter(|it| it.synced && is_meant(&it.range));
             let Some(watcher) = watcher else { continue };
+            if !watcher.synced || !is_affected(&watcher.range) {
+                continue;
+            }
             // A watcher that starts at a later revision has missed nothing.
             let next = watcher.next.max(first);
             if next > revision {
                 continue;
             }
-            (watcher.synced, watcher.next) = (false, next);
+
+            watcher.synced = false;
+            watcher.next = next;
             let stream = self.streams[watcher.stream.0].as_mut();
             let stream = stream.expect("a watcher's stream is open");
             stream.lagging.insert(slot);
@@ -334,12 +353,13 @@ impl Hub {
         TakeResult { idle: state.is_empty() && state.lagging.is_empty() }
     }
 
-    /// What the stream's lagging watchers need, if its outbox has room for it.
+    /// The history that the stream's lagging watchers need, if its outbox has room.
     pub fn lagging(&self, stream: StreamId) -> Option<CatchUp> {
         let state = self.stream(stream)?;
         if state.is_full() {
             return None;
         }
+
         let lagging = || state.lagging.iter().map(|slot| self.watcher(*slot));
         let from = lagging().map(|watcher| watcher.next).min()?;
         let with_previous = lagging().any(|watcher| watcher.form == Form::WithPrevious);
@@ -351,6 +371,7 @@ impl Hub {
         let Some(state) = self.stream(stream) else { return };
         let gone = |slot: &&Slot| self.watcher(**slot).next < compacted;
         let gone: Vec<Slot> = state.lagging.iter().filter(gone).copied().collect();
+
         for slot in gone {
             let id = self.watcher(slot).id;
             let state = self.stream_mut(stream).expect("looked up above");
@@ -375,17 +396,21 @@ impl Hub {
         if Bug::LoseTailOfWatchBatch.is_seeded() {
             groups.split_off_last();
         }
+
         let behind = self.furthest_behind(stream, groups.len(), upto);
         let Some(state) = self.streams.get_mut(stream.0).and_then(Option::as_mut) else { return };
         for slot in behind {
             let watcher = self.slots[slot.0 as usize].as_mut().expect("lagging watchers are alive");
             let from = watcher.next;
             let missed = groups.iter().filter(|group| group.revision() >= from);
-            let stopped = missed.into_iter().find(|group| {
+
+            // Queue revision after revision, until the outbox rejects one.
+            let first_rejected = missed.into_iter().find(|group| {
                 let picks = watcher.picks(group);
                 picks.is_some_and(|picks| !state.offer(watcher, group, picks))
             });
-            match stopped {
+
+            match first_rejected {
                 Some(group) => watcher.next = group.revision(),
                 None => {
                     state.advance_header(watcher, upto);
@@ -406,11 +431,13 @@ impl Hub {
         let at = |slot: &Slot| (self.watcher(*slot).next, *slot);
         let mut behind: Vec<_> = state.lagging.iter().map(at).collect();
         behind.retain(|(next, _)| *next <= upto);
+
         let max = (CATCH_UP_CHECKS_MAX / groups.max(1)).max(1);
         if behind.len() > max {
             behind.select_nth_unstable(max - 1);
             behind.truncate(max);
         }
+
         // Messages of one stream go out in the order of its watchers.
         behind.sort_unstable_by_key(|(_, slot)| *slot);
         behind.into_iter().map(|(_, slot)| slot).collect()
@@ -432,6 +459,7 @@ impl Hub {
     fn remove_watcher(&mut self, slot: Slot) {
         let watcher = self.slots[slot.0 as usize].take().expect("forgotten once");
         self.free.push(slot);
+
         match span(&watcher.range) {
             Some((start, end)) => self.ranges.remove(&start, &end, slot),
             None => {

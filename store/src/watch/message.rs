@@ -30,13 +30,13 @@ impl Filters {
 /// A request for a watcher.
 #[derive(Clone, Debug)]
 pub struct Create {
-    /// What to watch.
+    /// The keys to watch.
     pub range: KeyRange,
     /// The first revision wanted; zero is "from now".
     pub start: Revision,
     /// The id wanted; zero lets the hub choose.
     pub id: i64,
-    /// What to leave out.
+    /// The kinds of event to leave out.
     pub filters: Filters,
     /// With or without previous values.
     pub form: Form,
@@ -55,7 +55,7 @@ pub enum CreateRefusal {
     EmptyRange,
     /// The id is taken on this stream.
     DuplicateId,
-    /// A negative start revision: gone long ago.
+    /// The start revision is negative, which is reported as compacted.
     NegativeStart,
     /// The stream holds as many watchers as it may.
     TooMany,
@@ -90,9 +90,9 @@ pub enum Message {
 /// Which events of a group a watcher gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EventSelection {
-    /// All of them.
+    /// All events.
     All,
-    /// These, ascending.
+    /// The events at these indices, ascending.
     Some(Box<[u32]>),
 }
 
@@ -106,7 +106,7 @@ impl EventSelection {
         }
     }
 
-    /// How many events.
+    /// The number of selected events.
     pub fn count(&self, group: &Group) -> usize {
         match self {
             Self::All => group.events().len(),
@@ -131,11 +131,11 @@ pub struct TakeResult {
     pub idle: bool,
 }
 
-/// What the lagging watchers of a stream need.
+/// The history that the lagging watchers of a stream need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CatchUp {
     /// The first revision to read.
     pub from: Revision,
-    /// Some of them want previous values.
+    /// At least one of the watchers wants previous values.
     pub with_previous: bool,
 }

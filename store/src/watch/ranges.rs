@@ -69,6 +69,7 @@ fn stab(link: &Link, key: &[u8], found: &mut impl FnMut(Slot)) {
     if !node.reach.is_after(key) {
         return;
     }
+
     stab(&node.left, key, found);
     if node.start <= key {
         if node.end.is_after(key) {
@@ -84,6 +85,7 @@ fn insert(link: Link, start: Bytes, end: End, slot: Slot) -> Box<Node> {
         let slots = BTreeSet::from([slot]);
         return Box::new(Node { start, end, reach, height: 1, slots, left: None, right: None });
     };
+
     match (&start, &end).cmp(&(&node.start, &node.end)) {
         Ordering::Less => node.left = Some(insert(node.left.take(), start, end, slot)),
         Ordering::Greater => node.right = Some(insert(node.right.take(), start, end, slot)),
@@ -105,6 +107,8 @@ fn remove(link: Link, start: &Bytes, end: &End, slot: Slot) -> Link {
             if !node.slots.is_empty() {
                 return Some(node);
             }
+
+            // The range has lost its last watcher: unlink the node.
             return match (node.left.take(), node.right.take()) {
                 (None, only) | (only, None) => only,
                 (left, Some(right)) => {
@@ -138,17 +142,19 @@ fn height(link: &Link) -> u8 {
     link.as_ref().map_or(0, |node| node.height)
 }
 
-/// Recomputes what a node knows of its subtree.
+/// Recomputes a node's height and reach from its children.
 fn refresh(node: &mut Node) {
     node.height = 1 + height(&node.left).max(height(&node.right));
     let below = [&node.left, &node.right].into_iter().flatten().map(|child| &child.reach);
     node.reach = below.chain([&node.end]).max().expect("the node's own end is among them").clone();
 }
 
+/// Restores the AVL invariant at a node, by one rotation or two.
 fn balance(mut node: Box<Node>) -> Box<Node> {
     refresh(&mut node);
     let left = height(&node.left);
     let right = height(&node.right);
+
     if left > right + 1 {
         let child = node.left.take().expect("the higher side is not empty");
         node.left = Some(if height(&child.left) < height(&child.right) {
@@ -158,6 +164,7 @@ fn balance(mut node: Box<Node>) -> Box<Node> {
         });
         return rotate_right(node);
     }
+
     if right > left + 1 {
         let child = node.right.take().expect("the higher side is not empty");
         node.right = Some(if height(&child.right) < height(&child.left) {

@@ -20,16 +20,17 @@ const OUTBOX_CAPACITY_KEPT: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Stream {
+    /// The stream's watchers, by watch id.
     pub(super) ids: BTreeMap<i64, Slot>,
-    /// The next id to hand out by itself. Ids are not reused: a late message for an old watcher
-    /// must not look like one for a new.
+    /// The next id for a watcher that names none. Ids are not reused: a late message for an old
+    /// watcher must not look like one for a new watcher.
     next_id: i64,
     pub(super) lagging: BTreeSet<Slot>,
     outbox: VecDeque<Message>,
     /// Size of the queued events.
     bytes: usize,
     events: usize,
-    /// Something was added since the shell last looked.
+    /// The stream has had news since its messages were last taken, and needs no further wake-up.
     pub(super) notified: bool,
 }
 
@@ -40,7 +41,7 @@ pub(super) struct Watcher {
     pub(super) range: KeyRange,
     /// The first revision not yet given.
     pub(super) next: Revision,
-    /// The first revision it asked for; progress before that would be a lie.
+    /// The start revision that the client asked for. No progress is reported before it.
     pub(super) start: Revision,
     pub(super) synced: bool,
     pub(super) filters: Filters,
@@ -80,6 +81,7 @@ impl Stream {
         if self.is_full() || !group.suits(watcher.form) {
             return false;
         }
+
         watcher.busy = true;
         self.bytes += group.bytes();
         self.events += picks.count(group);
@@ -112,6 +114,7 @@ impl Stream {
         {
             return into.push_back(first);
         }
+
         for message in self.outbox.drain(..max.min(self.outbox.len())) {
             if let Message::Events { group, picks, .. } = &message {
                 self.bytes -= group.bytes();
@@ -119,6 +122,7 @@ impl Stream {
             }
             into.push_back(message);
         }
+
         if self.outbox.is_empty() {
             assert_eq!((self.bytes, self.events), (0, 0), "an empty outbox holds nothing");
             self.outbox.shrink_to(OUTBOX_CAPACITY_KEPT);
@@ -149,12 +153,14 @@ impl Stream {
         if self.ids.len() >= WATCHERS_PER_STREAM_MAX {
             return Err(CreateRefusal::TooMany);
         }
+
         if create.id != 0 {
             return match self.ids.contains_key(&create.id) {
                 true => Err(CreateRefusal::DuplicateId),
                 false => Ok(create.id),
             };
         }
+
         while self.ids.contains_key(&self.next_id) {
             self.next_id += 1;
         }
@@ -181,11 +187,12 @@ impl Watcher {
         if found.len() == group.events().len() && self.filters == Filters::default() {
             return Some(EventSelection::All);
         }
+
         let passes = |at: &u32| self.filters.pass(group.events()[*at as usize].kind);
         EventSelection::of(found.iter().map(|matches| matches.at).filter(passes).collect(), group)
     }
 
-    /// Up to date, and past the revision it waits for.
+    /// Whether the watcher is synced, and `revision` has reached its start revision.
     pub(super) fn is_current(&self, revision: Revision) -> bool {
         self.synced && self.start <= revision
     }

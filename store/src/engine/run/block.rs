@@ -5,15 +5,14 @@
 //! block   = header · version… · state record
 //! header  = magic u64 · bytes of the versions u64 · versions u32 · bytes of the state record u32
 //!           · crc32 of versions and state record u32 · crc32 of the header so far u32
-//! version = revision i64 · place u32 · bytes of the row u32 · row of `hist`
+//! version = revision i64 · sub-revision u32 · bytes of the row u32 · row of `hist`
 //! ```
 //!
 //! Integers are little-endian. The header is written last, and one sync follows: a block whose
-//! sync was interrupted fails a checksum and was never there. More versions than have names in one
-//! block ([`VersionRef`]) make several, of which only the last has a state record.
+//! sync was interrupted fails a checksum and was never there. A spill with more versions than a
+//! [`VersionRef`] can address makes several blocks, of which only the last has a state record.
 //!
-//! In memory stay the names of the versions and their keys; the rows are read where they are asked
-//! for.
+//! Only the revisions and keys of the versions stay in memory; rows are read on demand.
 
 use super::{Fault, KeyValue, Version, record};
 use crate::{command::Revision, limits::RUN_IO_BYTES, machine::rows::Meta, wal::disk::File};
@@ -21,8 +20,8 @@ use crate::{command::Revision, limits::RUN_IO_BYTES, machine::rows::Meta, wal::d
 const MAGIC: [u8; 8] = *b"store.r1";
 const HEADER_BYTES: usize = 32;
 const HEADER: u64 = HEADER_BYTES as u64;
-/// Of a version, before its row.
-const NAME_BYTES: usize = 16;
+/// The bytes before each row: revision, sub-revision and length.
+const ROW_PREFIX_BYTES: usize = 16;
 
 /// Refers to a version by its block and its index in the block. Later versions compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +30,7 @@ pub(super) struct VersionRef(pub(super) u32);
 impl VersionRef {
     const NTH_BITS: u32 = 20;
     pub(super) const BLOCKS_MAX: usize = 1 << (u32::BITS - Self::NTH_BITS);
-    /// Where a block ends and the next one begins.
+    /// The most versions in one block.
     const ENTRIES_MAX: usize = 1 << Self::NTH_BITS;
 
     pub(super) fn new(block: usize, nth: usize) -> Self {
@@ -55,14 +54,15 @@ fn index(number: u32) -> usize {
 /// The index entry of a version. Its key and row start where those of the previous entry end.
 #[derive(Clone, Copy)]
 struct Entry {
-    /// After the first revision of the block.
+    /// The revision, relative to the block's first.
     main: u32,
     sub: u32,
     key_end: u32,
-    /// After the start of the block.
+    /// The end of the row, relative to the block's start.
     row_end: u32,
 }
 
+/// The in-memory index of one block.
 pub(super) struct SpillBlock {
     /// Where its first version begins in the file.
     start: u64,
@@ -72,7 +72,7 @@ pub(super) struct SpillBlock {
 }
 
 impl SpillBlock {
-    /// Keys and rows end at 32 bits; a row is far smaller than what is left of them here.
+    /// The size at which a block is full. Offsets have 32 bits, which leaves room for one more row.
     const BYTES_MAX: usize = 1 << 31;
 
     fn new(start: u64) -> Self {
@@ -105,7 +105,7 @@ impl SpillBlock {
             main: u32::try_from(at.main.0 - self.first.0).expect("each revision is here"),
             sub: at.sub,
             key_end: u32::try_from(self.keys.len()).expect("bounded by `is_full`"),
-            row_end: u32::try_from(self.row_bytes() + NAME_BYTES + row_bytes)
+            row_end: u32::try_from(self.row_bytes() + ROW_PREFIX_BYTES + row_bytes)
                 .expect("bounded by `is_full`"),
         });
     }
@@ -135,16 +135,16 @@ impl SpillBlock {
     /// Where a row begins and ends in the file.
     pub(super) fn row(&self, nth: usize) -> (u64, u64) {
         let before = nth.checked_sub(1).map_or(0, |before| self.entries[before].row_end);
-        let start = self.start + u64::from(before) + NAME_BYTES as u64;
+        let start = self.start + u64::from(before) + ROW_PREFIX_BYTES as u64;
         (start, self.start + u64::from(self.entries[nth].row_end))
     }
 
-    /// Where a version is.
+    /// The index of a version in the block.
     pub(super) fn find(&self, at: Version) -> Option<usize> {
         self.entries.binary_search_by_key(&at, |entry| self.version(entry)).ok()
     }
 
-    /// Which versions are of these revisions, both included.
+    /// The indices of the versions from one revision to another, both included.
     pub(super) fn of(&self, from: Revision, upto: Revision) -> std::ops::Range<usize> {
         let first = self.entries.partition_point(|entry| self.version(entry).main < from);
         let end = self.entries.partition_point(|entry| self.version(entry).main <= upto);
@@ -155,8 +155,9 @@ impl SpillBlock {
 /// Writes one block.
 pub(super) struct Writer<'a> {
     file: &'a dyn File,
-    /// What has not been written yet, and where it goes.
+    /// Bytes that are not written yet.
     buffer: Vec<u8>,
+    /// The file offset for `buffer`.
     at: u64,
     row: Vec<u8>,
     checksum: crc32fast::Hasher,
@@ -167,7 +168,7 @@ impl<'a> Writer<'a> {
     pub(super) fn new(file: &'a dyn File, start: u64) -> Self {
         Self {
             file,
-            buffer: Vec::with_capacity(RUN_IO_BYTES + NAME_BYTES),
+            buffer: Vec::with_capacity(RUN_IO_BYTES + ROW_PREFIX_BYTES),
             at: start + HEADER,
             row: Vec::new(),
             checksum: crc32fast::Hasher::new(),
@@ -186,6 +187,7 @@ impl<'a> Writer<'a> {
         self.buffer.extend_from_slice(&meta.at.sub.to_le_bytes());
         self.buffer.extend_from_slice(&length.to_le_bytes());
         self.buffer.extend_from_slice(&self.row);
+
         self.block.push(meta.at, &kv.key, self.row.len());
         if self.buffer.len() >= RUN_IO_BYTES { self.flush() } else { Ok(()) }
     }
@@ -200,10 +202,11 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Writes the rest, and gives the block with the place where the next one begins.
+    /// Writes the state record and then the header. Returns the block and the offset of its end.
     pub(super) fn finish(mut self, spill_state: &[u8]) -> Result<(SpillBlock, u64), Fault> {
         self.buffer.extend_from_slice(spill_state);
         self.flush()?;
+
         let mut header = Vec::with_capacity(HEADER_BYTES);
         let versions = u32::try_from(self.block.len()).expect("bounded by `is_full`");
         let spill_state = u32::try_from(spill_state.len()).expect("far smaller than 4 GiB");
@@ -215,6 +218,7 @@ impl<'a> Writer<'a> {
         header.extend_from_slice(&crc32fast::hash(&header).to_le_bytes());
         let written = self.file.write_at(self.block.start - HEADER, &header);
         written.map_err(|error| Fault::io("write a run", error))?;
+
         self.block.shrink();
         Ok((self.block, self.at))
     }
@@ -223,13 +227,13 @@ impl<'a> Writer<'a> {
 /// A block that was found in a file.
 pub(super) struct LoadedBlock {
     pub(super) block: SpillBlock,
-    /// Empty if it goes on in the next.
+    /// The state record; empty if the spill continues in the next block.
     pub(super) spill_state: Vec<u8>,
-    /// Where the next one begins.
+    /// The offset of the next block.
     pub(super) end: u64,
 }
 
-/// What a header says.
+/// A block's decoded header. `rows` and `spill_state` are sizes in bytes.
 struct Header {
     rows: u64,
     spill_state: u64,
@@ -238,7 +242,7 @@ struct Header {
 }
 
 impl Header {
-    /// Where the block ends that begins somewhere.
+    /// The end of the block, if it begins at `start`.
     fn end(&self, start: u64) -> u64 {
         start + HEADER + self.rows + self.spill_state
     }
@@ -253,20 +257,24 @@ fn header(file: &dyn File, start: u64, size: u64) -> Result<Option<Header>, Faul
     {
         return Ok(None);
     }
-    let (told, checksum) = header.split_at(HEADER_BYTES - 4);
-    let number = |from: usize| u32::from_le_bytes(told[from..from + 4].try_into().expect("4"));
-    let rows = u64::from_le_bytes(told[8..16].try_into().expect("8"));
+
+    let (fields, checksum) = header.split_at(HEADER_BYTES - 4);
+    let number = |from: usize| u32::from_le_bytes(fields[from..from + 4].try_into().expect("4"));
+    let rows = u64::from_le_bytes(fields[8..16].try_into().expect("8"));
     let versions = number(16);
     let spill_state = u64::from(number(20));
     let body_checksum = number(24);
-    let is_header = told[..8] == MAGIC && crc32fast::hash(told).to_le_bytes() == checksum;
+
+    let is_header = fields[..8] == MAGIC && crc32fast::hash(fields).to_le_bytes() == checksum;
     let is_inside =
         rows.checked_add(spill_state).is_some_and(|bytes| bytes <= size - start - HEADER);
-    let is_header = is_header && is_inside && rows < 2 * SpillBlock::BYTES_MAX as u64;
-    Ok(is_header.then_some(Header { rows, spill_state, versions, checksum: body_checksum }))
+    if !is_header || !is_inside || rows >= 2 * SpillBlock::BYTES_MAX as u64 {
+        return Ok(None);
+    }
+    Ok(Some(Header { rows, spill_state, versions, checksum: body_checksum }))
 }
 
-/// Reads the block that begins somewhere in a file of a given size; none if there is no whole one.
+/// Reads the block at `start` in a file of `size` bytes; `None` if it is incomplete.
 pub(super) fn read(file: &dyn File, start: u64, size: u64) -> Result<Option<LoadedBlock>, Fault> {
     let Some(header) = header(file, start, size)? else { return Ok(None) };
     let bytes = usize::try_from(header.rows + header.spill_state).expect("it was in memory before");
@@ -276,6 +284,7 @@ pub(super) fn read(file: &dyn File, start: u64, size: u64) -> Result<Option<Load
     if !is_whole || crc32fast::hash(&body) != header.checksum {
         return Ok(None);
     }
+
     let spill_state = body.split_off(usize::try_from(header.rows).expect("not more than the body"));
     let block = parse(start + HEADER, header.versions, &body)?;
     Ok(Some(LoadedBlock { block, spill_state, end: header.end(start) }))
@@ -299,15 +308,16 @@ fn parse(start: u64, versions: u32, mut rows: &[u8]) -> Result<SpillBlock, Fault
     let damaged = || Fault::Damaged("a run's versions make no sense".into());
     let mut block = SpillBlock::new(start);
     while !rows.is_empty() {
-        let (name, rest) = rows.split_first_chunk::<NAME_BYTES>().ok_or_else(damaged)?;
-        let (main, rest_of_name) = name.split_at(8);
-        let (sub, length) = rest_of_name.split_at(4);
+        let (prefix, rest) = rows.split_first_chunk::<ROW_PREFIX_BYTES>().ok_or_else(damaged)?;
+        let (main, rest_of_prefix) = prefix.split_at(8);
+        let (sub, length) = rest_of_prefix.split_at(4);
         let at = Version {
             main: Revision(i64::from_le_bytes(main.try_into().expect("8"))),
             sub: u32::from_le_bytes(sub.try_into().expect("4")),
         };
         let length = index(u32::from_le_bytes(length.try_into().expect("4")));
         let (row, rest) = rest.split_at_checked(length).ok_or_else(damaged)?;
+
         let is_next = block.last().is_none_or(|last| last < at) && at.main.0 >= 0;
         let is_near = at.main.0.saturating_sub(block.first.0) <= i64::from(u32::MAX);
         if !is_next || block.is_full() || !(block.entries.is_empty() || is_near) {
@@ -316,6 +326,7 @@ fn parse(start: u64, versions: u32, mut rows: &[u8]) -> Result<SpillBlock, Fault
         block.push(at, record::read_hist(at, row)?.key, length);
         rows = rest;
     }
+
     block.shrink();
     if block.len() == index(versions) { Ok(block) } else { Err(damaged()) }
 }

@@ -1,6 +1,6 @@
-//! The versions of a run by key, of each the newest first.
+//! The versions of a run in key order, each key's newest first.
 //!
-//! Each comparison of two keys is several waits for memory. So beside each version stands its
+//! Each comparison of two keys costs several cache misses. So beside each version stands its
 //! *rank*: the eight bytes of its key after what all keys of the run begin with, as a number. Ranks
 //! are compared first, and keys only where those are equal.
 //!
@@ -14,18 +14,18 @@ use super::block::VersionRef;
 
 #[derive(Default)]
 pub(super) struct Order {
-    /// What all keys begin with.
+    /// The common prefix of all keys.
     prefix: Vec<u8>,
     ranks: Vec<u64>,
     version_refs: Vec<VersionRef>,
 }
 
-/// How many bytes at the beginning are the same.
-fn alike(left: &[u8], right: &[u8]) -> usize {
+/// The number of leading bytes that two keys share.
+fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
-/// The eight bytes of a key after a number of them; zeros where it ends before.
+/// The eight bytes of a key from offset `after` on, padded with zeros, as a big-endian number.
 fn rank(key: &[u8], after: usize) -> u64 {
     let rest = &key[after..];
     match rest.first_chunk::<8>() {
@@ -75,19 +75,22 @@ impl Order {
                 version_refs: version_refs.clone(),
             };
         };
-        let mut prefix = &first[..alike(first, last)];
-        let mut retagged = Vec::new();
+
+        // If the new keys shorten the common prefix, all old ranks must be recomputed.
+        let mut prefix = &first[..common_prefix_len(first, last)];
+        let mut reranked = Vec::new();
         if !self.version_refs.is_empty() {
-            prefix = &prefix[..alike(prefix, &self.prefix)];
+            prefix = &prefix[..common_prefix_len(prefix, &self.prefix)];
         }
         if prefix.len() < self.prefix.len() {
-            retagged = self
+            reranked = self
                 .version_refs
                 .iter()
                 .map(|version_ref| rank(key(*version_ref), prefix.len()))
                 .collect();
         }
-        let ranks = if retagged.is_empty() { &self.ranks } else { &retagged };
+        let ranks = if reranked.is_empty() { &self.ranks } else { &reranked };
+
         let mut merged = Self {
             prefix: prefix.to_vec(),
             ranks: Vec::with_capacity(ranks.len() + more),
@@ -97,7 +100,7 @@ impl Order {
         each(&mut |new, version_ref| {
             let new_rank = rank(new, prefix.len());
             let upto = from
-                + leap(ranks.len() - from, |nth| match ranks[from + nth] {
+                + gallop(ranks.len() - from, |nth| match ranks[from + nth] {
                     old if old == new_rank => key(self.version_refs[from + nth]) < new,
                     old => old < new_rank,
                 });
@@ -112,11 +115,12 @@ impl Order {
         merged
     }
 
-    /// How many are before a key; `is_before` tells it of those that may be versions of it.
+    /// The number of versions that sort before a key. `is_before` decides for those of equal rank.
     pub(super) fn before(&self, key: &[u8], is_before: impl Fn(VersionRef) -> bool) -> usize {
         if !key.starts_with(&self.prefix) {
             return if key < &self.prefix[..] { 0 } else { self.version_refs.len() };
         }
+
         let wanted = rank(key, self.prefix.len());
         let first = self.ranks.partition_point(|rank| *rank < wanted);
         let equal = self.ranks[first..].partition_point(|rank| *rank == wanted);
@@ -127,12 +131,13 @@ impl Order {
 }
 
 /// Galloping search: the partition point of a sorted list, expected near its start.
-fn leap(length: usize, is_before: impl Fn(usize) -> bool) -> usize {
+fn gallop(length: usize, is_before: impl Fn(usize) -> bool) -> usize {
     let mut step = 1;
     while step <= length && is_before(step - 1) {
         step *= 2;
     }
-    // All up to half a step are before it, and the one at a step is not.
+
+    // The partition point lies between the last two probes: finish by binary search.
     let mut low = step / 2;
     let mut high = (step - 1).min(length);
     while low < high {
@@ -156,10 +161,12 @@ impl Sorted {
     }
 }
 
-/// Sorts, and says how many bytes all keys begin with.
+/// Sorts the versions, and returns the length of the common prefix of all keys.
 fn sort<'a>(all: &mut [Sorted], key: &impl Fn(VersionRef) -> &'a [u8]) -> usize {
     let mut prefix = None;
-    // With how much all keys of a group are known to begin with.
+
+    // The groups still to sort, each with the length of the prefix that its keys are known to
+    // share.
     let mut groups: Vec<(Range<usize>, usize)> = vec![(0..all.len(), 0)];
     while let Some((range, known)) = groups.pop() {
         let start = range.start;
@@ -167,10 +174,11 @@ fn sort<'a>(all: &mut [Sorted], key: &impl Fn(VersionRef) -> &'a [u8]) -> usize 
         let Some(first) = group.first() else { continue };
         let first = key(first.version_ref.0);
         let shared = group.iter().fold(first.len(), |shared, sorted| {
-            known + alike(&first[known..shared], &key(sorted.version_ref.0)[known..])
+            known + common_prefix_len(&first[known..shared], &key(sorted.version_ref.0)[known..])
         });
         let is_whole = prefix.is_none();
         prefix.get_or_insert(shared);
+
         let mut is_one_key = true;
         for sorted in &mut *group {
             let key = key(sorted.version_ref.0);
@@ -186,13 +194,15 @@ fn sort<'a>(all: &mut [Sorted], key: &impl Fn(VersionRef) -> &'a [u8]) -> usize 
         if is_one_key {
             continue;
         }
+
         let mut from = 0;
         let is_alike = |left: &Sorted, right: &Sorted| {
             (left.number, left.length) == (right.number, right.length)
         };
         for equal in group.chunk_by(is_alike) {
             let next = from + equal.len();
-            // With fewer than eight bytes they end there: it is one key, and sorted.
+
+            // Keys with fewer than eight bytes left end here, so they are equal and already sorted.
             if equal.len() > 1 && equal[0].length == 8 {
                 groups.push((start + from..start + next, shared + 8));
             }

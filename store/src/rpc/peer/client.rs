@@ -84,11 +84,11 @@ pub(super) const DEFRAGMENTING: &str = "store-defragmenting";
 
 /// The result of a probe, beside the peer's versions.
 pub(crate) struct ProbeResult {
-    /// The entry at which it has taken over from etcd, if it has nothing newer.
+    /// The entry at which the peer has taken over from etcd, if it has nothing newer.
     pub(crate) taken_over: Option<u64>,
-    /// Its last call to this member has failed.
+    /// The peer's last call to this member has failed.
     pub(crate) cannot_call_back: bool,
-    /// It defragments, or is about to.
+    /// The peer defragments, or is about to.
     pub(crate) is_defragmenting: bool,
 }
 
@@ -129,6 +129,7 @@ impl PeerClient {
         }))
     }
 
+    /// Runs `act` on a peer's connections, after creating them if the peer or its URLs are new.
     fn with_remote<T>(
         &self,
         to: &PeerAddress,
@@ -151,6 +152,7 @@ impl PeerClient {
         stats: Arc<PeerStats>,
     ) -> Result<Remote, Unreachable> {
         let (place, dialer) = self.route(to, attempt)?;
+
         // A connection is a task of the runtime that is current.
         let _runtime = self.0.runtime.enter();
         let Shared { me, time_limit, .. } = &*self.0;
@@ -191,6 +193,7 @@ impl PeerClient {
         if let Some(url) = self.0.locations.redirect(to, attempt) {
             return Ok((url, self.0.dialer.clone()));
         }
+
         let unusable = |reason: String| Unreachable { member: to.id, reason };
         let round = attempt.checked_div(to.urls.len());
         let round = round.ok_or_else(|| unusable("its peer URLs are not known".into()))?;
@@ -206,11 +209,13 @@ impl PeerClient {
         if let Some(refusal) = refusal {
             self.refused(to.id, refusal);
         }
+
         self.if_current(to, |remote| {
             let stats = Arc::clone(&remote.stats);
             stats.sent_failures.fetch_add(1, Relaxed);
             stats.disconnects.fetch_add(stats.active.swap(false, Relaxed).into(), Relaxed);
             remote.log_failure(to, attempt, &reason);
+
             // A connection to the wrong server never breaks, so the name would not be resolved again.
             let may_be_elsewhere = remote.urls.len() > 1
                 || matches!(refusal, Some(PeerRefusal::Cluster | PeerRefusal::Member))
@@ -265,19 +270,21 @@ impl PeerClient {
         call: impl AsyncFnOnce(Client) -> Result<A, Status>,
         read: impl FnOnce(A) -> Result<R, Status>,
     ) -> Result<R, CallError> {
-        let (client, used) = self
+        let (client, attempt) = self
             .with_remote(to, |remote| (remote.calls.clone(), remote.attempt))
             .map_err(|unreachable| CallError { unreachable, refusal: None })?;
+
         let response = match tokio::time::timeout(time_limit, call(client)).await {
             Ok(response) => response.and_then(read),
             Err(_) => Err(status::peer_timeout()),
         };
+
         match response {
             Ok(response) => {
                 self.reached(to);
                 Ok(response)
             }
-            Err(status) => Err(self.failed(to, used, &status)),
+            Err(status) => Err(self.failed(to, attempt, &status)),
         }
     }
 
@@ -327,6 +334,7 @@ impl PeerClient {
         if dialer.listens_only_with_tls && !url.tls() {
             return Err(io::Error::other("this member takes calls only over TLS"));
         }
+
         // The first byte tells the protocol; a TLS server only needs a name that it knows.
         Ok(match dialer.dial(&url, "h2").await? {
             Either::Left(plain) => Either::Left(plain),
@@ -363,10 +371,11 @@ impl PeerClient {
         let call = async |mut client: Client| {
             let response = client.status(pb::StatusRequest {}).await;
             let is_set =
-                response.as_ref().is_ok_and(|it| it.metadata().contains_key(DEFRAGMENTING));
+                response.as_ref().is_ok_and(|reply| reply.metadata().contains_key(DEFRAGMENTING));
             Ok((if_implemented(response)?, is_set))
         };
         let (reported, is_defragmenting) = self.try_call(to, self.0.time_limit, call, Ok).await?;
+
         let stats = self.stats(to);
         stats.round_trips.observe_time(began.elapsed());
         stats.set_versions(reported.map_or(Versions::FIRST, convert::read_versions));
@@ -465,7 +474,10 @@ fn lease_left(response: pb::LeaseResponse) -> LeaseTtlReply {
         left: Duration::from_millis(response.left_ms),
         granted: Duration::from_millis(response.granted_ms),
     };
-    response.leads.then(|| response.found.then_some(remaining))
+    if !response.leads {
+        return None;
+    }
+    Some(if response.found { Some(remaining) } else { None })
 }
 
 /// Maps Unimplemented, from an older release without the call, to `None`.
@@ -498,12 +510,13 @@ impl Peers for PeerClient {
         to: &PeerAddress,
         appends: mpsc::Receiver<AppendEntries>,
     ) -> Result<AppendEntriesReplies, Unreachable> {
-        let (mut client, used) =
+        let (mut client, attempt) =
             self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))?;
         let requests = ReceiverStream::new(appends).map(convert::append);
         let responses = client.replicate(requests).await;
         let responses =
-            responses.map_err(|status| self.failed(to, used, &status).unreachable)?.into_inner();
+            responses.map_err(|status| self.failed(to, attempt, &status).unreachable)?.into_inner();
+
         let member = to.id;
         let responses = responses.map(move |response| {
             let response = response.and_then(convert::read_appended);
@@ -566,32 +579,33 @@ impl Peers for PeerClient {
         self.call(to, SNAPSHOT_OFFER_TIMEOUT, call, read).await
     }
 
-    /// On the connection for entries: none are sent to a member that waits for a snapshot.
+    /// Uses the connection for entries, which is idle while a member waits for a snapshot.
     async fn send_snapshot(
         &self,
         to: &PeerAddress,
         chunks: mpsc::Receiver<SnapshotChunk>,
     ) -> Result<Vote, Unreachable> {
-        let (mut client, used) =
+        let (mut client, attempt) =
             self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))?;
         let sent = client.send_snapshot(ReceiverStream::new(chunks).map(convert::snapshot_chunk));
         let response = self.stats(to).snapshots_sent.track(sent).await;
         let response = response.and_then(|response| convert::read_installed(response.into_inner()));
-        response.map_err(|status| self.failed(to, used, &status).unreachable)
+        response.map_err(|status| self.failed(to, attempt, &status).unreachable)
     }
 
     /// Uses the connection for entries, since a proposal may be as large, and sets no timeout.
     async fn propose(&self, to: &PeerAddress, term: u64, body: Bytes) -> Result<bool, Unreachable> {
         // A new member knows the leader's id before it knows its URLs.
-        let Ok((mut client, used)) =
+        let Ok((mut client, attempt)) =
             self.with_remote(to, |remote| (remote.entries.clone(), remote.attempt))
         else {
             return Ok(false);
         };
+
         match client.propose(pb::ProposeRequest { term, body }).await {
             Ok(response) => Ok(!response.into_inner().refused),
             Err(status) => {
-                let failed = self.failed(to, used, &status);
+                let failed = self.failed(to, attempt, &status);
                 // If connecting failed or the call was not admitted, the entry is in no log.
                 if sources(&status).any(|error| error.is::<ConnectError>())
                     || failed.refusal.is_some()

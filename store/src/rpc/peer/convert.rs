@@ -221,7 +221,7 @@ const REFUSALS: [(MemberChangeError, pb::MembersRefusal); 8] = [
     (MemberChangeError::Unhealthy, pb::MembersRefusal::Unhealthy),
 ];
 
-/// `None` means that the member does not lead.
+/// Converts the result of a membership change. `None` means that the member does not lead.
 pub(super) fn changed(
     changed: Option<Result<u64, MemberChangeError>>,
 ) -> pb::ChangeMembersResponse {
@@ -229,8 +229,8 @@ pub(super) fn changed(
     let outcome = changed.map(|changed| match changed {
         Ok(entry) => Outcome::Entry(entry),
         Err(refusal) => {
-            let word = REFUSALS.iter().find(|(known, _)| *known == refusal);
-            Outcome::Refusal(word.expect("each has one").1.into())
+            let code = REFUSALS.iter().find(|(known, _)| *known == refusal);
+            Outcome::Refusal(code.expect("each has one").1.into())
         }
     });
     pb::ChangeMembersResponse { outcome }
@@ -243,8 +243,8 @@ pub(super) fn read_changed(
     match response.outcome {
         None => Ok(None),
         Some(Outcome::Entry(entry)) => Ok(Some(Ok(entry))),
-        Some(Outcome::Refusal(word)) => {
-            let refusal = REFUSALS.iter().find(|(_, known)| i32::from(*known) == word);
+        Some(Outcome::Refusal(code)) => {
+            let refusal = REFUSALS.iter().find(|(_, known)| i32::from(*known) == code);
             required(refusal).map(|(refusal, _)| Some(Err(*refusal)))
         }
     }

@@ -33,9 +33,11 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<Streaming<pb::AppendRequest>>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
         let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
+
         // A message that is broken off ends the stream like one that cannot be read.
         let appends = request.into_inner().map(|message| message.and_then(convert::read_append));
         let appends = appends.take_while(|append| std::future::ready(append.is_ok()));
+
         let responses =
             member.replicate(appends.filter_map(|append| async { append.ok() }).boxed());
         let responses =
@@ -104,9 +106,11 @@ impl pb::peer_server::Peer for PeerService {
     ) -> Result<Response<pb::SnapshotInstalled>, Status> {
         let member = self.0.raft.peer_handler().map_err(status::unavailable)?;
         let stats = self.0.peers.stats_of_sender(request.metadata().as_ref());
+
         let chunks =
             request.into_inner().map(|message| message.and_then(convert::read_snapshot_chunk));
         let chunks = chunks.take_while(|snapshot_chunk| std::future::ready(snapshot_chunk.is_ok()));
+
         let installed = member.take_snapshot(
             chunks.filter_map(|snapshot_chunk| async { snapshot_chunk.ok() }).boxed(),
         );
@@ -147,6 +151,7 @@ impl pb::peer_server::Peer for PeerService {
         });
         let cluster = self.0.ids.cluster;
         let members = members.collect();
+
         let mut response = Response::new(pb::MembersResponse { cluster, members });
         *response.metadata_mut() = self.0.exchange_locations(request.metadata());
         Ok(response)
@@ -173,6 +178,7 @@ impl pb::peer_server::Peer for PeerService {
         if !self.0.leases.leading() {
             return Ok(Response::new(pb::LeaseResponse::default()));
         }
+
         let ttl = match self.0.renew_locally(id).await {
             Ok(ttl) => ttl,
             // This member has just lost the leadership.
@@ -181,6 +187,7 @@ impl pb::peer_server::Peer for PeerService {
             }
             Err(error) => return Err(status::unavailable(error)),
         };
+
         let granted_ms = u64::try_from(ttl).unwrap_or(0).saturating_mul(1000);
         let found = granted_ms > 0;
         let response = pb::LeaseResponse { leads: true, found, left_ms: granted_ms, granted_ms };
@@ -236,9 +243,11 @@ impl pb::peer_server::Peer for PeerService {
     ) -> Result<Response<pb::LeaseResponse>, Status> {
         let id = LeaseId(request.into_inner().id);
         let leads = self.0.confirm_lease(id).await.is_ok();
-        let Some(remaining) = self.0.leases.remaining(id).filter(|_| leads) else {
-            return Ok(Response::new(pb::LeaseResponse::default()));
+        let remaining = match self.0.leases.remaining(id) {
+            Some(remaining) if leads => remaining,
+            _ => return Ok(Response::new(pb::LeaseResponse::default())),
         };
+
         let mut response = pb::LeaseResponse { leads: true, ..Default::default() };
         if let Some(remaining) = remaining {
             let millis = |time: std::time::Duration| u64::try_from(time.as_millis());

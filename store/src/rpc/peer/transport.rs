@@ -16,7 +16,8 @@ use crate::raft::{
 };
 use crate::wal::Vote;
 
-/// The gRPC calls are boxed: their futures are large, and would be copied with each call on a link.
+/// Sends Raft's messages. The gRPC calls are boxed: their futures are large, and would be copied
+/// with each call on a link.
 #[derive(Clone)]
 pub(crate) struct Transport {
     grpc: PeerClient,
@@ -30,11 +31,14 @@ impl Transport {
         Self { grpc, links: Links::default(), time_limit }
     }
 
+    /// Makes a call on a link within the time limit, and counts a failure.
     async fn call(&self, to: &PeerAddress, link: Arc<Link>, call: Call) -> Reply {
         let is_heartbeat = matches!(call, Call::Append(_));
         let is_vote = matches!(call, Call::Vote(_) | Call::PreVote(_));
+
         let reply = tokio::time::timeout(self.time_limit, link.call(call)).await;
         let reply = reply.unwrap_or_else(|_| Reply::Error("it does not answer in time".to_owned()));
+
         if let Reply::Error(reason) = &reply {
             self.grpc.count_failure(to, is_heartbeat);
             if is_vote {
@@ -84,7 +88,9 @@ impl Peers for Transport {
         let member = to.id;
         let Some(link) = self.links.get(member, Lane::Entries) else {
             let replies = Box::pin(self.grpc.replicate(to, appends)).await?;
-            // Raft then opens another stream, from the last entry that was acknowledged.
+
+            // End this stream as soon as there is a link. Raft then opens another, from the last
+            // entry that was acknowledged.
             return Ok(replies
                 .take_until(self.links.clone().opened(member, Lane::Entries))
                 .boxed());

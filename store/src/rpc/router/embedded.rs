@@ -57,7 +57,7 @@ impl EmbeddedClient {
 
     /// Counts the start of a call, unless the member stops.
     fn start(&self, method: usize) -> Result<Arc<Router>, Status> {
-        let router = self.router.upgrade().filter(|it| !it.member.stopping.is_cancelled());
+        let router = self.router.upgrade().filter(|router| !router.member.stopping.is_cancelled());
         let router = router.ok_or_else(|| status::unavailable(Unavailable::Stopped))?;
         router.metrics.started(method, None);
         Ok(router)
@@ -69,6 +69,7 @@ impl EmbeddedClient {
         let _client = self.clients.token();
         let router = self.start(method)?;
         let began = Instant::now();
+
         let kv = Kv::new(Arc::clone(&router.member));
         let bytes = request.encoded_len();
         let result = if bytes > router.message_bytes_max {
@@ -81,6 +82,7 @@ impl EmbeddedClient {
                 None => Err(status::unavailable(Unavailable::Unknown)),
             }
         };
+
         let code = result.as_ref().err().map_or(Code::Ok, Status::code);
         let took = began.elapsed();
         router.slow.request(METHODS[method].path, code, took);
@@ -88,7 +90,7 @@ impl EmbeddedClient {
         result
     }
 
-    /// A Watch call with `hasleader`.
+    /// Starts a Watch call that fails without a leader, as if the client had sent `hasleader`.
     fn watch(&self, method: usize, requests: mpsc::Receiver<pb::WatchRequest>) -> WatchResult {
         let client = self.clients.token();
         let router = self.start(method)?;
@@ -98,6 +100,7 @@ impl EmbeddedClient {
             router.metrics.handled(method, refusal.code(), began.elapsed());
             return Err(refusal);
         }
+
         let metrics = Arc::clone(&router.metrics);
         let requests = ReceiverStream::new(requests).map(move |request| {
             metrics.received(method, 1);
@@ -112,6 +115,7 @@ impl EmbeddedClient {
             code: Code::Cancelled,
             _client: client,
         });
+
         let responses = stream::poll_fn(move |context| {
             let Some(watch) = &mut running else { return Poll::Ready(None) };
             let polled = catch_unwind(AssertUnwindSafe(|| watch.poll_response(context)));
@@ -129,6 +133,7 @@ impl EmbeddedClient {
     }
 }
 
+/// Resolves to the status that ends a watch: the leader stays lost, or the member stops.
 fn leaderless_or_stopped(router: &Router) -> BoxFuture<'static, Status> {
     let leaderless = router.leaderless();
     // A child has a lock of its own, and this future is polled for every response.
@@ -152,7 +157,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Must not be called again after an error.
+    /// Polls for the next response. Must not be called again after an error.
     fn poll_response(
         &mut self,
         context: &mut Context<'_>,

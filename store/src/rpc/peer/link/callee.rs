@@ -25,7 +25,7 @@ pub(super) struct Callee<'a> {
     service: &'a PeerService,
     peer: u64,
     writer: &'a FrameWriter,
-    /// Each sends its responses and ends. The link's task polls them.
+    /// The requests in progress, which the link's task polls. Each sends its responses and ends.
     pub(super) requests: FuturesUnordered<BoxFuture<'a, ()>>,
     /// The id of the newest stream of entries, and its queue until the leader ends it.
     stream_id: u64,
@@ -49,16 +49,19 @@ impl<'a> Callee<'a> {
         if self.requests.len() >= REQUESTS_MAX {
             return Err(io::Error::other("too many of its requests are unanswered"));
         }
+
         let service = self.service;
         match call {
             Call::Replicate(append) => self.replicate(id, append)?,
-            Call::End(_) => drop(self.stream.take_if(|_| id == self.stream_id)),
-            Call::Append(it) => self.serve(id, service.append(Request::new(it)), Reply::Append),
-            Call::Vote(it) => self.serve(id, service.vote(Request::new(it)), Reply::Vote),
-            Call::PreVote(it) => self.serve(id, service.pre_vote(Request::new(it)), Reply::Vote),
-            Call::Propose(it) => self.serve(id, service.propose(Request::new(it)), Reply::Propose),
-            Call::TransferLeader(it) => {
-                self.serve(id, service.transfer_leader(Request::new(it)), Reply::TransferLeader);
+            Call::End(_) if id == self.stream_id => self.stream = None,
+            // A newer stream has replaced the one that ends.
+            Call::End(_) => {}
+            Call::Append(body) => self.serve(id, service.append(Request::new(body)), Reply::Append),
+            Call::Vote(body) => self.serve(id, service.vote(Request::new(body)), Reply::Vote),
+            Call::PreVote(body) => self.serve(id, service.pre_vote(Request::new(body)), Reply::Vote),
+            Call::Propose(body) => self.serve(id, service.propose(Request::new(body)), Reply::Propose),
+            Call::TransferLeader(body) => {
+                self.serve(id, service.transfer_leader(Request::new(body)), Reply::TransferLeader);
             }
             Call::ReadIndex(term) => {
                 let index = service.0.raft.read_index_for(Requester { member: self.peer, term });
@@ -70,6 +73,7 @@ impl<'a> Callee<'a> {
         Ok(())
     }
 
+    /// Adds a unary call to the requests in progress.
     fn serve<T: 'a>(
         &self,
         id: u64,
@@ -88,12 +92,14 @@ impl<'a> Callee<'a> {
         })));
     }
 
+    /// Queues an append for Raft. A higher `id` opens a new stream in place of the current one.
     fn replicate(&mut self, id: u64, append: pb::AppendRequest) -> io::Result<()> {
         let append = convert::read_append(append).map_err(io::Error::other)?;
         if id > self.stream_id {
             self.open_stream(id)?;
         }
-        let stream = self.stream.as_ref().filter(|_| id == self.stream_id);
+
+        let stream = if id == self.stream_id { self.stream.as_ref() } else { None };
         match stream.map(|stream| stream.try_send(append)) {
             Some(Err(mpsc::error::TrySendError::Full(_))) => {
                 return Err(io::Error::other("it has exceeded the window"));
@@ -108,7 +114,9 @@ impl<'a> Callee<'a> {
     fn open_stream(&mut self, id: u64) -> io::Result<()> {
         let raft = self.service.0.raft.peer_handler().map_err(io::Error::other)?;
         let (stream, appends) = mpsc::channel(WINDOW_APPENDS);
-        (self.stream_id, self.stream) = (id, Some(stream));
+        self.stream_id = id;
+        self.stream = Some(stream);
+
         let mut replies = raft.replicate(ReceiverStream::new(appends).boxed());
         let writer = self.writer;
         self.requests.push(Box::pin(async move {

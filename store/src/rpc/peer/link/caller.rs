@@ -17,7 +17,8 @@ use crate::raft::AppendEntries;
 /// never stops reading the link.
 pub(super) const WINDOW_APPENDS: usize = 64;
 
-/// Bytes of their entries, which the last may exceed: enough for those in flight between distant sites.
+/// Bytes of entries that may await their replies: enough for those in flight between distant sites.
+/// The last append may exceed it.
 const WINDOW_BYTES: usize = 8 << 20;
 
 // Deferred replies must not close the window.
@@ -77,6 +78,7 @@ impl Link {
         futures_util::stream::poll_fn(move |context| stream.poll(context))
     }
 
+    /// Allocates the id of a call. On a closed link the waiter is dropped, which fails the call.
     fn register(self: Arc<Self>, waiter: Waiter) -> Pending {
         let mut calls = self.lock();
         calls.last_id += 1;
@@ -137,6 +139,7 @@ struct Replication {
 }
 
 impl Replication {
+    /// Sends appends while the window has room, then polls for the next reply.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Reply>> {
         while !self.is_ended
             && self.in_flight.len() < WINDOW_APPENDS
@@ -150,9 +153,11 @@ impl Replication {
             self.in_flight.push_back(append.entries.iter().map(|entry| entry.body.len()).sum());
             self.pending.send(Call::Replicate(convert::append(append)));
         }
+
         if self.is_ended && self.in_flight.is_empty() {
             return Poll::Ready(None);
         }
+
         let reply = ready!(self.replies.poll_recv(context)).unwrap_or_else(broken);
         self.in_flight.pop_front();
         if matches!(reply, Reply::Error(_)) {

@@ -3,7 +3,7 @@
 //!
 //! Keepalives also feed Raft's watchdog. On the control lane they carry the member's vitals. On the
 //! lane for entries they are padded, so that it falls silent where large packets are lost, even in an
-//! idle cluster. A slow link still delivers bytes, and is not taken for such a one.
+//! idle cluster. A slow link still delivers bytes, and is not mistaken for a lossy one.
 
 use std::io;
 use std::pin::pin;
@@ -66,18 +66,22 @@ impl Connection {
         if let Some((peer, lane)) = dialed {
             write(&mut stream, hello(&member, peer, lane, HANDSHAKE_PADDING_BYTES)).await?;
         }
+
         let mut reader = FrameReader::default();
         let Some(Body::Hello(theirs)) = reader.next(&mut stream).await?.body else {
             return Err(io::Error::other("it does not begin with a hello"));
         };
         let (peer, process) = admit_hello(&member, &theirs)?;
         let lane = theirs.lane();
+
         match dialed {
             None => write(&mut stream, hello(&member, peer, lane, HANDSHAKE_PADDING_BYTES)).await?,
             Some(wanted) if wanted == (peer, lane) => {}
             Some(_) => return Err(io::Error::other("another member has answered")),
         }
-        let id = LinkId { peer, lane, dialer: dialed.map_or(peer, |_| member.ids.member.0) };
+
+        let dialer = if dialed.is_some() { member.ids.member.0 } else { peer };
+        let id = LinkId { peer, lane, dialer };
         let keepalive =
             Duration::from_millis(keepalive_ms(&member).max(theirs.keepalive_ms).into());
         Ok(Self { member, id, process, stream, reader, keepalive })
@@ -89,6 +93,7 @@ impl Connection {
         let runtime = self.member.raft.runtime().clone();
         let own = Arc::clone(&self.member);
         let drains = self.member.drains.subscribe();
+
         let _raft_thread = runtime.enter();
         Tasks::new().spawn("link", async move {
             let links = self.member.links.clone();
@@ -96,6 +101,7 @@ impl Connection {
             let link = Arc::new(Link::new(self.process));
             let Some(inserted) = links.insert(id, &link) else { return };
             let _open = (open, inserted);
+
             let error = tokio::select! {
                 biased;
                 Err(error) = self.serve(&link) => error,
@@ -108,6 +114,7 @@ impl Connection {
         closed
     }
 
+    /// Reads and writes the link's frames and sends keepalives, until it fails or falls silent.
     async fn serve(self, link: &Link) -> io::Result<std::convert::Infallible> {
         let Self { member, id, mut stream, mut reader, keepalive, .. } = self;
         socket::move_to_current_runtime(match &mut stream {
@@ -119,29 +126,34 @@ impl Connection {
         let mut writing = pin!(link.writer.run(to, &sent));
         let service = PeerService(Arc::clone(&member));
         let mut callee = Callee::new(&service, id.peer, &link.writer);
+
         // Ticks are counted, not time: after a pause of this process the peer is not at fault.
         let mut ticks = interval(keepalive);
-        let mut silent = 0;
-        let mut spare = 0;
+        let mut silent_ticks = 0;
+        let mut spare_ticks = 0;
         let mut had_hello = true;
         let watchdog = member.raft.watchdog();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while silent < SILENT_INTERVALS_MAX {
+
+        while silent_ticks < SILENT_INTERVALS_MAX {
             tokio::select! {
                 biased;
                 _ = ticks.tick() => {
-                    spare = if member.links.is_spare(id) { spare + 1 } else { 0 };
-                    if spare == SPARE_INTERVALS_MAX {
+                    spare_ticks = if member.links.is_spare(id) { spare_ticks + 1 } else { 0 };
+                    if spare_ticks == SPARE_INTERVALS_MAX {
                         return Err(io::Error::other("another link is used instead"));
                     }
+
                     let hello = hello(&member, id.peer, id.lane, KEEPALIVE_PADDING_BYTES);
                     link.writer.send(0, hello, Flush::Now);
+
                     // The peer's keepalive may be queued behind megabytes of entries.
                     if id.lane == Lane::Entries && !had_hello && reader.received > 0 {
                         watchdog.heard_entries(id.peer);
                     }
                     had_hello = false;
-                    silent = if reader.received == 0 { silent + 1 } else { 0 };
+                    silent_ticks = if reader.received == 0 { silent_ticks + 1 } else { 0 };
+
                     let stats = member.peers.stats(&member.raft.peer_address(id.peer));
                     stats.sent_bytes.fetch_add(sent.swap(0, Relaxed), Relaxed);
                     stats.received_bytes.fetch_add(std::mem::take(&mut reader.received), Relaxed);
@@ -190,11 +202,13 @@ fn keepalive_ms(member: &Member) -> u32 {
     u32::try_from(member.election_timeout.as_millis().div_ceil(2)).unwrap_or(u32::MAX)
 }
 
+/// Builds a hello, the frame of both the handshake and the keepalives.
 pub(super) fn hello(member: &Member, to: u64, lane: Lane, padding: usize) -> Body {
     let mut headers = HeaderMap::new();
     address(&mut headers, member.cluster.versions, member.ids, to, Some(member.peers.history()));
     let text = |value: &http::HeaderValue| value.to_str().expect("they are numbers").to_owned();
     let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value)));
+
     let extra = match lane {
         Lane::Control => (VITALS.to_owned(), member.raft.watchdog().vitals()),
         Lane::Entries => (PADDING.to_owned(), "0".repeat(padding)),
@@ -216,6 +230,7 @@ fn admit_hello(member: &Member, hello: &Hello) -> io::Result<(u64, Option<u64>)>
         |id| member.raft.is_removed(id),
     )
     .map_err(io::Error::other)?;
+
     let peer = sender(call.headers()).ok_or_else(|| io::Error::other("it does not name itself"))?;
     Ok((peer, number(call.headers(), history::PROCESS)))
 }

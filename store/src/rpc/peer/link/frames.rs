@@ -55,16 +55,20 @@ impl FrameReader {
         }
     }
 
-    /// Copies entries out of the buffer, which they would otherwise keep alive.
+    /// Decodes the first frame, if it is complete. Entries are copied out of the buffer, which they
+    /// would otherwise keep alive.
     fn decode(&mut self) -> io::Result<Option<Frame>> {
         let Some((header, rest)) = self.buffer.split_first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes(*header) as usize;
         if length > MESSAGE_BYTES_MAX {
             return Err(io::Error::other(format!("a frame of {length} bytes is too large")));
         }
+
         let Some(encoded) = rest.get(..length) else { return Ok(None) };
         let frame = Frame::decode(encoded)?;
         self.buffer.advance(HEADER_BYTES + length);
+
+        // Free a buffer that a large frame has grown.
         if self.buffer.is_empty() && self.buffer.try_reclaim(4 * BUFFER_BYTES) {
             self.buffer = BytesMut::new();
         }
@@ -97,10 +101,12 @@ struct Unwritten {
 }
 
 impl FrameWriter {
+    /// Queues a frame, and wakes the writer if the frame is urgent or too many are deferred.
     pub(super) fn send(&self, id: u64, body: Body, flush: Flush) {
         let mut unwritten = self.unwritten.lock();
         encode(id, body, &mut unwritten.bytes);
         unwritten.frames += 1;
+
         if unwritten.bytes.len() > UNWRITTEN_BYTES_MAX {
             self.overflow.notify_one();
         }
@@ -117,6 +123,7 @@ impl FrameWriter {
             self.flush.notified().await;
             let empty = Unwritten { bytes, ..Unwritten::default() };
             bytes = std::mem::replace(&mut *self.unwritten.lock(), empty).bytes;
+
             let write = async {
                 to.write_all(&bytes).await?;
                 to.flush().await
@@ -128,6 +135,7 @@ impl FrameWriter {
                 },
                 () = self.overflow.notified() => return io::Error::other("it does not read"),
             }
+
             sent.fetch_add(bytes.len() as u64, Relaxed);
             bytes.clear();
             bytes.shrink_to(4 * BUFFER_BYTES);

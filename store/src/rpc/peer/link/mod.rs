@@ -85,7 +85,7 @@ impl Links {
             links.insert(id, Arc::clone(link)).inspect(|older| older.close());
             true
         });
-        is_inserted.then(|| Open { links: self, link: Arc::clone(link) })
+        if is_inserted { Some(Open { links: self, link: Arc::clone(link) }) } else { None }
     }
 }
 
@@ -123,6 +123,7 @@ async fn dial(member: &Arc<Member>, to: &PeerAddress) {
     if common.newest < PROTOCOL || !stats.active.load(Relaxed) {
         return;
     }
+
     let lanes = [Lane::Control, Lane::Entries].into_iter();
     let missing = lanes.filter(|lane| member.links.get(to.id, *lane).is_none());
     join_all(missing.map(async |lane| {
@@ -147,7 +148,8 @@ pub(crate) async fn accept(member: &Arc<Member>, stream: PeerStream) {
     }
 }
 
-/// A failure is no news to operators: gRPC calls report it, or work.
+/// Runs a handshake with a time limit. A failure is logged only at `debug`: the gRPC calls either
+/// report the same problem, or work.
 async fn open(
     member: &Member,
     handshake: impl Future<Output = std::io::Result<Connection>>,
