@@ -102,17 +102,17 @@ impl AuthOp {
 /// Why an auth change was refused, or a request denied. Equal on every member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthRefusal {
-    #[error("the sender is not named, or a user was given no name")]
+    #[error("the user name is empty")]
     UserNameEmpty,
     #[error("permission denied")]
     PermissionDenied,
-    #[error("users and roles have changed since the sender proved who he is")]
+    #[error("users or roles have changed since the sender authenticated")]
     OldRevision,
     #[error("there is no user root")]
     RootUserMissing,
     #[error("the user root does not have the role root")]
     RootRoleMissing,
-    #[error("root cannot lose this while logging in is required, or the range makes no sense")]
+    #[error("root's user and role must stay while auth is enabled, or the key range is invalid")]
     InvalidManagement,
     #[error("the user exists already")]
     UserExists,

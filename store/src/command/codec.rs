@@ -30,13 +30,13 @@ const VERSION: u8 = 1;
 /// Why an entry cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    #[error("entry of layout {0}, but only layouts up to {VERSION} are known")]
+    #[error("the entry has format {0}; this version reads up to {VERSION}")]
     UnknownVersion(u8),
     #[error("the entry ends early")]
     Truncated,
     #[error("{0} bytes follow the last command")]
     Trailing(usize),
-    #[error("{tag} is no {what}")]
+    #[error("unknown {what}: {tag}")]
     UnknownTag { what: &'static str, tag: u8 },
     #[error("an integer is too long")]
     Integer,

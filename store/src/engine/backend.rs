@@ -178,7 +178,7 @@ impl DbDirectory {
         let file = file.map_err(|error| self.fault("open", Self::DATABASE, error))?;
         let store = self.store(Self::DATABASE, file, true)?;
         match meta::format(&store.database)? {
-            None => Err(Fault::Damaged("it holds no store".into())),
+            None => Err(Fault::Damaged("the database file has no metadata table".into())),
             // Format 2 differs in nothing that is in the file.
             Some(2..=FORMAT) => Ok(store),
             Some(found) => Err(self.other_format(found)),
@@ -282,7 +282,7 @@ impl DbDirectory {
         let open = AssertUnwindSafe(|| builder.create_with_backend(backend));
         let opened = std::panic::catch_unwind(open).map_err(|_| {
             let name = self.disk.describe(name);
-            Fault::Damaged(format!("{name} makes no sense; {}", crate::remedy::remedies().verify))
+            Fault::Damaged(format!("{name} is corrupt; {}", crate::remedy::remedies().verify))
         })?;
 
         let database = opened.map_err(|error| {

@@ -220,7 +220,7 @@ impl Counts {
 
             let half = u32::try_from(self.bucket_max() / 2).expect("it is less than half").max(1);
             let Some((fence, passed)) = median(&self.range_of(bucket), half)? else {
-                return Err(Fault::Damaged("there are fewer keys than were counted".into()));
+                return Err(Fault::Damaged("the key count index exceeds the stored keys".into()));
             };
             Arc::make_mut(&mut self.fences).insert(bucket + 1, fence);
             let live = Arc::make_mut(&mut self.live);
@@ -289,7 +289,7 @@ impl Counts {
             || !ascend
             || fences.len() != live.len()
         {
-            return Err(Fault::Damaged("the counts of keys make no sense".into()));
+            return Err(Fault::Damaged("the key count index is malformed".into()));
         }
 
         let total = live.iter().copied().map(u64::from).sum();

@@ -236,7 +236,7 @@ impl Copy<'_> {
             for key in keys {
                 let row = from
                     .get(&key[..])?
-                    .ok_or_else(|| Fault::Damaged("a key of the history is nowhere else".into()))?;
+                    .ok_or_else(|| Fault::Damaged("a key in the history has no current version".into()))?;
                 to.insert(&key[..], row.value())?;
                 self.step()?;
             }
@@ -331,7 +331,7 @@ impl Copy<'_> {
         let versions = (from.open_table(HIST)?.len()?, to.open_table(HIST)?.len()?);
         let keys = (from.open_table(CUR)?.len()?, to.open_table(CUR)?.len()?);
         if versions.0 != versions.1 || keys.0 != keys.1 {
-            let text = format!("copying the database went wrong: {versions:?}, {keys:?}");
+            let text = format!("row counts differ (original, copy): versions {versions:?}, keys {keys:?}");
             return Err(Fault::Damaged(text));
         }
         Ok(())

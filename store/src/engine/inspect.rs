@@ -42,7 +42,7 @@ pub fn inspect(storage: Storage) -> Result<Inspection, Fault> {
     // redb asserts where it does not expect damage; that is a response too.
     let inspected = std::panic::catch_unwind(AssertUnwindSafe(|| read(storage)));
     inspected.unwrap_or_else(|_| {
-        Err(Fault::Damaged("the database's structure makes no sense; see the panic above".into()))
+        Err(Fault::Damaged("the database's structure is corrupt; see the panic above".into()))
     })
 }
 
@@ -74,7 +74,7 @@ fn read(storage: Storage) -> Result<Inspection, Fault> {
         })?;
         match same {
             Some(true) => {}
-            Some(false) => return Err(wrong("the history tells it otherwise", meta.at.main)),
+            Some(false) => return Err(wrong("a key's newest version differs from its history", meta.at.main)),
             None => return Err(wrong("the history lacks a newest version", meta.at.main)),
         }
         if !meta.is_tombstone() {
@@ -108,7 +108,7 @@ fn read_history(base: &Base, revision: Revision) -> Result<u64, Fault> {
             return Err(wrong("a version is newer than the store", meta.at.main));
         }
         if links.prev >= meta.at || links.jump > links.prev {
-            return Err(wrong("a version follows itself", meta.at.main));
+            return Err(wrong("a version's back pointer is invalid", meta.at.main));
         }
         Ok(true)
     })?;
@@ -135,7 +135,7 @@ impl Counter {
 
     fn leave(&mut self) -> Result<(), Fault> {
         if self.counts.live(self.bucket) != Some(self.inside) {
-            return Err(Fault::Damaged("the counts of keys do not fit the keys".into()));
+            return Err(Fault::Damaged("the key count index does not match the keys".into()));
         }
         (self.bucket, self.inside) = (self.bucket + 1, 0);
         Ok(())

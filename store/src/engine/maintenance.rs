@@ -160,7 +160,7 @@ fn check_history(
             Ok(row) => {
                 let links = row.meta.links;
                 if links.prev >= at || links.jump > links.prev {
-                    checked.problem(format!("{name} links forward"));
+                    checked.problem(format!("{name} has an invalid back pointer"));
                 }
                 if row.dead < dead {
                     checked.problem(format!("{name} has smaller totals than the one before"));
@@ -202,7 +202,7 @@ fn check_current(database: &Database, checked: &mut Checked) -> Result<(), Fault
             ValueLocation::History => true,
         };
         if stored.meta != meta || stored.key != key.value() || !same_value {
-            checked.problem(format!("{name} is another one in the history"));
+            checked.problem(format!("{name} differs between the tables `cur` and `hist`"));
         }
     }
     Ok(())
@@ -220,7 +220,7 @@ fn check_attached(
         None => None,
     };
     if lease != Some(id) {
-        checked.problem(format!("lease {:x} has a key that does not carry it", id.0));
+        checked.problem(format!("lease {:x} lists a key that is not attached to it", id.0));
     }
     Ok(())
 }

@@ -367,5 +367,5 @@ fn read<T, const N: usize, const WIDTH: usize>(
 }
 
 fn missing(name: &str) -> Fault {
-    Fault::Damaged(format!("the database's record of `{name}` is missing or makes no sense"))
+    Fault::Damaged(format!("the database's record of `{name}` is missing or malformed"))
 }

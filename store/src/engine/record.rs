@@ -176,7 +176,7 @@ fn version(out: &mut Vec<u8>, at: Version) {
 }
 
 fn damaged() -> Fault {
-    Fault::Damaged("a version's record makes no sense".into())
+    Fault::Damaged("the record of a key's version is malformed".into())
 }
 
 struct Input<'a>(&'a [u8]);
@@ -198,7 +198,7 @@ impl Input<'_> {
 
             // A link that does not lead backwards could make a reader loop forever.
             if links.prev >= at || links.jump >= at {
-                let what = format!("a version follows itself (revision {})", at.main);
+                let what = format!("a version's back pointer is invalid (revision {})", at.main);
                 return Err(Fault::Damaged(what));
             }
         }

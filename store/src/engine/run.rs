@@ -117,7 +117,7 @@ impl Run {
         number: u64,
         before: &SpillState,
     ) -> Result<Option<Loaded>, Fault> {
-        let size = file.size().map_err(|error| Fault::io("measure a run", error))?;
+        let size = file.size().map_err(|error| Fault::io("read the size of a run file", error))?;
         let mut run = Self::new(file, number);
         let mut last = None::<SpillState>;
         let mut after = None;
@@ -139,7 +139,7 @@ impl Run {
             match last.take() {
                 None => after = follows,
                 Some(last) if last.applied != follows => {
-                    return Err(Fault::Damaged("spills of a run do not follow each other".into()));
+                    return Err(Fault::Damaged("a run file has a gap between its blocks".into()));
                 }
                 Some(last) => {
                     let later = std::mem::replace(&mut spill_state.touched, last.touched);
@@ -172,7 +172,7 @@ impl Run {
     /// Truncates the file after the last complete spill, and syncs it.
     pub(super) fn settle(&self) -> Result<(), Fault> {
         let settled = self.file.set_size(self.end).and_then(|()| self.file.sync());
-        settled.map_err(|error| Fault::io("sync a run", error))
+        settled.map_err(|error| Fault::io("sync a run file", error))
     }
 
     /// The number of versions in the run.
@@ -216,7 +216,7 @@ impl Run {
             ..*self
         };
         grown.append(table, spill_state)?;
-        grown.file.sync().map_err(|error| Fault::io("sync a run", error))?;
+        grown.file.sync().map_err(|error| Fault::io("sync a run file", error))?;
 
         // Merge the new versions into the index by key.
         let more = grown.blocks[self.blocks.len()..].iter();
@@ -335,7 +335,7 @@ impl Run {
         super::steps::step();
         buffer.resize(length, 0);
         let read = self.file.read_at(start, buffer);
-        if read.map_err(|error| Fault::io("read a run", error))? < length {
+        if read.map_err(|error| Fault::io("read a run file", error))? < length {
             return Err(Fault::Damaged("a file of the running store was cut short".into()));
         }
         Ok(())
@@ -491,12 +491,12 @@ fn check_order(
     let mut last = Version { main: run.revision, sub: u32::MAX };
     for block in blocks {
         if block.at(0) <= last {
-            return Err(Fault::Damaged("a run goes back to earlier revisions".into()));
+            return Err(Fault::Damaged("the revisions in a run file are out of order".into()));
         }
         last = block.last().expect("it has one");
     }
     if last.main > spill_state.revision {
-        return Err(Fault::Damaged("a run has later versions than it says".into()));
+        return Err(Fault::Damaged("a run file has revisions newer than its metadata".into()));
     }
     Ok(())
 }

@@ -80,7 +80,7 @@ impl Rows for Snapshot<'_> {
 
         let grown = self.tables.growth(range, at, self.revision)?;
         let then = self.count_now(range)?.checked_add_signed(-grown);
-        then.ok_or_else(|| Fault::Damaged("more keys were created than there are".into()))
+        then.ok_or_else(|| Fault::Damaged("the key count index contradicts the history".into()))
     }
 
     fn value(&self, at: Version) -> Result<Bytes, Fault> {

@@ -269,7 +269,7 @@ impl<S: StateMachine> PeerHandler for Inbound<S> {
             }
 
             self.progress.record_leader_contact(vote.term, vote.node);
-            Ok(held.ok_or("it was not installed")?)
+            Ok(held.ok_or("the snapshot was not installed")?)
         })
     }
 

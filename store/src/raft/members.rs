@@ -58,7 +58,7 @@ pub enum MemberChangeError {
     NotLearner,
     #[error("the learner has not caught up")]
     LearnerLags,
-    #[error("there are as many learners as there may be")]
+    #[error("the cluster has reached its limit of learners")]
     TooManyLearners,
     #[error("too few members have ever started")]
     TooFewStarted,

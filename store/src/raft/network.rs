@@ -189,7 +189,7 @@ impl<P: Peers, C: Checkpoints> RaftNetworkV2<Types> for Connection<P, C> {
         let sent = async {
             let sent = snapshots::send(&self.peers, &self.to(), wal_vote(&vote), *contents).await;
             if let Err(error) = &sent {
-                tracing::warn!(member, %error, "a snapshot was not taken; it is sent again");
+                tracing::warn!(member, %error, "sending a snapshot failed; retrying");
                 sleep(SNAPSHOT_PAUSE).await;
             }
             sent

@@ -236,7 +236,7 @@ pub struct NoPeers;
 
 impl NoPeers {
     fn unreachable<T>(to: &PeerAddress) -> Result<T, Unreachable> {
-        Err(Unreachable { member: to.id, reason: "there is no way to it".to_owned() })
+        Err(Unreachable { member: to.id, reason: "this member has no peer transport".to_owned() })
     }
 }
 

@@ -217,7 +217,7 @@ impl PendingEntry {
         }
 
         if !entries.write(batch, Callers { waiting, permit }).await {
-            tracing::debug!("an entry came too late: the node stops");
+            tracing::debug!("dropped a proposal because the node is stopping");
         }
     }
 }

@@ -177,7 +177,7 @@ impl<I: Incoming> SnapshotReceiver<I> {
                 return Ok(complete);
             }
         }
-        Err("its end is missing".into())
+        Err("the snapshot stream ended early".into())
     }
 
     /// Writes chunks to the disk, and returns the snapshot if they complete it.
@@ -189,7 +189,7 @@ impl<I: Incoming> SnapshotReceiver<I> {
             let mut state = self.lock();
             let is_last = state.number == number;
             let current = state.incoming.take_if(|_| is_last);
-            let (mut incoming, _) = current.ok_or("another attempt has taken its place")?;
+            let (mut incoming, _) = current.ok_or("a newer snapshot transfer has replaced this one")?;
             let taken = incoming.take(chunk);
             if taken.is_ok() && incoming.is_complete() {
                 drop(state);

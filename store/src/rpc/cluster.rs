@@ -82,10 +82,10 @@ impl pb::cluster_server::Cluster for Cluster {
 impl Cluster {
     /// Applies a membership change, and returns the new member list.
     async fn change(&self, change: MemberChange) -> Result<Vec<pb::Member>, Status> {
-        tracing::info!(?change, "the members are to change");
+        tracing::info!(?change, "a membership change was requested");
         let changed = self.0.change_members(change).await.map_err(status::unavailable)?;
         changed.map_err(|refusal| {
-            tracing::warn!(%refusal, "the members stay what they are");
+            tracing::warn!(%refusal, "the membership change was refused");
             status::members(refusal)
         })?;
         Ok(self.0.members())

@@ -242,7 +242,7 @@ impl Drop for WaitGuard {
         let Some(waiter) = self.waiter.take() else { return };
         if let Err(mpsc::error::TrySendError::Full(_)) = self.queue.try_send(waiter) {
             tracing::warn!(
-                "too many callers leave queues at once; a place stays until its lease ends"
+                "too many lock or election waiters gave up; a key stays until its lease ends"
             );
         }
     }
@@ -270,7 +270,7 @@ pub(crate) async fn remove_abandoned(
 
 async fn remove(removal: Command, raft: &raft::Handle) {
     while let Err(error) = raft.propose(removal.clone()).await {
-        tracing::debug!(%error, "an abandoned place in a queue is still there");
+        tracing::debug!(%error, "failed to delete the key of a lock or election waiter that gave up");
         if matches!(error, Unavailable::TooLarge { .. } | Unavailable::Stopped) {
             return;
         }

@@ -353,7 +353,7 @@ pub(crate) fn peer_field_missing() -> Status {
 
 /// Logs why another member's snapshot was rejected, and returns the status for its sender.
 pub(crate) fn snapshot_refused(error: &dyn std::error::Error) -> Status {
-    tracing::warn!(%error, "a snapshot of another member was not taken");
+    tracing::warn!(%error, "failed to receive a snapshot from another member");
     Status::aborted(error.to_string())
 }
 
@@ -455,7 +455,7 @@ pub(crate) fn undecodable(error: &dyn std::error::Error) -> Status {
 
 /// A message has a non-zero compressed flag, but its request has no `grpc-encoding`.
 pub(crate) fn bad_compression(mark: u8) -> Status {
-    Status::internal(format!("a message is marked {mark}, but the request names no compression"))
+    Status::internal(format!("compressed flag is {mark}, but the request has no grpc-encoding"))
 }
 
 /// A panic in a handler.

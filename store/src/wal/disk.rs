@@ -224,7 +224,7 @@ impl File for RealFile {
             // them from its cache. Drop them, so that reads show what is really on the disk.
             let dropped = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             if let Err(error) = dropped {
-                tracing::warn!(%error, "cannot drop what the disk has not written");
+                tracing::warn!(%error, "cannot drop cached pages after a failed sync");
             }
         })
     }

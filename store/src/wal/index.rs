@@ -107,7 +107,7 @@ impl Index {
     fn checkpoint(&mut self, state: &State) -> Result<(), String> {
         if self.segments.len() > 1 && self.state != *state {
             return Err(
-                "the segment opens with a state that the log before does not lead to".into()
+                "the segment's initial state does not match the previous segment".into()
             );
         }
         self.state = *state;
@@ -134,7 +134,7 @@ impl Index {
         if since < self.first() || since > self.next() {
             let first = self.first();
             let next = self.next();
-            return Err(format!("a cut at {since} of a log that holds {first} up to {next}"));
+            return Err(format!("truncation at entry {since} is outside {first}..={next}"));
         }
 
         for segment in self.segments.iter_mut().rev() {

@@ -127,7 +127,7 @@ pub enum Fault {
     Foreign { file: String, cluster: u64, node: u64 },
     #[error("an entry of {bytes} bytes does not fit into the log")]
     TooLarge { bytes: usize },
-    #[error("the log was told something impossible: {0}")]
+    #[error("internal error: invalid write to the log: {0}")]
     Misuse(String),
     #[error("the log is closed")]
     Closed,

@@ -470,12 +470,12 @@ impl Writer {
             };
             match preparation.run(pause) {
                 Ok(spare) => shared.lock().spare = spare,
-                Err(error) => tracing::warn!(%error, "cannot prepare a segment of the log ahead"),
+                Err(error) => tracing::warn!(%error, "cannot preallocate a log segment"),
             }
         });
         match spawned {
             Ok(thread) => self.filling = Some((thread, Instant::now())),
-            Err(error) => tracing::warn!(%error, "cannot prepare a segment of the log ahead"),
+            Err(error) => tracing::warn!(%error, "cannot preallocate a log segment"),
         }
     }
 }

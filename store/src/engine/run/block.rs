@@ -196,7 +196,7 @@ impl<'a> Writer<'a> {
         crate::engine::steps::step();
         self.checksum.update(&self.buffer);
         let written = self.file.write_at(self.at, &self.buffer);
-        written.map_err(|error| Fault::io("write a run", error))?;
+        written.map_err(|error| Fault::io("write a run file", error))?;
         self.at += self.buffer.len() as u64;
         self.buffer.clear();
         Ok(())
@@ -217,7 +217,7 @@ impl<'a> Writer<'a> {
         header.extend_from_slice(&self.checksum.finalize().to_le_bytes());
         header.extend_from_slice(&crc32fast::hash(&header).to_le_bytes());
         let written = self.file.write_at(self.block.start - HEADER, &header);
-        written.map_err(|error| Fault::io("write a run", error))?;
+        written.map_err(|error| Fault::io("write a run file", error))?;
 
         self.block.shrink();
         Ok((self.block, self.at))
@@ -250,7 +250,7 @@ impl Header {
 
 /// Reads the header of a block; none if there is no whole one, or it leads out of the file.
 fn header(file: &dyn File, start: u64, size: u64) -> Result<Option<Header>, Fault> {
-    let failed = |error| Fault::io("read a run", error);
+    let failed = |error| Fault::io("read a run file", error);
     let mut header = [0; HEADER_BYTES];
     if size.saturating_sub(start) < HEADER
         || file.read_at(start, &mut header).map_err(failed)? < HEADER_BYTES
@@ -280,7 +280,7 @@ pub(super) fn read(file: &dyn File, start: u64, size: u64) -> Result<Option<Load
     let bytes = usize::try_from(header.rows + header.spill_state).expect("it was in memory before");
     let mut body = vec![0; bytes];
     let read = file.read_at(start + HEADER, &mut body);
-    let is_whole = read.map_err(|error| Fault::io("read a run", error))? == body.len();
+    let is_whole = read.map_err(|error| Fault::io("read a run file", error))? == body.len();
     if !is_whole || crc32fast::hash(&body) != header.checksum {
         return Ok(None);
     }
@@ -305,7 +305,7 @@ pub(super) fn is_followed(file: &dyn File, mut start: u64, size: u64) -> Result<
 
 /// Parses the versions of a block. Inconsistent contents under a valid checksum are damage.
 fn parse(start: u64, versions: u32, mut rows: &[u8]) -> Result<SpillBlock, Fault> {
-    let damaged = || Fault::Damaged("a run's versions make no sense".into());
+    let damaged = || Fault::Damaged("a run file has a malformed block".into());
     let mut block = SpillBlock::new(start);
     while !rows.is_empty() {
         let (prefix, rest) = rows.split_first_chunk::<ROW_PREFIX_BYTES>().ok_or_else(damaged)?;

@@ -35,7 +35,7 @@ pub enum ReceiveError {
     Format { found: u32 },
     #[error("{0} of the snapshot is damaged")]
     Damaged(&'static str),
-    #[error("the snapshot goes on elsewhere than it stopped")]
+    #[error("a chunk of the snapshot is missing or out of order")]
     Gap,
     #[error("another snapshot is being received")]
     Busy,
@@ -278,7 +278,7 @@ impl Receiving {
             return Err(ReceiveError::Gap);
         }
         let state = spill_state::decode(&facts, &nothing());
-        let (_, mut state) = state.map_err(|_| ReceiveError::Damaged("the list of facts"))?;
+        let (_, mut state) = state.map_err(|_| ReceiveError::Damaged("the metadata"))?;
         let told = (state.applied, state.revision.0, state.compacted.0, counts.total());
         if told != (head.entry, head.revision, head.compacted, head.keys) {
             return Err(ReceiveError::Damaged("the contents"));

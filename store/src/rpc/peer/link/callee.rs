@@ -102,7 +102,7 @@ impl<'a> Callee<'a> {
         let stream = if id == self.stream_id { self.stream.as_ref() } else { None };
         match stream.map(|stream| stream.try_send(append)) {
             Some(Err(mpsc::error::TrySendError::Full(_))) => {
-                return Err(io::Error::other("it has exceeded the window"));
+                return Err(io::Error::other("the peer exceeded the flow control window"));
             }
             // A stream that Raft has ended says so after its last reply.
             Some(_) => {}

@@ -69,7 +69,7 @@ impl Connection {
 
         let mut reader = FrameReader::default();
         let Some(Body::Hello(theirs)) = reader.next(&mut stream).await?.body else {
-            return Err(io::Error::other("it does not begin with a hello"));
+            return Err(io::Error::other("the peer's first frame is not a handshake"));
         };
         let (peer, process) = admit_hello(&member, &theirs)?;
         let lane = theirs.lane();
@@ -231,6 +231,6 @@ fn admit_hello(member: &Member, hello: &Hello) -> io::Result<(u64, Option<u64>)>
     )
     .map_err(io::Error::other)?;
 
-    let peer = sender(call.headers()).ok_or_else(|| io::Error::other("it does not name itself"))?;
+    let peer = sender(call.headers()).ok_or_else(|| io::Error::other("the peer sent no member ID"))?;
     Ok((peer, number(call.headers(), history::PROCESS)))
 }

@@ -133,7 +133,7 @@ impl FrameWriter {
                 written = write => if let Err(error) = written {
                     return error;
                 },
-                () = self.overflow.notified() => return io::Error::other("it does not read"),
+                () = self.overflow.notified() => return io::Error::other("the peer stopped reading"),
             }
 
             sent.fetch_add(bytes.len() as u64, Relaxed);
