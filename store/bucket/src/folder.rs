@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use crate::Listed;
 use crate::encryption::Passphrase;
 use base::file::Replacement;
+use base::disk::Disk;
 
 /// How the name of a file begins while it is written.
 pub const TEMPORARY_PREFIX: &str = ".orchestrator-snapshot-";
@@ -61,11 +62,9 @@ pub fn begin(path: &Path, size: u64, spare_bytes: u64) -> io::Result<Replacement
 }
 
 fn ensure_room(dir: &Path, size: u64, spare: u64) -> io::Result<()> {
-    // Some network file systems report no size.
-    let stats = nix::sys::statvfs::statvfs(dir).ok().filter(|stats| stats.blocks() > 0);
-    let Some(stats) = stats else { return Ok(()) };
-    let free = u128::from(stats.blocks_available()) * u128::from(stats.fragment_size());
-    let needed = u128::from(size) + u128::from(spare);
+    let Ok(disk) = Disk::of(dir) else { return Ok(()) };
+    let free = disk.room_bytes();
+    let needed = size.saturating_add(spare);
     if free >= needed {
         return Ok(());
     }

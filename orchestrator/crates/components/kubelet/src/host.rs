@@ -9,6 +9,8 @@ pub(crate) mod shims;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use base::disk::Disk;
+
 pub use preflight::{Finding, preflight};
 
 use super::pod::oci::Host;
@@ -121,8 +123,7 @@ pub fn memory() -> i64 {
 
 /// The size in bytes of the disk that holds `directory`.
 pub fn storage(directory: &Path) -> i64 {
-    let size = nix::sys::statvfs::statvfs(directory)
-        .map_or(0, |disk| disk.fragment_size().saturating_mul(disk.blocks()));
+    let size = Disk::of(directory).map_or(0, |disk| disk.size_bytes);
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 

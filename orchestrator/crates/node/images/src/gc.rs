@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use nix::sys::statvfs::statvfs;
 use tokio_util::sync::CancellationToken;
+use base::disk::Disk;
 
 use super::error::{ImageError, at};
 use super::store::{Image, ImageStore};
@@ -125,9 +125,7 @@ pub(super) fn is_spare(name: &str, image: &Image) -> bool {
 
 /// How much of the disk at `path` is used, in percent. One that reports no size counts as empty.
 fn used(path: &std::path::Path) -> Result<u64, ImageError> {
-    let disk = statvfs(path).map_err(|errno| at(path)(errno.into()))?;
-    let free = (disk.blocks_available() * 100).checked_div(disk.blocks());
-    Ok(free.map_or(0, |free| 100 - free))
+    Ok(Disk::of(path).map_err(at(path))?.used_percent())
 }
 
 #[cfg(test)]

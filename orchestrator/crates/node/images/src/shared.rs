@@ -17,10 +17,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
-use nix::sys::statvfs::statvfs;
 use tokio::time::{Instant, timeout};
 
 use object_model::image_name::Reference;
+use base::disk::Disk;
 
 use super::content::{SHARED, hex};
 use super::registry::{MasterResponse, Masters};
@@ -129,11 +129,11 @@ impl ImageStore {
 
     /// Moves a verified download among the shared layers. A layer that is not kept is only pulled again.
     pub(super) fn share(&self, download: &Path, name: &str) {
-        let Ok(disk) = statvfs(self.root()) else { return };
-        let limit = match disk.blocks() {
+        let Ok(disk) = Disk::of(self.root()) else { return };
+        let limit = match disk.size_bytes {
             // The file system reports no size.
             0 => CACHE_BYTES_MAX,
-            blocks => CACHE_BYTES_MAX.min(blocks * disk.fragment_size() / DISK_SHARE),
+            size => CACHE_BYTES_MAX.min(size / DISK_SHARE),
         };
         let size = download.metadata().map_or(u64::MAX, |file| file.len());
         if let Some(room) = limit.checked_sub(size) {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use base::size::binary;
+use base::disk::Disk;
 
 use crate::{Error, ErrorKind, Result};
 
@@ -32,15 +33,10 @@ impl Reserve {
     /// Refuses to take so many more bytes and inodes if too few would be left.
     pub(crate) fn check(&self, bytes: u64, inodes: u64) -> Result<()> {
         let Some(disk) = &self.disk else { return Ok(()) };
-        let stats = rustix::fs::statvfs(disk)?;
-        // A file system that reports no size counts as having room.
-        let free = match stats.f_blocks {
-            0 => u64::MAX,
-            _ => stats.f_bavail.saturating_mul(stats.f_frsize),
-        };
+        let stats = Disk::of(disk)?;
+        let free = stats.room_bytes();
         let lacking_bytes = self.bytes.saturating_add(bytes).saturating_sub(free);
-        // Some file systems have no fixed number of inodes, and report none.
-        let free_inodes = if inodes > 0 && stats.f_files > 0 { stats.f_favail } else { u64::MAX };
+        let free_inodes = if inodes > 0 { stats.room_inodes() } else { u64::MAX };
         let lacking_inodes = self.inodes.saturating_add(inodes).saturating_sub(free_inodes);
         // The disk is not read again: some file systems show freed room only seconds later.
         if (lacking_bytes, lacking_inodes) == (0, 0)

@@ -124,10 +124,9 @@ impl Disk {
 
     /// Fails unless so many more bytes leave the disk's reserves free.
     pub(crate) fn check_room(&self, bytes: u64) -> io::Result<()> {
-        let disk = nix::sys::statvfs::statvfs(&self.root)?;
-        let in_bytes = |blocks| disk.fragment_size().saturating_mul(blocks);
-        let kept = free_bytes_min(in_bytes(disk.blocks())) + (self.reserved_bytes)();
-        if disk.blocks() == 0 || in_bytes(disk.blocks_available()) >= bytes.saturating_add(kept) {
+        let disk = base::disk::Disk::of(&self.root)?;
+        let kept = free_bytes_min(disk.size_bytes) + (self.reserved_bytes)();
+        if disk.room_bytes() >= bytes.saturating_add(kept) {
             return Ok(());
         }
         let root = self.root.display();

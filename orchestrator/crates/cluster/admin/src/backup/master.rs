@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::Timestamp;
-use nix::sys::statvfs::statvfs;
 
 use backup_state::archive::Manifest;
 use backup_state::catalog::{Catalog, Content, Entry, Origin, RestoredFrom, Snapshot};
@@ -21,6 +20,7 @@ use store_client::{Range, Store};
 use tasks::Tasks;
 use volume_copies::backup::{Backups, KnownPlace, Place, Sources};
 use volume_copies::client::Nodes;
+use base::disk::Disk;
 
 use crate::backup::contents;
 use crate::datastore::maintenance::Target;
@@ -164,8 +164,8 @@ impl Master {
     /// The bytes that backups in `folder` must leave free: none, unless it is on the cluster's disk.
     pub(crate) fn spare_bytes(&self, folder: &Path) -> u64 {
         let size = |path: &Path| {
-            let disk = path.ancestors().find_map(|path| statvfs(path).ok())?;
-            Some(disk.fragment_size().saturating_mul(disk.blocks()))
+            let disk = path.ancestors().find_map(|path| Disk::of(path).ok())?;
+            Some(disk.size_bytes)
         };
         // By size, since the subvolumes of one btrfs have different device numbers.
         let Some(size) = size(&self.data_dir).filter(|own| size(folder) == Some(*own)) else {

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use nix::sys::statvfs::statvfs;
+use base::disk::Disk;
 
 /// Pieces of a whole reserve.
 pub const WHOLE: u64 = 64;
@@ -51,16 +51,15 @@ impl Reserve {
 
     /// A disk that does not report its size counts as having room.
     pub fn room(&self) -> Room {
-        let Some(disk) = statvfs(&self.data_dir).ok().filter(|disk| disk.blocks() > 0) else {
+        let Some(disk) = Disk::of(&self.data_dir).ok().filter(Disk::has_size) else {
             return Room { piece_bytes: PIECE_BYTES_MAX, own: u64::MAX, anyones: 0 };
         };
-        let bytes = |blocks| disk.fragment_size().saturating_mul(blocks);
-        let size = bytes(disk.blocks());
-        let anyones = bytes(disk.blocks_available());
-        let roots = bytes(disk.blocks_free()).saturating_sub(UNWRITABLE_BYTES_MAX.min(size / 50));
+        let size = disk.size_bytes;
+        let anyones = disk.available_bytes;
+        let roots = disk.free_bytes.saturating_sub(UNWRITABLE_BYTES_MAX.min(size / 50));
         let own = if nix::unistd::geteuid().is_root() { roots.max(anyones) } else { anyones };
         let piece_bytes = (size / DISK_SHARE / WHOLE).clamp(1, PIECE_BYTES_MAX);
-        let inodes = if disk.files() == 0 { u64::MAX } else { disk.files_free() };
+        let inodes = disk.room_inodes();
         let pieces = |bytes: u64| (bytes / piece_bytes).min(inodes);
         Room { piece_bytes, own: pieces(own), anyones: pieces(anyones) }
     }

@@ -5,6 +5,8 @@
 
 use std::path::Path;
 
+use base::disk::Disk;
+
 use super::policy::Signal;
 use super::tracker::{Observation, Observations};
 use crate::stats::counters::{self, ROOT};
@@ -63,14 +65,13 @@ pub(crate) fn pids() -> Observation {
 
 /// Bytes and inodes of the disk that holds `path`.
 pub(super) fn disk(path: &Path) -> [Option<Observation>; 2] {
-    let Ok(disk) = nix::sys::statvfs::statvfs(path) else { return [None; 2] };
+    let Ok(disk) = Disk::of(path) else { return [None; 2] };
     let signed = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
-    let bytes = |blocks| signed(disk.fragment_size().saturating_mul(blocks));
-    [
-        (bytes(disk.blocks_available()), bytes(disk.blocks())),
-        (signed(disk.files_free()), signed(disk.files())),
-    ]
-    .map(|(available, capacity)| (capacity > 0).then_some(Observation { available, capacity }))
+    let observe = |available: u64, capacity: u64| match capacity {
+        0 => None,
+        _ => Some(Observation { available: signed(available), capacity: signed(capacity) }),
+    };
+    [observe(disk.available_bytes, disk.size_bytes), observe(disk.free_inodes, disk.inodes)]
 }
 
 fn remainder(capacity: i64, used: i64) -> Observation {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
-use nix::sys::statvfs::{FsFlags, statvfs};
+use base::disk::Disk;
 
 use super::apparmor;
 use crate::volumes::namespace::in_private_namespace;
@@ -166,7 +166,9 @@ fn try_overlay(disk: &Path) -> io::Result<()> {
 
 /// A container's root has mount flags of its own, but its volumes inherit the disk's.
 fn noexec(disk: &Path) -> Option<Finding> {
-    statvfs(disk).ok().filter(|found| found.flags().contains(FsFlags::ST_NOEXEC))?;
+    if !Disk::of(disk).ok()?.is_noexec {
+        return None;
+    }
     let place = disk.display();
     let message = format!("{place} is mounted noexec, so no program in a pod's volume can run");
     let remedy = format!("mount -o remount,exec \"$(findmnt -no TARGET -T '{place}')\"");

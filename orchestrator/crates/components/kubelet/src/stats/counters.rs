@@ -134,15 +134,14 @@ pub(crate) struct Disk {
 impl Disk {
     /// The file system that holds `path`.
     pub(crate) fn of(path: &Path) -> Option<Self> {
-        let disk = nix::sys::statvfs::statvfs(path).ok()?;
-        let bytes = |blocks| disk.fragment_size().saturating_mul(blocks);
+        let disk = base::disk::Disk::of(path).ok()?;
         Some(Self {
-            capacity_bytes: bytes(disk.blocks()),
-            available_bytes: bytes(disk.blocks_available()),
-            used_bytes: bytes(disk.blocks().saturating_sub(disk.blocks_free())),
-            inodes: disk.files(),
-            inodes_free: disk.files_free(),
-            inodes_used: disk.files().saturating_sub(disk.files_free()),
+            capacity_bytes: disk.size_bytes,
+            available_bytes: disk.available_bytes,
+            used_bytes: disk.size_bytes.saturating_sub(disk.free_bytes),
+            inodes: disk.inodes,
+            inodes_free: disk.free_inodes,
+            inodes_used: disk.inodes.saturating_sub(disk.free_inodes),
         })
     }
 }

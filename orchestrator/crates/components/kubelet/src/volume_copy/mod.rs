@@ -33,6 +33,7 @@ use volume_files::remote::{self, Directories, DirectoryStatus, Target};
 use volume_files::{
     DirectorySource, Error, ErrorKind, Live, Reserve, Result, Sink, Source, async_trait,
 };
+use base::disk::Disk;
 
 pub(crate) use pause::FrozenPods;
 pub(crate) use users::begin_start;
@@ -183,7 +184,7 @@ fn reserve(shared: &Shared) -> Result<Reserve> {
     let data_dir = &shared.config.data_dir;
     let policy = &shared.config.node.eviction;
     let storage = data_dir.join(controller_runtime::local_path::ROOT);
-    let disk = nix::sys::statvfs::statvfs(&storage).map_err(io::Error::from)?;
+    let disk = Disk::of(&storage)?;
     let threshold = |signal, capacity: u64| {
         let soft = policy.soft.get(&signal).map(|(amount, _)| amount);
         let amounts = policy.hard.get(&signal).into_iter().chain(soft).filter(|it| !it.is_off());
@@ -193,8 +194,8 @@ fn reserve(shared: &Shared) -> Result<Reserve> {
     let data_dir = data_dir.clone();
     let reclaim = move |bytes, inodes| local_path::make_room(&data_dir, bytes, inodes);
     Ok(Reserve {
-        bytes: threshold(Signal::NodeFs, disk.blocks() * disk.fragment_size()) + of_store,
-        inodes: threshold(Signal::NodeFsInodes, disk.files()),
+        bytes: threshold(Signal::NodeFs, disk.size_bytes) + of_store,
+        inodes: threshold(Signal::NodeFsInodes, disk.inodes),
         disk: Some(storage),
         reclaim: Some(Arc::new(reclaim)),
     })

@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, kill};
-use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
+use base::disk::Disk;
 
 /// Where the cgroup file systems are mounted.
 const MOUNT: &str = "/sys/fs/cgroup";
@@ -106,10 +106,7 @@ pub fn has_controller(name: &str) -> bool {
 
 /// Whether cgroups are mounted read-only, as in a container without privileges.
 pub fn is_read_only() -> bool {
-    let read_only = |root: &PathBuf| {
-        statvfs(root).is_ok_and(|stats| stats.flags().contains(FsFlags::ST_RDONLY))
-    };
-    controller("cpu").iter().any(read_only)
+    controller("cpu").iter().any(|root| Disk::of(root).is_ok_and(|disk| disk.is_read_only))
 }
 
 /// Moves a process into a top-level cgroup, which is made if need be, in every hierarchy: also in

@@ -10,6 +10,8 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base::disk::Disk;
+
 use crate::archive::archive::{Inbox, Shared};
 use crate::archive::retention::{self, SEGMENTS_MAX};
 use crate::archive::segment::{self, BLOCKS_MAX, Segment};
@@ -235,10 +237,7 @@ fn publish(shared: &Shared, tail: &Tail) {
 fn archive(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
     let Some(id) = tail.state.stream else { return Ok(()) };
     while !tail.live.blocks.is_empty() {
-        let disk = nix::sys::statvfs::statvfs(&shared.dir)?;
-        let free = disk.blocks_available().saturating_mul(disk.fragment_size());
-        // A file system that reports no size counts as having room.
-        if disk.blocks() > 0 && free < FREE_BYTES_MIN {
+        if Disk::of(&shared.dir)?.room_bytes() < FREE_BYTES_MIN {
             return Err(io::Error::other("the disk is nearly full"));
         }
         let live = &tail.live;

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use jiff::{SignedDuration, Timestamp};
 use nix::sys::resource::{Resource, getrlimit};
-use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::Finding;
 use super::Severity::{Fatal, Note, Warning};
 use super::procfs::{self, Process};
 use base::size;
 use host::root::quote;
+use base::disk::Disk;
 
 /// 2026-01-01, before the first release. Stands in where the program's file has no true date.
 const EARLIEST_BUILD: Timestamp = Timestamp::constant(1_767_225_600, 0);
@@ -186,15 +186,14 @@ fn open_files_finding(hard_limit: u64) -> Option<Finding> {
 
 /// Looks at the file system that has, or will have, the data directory.
 fn disk(data_dir: &Path) -> Option<Finding> {
-    let (path, found) = data_dir.ancestors().find_map(|path| Some((path, statvfs(path).ok()?)))?;
+    let (path, found) = data_dir.ancestors().find_map(|path| Some((path, Disk::of(path).ok()?)))?;
     let path = quote(&path.to_string_lossy());
-    if found.flags().contains(FsFlags::ST_RDONLY) {
+    if found.is_read_only {
         let text = format!("{path} is on a read-only file system; choose another with --data-dir");
         return Some(Fatal.finding(text));
     }
-    let block = found.fragment_size();
-    let bytes = Room { free: found.blocks_available() * block, total: found.blocks() * block };
-    room_finding(&path, bytes, Room { free: found.files_available(), total: found.files() })
+    let bytes = Room { free: found.available_bytes, total: found.size_bytes };
+    room_finding(&path, bytes, Room { free: found.free_inodes, total: found.inodes })
 }
 
 fn room_finding(path: &str, bytes: Room, inodes: Room) -> Option<Finding> {

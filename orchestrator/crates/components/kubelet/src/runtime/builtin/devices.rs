@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
-use nix::sys::statvfs::{FsFlags, statvfs};
 use serde_json::Value;
 
 use crate::device_filter::DeviceFilterError;
@@ -20,6 +19,7 @@ use crate::worker::{ManagedPod, run_blocking};
 use controller_runtime::Severity;
 use shim::State;
 use shim::user_namespace::{ANNOTATION, ID_COUNT};
+use base::disk::Disk;
 
 /// Adds a container's devices to its OCI configuration, and returns the rules for its filter.
 pub(super) async fn add(
@@ -86,7 +86,7 @@ fn apply(mut edits: Edits, folder: &Path, oci: &mut Value) -> Result<Vec<DeviceR
 fn make_node(folder: &Path, nth: usize, node: &Located) -> io::Result<String> {
     std::fs::create_dir_all(folder.with_file_name(""))?;
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    if statvfs(folder)?.flags().contains(FsFlags::ST_NODEV) {
+    if Disk::of(folder)?.is_nodev {
         return Err(io::Error::other("the data directory is mounted nodev; use a path in /dev"));
     }
     let kind = match node.rule.kind {
