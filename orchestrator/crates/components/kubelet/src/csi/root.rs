@@ -23,6 +23,7 @@ use nix::mount::{MntFlags, umount2};
 
 use crate::volumes;
 use controller_runtime::view::CsiVolume;
+use linux::mountinfo;
 
 const SEEN_AS: &str = "/var/lib/kubelet";
 const RECORD: &str = "volume.json";
@@ -112,12 +113,8 @@ impl Root {
     /// Detaches it and all that drivers have mounted, so that removing it reaches no volume.
     pub(crate) fn unmount(&self) -> io::Result<()> {
         let mounted = || -> io::Result<Vec<PathBuf>> {
-            let table = std::fs::read("/proc/thread-self/mountinfo")?;
-            let points = String::from_utf8_lossy(&table)
-                .lines()
-                .map(volumes::mount_point)
-                .collect::<Vec<_>>();
-            Ok(points.into_iter().filter(|point| point.starts_with(&self.0)).collect())
+            let points = mountinfo::of_thread()?.into_iter().map(|mount| mount.point);
+            Ok(points.filter(|point| point.starts_with(&self.0)).collect())
         };
         for point in mounted()?.iter().rev() {
             // An earlier unmount may have removed this one; the check below decides.

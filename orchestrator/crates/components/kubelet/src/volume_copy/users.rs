@@ -19,6 +19,7 @@ use crate::worker::{ManagedPod, run_blocking};
 use crate::{Shared, cgroup};
 use api::Object;
 use controller_runtime::local_path::ROOT;
+use linux::mountinfo::{self, Mount};
 
 /// In a pod's directory.
 const RECORD_FOLDER: &str = "local-volumes";
@@ -104,20 +105,20 @@ fn any_mounts(processes: &BTreeSet<i32>, volume: &str) -> bool {
     let mut namespaces = BTreeSet::new();
     processes.iter().any(|pid| {
         std::fs::read_link(format!("/proc/{pid}/ns/mnt")).is_ok_and(|it| namespaces.insert(it))
-            && std::fs::read(format!("/proc/{pid}/mountinfo"))
-                .is_ok_and(|table| has_mount(&String::from_utf8_lossy(&table), volume))
+            && mountinfo::of_process(&format!("/proc/{pid}"))
+                .is_ok_and(|table| has_mount(&table, volume))
     })
 }
 
 /// Whether a table of mounts has one of the volume, or of a part of it. A node agent that sees the
 /// folders of all pods does not count.
-fn has_mount(table: &str, volume: &str) -> bool {
+fn has_mount(table: &[Mount], volume: &str) -> bool {
     let in_pod_folder = LOCAL.replace('/', "~");
-    table.lines().any(|line| {
-        let mut fields = line.split(' ').skip(3);
-        fields.next().is_some_and(|root| {
-            root.contains(&format!("/{ROOT}/")) && root.split('/').any(|part| part == volume)
-        }) && fields.next().is_some_and(|mount_point| !mount_point.contains(&in_pod_folder))
+    table.iter().any(|mount| {
+        let root = mount.root.to_string_lossy();
+        root.contains(&format!("/{ROOT}/"))
+            && root.split('/').any(|part| part == volume)
+            && !mount.point.to_string_lossy().contains(&in_pod_folder)
     })
 }
 
@@ -154,6 +155,7 @@ mod tests {
         ] {
             let table =
                 format!("1 0 0:1 / / rw\n2 1 8:1 {root} {mount_point} rw - ext4 /dev/a rw\n");
+            let table = mountinfo::parse(table.as_bytes());
             assert_eq!(has_mount(&table, "v_n_c"), expected, "{root} at {mount_point}");
         }
     }

@@ -55,7 +55,7 @@ pub(super) use self::files::{make_message_file, message_file, write_etc};
 pub(super) use self::image::{ImageVolumes, make_declared, mount_image};
 pub(super) use self::mounts::{Mount, MountInput, container_mounts};
 pub(super) use self::namespace::MountNamespace;
-pub(super) use self::stage::{mount_point, share_on_node, unmount_below};
+pub(super) use self::stage::{share_on_node, unmount_below};
 use super::pod::budget::Budget;
 use super::pod::env::{ConfigError, PodContext};
 use super::pod::huge_pages;

@@ -15,8 +15,9 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use linux::mountinfo;
 
-use super::{MountNamespace, VolumeError, directory, mount_point};
+use super::{MountNamespace, VolumeError, directory};
 use crate::worker::run_blocking;
 
 const PROGRAM: &str = "mount.nfs";
@@ -153,8 +154,8 @@ async fn run_in_pod(mut command: Command, namespace: MountNamespace) -> io::Resu
 
 /// Reads the mount table, because `stat` hangs if the server is gone.
 pub(super) fn is_mounted(target: &Path, namespace: MountNamespace) -> bool {
-    let table = std::fs::read(namespace.process() + "/mountinfo").unwrap_or_default();
-    String::from_utf8_lossy(&table).lines().any(|line| mount_point(line) == target)
+    let mounts = mountinfo::of_process(&namespace.process()).unwrap_or_default();
+    mounts.iter().any(|mount| mount.point == target)
 }
 
 fn complaint(output: &Output) -> String {

@@ -18,8 +18,9 @@ use k8s_openapi::api::core::v1::{PodSpec, Volume};
 use nix::fcntl::{OFlag, open};
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sys::stat::Mode;
+use linux::mountinfo;
 
-use super::{MountNamespace, VolumeError, directory, disk, mount_point, nfs, stage};
+use super::{MountNamespace, VolumeError, directory, disk, nfs, stage};
 use crate::stats::volumes::{CSI, plugin};
 
 /// One volume in the folder.
@@ -64,8 +65,8 @@ pub(crate) fn fill(
     std::fs::set_permissions(folder, Permissions::from_mode(0o750)).map_err(disk(folder))?;
     // Canonical, as paths in mountinfo are.
     let pod_dir = pod_dir.canonicalize().map_err(disk(pod_dir))?;
-    let table = std::fs::read("/proc/thread-self/mountinfo").map_err(disk(folder))?;
-    let mut mounted = Vec::from_iter(String::from_utf8_lossy(&table).lines().map(mount_point));
+    let mounts = mountinfo::of_thread().map_err(disk(folder))?;
+    let mut mounted = Vec::from_iter(mounts.into_iter().map(|mount| mount.point));
     let mut outcome = Ok(());
     for Entry { plugin, name, origin } in entries {
         let point = of_plugin(folder, plugin).join(name);

@@ -21,6 +21,7 @@ use libcontainer::syscall::syscall::create_syscall;
 use nix::errno::Errno;
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use linux::mountinfo::{self, PropagationType};
 
 use super::inside::{at, is_directory, make_inside, open_inside};
 use super::volume_mount::{Propagation, Staged};
@@ -89,8 +90,8 @@ pub(super) fn seal(tree: &OwnedFd) -> Result<(), ConfigError> {
 pub(crate) fn unmount_below(directories: &[PathBuf]) -> io::Result<()> {
     let real = Vec::from_iter(directories.iter().filter_map(|path| path.canonicalize().ok()));
     let mounted = || -> io::Result<Vec<PathBuf>> {
-        let table = std::fs::read("/proc/thread-self/mountinfo")?;
-        let mut points = Vec::from_iter(String::from_utf8_lossy(&table).lines().map(mount_point));
+        let mounts = mountinfo::of_thread()?;
+        let mut points = Vec::from_iter(mounts.into_iter().map(|mount| mount.point));
         points.retain(|point| real.iter().any(|directory| point.starts_with(directory)));
         points.sort();
         Ok(points)
@@ -114,65 +115,38 @@ pub(crate) fn unmount_below(directories: &[PathBuf]) -> io::Result<()> {
 }
 
 fn check_propagation(path: &Path, wanted: Propagation) -> Result<(), ConfigError> {
-    let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo");
-    let mounts = mounts.map_err(|error| ConfigError(error.to_string()))?;
     let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let (point, peers) = mount_of(&mounts, &real);
+    let (point, actual) = mount_of(&real).map_err(|error| ConfigError(error.to_string()))?;
     let (expected, fits) = match wanted {
-        Propagation::Bidirectional => ("shared", peers == Peers::Shared),
-        _ => ("shared or slave", peers != Peers::None),
+        Propagation::Bidirectional => ("shared", actual == PropagationType::Shared),
+        _ => ("shared or slave", actual != PropagationType::Private),
     };
     if fits {
         return Ok(());
     }
     Err(ConfigError(format!(
-        "path \"{}\" is mounted on \"{point}\" but it is not a {expected} mount",
-        path.display()
+        "path \"{}\" is mounted on \"{}\" but it is not a {expected} mount",
+        path.display(),
+        point.display()
     )))
 }
 
-/// The propagation type of a mount.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Peers {
-    /// Private.
-    None,
-    /// A slave: it only receives mount events.
-    Master,
-    /// Shared: it also sends them.
-    Shared,
-}
-
-/// The mount that holds `path`, by the text of a `mountinfo`: where it is, and its peers.
-fn mount_of<'a>(mounts: &'a str, path: &Path) -> (&'a str, Peers) {
-    let mut found = ("/", Peers::None);
-    for line in mounts.lines() {
-        let fields = || line.split(' ');
-        let point = fields().nth(4).unwrap_or("/");
-        // A later mount on the same point hides the earlier one.
-        if !path.starts_with(mount_point(line)) || point.len() < found.0.len() {
-            continue;
-        }
-        let mut options = fields().skip(6).take_while(|field| *field != "-");
-        let is = |kind: &str| options.clone().any(|option| option.starts_with(kind));
-        let peers = if is("shared:") {
-            Peers::Shared
-        } else if options.any(|option| option.starts_with("master:")) {
-            Peers::Master
-        } else {
-            Peers::None
-        };
-        found = (point, peers);
-    }
-    found
+/// The mount point and the propagation type of the mount that holds `path`.
+fn mount_of(path: &Path) -> io::Result<(PathBuf, PropagationType)> {
+    let mounts = mountinfo::of_thread()?;
+    Ok(match mountinfo::holding(&mounts, path) {
+        Some(mount) => (mount.point.clone(), mount.propagation),
+        // The table of a chroot may lack its root.
+        None => (PathBuf::from("/"), PropagationType::Private),
+    })
 }
 
 /// Makes a volume's directory a shared mount, so that mounts in it propagate between the pod's
 /// containers. Runs in the pod's mount namespace.
 pub(super) fn share(volume: &Path) -> io::Result<()> {
-    let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
-    let (point, peers) = mount_of(&mounts, volume);
-    let own = Path::new(point) == volume;
-    if own && peers == Peers::Shared {
+    let (point, propagation) = mount_of(volume)?;
+    let own = point == volume;
+    if own && propagation == PropagationType::Shared {
         return Ok(());
     }
     if !own {
@@ -184,13 +158,6 @@ pub(super) fn share(volume: &Path) -> io::Result<()> {
 /// Ensures that a directory of the node lies on a shared mount.
 pub(crate) fn share_on_node(directory: &Path) -> io::Result<()> {
     check_propagation(directory, Propagation::Bidirectional).or_else(|_| share(directory))
-}
-
-/// The mount point in a line of a `mountinfo`.
-pub(crate) fn mount_point(line: &str) -> PathBuf {
-    let escapes = [(r"\040", " "), (r"\011", "\t"), (r"\012", "\n"), (r"\134", r"\")];
-    let point = line.split(' ').nth(4).unwrap_or("/").to_owned();
-    escapes.iter().fold(point, |point, (escape, plain)| point.replace(escape, plain)).into()
 }
 
 /// The directory of one container's staged mounts, in the pod's mount namespace.
@@ -257,25 +224,4 @@ fn bind(directory: &Path) -> nix::Result<()> {
 /// Changes the propagation type of a mount.
 pub(super) fn change(target: &Path, peers: MsFlags) -> nix::Result<()> {
     mount(None::<&str>, target, None::<&str>, peers, None::<&str>)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_mount_of_a_path_is_the_last_and_deepest_above_it() {
-        let mounts = "29 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
-                      30 29 0:5 / /srv rw shared:2 - tmpfs tmpfs rw\n\
-                      31 29 0:6 / /srv rw - tmpfs shared:x rw\n\
-                      32 31 0:7 / /srv/slave rw master:1 - tmpfs tmpfs rw\n";
-        for (path, expected) in [
-            ("/etc", ("/", Peers::Shared)),
-            ("/srv/x", ("/srv", Peers::None)),
-            ("/srvx", ("/", Peers::Shared)),
-            ("/srv/slave", ("/srv/slave", Peers::Master)),
-        ] {
-            assert_eq!(mount_of(mounts, Path::new(path)), expected, "{path}");
-        }
-    }
 }
