@@ -4,4 +4,5 @@
 pub mod cgroupfs;
 pub mod mountinfo;
 pub mod rootfs;
+pub mod sysctl;
 pub mod nftables;

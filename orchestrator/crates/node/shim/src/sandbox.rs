@@ -47,7 +47,8 @@ fn set_sysctls(sandbox: &Sandbox, group_max: u32) -> io::Result<()> {
             let message = format!("sysctl {name} is not allowed in the network of the node");
             return Err(io::Error::other(message));
         }
-        std::fs::write(format!("/proc/sys/{}", name.replace('.', "/")), value)
+        linux::sysctl::path(name)
+            .and_then(|file| std::fs::write(file, value))
             .map_err(|error| io::Error::other(format!("sysctl {name}: {error}")))?;
     }
     Ok(())

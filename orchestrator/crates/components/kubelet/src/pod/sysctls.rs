@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use api::Object;
 use api::validate::error::text;
+use linux::sysctl::dotted;
 
 /// Upstream's safe sysctls: namespaced, and without effect on other pods.
 const SAFE_SYSCTLS: [&str; 14] = [
@@ -98,14 +99,6 @@ pub(crate) fn check(pod: &Object, allowed: &[SysctlPattern]) -> Result<(), Strin
 
 fn namespace(name: &str) -> Option<Namespace> {
     NAMESPACED.into_iter().find_map(|(prefix, of)| name.starts_with(prefix).then_some(of))
-}
-
-/// If a name's first separator is a slash, its dots and slashes have each other's meaning.
-fn dotted(name: &str) -> String {
-    if name.chars().find(|c| matches!(c, '.' | '/')) != Some('/') {
-        return name.to_owned();
-    }
-    Vec::from_iter(name.split('/').map(|part| part.replace('.', "/"))).join(".")
 }
 
 #[cfg(test)]

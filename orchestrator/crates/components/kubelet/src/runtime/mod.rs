@@ -287,5 +287,5 @@ fn network_namespace_of(pid: i32) -> std::io::Result<OwnedFd> {
 /// The pod's sysctls, by their dotted names.
 fn sysctls(spec: &PodSpec) -> BTreeMap<String, String> {
     let all = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
-    all.map(|sysctl| (sysctl.name.replace('/', "."), sysctl.value.clone())).collect()
+    all.map(|sysctl| (linux::sysctl::dotted(&sysctl.name), sysctl.value.clone())).collect()
 }
