@@ -5,6 +5,7 @@
 pub mod accept;
 pub mod authority;
 pub mod backoff;
+pub mod blocking;
 pub mod disk;
 pub mod duration;
 pub mod file;

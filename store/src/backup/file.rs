@@ -4,12 +4,13 @@
 //! is refused like a damaged one.
 
 use bucket::Location;
+use base::blocking::run_blocking;
 use bytes::{Buf as _, Bytes};
 use jiff::Timestamp;
 use zstd::zstd_safe::{CParameter, get_frame_content_size};
 
 use super::names::{FileName, SegmentName};
-use super::{Error, Point, blocking};
+use super::{Error, Point};
 
 const MAGIC: &[u8] = b"store.b1";
 /// The fastest of the ordinary levels: the leader compresses beside its clients' requests.
@@ -110,7 +111,7 @@ pub(super) async fn read(
     let Some(file) = super::get(timeline, &path).await? else {
         return Err(Error::Damaged { problem: format!("{url} is missing"), last: None });
     };
-    blocking(move || decode(&path, &file)).await.map_err(|reason| Error::damaged(&url, reason))
+    run_blocking(move || decode(&path, &file)).await.map_err(|reason| Error::damaged(&url, reason))
 }
 
 /// Reads a file of changes.

@@ -10,11 +10,12 @@ use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use base::blocking::run_blocking;
 
 use super::monitor::Activity;
 use super::records::{Record as _, Report, Settings, Tenure, Token};
 use super::service::{Service, Source};
-use super::{Error, Home, Monitor, Owner, blocking, progress};
+use super::{Error, Home, Monitor, Owner, progress};
 use crate::config::{BackupConfig, BackupFlags};
 use crate::engine::Reader;
 use crate::raft;
@@ -188,7 +189,7 @@ impl Member {
             loop {
                 let request = Arc::clone(request);
                 let flags = flags.clone();
-                let opened = blocking(move || request.open(&flags)).await;
+                let opened = run_blocking(move || request.open(&flags)).await;
                 if let Some(config) = self.monitor.attempted(Activity::Settings, opened) {
                     return self.serve(config, source, Some(settings.generation), stop).await;
                 }
@@ -239,7 +240,7 @@ impl Member {
     /// See [`Home::settle`]. After a failure, heartbeats still tell a copy from its running original.
     pub(super) async fn settle(&self) {
         let home = self.home.clone();
-        if let Err(error) = blocking(move || home.settle()).await {
+        if let Err(error) = run_blocking(move || home.settle()).await {
             tracing::warn!(%error, "cannot record the identity of the data directory");
         }
     }

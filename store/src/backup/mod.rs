@@ -161,13 +161,3 @@ fn now() -> Timestamp {
     let micros = Timestamp::now().as_microsecond().max(0);
     Timestamp::from_microsecond(micros).expect("it was a timestamp")
 }
-
-/// Runs work that takes the disk or much CPU off the runtime.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(result) => result,
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime is shutting down, and drops this task next.
-        Err(Err(_)) => std::future::pending().await,
-    }
-}

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bucket::Location;
+use base::blocking::run_blocking;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
@@ -14,7 +15,7 @@ use super::catalog::{Catalog, Snapshot};
 use super::file::{self, Change, UNKNOWN_REVISION};
 use super::listing::{self, REQUESTS_MAX};
 use super::names::{FileName, SegmentName};
-use super::{Error, Point, Progress, Target, blocking, snapshot};
+use super::{Error, Point, Progress, Target, snapshot};
 use crate::command::{self, Command};
 use crate::engine::transfer::{Head, ReceiveError, Receiving};
 use crate::engine::{Engine, EngineConfig, Identity, Storage};
@@ -94,7 +95,7 @@ impl Replay<'_> {
         let timeline = self.timeline.clone();
         let directory = self.directory.clone();
         let identity = self.identity;
-        let mut engine = blocking(move || empty_engine(&directory, identity)).await?;
+        let mut engine = run_blocking(move || empty_engine(&directory, identity)).await?;
         let files = stream::iter(0..parts).map(|n| file::read(&timeline, &name, FileName::Part(n)));
         let mut files = files.buffered(REQUESTS_MAX / 2);
         let mut receiving = None;
@@ -102,7 +103,7 @@ impl Replay<'_> {
             let records = files.next().await.expect("one file for each part")?;
             let reader = engine.reader();
             let url = timeline.url(&name.path(FileName::Part(number)));
-            let taken = blocking(move || {
+            let taken = run_blocking(move || {
                 let mut records = records.into_iter();
                 let mut receiving: Receiving = match receiving {
                     Some(receiving) => receiving,
@@ -114,7 +115,7 @@ impl Replay<'_> {
             self.report(|| format!("loaded {} of the snapshot's {parts} parts", number + 1));
         }
         let url = timeline.url(&name.path(FileName::SnapshotEnd { parts }));
-        let installed = blocking(move || {
+        let installed = run_blocking(move || {
             engine.install(receiving.ok_or(ReceiveError::Gap)?.finish()?)?;
             Ok(engine)
         });
@@ -167,7 +168,7 @@ impl Replay<'_> {
         for (number, end) in wanted {
             let changes = files.next().await.expect("one file for each name")?;
             let url = timeline.url(&name.path(FileName::Changes { number, end }));
-            store = blocking(move || store.apply(&changes, target, &url).map(|()| store)).await?;
+            store = run_blocking(move || store.apply(&changes, target, &url).map(|()| store)).await?;
             *good = store.at;
             self.report(|| format!("replayed up to {good}"));
         }
@@ -229,7 +230,7 @@ impl Rebuilt {
 
     pub(super) fn digest(&self) -> impl Future<Output = Result<u32, Error>> + use<> {
         let snapshot = self.engine.reader().consistent_snapshot();
-        blocking(move || snapshot::digest(&snapshot, &|| false))
+        run_blocking(move || snapshot::digest(&snapshot, &|| false))
     }
 }
 

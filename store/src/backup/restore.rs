@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use bucket::Location;
+use base::blocking::run_blocking;
 use tokio::time::Instant;
 
 use super::claim::Superseded;
 use super::home::Origin;
 use super::listing::Listed;
 use super::replay::Replay;
-use super::{Error, Point, Progress, Target, blocking, home, listing, select};
+use super::{Error, Point, Progress, Target, home, listing, select};
 use crate::command::Revision;
 use crate::engine::Identity;
 use crate::fault::Fault;
@@ -90,10 +91,10 @@ pub(crate) async fn restore(
     let revision = request.bump.revision(point.revision, highest)?;
     let raised = (revision > point.revision).then_some(Revision(revision));
     let state = raft::bootstrap_state(cluster.voters, cluster.at);
-    blocking(move || store.engine.found_cluster(cluster.at.index, state, raised)).await?;
+    run_blocking(move || store.engine.found_cluster(cluster.at.index, state, raised)).await?;
 
     let directory = replay.directory;
-    let recorded = blocking(move || home::write_origin(&directory, &origin)).await;
+    let recorded = run_blocking(move || home::write_origin(&directory, &origin)).await;
     recorded
         .map_err(|error| Fault::io("record the origin of the restored data".to_owned(), error))?;
     Ok(Restored { timeline: name, point, revision })

@@ -7,13 +7,14 @@
 //! | is not of its history, as after a data directory was rolled back | begins a new timeline |
 
 use bucket::Location;
+use base::blocking::run_blocking;
 
 use super::buffer::Relation;
 use super::catalog::{Catalog, Snapshot};
 use super::file::{self, Change, RECOVERED_BYTES_MAX, UNKNOWN_REVISION};
 use super::service::Service;
 use super::writer::{Base, Cursor, weight};
-use super::{Error, Point, blocking, now};
+use super::{Error, Point, now};
 use crate::wal::Tail;
 use crate::{command, raft};
 
@@ -65,7 +66,7 @@ pub(super) async fn find(
     // The entries between the backup's end and the buffer may still be in the log.
     let log = member.monitor.log.clone();
     let base = member.monitor.buffer().base(now());
-    let mut logged = blocking(move || read_log(&log, end.entry, base)).await.unwrap_or_default();
+    let mut logged = run_blocking(move || read_log(&log, end.entry, base)).await.unwrap_or_default();
     cursor.recovered = logged.split_off(logged.partition_point(|it| it.at.entry <= end.entry));
     if logged
         .pop()

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::backoff::Backoff;
 use bucket::Location;
+use base::blocking::run_blocking;
 use tokio::time::timeout;
 
 use super::catalog::{Catalog, Snapshot};
@@ -17,7 +18,7 @@ use super::listing::{self, Extent};
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
 use super::writer::Writer;
-use super::{Error, blocking};
+use super::Error;
 
 /// The longest time between two passes. Each lists the whole timeline.
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
@@ -98,7 +99,7 @@ async fn delete(writer: &Writer<'_>, segment: &SegmentName) -> Result<(), Error>
     }
     if let Location::Folder(folder) = writer.timeline.below(&segment.to_string()) {
         // It stays if somebody has put other files there.
-        let _ = blocking(move || std::fs::remove_dir(folder.path())).await;
+        let _ = run_blocking(move || std::fs::remove_dir(folder.path())).await;
     }
     Ok(())
 }

@@ -8,9 +8,10 @@ use jiff::SignedDuration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use base::blocking::run_blocking;
 
 use super::monitor::Activity;
-use super::{Error, Member, blocking, now, writer};
+use super::{Error, Member, now, writer};
 use crate::config::BackupConfig;
 use crate::random::Random;
 
@@ -79,7 +80,7 @@ impl Service<'_> {
         loop {
             self.passphrase_refused.notified().await;
             if let Some(flags) = self.config.flags.clone()
-                && let Ok(config) = blocking(move || flags.open()).await
+                && let Ok(config) = run_blocking(move || flags.open()).await
                 && config.location.passphrase() != self.config.location.passphrase()
             {
                 return config;

@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use base::backoff::Backoff;
+use base::blocking::run_blocking;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -15,7 +16,7 @@ use super::file::Builder;
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
 use super::writer::{Base, Writer};
-use super::{Error, blocking, retention};
+use super::{Error, retention};
 use crate::engine::ConsistentSnapshot;
 use crate::engine::transfer::Position;
 use crate::machine::digest::Hasher;
@@ -69,7 +70,7 @@ async fn upload(
 ) -> Option<u64> {
     let monitor = &writer.service.member.monitor;
     let (sender, mut files) = mpsc::channel(1);
-    let produced = blocking(move || produce(&segment, &snapshot, &sender));
+    let produced = run_blocking(move || produce(&segment, &snapshot, &sender));
     let stored = async move {
         let mut bytes = 0;
         while let Some((name, file)) = files.recv().await {

@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 
 use bucket::Location;
+use base::blocking::run_blocking;
 
 use super::claim::{self, Claim, SUPERSEDED_MAX, Superseded};
 use super::fence::{self, Fence};
@@ -16,7 +17,7 @@ use super::ownership::{Evidence, Verdict};
 use super::records::{Record as _, Report, Tenure, Token};
 use super::resume::{self, Resumption};
 use super::service::{Service, Source};
-use super::{Error, Owner, blocking, names, now};
+use super::{Error, Owner, names, now};
 
 /// A timeline that this member may write.
 pub(super) struct Claimed {
@@ -127,7 +128,7 @@ async fn evidence(Service { member, .. }: &Service<'_>) -> Evidence {
     let home = member.home.clone();
     let tokens = member.tokens();
     let joined = member.monitor.joined();
-    blocking(move || Evidence {
+    run_blocking(move || Evidence {
         tokens,
         joined,
         is_copied_directory: home.is_copy(),
@@ -147,7 +148,7 @@ async fn current_tenure(service: &Service<'_>) -> Result<Tenure, Error> {
     }
 
     let home = member.home.clone();
-    let origin = blocking(move || home.origin()).await;
+    let origin = run_blocking(move || home.origin()).await;
     let was_never_off = service.generation == Some(0);
     if origin.is_encrypted && config.location.passphrase().is_none() && was_never_off {
         return Err(Error::Local(

@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use bucket::Location;
+use base::blocking::run_blocking;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -14,7 +15,7 @@ use super::catalog::{Catalog, Snapshot};
 use super::listing::{self, Extent};
 use super::replay::{Rebuilt, Replay};
 use super::restore::existing_timelines;
-use super::{Error, Point, Progress, Target, blocking, select};
+use super::{Error, Point, Progress, Target, select};
 use crate::command::Revision;
 use crate::engine::Identity;
 use crate::fault::Fault;
@@ -56,7 +57,7 @@ pub fn verify<'a>(
             Replay { timeline, catalog, directory, identity, checks_digest, progress, reported };
         let verified = verify_timeline(&mut replay, name).await;
         // It is missing if nothing could be loaded.
-        let _ = blocking(move || std::fs::remove_dir_all(replay.directory)).await;
+        let _ = run_blocking(move || std::fs::remove_dir_all(replay.directory)).await;
         verified
     })
 }
@@ -97,7 +98,7 @@ async fn restore_all(replay: &mut Replay<'_>) -> Result<(Vec<String>, u32), Erro
             let Some(store) = replay.run(&chain, Target::Entry(end.entry)).await? else { continue };
             problems.extend(compare_with_next_snapshots(replay, nth, &store).await?);
             if replay.catalog.newest_restorable().is_some_and(|(_, newest)| newest == end) {
-                hash = blocking(move || hash_kv(&store)).await?;
+                hash = run_blocking(move || hash_kv(&store)).await?;
             }
             break;
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use base::backoff::Backoff;
 use bucket::Location;
+use base::blocking::run_blocking;
 use bytes::Bytes;
 use jiff::Timestamp;
 use tokio::sync::oneshot::{self, error::TryRecvError};
@@ -26,7 +27,7 @@ use super::records::Token;
 use super::resume::Resumption;
 use super::service::Service;
 use super::takeover::{self, Claimed};
-use super::{Error, Point, blocking, now, owner, retention, snapshot};
+use super::{Error, Point, now, owner, retention, snapshot};
 
 /// A segment ends after so many files of changes, which is one page of a listing in S3.
 const SEGMENT_FILES: u32 = 1000;
@@ -262,7 +263,7 @@ impl Writer<'_> {
             let Some(end) = batch.last().map(|last| last.at) else { return };
             let path = cursor.segment.path(FileName::Changes { number: cursor.files, end });
             let mut file = Builder::new(&path);
-            let file = blocking(move || {
+            let file = run_blocking(move || {
                 batch.iter().for_each(|change| file.change(change));
                 file.finish()
             });
@@ -283,7 +284,7 @@ impl Writer<'_> {
     ) -> Option<oneshot::Receiver<Base>> {
         let monitor = &self.service.member.monitor;
         let reader = self.service.member.reader.clone();
-        let snapshot = blocking(move || reader.consistent_snapshot()).await;
+        let snapshot = run_blocking(move || reader.consistent_snapshot()).await;
         let entry = snapshot.applied?;
         let revision = snapshot.view.revision().0;
         // The Raft thread hands over an entry right after it has applied it.

@@ -23,6 +23,7 @@ use tokio_util::task::TaskTracker;
 /// The body of a plain `async fn`, and of all that it awaits, is compiled anew in every crate that
 /// awaits it, with that crate's optimisation level. A boxed one is compiled once, in its own crate.
 pub use async_recursion::async_recursion as boxed;
+pub use base::blocking::{join_blocking, run_blocking, try_blocking};
 
 /// A component that ended the tree, and why.
 #[derive(Debug, thiserror::Error)]

@@ -369,10 +369,7 @@ async fn prepare(
     let images = tokio::task::spawn_blocking(move || ImageStore::open(image_dir));
     let record = config.data_dir.join("kubelet/addresses.json");
     let network = Network::open(config.network.clone(), &record).await?;
-    let images = match images.await {
-        Ok(images) => images?,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    };
+    let images = tasks::join_blocking(images).await?;
     let running = Arc::new(Running::default());
     let actor = Actor {
         user: format!("system:node:{}", config.node_name),

@@ -12,8 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-use crate::worker::run_blocking;
+use tasks::run_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

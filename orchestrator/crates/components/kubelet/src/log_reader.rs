@@ -15,11 +15,11 @@ use api::Key;
 use pod_logs::archive::LogFolder;
 use shim::log_files;
 use streams::shares::{Owner, Pool};
+use tasks::run_blocking;
 
 use super::log_changes::FollowedLogs;
 use super::logs::{Filter, Lines, Query, entry};
 use super::running::Running;
-use super::worker::run_blocking;
 
 /// Readers that count the lines of a whole log at a time, to find its tail. The others wait.
 const COUNTS_MAX: usize = 4;

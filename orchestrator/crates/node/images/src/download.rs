@@ -129,10 +129,7 @@ impl Download<'_> {
         drop(peer);
         let fed = feed(self.repository, descriptor, at, &sender, progress).await;
         drop(sender);
-        let unpacked = match unpacking.await {
-            Ok(outcome) => outcome,
-            Err(error) => std::panic::resume_unwind(error.into_panic()),
-        };
+        let unpacked = tasks::join_blocking(unpacking).await;
         // If the disk failed, the feed stopped only because the receiver was dropped.
         match fed {
             Err(FeedError::Failed(error)) => Err(error.into()),

@@ -309,16 +309,13 @@ impl Pull {
         let parts = Parts { manifest: digest, config, diff_ids, layers, target, private };
         let store = self.store.clone();
         let name = self.reference.clone();
-        let named = tokio::task::spawn_blocking(move || {
+        let named = tasks::run_blocking(move || {
             let _ingest = ingest;
             store.add_document(&text)?;
             store.add_document(&config_text)?;
             store.name_image(&name, parts)
         });
-        match named.await {
-            Ok(image) => Ok(image?),
-            Err(error) => std::panic::resume_unwind(error.into_panic()),
-        }
+        Ok(named.await?)
     }
 
     /// Resolves the reference at one endpoint.

@@ -91,7 +91,7 @@ pub(crate) fn kernel(context: impl Into<String>) -> impl FnOnce(std::io::Error) 
     move |source| NetworkError::Kernel { context, source }
 }
 
-/// Runs `work` on tokio's blocking pool.
+/// Runs `work` on tokio's blocking pool. A panic becomes a [`NetworkError`].
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NetworkError> + Send + 'static,
 ) -> Result<T, NetworkError> {

@@ -29,6 +29,7 @@ use crate::digest::{ALGORITHMS, Blob, Digest, Hasher};
 use crate::limits::{SILENCE_MAX, free_bytes_min};
 use crate::respond::{Body, Error};
 use base::size;
+use tasks::try_blocking;
 
 /// How long content stays without a record. A push renews its pins until it writes the record.
 pub(crate) const PIN: Duration = Duration::from_mins(2);
@@ -42,14 +43,6 @@ pub(crate) struct Disk {
     reserved_bytes: Box<dyn Fn() -> u64 + Send + Sync>,
     /// When each digest was last pinned.
     pins: Mutex<BTreeMap<Digest, Instant>>,
-}
-
-/// Runs work that waits for the disk.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let work: Box<dyn FnOnce() -> io::Result<T> + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 pub(crate) fn random_id() -> String {
@@ -138,7 +131,7 @@ impl Disk {
     /// An empty file, if the disk has room for `expected_bytes`.
     pub(crate) async fn spool(self: &Arc<Self>, expected_bytes: u64) -> io::Result<Writer> {
         let disk = Arc::clone(self);
-        let spool = blocking(move || {
+        let spool = try_blocking(move || {
             let path = disk.temporary_path()?;
             disk.check_room(expected_bytes)?;
             let file = File::options().read(true).write(true).create_new(true).open(&path)?;
@@ -155,7 +148,7 @@ impl Disk {
     ) -> io::Result<Option<Body>> {
         let disk = Arc::clone(self);
         let blob = blob.clone();
-        let reader = blocking(move || {
+        let reader = try_blocking(move || {
             if !disk.has(&blob) {
                 return Ok(None);
             }
@@ -263,7 +256,7 @@ pub(crate) async fn receive(
         if piece.len() >= PIECE_BYTES || (is_last && !piece.is_empty()) {
             admit(writer.size + piece.len() as u64)?;
             let append = move || writer.append(&piece).map(|()| (writer, piece));
-            (writer, piece) = blocking(append).await?;
+            (writer, piece) = try_blocking(append).await?;
             piece.clear();
         }
         if is_last {
@@ -277,7 +270,7 @@ pub(crate) async fn receive(
 #[tasks::boxed]
 pub(crate) async fn commit(mut writer: Writer, digest: &Digest) -> Result<Blob, Error> {
     let expected = digest.clone();
-    let found = blocking(move || {
+    let found = try_blocking(move || {
         let found = Blob { digest: writer.digest(&expected)?, size: writer.size };
         if found.digest == expected {
             writer.disk.pin(&expected);
@@ -326,7 +319,7 @@ impl Reader {
 
     fn into_body(self) -> Body {
         let next = |mut reader: Self| {
-            blocking(move || Ok(reader.next()?.map(|piece| (Frame::data(piece), reader))))
+            try_blocking(move || Ok(reader.next()?.map(|piece| (Frame::data(piece), reader))))
         };
         StreamBody::new(futures_util::stream::try_unfold(self, next)).boxed_unsync()
     }

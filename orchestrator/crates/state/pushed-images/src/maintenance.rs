@@ -23,7 +23,7 @@ use store_client::{Range, Txn, WatchFrom, prefix_end};
 use crate::ImageRegistry;
 use crate::contents::Name;
 use crate::digest::{Blob, Digest};
-use crate::disk::{self, PIN};
+use crate::disk::PIN;
 use crate::limits::UPLOAD_IDLE_MAX;
 use crate::records::{Namespace, Repository, Snapshot};
 use crate::respond::Error;
@@ -104,14 +104,14 @@ impl ImageRegistry {
         }
         let reading_took = began.elapsed();
         let disk = Arc::clone(&self.disk);
-        let on_disk = disk::blocking(move || disk.list()).await?;
+        let on_disk = tasks::try_blocking(move || disk.list()).await?;
         let unneeded = self.garbage.lock().unneeded_files(&on_disk, &recorded, began);
         let mut has_pinned_garbage = false;
         for digest in unneeded {
             let disk = Arc::clone(&self.disk);
             // The pins of the process before this one are lost.
             has_pinned_garbage |=
-                began < started + PIN || !disk::blocking(move || disk.remove(&digest)).await?;
+                began < started + PIN || !tasks::try_blocking(move || disk.remove(&digest)).await?;
         }
         recorded.retain(|digest, size| on_disk.get(digest) != Some(size));
         let is_incomplete = !self.catch_up(recorded).await;

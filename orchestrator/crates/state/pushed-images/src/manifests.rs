@@ -146,7 +146,7 @@ impl ImageRegistry {
         };
         let parsing = self.parsing.acquire().await;
         let read = move || writer.text().map(|text| (text, writer));
-        let (text, writer): (_, Writer) = disk::blocking(read).await?;
+        let (text, writer): (_, Writer) = tasks::try_blocking(read).await?;
         let manifest = Manifest::parse(&text, call.header(CONTENT_TYPE).unwrap_or_default())?;
         let record = manifest.record(writer.size());
         let blobs = manifest.blobs().map(|blob| (Name::Blob(blob.digest.clone()), blob));

@@ -186,7 +186,7 @@ impl ImageRegistry {
         // A file has its name a moment before that name is synced.
         let under_way = Vec::from_iter(self.replicas.fetches.lock().keys().cloned());
         let disk = Arc::clone(&self.disk);
-        let missing = disk::blocking(move || {
+        let missing = tasks::try_blocking(move || {
             blobs.retain(|blob| under_way.contains(&blob.digest) || !disk.has(blob));
             Ok(blobs)
         });

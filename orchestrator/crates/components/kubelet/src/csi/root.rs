@@ -143,7 +143,7 @@ impl Root {
             base::file::create_dir_synced(&file.with_file_name(""), 0o755)?;
             base::file::write_atomic(&file, &text, 0o644)
         };
-        tokio::task::spawn_blocking(write).await?
+        tasks::try_blocking(write).await
     }
 
     /// Removes a mount point, which must be empty, and its record.

@@ -8,11 +8,11 @@ use std::time::Instant;
 
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tasks::run_blocking;
 
 use super::Devices;
 use super::inventory::{Assignment, Inventory, Resource, Source};
 use crate::teardown::uids;
-use crate::worker::run_blocking;
 
 /// The name of both kinds of file.
 pub(crate) const DEVICES_FILE: &str = "devices.json";

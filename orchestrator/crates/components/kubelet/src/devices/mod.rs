@@ -41,11 +41,11 @@ pub(crate) use self::edits::{DeviceMount, DeviceNode, Edits, Grant, Located};
 use self::inventory::Inventory;
 pub(crate) use self::nodes::locate;
 use self::plugin::Plugin;
-use crate::worker::run_blocking;
 use crate::{Settings, Shared, grpc, node};
 use api::Quantity;
 use api::resources::ResourceList;
 use api::validate::error::text;
+use tasks::run_blocking;
 
 // As pods see them.
 pub(crate) const PLUGIN_FOLDER: &str = "/var/lib/kubelet/device-plugins";

@@ -38,12 +38,12 @@ use crate::pod::storage::EVICTION_GRACE_MS;
 use crate::running::PodView;
 use crate::stats::counters;
 use crate::stats::files::{self, PodFiles};
-use crate::worker::run_blocking;
 use crate::{Shared, cgroup, local_path, node};
 use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
 use controller_runtime::Severity;
+use tasks::run_blocking;
 
 /// Between two readings of the signals: upstream's interval, and ours near a threshold.
 const INTERVAL: Duration = Duration::from_secs(10);

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use api::Key;
 use controller_runtime::exposure::INGRESS_SERVICE;
 use pod_logs::archive::{Run, Source};
+use tasks::run_blocking;
 
 use super::KeptLogs;
-use crate::worker::run_blocking;
 
 /// The folder, in the data directory.
 pub const ACCESS_LOG_DIR: &str = "kept-logs/access";

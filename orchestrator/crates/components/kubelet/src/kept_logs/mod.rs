@@ -21,11 +21,11 @@ use api::Key;
 use controller_runtime::Cache;
 use controller_runtime::view::Namespace;
 use pod_logs::archive::{Archive, Run};
+use tasks::run_blocking;
 
 pub use self::access::ACCESS_LOG_DIR;
 use self::inotify::{Event, Inotify};
 use crate::eviction::Pressure;
-use crate::worker::run_blocking;
 use crate::{Config, Shared};
 
 /// The archive's directory, in the data directory. `down` leaves it.

@@ -18,9 +18,9 @@ use tokio::time::timeout;
 
 use pod_logs::archive::{Follower, Outcome, Query, Reply, Search};
 use streams::shares::{Owner, Pool, Reserved, Share};
+use tasks::run_blocking;
 
 use crate::Shared;
-use crate::worker::run_blocking;
 
 /// Further searches wait for their turn. A turn lasts until the matches are sent. One team has
 /// two of these turns at most.

@@ -16,7 +16,6 @@ use super::image::Image;
 use super::{locate, name_of};
 use crate::Shared;
 use crate::stats::counters::Disk;
-use crate::worker::run_blocking;
 use api::kinds::NODE;
 use api::lifecycle::Subresource;
 use api::{Key, Object, Status};
@@ -24,6 +23,7 @@ use controller_runtime::local_path::bin::{DeletedClaim, retention, retiring, set
 use controller_runtime::local_path::{Action, Order, ROOT, ROOT_ANNOTATION};
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
+use tasks::run_blocking;
 
 /// Between two looks at the disk, while the bin holds something.
 const INTERVAL: Duration = Duration::from_secs(5);

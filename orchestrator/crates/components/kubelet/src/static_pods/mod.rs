@@ -23,11 +23,12 @@ use tokio::time::Instant;
 
 use crate::pod::static_pod::{FILE, Origin, from_manifest, is_static, mirrors};
 use crate::pod_workers::PodWorkers;
-use crate::worker::{PodUpdate, read_record, run_blocking};
+use crate::worker::{PodUpdate, read_record};
 use crate::{Shared, node};
 use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
 use api::{Key, Object};
+use tasks::run_blocking;
 use folder::Folder;
 
 /// The default folder of the manifests, in the data directory.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tasks::run_blocking;
 
 use super::{Sample, files};
 use crate::Shared;
-use crate::worker::run_blocking;
 
 /// A measurement is reused for this long.
 const FRESH: Duration = Duration::from_mins(1);

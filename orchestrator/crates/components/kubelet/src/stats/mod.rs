@@ -21,13 +21,13 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 pub(super) use self::access::{Scrapers, authorize, subresources};
-use super::worker::run_blocking;
 use super::{Shared, cgroup};
 use crate::running::PodView;
 use crate::runtime::PodRuntime;
 use api::Object;
 use api::resources::PodResources;
 use shim::{ContainerPhase, State};
+use tasks::run_blocking;
 
 /// A sample is reused for this long.
 const FRESH: Duration = Duration::from_secs(5);

@@ -25,6 +25,7 @@ use prost::Message as _;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
+use tasks::run_blocking;
 
 use self::history::{History, Metric};
 use self::report::Query;
@@ -32,7 +33,6 @@ use self::ring::Range;
 use self::sampler::{Sample, Sampler};
 use crate::Shared;
 use crate::stats::volumes::Meter;
-use crate::worker::run_blocking;
 
 /// The saved history, in the data directory's `kubelet/`.
 pub(crate) const FILE: &str = "usage-history";

@@ -23,7 +23,6 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use crate::eviction::Signal;
-use crate::worker::run_blocking;
 use crate::{Shared, local_path};
 use gate::Gate;
 use pod_locks::PodLocks;
@@ -34,6 +33,7 @@ use volume_files::{
     DirectorySource, Error, ErrorKind, Live, Reserve, Result, Sink, Source, async_trait,
 };
 use base::disk::Disk;
+use tasks::run_blocking;
 
 pub(crate) use pause::FrozenPods;
 pub(crate) use users::begin_start;

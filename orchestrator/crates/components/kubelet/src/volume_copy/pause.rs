@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use linux::cgroupfs::freezer;
 use shim::ThawWatchdog;
 use volume_files::{Error, ErrorKind, Paused, Result, Writers, async_trait};
+use tasks::run_blocking;
 
 use super::gate::Permit;
 use super::pod_locks::{PodGuard, PodLocks};
 use super::{hook, users};
 use crate::host::shims;
-use crate::worker::run_blocking;
 use crate::{Shared, cgroup};
 
 /// In the data directory.

@@ -15,11 +15,12 @@ use super::gate::Permit;
 use crate::pod::oci::Qos;
 use crate::stats::volumes::LOCAL;
 use crate::volumes::VolumeError;
-use crate::worker::{ManagedPod, run_blocking};
+use crate::worker::ManagedPod;
 use crate::{Shared, cgroup};
 use api::Object;
 use controller_runtime::local_path::ROOT;
 use linux::mountinfo::{self, Mount};
+use tasks::run_blocking;
 
 /// In a pod's directory.
 const RECORD_FOLDER: &str = "local-volumes";

@@ -6,13 +6,13 @@ use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, EnvVar, FileKeySelector, PodSpec};
+use tasks::run_blocking;
 
 use super::inside::open_inside;
 use super::{MountNamespace, directory};
 use crate::pod::budget::Budget;
 use crate::pod::env::{ConfigError, ENVIRONMENT_BYTES_MAX};
 use crate::pod::env_file;
-use crate::worker::run_blocking;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

@@ -16,9 +16,9 @@ use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use linux::mountinfo;
+use tasks::run_blocking;
 
 use super::{MountNamespace, VolumeError, directory};
-use crate::worker::run_blocking;
 
 const PROGRAM: &str = "mount.nfs";
 const NOT_INSTALLED: &str = "this node has no mount.nfs; install the package nfs-common (Debian, \

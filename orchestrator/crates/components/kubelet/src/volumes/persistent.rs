@@ -22,12 +22,12 @@ use super::{VolumeError, directory, fs_group, host_path};
 use crate::csi::Mount;
 use crate::last_known::LastKnown;
 use crate::stats::volumes::{self as stats, Claim, Meter, VolumeMetrics};
-use crate::worker::run_blocking;
 use crate::{Shared, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
 use api::{Key, Object, Quantity};
 use controller_runtime::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim, View as _};
+use tasks::run_blocking;
 
 /// A volume of the pod, and what stands behind it.
 pub(crate) struct Claimed {

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use shim::{ContainerState, State};
+use tasks::run_blocking;
 
-use super::{ManagedPod, kept_logs, links, run_blocking};
+use super::{ManagedPod, kept_logs, links};
 use crate::pod::plan::{PlanState, PodFailure, any_running};
 use crate::pod::static_pod::is_critical;
 use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};

@@ -561,14 +561,3 @@ impl Worker {
         }
     }
 }
-
-/// Runs `work` on tokio's blocking pool.
-pub(super) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(value) => value,
-        // Propagate the panic.
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
-    }
-}

@@ -6,11 +6,12 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::json;
 
-use super::{ManagedPod, run_blocking};
+use super::ManagedPod;
 use crate::devices::DEVICES_FILE;
 use crate::runtime::cri::IDS_FILE;
 use api::Object;
 use shim::{STATE_FILE, State};
+use tasks::run_blocking;
 
 /// The pod as it was admitted, with the resources that are allocated to it.
 const RECORD_FILE: &str = "pod.json";

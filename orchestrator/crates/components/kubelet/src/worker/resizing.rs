@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::clock::now_ms;
 use super::record::write_record;
-use super::{ManagedPod, Sandbox, run_blocking};
+use super::{ManagedPod, Sandbox};
 use crate::cgroup;
 use crate::pod::limits::{PodLimits, containers, with_pod_limits};
 use crate::pod::plan::{Unhealthy, any_running, latest_attempt};
@@ -24,6 +24,7 @@ use api::time;
 use api::validate::error::text;
 use controller_runtime::Severity;
 use shim::{ContainerPhase, State};
+use tasks::run_blocking;
 
 /// Pause after a resize could not be actuated.
 const RETRY_MS: i64 = 2_000;

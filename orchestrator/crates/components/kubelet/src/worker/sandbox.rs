@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::clock::now_ms;
 use super::exits::has_unreported_exit;
 use super::start_error::StartError;
-use super::{ManagedPod, disk, record, run_blocking};
+use super::{ManagedPod, disk, record};
 use crate::cgroup;
 use crate::node::huge_page_sizes;
 use crate::pod::huge_pages;
@@ -26,6 +26,7 @@ use crate::volumes::nfs::{Mounter, Share};
 use crate::volumes::{self, MountNamespace, VolumeError};
 use controller_runtime::Severity;
 use shim::{ContainerPhase, SANDBOX_FILE, State};
+use tasks::run_blocking;
 
 /// How long processes may take to die of SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::start_error::{StartError, create_error};
 use super::{
-    ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, run_blocking, volume_manager,
+    ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, volume_manager,
 };
 use crate::devices::Grant;
 use crate::pod::env::{ConfigError, PodContext, environment};
@@ -19,6 +19,7 @@ use crate::volumes::{self, VolumeError, env_files};
 use controller_runtime::Severity;
 use images::{Image, Reference};
 use shim::ContainerPhase;
+use tasks::run_blocking;
 
 /// The start of one container's next attempt.
 pub(super) struct ContainerStart<'a> {

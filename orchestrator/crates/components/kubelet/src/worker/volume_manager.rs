@@ -11,7 +11,7 @@ use super::certificates::Certificates;
 use super::clock::now_ms;
 use super::start_error::CONFIG_ERROR;
 use super::tokens::Tokens;
-use super::{ManagedPod, Sandbox, run_blocking};
+use super::{ManagedPod, Sandbox};
 use crate::configs::References;
 use crate::pod::env::PodContext;
 use crate::pod::plan::{FAILED_MOUNT, PlanState};
@@ -23,6 +23,7 @@ use api::quantity::Quantity;
 use api::{Key, Status};
 use controller_runtime::Severity;
 use controller_runtime::view::{ClusterTrustBundle, Service, Typed};
+use tasks::run_blocking;
 
 /// The Service by which pods find the API, whatever their namespace.
 const API_SERVICE: (&str, &str) = ("default", "kubernetes");

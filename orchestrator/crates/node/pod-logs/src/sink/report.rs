@@ -149,7 +149,7 @@ impl Reporter {
             file.parent().map(std::fs::create_dir_all).transpose()?;
             base::file::write_atomic(&file, &serde_json::to_vec(&report)?, 0o600).map(|()| report)
         };
-        match tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten() {
+        match tasks::try_blocking(write).await {
             Ok(report) => self.written = report,
             Err(error) => logging::debug!(%error, "cannot write how shipping goes"),
         }

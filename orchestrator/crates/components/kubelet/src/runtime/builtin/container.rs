@@ -13,10 +13,11 @@ use crate::pod::oci::{Bind, Qos, SpecInput, build, is_privileged, seccomp_profil
 use crate::pod::stop::signal_number;
 use crate::pod::user::{self, User};
 use crate::runtime::{ContainerConfig, RuntimeError, failed, id_ranges};
-use crate::worker::{ManagedPod, run_blocking};
+use crate::worker::ManagedPod;
 use crate::{Config, volumes};
 use images::ImageConfig;
 use shim::{StartRequest, State};
+use tasks::run_blocking;
 
 const SIGTERM: i32 = 15;
 /// Where the OCI image specification puts an image's stop signal in the runtime configuration, which

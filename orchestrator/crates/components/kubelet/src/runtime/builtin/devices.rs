@@ -15,11 +15,12 @@ use crate::pod::devices::{DeviceRule, DeviceType, oci_rule};
 use crate::pod::oci::is_privileged;
 use crate::pod::plan::exit_status;
 use crate::runtime::ContainerConfig;
-use crate::worker::{ManagedPod, run_blocking};
+use crate::worker::ManagedPod;
 use controller_runtime::Severity;
 use shim::State;
 use shim::user_namespace::{ANNOTATION, ID_COUNT};
 use base::disk::Disk;
+use tasks::run_blocking;
 
 /// Adds a container's devices to its OCI configuration, and returns the rules for its filter.
 pub(super) async fn add(

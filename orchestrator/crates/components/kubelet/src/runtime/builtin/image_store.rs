@@ -16,10 +16,10 @@ use tokio_util::io::ReaderStream;
 use tonic::async_trait;
 
 use crate::runtime::ImageService;
-use crate::worker::run_blocking;
 use crate::{Config, Settings};
 use images::registry::{MasterResponse, Masters};
 use images::{Cause, Image, ImageError, ImageStore, Login, Puller, Reference};
+use tasks::run_blocking;
 
 /// Bytes of a layer that are read at once for another node.
 const PIECE_BYTES: usize = 256 << 10;

@@ -27,10 +27,11 @@ use crate::pod::limits::PodLimits;
 use crate::pod::status;
 use crate::streaming::StreamSession;
 use crate::volumes::{self, MountNamespace};
-use crate::worker::{ManagedPod, run_blocking};
+use crate::worker::ManagedPod;
 use crate::{cgroup, host};
 use shim::{Output, Shim, ShimError, State, Watch};
 use streams::channels::End;
+use tasks::run_blocking;
 
 const SIGKILL: i32 = 9;
 /// These mean plain Linux containers. A pod that asks for a sandboxed runtime must never run without.

@@ -14,6 +14,7 @@ use images::gc::{AGE_MIN, PERIOD, Thresholds};
 use images::registry::{Credential, Masters};
 use images::{Image, Login, Reference};
 use object_model::image_name::pushed;
+use tasks::run_blocking;
 
 use super::client::{CallError, Client};
 use super::info::Info;
@@ -26,7 +27,6 @@ use super::relay::{self, Relay};
 use crate::local_path;
 use crate::runtime::ImageService;
 use crate::stats::counters::Disk;
-use crate::worker::run_blocking;
 
 const REMOVED: &str = "the image was removed";
 const PULLS_MAX: u8 = 8;

@@ -15,6 +15,7 @@ use tonic::{Code, async_trait};
 
 use shim::{CAPTURED_MAX, Output, State};
 use streams::channels::End;
+use tasks::run_blocking;
 
 use super::client::{Client, if_found};
 use super::config::{self, ContainerInput, PodInput};
@@ -37,7 +38,7 @@ use crate::runtime::{
 };
 use crate::streaming::StreamSession;
 use crate::volumes::{self, MountNamespace};
-use crate::worker::{ManagedPod, run_blocking};
+use crate::worker::ManagedPod;
 
 /// CRI cannot send a signal alone. The planner ends the grace period, so the runtime's never does.
 const ENDLESS: Duration = Duration::from_secs(365 * 24 * 3600);
