@@ -8,12 +8,13 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
     ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
+use base::tls::unverified;
 
 use super::clients::{AllowedNames, RevocationList, is_valid_anchor};
 use super::{Pair, TlsError, provider, read, unusable, versions};
@@ -28,7 +29,7 @@ pub(crate) fn to_peers(config: &PeerTlsConfig) -> Result<ClientConfig, TlsError>
     let verifier: Arc<dyn ServerCertVerifier> =
         match (&config.listener.client_ca_file, &config.listener.identity) {
             // Self-signed certificates have no CA to verify them with.
-            (None, Identity::SelfSigned { .. }) => Arc::new(AcceptAnyCertificate(provider)),
+            (None, Identity::SelfSigned { .. }) => unverified::any_server(),
             (bundle, _) => {
                 let names = AllowedNames::allowed(&config.listener, &config.rules)?;
                 let chain = authorities(bundle.as_deref(), provider)?;
@@ -53,7 +54,7 @@ pub(crate) fn to_discovery(service: &DiscoveryService) -> Result<ClientConfig, T
         .with_safe_default_protocol_versions()
         .expect("ring speaks them");
     let verifier: Arc<dyn ServerCertVerifier> = match service.skip_verify {
-        true => Arc::new(AcceptAnyCertificate(provider)),
+        true => unverified::any_server(),
         false => authorities(service.ca_file.as_deref(), provider)?,
     };
     with_client_certificate(
@@ -142,47 +143,5 @@ impl ServerCertVerifier for PeerVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.chain.supported_verify_schemes()
-    }
-}
-
-/// Accepts every certificate, as `--peer-auto-tls` asks: the connection is encrypted, not
-/// authenticated.
-#[derive(Debug)]
-struct AcceptAnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
     }
 }

@@ -5,16 +5,13 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use base::tls::Acceptor;
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::ring::Ticketer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{
-    DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
-};
+use rustls::{RootCertStore, ServerConfig};
 use tokio::sync::watch;
 
 use super::model::Termination;
@@ -54,7 +51,7 @@ pub(super) fn terminating(termination: &Termination) -> io::Result<Acceptor> {
             WebPkiClientVerifier::builder_with_provider(roots.into(), base::tls::provider());
         clients = builder.build().map_err(io::Error::other)?;
         if validation.is_optional {
-            clients = Arc::new(AdmitAll(clients));
+            clients = base::tls::unverified::any_client(clients);
         }
     }
     with_resolver(Arc::new(OfListener(termination.certificates.clone())), clients)
@@ -105,50 +102,5 @@ impl ResolvesServerCert for OfListener {
             valid.find(|it| it.key.choose_scheme(hello.signature_schemes()).is_some())
         });
         valid.or_else(|| self.0.first()).cloned()
-    }
-}
-
-/// Asks for a certificate as another verifier does, and admits a client with any or none.
-#[derive(Debug)]
-struct AdmitAll(Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for AdmitAll {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
     }
 }

@@ -11,12 +11,11 @@
 use std::sync::Arc;
 
 use base::signatures::x509_v1::Version1;
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, RootCertStore, SignatureScheme};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::RootCertStore;
 use sha2::{Digest as _, Sha256};
 use x509_parser::time::ASN1Time;
 
@@ -74,7 +73,7 @@ impl Authenticator {
 
     /// The verifier for the TLS handshake, which only checks that the client holds the key.
     pub(crate) fn handshake(&self) -> Arc<dyn ClientCertVerifier> {
-        Arc::new(AnyCertificate(self.ca.clone(), self.algorithms))
+        base::tls::unverified::any_client(Arc::clone(&self.ca))
     }
 
     /// Checks the chain a connection was opened with, once per connection.
@@ -165,57 +164,6 @@ fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
     let id = format!("X509SHA256={}", hex::encode(Sha256::digest(certificate)));
     let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
     (!name.is_empty()).then(|| (authenticated(Actor { user: name, uid, groups, extra }), until))
-}
-
-/// Accepts any certificate whose key the client holds; [`Authenticator::certificate`] judges it.
-#[derive(Debug)]
-struct AnyCertificate(Arc<dyn ClientCertVerifier>, WebPkiSupportedAlgorithms);
-
-impl ClientCertVerifier for AnyCertificate {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        match Version1::read(certificate) {
-            Some(old) => old.verify_tls12(message, signature, self.1),
-            None => self.0.verify_tls12_signature(message, certificate, signature),
-        }
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        match Version1::read(certificate) {
-            Some(old) => old.verify_tls13(message, signature, self.1),
-            None => self.0.verify_tls13_signature(message, certificate, signature),
-        }
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
 }
 
 #[cfg(test)]
