@@ -9,6 +9,7 @@ pub mod blocking;
 pub mod disk;
 pub mod duration;
 pub mod file;
+pub mod prometheus;
 pub mod regex;
 pub mod repeats;
 pub mod resolv_conf;

@@ -1,26 +1,11 @@
 //! The text that Prometheus reads: families of samples, each introduced once.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
+
+pub(super) use base::prometheus::Kind;
+use base::prometheus::{write_family, write_sample};
 
 use crate::histogram::Histogram;
-
-/// How the numbers of a family are to be taken.
-#[derive(Clone, Copy)]
-pub(super) enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
-}
-
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Counter => "counter",
-            Self::Gauge => "gauge",
-            Self::Histogram => "histogram",
-        }
-    }
-}
 
 /// What one of a histogram's units is in the unit shown.
 pub(super) const SECONDS_PER_NANO: f64 = 1e-9;
@@ -39,15 +24,12 @@ impl Page {
 
     /// Introduces the samples that follow.
     pub(super) fn family(&mut self, name: &str, kind: Kind, help: &str) {
-        let kind = kind.name();
-        write!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}\n").expect("a String takes all");
+        write_family(&mut self.0, name, kind, help);
     }
 
     /// One sample. The labels are in alphabetical order, as etcd writes them.
     pub(super) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        self.0.push_str(name);
-        self.labels(labels, None);
-        writeln!(self.0, " {value}").expect("a String takes all");
+        write_sample(&mut self.0, name, labels.iter().copied(), value);
     }
 
     pub(super) fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
@@ -83,9 +65,8 @@ impl Page {
     }
 
     pub(super) fn bucket(&mut self, name: &str, labels: &[(&str, &str)], le: &str, count: u64) {
-        write!(self.0, "{name}_bucket").expect("a String takes all");
-        self.labels(labels, Some(le));
-        writeln!(self.0, " {count}").expect("a String takes all");
+        let labels = labels.iter().copied().chain([("le", le)]);
+        write_sample(&mut self.0, format_args!("{name}_bucket"), labels, count);
     }
 
     pub(super) fn sum_and_count(
@@ -97,28 +78,6 @@ impl Page {
     ) {
         self.sample(&format!("{name}_sum"), labels, sum);
         self.sample(&format!("{name}_count"), labels, count);
-    }
-
-    fn labels(&mut self, labels: &[(&str, &str)], le: Option<&str>) {
-        let all = labels.iter().copied().chain(le.map(|le| ("le", le)));
-        let mut before = '{';
-        for (name, value) in all {
-            self.0.push(before);
-            before = ',';
-            write!(self.0, "{name}=\"").expect("a String takes all");
-            for c in value.chars() {
-                match c {
-                    '\\' => self.0.push_str("\\\\"),
-                    '"' => self.0.push_str("\\\""),
-                    '\n' => self.0.push_str("\\n"),
-                    c => self.0.push(c),
-                }
-            }
-            self.0.push('"');
-        }
-        if before == ',' {
-            self.0.push('}');
-        }
     }
 }
 

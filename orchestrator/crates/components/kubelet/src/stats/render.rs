@@ -13,6 +13,7 @@ use crate::eviction::signals;
 use crate::{Shared, cgroup};
 use api::validate::error::text;
 use api::{Key, time};
+use base::prometheus::{Kind, write_family, write_sample};
 
 pub(super) fn summary(
     sample: &Sample,
@@ -145,28 +146,33 @@ fn add_claims(stats: &mut Value, own: Vec<(String, Key)>, all: &BTreeMap<Key, Di
     }));
 }
 
-/// Written by hand because metrics-server needs a timestamp on each sample, and labels in this
-/// order. Names of objects have nothing to escape.
+/// The page `/metrics/resource`. metrics-server needs a timestamp on each sample, and the labels
+/// in this order.
 pub(super) fn prometheus(sample: &Sample) -> String {
+    let time_ms = sample.time.as_millisecond();
     let mut families = BTreeMap::<String, String>::new();
-    let mut add = |name: String, help: &str, labels: &str, value: f64| {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
-        let line = format!("{name}{labels} {value} {}\n", sample.time.as_millisecond());
-        let head = |name: &String| format!("# HELP {name} [STABLE] {help}\n# TYPE {name} {kind}\n");
-        families.entry(name).or_insert_with_key(head).push_str(&line);
+    let mut add = |name: String, help: &str, labels: &[(&str, &str)], value: f64| {
+        let family = families.entry(name.clone()).or_default();
+        if family.is_empty() {
+            let kind = if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
+            write_family(family, &name, kind, &format!("[STABLE] {help}"));
+        }
+        write_sample(family, name, labels.iter().copied(), format_args!("{value} {time_ms}"));
     };
-    let mut groups = vec![("node", ROOT.to_owned(), String::new())];
+
+    let mut groups = vec![("node", ROOT.to_owned(), Vec::new())];
     for Pod { object, cgroup, state, cgroups, .. } in &sample.pods {
-        let pod =
-            format!("namespace={:?},pod={:?}", object.namespace().unwrap_or(""), object.name());
-        groups.push(("pod", cgroup.clone(), format!("{{{pod}}}")));
+        let namespace = ("namespace", object.namespace().unwrap_or(""));
+        let pod = ("pod", object.name());
+        groups.push(("pod", cgroup.clone(), vec![namespace, pod]));
         for (id, one) in &state.containers {
-            let labels = format!("{{container={:?},{pod}}}", one.name);
+            let labels = vec![("container", one.name.as_str()), namespace, pod];
             let help = "Start time of the container since unix epoch in seconds";
             add("container_start_time_seconds".into(), help, &labels, one.started_ms as f64 / 1e3);
             groups.push(("container", cgroups[id].clone(), labels));
         }
     }
+
     for (level, group, labels) in groups {
         let Some(usage) = sample.usage.get(&group) else { continue };
         let help = format!("Cumulative cpu time consumed by the {level} in core-seconds");
@@ -179,7 +185,8 @@ pub(super) fn prometheus(sample: &Sample) -> String {
             usage.memory.working_set_bytes as f64,
         );
     }
+
     let help = "1 if there was an error while getting container metrics, 0 otherwise";
-    add("resource_scrape_error".into(), help, "", f64::from(!sample.usage.contains_key(ROOT)));
+    add("resource_scrape_error".into(), help, &[], f64::from(!sample.usage.contains_key(ROOT)));
     families.into_values().collect()
 }
