@@ -13,7 +13,7 @@ use jiff::Timestamp;
 
 use backup_state::encryption::{Form, KeyFile, Keys};
 use registry::key::ACTIVE_ENCRYPTION_KEY;
-use store_client::{Entry, Range, Store, Txn};
+use store_client::{Entry, Range, Store, StoreError, Txn};
 
 use crate::datastore::backend::changed;
 use crate::datastore::maintenance;
@@ -61,7 +61,7 @@ impl<'a> Change<'a> {
         let name = match keys.form() {
             Form::AesGcm(name) if Keys::is_shared(&name) => name,
             Form::Plain if self.is_shared => String::new(),
-            // A key from the time alone, which every master got when it joined.
+            // A key created while the cluster had one master. The others got it when they joined.
             _ => return Ok(()),
         };
         let unchanged = match &self.before {
@@ -99,9 +99,32 @@ pub async fn follow(store: &Store, data_dir: &Path) -> Infallible {
         match catch_up(store, data_dir).await {
             Ok(revision) => changed(store, &Range::key(ACTIVE_ENCRYPTION_KEY), revision).await,
             Err(error) => {
-                logging::debug!("cannot follow the active key of Secrets: {error:#}");
+                if is_store_outage(&error) {
+                    logging::debug!("cannot read the active key of Secrets: {error:#}");
+                } else {
+                    logging::warn!("cannot adopt the active encryption key of Secrets: {error:#}");
+                }
                 tokio::time::sleep(RETRY).await;
             }
         }
+    }
+}
+
+/// Whether only the store is unreachable, so that no Secret is written with an outdated key either.
+fn is_store_outage(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<StoreError>().is_some_and(StoreError::is_unavailable)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    #[test]
+    fn only_an_outage_of_the_store_goes_without_a_warning() {
+        assert!(is_store_outage(&StoreError::Unavailable("no leader".into()).into()));
+        assert!(!is_store_outage(&StoreError::Denied("no role".into()).into()));
+        assert!(!is_store_outage(&io::Error::from(io::ErrorKind::StorageFull).into()));
     }
 }
