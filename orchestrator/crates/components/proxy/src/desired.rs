@@ -44,7 +44,7 @@ pub(super) struct DesiredState {
     pub(super) own_node: Cache<Node>,
     nodes: Cache<Node>,
     pub(super) host_ports: HostPorts,
-    health: HealthChecks,
+    pub(super) health: HealthChecks,
     reservations: Reservations,
     conflicts: Conflicts,
     pub(super) reserved: watch::Sender<ReservedPorts>,

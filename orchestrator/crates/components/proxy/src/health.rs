@@ -1,9 +1,10 @@
 //! The `healthCheckNodePort` of a Service with the external traffic policy `Local`: it tells an
-//! outside load balancer whether this node has endpoints.
+//! outside load balancer whether this node has endpoints, and can write the rules that lead to them.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Response, header};
@@ -11,6 +12,7 @@ use http_body_util::Full;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -21,10 +23,38 @@ use api::Key;
 const CONNECTIONS_MAX: usize = 64;
 /// The timeout of a connection, and the delay between attempts to listen.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long writes may fail before the node reports itself unhealthy. The earlier rules still work
+/// meanwhile, so one refused write should not move a load balancer's traffic.
+const FAILING_MAX: Duration = Duration::from_secs(60);
+
+/// Whether the kernel takes the proxy's writes. The sync loop shares it with all servers.
+#[derive(Clone, Default)]
+pub(super) struct ProxyHealth {
+    failing_since: Arc<Mutex<Option<Instant>>>,
+}
+
+impl ProxyHealth {
+    /// Records the outcome of a write to the kernel.
+    pub(super) fn wrote(&self, now: Instant, succeeded: bool) {
+        let mut failing_since = self.failing_since.lock();
+        if succeeded {
+            *failing_since = None;
+        } else if failing_since.is_none() {
+            *failing_since = Some(now);
+        }
+    }
+
+    fn is_healthy(&self, now: Instant) -> bool {
+        self.failing_since.lock().is_none_or(|since| now.duration_since(since) < FAILING_MAX)
+    }
+}
 
 /// The health check servers, by Service.
 #[derive(Default)]
-pub(super) struct HealthChecks(BTreeMap<Key, Check>);
+pub(super) struct HealthChecks {
+    checks: BTreeMap<Key, Check>,
+    pub(super) proxy: ProxyHealth,
+}
 
 struct Check {
     port: u16,
@@ -35,7 +65,7 @@ struct Check {
 impl HealthChecks {
     /// Sets a Service's health check port (0 for none) and its number of ready local endpoints.
     pub(super) fn set(&mut self, service: Key, port: u16, endpoints: usize) {
-        let existing = self.0.remove(&service).filter(|check| check.port == port);
+        let existing = self.checks.remove(&service).filter(|check| check.port == port);
         if port == 0 {
             return;
         }
@@ -43,8 +73,9 @@ impl HealthChecks {
             let (endpoints, seen) = watch::channel(endpoints);
             let mut task = JoinSet::new();
             let service = service.clone();
+            let proxy = self.proxy.clone();
             task.spawn(async move {
-                while let Err(error) = serve(&service, port, &seen).await {
+                while let Err(error) = serve(&service, port, &seen, &proxy).await {
                     logging::warn!(%service, port, %error, "cannot serve health checks");
                     tokio::time::sleep(TIMEOUT).await;
                 }
@@ -52,28 +83,71 @@ impl HealthChecks {
             Check { port, endpoints, _task: task }
         });
         check.endpoints.send_replace(endpoints);
-        self.0.insert(service, check);
+        self.checks.insert(service, check);
     }
 }
 
-async fn serve(key: &Key, port: u16, endpoints: &watch::Receiver<usize>) -> std::io::Result<()> {
+async fn serve(
+    key: &Key,
+    port: u16,
+    endpoints: &watch::Receiver<usize>,
+    proxy: &ProxyHealth,
+) -> std::io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
     let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |stream, _| {
         let count = *endpoints.borrow();
-        let body = json!({
-            "service": {"namespace": key.namespace, "name": key.name},
-            "localEndpoints": count, "serviceProxyHealthy": true,
-        });
-        let handler = service_fn(move |_| {
-            let response = Response::builder()
-                .status(if count == 0 { 503 } else { 200 })
-                .header(header::CONTENT_TYPE, "application/json")
-                .header("x-load-balancing-endpoint-weight", count);
-            std::future::ready(response.body(Full::<Bytes>::from(body.to_string())))
-        });
+        let is_healthy = proxy.is_healthy(Instant::now());
+        let key = key.clone();
+        let handler = service_fn(move |_| std::future::ready(respond(&key, count, is_healthy)));
         let stream = TokioIo::new(stream);
         let served = http1::Builder::new().keep_alive(false).serve_connection(stream, handler);
         tokio::time::timeout(TIMEOUT, served)
     });
     match serving.await {}
+}
+
+fn respond(key: &Key, endpoints: usize, is_healthy: bool) -> http::Result<Response<Full<Bytes>>> {
+    let body = json!({
+        "service": {"namespace": key.namespace, "name": key.name},
+        "localEndpoints": endpoints, "serviceProxyHealthy": is_healthy,
+    });
+    Response::builder()
+        .status(if endpoints > 0 && is_healthy { 200 } else { 503 })
+        .header(header::CONTENT_TYPE, "application/json")
+        .header("x-load-balancing-endpoint-weight", endpoints)
+        .body(Full::from(body.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_proxy_is_unhealthy_while_its_writes_keep_failing() {
+        let proxy = ProxyHealth::default();
+        let start = Instant::now();
+        proxy.wrote(start, false);
+        assert!(proxy.is_healthy(start));
+
+        let later = start + FAILING_MAX;
+        proxy.wrote(later, false);
+        assert!(!proxy.is_healthy(later));
+
+        proxy.wrote(later, true);
+        assert!(proxy.is_healthy(later));
+    }
+
+    #[tokio::test]
+    async fn a_check_passes_only_with_endpoints_and_a_healthy_proxy() {
+        for (endpoints, is_healthy, status) in [(1, true, 200), (0, true, 503), (1, false, 503)] {
+            let response = respond(&Key::cluster("web"), endpoints, is_healthy).expect("valid");
+            assert_eq!(response.status().as_u16(), status);
+
+            let body = response.into_body().collect().await.expect("in memory").to_bytes();
+            let body: serde_json::Value = serde_json::from_slice(&body).expect("JSON");
+            assert_eq!(body["serviceProxyHealthy"], is_healthy);
+        }
+    }
 }

@@ -192,6 +192,7 @@ async fn write(
         if full_sync || !changes.is_empty() {
             full_sync = !kernel.write(full_sync, &changes, &desired.plan).await;
             instruments.wrote(began.elapsed(), !full_sync);
+            desired.health.proxy.wrote(Instant::now(), !full_sync);
         }
         if !full_sync {
             instruments.programmed(pending);
