@@ -8,6 +8,7 @@ pub mod backoff;
 pub mod blocking;
 pub mod disk;
 pub mod duration;
+pub mod entropy;
 pub mod file;
 pub mod prometheus;
 pub mod regex;

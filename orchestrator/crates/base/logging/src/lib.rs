@@ -94,6 +94,7 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::kubelet::worker::status", "orchestrator::kubelet::worker::hooks"),
     ("orchestrator::acme", "orchestrator::ingress::acme"),
     ("orchestrator::backup", "orchestrator::backup_state"),
+    ("orchestrator::backup::encryption", "orchestrator::store_client::encryption"),
     ("orchestrator::cluster_store", "orchestrator::admin::datastore"),
     ("orchestrator::gateway", "orchestrator::ingress::gateway"),
     ("orchestrator::image_registry", "orchestrator::pushed_images"),

@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use bucket::encryption::{self, Passphrase};
+use base::entropy;
 
 /// How the names of snapshots end.
 pub const EXTENSION: &str = ".tar.zst";
@@ -89,7 +90,7 @@ impl Manifest {
     /// name and a schedule.
     pub fn file_name(&self, base: &str) -> anyhow::Result<String> {
         let time = self.created().strftime("%Y%m%dT%H%M%SZ");
-        let unique = hex::encode(crate::random::<3>()?);
+        let unique = hex::encode(entropy::bytes::<3>()?);
         Ok(format!("{base}-{:.63}-{time}-{unique}{EXTENSION}", self.node))
     }
 }

@@ -15,6 +15,9 @@
 //! The channel may be a network connection with certificates or an in-process pipe to an embedded
 //! store: [`Store::from_channel`] takes whatever `tonic` can talk through. Transactions and watches
 //! can also reach an embedded store as plain messages.
+//!
+//! A [`Transformer`] changes values on their way to and from the store. [`encryption`] has the one
+//! that encrypts Secrets at rest.
 
 mod absent;
 mod connection;
@@ -27,6 +30,7 @@ mod txn;
 mod buffer;
 mod watch;
 mod transform;
+pub mod encryption;
 mod maintenance;
 mod members;
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 
-use backup_state::encryption::{Census, Form, KeyFile, Keys, Values};
+use store_client::encryption::{Census, Form, KeyFile, Keys, Values};
 use flags::EncryptionFlags;
 use host::data_dir::PKI;
 use host::progress::Progress;

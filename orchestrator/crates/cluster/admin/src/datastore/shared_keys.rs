@@ -1,8 +1,8 @@
 //! Keeps the masters of a cluster encrypting Secrets with the same key.
 //!
-//! Any master can derive a shared key from its name (see [`backup_state::encryption`]), so none ever waits
-//! for a key. The store holds only the name of the active one, and each master makes its key file
-//! follow that name.
+//! Any master can derive a shared key from its name (see [`store_client::encryption`]), so none
+//! ever waits for a key. The store holds only the name of the active one, and each master makes its
+//! key file follow that name.
 
 use std::convert::Infallible;
 use std::path::Path;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use jiff::Timestamp;
 
-use backup_state::encryption::{Form, KeyFile, Keys};
+use store_client::encryption::{Form, KeyFile, Keys};
 use registry::key::ACTIVE_ENCRYPTION_KEY;
 use store_client::{Entry, Range, Store, StoreError, Txn};
 

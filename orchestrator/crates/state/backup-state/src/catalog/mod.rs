@@ -27,6 +27,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
 use jiff::Timestamp;
+use base::entropy;
 
 pub use self::entry::{Content, Entry, Files, IMAGES, Origin, Snapshot, snapshots, versions};
 pub use self::heartbeat::{HEARTBEAT_INTERVAL, Heartbeat, Positions};
@@ -234,7 +235,7 @@ impl Catalog {
 
 /// A random value that no copy of this cluster draws too.
 pub fn token() -> anyhow::Result<String> {
-    Ok(hex::encode(crate::random::<16>()?))
+    Ok(hex::encode(entropy::bytes::<16>()?))
 }
 
 /// Serializes a time in RFC 3339.

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub use self::keys::{Form, Keys};
-use store_client::{Entry, Range, Store, Transformer, Txn};
+use crate::{Entry, Range, Store, Transformer, Txn};
 
 const FILE: &str = "encryption-config.json";
 const MARKER: &str = "encryption-pending";

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use serde_json::{Value, json};
+use base::entropy;
 
 /// How every encrypted value begins.
 const ENCRYPTED: &[u8] = b"k8s:enc:";
@@ -164,7 +165,7 @@ impl Keys {
 
     /// Enables encryption with a new key.
     pub fn add_key(&mut self, now: jiff::Timestamp) -> anyhow::Result<()> {
-        let key = Key { name: new_name("key-", now)?, secret: crate::random::<32>()?.into() };
+        let key = Key { name: new_name("key-", now)?, secret: entropy::bytes::<32>()?.into() };
         self.keys.insert(0, key);
         self.enabled = true;
         Ok(())
@@ -220,7 +221,7 @@ impl Keys {
 
     pub(super) fn encrypt(&self, path: &[u8], value: Bytes) -> anyhow::Result<Bytes> {
         let Some(key) = self.active() else { return Ok(value) };
-        let nonce = crate::random::<NONCE_LEN>()?;
+        let nonce = entropy::bytes::<NONCE_LEN>()?;
         let mut sealed = value.to_vec();
         key.cipher()?
             .seal_in_place_append_tag(
@@ -253,7 +254,7 @@ impl Keys {
 }
 
 fn new_name(prefix: &str, now: jiff::Timestamp) -> anyhow::Result<String> {
-    Ok(format!("{prefix}{}-{}", now.strftime("%Y%m%d"), hex::encode(crate::random::<4>()?)))
+    Ok(format!("{prefix}{}-{}", now.strftime("%Y%m%d"), hex::encode(entropy::bytes::<4>()?)))
 }
 
 #[cfg(test)]
