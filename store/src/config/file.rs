@@ -7,6 +7,7 @@
 //! here it is named in a warning, because a typing error in a security option must be noticed.
 //!
 //! What comes from outside has bounds: the size of the file, and the expansion of YAML aliases.
+//! The file may hold a password, so the messages made here name lines and keys, but no values.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -68,14 +69,7 @@ pub(super) fn from_yaml(text: &str) -> Result<RawOptions, ConfigError> {
         },
     };
     let value: Value = serde_saphyr::from_str_with_options(text, limits).map_err(|error| {
-        let line = error.to_string();
-        let line = line.lines().next().unwrap_or("it ends early");
-        // What the library tells programmers to do is not for who wrote the file.
-        let line = [", set DuplicateKeyPolicy", "; use from_str"]
-            .iter()
-            .find_map(|advice| Some(line.split_once(advice)?.0))
-            .unwrap_or(line);
-        bad(format!("is not YAML that can be used: {line}"))
+        bad(format!("is not YAML that can be used: {}", base::redact::yaml(&error)))
     })?;
     let keys = match value {
         Value::Null => Map::new(),
@@ -147,7 +141,7 @@ fn take(options: &mut RawOptions, key: &str, value: Value) -> Result<(), ConfigE
     match table::find(&name).filter(|flag| !outside.contains(&flag.name)) {
         Some(flag) => put(options, flag, key, value),
         None => {
-            options.warnings.push(format!("unknown key {key:?} in the configuration file"));
+            options.warnings.push(unknown_key(key));
             Ok(())
         }
     }
@@ -169,12 +163,25 @@ fn take_group(
         let flag = keys.iter().find(|(name, _)| name.eq_ignore_ascii_case(&key));
         match flag.and_then(|(_, flag)| table::find(flag)) {
             Some(flag) => put(options, flag, &path, value)?,
-            None => {
-                options.warnings.push(format!("unknown key {path:?} in the configuration file"))
-            }
+            None => options.warnings.push(unknown_key(&path)),
         }
     }
     Ok(())
+}
+
+/// The warning of an unknown key. It names the key only if that looks like the name of a flag,
+/// because a typing error can make a value part of it: `{password:secret}` is one key to YAML.
+fn unknown_key(path: &str) -> String {
+    const WORD_BYTES_MAX: usize = 20;
+    let is_word = |word: &str| {
+        word.len() <= WORD_BYTES_MAX && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
+
+    if path.split(['-', '_', '.']).all(is_word) {
+        format!("unknown key {path:?} in the configuration file")
+    } else {
+        "unknown key in the configuration file, not shown because it may hold a secret".to_owned()
+    }
 }
 
 fn put(

@@ -111,9 +111,14 @@ impl RawOptions {
                     "invalid value {value:?} for flag -{}: {reason}",
                     flag.name
                 )),
-                Source::Env(key) | Source::File(key) => {
+                Source::Env(key) => {
                     ConfigError::Invalid(format!("invalid value {value:?} for {key}: {reason}"))
                 }
+                // A wrongly indented line, perhaps with a password, continues the value above it.
+                Source::File(key) => ConfigError::Invalid(format!(
+                    "invalid value for {key} in the configuration file: {}",
+                    reason_without_value(flag, &reason)
+                )),
             });
         }
         let said = OptionName(flag, source);
@@ -257,6 +262,16 @@ fn shape(flag: &Flag, value: &str) -> Result<(), String> {
         Kind::Choice(all) => return Err(format!("it must be one of {}", all.join(", "))),
     };
     if fits { Ok(()) } else { Err("parse error".to_owned()) }
+}
+
+/// Replaces those reasons of [`shape`] that quote the value.
+fn reason_without_value<'a>(flag: &Flag, reason: &'a str) -> &'a str {
+    match (flag.kind, flag.name) {
+        (Kind::Urls, _) => "URLs must be like http[s]://HOST:PORT or unix[s]://PATH",
+        (_, "feature-gates") => "each must be NAME=true or NAME=false, with a known name",
+        (_, "cors") => "origins must be like https://example.com",
+        _ => reason,
+    }
 }
 
 /// Whether a value is a number, only beyond 64 bits.

@@ -481,14 +481,14 @@ fn bad_files_have_one_line() {
         ("pre-vote: 'yes'", "must be true or false"),
         ("log-outputs: stderr", "must be a list of strings"),
         ("listen-client-urls: [a]", "must be a string"),
-        ("listen-client-urls: http://x", "invalid value \"http://x\" for listen-client-urls: URL"),
-        ("snapshot-count: -1", "invalid value \"-1\" for snapshot-count"),
+        ("listen-client-urls: http://x", "listen-client-urls in the configuration file: URL"),
+        ("snapshot-count: -1", "invalid value for snapshot-count"),
         ("client-transport-security: 5", "invalid client-transport-security"),
         ("client-transport-security: {cert-file: c}", "must both be present"),
         ("- a", "must hold keys and values"),
         ("a: [", "is not YAML"),
-        ("name: a\nname: b", "duplicate mapping key: name"),
-        ("name: a\n---\nname: b", "multiple YAML documents detected"),
+        ("name: a\nname: b", "duplicate key"),
+        ("name: a\n---\nname: b", "expected a single document"),
         ("snapshot-count: 1.5", "must be a whole number"),
         ("quota-backend-bytes: 1e300", "must be a whole number"),
         ("initial-cluster-state: odd", "must be one of new, existing"),
@@ -510,6 +510,26 @@ fn bad_files_have_one_line() {
     }
     assert!(Config::from_yaml("").is_ok());
     assert!(Config::from_yaml(&"#".repeat(limits::CONFIG_FILE_BYTES_MAX + 1)).is_err());
+}
+
+#[test]
+fn a_mistake_in_a_file_is_not_quoted() {
+    for text in [
+        "discovery-password: *hunter2",
+        "hunter2: a\nhunter2: b",
+        "{discovery-password:hunter2}",
+        "discovery-config: {discovery-token:hunter2}",
+        "initial-cluster-state: new\n  discovery-password:hunter2",
+        "listen-client-urls: hunter2",
+        "feature-gates: hunter2",
+        "cors: hunter2",
+    ] {
+        let said = match Config::from_yaml(text) {
+            Ok((_, warnings)) => warnings.concat(),
+            Err(error) => error.to_string(),
+        };
+        assert!(said.contains("configuration file") && !said.contains("hunter2"), "{text}: {said}");
+    }
 }
 
 #[test]

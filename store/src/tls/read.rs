@@ -31,7 +31,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 fn malformed(path: &Path) -> impl Fn(pem::Error) -> TlsError {
-    |source| TlsError::Pem { path: path.to_owned(), source }
+    |error| TlsError::Pem { path: path.to_owned(), source: base::redact::pem(error) }
 }
 
 /// All certificates of a PEM file, of which there must be one.
@@ -88,4 +88,22 @@ pub(super) fn revoked(path: &Path) -> Result<Revoked, TlsError> {
         }
     }
     Ok(revoked)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_on_one_line_is_not_quoted() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file can be made");
+        let path = file.path();
+        std::fs::write(path, "-----BEGIN PRIVATE KEY----- hunter2 -----END PRIVATE KEY-----")
+            .expect("it can be written");
+
+        for error in [key(path).err(), certificates(path).err(), revoked(path).err()] {
+            let message = error.expect("it is damaged").to_string();
+            assert!(message.ends_with("a BEGIN or END line is damaged or missing"), "{message}");
+        }
+    }
 }
