@@ -3,6 +3,10 @@
 //! `testbox` means `docker.io/library/testbox:latest`, as everywhere in the container world. The
 //! grammar and its completion are those of Docker's `distribution/reference`. A name with a digest
 //! means that very content, so a tag beside it is dropped.
+//!
+//! The parser of `oci-spec` 0.10 does not serve. It refuses a registry with an IPv6 address, takes
+//! tags that are not ASCII, and lacks Docker's message for a repository with capital letters, which
+//! users see in a pod's status.
 
 use std::fmt;
 
