@@ -20,7 +20,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::wire::{Fields, Malformed};
+use super::wire::{self, Malformed};
 use crate::limits::ETCD_RECORD_BYTES_MAX;
 
 const METADATA: u64 = 1;
@@ -130,17 +130,7 @@ impl Log {
 
     /// Takes a record; false if its checksum does not hold.
     fn record(&mut self, record: &[u8]) -> Result<bool, Malformed> {
-        let mut kind = 0;
-        let mut crc = 0;
-        let mut data = &[][..];
-        for field in Fields(record) {
-            match field? {
-                (1, value) => kind = value.number()?,
-                (2, value) => crc = value.number()?,
-                (3, value) => data = value.bytes()?,
-                _ => {}
-            }
-        }
+        let wire::Record { kind, crc, data } = wire::decode(record)?;
         let crc = u32::try_from(crc).map_err(|_| Malformed)?;
         if kind == CRC {
             // Opens each file: where the one before stood.
@@ -148,14 +138,14 @@ impl Log {
             self.crc = crc;
             return Ok(continues);
         }
-        self.crc = crc32c::crc32c_append(self.crc, data);
+        self.crc = crc32c::crc32c_append(self.crc, &data);
         if self.crc != crc {
             return Ok(false);
         }
         match kind {
-            METADATA => self.metadata(data)?,
-            ENTRY => self.entry(data)?,
-            STATE => self.state(data)?,
+            METADATA => self.metadata(&data)?,
+            ENTRY => self.entry(&data)?,
+            STATE => self.state(&data)?,
             SNAPSHOT => {}
             _ => return Err(Malformed),
         }
@@ -163,46 +153,27 @@ impl Log {
     }
 
     fn metadata(&mut self, data: &[u8]) -> Result<(), Malformed> {
-        for field in Fields(data) {
-            match field? {
-                (1, value) => self.summary.node = value.number()?,
-                (2, value) => self.summary.cluster = value.number()?,
-                _ => {}
-            }
-        }
+        let wire::Metadata { node, cluster } = wire::decode(data)?;
+        self.summary.node = node;
+        self.summary.cluster = cluster;
         Ok(())
     }
 
     fn state(&mut self, data: &[u8]) -> Result<(), Malformed> {
-        for field in Fields(data) {
-            if let (3, value) = field? {
-                self.summary.commit = value.number()?;
-            }
-        }
+        let wire::HardState { commit } = wire::decode(data)?;
+        self.summary.commit = commit;
         Ok(())
     }
 
     /// An entry replaces what stood at its index, and all after it.
     fn entry(&mut self, data: &[u8]) -> Result<(), Malformed> {
-        let mut kind = NORMAL;
-        let mut term = 0;
-        let mut index = 0;
-        let mut is_empty = true;
-        for field in Fields(data) {
-            match field? {
-                (1, value) => kind = value.number()?,
-                (2, value) => term = value.number()?,
-                (3, value) => index = value.number()?,
-                (4, value) => is_empty = value.bytes()?.is_empty(),
-                _ => {}
-            }
-        }
+        let wire::Entry { kind, term, index, data } = wire::decode(data)?;
         drop(self.changing.split_off(&index));
         self.summary.last = index;
         if index == self.applied {
             self.summary.applied_term = term;
         }
-        if index > self.applied && (kind != NORMAL || !is_empty) {
+        if index > self.applied && (kind != NORMAL || !data.is_empty()) {
             self.changing.insert(index);
         }
         Ok(())
@@ -241,7 +212,6 @@ fn has_hole(record: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::wire::{put_bytes, put_number};
 
     /// Writes records as etcd does.
     #[derive(Default)]
@@ -252,11 +222,9 @@ mod tests {
 
     impl Writer {
         fn record(&mut self, kind: u64, data: &[u8]) {
-            let mut record = Vec::new();
-            put_number(&mut record, 1, kind);
             self.crc = crc32c::crc32c_append(self.crc, data);
-            put_number(&mut record, 2, u64::from(self.crc));
-            put_bytes(&mut record, 3, data);
+            let data = data.to_vec().into();
+            let record = wire::encode(&wire::Record { kind, crc: self.crc.into(), data });
             let padding = record.len().next_multiple_of(8) - record.len();
             let mut length = record.len() as u64;
             if padding != 0 {
@@ -268,11 +236,8 @@ mod tests {
         }
 
         fn entry(&mut self, kind: u64, index: u64, data: &[u8]) {
-            let mut entry = Vec::new();
-            put_number(&mut entry, 1, kind);
-            put_number(&mut entry, 2, 7);
-            put_number(&mut entry, 3, index);
-            put_bytes(&mut entry, 4, data);
+            let data = data.to_vec().into();
+            let entry = wire::encode(&wire::Entry { kind, term: 7, index, data });
             self.record(ENTRY, &entry);
         }
     }
@@ -280,9 +245,7 @@ mod tests {
     fn log() -> Writer {
         let mut writer = Writer::default();
         writer.record(CRC, b"");
-        let mut metadata = Vec::new();
-        put_number(&mut metadata, 1, 0xabc);
-        put_number(&mut metadata, 2, 0xdef);
+        let metadata = wire::encode(&wire::Metadata { node: 0xabc, cluster: 0xdef });
         writer.record(METADATA, &metadata);
         writer.entry(1, 1, b"conf");
         writer.entry(0, 2, b"");
@@ -290,8 +253,7 @@ mod tests {
         writer.entry(0, 4, b"put");
         // A new leader replaces what the old one had not committed.
         writer.entry(0, 4, b"");
-        let mut state = Vec::new();
-        put_number(&mut state, 3, 4);
+        let state = wire::encode(&wire::HardState { commit: 4 });
         writer.record(STATE, &state);
         writer
     }

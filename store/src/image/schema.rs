@@ -18,7 +18,8 @@
 use bytes::Bytes;
 use serde_json::{Map, Value as Json, json};
 
-use super::wire::{Fields, Malformed, put_bytes, put_message, put_number, put_signed};
+use super::wire::{self, Malformed};
+pub(super) use super::wire::{Stored, read_stored};
 use crate::{
     command::{
         Access, Alarm, AlarmKind, KeyRange, KeyValue, LeaseId, Member, MemberId, PasswordHash,
@@ -110,28 +111,7 @@ pub(super) fn read_revision_key(key: &[u8]) -> Result<(Version, bool), Malformed
     Ok((Version { main: Revision(main), sub }, is_tombstone))
 }
 
-/// One version of one key, borrowed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Stored<'a> {
-    pub(super) key: &'a [u8],
-    pub(super) create: i64,
-    pub(super) modified: i64,
-    pub(super) version: i64,
-    pub(super) value: &'a [u8],
-    pub(super) lease: i64,
-}
-
 impl Stored<'_> {
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.clear();
-        put_bytes(out, 1, self.key);
-        put_signed(out, 2, self.create);
-        put_signed(out, 3, self.modified);
-        put_signed(out, 4, self.version);
-        put_bytes(out, 5, self.value);
-        put_signed(out, 6, self.lease);
-    }
-
     pub(super) fn owned(&self) -> KeyValue {
         KeyValue {
             key: Bytes::copy_from_slice(self.key),
@@ -144,23 +124,6 @@ impl Stored<'_> {
     }
 }
 
-/// Reads a value of the bucket `key`.
-pub(super) fn read_stored(bytes: &[u8]) -> Result<Stored<'_>, Malformed> {
-    let mut stored = Stored::default();
-    for field in Fields(bytes) {
-        match field? {
-            (1, value) => stored.key = value.bytes()?,
-            (2, value) => stored.create = value.signed()?,
-            (3, value) => stored.modified = value.signed()?,
-            (4, value) => stored.version = value.signed()?,
-            (5, value) => stored.value = value.bytes()?,
-            (6, value) => stored.lease = value.signed()?,
-            _ => {}
-        }
-    }
-    Ok(stored)
-}
-
 /// A lease: its id, the seconds granted, the seconds that remain (0 where nobody noted them).
 pub(super) type Lease = (LeaseId, i64, i64);
 
@@ -169,52 +132,27 @@ pub(super) fn lease_key(id: LeaseId) -> [u8; 8] {
 }
 
 pub(super) fn encode_lease((id, ttl, remaining): Lease) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_signed(&mut out, 1, id.0);
-    put_signed(&mut out, 2, ttl);
-    put_signed(&mut out, 3, remaining);
-    out
+    wire::encode(&wire::Lease { id: id.0, ttl, remaining })
 }
 
 pub(super) fn read_lease(bytes: &[u8]) -> Result<Lease, Malformed> {
-    let mut id = 0;
-    let mut ttl = 0;
-    let mut remaining = 0;
-    for field in Fields(bytes) {
-        match field? {
-            (1, value) => id = value.signed()?,
-            (2, value) => ttl = value.signed()?,
-            (3, value) => remaining = value.signed()?,
-            _ => {}
-        }
-    }
+    let wire::Lease { id, ttl, remaining } = wire::decode(bytes)?;
     // etcd grants no more either.
     let [ttl, remaining] = [ttl, remaining].map(|seconds| seconds.clamp(0, LEASE_TTL_SECONDS_MAX));
     if id == 0 { Err(Malformed) } else { Ok((LeaseId(id), ttl, remaining)) }
 }
 
 pub(super) fn encode_alarm(alarm: Alarm) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_number(&mut out, 1, alarm.member.0);
     let kind = match alarm.kind {
         AlarmKind::NoSpace => 1,
         AlarmKind::Corrupt => 2,
     };
-    put_number(&mut out, 2, kind);
-    out
+    wire::encode(&wire::Alarm { member: alarm.member.0, kind })
 }
 
 /// Reads a key of the bucket `alarm`; none for a kind that says nothing.
 pub(super) fn read_alarm(bytes: &[u8]) -> Result<Option<Alarm>, Malformed> {
-    let mut member = 0;
-    let mut kind = 0;
-    for field in Fields(bytes) {
-        match field? {
-            (1, value) => member = value.number()?,
-            (2, value) => kind = value.number()?,
-            _ => {}
-        }
-    }
+    let wire::Alarm { member, kind } = wire::decode(bytes)?;
     let kind = match kind {
         1 => AlarmKind::NoSpace,
         2 => AlarmKind::Corrupt,
@@ -275,94 +213,66 @@ pub(super) fn read_member(bytes: &[u8]) -> Result<StoredMember, Malformed> {
 
 /// A value of the bucket `authUsers`.
 pub(super) fn encode_user(user: &User) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_bytes(&mut out, 1, user.name.as_bytes());
-    put_bytes(&mut out, 2, &user.hash.0);
-    user.roles.iter().for_each(|role| put_bytes(&mut out, 3, role.as_bytes()));
-    let mut options = Vec::new();
-    put_number(&mut options, 1, user.no_password.into());
-    // Present even if empty: etcd takes it for granted.
-    put_message(&mut out, 4, &options);
-    out
+    wire::encode(&wire::User {
+        name: user.name.clone(),
+        password: user.hash.0.clone(),
+        roles: user.roles.iter().cloned().collect(),
+        // Present even if empty: etcd takes it for granted.
+        options: Some(wire::UserOptions { no_password: user.no_password }),
+    })
 }
 
 pub(super) fn read_user(bytes: &[u8]) -> Result<User, Malformed> {
-    let mut user = User::default();
-    for field in Fields(bytes) {
-        match field? {
-            (1, value) => user.name = value.text()?,
-            (2, value) => user.hash = PasswordHash(Bytes::copy_from_slice(value.bytes()?)),
-            (3, value) => {
-                user.roles.insert(value.text()?);
-            }
-            (4, value) => {
-                for option in Fields(value.bytes()?) {
-                    if let (1, value) = option? {
-                        user.no_password = value.number()? != 0;
-                    }
-                }
-            }
-            _ => {}
-        }
+    let wire::User { name, password, roles, options } = wire::decode(bytes)?;
+    if name.is_empty() {
+        return Err(Malformed);
     }
-    if user.name.is_empty() { Err(Malformed) } else { Ok(user) }
+    Ok(User {
+        name,
+        hash: PasswordHash(password),
+        no_password: options.is_some_and(|options| options.no_password),
+        roles: roles.into_iter().collect(),
+    })
 }
 
 /// A value of the bucket `authRoles`.
 pub(super) fn encode_role(name: &str, permissions: &[Permission]) -> Vec<u8> {
-    let mut out = Vec::new();
-    put_bytes(&mut out, 1, name.as_bytes());
-    for Permission { access, range } in permissions {
-        let mut permission = Vec::new();
-        let kind = match access {
-            Access::Read => 0,
-            Access::Write => 1,
-            Access::ReadWrite => 2,
-        };
-        put_number(&mut permission, 1, kind);
-        put_bytes(&mut permission, 2, range.start());
-        match range {
-            KeyRange::Key(_) => {}
-            KeyRange::Span(_, end) => put_bytes(&mut permission, 3, end),
-            KeyRange::From(_) => put_bytes(&mut permission, 3, &[0]),
-        }
-        put_message(&mut out, 2, &permission);
-    }
-    out
+    let permissions = permissions.iter().map(permission_to_wire).collect();
+    wire::encode(&wire::Role { name: name.to_owned(), permissions })
 }
 
 pub(super) fn read_role(bytes: &[u8]) -> Result<(String, Vec<Permission>), Malformed> {
-    let mut name = String::new();
-    let mut permissions = Vec::new();
-    for field in Fields(bytes) {
-        match field? {
-            (1, value) => name = value.text()?,
-            (2, value) => permissions.push(read_permission(value.bytes()?)?),
-            _ => {}
-        }
+    let wire::Role { name, permissions } = wire::decode(bytes)?;
+    if name.is_empty() {
+        return Err(Malformed);
     }
-    if name.is_empty() { Err(Malformed) } else { Ok((name, permissions)) }
+    let permissions: Result<_, _> = permissions.into_iter().map(permission_from_wire).collect();
+    Ok((name, permissions?))
 }
 
-fn read_permission(bytes: &[u8]) -> Result<Permission, Malformed> {
-    let mut kind = 0;
-    let mut key = &[][..];
-    let mut end = &[][..];
-    for field in Fields(bytes) {
-        match field? {
-            (1, value) => kind = value.number()?,
-            (2, value) => key = value.bytes()?,
-            (3, value) => end = value.bytes()?,
-            _ => {}
-        }
-    }
+fn permission_to_wire(Permission { access, range }: &Permission) -> wire::Permission {
+    let kind = match access {
+        Access::Read => 0,
+        Access::Write => 1,
+        Access::ReadWrite => 2,
+    };
+    let range_end = match range {
+        KeyRange::Key(_) => Bytes::new(),
+        KeyRange::Span(_, end) => end.clone(),
+        KeyRange::From(_) => Bytes::from_static(&[0]),
+    };
+    wire::Permission { kind, key: Bytes::copy_from_slice(range.start()), range_end }
+}
+
+fn permission_from_wire(permission: wire::Permission) -> Result<Permission, Malformed> {
+    let wire::Permission { kind, key, range_end } = permission;
     let access = match kind {
         0 => Access::Read,
         1 => Access::Write,
         2 => Access::ReadWrite,
         _ => return Err(Malformed),
     };
-    let range = KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(end));
+    let range = KeyRange::new(key, range_end);
     Ok(Permission { access, range })
 }
 
@@ -429,6 +339,16 @@ mod tests {
         ];
         let role = encode_role("r", &permissions);
         assert_eq!(read_role(&role), Ok(("r".to_owned(), permissions)));
+    }
+
+    #[test]
+    fn fields_have_the_numbers_that_etcd_gives_them() {
+        assert_eq!(encode_lease((LeaseId(1), 2, 3)), b"\x08\x01\x10\x02\x18\x03");
+        let user = User { name: "u".into(), roles: ["r".to_owned()].into(), ..User::default() };
+        assert_eq!(encode_user(&user), b"\x0a\x01u\x1a\x01r\x22\x00");
+        let range = KeyRange::From(Bytes::from_static(b"k"));
+        let role = encode_role("r", &[Permission { access: Access::Write, range }]);
+        assert_eq!(role, b"\x0a\x01r\x12\x08\x08\x01\x12\x01k\x1a\x01\x00");
     }
 
     #[test]

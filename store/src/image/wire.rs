@@ -1,174 +1,222 @@
-//! As much of protobuf's encoding as etcd's stored values need.
+//! The protobuf messages in etcd's database and log, with the fields that are needed here.
 //!
-//! Generated types live at the store's edge and follow the API; what is in a file of etcd's is a
-//! handful of messages with a handful of fields, some of them internal to etcd. Writing takes three
-//! functions, reading one iterator. Unknown fields are passed over, as protobuf demands, so that a
-//! file of a newer etcd can be read.
+//! They are declared here because several are internal to etcd, and so missing from its API.
+//! Unknown fields are skipped, so that a file of a newer etcd can be read.
 
-use crate::varint;
+use bytes::Bytes;
+use prost::encoding::{
+    DecodeContext, WireType, decode_key, encode_key, encode_varint, int64, skip_field,
+};
+use prost::{DecodeError, Message};
 
 /// Bytes that are no protobuf message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a stored value is not the protobuf message it should be")]
 pub(super) struct Malformed;
 
-/// A field's value, as far as the wire knows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Value<'a> {
-    Number(u64),
-    Bytes(&'a [u8]),
-    /// Fixed-width numbers, which none of our messages has.
-    Other,
-}
-
-impl<'a> Value<'a> {
-    pub(super) fn number(self) -> Result<u64, Malformed> {
-        match self {
-            Self::Number(number) => Ok(number),
-            _ => Err(Malformed),
-        }
-    }
-
-    /// A signed number, which is written as if it were not.
-    pub(super) fn signed(self) -> Result<i64, Malformed> {
-        self.number().map(u64::cast_signed)
-    }
-
-    pub(super) fn bytes(self) -> Result<&'a [u8], Malformed> {
-        match self {
-            Self::Bytes(bytes) => Ok(bytes),
-            _ => Err(Malformed),
-        }
-    }
-
-    pub(super) fn text(self) -> Result<String, Malformed> {
-        let text = str::from_utf8(self.bytes()?).map_err(|_| Malformed)?;
-        Ok(text.to_owned())
+impl From<DecodeError> for Malformed {
+    fn from(_: DecodeError) -> Self {
+        Self
     }
 }
 
-/// Reads the fields of a message.
-pub(super) struct Fields<'a>(pub(super) &'a [u8]);
+pub(super) fn encode(message: &impl Message) -> Vec<u8> {
+    message.encode_to_vec()
+}
 
-impl<'a> Fields<'a> {
-    fn varint(&mut self) -> Result<u64, Malformed> {
-        let mut number = 0_u64;
-        for shift in (0..70).step_by(7) {
-            let (byte, rest) = self.0.split_first().ok_or(Malformed)?;
-            self.0 = rest;
-            // The tenth byte has room for one bit.
-            if shift == 63 && *byte > 1 {
-                return Err(Malformed);
-            }
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(Malformed)
-    }
+pub(super) fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Malformed> {
+    Ok(M::decode(bytes)?)
+}
 
-    fn take(&mut self, length: u64) -> Result<&'a [u8], Malformed> {
-        let length = usize::try_from(length).map_err(|_| Malformed)?;
-        let (taken, rest) = self.0.split_at_checked(length).ok_or(Malformed)?;
-        self.0 = rest;
-        Ok(taken)
-    }
+/// `leasepb.Lease`
+#[derive(Message)]
+pub(super) struct Lease {
+    #[prost(int64, tag = "1")]
+    pub(super) id: i64,
+    #[prost(int64, tag = "2")]
+    pub(super) ttl: i64,
+    #[prost(int64, tag = "3")]
+    pub(super) remaining: i64,
+}
 
-    fn field(&mut self) -> Result<(u64, Value<'a>), Malformed> {
-        let tag = self.varint()?;
-        let value = match tag & 7 {
-            0 => Value::Number(self.varint()?),
-            1 => self.take(8).map(|_| Value::Other)?,
-            2 => {
-                let length = self.varint()?;
-                Value::Bytes(self.take(length)?)
-            }
-            5 => self.take(4).map(|_| Value::Other)?,
-            _ => return Err(Malformed),
-        };
-        Ok((tag >> 3, value))
+/// `etcdserverpb.AlarmMember`
+#[derive(Message)]
+pub(super) struct Alarm {
+    #[prost(uint64, tag = "1")]
+    pub(super) member: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) kind: u64,
+}
+
+/// `authpb.User`
+#[derive(Message)]
+pub(super) struct User {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) password: Bytes,
+    #[prost(string, repeated, tag = "3")]
+    pub(super) roles: Vec<String>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) options: Option<UserOptions>,
+}
+
+/// `authpb.UserAddOptions`
+#[derive(Message)]
+pub(super) struct UserOptions {
+    #[prost(bool, tag = "1")]
+    pub(super) no_password: bool,
+}
+
+/// `authpb.Role`
+#[derive(Message)]
+pub(super) struct Role {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) permissions: Vec<Permission>,
+}
+
+/// `authpb.Permission`
+#[derive(Message)]
+pub(super) struct Permission {
+    #[prost(uint64, tag = "1")]
+    pub(super) kind: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) key: Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) range_end: Bytes,
+}
+
+/// `walpb.Record`
+#[derive(Message)]
+pub(super) struct Record {
+    #[prost(uint64, tag = "1")]
+    pub(super) kind: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) crc: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) data: Bytes,
+}
+
+/// `etcdserverpb.Metadata`
+#[derive(Message)]
+pub(super) struct Metadata {
+    #[prost(uint64, tag = "1")]
+    pub(super) node: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) cluster: u64,
+}
+
+/// `raftpb.HardState`
+#[derive(Message)]
+pub(super) struct HardState {
+    #[prost(uint64, tag = "3")]
+    pub(super) commit: u64,
+}
+
+/// `raftpb.Entry`
+#[derive(Message)]
+pub(super) struct Entry {
+    #[prost(uint64, tag = "1")]
+    pub(super) kind: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) term: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) index: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) data: Bytes,
+}
+
+/// `mvccpb.KeyValue`: one version of one key. Nearly all of a database is such messages, so this
+/// one borrows its bytes, which a derived message cannot.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stored<'a> {
+    pub(super) key: &'a [u8],
+    pub(super) create: i64,
+    pub(super) modified: i64,
+    pub(super) version: i64,
+    pub(super) value: &'a [u8],
+    pub(super) lease: i64,
+}
+
+impl Stored<'_> {
+    /// Replaces the content of `out`. Empty and zero fields are left out, as in proto3.
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.clear();
+        put_bytes(out, 1, self.key);
+        put_number(out, 2, self.create);
+        put_number(out, 3, self.modified);
+        put_number(out, 4, self.version);
+        put_bytes(out, 5, self.value);
+        put_number(out, 6, self.lease);
     }
 }
 
-impl<'a> Iterator for Fields<'a> {
-    type Item = Result<(u64, Value<'a>), Malformed>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        (!self.0.is_empty()).then(|| {
-            // After an error there is nothing that could be read next.
-            self.field().inspect_err(|_| self.0 = &[])
-        })
-    }
-}
-
-/// Appends a field of bytes, unless they are empty, as proto3 does.
-pub(super) fn put_bytes(out: &mut Vec<u8>, number: u8, bytes: &[u8]) {
+fn put_bytes(out: &mut Vec<u8>, tag: u32, bytes: &[u8]) {
     if !bytes.is_empty() {
-        out.push(number << 3 | 2);
-        varint::put(out, bytes.len() as u64);
+        encode_key(tag, WireType::LengthDelimited, out);
+        encode_varint(bytes.len() as u64, out);
         out.extend_from_slice(bytes);
     }
 }
 
-/// Appends a message, even an empty one.
-pub(super) fn put_message(out: &mut Vec<u8>, number: u8, message: &[u8]) {
-    out.push(number << 3 | 2);
-    varint::put(out, message.len() as u64);
-    out.extend_from_slice(message);
-}
-
-/// Appends a signed field, unless it is zero.
-pub(super) fn put_signed(out: &mut Vec<u8>, number: u8, value: i64) {
-    put_number(out, number, value.cast_unsigned());
-}
-
-/// Appends a field, unless it is zero.
-pub(super) fn put_number(out: &mut Vec<u8>, number: u8, value: u64) {
-    if value != 0 {
-        out.push(number << 3);
-        varint::put(out, value);
+fn put_number(out: &mut Vec<u8>, tag: u32, number: i64) {
+    if number != 0 {
+        int64::encode(tag, &number, out);
     }
+}
+
+/// Reads a value of the bucket `key`.
+pub(super) fn read_stored(mut rest: &[u8]) -> Result<Stored<'_>, Malformed> {
+    let mut stored = Stored::default();
+    while !rest.is_empty() {
+        let (tag, wire_type) = decode_key(&mut rest)?;
+        let context = DecodeContext::default();
+        match tag {
+            1 => stored.key = take_bytes(wire_type, &mut rest)?,
+            2 => int64::merge(wire_type, &mut stored.create, &mut rest, context)?,
+            3 => int64::merge(wire_type, &mut stored.modified, &mut rest, context)?,
+            4 => int64::merge(wire_type, &mut stored.version, &mut rest, context)?,
+            5 => stored.value = take_bytes(wire_type, &mut rest)?,
+            6 => int64::merge(wire_type, &mut stored.lease, &mut rest, context)?,
+            _ => skip_field(wire_type, tag, &mut rest, context)?,
+        }
+    }
+    Ok(stored)
+}
+
+fn take_bytes<'a>(wire_type: WireType, rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
+    if wire_type != WireType::LengthDelimited {
+        return Err(Malformed);
+    }
+    let length = prost::decode_length_delimiter(&mut *rest)?;
+    rest.split_off(..length).ok_or(Malformed)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn read(bytes: &[u8]) -> Result<Vec<(u64, Value<'_>)>, Malformed> {
-        Fields(bytes).collect()
+    const ENCODED: &[u8] = b"\x0a\x03key\x18\xac\x02";
+
+    #[test]
+    fn empty_fields_are_left_out_and_unknown_ones_skipped() {
+        let stored = Stored { key: b"key", modified: 300, ..Stored::default() };
+        let mut out = Vec::new();
+        stored.encode(&mut out);
+        assert_eq!(out, ENCODED);
+
+        // Field 7, of four bytes.
+        out.extend_from_slice(&[0x3d, 1, 2, 3, 4]);
+        assert_eq!(read_stored(&out), Ok(stored));
     }
 
     #[test]
-    fn fields_are_read_as_written() {
-        let mut out = Vec::new();
-        put_bytes(&mut out, 1, b"key");
-        put_signed(&mut out, 3, -1);
-        put_number(&mut out, 4, 300);
-        put_number(&mut out, 5, 0);
-        let expected =
-            [(1, Value::Bytes(b"key")), (3, Value::Number(u64::MAX)), (4, Value::Number(300))];
-        assert_eq!(read(&out), Ok(expected.to_vec()));
-        assert_eq!(Value::Number(u64::MAX).signed(), Ok(-1));
-    }
-
-    #[test]
-    fn every_cut_and_every_overlong_number_is_refused() {
-        let mut out = Vec::new();
-        put_bytes(&mut out, 1, b"key");
-        put_number(&mut out, 15, u64::MAX);
-        for length in [1, 2, 3, 4, 6, 7, 10, 15] {
-            assert_eq!(read(&out[..length]), Err(Malformed), "{length}");
+    fn a_field_that_is_cut_or_has_another_type_is_refused() {
+        for length in [1, 2, 3, 4, 6, 7] {
+            assert_eq!(read_stored(&ENCODED[..length]), Err(Malformed), "{length}");
         }
-        assert_eq!(read(&[8, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2]), Err(Malformed));
-        assert_eq!(read(&[0x0b]), Err(Malformed), "groups are from another age");
-    }
-
-    #[test]
-    fn fixed_width_fields_are_passed_over() {
-        assert_eq!(
-            read(&[0x0d, 1, 2, 3, 4, 0x10, 7]).map(|found| found[1]),
-            Ok((2, Value::Number(7)))
-        );
+        assert_eq!(read_stored(&[0x08, 0]), Err(Malformed));
     }
 }

@@ -4,6 +4,7 @@
 //! the fields that `v2.rs` makes. What the specification does not know, such as
 //! `x-kubernetes-patch-merge-key`, travels as YAML text, and JSON is YAML.
 
+use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
 
 /// A message that is being written.
@@ -11,44 +12,35 @@ use serde_json::Value;
 struct Message(Vec<u8>);
 
 impl Message {
-    fn varint(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.0.push(u8::try_from(number & 0x7f).expect("seven bits") | 0x80);
-            number >>= 7;
-        }
-        self.0.push(u8::try_from(number).expect("seven bits"));
-    }
-
     /// Begins a field of so many bytes.
-    fn header(&mut self, field: u64, length: u64) {
-        self.varint(field << 3 | 2);
-        self.varint(length);
+    fn header(&mut self, field: u32, length: u64) {
+        encode_key(field, WireType::LengthDelimited, &mut self.0);
+        encode_varint(length, &mut self.0);
     }
 
-    fn bytes(&mut self, field: u64, bytes: &[u8]) {
+    fn bytes(&mut self, field: u32, bytes: &[u8]) {
         self.header(field, bytes.len() as u64);
         self.0.extend_from_slice(bytes);
     }
 
-    fn text(&mut self, field: u64, value: &Value) {
+    fn text(&mut self, field: u32, value: &Value) {
         if let Some(text) = value.as_str() {
             self.bytes(field, text.as_bytes());
         }
     }
 
-    fn texts(&mut self, field: u64, value: &Value) {
+    fn texts(&mut self, field: u32, value: &Value) {
         value.as_array().into_iter().flatten().for_each(|text| self.text(field, text));
     }
 
-    fn flag(&mut self, field: u64, value: &Value) {
+    fn flag(&mut self, field: u32, value: &Value) {
         if value.as_bool() == Some(true) {
-            self.varint(field << 3);
-            self.varint(1);
+            prost::encoding::bool::encode(field, &true, &mut self.0);
         }
     }
 
     /// A message that is written only if there is something to write.
-    fn inner(&mut self, field: u64, value: &Value, write: fn(&mut Self, &Value)) {
+    fn inner(&mut self, field: u32, value: &Value, write: fn(&mut Self, &Value)) {
         if !value.is_null() {
             let mut inner = Self::default();
             write(&mut inner, value);
@@ -57,7 +49,7 @@ impl Message {
     }
 
     /// A map: one message of name and value for each entry.
-    fn named(&mut self, field: u64, value: &Value, write: fn(&mut Self, &Value)) {
+    fn named(&mut self, field: u32, value: &Value, write: fn(&mut Self, &Value)) {
         for (name, value) in value.as_object().into_iter().flatten() {
             let mut entry = Self::default();
             entry.bytes(1, name.as_bytes());
@@ -66,7 +58,7 @@ impl Message {
         }
     }
 
-    fn extensions(&mut self, field: u64, value: &Value) {
+    fn extensions(&mut self, field: u32, value: &Value) {
         let fields = value.as_object().into_iter().flatten();
         for (name, value) in fields.filter(|(name, _)| name.starts_with("x-")) {
             let mut entry = Self::default();
@@ -126,7 +118,7 @@ fn operation(to: &mut Message, operation: &Value) {
 }
 
 /// `ParametersItem { Parameter { BodyParameter | NonBodyParameter { … } } }`, for each of them.
-fn parameters(to: &mut Message, field: u64, within: &Value) {
+fn parameters(to: &mut Message, field: u32, within: &Value) {
     for parameter in within["parameters"].as_array().into_iter().flatten() {
         to.inner(field, parameter, |to, parameter| to.inner(1, parameter, one_parameter));
     }

@@ -4,6 +4,8 @@
 //! heads follow, and are decoded only if the pattern has matched. A head is four varints: the
 //! text's length, the flags, and the steps of position and time from the line before.
 
+use prost::encoding::{decode_varint, encode_varint};
+
 use crate::archive::Level;
 use crate::archive::escapes::push_without_escapes;
 use crate::archive::stream::{Line, Output, timestamp};
@@ -125,7 +127,7 @@ impl Block {
                 | (head.level.map_or(0, |level| level as u64 + 1) << LEVEL_SHIFT);
             let later = head.time.wrapping_sub(time).cast_unsigned();
             for number in [length, flags, head.position.wrapping_sub(position), later] {
-                write_varint(&mut bytes, number);
+                encode_varint(number, &mut bytes);
             }
             // Counted from the text's end, the step is the same for nearly all lines.
             position = head.position + length;
@@ -142,10 +144,10 @@ impl Block {
         let mut time = 0_i64;
         let mut offset = 0_usize;
         while !rest.is_empty() {
-            let length = read_varint(&mut rest)?;
-            let flags = read_varint(&mut rest)?;
-            position = position.wrapping_add(read_varint(&mut rest)?);
-            time = time.wrapping_add(read_varint(&mut rest)?.cast_signed());
+            let length = decode_varint(&mut rest).ok()?;
+            let flags = decode_varint(&mut rest).ok()?;
+            position = position.wrapping_add(decode_varint(&mut rest).ok()?);
+            time = time.wrapping_add(decode_varint(&mut rest).ok()?.cast_signed());
             let output = if flags & IS_STDERR == 0 { Output::Stdout } else { Output::Stderr };
             let level = usize::try_from(flags >> LEVEL_SHIFT).ok()?.checked_sub(1);
             let level = level.and_then(|index| Level::ALL.get(index).copied());
@@ -157,24 +159,4 @@ impl Block {
         text.truncate(text_bytes);
         (offset == text_bytes).then_some(Self { end, heads, text })
     }
-}
-
-fn write_varint(bytes: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        bytes.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number.to_le_bytes()[0]);
-}
-
-fn read_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *rest.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }

@@ -1,7 +1,9 @@
-//! The protobuf wire: tags, varints and lengths over one slice.
+//! Walks the fields of a protobuf message whose type is known only at run time.
 //!
 //! Nothing is allocated and nothing is trusted: every length is checked against what is left, and
 //! the two group wire types, which Kubernetes never wrote, are refused.
+
+use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::Malformed;
 
@@ -60,20 +62,16 @@ impl<'a> Reader<'a> {
         if self.rest.is_empty() {
             return Ok(None);
         }
-        let tag = self.varint()?;
-        let number = u32::try_from(tag >> 3).map_err(|_| Malformed::Corrupt)?;
-        if number == 0 {
-            return Err(Malformed::Corrupt);
-        }
-        let payload = match tag & 7 {
-            0 => Payload::Varint(self.varint()?),
-            1 => Payload::Fixed64(u64::from_le_bytes(self.array()?)),
-            2 => {
+        let (number, wire_type) = decode_key(&mut self.rest).map_err(|_| Malformed::Corrupt)?;
+        let payload = match wire_type {
+            WireType::Varint => Payload::Varint(self.varint()?),
+            WireType::SixtyFourBit => Payload::Fixed64(u64::from_le_bytes(self.array()?)),
+            WireType::LengthDelimited => {
                 let length = usize::try_from(self.varint()?).map_err(|_| Malformed::Corrupt)?;
                 Payload::Bytes(self.take(length)?)
             }
-            5 => Payload::Fixed32(u32::from_le_bytes(self.array()?)),
-            _ => return Err(Malformed::Corrupt),
+            WireType::ThirtyTwoBit => Payload::Fixed32(u32::from_le_bytes(self.array()?)),
+            WireType::StartGroup | WireType::EndGroup => return Err(Malformed::Corrupt),
         };
         Ok(Some((number, payload)))
     }
@@ -84,15 +82,7 @@ impl<'a> Reader<'a> {
     }
 
     fn varint(&mut self) -> Result<u64, Malformed> {
-        let mut number = 0_u64;
-        for (nth, byte) in self.rest.iter().take(10).enumerate() {
-            number |= u64::from(byte & 0x7f) << (7 * nth);
-            if byte & 0x80 == 0 {
-                self.rest = &self.rest[nth + 1..];
-                return Ok(number);
-            }
-        }
-        Err(Malformed::Corrupt)
+        decode_varint(&mut self.rest).map_err(|_| Malformed::Corrupt)
     }
 
     fn take(&mut self, length: usize) -> Result<&'a [u8], Malformed> {
