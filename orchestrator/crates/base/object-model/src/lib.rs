@@ -11,6 +11,7 @@ pub mod cluster_dns;
 pub mod decode;
 mod released;
 pub mod failure;
+pub mod jsonpath;
 pub mod kind;
 pub mod lifecycle;
 pub mod limits;

@@ -11,7 +11,7 @@ use user_client::{Client, Error, Options};
 
 use crate::change::{Printer, Selected, Selection, fetch, for_each};
 use crate::flags::{DryRun, WAIT_MAX, duration};
-use crate::print::jsonpath::Path;
+use api::jsonpath::Path;
 use crate::print::{plain, text};
 use crate::watch::Watch;
 

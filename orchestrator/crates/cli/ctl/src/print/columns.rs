@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::jsonpath::Path;
+use api::jsonpath::Path;
 use super::plain;
 
 /// The header and the path of each column.

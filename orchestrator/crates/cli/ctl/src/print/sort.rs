@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use api::Quantity;
 use serde_json::Value;
 
-use super::jsonpath::Path;
+use api::jsonpath::Path;
 
 /// Objects without the field come first. Numbers and quantities go by amount, so `9` precedes `10`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]

@@ -4,19 +4,18 @@
 //! subresources from it. Each served version is a kind of its own; all are stored in the storage
 //! version. What a version's schema demands of an object is left to a [`Schema`].
 
-mod path;
 
 use std::fmt::Debug;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
-use self::path::JsonPath;
 use super::strategy::{
     CreateStrategy, KindStrategy, Scheme, TableConvertor, UpdateStrategy, Validation, impl_defaults,
 };
 use super::{Kind, Resource, version_priority};
 use crate::LabelSelector;
+use crate::jsonpath::ColumnPath;
 use crate::object::Object;
 use crate::status::Cause;
 use crate::time;
@@ -95,7 +94,7 @@ struct Column {
     /// The entry in `columnDefinitions`.
     definition: Value,
     form: String,
-    path: Option<JsonPath>,
+    path: Option<ColumnPath>,
 }
 
 /// JSON pointers to the numbers of replicas and to the selector.
@@ -262,7 +261,7 @@ fn columns(version: &Value) -> Vec<Column> {
             "description": description.unwrap_or(&default_description),
             "priority": spec.get("priority").and_then(Value::as_i64).unwrap_or(0),
         });
-        Column { definition, form: text(spec, "type").to_owned(), path: JsonPath::parse(path) }
+        Column { definition, form: text(spec, "type").to_owned(), path: ColumnPath::parse(path) }
     };
     let named = version.get("additionalPrinterColumns").and_then(Value::as_array);
     let age = json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"});

@@ -1,31 +1,37 @@
-//! kubectl's JSONPath templates: text with paths in braces.
+//! Kubernetes' JSONPath, for the output of commands and the printer columns of custom resources.
+//! A template is text with paths in braces:
 //!
 //! ```text
 //! {range .items[?(@.status.phase=="Running")]}{.metadata.name}{"\n"}{end}
 //! ```
 //!
-//! Each step of a path turns a list of values into the next. The JSONPath of `api`, for printer
-//! columns, finds only the first value and has no templates.
+//! Each step of a path turns a list of values into the next.
 
 mod parse;
+mod column;
 
 use std::cmp::Ordering;
 
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
-use super::{compact_json, entries, items, json, plain};
+pub(crate) use self::column::ColumnPath;
+use self::parse::Dialect;
 
 /// A parsed template.
-pub(crate) struct Template(Vec<Node>);
+pub struct Template(Vec<Node>);
 
 /// One path, as `--sort-by` and custom columns take it.
-pub(crate) struct Path(Vec<Step>);
+pub struct Path(Vec<Step>);
 
 /// What a path does about a field that no value has.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Missing {
+pub enum Missing {
+    /// Finds nothing.
     Ignore,
+    /// Finds nothing, and also skips values of the wrong type and arrays that are too short.
+    IgnoreMisfits,
+    /// Fails, and names the field.
     Fail,
 }
 
@@ -36,6 +42,7 @@ enum Node {
     Range(Vec<Step>, Vec<Self>),
 }
 
+#[derive(Debug)]
 enum Step {
     Literal(Value),
     Field(String),
@@ -59,34 +66,26 @@ enum Step {
 type Operator = &'static [Ordering];
 
 impl Template {
-    pub(crate) fn parse(text: &str) -> Result<Self> {
+    pub fn parse(text: &str) -> Result<Self> {
         parse::template(text).map(Self)
     }
 
-    /// The values of each path, separated by spaces; with `as_json`, as one JSON array each.
-    pub(crate) fn render(&self, value: &Value, missing: Missing, as_json: bool) -> Result<String> {
+    /// The values to print: one list for each piece of text, and for each run of a path.
+    pub fn find<'a>(&'a self, value: &'a Value, missing: Missing) -> Result<Vec<Vec<&'a Value>>> {
         let mut results = Vec::new();
         run(&self.0, value, missing, &mut results)?;
-        let show = |value: &Value| match value {
-            Value::Null | Value::Array(_) | Value::Object(_) => compact_json(value),
-            _ => plain(value),
-        };
-        let show_all = |values: Vec<&Value>| match as_json {
-            true => json(&values.into_iter().cloned().collect()),
-            false => Vec::from_iter(values.into_iter().map(show)).join(" "),
-        };
-        Ok(results.into_iter().map(show_all).collect())
+        Ok(results)
     }
 }
 
 impl Path {
     /// Parses a path whose braces and first dot are optional.
-    pub(crate) fn parse(text: &str) -> Result<Self> {
-        parse::path(&Self::canonical(text)?).map(Self)
+    pub fn parse(text: &str) -> Result<Self> {
+        parse::path(&Self::canonical(text)?, Dialect::Kubectl).map(Self)
     }
 
     /// `.a.b` for `a.b`, `.a.b`, `{a.b}` and `{.a.b}`.
-    pub(crate) fn canonical(text: &str) -> Result<String> {
+    pub fn canonical(text: &str) -> Result<String> {
         let bare = text.strip_prefix('{').and_then(|text| text.strip_suffix('}')).unwrap_or(text);
         ensure!(
             !bare.contains(['{', '}']),
@@ -97,7 +96,7 @@ impl Path {
     }
 
     /// The values at the path.
-    pub(crate) fn find<'a>(&'a self, value: &'a Value) -> Result<Vec<&'a Value>> {
+    pub fn find<'a>(&'a self, value: &'a Value) -> Result<Vec<&'a Value>> {
         follow(&self.0, vec![value], Missing::Ignore)
     }
 }
@@ -122,7 +121,22 @@ fn run<'a>(
 }
 
 fn follow<'a>(path: &'a [Step], start: Vec<&'a Value>, missing: Missing) -> Result<Vec<&'a Value>> {
-    path.iter().try_fold(start, |values, step| step.apply(&values, missing))
+    let mut values = start;
+    for step in path {
+        // The rest of a column's path can find nothing, and must cost the API server nothing.
+        if values.is_empty() && missing == Missing::IgnoreMisfits {
+            break;
+        }
+        values = step.apply(&values, missing)?;
+    }
+    Ok(values)
+}
+
+impl Missing {
+    /// Turns the failure of a step on one value into an empty result, if misfits are ignored.
+    fn tolerate<T: Default>(self, result: Result<T>) -> Result<T> {
+        if self == Self::IgnoreMisfits { Ok(result.unwrap_or_default()) } else { result }
+    }
 }
 
 impl Step {
@@ -134,13 +148,14 @@ impl Step {
             Self::Field(name) => {
                 found.extend(present.filter_map(|value| value.get(name)));
                 let is_missing = found.is_empty() && !values.is_empty();
-                ensure!(!is_missing || missing == Missing::Ignore, "{name} is not found");
+                ensure!(!is_missing || missing != Missing::Fail, "{name} is not found");
             }
             Self::Wildcard => found.extend(present.flat_map(children)),
             Self::Descend => present.for_each(|value| descend(value, &mut found)),
             Self::Slice { from, to, step } => {
                 for value in present {
-                    found.extend(slice(array(value)?, *from, *to)?.iter().step_by(*step));
+                    let items = array(value).and_then(|items| slice(items, *from, *to));
+                    found.extend(missing.tolerate(items)?.iter().step_by(*step));
                 }
             }
             Self::Union(paths) => {
@@ -149,14 +164,19 @@ impl Step {
                 }
             }
             Self::Filter(path, comparison) => {
+                // A filter without a comparison asks whether a field is missing.
+                let lenient = if missing == Missing::Fail { Missing::Ignore } else { missing };
                 for value in present {
-                    for item in array(value)? {
+                    for item in missing.tolerate(array(value))? {
                         let passes = match comparison {
-                            None => !follow(path, vec![item], Missing::Ignore)?.is_empty(),
-                            Some((holds, other)) => compare(item, path, other, missing)?
+                            None => !follow(path, vec![item], lenient)?.is_empty(),
+                            Some((holds, other)) => missing
+                                .tolerate(compare(item, path, other, missing))?
                                 .is_some_and(|ordering| holds.contains(&ordering)),
                         };
-                        found.extend(passes.then_some(item));
+                        if passes {
+                            found.push(item);
+                        }
                     }
                 }
             }
@@ -166,7 +186,8 @@ impl Step {
 }
 
 fn children(value: &Value) -> impl Iterator<Item = &Value> {
-    entries(value).map(|(_, child)| child).chain(items(value))
+    let fields = value.as_object().into_iter().flat_map(serde_json::Map::values);
+    fields.chain(value.as_array().into_iter().flatten())
 }
 
 fn descend<'a>(value: &'a Value, found: &mut Vec<&'a Value>) {
@@ -218,63 +239,4 @@ fn compare(
         ([_], [_]) => bail!("incompatible types for comparison"),
         _ => bail!("can only compare one element at a time"),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn render(template: &str, missing: Missing) -> String {
-        let list = json!({"kind": "List", "items": [
-            {"name": "a", "n": 1, "labels": {"x.y/z": "1"}, "up": true},
-            {"name": "b)", "n": 2, "ports": [80, 443, 8080]},
-        ]});
-        let text =
-            Template::parse(template).and_then(|parsed| parsed.render(&list, missing, false));
-        text.unwrap_or_else(|error| format!("error: {error}"))
-    }
-
-    #[test]
-    fn templates_print_values() {
-        for (template, expected) in [
-            ("kind is {.kind}!", "kind is List!"),
-            ("{$.items[*].name}", "a b)"),
-            ("{..n}", "1 2"),
-            ("{.items[-1].ports[0:3:2]} {.items[1].ports[-2:]}", "80 8080 443 8080"),
-            ("{.items[*]['name', 'n']}", "a b) 1 2"),
-            (r"{.items[0].labels.x\.y/z}{.items[0].labels['x\.y/z']}", "11"),
-            ("{.items[0].labels}{.items[0].labels.*}", r#"{"x.y/z":"1"}1"#),
-            (r#"{.items[?(@.name=="b)")].n}"#, "2"),
-            ("{.items[?(@.n <= 1)].name}{.items[?(@.ports)].n}{.items[?(@.up!=false)].n}", "a21"),
-            (
-                r#"{range .items[*]}{.n}:{range .ports[*]}{@},{end}{"}\n"}{end}"#,
-                "1:}\n2:80,443,8080,}\n",
-            ),
-            (r"{'\t\x41\u00e9\101'}{.absent.field}", "\tAéA"),
-        ] {
-            assert_eq!(render(template, Missing::Ignore), expected, "{template}");
-        }
-    }
-
-    #[test]
-    fn mistakes_are_named() {
-        for (template, expected) in [
-            ("{.kind", "unclosed action"),
-            ("{.items[0}", "unterminated array"),
-            ("{.items[x]}", "invalid array index x"),
-            ("{.items[::0]}", "step must be > 0"),
-            ("{.items[?(@.n=1)]}", "unrecognized filter operator ="),
-            ("{end}", "not in range, nothing to end"),
-            ("{kind}", "unrecognized identifier kind"),
-            ("{.items[2]}", "array index out of bounds: index 2, length 2"),
-            ("{.items[-9223372036854775808:9223372036854775807]}", "array index out of bounds"),
-            ("{.items[?(@.n=='1')]}", "incompatible types for comparison"),
-            ("{.absent}", "absent is not found"),
-        ] {
-            let text = render(template, Missing::Fail);
-            assert!(text.starts_with(&format!("error: {expected}")), "{template}: {text}");
-        }
-    }
 }

@@ -10,6 +10,14 @@ use super::{Node, Operator, Step};
 /// How deep ranges, brackets and filters may nest, so that no template exhausts the stack.
 const DEPTH_MAX: usize = 32;
 
+/// Who a path is written for. The dialects differ only within brackets.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Dialect {
+    Kubectl,
+    /// A printer column: see [`column_brackets`].
+    Column,
+}
+
 pub(super) fn template(mut text: &str) -> Result<Vec<Node>> {
     let (nodes, ended) = nodes(&mut text, 0)?;
     ensure!(!ended, "not in range, nothing to end");
@@ -17,8 +25,8 @@ pub(super) fn template(mut text: &str) -> Result<Vec<Node>> {
 }
 
 /// A path without its braces.
-pub(super) fn path(text: &str) -> Result<Vec<Step>> {
-    nested(text, 0)
+pub(super) fn path(text: &str, dialect: Dialect) -> Result<Vec<Step>> {
+    nested(text, 0, dialect)
 }
 
 /// Parses up to the end of the text or an `{end}`, and says whether it was the latter.
@@ -35,7 +43,7 @@ fn nodes(rest: &mut &str, depth: usize) -> Result<(Vec<Node>, bool)> {
         }
         let is_range = keyword(rest, "range");
         let is_end = keyword(rest, "end");
-        let path = steps(rest, 0)?;
+        let path = steps(rest, 0, Dialect::Kubectl)?;
         if is_end {
             return Ok((parsed, true));
         }
@@ -46,20 +54,20 @@ fn nodes(rest: &mut &str, depth: usize) -> Result<(Vec<Node>, bool)> {
     }
 }
 
-fn nested(text: &str, depth: usize) -> Result<Vec<Step>> {
+fn nested(text: &str, depth: usize, dialect: Dialect) -> Result<Vec<Step>> {
     ensure!(depth < DEPTH_MAX, "too many nested brackets");
-    steps(&mut format!("{text}}}").as_str(), depth + 1)
+    steps(&mut format!("{text}}}").as_str(), depth + 1, dialect)
 }
 
 /// Parses a path and its closing brace.
-fn steps(rest: &mut &str, depth: usize) -> Result<Vec<Step>> {
+fn steps(rest: &mut &str, depth: usize, dialect: Dialect) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     while !skip(rest, "}") {
         match rest.chars().next() {
             None | Some('\r' | '\n') => bail!("unclosed action"),
             Some(' ' | '@' | '$') => *rest = &rest[1..],
-            Some('[') if skip(rest, "[?(") => steps.push(filter(rest, depth)?),
-            Some('[') => steps.extend(brackets(rest, depth)?),
+            Some('[') if skip(rest, "[?(") => steps.push(filter(rest, depth, dialect)?),
+            Some('[') => steps.extend(brackets(rest, depth, dialect)?),
             Some('.') if skip(rest, "..") => {
                 let repeated = matches!(steps.last(), Some(Step::Descend));
                 ensure!(!repeated, "invalid multiple recursive descent");
@@ -141,12 +149,16 @@ fn unescape(letters: &mut std::str::Chars<'_>) -> Option<char> {
 }
 
 /// `[0]`, `[1:3]`, `[*]`, `['name']`, or several of them with commas.
-fn brackets(rest: &mut &str, depth: usize) -> Result<Vec<Step>> {
+fn brackets(rest: &mut &str, depth: usize, dialect: Dialect) -> Result<Vec<Step>> {
     let (inside, after) = rest[1..].split_once(']').context("unterminated array")?;
     *rest = after;
+    if dialect == Dialect::Column {
+        return Ok(vec![column_brackets(inside)?]);
+    }
+
     let member = |text: &str| match text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''))
     {
-        Some(name) => nested(&format!(".{name}"), depth),
+        Some(name) => nested(&format!(".{name}"), depth, dialect),
         None => Ok(vec![slice(text)?]),
     };
     if !inside.contains(',') {
@@ -154,6 +166,21 @@ fn brackets(rest: &mut &str, depth: usize) -> Result<Vec<Step>> {
     }
     let members = inside.split(',').map(|text| member(text.trim()));
     Ok(vec![Step::Union(members.collect::<Result<_>>()?)])
+}
+
+/// In a printer column a quoted name is one key, even if it has dots, and `[*]` also takes a map.
+fn column_brackets(inside: &str) -> Result<Step> {
+    let unquote = |quote: char| inside.strip_prefix(quote)?.strip_suffix(quote);
+    if let Some(name) = unquote('"').or_else(|| unquote('\'')) {
+        return Ok(Step::Field(name.to_owned()));
+    }
+    if inside == "*" {
+        return Ok(Step::Wildcard);
+    }
+
+    // A cell shows one value, so only the first index of a union counts. Following them all would
+    // let each union multiply the work.
+    slice(inside.split_once(',').map_or(inside, |(first, _)| first))
 }
 
 fn slice(text: &str) -> Result<Step> {
@@ -172,7 +199,7 @@ fn slice(text: &str) -> Result<Step> {
 }
 
 /// What follows `[?(`.
-fn filter(rest: &mut &str, depth: usize) -> Result<Step> {
+fn filter(rest: &mut &str, depth: usize, dialect: Dialect) -> Result<Step> {
     let mut quote = None;
     let mut escaped = false;
     let mut condition = take_until(rest, |letter| {
@@ -187,7 +214,7 @@ fn filter(rest: &mut &str, depth: usize) -> Result<Step> {
     ensure!(skip(rest, ")"), "unterminated filter");
     ensure!(skip(rest, "]"), "unclosed array expect ]");
     let is_operator = |letter| "!<>=".contains(letter);
-    let left = nested(take_until(&mut condition, is_operator), depth)?;
+    let left = nested(take_until(&mut condition, is_operator), depth, dialect)?;
     let operator: Operator = match take_until(&mut condition, |letter| !is_operator(letter)) {
         "" => return Ok(Step::Filter(left, None)),
         "==" => &[Equal],
@@ -198,7 +225,7 @@ fn filter(rest: &mut &str, depth: usize) -> Result<Step> {
         ">=" => &[Greater, Equal],
         other => bail!("unrecognized filter operator {other}"),
     };
-    Ok(Step::Filter(left, Some((operator, nested(condition, depth)?))))
+    Ok(Step::Filter(left, Some((operator, nested(condition, depth, dialect)?))))
 }
 
 /// Consumes `word`, and the spaces before it, if it stands alone.
