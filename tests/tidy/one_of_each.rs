@@ -1,78 +1,53 @@
-//! What many crates need is written once. A second copy is known by its words.
+//! What many crates need is written once.
+//!
+//! Where a copy must call a function that has few other callers, `.clippy.toml` disallows that
+//! function. The rules here know a copy by words that its author cannot choose: a path of the
+//! kernel, a text of a format, an item of another crate.
 
 use crate::{forbid, none, sources, uses};
 
-const PRODUCTS: [&str; 6] = [
-    "orchestrator/crates/",
-    "orchestrator/src/cli/",
-    "store/src/",
-    "store/base/",
-    "store/bucket/",
-    "store/auth-crypto/",
-];
+const PRODUCTS: [&str; 5] =
+    ["orchestrator/crates/", "orchestrator/src/cli/", "store/src/", "store/base/", "store/bucket/"];
 
 /// What to use, the words of a copy, and the paths that may have them: in `store/`, or else below
 /// `orchestrator/crates/`.
 const RULES: &[(&str, &[&str], &[&str])] = &[
     (
-        "base::file",
-        &[
-            "rename(&temporary",
-            "rename(temporary",
-            "rename(&partial",
-            "rename(&part, &",
-            "\"tmp\")",
-            ".persist(",
-        ],
-        // The other reads etcd's files.
-        &["store/base/src/file.rs", "store/src/image/etcd_log.rs"],
-    ),
-    (
-        "base::backoff",
-        &[
-            "* 2).min(",
-            "2 * backoff",
-            "* 2).clamp(",
-            "saturating_mul(1 <<",
-            "2_u32.pow(",
-            "2u32.pow(",
-            "saturating_pow(",
-        ],
-        // The others multiply a size.
-        &[
-            "store/base/src/backoff.rs",
-            "log-sink/src/outbox.rs",
-            "store/src/machine/range.rs",
-            "store/src/logging/file.rs",
-        ],
-    ),
-    (
         "base::duration",
-        &[
-            "fn parse_duration",
-            "m{seconds}",
-            "strip_suffix('d')",
-            "\"ms\" =>",
-            "parse::<SignedDuration>",
-            "parse::<jiff::SignedDuration>",
-        ],
+        &["parse::<SignedDuration>", "parse::<jiff::SignedDuration>"],
         &["store/base/src/duration.rs"],
     ),
-    ("base::size", &["\"MiB\"", "\"MB\""], &["store/base/src/size.rs"]),
-    ("base::text", &["decode_utf16", "from_utf16", "encoding_rs"], &["store/base/src/text.rs"]),
-    ("base::table", &["width$}"], &["store/base/src/table.rs", "ctl/src/print/go.rs"]),
     (
-        "base::accept",
-        &["listener.accept()"],
-        // The shim has no async runtime. The store hands its own kind of listener to the loop.
-        &["store/base/src/accept.rs", "shim/", "store/src/socket.rs", "store/src/listen.rs"],
+        "base::size",
+        &["\"MiB\"", "\"MB\""],
+        &["store/base/src/size.rs"],
+    ),
+    (
+        "base::text",
+        &["encoding_rs"],
+        &["store/base/src/text.rs"],
     ),
     (
         "base::accept",
         &[".accept().await", ".accept() =>"],
+        // The store hands its own kind of listener to the loop.
         &["store/base/src/accept.rs", "store/src/socket.rs"],
     ),
-    ("hex", &["{byte:02x}", "{b:02x}"], &[]),
+    (
+        "metrics or base::prometheus",
+        &["# HELP", "# TYPE"],
+        &["store/base/src/prometheus.rs"],
+    ),
+    (
+        "linux::mountinfo",
+        &["/mountinfo"],
+        &["node/linux/src/mountinfo.rs"],
+    ),
+    (
+        "linux::nftables",
+        &["NFNL_SUBSYS_NFTABLES", "NFT_MSG_", "NetlinkNetFilter"],
+        &["node/linux/src/nftables/", "node/linux/build.rs"],
+    ),
     (
         "parking_lot",
         &["PoisonError", ".lock().expect("],
@@ -87,44 +62,29 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
             "store/src/wal/writer.rs",
         ],
     ),
-    ("nftables", &["NFNL_SUBSYS_NFTABLES", "NFT_MSG_", "NetlinkNetFilter"], &["nftables/"]),
-    (
-        "controller-runtime",
-        &["struct Reflector", "struct WorkQueue"],
-        &["controller-runtime/", "registry/src/cache/"],
-    ),
     (
         "component-client or user-client",
         &["reqwest::", "kube::Client", "http1::handshake", "http2::handshake"],
         // The others speak other protocols, or with other servers than the API server.
         &[
-            "component-client/",
-            "user-client/",
-            "acme/src/transport.rs",
-            "apiserver/",
-            "ctl/src/files.rs",
-            "images/src/registry/",
-            "ingress/src/upstream.rs",
-            "log-sink/",
-            "streams/src/spdy/client.rs",
-            "tunnel/",
-            "volume-client/",
+            "clients/component-client/",
+            "clients/user-client/",
+            "addons/ingress/src/acme/transport.rs",
+            "addons/ingress/src/upstream.rs",
+            "addons/volume-copies/src/client.rs",
+            "base/streams/src/spdy/client.rs",
+            "cli/ctl/src/files.rs",
+            "components/apiserver/",
+            "node/images/src/registry/",
+            "node/pod-logs/src/sink/",
             "store/bucket/src/s3/connector.rs",
             "store/src/rpc/peer/",
         ],
     ),
-    ("pod-health", &["\"CrashLoopBackOff\"", "\"ImagePullBackOff\""], &["pod-health/", "kubelet/"]),
-    ("a field of the component's Config", &["fn run_with"], &[]),
     (
-        "a typed error",
-        &[
-            "to_string().contains(\"",
-            "to_string().starts_with(\"",
-            "message.contains(\"",
-            "message.starts_with(\"",
-        ],
-        // A shim of 0.1.0 sends only the text, and so does tonic.
-        &["shim/src/protocol.rs", "store/src/rpc/status.rs"],
+        "pod-health",
+        &["\"CrashLoopBackOff\"", "\"ImagePullBackOff\""],
+        &["objects/pod-health/", "components/kubelet/"],
     ),
 ];
 
@@ -171,17 +131,17 @@ fn parsers_of_yaml_and_keys_redact_their_errors() {
     ];
     // These drop the error, or read a text that the program itself has made.
     let exempt = [
-        "acme/",
-        "apiserver/src/body.rs",
-        "ctl/src/create/data.rs",
-        "federation/src/crds.rs",
-        "ingress/",
-        "pki/src/pinned.rs",
-        "user-client/src/yaml.rs",
-    ]
-    .map(|path| format!("orchestrator/crates/{path}"));
+        "orchestrator/crates/addons/federation/src/crds.rs",
+        "orchestrator/crates/addons/ingress/",
+        "orchestrator/crates/base/pki/src/pinned.rs",
+        "orchestrator/crates/cli/ctl/src/create/data.rs",
+        "orchestrator/crates/clients/user-client/src/yaml.rs",
+        "orchestrator/crates/components/apiserver/src/body.rs",
+        "store/src/auth/keys.rs",
+        "store/src/tls/self_signed.rs",
+    ];
 
-    let mut files = sources(&["orchestrator/"], &exempt.each_ref().map(String::as_str));
+    let mut files = sources(&["orchestrator/", "store/"], &exempt);
     files.retain(|(_, text)| !text.contains("redact::"));
     none(
         "use `redact`",

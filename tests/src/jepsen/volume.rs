@@ -70,6 +70,7 @@ impl Volume {
 
     /// Takes all the room that is left.
     pub(super) fn fill(&self) {
+        #[expect(clippy::disallowed_methods, reason = "measures independently of the product")]
         let stat = nix::sys::statvfs::statvfs(&self.path).expect("it is mounted");
         let free = stat.blocks_available() * stat.fragment_size();
         let mut fallocate = Command::new("fallocate");

@@ -37,6 +37,7 @@ impl Disk {
         (disk, cluster)
     }
 
+    #[expect(clippy::disallowed_methods, reason = "measures independently of the product")]
     fn free_bytes(&self) -> u64 {
         statvfs(self.0.path()).map(|it| it.blocks_free() * it.fragment_size()).expect("is mounted")
     }

@@ -1,6 +1,6 @@
 //! `cordon`, `uncordon` and `drain`.
 //!
-//! The crate `drain` decides and evicts. This has kubectl's flags and output, and `volumes` moves the
+//! [`Drain`] decides and evicts. This has kubectl's flags and output, and `volumes` moves the
 //! node's volumes if it is asked to.
 
 mod volumes;

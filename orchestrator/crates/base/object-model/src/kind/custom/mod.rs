@@ -4,7 +4,6 @@
 //! subresources from it. Each served version is a kind of its own; all are stored in the storage
 //! version. What a version's schema demands of an object is left to a [`Schema`].
 
-
 use std::fmt::Debug;
 
 use jiff::Timestamp;
