@@ -579,8 +579,8 @@ fn links_in_the_documents_lead_somewhere() {
 
 #[test]
 fn the_manual_needs_no_kubectl() {
-    // They name kubectl's counterpart of an action, or tell what was tested with it.
-    let about_kubectl = ["cli.md", "dashboard.md", "charts.md"];
+    // They name kubectl's counterpart of an action.
+    let about_kubectl = ["cli.md", "dashboard.md"];
     let is_manual = |(path, _): &(PathBuf, String)| {
         path.starts_with("orchestrator/docs")
             && !about_kubectl.iter().any(|page| path.ends_with(page))
@@ -615,15 +615,15 @@ fn the_top_level_holds_what_it_should_and_no_more() {
 /// Goal: a table of cases that is true. Every row names tests, and every test it names is there.
 #[test]
 fn every_case_has_its_tests() {
-    assert_eq!(checked_rows("store/docs/cases.md", "# "), 40);
-    checked_rows("orchestrator/docs/cases.md", "# ");
+    assert_eq!(checked_rows("tests/docs/store-misuse.md", "# "), 40);
+    checked_rows("tests/docs/api-misuse.md", "# ");
 }
 
 #[test]
 fn every_invariant_has_its_tests() {
     checked_rows("store/ARCHITECTURE.md", "## Invariants");
     checked_rows("orchestrator/ARCHITECTURE.md", "## Invariants");
-    let page = "orchestrator/docs/guarantees.md";
+    let page = "tests/docs/guarantees.md";
     let text = read(Path::new(page));
     for heading in some("section", text.lines().filter(|line| line.starts_with("## "))) {
         checked_rows(page, heading);

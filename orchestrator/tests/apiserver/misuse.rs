@@ -1,4 +1,4 @@
-//! Requests that reach for more than they were granted. `docs/cases.md` lists all such cases.
+//! Requests that reach for more than they were granted. `tests/docs/api-misuse.md` lists them all.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
