@@ -1,10 +1,10 @@
 //! `load`: measurements by command. Each prints figures and ratios; none asserts.
 //!
 //! ```sh
-//! RUSTFLAGS= cargo build --profile dist -p store -p tests --bins
-//! target/dist/load all --rounds 3 --seconds 5      # the table of store/docs/performance.md
-//! target/dist/load api                             # that of orchestrator/docs/performance.md
-//! target/dist/load run put --endpoint http://127.0.0.1:2379 --clients 64 --connections 8
+//! cargo build --release --workspace --bins
+//! target/release/load all --rounds 3 --seconds 5      # the table of store/docs/performance.md
+//! target/release/load api                             # that of orchestrator/docs/performance.md
+//! target/release/load run put --endpoint http://127.0.0.1:2379 --clients 64 --connections 8
 //! ```
 
 #![expect(clippy::print_stdout, reason = "printing is what a measurement is for")]
