@@ -1,9 +1,8 @@
 """Chooses the suites of `--all` that a run of CI adds, and prints them as options of tests/run.
 
-    choose.py MINUTES
-
 The change is what HEAD has and $CI_BASE has not. Without that variable the base is the upstream
-branch, or, if HEAD is on it, the last commit that is a day older than HEAD.
+branch, or, if HEAD is on it, the last commit that is a day older than HEAD. So the choice
+depends on the history alone, and is the same on every machine.
 """
 
 import os
@@ -14,17 +13,23 @@ from collections.abc import Sequence
 from suites import ALL, Suite
 
 DAY_SECONDS = 24 * 60 * 60
-# By how much the suite whose turn it is may exceed the time.
-OVERTIME_MINUTES = 10
+SUITES_MAX = 2
+# Of the chosen suites together, as suites.py lists them. A longer suite is never chosen.
+MINUTES_MAX = 4
 
 
-def choose(suites: Sequence[Suite], changed: list[str], turn: int, minutes: float) -> list[Suite]:
-    """The suite whose turn it is; then, as far as the time allows, those that are concerned."""
-    first = turn % len(suites)
-    chosen = [suites[first]] if suites[first].minutes <= minutes + OVERTIME_MINUTES else []
-    others = [*suites[first + 1 :], *suites[:first]]
-    for suite in sorted(others, key=lambda suite: -concern(suite, changed)):
-        if concern(suite, changed) and sum(one.minutes for one in [*chosen, suite]) <= minutes:
+def concerned(suites: Sequence[Suite], changed: list[str]) -> list[Suite]:
+    """The suites with changed files: those that guard data first, then by the number of files."""
+    touched = [suite for suite in suites if concern(suite, changed)]
+    return sorted(touched, key=lambda suite: (not suite.guards_data, -concern(suite, changed)))
+
+
+def choose(candidates: list[Suite]) -> list[Suite]:
+    """The first candidates that fit both limits."""
+    chosen: list[Suite] = []
+    for suite in candidates:
+        minutes = suite.minutes + sum(other.minutes for other in chosen)
+        if len(chosen) < SUITES_MAX and minutes <= MINUTES_MAX:
             chosen.append(suite)
     return chosen
 
@@ -39,19 +44,24 @@ def git(*arguments: str) -> str:
     return done.stdout.strip() if done.returncode == 0 else ""
 
 
-def changed_files() -> list[str]:
+def base_commit() -> str:
+    """Empty if the history has none. Every file then counts as changed."""
     base = git("merge-base", "HEAD", os.environ.get("CI_BASE") or "@{upstream}")
     if base in ("", git("rev-parse", "HEAD")):
         yesterday = int(git("log", "-1", "--format=%ct")) - DAY_SECONDS
         base = git("rev-list", "-1", f"--before={yesterday}", "HEAD")
-    return (git("diff", "--name-only", base) if base else git("ls-files")).splitlines()
+    return base
 
 
 def main() -> None:
-    changed = changed_files()
-    chosen = choose(ALL, changed, int(git("rev-list", "--count", "HEAD")), float(sys.argv[1]))
-    if left := [suite.name for suite in ALL if concern(suite, changed) and suite not in chosen]:
-        print("concerned too, but left to their turn and to --all:", *left, file=sys.stderr)
+    base = base_commit()
+    changed = (git("diff", "--name-only", base) if base else git("ls-files")).splitlines()
+    candidates = concerned(ALL, changed)
+    chosen = choose(candidates)
+
+    print(f"{len(changed)} files have changed since {base[:8] or 'the start'}", file=sys.stderr)
+    if left := [suite.name for suite in candidates if suite not in chosen]:
+        print("concerned too, but left to --all:", *left, file=sys.stderr)
     print(*(f"--with={suite.name}" for suite in chosen))
 
 

@@ -7,14 +7,15 @@ import shlex
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 import system
 import times
-from nextest import Build, filterset, union
+from nextest import Build, Test, filterset, suite_filters, union
 from options import chosen_suites, parse_arguments
-from suites import ALL, DEFAULT, EMULATED, SEEDED_BUGS, SHORT, Suite
+from suites import ALL, DEFAULT, EMULATED, SEEDED_BUGS, Suite
 
 TOP = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", TOP / "target")).resolve()
@@ -23,12 +24,37 @@ SKIPPED = TARGET / "skipped.txt"
 TIMES = TARGET / "times.txt"
 
 CANNOT_RUN_HERE = 3
-# No package registry has the chart that this check needs, so CI may go without.
-MAY_BE_SKIPPED = "prometheus::alerts:"
+SUITE_FILTERS = suite_filters()
 
 
 def fetch(tools: list[str]) -> None:
     subprocess.run(["tests/tools/fetch", TOOLS, *tools], check=True)
+
+
+def install(suites: list[Suite]) -> None:
+    """Installs the packages and tools of these suites, and those of the default."""
+    suites = [DEFAULT, *suites]
+    system.install(package for suite in suites for package in suite.packages.split())
+    fetch([tool for suite in suites for tool in suite.tools.split()])
+
+
+def tests_of(suites: Iterable[Suite]) -> str:
+    return union([SUITE_FILTERS[suite.name] for suite in suites if suite.name in SUITE_FILTERS])
+
+
+def marked_tests() -> list[tuple[str, str]]:
+    """The suite and the function's name of each test with `#[ignore = "suite NAME"]`."""
+    mark = re.compile(r'#\[ignore = "suite ([\w-]+)"\]\s+(?:async )?fn (\w+)')
+    files = [*TOP.glob("tests/**/*.rs"), *TOP.glob("orchestrator/tests/**/*.rs")]
+    return [found for file in files for found in mark.findall(file.read_text())]
+
+
+def check_marks(outside_suites: list[Test]) -> None:
+    """Exits if one of these ignored tests is marked for a suite, since nothing would run it."""
+    functions = {test.name.rpartition("::")[2] for test in outside_suites}
+    for suite, function in marked_tests():
+        if function in functions:
+            sys.exit(f"tests/run: the profile {suite} in .config/nextest.toml misses {function}")
 
 
 @dataclass
@@ -49,6 +75,30 @@ class Run:
         self.threads = int(given[1]) if given else len(os.sched_getaffinity(0)) * 3 // 2
         self.harness = shlex.split(option.sub("", harness))
 
+        # The suites' tests are ignored ones, so `select` must leave out the others.
+        self.wants_ignored = bool({"--ignored", "--include-ignored"}.intersection(self.harness))
+        if not self.wants_ignored:
+            self.harness.insert(0, "--include-ignored")
+
+    def select(self, build: Build) -> str:
+        """Fills `filters`, and returns the filterset of all tests that are to run."""
+        manual = build.ignored(f"not ({tests_of(ALL)})")
+        check_marks(manual)
+
+        for text in self.arguments.filters:
+            named = filterset(text, build.executables, exact="--exact" in self.harness)
+            self.filters[text] = self.without(named, manual)
+        wanted = [*self.filters.values(), tests_of(self.suites)]
+        if DEFAULT in self.suites:
+            wanted.append(self.without("all()", build.ignored("all()")))
+        return union(wanted)
+
+    def without(self, tests: str, ignored: list[Test]) -> str:
+        """Takes ignored tests out of a filterset, unless the command line asks for them."""
+        if self.wants_ignored:
+            return tests
+        return f"({tests}) - ({union([test.filterset() for test in ignored])})"
+
     def compile(self) -> list[tuple[Build, str]]:
         """Returns each build with the filterset of the tests that it is to run."""
         nextest, profile = TOOLS / "cargo-nextest", self.arguments.profile
@@ -56,36 +106,33 @@ class Run:
         apart = profile == "release"
         main = Build(nextest, profile, ["--bins", "--tests"], seeded_bugs=not apart)
         main.compile()
-        for text in self.arguments.filters:
-            exact = "--exact" in self.harness
-            self.filters[text] = filterset(text, main.executables, exact=exact)
-        tests = union([*self.filters.values(), *(suite.tests for suite in self.suites)])
-        builds = [(main, tests)]
+        builds = [(main, self.select(main))]
         unmatched = [
-            text for text, one in self.filters.items() if not main.count(one, self.harness)
+            text for text, one in self.filters.items() if not main.matching(one, self.harness)
         ]
         if apart and (SEEDED_BUGS in self.suites or any(map(names_a_seeded_bug, unmatched))):
             bugs = Build(nextest, profile, ["--test=simulation"], seeded_bugs=True)
             bugs.compile()
             wanted = [self.filters[text] for text in unmatched]
             wanted += ["all()"] if SEEDED_BUGS in self.suites else []
-            builds.append((bugs, f"({union(wanted)}) & ({SEEDED_BUGS.own})"))
-            unmatched = [text for text in unmatched if not bugs.count(self.filters[text], [])]
+            builds.append((bugs, f"({union(wanted)}) & ({tests_of([SEEDED_BUGS])})"))
+            unmatched = [
+                text for text in unmatched if not bugs.matching(self.filters[text], self.harness)
+            ]
         if unmatched:
             sys.exit(f"tests/run: no test matches {', '.join(map(repr, unmatched))}")
         return builds
 
-    def install(self, main: Build) -> None:
-        suites = [DEFAULT, *self.suites]
-        if self.filters:
-            named = union(list(self.filters.values()))
-            peers = [suite for suite in ALL if suite.tools]
-            suites += [one for one in peers if main.count(f"({one.own}) & ({named})", [])]
-        system.install(package for suite in suites for package in suite.packages.split())
-        fetch([tool for suite in suites for tool in suite.tools.split()])
+    def filtered_suites(self, main: Build) -> list[Suite]:
+        """The suites with tools or packages that the tests of the filters need."""
+        named = union(list(self.filters.values()))
+        if not self.filters or not main.ignored(named):
+            return []
+        suites = [one for one in ALL if one.name in SUITE_FILTERS and (one.tools or one.packages)]
+        return [one for one in suites if main.ignored(f"({tests_of([one])}) & ({named})")]
 
     def test(self, build: Build, tests: str) -> None:
-        variables = dict(SHORT)
+        variables: dict[str, str] = {}
         for suite in ALL if self.arguments.all or self.arguments.long else self.suites:
             variables |= suite.environment
         variables = {name: os.environ.get(name, value) for name, value in variables.items()}
@@ -117,11 +164,11 @@ class Run:
             builds = self.compile()
         main = builds[0][0]
         with self.steps.step("packages, clients and peers"):
-            self.install(main)
+            install([*self.suites, *self.filtered_suites(main)])
         if shutil.disk_usage(os.environ.get("TMPDIR", "/tmp")).free < 3 << 30:
             print("tests/run: under 3 GiB are free for temporary files; nodes will evict pods")
         for build, tests in builds:
-            if build.count(tests, self.harness):
+            if build.matching(tests, self.harness):
                 with self.steps.step("testing" if build is main else "testing with seeded bugs"):
                     self.test(build, tests)
         for suite in self.suites:
@@ -141,7 +188,7 @@ class Run:
         # To its harness, a test that skips itself has passed.
         passed = len(tests) + self.commands - self.failed - len(skips)
         print(f"\n{passed} passed, {self.failed} failed, {len(skips)} skipped")
-        if os.environ.get("CI") == "true" and any(not s.startswith(MAY_BE_SKIPPED) for s in skips):
+        if os.environ.get("CI") == "true" and skips:
             print("tests/run: with CI=true a skipped test fails the run", file=sys.stderr)
             return False
         return self.failed == 0
@@ -149,8 +196,8 @@ class Run:
 
 def names_a_seeded_bug(text: str) -> bool:
     """Whether a filter is worth the second build, which takes minutes."""
-    source = (TOP / "tests/store/simulation/bugs.rs").read_text()
-    return any(text in f"bugs::{name}" for name in re.findall(r"#\[test\]\nfn (\w+)", source))
+    names = [function for suite, function in marked_tests() if suite == SEEDED_BUGS.name]
+    return any(text in f"bugs::{name}" for name in names)
 
 
 def main() -> int:
@@ -163,12 +210,17 @@ def main() -> int:
     os.environ.update(
         CARGO_TARGET_DIR=str(TARGET),
         PATH=f"{TOOLS / 'path'}:{os.environ['PATH']}:/usr/sbin:/sbin",
+        TESTS_PREBUILT="1",
         TESTS_TOOLS=str(TOOLS),
         TESTS_SKIPPED=str(SKIPPED),
         TESTS_TIMES=str(TIMES),
     )
     run = Run(arguments, chosen_suites(arguments))
     try:
+        if arguments.install:
+            with run.steps.step("packages, clients and peers"):
+                install(run.suites)
+            return 0
         run.execute()
     except subprocess.CalledProcessError as error:
         program = error.cmd if isinstance(error.cmd, str) else error.cmd[0]

@@ -4,15 +4,32 @@ import json
 import os
 import re
 import subprocess
+import sys
 from collections.abc import Mapping
 from functools import cached_property
 from pathlib import Path
+from typing import NamedTuple
 from xml.etree import ElementTree
 
 HERE = Path(__file__).resolve().parent
-# Where nextest.toml has it written.
+CONFIG = HERE.parents[1] / ".config/nextest.toml"
+# Where CONFIG has it written.
 REPORT = HERE.parents[1] / "target/nextest/default/junit.xml"
 TESTS_FAILED = 100
+
+
+class Test(NamedTuple):
+    executable: str
+    name: str
+
+    def filterset(self) -> str:
+        return f"binary_id(={self.executable}) & test(={self.name})"
+
+
+def suite_filters() -> dict[str, str]:
+    """The filterset of each suite that has Rust tests. Python 3.10 has no parser for TOML."""
+    profile = r'^\[profile\.([\w-]+)\]\ndefault-filter = "(.+)"$'
+    return dict(re.findall(profile, CONFIG.read_text(), re.MULTILINE))
 
 
 def filterset(text: str, executables: list[str], *, exact: bool) -> str:
@@ -47,8 +64,8 @@ class Build:
         subprocess.run(command, env=self.environment, check=True)
 
     def command(self, action: str, tests: str) -> list[str]:
-        options = [f"--config-file={HERE / 'nextest.toml'}", f"--cargo-profile={self.profile}"]
-        options += ["--cargo-quiet", *self.selection, *self.targets, f"--filterset={tests}"]
+        options = [f"--cargo-profile={self.profile}", "--cargo-quiet"]
+        options += [*self.selection, *self.targets, f"--filterset={tests}"]
         return [str(self.nextest), "nextest", action, *options]
 
     @cached_property
@@ -58,16 +75,25 @@ class Build:
         listing = json.loads(subprocess.check_output(command, env=self.environment))
         return list(listing["rust-binaries"])
 
-    def count(self, tests: str, harness: list[str]) -> int:
+    def matching(self, tests: str, harness: list[str]) -> list[Test]:
         command = [*self.command("list", tests), "--message-format=json", "--", *harness]
         listing = json.loads(subprocess.check_output(command, env=self.environment))
-        cases = [suite["testcases"].values() for suite in listing["rust-suites"].values()]
-        return sum(case["filter-match"]["status"] == "matches" for own in cases for case in own)
+        return [
+            Test(executable, name)
+            for executable, suite in listing["rust-suites"].items()
+            for name, case in suite["testcases"].items()
+            if case["filter-match"]["status"] == "matches"
+        ]
+
+    def ignored(self, tests: str) -> list[Test]:
+        return self.matching(tests, ["--ignored"])
 
     def run(self, tests: str, options: list[str], variables: Mapping[str, str]) -> int:
         """Runs the tests of a filterset, and returns how many have failed."""
         runner = f"--config=target.'cfg(all())'.runner=['{HERE / 'timed'}']"
-        command = [*self.command("run", tests), runner, *options]
+        # A log has no progress bar, so it gets a line for each test.
+        progress = [] if sys.stderr.isatty() else ["--status-level=pass"]
+        command = [*self.command("run", tests), runner, *progress, *options]
         code = subprocess.run(command, env={**self.environment, **variables}).returncode
         if code not in (0, TESTS_FAILED):
             raise subprocess.CalledProcessError(code, "cargo-nextest")

@@ -26,6 +26,7 @@ def parse_arguments() -> argparse.Namespace:
     add("filters", nargs="*", metavar="FILTER", help="a part of a test's name, or an executable")
     add("--all", action="store_true", help="add heavy peers, tests of tools, and long fuzzing")
     add("--long", action="store_true", help="as --all, and add the suites that run in QEMU")
+    add("--install", action="store_true", help="only install packages and tools, for `cargo test`")
     names = [suite.name for suite in (*ALL, *EMULATED)]
     for option, text in (("--with", "add a suite"), ("--only", "run a suite and not the default")):
         add(option, action="append", default=[], choices=names, metavar="SUITE", help=text)

@@ -1,4 +1,7 @@
-"""What `tests/run` runs by default, what `--all` and `--long` add, and what each part needs."""
+"""What `tests/run` runs by default, what `--all` and `--long` add, and what each part needs.
+
+The Rust tests of a suite are those of the profile with its name in .config/nextest.toml.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -8,10 +11,7 @@ from dataclasses import dataclass, field
 class Suite:
     name: str
     summary: str
-    # Filtersets of cargo-nextest: the tests that the default leaves to this suite, and those that
-    # the default runs too, with SHORT in place of `environment`.
-    own: str = "none()"
-    shared: str = "none()"
+    # Variables that make tests of the default run longer.
     environment: Mapping[str, str] = field(default_factory=dict)
     # Checks that are not tests of a Rust executable; each counts as one test.
     commands: tuple[str, ...] = ()
@@ -24,16 +24,23 @@ class Suite:
     paths: tuple[str, ...] = ()
     # What it adds to a run on two cores, with the installation of its tools.
     minutes: float = 0
-
-    @property
-    def tests(self) -> str:
-        return f"({self.own}) | ({self.shared})"
+    # Whether a bug that it finds could lose data. CI prefers these suites.
+    guards_data: bool = False
 
 
-CRATES = "orchestrator/crates/"
-API = tuple(
-    f"{CRATES}{name}/" for name in ("object-model", "api", "apiserver", "registry", "streams")
+def crates(*prefixes: str) -> tuple[str, ...]:
+    return tuple(f"orchestrator/crates/{prefix}" for prefix in prefixes)
+
+
+API = crates(
+    "base/object-model/",
+    "base/streams/",
+    "objects/api/",
+    "state/registry/",
+    "components/apiserver/",
 )
+BACKUP = (*crates("state/backup-state/", "cluster/admin/src/backup/"), "store/src/backup/")
+VOLUMES = crates("addons/volume-copies/", "node/volume-files/")
 RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
 MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
 RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
@@ -42,7 +49,6 @@ NGINX = 'python3 -B tests/suites/nginx/run --binaries "$BINARIES"'
 SEEDED_BUGS = Suite(
     "seeded-bugs",
     "the simulation finds the bugs that are seeded in the store",
-    own="test(/^bugs::/)",
     paths=("store/src/seeded_bugs.rs", "tests/store/simulation/", "tests/src/jepsen/check/"),
     minutes=4,
 )
@@ -51,7 +57,6 @@ ALL = (
     Suite(
         "etcd-clients",
         "etcd's clients for Python, Node and Rust",
-        own="binary(=store-e2e) & test(/^clients::/)",
         tools="python node rust-session",
         packages="protobuf-compiler libprotobuf-dev",
         paths=("store/src/rpc/", "store/src/listen/", "proto/", "tests/clients/"),
@@ -60,7 +65,6 @@ ALL = (
     Suite(
         "kubernetes-clients",
         "Kubernetes' clients for Python, Node and Rust; controller-runtime",
-        own="test(/^transcripts::(python|node|rust|controller_runtime)$/)",
         tools="kube-python kube-node kube-rust kube-operator",
         paths=(*API, "tests/clients/kubernetes/"),
         minutes=3,
@@ -68,7 +72,6 @@ ALL = (
     Suite(
         "old-clients",
         "kubectl 1.17 and Helm 3",
-        own="test(/^transcripts::(oldest_kubectl|helm_3)$/)",
         tools="kubectl-1.17 helm-3",
         paths=(*API, "tests/clients/kubernetes/"),
         minutes=0.5,
@@ -76,16 +79,13 @@ ALL = (
     Suite(
         "newest-kubectl",
         "kubectl 1.37, built from source; our commands beside it",
-        own="test(/^(transcripts::newest_kubectl|apply::objects_are|get::get_and_describe)/)"
-        " | test(/^operations::each_command_prints/)",
         tools="kubectl-1.37",
-        paths=(*API, f"{CRATES}ctl/", f"{CRATES}user-client/", "tests/cluster/observe/"),
+        paths=(*API, *crates("cli/ctl/", "clients/user-client/"), "tests/cluster/observe/"),
         minutes=4,
     ),
     Suite(
         "java-ansible",
         "two Java clients, Ansible and KubeSpawner",
-        own="binary(=hosts) & test(/^clients::/)",
         tools="kube-java kube-tools",
         packages="maven default-jdk-headless",
         paths=(*API, "tests/clients/kubernetes/", "tests/cluster/hosts/clients.rs"),
@@ -94,16 +94,21 @@ ALL = (
     Suite(
         "opensearch",
         "logs are shipped to OpenSearch and by OTLP",
-        own="test(=sinks::every_line_arrives_once_through_outages_and_kills)",
         tools="opensearch otlp",
         packages="default-jdk-headless",
-        paths=(f"{CRATES}log-sink/", f"{CRATES}log-archive/", "tests/cluster/observe/sinks.rs"),
+        paths=(*crates("node/pod-logs/"), "tests/cluster/observe/sinks.rs"),
         minutes=0.5,
+    ),
+    # Without paths, so CI never chooses it: no package registry has the chart.
+    Suite(
+        "alerts",
+        "the alerts and ServiceMonitors of the chart kube-prometheus-stack",
+        tools="helm-3",
+        minutes=1,
     ),
     Suite(
         "packages",
         "the .deb, .rpm, tarball and image of each program",
-        own="binary(=hosts) & test(/^packages::(container|contents)::/)",
         packages="rpm binutils skopeo systemd",
         paths=("orchestrator/packaging/", "tests/cluster/hosts/packages"),
         minutes=0.5,
@@ -111,15 +116,13 @@ ALL = (
     Suite(
         "jepsen",
         "faults of five members, and of disks and clocks; the checkers of a cluster",
-        own="test(/^jepsen::(five_members|three_members_survive_their|a_cluster_that_runs|each_)/)",
         paths=(*RAFT, "tests/src/jepsen/"),
         minutes=1,
+        guards_data=True,
     ),
     Suite(
         "store-backup",
         "100 restores of the store's continuous backup; S3, leader changes, kills and a full disk",
-        own="binary(=store-e2e) & test(/^backup::.*::long_/)",
-        shared="test(=backup::points::random_revisions_come_back_as_they_were)",
         environment={"BACKUP_RESTORES": "100"},
         paths=(
             *(f"store/src/{name}/" for name in ("backup", "offline", "engine", "machine")),
@@ -127,75 +130,76 @@ ALL = (
             "tests/store/e2e/backup/",
         ),
         minutes=1.5,
+        guards_data=True,
     ),
     Suite(
         "disaster",
         "all machines are destroyed under load; restores to a moment, also killed at each step",
-        own="binary(=machines) & test(/^disaster::/)",
         packages="postgresql strace",
-        paths=("tests/cluster/machines/disaster/", f"{CRATES}snapshot/", "store/src/backup/"),
+        paths=(*BACKUP, "tests/cluster/machines/disaster/"),
         minutes=4,
+        guards_data=True,
     ),
     Suite(
         "data-life",
         "a model judges backups and restores: 47 more seeds with a folder, and 20 with S3",
-        own="binary(=machines) & test(/^data_life::many_seeds/)",
         paths=(
+            *BACKUP,
+            *VOLUMES,
+            *crates("cluster/admin/src/status/"),
             "tests/cluster/machines/data_life/",
-            "store/src/backup/",
-            *(f"{CRATES}{name}" for name in ("backup", "snapshot/", "volume-", "cluster-status/")),
         ),
         minutes=10,
+        guards_data=True,
     ),
     Suite(
         "damaged-files",
         "a start for each file of a master and a node, emptied and truncated",
-        own="test(/^files::each_file_in_turn/)",
         paths=("store/base/", "tests/cluster/machines/files.rs"),
         minutes=1.5,
+        guards_data=True,
     ),
     Suite(
         "half-failures",
         "hung and full disks, wrong MTUs, clones, moved masters, rotation of keys",
-        own="binary(=machines) & test(/^half_failures::/)",
         paths=(
+            *crates(
+                "state/store-client/",
+                "state/join/",
+                "cluster/admin/src/members/",
+                "cluster/admin/src/status/",
+            ),
             "tests/cluster/machines/half_failures/",
-            *(f"{CRATES}{name}/" for name in ("store-client", "members", "join", "cluster-status")),
         ),
         minutes=4,
+        guards_data=True,
     ),
     Suite(
         "volumes",
         "PostgreSQL under pgbench opens its backups, snapshots and moved volumes",
-        own="binary(=machines) & test(/^volumes::/)",
         tools="weed",
-        packages="postgresql restic",
+        packages="postgresql",
         paths=(
-            f"{CRATES}restic/",
+            *VOLUMES,
+            *crates("components/kubelet/src/volume_copy/", "components/kubelet/src/local_path/"),
             "tests/cluster/machines/volumes/",
-            f"{CRATES}volume-",
-            f"{CRATES}kubelet/src/volume_",
         ),
         minutes=8,
+        guards_data=True,
     ),
     Suite(
         "careless-team",
         "beside a careless team, another's requests take at most three times as long",
-        own="test(=teams::beside_a_careless_team_the_other_stays_as_fast)",
-        paths=(
-            "tests/cluster/e2e/teams/",
-            *(f"{CRATES}{name}/" for name in ("apiserver", "streams")),
-        ),
+        paths=(*crates("components/apiserver/", "base/streams/"), "tests/cluster/e2e/teams/"),
         minutes=0.7,
     ),
     Suite(
         "certificates",
         "Pebble issues and renews certificates; the tutorial, from a Containerfile to HTTPS",
-        own="binary(=machines) & test(/^certificates::/)",
         tools="pebble",
         packages="podman",
         paths=(
-            f"{CRATES}acme/",
+            *crates("addons/ingress/src/acme/"),
             "orchestrator/docs/tutorial.md",
             "orchestrator/examples/tutorial/",
             "tests/cluster/machines/certificates/",
@@ -206,17 +210,15 @@ ALL = (
     Suite(
         "control-plane",
         "120 more seeds of the simulated control plane",
-        own="binary(=control_plane) & test(/^a_longer_range/)",
         paths=(
+            *crates("components/controllers/", "state/master-runtime/", "state/store-client/"),
             "orchestrator/tests/control_plane/",
-            *(f"{CRATES}{name}/" for name in ("controllers", "master-runtime", "store-client")),
         ),
         minutes=1.5,
     ),
     Suite(
         "differential",
         "25 random sessions beside etcd instead of 5",
-        shared="test(=differential::differential)",
         environment={"DIFFERENTIAL_SESSIONS": "25"},
         paths=(*MACHINE, "tests/src/differential/"),
         minutes=1.5,
@@ -224,7 +226,6 @@ ALL = (
     Suite(
         "fuzz",
         "300 seconds of fuzzing instead of 20",
-        shared="binary_id(=fuzz::fuzz)",
         environment={"FUZZ_SECONDS": "300"},
         paths=("fuzz/",),
         minutes=3,
@@ -236,7 +237,10 @@ ALL = (
         needs="root and containerd",
         tools="containerd-shim-runsc-v1",
         packages="containerd runc runsc",
-        paths=(f"{CRATES}kubelet/src/runtime/", f"{CRATES}pod-network/src/plugin.rs"),
+        paths=(
+            *crates("components/kubelet/src/runtime/", "node/pod-network/src/plugin.rs"),
+            "tests/suites/cri",
+        ),
         minutes=3,
     ),
     Suite(
@@ -246,9 +250,14 @@ ALL = (
         needs="root and containerd",
         packages="containerd runc",
         paths=(
+            *crates(
+                "node/shim/",
+                "node/linux/",
+                "components/kubelet/src/pod/",
+                "components/kubelet/src/runtime/",
+                "components/kubelet/src/volumes/",
+            ),
             "tests/suites/runtimediff/",
-            *(f"{CRATES}{name}/" for name in ("shim", "rootfs", "cgroupfs")),
-            *(f"{CRATES}kubelet/src/{name}/" for name in ("pod", "runtime", "volumes")),
         ),
         minutes=7,
     ),
@@ -262,7 +271,7 @@ ALL = (
         ),
         needs="root, Debian's nginx, Go and 20,000 open files",
         tools="nginx hpack h2spec",
-        paths=("tests/suites/nginx/", f"{CRATES}ingress/", "orchestrator/docs/nginx.md"),
+        paths=(*crates("addons/ingress/"), "tests/suites/nginx/", "orchestrator/docs/nginx.md"),
         minutes=3,
     ),
     Suite(
@@ -271,7 +280,7 @@ ALL = (
         commands=(f"{NGINX} overload",),
         needs="root, Debian's nginx and 20,000 open files",
         tools="nginx hpack",
-        paths=("tests/suites/nginx/", f"{CRATES}ingress/"),
+        paths=(*crates("addons/ingress/"), "tests/suites/nginx/"),
         minutes=8,
     ),
     Suite(
@@ -282,11 +291,16 @@ ALL = (
         tools="oci-conformance crane buildkitd",
         packages="podman runc",
         paths=(
+            *crates(
+                "state/pushed-images/",
+                "state/registry/src/pushed_images.rs",
+                "node/images/",
+                "cli/image-push/",
+            ),
             "tests/suites/pushed-images",
-            f"{CRATES}image",
-            f"{CRATES}registry/src/pushed_images.rs",
         ),
         minutes=9,
+        guards_data=True,
     ),
     Suite(
         "device-plugin",
@@ -294,15 +308,16 @@ ALL = (
         commands=('python3 -B tests/suites/device-plugin --binaries "$BINARIES"',),
         needs="root, Go and apt",
         paths=(
+            *crates(
+                "components/kubelet/src/devices/", "components/kubelet/src/runtime/builtin/devices"
+            ),
             "tests/suites/device-plugin",
-            *(f"{CRATES}kubelet/src/{name}" for name in ("devices/", "runtime/builtin/devices")),
         ),
         minutes=6,
     ),
     Suite(
         "tools",
         "the benchmark `load`, the comparison `apidiff`, and doctests",
-        own="binary(=store-e2e) & test(/^load::/)",
         commands=(
             "python3 -B tests/suites/apidiff/test_run.py",
             "cargo test --quiet --doc $CARGO_OPTIONS",
@@ -322,10 +337,7 @@ ALL = (
         commands=("tests/suites/arm64",),
         needs="Rust's standard library and a C compiler for ARM64",
         packages="gcc-aarch64-linux-gnu libc6-dev-arm64-cross",
-        paths=(
-            "Cargo.lock",
-            *(f"{CRATES}{name}/" for name in ("shim", "rootfs", "kubelet", "pod-network")),
-        ),
+        paths=(*crates("node/", "components/kubelet/"), "Cargo.lock"),
         minutes=3.5,
     ),
 )
@@ -359,13 +371,10 @@ EMULATED = (
 DEFAULT = Suite(
     "default",
     "every component, with real processes, containers, kubectl and etcdctl",
-    own="not ({})".format(" | ".join(f"({suite.own})" for suite in ALL)),
     commands=("python3 -B -m unittest discover --quiet --start-directory tests/runner",),
     tools="kubectl kubectl-1.29 helm-4 etcd-3.4 etcd-3.7 docker-registry "
     "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
-    "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jsonnet make nftables openssl "
-    "skopeo systemd util-linux",
+    "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jq jsonnet make nftables openssl "
+    "restic skopeo systemd util-linux",
 )
-# What the default sets in place of a suite's `environment`.
-SHORT = {"BACKUP_RESTORES": "5", "DIFFERENTIAL_SESSIONS": "5", "FUZZ_SECONDS": "20"}

@@ -28,6 +28,7 @@ EVIDENCE = {
     "git": "git",
     "iproute2": "ip",
     "iptables": "iptables-legacy",
+    "jq": "jq",
     "jsonnet": "jsonnet",
     "libc6-dev-arm64-cross": "/usr/aarch64-linux-gnu/include/stdio.h",
     "libprotobuf-dev": "/usr/include/google/protobuf/descriptor.proto",

@@ -5,35 +5,52 @@ import unittest
 from pathlib import Path
 
 import system
-from choose import choose
+from choose import MINUTES_MAX, choose, concerned
+from main import marked_tests
+from nextest import CONFIG, suite_filters
 from suites import ALL, DEFAULT, EMULATED, Suite
 
 TOP = Path(__file__).resolve().parents[2]
-SUITES = [Suite(name, "", paths=(f"{name}/",), minutes=2) for name in "abcd"]
+SUITES = [
+    *(Suite(name, "", paths=(f"{name}/",), minutes=1) for name in "abc"),
+    Suite("data", "", paths=("data/",), minutes=1, guards_data=True),
+    Suite("full", "", paths=("full/",), minutes=MINUTES_MAX, guards_data=True),
+    Suite("long", "", paths=("long/",), minutes=MINUTES_MAX + 1, guards_data=True),
+]
 
 
-def chosen(changed, turn, minutes):
-    return "".join(suite.name for suite in choose(SUITES, changed, turn, minutes))
+def chosen(changed):
+    return [suite.name for suite in choose(concerned(SUITES, changed.split()))]
 
 
 class Choice(unittest.TestCase):
-    def test_each_suite_has_its_turn_even_without_time(self):
-        self.assertEqual([chosen(["b/1"], turn, 0) for turn in range(5)], list("abcda"))
+    def test_an_unrelated_change_adds_nothing(self):
+        self.assertEqual(chosen("elsewhere"), [])
 
-    def test_a_machine_that_is_far_behind_adds_nothing(self):
-        self.assertEqual(chosen(["b/1"], 0, -10), "")
+    def test_the_two_most_concerned_are_chosen_and_the_table_breaks_a_tie(self):
+        self.assertEqual(chosen("b/1 a/1 c/1 c/2"), ["c", "a"])
 
-    def test_the_most_concerned_suites_take_the_time_that_is_left(self):
-        changed = ["a/1", "b/1", "c/1", "c/2", "elsewhere"]
-        self.assertEqual(chosen(changed, 0, 5), "ac")
-        self.assertEqual(chosen(changed, 0, 100), "acb")
+    def test_suites_that_guard_data_come_first(self):
+        self.assertEqual(chosen("a/1 a/2 b/1 b/2 data/1"), ["data", "a"])
+
+    def test_the_listed_minutes_are_bounded(self):
+        self.assertEqual(chosen("long/1 a/1"), ["a"])
+        self.assertEqual(chosen("full/1 a/1"), ["full"])
 
 
 class Table(unittest.TestCase):
     def test_every_path_has_files(self):
         files = subprocess.check_output(["git", "ls-files"], cwd=TOP, text=True).splitlines()
-        for path in {path for suite in ALL for path in suite.paths}:
-            self.assertTrue(any(file.startswith(path) for file in files), path)
+        paths = sorted({path for suite in ALL for path in suite.paths})
+        gone = [path for path in paths if not any(file.startswith(path) for file in files)]
+        self.assertEqual(gone, [])
+
+    def test_suites_profiles_and_marks_agree(self):
+        profiles = set(suite_filters())
+        self.assertEqual(len(profiles), CONFIG.read_text().count("default-filter"))
+        self.assertLessEqual(profiles, {suite.name for suite in ALL})
+        self.assertLessEqual({suite.name for suite in ALL if not suite.commands}, profiles)
+        self.assertLessEqual({suite for suite, _ in marked_tests()}, profiles)
 
     def test_every_package_can_be_detected(self):
         for suite in (DEFAULT, *ALL, *EMULATED):

@@ -1,6 +1,8 @@
 """Wall and CPU time of the steps of a run, and of its tests."""
 
 import resource
+import sys
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -9,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 SLOWEST_TESTS = 10
+HEARTBEAT_SECONDS = 60
 
 
 @dataclass(frozen=True)
@@ -23,6 +26,24 @@ def cpu_of_children() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
+@contextmanager
+def heartbeat(step: str) -> Iterator[None]:
+    """Shows in a log that a step goes on. A compiler or a download can be silent for minutes."""
+    start = time.monotonic()
+    ended = threading.Event()
+
+    def beat() -> None:
+        while not ended.wait(HEARTBEAT_SECONDS):
+            print(f"-- {step}: {(time.monotonic() - start) / 60:.0f} min so far")
+
+    if not sys.stdout.isatty():
+        threading.Thread(target=beat).start()
+    try:
+        yield
+    finally:
+        ended.set()
+
+
 class Steps:
     def __init__(self) -> None:
         self.times: list[Time] = []
@@ -31,7 +52,8 @@ class Steps:
     def step(self, name: str) -> Iterator[None]:
         print(f"\n== {name}")
         wall, cpu = time.monotonic(), cpu_of_children()
-        yield
+        with heartbeat(name):
+            yield
         self.times.append(Time(name, time.monotonic() - wall, cpu_of_children() - cpu))
 
 

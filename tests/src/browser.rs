@@ -5,11 +5,11 @@ use std::path::Path;
 use crate::tools;
 use crate::world::{World, text};
 
-/// Whether Chromium and its driver are there. If not, the test is recorded as skipped.
+/// Whether Chromium and its driver are there. If not, calls [`crate::skip`].
 pub fn can_run(test: &str) -> bool {
     let installed = tools::theirs("dashboard").is_some() && Path::new("/usr/bin/chromium").exists();
     if !installed {
-        crate::skip(test, "needs chromium, and npm for tests/tools/fetch");
+        crate::skip(test, "needs Chromium and Playwright");
     }
     installed && crate::root(test)
 }

@@ -3,7 +3,7 @@
 //! The suites are in `tests/store` and `tests/cluster`. They start the `store` and
 //! `orchestrator` binaries that stand beside them in the target folder, drive them with the tools that
 //! `tests/tools/fetch` brought, and end only what they started. A test that needs root asks
-//! [`root`] first; without root it names itself and counts as skipped.
+//! [`root`] first, and one that lacks anything else calls [`skip`].
 
 pub mod authority;
 pub mod browser;
@@ -24,8 +24,8 @@ pub mod world;
 
 use std::io::Write as _;
 
-/// True when the caller is root. Otherwise says so, and records `test` as skipped in the file that
-/// `tests/run` prints at the end.
+/// True when the caller is root. Otherwise calls [`skip`] for `test`.
+#[track_caller]
 pub fn root(test: &str) -> bool {
     let root = nix::unistd::geteuid().is_root();
     if !root {
@@ -34,16 +34,26 @@ pub fn root(test: &str) -> bool {
     root
 }
 
-/// Records `test`, or a check of it, as skipped, with the reason.
+/// Reports that `test`, or a check of it, cannot run on this machine. `reason` names what it needs.
+///
+/// Rust's harness counts a test that returns early as passed. So this returns only if
+/// `TESTS_SKIPPED` names a file in which to record the skip, as it does under `tests/run`.
 ///
 /// # Panics
-/// When the record cannot be written: the test would count as passed.
+/// Without `TESTS_SKIPPED`, or when that file cannot be written.
+#[track_caller]
 pub fn skip(test: &str, reason: &str) {
+    let Some(path) = std::env::var_os("TESTS_SKIPPED") else {
+        panic!(
+            "{test} cannot run: it {reason}.\n\
+             As root, `tests/run --install` installs the tests' tools; add `--all` for the suites'.\n\
+             To skip such tests and list them, use `tests/run`, or set TESTS_SKIPPED=/path/to/list."
+        );
+    };
     eprintln!("SKIPPED {test}: {reason}");
-    if let Some(path) = std::env::var_os("TESTS_SKIPPED") {
-        // One write, because tests run side by side.
-        let line = format!("{test}: {reason}\n");
-        let file = std::fs::OpenOptions::new().append(true).create(true).open(path);
-        file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the list is writable");
-    }
+
+    // One write, because tests run side by side.
+    let line = format!("{test}: {reason}\n");
+    let file = std::fs::OpenOptions::new().append(true).create(true).open(path);
+    file.and_then(|mut file| file.write_all(line.as_bytes())).expect("the list is writable");
 }

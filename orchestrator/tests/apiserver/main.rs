@@ -70,7 +70,7 @@ impl Api {
 
     async fn start_with(adjust: impl FnOnce(&mut apiserver::Config)) -> Option<Self> {
         if tests::tools::theirs("kubectl").is_none() {
-            tests::skip("apiserver", "needs kubectl: run tests/tools/fetch target/tools");
+            tests::skip("apiserver", "needs kubectl");
             return None;
         }
         let folder = tempfile::tempdir().expect("a temporary folder");

@@ -57,6 +57,7 @@ fn seeds_keep_every_guarantee_of_a_cluster() {
 }
 
 #[test]
+#[ignore = "suite control-plane"]
 fn a_longer_range_keeps_every_guarantee_of_a_cluster() {
     if !is_child(Plan::draw) {
         child::run_seeds(10..130, TARGET);

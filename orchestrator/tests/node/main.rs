@@ -1,7 +1,7 @@
 //! The node with real containers, each test in a network namespace of its own.
 //!
-//! These tests need root: without it each says so and passes. They use the built-in testbox image
-//! and cgroups below a root of their own, and leave nothing behind: the last thing each checks.
+//! These tests need root. They use the built-in testbox image and cgroups below a root of their
+//! own, and leave nothing behind: the last thing each checks.
 //! `shim` and `exec` drive one shim by hand; `kubelet` runs the whole node agent on an embedded store.
 
 mod exec;

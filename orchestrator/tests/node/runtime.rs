@@ -194,10 +194,11 @@ fn a_failed_start_names_the_path_and_the_cause() {
 }
 
 #[test]
+#[ignore = "needs cgroup v2, which `tests/run --only cgroup2` boots"]
 fn an_exec_joins_a_nested_cgroup_on_v2() {
     in_private_network(|| async {
         if !cgroup::is_v2() {
-            return;
+            return tests::skip("an_exec_joins_a_nested_cgroup_on_v2", "needs cgroup v2");
         }
         let pod = Pod::start("nested").await;
         start(&pod, sleeper(&pod, "a", &[])).await;

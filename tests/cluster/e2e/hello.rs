@@ -177,10 +177,9 @@ fn nothing_is_left(cluster: &Cluster, cgroup: &str) {
     left.extend(links.lines().filter(|line| !line.contains(" lo:")).map(|l| format!("link {l}")));
     left.extend(tree("/sys/fs/cgroup", cgroup).into_iter().map(|path| format!("cgroup {path}")));
     left.extend(tree("/var/log/pods", "hello-").into_iter().map(|path| format!("log {path}")));
-    if let Ok(output) = cluster.world.command("nft").args(["list", "tables"]).output() {
-        let tables = String::from_utf8_lossy(&output.stdout).into_owned();
-        left.extend(tables.lines().map(|line| format!("nftables {line}")));
-    }
+    let nft = cluster.world.command("nft").args(["list", "tables"]).output();
+    let tables = nft.expect("the package nftables is installed").stdout;
+    left.extend(String::from_utf8_lossy(&tables).lines().map(|line| format!("nftables {line}")));
     assert!(left.is_empty(), "purge left behind:\n  {}", left.join("\n  "));
 }
 

@@ -25,6 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 const FAILURES_MAX: usize = 8;
 
 #[test]
+#[ignore = "suite old-clients"]
 fn oldest_kubectl() {
     play("kubectl", "kubectl-1.17");
 }
@@ -36,11 +37,13 @@ fn older_kubectl() {
 }
 
 #[test]
+#[ignore = "suite newest-kubectl"]
 fn newest_kubectl() {
     play("kubectl", "kubectl-1.37");
 }
 
 #[test]
+#[ignore = "suite old-clients"]
 fn helm_3() {
     play("helm", "helm-3");
 }
@@ -51,21 +54,25 @@ fn helm_4() {
 }
 
 #[test]
+#[ignore = "suite kubernetes-clients"]
 fn python() {
     play("python", "kube-python");
 }
 
 #[test]
+#[ignore = "suite kubernetes-clients"]
 fn node() {
     play("node", "kube-node");
 }
 
 #[test]
+#[ignore = "suite kubernetes-clients"]
 fn rust() {
     play("rust", "kube-rust");
 }
 
 #[test]
+#[ignore = "suite kubernetes-clients"]
 fn controller_runtime() {
     play("operator", "kube-operator");
 }
@@ -92,7 +99,9 @@ fn csi() {
 
 fn play(transcript: &str, tool: &str) {
     let name = format!("transcripts::{tool}");
-    let Some(client) = tools::theirs(tool) else { return tests::skip(&name, "needs that client") };
+    let Some(client) = tools::theirs(tool) else {
+        return tests::skip(&name, &format!("needs {tool}"));
+    };
     if !tests::root(&name) {
         return;
     }

@@ -33,6 +33,7 @@ reportingInstance: one
 ";
 
 #[test]
+#[ignore = "suite java-ansible"]
 fn java_clients_ansible_and_kubespawner_do_their_jobs() {
     const NAME: &str = "clients::java_clients_ansible_and_kubespawner";
     if !tests::root(NAME) {
@@ -40,7 +41,7 @@ fn java_clients_ansible_and_kubespawner_do_their_jobs() {
     }
     let (Some(jars), Some(python)) = (tools::theirs("kube-java"), tools::theirs("kube-tools"))
     else {
-        return tests::skip(NAME, "needs kube-java and kube-tools: run tests/tools/fetch");
+        return tests::skip(NAME, "needs kube-java and kube-tools");
     };
     let cluster = Cluster::up("clients");
     cluster.apply(OBJECTS);

@@ -72,6 +72,7 @@ fn a_start_rebuilds_a_damaged_file_or_names_it() {
 }
 
 #[test]
+#[ignore = "suite damaged-files"]
 fn each_file_in_turn_is_emptied() {
     if tests::root("files::each_file_in_turn_is_emptied") {
         cut_in_turn("emptied", 0);
@@ -79,6 +80,7 @@ fn each_file_in_turn_is_emptied() {
 }
 
 #[test]
+#[ignore = "suite damaged-files"]
 fn each_file_in_turn_is_truncated() {
     if tests::root("files::each_file_in_turn_is_truncated") {
         cut_in_turn("truncated", 50);

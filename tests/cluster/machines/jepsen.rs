@@ -51,6 +51,7 @@ fn a_cluster_keeps_its_guarantees_while_masters_and_nodes_fail() {
 }
 
 #[test]
+#[ignore = "suite jepsen"]
 fn each_checker_catches_its_seeded_bug() {
     if !tests::root("jepsen::each_checker_catches_its_seeded_bug") {
         return;

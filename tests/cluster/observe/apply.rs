@@ -163,10 +163,11 @@ fn assert_twins(cluster: &Cluster, objects: &str) {
 }
 
 #[test]
+#[ignore = "suite newest-kubectl"]
 fn objects_are_applied_compared_entered_and_deleted_as_by_kubectl() {
     const TEST: &str = "apply::objects_are_applied_compared_entered_and_deleted_as_by_kubectl";
     if tools::theirs(KUBECTL).is_none() {
-        return tests::skip(TEST, "kubectl-1.37 is not installed");
+        return tests::skip(TEST, "needs kubectl-1.37");
     }
     if !tests::root(TEST) {
         return;
@@ -416,7 +417,7 @@ fn compile(folder: &Path, args: &str) -> Command {
 #[test]
 fn jsonnet_is_evaluated_as_by_the_jsonnet_program() {
     if Command::new("jsonnet").arg("--version").output().is_err() {
-        return tests::skip("jsonnet_is_evaluated_as_by_the_jsonnet_program", "jsonnet is missing");
+        return tests::skip("jsonnet_is_evaluated_as_by_the_jsonnet_program", "needs jsonnet");
     }
     let dir = tempfile::tempdir().expect("a directory");
     let program = "

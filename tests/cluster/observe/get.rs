@@ -27,10 +27,11 @@ const COLUMNS: &str = "NAME  SIZE\nmetadata.name .data.size\n";
 const KUBECTL: &str = "kubectl-1.37";
 
 #[test]
+#[ignore = "suite newest-kubectl"]
 fn get_and_describe_print_what_kubectl_prints() {
     const TEST: &str = "get::get_and_describe_print_what_kubectl_prints";
     if tools::theirs(KUBECTL).is_none() {
-        return tests::skip(TEST, "kubectl-1.37 is not installed");
+        return tests::skip(TEST, "needs kubectl-1.37");
     }
     if !tests::root(TEST) {
         return;

@@ -34,10 +34,11 @@ fn each_command_does_its_work() {
 }
 
 #[test]
+#[ignore = "suite newest-kubectl"]
 fn each_command_prints_and_stores_what_kubectl_does() {
     const TEST: &str = "operations::each_command_prints_and_stores_what_kubectl_does";
     let Some(kubectl) = tools::theirs(KUBECTL) else {
-        return tests::skip(TEST, "kubectl-1.37 is not installed");
+        return tests::skip(TEST, "needs kubectl-1.37");
     };
     if tests::root(TEST) {
         play("operations-kubectl", &[tools::ours("orchestrator"), kubectl]);

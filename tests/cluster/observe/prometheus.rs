@@ -74,20 +74,34 @@ spec:
 ";
 
 #[test]
-fn every_target_is_up_with_all_series_and_no_alert() {
-    const NAME: &str = "prometheus::every_target_is_up_with_all_series_and_no_alert";
-    if !tests::root(NAME) {
+fn every_target_is_up_with_all_series() {
+    monitor("prometheus::every_target_is_up_with_all_series", |_| None);
+}
+
+#[test]
+#[ignore = "suite alerts"]
+fn the_charts_alerts_fire_only_on_failures() {
+    const NAME: &str = "prometheus::the_charts_alerts_fire_only_on_failures";
+    if tools::theirs("kube-prometheus-stack").is_none() {
+        return tests::skip(NAME, "needs a chart, pulled by hand: see tests/README.md#prometheus");
+    }
+    monitor(NAME, |cluster| Some(Chart::render(cluster)));
+}
+
+/// Checks targets and series, and with a chart also its ServiceMonitors and alerts.
+fn monitor(test: &str, render_chart: fn(&Machines) -> Option<Chart>) {
+    if !tests::root(test) {
         return;
     }
     let Some(program) = tools::theirs("prometheus") else {
-        return tests::skip(NAME, "needs prometheus: run tests/tools/fetch");
+        return tests::skip(test, "needs Prometheus");
     };
     let forward = format!("--dns-forward=.={UPSTREAM}");
     let cluster = Machines::up("prometheus", 1, 1, &["--expose-metrics", &forward]);
     cluster.all().for_each(|machine| _ = machine.sh(FIREWALL));
     let chart = std::thread::scope(|threads| {
         threads.spawn(|| import(&cluster, &program));
-        Chart::render(&cluster)
+        render_chart(&cluster)
     });
     let disk = Disk::attach(&cluster);
     cluster.apply(WORKLOAD);
@@ -98,12 +112,8 @@ fn every_target_is_up_with_all_series_and_no_alert() {
     ask_for_names(&cluster);
     every_series_has_data(&prometheus);
     no_series_is_under_two_jobs(&prometheus);
-    match chart {
-        Some(_) => no_alert_is_pending(&prometheus),
-        // No package registry has the chart, so `tests/tools/fetch` cannot bring it.
-        None => {
-            tests::skip("prometheus::alerts", "needs the chart: see tests/README.md#prometheus")
-        }
+    if chart.is_some() {
+        no_alert_is_pending(&prometheus);
     }
     failures_show(&prometheus, chart.is_some());
 }

@@ -17,13 +17,14 @@ const OPENSEARCH: &str = "http://127.0.0.1:9200";
 const OTLP_PORT: &str = "4318";
 
 #[test]
+#[ignore = "suite opensearch"]
 fn every_line_arrives_once_through_outages_and_kills() {
     const NAME: &str = "sinks::every_line_arrives_once_through_outages_and_kills";
     if !tests::root(NAME) {
         return;
     }
     let (Some(home), Some(venv)) = (tools::theirs("opensearch"), tools::theirs("otlp")) else {
-        return tests::skip(NAME, "needs OpenSearch and OTLP's messages: run tests/tools/fetch");
+        return tests::skip(NAME, "needs OpenSearch and OTLP's messages");
     };
     let otlp = format!("http://127.0.0.1:{OTLP_PORT}");
     let mut cluster = Cluster::up_with(NAME, &["--log-sink", OPENSEARCH, "--log-sink", &otlp]);

@@ -102,12 +102,14 @@ fn over_gateway(client: &Path, endpoint: &str) -> Command {
 }
 
 #[test]
+#[ignore = "suite etcd-clients"]
 fn python_over_grpc() {
     session("clients::python_over_grpc", "python", 7, over_grpc);
     guarded("clients::python_over_grpc", "python", true, over_grpc);
 }
 
 #[test]
+#[ignore = "suite etcd-clients"]
 fn python_saves_a_snapshot() {
     session("clients::python_saves_a_snapshot", "python", 1, |client, endpoint| {
         let mut command = over_grpc(client, endpoint);
@@ -117,6 +119,7 @@ fn python_saves_a_snapshot() {
 }
 
 #[test]
+#[ignore = "suite etcd-clients"]
 fn python_over_the_gateway() {
     session("clients::python_over_the_gateway", "python", 7, over_gateway);
     guarded("clients::python_over_the_gateway", "python", true, over_gateway);
@@ -130,6 +133,7 @@ fn node_session(client: &Path, endpoint: &str) -> Command {
 }
 
 #[test]
+#[ignore = "suite etcd-clients"]
 fn node() {
     session("clients::node", "node", 8, node_session);
     guarded("clients::node", "node", false, node_session);
@@ -142,6 +146,7 @@ fn rust_session(client: &Path, endpoint: &str) -> Command {
 }
 
 #[test]
+#[ignore = "suite etcd-clients"]
 fn rust() {
     session("clients::rust", "rust-session", 8, rust_session);
     guarded("clients::rust", "rust-session", false, rust_session);

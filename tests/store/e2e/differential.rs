@@ -17,8 +17,8 @@ use tests::tools;
 
 /// Steps of one session: enough for some compactions and a few hundred watchers.
 const TURNS: usize = 4000;
-/// 100,000 steps in all.
-const SESSIONS: u64 = 25;
+/// 20,000 steps in all. The suite `differential` asks for five times as many.
+const SESSIONS: u64 = 5;
 /// Sessions at a time: a server waits much and works little.
 const AT_ONCE: usize = 3;
 

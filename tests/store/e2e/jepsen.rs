@@ -35,6 +35,7 @@ fn three_members_survive_each_fault() {
 }
 
 #[test]
+#[ignore = "suite jepsen"]
 fn five_members_survive_overlapping_faults() {
     if tests::root("jepsen::five_members_survive_overlapping_faults") {
         judge(&["--members=5", "--time=30", "--overlap"]);
@@ -42,6 +43,7 @@ fn five_members_survive_overlapping_faults() {
 }
 
 #[test]
+#[ignore = "suite jepsen"]
 fn three_members_survive_their_faults_with_a_learner() {
     if tests::root("jepsen::three_members_survive_their_faults_with_a_learner") {
         judge(&["--members=3", "--learner", "--time=25", "--overlap"]);
@@ -49,6 +51,7 @@ fn three_members_survive_their_faults_with_a_learner() {
 }
 
 #[test]
+#[ignore = "suite jepsen"]
 fn three_members_survive_their_disks_and_clocks() {
     const NAME: &str = "jepsen::three_members_survive_their_disks_and_clocks";
     if !Path::new("/dev/loop-control").exists() {
@@ -64,6 +67,7 @@ fn three_members_survive_their_disks_and_clocks() {
 }
 
 #[test]
+#[ignore = "suite jepsen"]
 fn three_members_survive_their_shrinking_and_growing() {
     const NAME: &str = "jepsen::three_members_survive_their_shrinking_and_growing";
     if !Path::new("/dev/loop-control").exists() {
@@ -74,6 +78,7 @@ fn three_members_survive_their_shrinking_and_growing() {
 }
 
 #[test]
+#[ignore = "suite jepsen"]
 fn a_cluster_that_runs_already_is_judged() {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");
     let server = Server::start(Program::Ours, &dir.path().join("data"), &[]);

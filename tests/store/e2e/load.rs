@@ -10,6 +10,7 @@ use tests::world::text;
 /// Goal: each way to drive a server works over TLS with a client's certificate, and a wrong one ends
 /// with an error. Method: a second of each on an empty store.
 #[test]
+#[ignore = "suite tools"]
 fn load_comes_over_tls_with_a_certificate() {
     let dir = tempfile::tempdir().expect("a temporary folder can be made");
     let file = |name: &str| dir.path().join(name).display().to_string();
@@ -19,7 +20,7 @@ fn load_comes_over_tls_with_a_certificate() {
     Authority::new(&dir.path().join("other.pem")).sign_named(&dir.path().join("stranger"), "x");
     let server = Server::start_secure(Program::Ours, &dir.path().join("data"), dir.path(), &[]);
     let load = |what: &str, who: &str| -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
+        let mut command = Command::new(tests::tools::ours("load"));
         command.args(["run", what, "--endpoint", &server.url()]);
         command.args(["--cacert", &file("ca.pem")]);
         if who != "nobody" {
@@ -55,9 +56,10 @@ fn load_comes_over_tls_with_a_certificate() {
 
 /// Goal: the jobs that kill or depose a member of three run to their end.
 #[test]
+#[ignore = "suite tools"]
 fn load_measures_changes_of_leader() {
     for what in ["failover", "transfer", "follower-down"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
+        let mut command = Command::new(tests::tools::ours("load"));
         command.args(["run", what, "--against=ours", "--members=3", "--times=2", "--rounds=1"]);
         command.args(["--seconds=1", "--keys=200", "--clients=2"]);
         let printed = text(&command.output().expect("it starts"));
@@ -69,8 +71,9 @@ fn load_measures_changes_of_leader() {
 
 /// Goal: `large` runs to its last step, also on a baseline, and divides by that one's figures.
 #[test]
+#[ignore = "suite tools"]
 fn load_measures_upkeep_beside_a_baseline() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
+    let mut command = Command::new(tests::tools::ours("load"));
     command.args(["large", "--against=ours", "--rounds=1", "--megabytes=1", "--baseline"]);
     let printed = tests::world::run(command.arg(tests::tools::ours("store")));
     let (_, ratios) = printed.split_once("÷ baseline").unwrap_or_default();
@@ -79,11 +82,12 @@ fn load_measures_upkeep_beside_a_baseline() {
 
 /// Goal: the Go client runs a job on three members, and the job is charged its checkpoint.
 #[test]
+#[ignore = "suite tools"]
 fn load_drives_the_go_client_to_a_checkpoint() {
     if tests::tools::theirs("go-load").is_none() {
-        return tests::skip("load", "needs go-load: run tests/tools/fetch target/tools");
+        return tests::skip("load", "needs go-load");
     }
-    let mut command = Command::new(env!("CARGO_BIN_EXE_load"));
+    let mut command = Command::new(tests::tools::ours("load"));
     command.args(["run", "mixed", "--client=go", "--against=ours", "--members=3", "--route=all"]);
     command.args(["--rounds=1", "--seconds=1", "--keys=200", "--clients=3"]);
     let printed = tests::world::run(&mut command);
@@ -95,6 +99,7 @@ fn load_drives_the_go_client_to_a_checkpoint() {
 
 /// Goal: every job of the Kubernetes API is answered, and every watcher gets all its events.
 #[test]
+#[ignore = "suite tools"]
 fn load_drives_the_kubernetes_api() {
     let mut command = Command::new(tests::tools::ours("load"));
     command.args(["api", "--only-ours", "--pods=40", "--config-maps=40", "--watchers=3"]);

@@ -39,36 +39,42 @@ fn is_found(bug: Bug, faults: &[Kind], workload: Workload, finding: &str) {
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn acknowledge_before_fsync() {
     let finding = "later requests see what earlier answers told";
     is_found(Bug::AcknowledgeBeforeFsync, &[Kind::Power, Kind::Stall], Workload::Set, finding);
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn read_without_quorum() {
     let finding = "later requests see what earlier answers told";
     is_found(Bug::ReadWithoutQuorum, &[Kind::Partition], Workload::Register, finding);
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn confirm_by_late_answer() {
     let finding = "later requests see what earlier answers told";
     is_found(Bug::ConfirmByLateAnswer, &[Kind::Delay], Workload::Register, finding);
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn sole_voter_reads_at_once() {
     let finding = "later requests see what earlier answers told";
     is_found(Bug::SoleVoterReadsAtOnce, &[Kind::Resize], Workload::Register, finding);
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn learner_reads_without_index() {
     let finding = "later requests see what earlier answers told";
     is_found(Bug::LearnerReadsWithoutIndex, &[Kind::Partition], Workload::Register, finding);
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn learner_counts_for_quorum() {
     let seeded = async || {
         Bug::LearnerCountsForQuorum.seed();
@@ -81,11 +87,13 @@ fn learner_counts_for_quorum() {
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn promote_without_data() {
     is_found(Bug::PromoteWithoutData, &[Kind::Resize], Workload::Set, "has cost the quorum");
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn skip_entry_after_restart() {
     is_found(
         Bug::SkipEntryAfterRestart,
@@ -96,21 +104,25 @@ fn skip_entry_after_restart() {
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn lose_tail_of_watch_batch() {
     is_found(Bug::LoseTailOfWatchBatch, &[], Workload::Watch, "a watch is told everything");
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn split_revision() {
     is_found(Bug::SplitRevision, &[], Workload::Txn, "events come once, whole and in order");
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn expire_lease_early() {
     is_found(Bug::ExpireLeaseEarly, &[], Workload::Lease, "keys live as long as their lease");
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn apply_twice() {
     is_found(
         Bug::ApplyTwice,
@@ -121,11 +133,13 @@ fn apply_twice() {
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn forget_pre_vote() {
     is_found(Bug::ForgetPreVote, &[Kind::Partition], Workload::Register, "raises its term");
 }
 
 #[test]
+#[ignore = "suite seeded-bugs"]
 fn the_five_steps_find_the_seeded_bug() {
     let seeded = async || {
         Bug::ConfirmByLateAnswer.seed();

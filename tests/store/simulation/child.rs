@@ -40,6 +40,7 @@ pub(crate) fn spawn(seed: u64) -> Simulated {
     let mut child = Command::new(std::env::current_exe().unwrap());
     child.args([
         "--exact",
+        "--include-ignored",
         "--nocapture",
         thread::current().name().expect("a test names its thread"),
     ]);

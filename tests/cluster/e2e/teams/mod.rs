@@ -41,6 +41,7 @@ fn a_careless_team_is_refused_and_the_other_is_served() {
 
 /// Method: medians, on a machine that runs no other test.
 #[test]
+#[ignore = "suite careless-team"]
 fn beside_a_careless_team_the_other_stays_as_fast() {
     if !tests::root("teams::beside_a_careless_team_the_other_stays_as_fast") {
         return;

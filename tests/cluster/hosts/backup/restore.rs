@@ -249,7 +249,7 @@ fn a_cluster_on_etcd_is_saved_and_another_programs_store_is_refused() {
     if !tests::root(TEST) {
         return;
     }
-    let Some(etcd) = tools::theirs("etcd-3.4") else { return tests::skip(TEST, "no etcd 3.4") };
+    let Some(etcd) = tools::theirs("etcd-3.4") else { return tests::skip(TEST, "needs etcd 3.4") };
     let mut cluster = Cluster::up_with("backup-etcd", &["--no-node"]);
     cluster.terminate();
     let (world, dir) = (Arc::clone(&cluster.world), cluster.dir().to_owned());

@@ -86,7 +86,7 @@ fn snapshots_go_to_s3_and_come_back() {
     if !tests::root(TEST) {
         return;
     }
-    let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "no SeaweedFS") };
+    let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "needs SeaweedFS") };
     let (world, dir) = (Arc::new(World::new("backup-s3")), tempfile::tempdir().expect("made"));
     let mut server = tests::s3::start(&weed, &world, dir.path());
     let (ca, credentials) = (dir.path().join("ca.pem"), dir.path().join("credentials"));

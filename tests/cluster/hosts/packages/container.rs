@@ -38,6 +38,7 @@ spec:
 ";
 
 #[test]
+#[ignore = "suite packages"]
 fn the_images_run_a_store_and_a_cluster() {
     if !tests::root("packages::the_images_run_a_store_and_a_cluster") {
         return;
@@ -80,6 +81,7 @@ fn the_images_run_a_store_and_a_cluster() {
 }
 
 #[test]
+#[ignore = "suite packages"]
 fn process_1_reaps_orphans_and_stops_on_sigterm() {
     if !tests::root("packages::process_1_reaps_orphans_and_stops_on_sigterm") {
         return;

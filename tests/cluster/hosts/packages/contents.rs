@@ -8,6 +8,7 @@ use tests::world::run;
 use super::{build, mode, read, verify_unit, write};
 
 #[test]
+#[ignore = "suite packages"]
 fn the_orchestrator_is_packaged() {
     if !tests::root("packages::the_orchestrator_is_packaged") {
         return;
@@ -26,6 +27,7 @@ fn the_orchestrator_is_packaged() {
 }
 
 #[test]
+#[ignore = "suite packages"]
 fn the_store_is_packaged() {
     if !tests::root("packages::the_store_is_packaged") {
         return;

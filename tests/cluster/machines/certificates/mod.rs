@@ -22,6 +22,7 @@ const ORDERED: &str = "Added order";
 const ISSUED: &str = "Issued certificate serial";
 
 #[test]
+#[ignore = "suite certificates"]
 fn pebble_issues_and_renews_through_the_loss_of_a_master() {
     let test = "certificates::pebble_issues_and_renews_through_the_loss_of_a_master";
     let settings = json!({"externalAccountBindingRequired": true, "externalAccountMACKeys": {"kid": HMAC_KEY}});
@@ -166,6 +167,7 @@ fn nothing_is_ordered_for_what_is_someone_elses(cluster: &Machines, pebble: &Peb
 
 /// Certificates of eight seconds are renewed by the controller's timers alone.
 #[test]
+#[ignore = "suite certificates"]
 fn renewals_pass_the_limits_which_outlast_a_restart() {
     let test = "certificates::renewals_pass_the_limits_which_outlast_a_restart";
     let settings = json!({"profiles": {"default": {"validityPeriod": 8}}});

@@ -30,7 +30,7 @@ impl Pebble {
         }
         let Some((pebble, dns)) = tools::theirs("pebble").zip(tools::theirs("pebble-challtestsrv"))
         else {
-            tests::skip(test, "no Pebble");
+            tests::skip(test, "needs Pebble");
             return None;
         };
         let (world, dir) = (Arc::new(World::new(world)), tempfile::tempdir().expect("a folder"));

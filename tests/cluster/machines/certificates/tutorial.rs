@@ -15,10 +15,11 @@ use super::pebble::Pebble;
 const HOST: &str = "site.example.org";
 
 #[test]
+#[ignore = "suite certificates"]
 fn the_tutorial_leads_from_a_containerfile_to_https_on_three_machines() {
     let test = "certificates::tutorial::the_tutorial_leads_from_a_containerfile_to_https_on_three_machines";
     if !Path::new("/usr/bin/podman").exists() {
-        return tests::skip(test, "no Podman");
+        return tests::skip(test, "needs Podman");
     }
     let Some(pebble) = &Pebble::start(test, "acme-tutorial", &json!({})) else { return };
     // Cargo runs tests in their crate's folder.

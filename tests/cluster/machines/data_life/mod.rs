@@ -47,11 +47,13 @@ fn a_few_seeds() {
 }
 
 #[test]
+#[ignore = "suite data-life"]
 fn many_seeds_with_a_folder() {
     run_seeds("data_life::many_seeds_with_a_folder", 3..50, Storage::Folder);
 }
 
 #[test]
+#[ignore = "suite data-life"]
 fn many_seeds_with_s3() {
     run_seeds("data_life::many_seeds_with_s3", 50..70, Storage::S3);
 }

@@ -27,8 +27,9 @@ struct Write {
 }
 
 #[test]
+#[ignore = "suite disaster"]
 fn all_machines_are_destroyed_and_one_command_brings_the_cluster_back() {
-    let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "no SeaweedFS") };
+    let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "needs SeaweedFS") };
     if !postgres::is_available(TEST) {
         return;
     }

@@ -31,6 +31,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "suite disaster"]
 fn a_cluster_goes_back_to_a_time_and_a_revision_from_before_its_keys_changed() {
     if !tests::root("a_cluster_goes_back_to_a_time_and_a_revision_from_before_its_keys_changed") {
         return;
@@ -112,6 +113,7 @@ fn damage_is_named_and_changes_nothing(cluster: &Cluster, place: &Path, restore:
 }
 
 #[test]
+#[ignore = "suite disaster"]
 fn a_backup_that_fails_shows_in_status_and_metrics_and_catches_up() {
     if !tests::root("a_backup_that_fails_shows_in_status_and_metrics_and_catches_up") {
         return;

@@ -33,6 +33,7 @@ fn is_available(test: &str) -> bool {
 }
 
 #[test]
+#[ignore = "suite disaster"]
 fn a_killed_restore_leaves_the_old_cluster_or_the_new() {
     if !is_available("a_killed_restore_leaves_the_old_cluster_or_the_new") {
         return;
@@ -64,6 +65,7 @@ fn a_killed_restore_leaves_the_old_cluster_or_the_new() {
 }
 
 #[test]
+#[ignore = "suite disaster"]
 fn a_killed_first_start_restores_or_goes_on_at_the_next() {
     if !is_available("a_killed_first_start_restores_or_goes_on_at_the_next") {
         return;

@@ -47,6 +47,7 @@ fn await_whole(cluster: &Machines, masters: &[&Machine], node: &Machine, step: &
 }
 
 #[test]
+#[ignore = "suite half-failures"]
 fn masters_that_swap_or_all_move_find_each_other() {
     if !tests::root("half_failures::address::masters_that_swap_or_all_move_find_each_other") {
         return;
@@ -92,6 +93,7 @@ fn masters_that_swap_or_all_move_find_each_other() {
 }
 
 #[test]
+#[ignore = "suite half-failures"]
 fn any_master_changes_a_setting_and_the_others_follow() {
     if !tests::root("half_failures::address::any_master_changes_a_setting_and_the_others_follow") {
         return;
@@ -135,6 +137,7 @@ fn any_master_changes_a_setting_and_the_others_follow() {
 }
 
 #[test]
+#[ignore = "suite half-failures"]
 fn a_machine_takes_the_link_on_which_the_masters_answer() {
     if !tests::root("half_failures::address::a_machine_takes_the_link_on_which_the_masters_answer")
     {

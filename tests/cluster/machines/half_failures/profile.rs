@@ -7,6 +7,7 @@ use tests::world::{assert_error, text};
 const LABEL: &str = "orchestrator.local/seccomp-default";
 
 #[test]
+#[ignore = "suite half-failures"]
 fn the_profile_of_one_master_holds_on_every_machine() {
     if !tests::root("half_failures::profile::the_profile_of_one_master_holds_on_every_machine") {
         return;

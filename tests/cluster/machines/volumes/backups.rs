@@ -105,6 +105,43 @@ fn assert_opens(cluster: &Machines, version: &str, transactions: u64) {
 }
 
 #[test]
+fn restic_restores_a_small_volume_from_a_folder() {
+    const TEST: &str = "volumes::backups::restic_restores_a_small_volume_from_a_folder";
+    if Command::new("restic").arg("version").output().is_err() {
+        return tests::skip(TEST, "needs restic");
+    }
+    if !tests::root(TEST) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("made");
+    let place = format!("--etcd-snapshot-dir={}", dir.path().display());
+    let cluster = Machines::up("backup-restic", 1, 0, &[&place]);
+    let master = &cluster.masters[0];
+
+    postgres::create_claim(&cluster, "db", "master-1");
+    let volume = volume_of(&cluster, "db");
+    let source = Path::new(volume["spec"]["local"]["path"].as_str().expect("it is local"));
+    let content = Vec::from_iter((0..1_000_000_u32).flat_map(u32::to_le_bytes));
+    fs::create_dir(source.join("tables")).expect("the volume exists");
+    fs::write(source.join("tables/numbers"), &content).expect("ours");
+
+    run(&mut command(master, "snapshot save"));
+    let variables = run(&mut command(master, "volume password db"));
+    // No automatic backup is to change the repository while restic reads it.
+    master.terminate();
+
+    let script = format!(
+        "{variables}
+        restic --no-cache --no-lock check --read-data
+        restic --no-cache --no-lock restore latest --verify --target restored"
+    );
+    run(Command::new("sh").current_dir(cluster.dir()).args(["-ec", &script]));
+    let restored = fs::read(cluster.dir().join("restored/volume/tables/numbers"));
+    assert!(restored.expect("restic has restored it") == content);
+}
+
+#[test]
+#[ignore = "suite volumes"]
 fn postgresql_opens_every_backup_in_s3_and_restic_reads_them() {
     let test = "volumes::backups";
     let Some(weed) = tools::theirs("weed") else { return tests::skip(test, "needs SeaweedFS") };
@@ -201,6 +238,7 @@ impl Drop for Disk {
 }
 
 #[test]
+#[ignore = "suite volumes"]
 fn no_saved_version_is_lost_to_a_kill_a_full_folder_or_a_node_that_is_down() {
     if !postgres::is_available("volumes::backups") {
         return;
@@ -250,6 +288,7 @@ fn no_saved_version_is_lost_to_a_kill_a_full_folder_or_a_node_that_is_down() {
         assert!(table().lines().last().is_some_and(|last| last.contains(&named[..8])));
         assert_eq!(versions(master), listed);
     };
+    #[expect(clippy::disallowed_methods, reason = "measures independently of the product")]
     let stats = nix::sys::statvfs::statvfs(folder).expect("it is mounted");
     let ballast = stats.blocks_available() * stats.fragment_size() - (60 << 20);
     run(Command::new("fallocate").arg(format!("-l{ballast}")).arg(folder.join("ballast")));
@@ -307,6 +346,7 @@ fn damage_is_named(cluster: &Machines, repository: &Path, version: &str) {
 }
 
 #[test]
+#[ignore = "suite volumes"]
 fn masters_that_share_a_place_share_versions_and_retention_follows_their_snapshots() {
     if !tests::root("volumes::backups") {
         return;
@@ -348,6 +388,7 @@ fn masters_that_share_a_place_share_versions_and_retention_follows_their_snapsho
 }
 
 #[test]
+#[ignore = "suite volumes"]
 fn pushed_images_and_the_passwords_come_back_with_a_restore() {
     if !postgres::is_available("volumes::backups") {
         return;

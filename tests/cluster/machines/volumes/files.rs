@@ -73,6 +73,7 @@ signal.pause()
 ";
 
 #[test]
+#[ignore = "suite volumes"]
 fn a_database_is_copied_under_load_and_its_pods_are_always_thawed() {
     if !postgres::is_available("volumes::files") {
         return;

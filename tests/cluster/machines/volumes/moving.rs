@@ -161,6 +161,7 @@ fn restart(machine: &Machine) {
 }
 
 #[test]
+#[ignore = "suite volumes"]
 fn a_database_is_moved_and_drained_with_all_its_commits() {
     let Some(site) = Site::up("a_database_is_moved_and_drained_with_all_its_commits") else {
         return;
@@ -234,6 +235,7 @@ fn requests_that_cannot_be_met_change_nothing(site: &Site) {
 }
 
 #[test]
+#[ignore = "suite volumes"]
 fn moves_and_restores_outlast_the_death_of_master_source_and_target() {
     let Some(site) = Site::up("moves_and_restores_outlast_the_death_of_master_source_and_target")
     else {
@@ -283,6 +285,7 @@ fn wait_for_copy(command: &Process, target: &Machine, present: &[PathBuf], is_la
 }
 
 #[test]
+#[ignore = "suite volumes"]
 fn a_claim_is_restored_and_a_lost_machine_is_recovered_from() {
     let Some(site) = Site::up("a_claim_is_restored_and_a_lost_machine_is_recovered_from") else {
         return;
@@ -352,6 +355,7 @@ fn largest_file(folder: &Path) -> PathBuf {
 }
 
 #[test]
+#[ignore = "suite volumes"]
 fn a_restored_cluster_brings_back_only_the_volumes_that_are_lost() {
     let Some(site) = Site::up("a_restored_cluster_brings_back_only_the_volumes_that_are_lost")
     else {
@@ -396,6 +400,7 @@ fn a_restored_cluster_brings_back_only_the_volumes_that_are_lost() {
 
 /// A new file system of 128 MiB has a larger journal than one that has grown to that size.
 #[test]
+#[ignore = "suite volumes"]
 fn a_full_volume_that_has_grown_is_moved_and_restored_and_keeps_a_limit() {
     let Some(site) =
         Site::up("a_full_volume_that_has_grown_is_moved_and_restored_and_keeps_a_limit")

@@ -12,6 +12,7 @@ const SNAPSHOT: &str = "VolumeSnapshot";
 const CLAIM: &str = "PersistentVolumeClaim";
 
 #[test]
+#[ignore = "suite volumes"]
 fn postgres_opens_every_snapshot_and_clone() {
     if !postgres::is_available("volumes::snapshots::postgres_opens_every_snapshot_and_clone") {
         return;

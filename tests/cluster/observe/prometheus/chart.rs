@@ -22,17 +22,16 @@ const VALUES: &str =
 pub(super) struct Chart(Vec<Value>);
 
 impl Chart {
-    /// `None` without the chart or Helm.
-    pub(super) fn render(cluster: &Machines) -> Option<Self> {
-        let mut helm = Command::new(tools::theirs("helm-3")?);
-        helm.args(["template", "monitoring"]).arg(tools::theirs("kube-prometheus-stack")?);
+    pub(super) fn render(cluster: &Machines) -> Self {
+        let mut helm = Command::new(tools::required("helm-3"));
+        helm.args(["template", "monitoring"]).arg(tools::required("kube-prometheus-stack"));
         helm.args(["--kube-version=1.37.0", "--set=grafana.enabled=false", "--values", VALUES]);
         let file = cluster.dir().join("chart.yaml");
         std::fs::write(&file, run(helm.env("KUBECONFIG", "/dev/null"))).unwrap();
         let mut as_json = cluster.kubectl_command("patch --local --type merge -p {} -o json -f");
         let objects = run(as_json.arg(file));
         let objects = serde_json::Deserializer::from_str(&objects).into_iter();
-        Some(Self(objects.map(Result::unwrap).collect()))
+        Self(objects.map(Result::unwrap).collect())
     }
 
     /// All rules as one file for Prometheus, to be evaluated at its global interval.

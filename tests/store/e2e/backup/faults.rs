@@ -126,6 +126,7 @@ fn a_killed_restore_leaves_nothing_that_starts() {
 /// Goal: wherever the writer is killed, in snapshots, changes or deletions, what it had reported as
 /// saved can be restored, and the next process goes on.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_a_backup_is_killed_at_every_request() {
     for requests in 0..60 {
         let s3 = MockS3::start();
@@ -158,6 +159,7 @@ fn long_a_backup_is_killed_at_every_request() {
 
 /// Goal: a folder on the store's own disk leaves the store its room, and goes on once there is more.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_a_folder_does_not_fill_the_disk() {
     if !tests::root("long_a_folder_does_not_fill_the_disk") {
         return;
@@ -176,6 +178,7 @@ fn long_a_folder_does_not_fill_the_disk() {
         let mut server = site.start("data", &format!("--backup-min-free-bytes={}", 400 << 20));
         let client = Client::of(&server);
         client.save("k", "saved");
+        #[expect(clippy::disallowed_methods, reason = "measures independently of the product")]
         let disk = nix::sys::statvfs::statvfs(site.dir.path()).expect("it is mounted");
         let used = (disk.blocks() - disk.blocks_free()) * disk.fragment_size();
         resize(&format!("size={}", used + (402 << 20)), MsFlags::MS_REMOUNT);
@@ -197,6 +200,7 @@ fn long_a_folder_does_not_fill_the_disk() {
 
 /// Goal: snapshots of several parts, more files than one segment takes, and a large delete.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_large_snapshots_and_many_files_come_back() {
     let site = Site::new();
     let mut plain = Server::start(Program::Ours, &site.path("data"), &[]);

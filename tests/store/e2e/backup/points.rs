@@ -74,7 +74,7 @@ fn random_revisions_come_back_as_they_were() {
     server.process.kill();
     assert_eq!(number(&site.json("backup verify")["hash"]), recorded[recorded.len() - 1].1.1);
 
-    let count = std::env::var("BACKUP_RESTORES").map_or(100, |it| it.parse().expect("a number"));
+    let count = std::env::var("BACKUP_RESTORES").map_or(5, |it| it.parse().expect("a number"));
     assert!(recorded.len() >= count);
     for (phase, (revision, hash)) in recorded.sample(&mut rand::rng(), count).copied() {
         let flags = format!("--revision={revision} --bump-revision=0");

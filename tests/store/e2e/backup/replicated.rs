@@ -146,12 +146,13 @@ fn change_leaders(members: &mut Members<'_>, rounds: usize, flags: &dyn Fn(usize
 /// Goal: against a real S3 server the backup has no gap through all changes of leader. After all
 /// members are lost, three restored ones agree, also if the last is restored while the others run.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_three_members_back_up_to_s3_and_come_back() {
     const TEST: &str = "long_three_members_back_up_to_s3_and_come_back";
     if !tests::root(TEST) {
         return;
     }
-    let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "no SeaweedFS") };
+    let Some(weed) = tools::theirs("weed") else { return tests::skip(TEST, "needs SeaweedFS") };
     let (world, dir) = (World::new("store-backup"), tempfile::tempdir().expect("a folder"));
     let _s3 = tests::s3::start(&weed, &world, dir.path());
     setns(File::open(world.path()).expect("it exists"), CloneFlags::CLONE_NEWNET).expect("as root");
@@ -195,6 +196,7 @@ fn long_three_members_back_up_to_s3_and_come_back() {
 
 /// Goal: where members do not share a folder, each that has led has a valid backup of its own.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_members_with_folders_of_their_own_each_have_a_backup() {
     let (site, own) = (Site::new(), [(); 3].map(|()| Site::new()));
     let mut members = Members::new(&site);
@@ -223,6 +225,7 @@ fn the_backup_goes_on_after_the_leader_is_killed() {
 
 /// Goal: a leader without the flags backs up. While it lacks a secret, every member says so.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_a_leader_without_the_flags_backs_up_or_all_members_warn() {
     let site = Site::new();
     let mut members = Members::new(&site);

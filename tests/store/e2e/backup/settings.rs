@@ -55,6 +55,7 @@ fn a_passphrase_protects_every_file() {
 
 /// Goal: a first passphrase begins a timeline, and so does another one after the backup was off.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_a_new_passphrase_begins_a_new_timeline() {
     let site = Site::new();
     let [first, second] = ["first", "second"].map(|name| site.passphrase(name));

@@ -64,6 +64,7 @@ fn an_exact_clone_begins_its_own_timeline() {
 /// Goal: the timeline of a silent writer is continued, as after a power cut. If that writer comes
 /// back, it is fenced.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_a_silent_writer_is_succeeded_and_fenced() {
     let site = Site::new();
     let original = freeze_and_clone(&site);
@@ -106,6 +107,7 @@ fn a_restore_asks_after_a_drill_beside_an_idle_cluster() {
 
 /// Goal: the time in which no writer runs expires nothing, and running time adds up over restarts.
 #[test]
+#[ignore = "suite store-backup"]
 fn long_retention_counts_running_time() {
     let site = Site::new();
     let mut server = site.start("data", "--backup-retention=5s --backup-snapshot-interval=1ms");

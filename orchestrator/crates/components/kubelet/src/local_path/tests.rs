@@ -82,12 +82,16 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-/// `None` without root or loop devices. Tests take turns, because a program that one starts holds
-/// the open files of the others for a moment, and with them their mounts.
+/// Skips the test without root or loop devices. Tests take turns, because a program that one starts
+/// holds the open files of the others for a moment, and with them their mounts.
 fn use_loop_devices() -> Option<MutexGuard<'static, ()>> {
     static TURN: Mutex<()> = Mutex::new(());
-    let may = nix::unistd::geteuid().is_root() && File::open("/dev/loop-control").is_ok();
-    may.then(|| TURN.lock())
+    if !nix::unistd::geteuid().is_root() || File::open("/dev/loop-control").is_err() {
+        let thread = std::thread::current();
+        ::tests::skip(thread.name().unwrap_or("local_path"), "needs root and loop devices");
+        return None;
+    }
+    Some(TURN.lock())
 }
 
 #[test]

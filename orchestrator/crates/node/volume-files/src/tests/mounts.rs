@@ -21,7 +21,7 @@ impl Drop for Tmpfs {
 
 #[tokio::test]
 async fn another_mount_in_the_volume_is_left_out() -> Outcome {
-    if !is_root() {
+    if !::tests::root("another_mount_in_the_volume_is_left_out") {
         return Ok(());
     }
     let place = Place::new()?;
@@ -34,7 +34,7 @@ async fn another_mount_in_the_volume_is_left_out() -> Outcome {
 
 #[tokio::test]
 async fn a_sink_leaves_the_reserve_and_names_a_full_disk() -> Outcome {
-    if !is_root() {
+    if !::tests::root("a_sink_leaves_the_reserve_and_names_a_full_disk") {
         return Ok(());
     }
     let place = Place::new()?;

@@ -181,8 +181,7 @@ impl Writers for Database {
 
 #[tokio::test]
 async fn a_busy_file_needs_room_only_for_its_changes_and_reclaims_all_of_it_or_none() -> Outcome {
-    if !is_root() {
-        eprintln!("skipped: a tmpfs needs root");
+    if !::tests::root("a_busy_file_needs_room_only_for_its_changes") {
         return Ok(());
     }
     let place = Place::new()?;
