@@ -101,7 +101,7 @@ pub enum Error {
     /// The folder or bucket has failed.
     #[error("{0}")]
     Location(String),
-    /// The backup does not hold what was asked for.
+    /// The backup does not hold what was asked for, or holds it in several timelines.
     #[error("{0}")]
     Target(String),
     /// A file is damaged or missing.
@@ -118,9 +118,6 @@ pub enum Error {
     /// The passphrase is missing or wrong.
     #[error("{0}")]
     Passphrase(String),
-    /// Several timelines may be meant, and none was named. The text lists them.
-    #[error("{0}")]
-    AmbiguousTimeline(String),
 }
 
 fn last_restorable(last: &Option<Point>) -> String {

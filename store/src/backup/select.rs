@@ -98,12 +98,10 @@ pub(super) fn timeline(
         ([], None) if target != Target::Newest => {
             format!("the backup does not hold {target}, only:{}", list(&all))
         }
-        (several, _) => {
-            return Err(Error::AmbiguousTimeline(format!(
-                "several clusters have written to this backup; choose a timeline for {target}:{}",
-                list(if several.is_empty() { &all } else { several })
-            )));
-        }
+        (several, _) => format!(
+            "several clusters have written to this backup; choose a timeline for {target}:{}",
+            list(if several.is_empty() { &all } else { several })
+        ),
     };
     Err(Error::Target(refusal))
 }

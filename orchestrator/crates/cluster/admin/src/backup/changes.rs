@@ -75,7 +75,9 @@ fn location(place: &Place) -> anyhow::Result<Location> {
 
 fn with_remedy(error: Error) -> anyhow::Error {
     match &error {
-        Error::AmbiguousTimeline(_) => anyhow!("{error}\n{HOW_TO_CHOOSE}"),
+        Error::Target(text) if text.contains("choose a timeline") => {
+            anyhow!("{error}\n{HOW_TO_CHOOSE}")
+        }
         _ => error.into(),
     }
 }
