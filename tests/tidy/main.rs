@@ -1,6 +1,7 @@
 //! The repository checks itself: what the architecture says is absent is looked for.
 
 mod exports;
+mod folders;
 mod one_of_each;
 
 use std::fs;
@@ -239,103 +240,6 @@ fn the_store_takes_time_and_chance_from_one_place() {
     forbid(&["backoff::jitter", ".next_delay()", "backoff.wait()"], store, &[]);
 }
 
-/// The orchestrator's crates, from the top down. The components share one layer.
-const LAYERS: [&str; 18] = [
-    "orchestrator",
-    "up",
-    "snapshot",
-    "members cluster-status",
-    "cluster-store local-cluster",
-    "flags",
-    "host",
-    "gateway volume-mover",
-    "apiserver scheduler controllers kubelet proxy dns ingress cloud manifests ctl dashboard \
-     image-push simulate federation acme volume-snapshots",
-    "host-owners image-registry volume-backup",
-    "master-runtime volume-client definitions join backup",
-    "registry drain rewind volume-requests",
-    "controller-runtime user-client tunnel shim pod-network log-sink",
-    "store-client component-client restic",
-    "api pki pod-health object-files kubeconfig streams log-archive images nftables \
-     volume-files",
-    "tasks metrics jwt allocator cgroupfs rootfs image-name",
-    "object-model logging",
-    "base redact",
-];
-
-/// The crates that a crate of the orchestrator names, without those for its tests.
-fn direct_dependencies(name: &str) -> Vec<String> {
-    let folder = if name == "base" { "store" } else { "orchestrator/crates" };
-    let manifest = read(Path::new(&format!("{folder}/{name}/Cargo.toml")));
-    let product = manifest.split("[dev-dependencies]").next().unwrap_or(&manifest);
-    let names = product.lines().filter_map(|line| line.split(['.', ' ']).next());
-    names.filter(|name| layer(name).is_some()).map(String::from).collect()
-}
-
-fn needs(name: &str, other: &str) -> bool {
-    direct_dependencies(name).iter().any(|direct| direct == other || needs(direct, other))
-}
-
-fn layer(name: &str) -> Option<usize> {
-    LAYERS.iter().position(|layer| layer.split(' ').any(|member| member == name))
-}
-
-#[test]
-fn a_nodes_components_cannot_reach_the_store() {
-    assert!(needs("cloud", "store-client"), "an indirect dependency counts");
-    for name in ["controller-runtime", "kubelet", "proxy", "dns"] {
-        assert!(!needs(name, "store-client"), "{name}");
-    }
-}
-
-#[test]
-fn crates_that_name_no_kind_are_built_without_the_kinds() {
-    for name in ["shim", "images", "pod-network", "log-sink", "streams", "pki", "dashboard"] {
-        assert!(!needs(name, "api"), "{name}");
-    }
-}
-
-#[test]
-fn arrows_between_crates_point_one_way() {
-    let manifests = ending_in("Cargo.toml");
-    let has_layer =
-        |path: &Path| path.starts_with("orchestrator") || path.starts_with("store/base");
-    let manifests = some("crate", manifests.iter().filter(|(path, _)| has_layer(path)));
-    assert_eq!(
-        manifests.len(),
-        LAYERS.join(" ").split(' ').count(),
-        "every crate has its place in LAYERS"
-    );
-    let mut offences = Vec::new();
-    for (path, text) in manifests {
-        let name = path.parent().and_then(Path::file_name).expect("a folder").to_string_lossy();
-        let own = layer(&name).unwrap_or_else(|| panic!("{name} is missing from LAYERS"));
-        let dependencies = |text: &'_ str| -> Vec<String> {
-            text.lines().filter_map(|line| line.split(['.', ' ']).next()).map(From::from).collect()
-        };
-        let tables = text.split_once("[dependencies]").expect("it has dependencies").1;
-        for dependency in dependencies(tables) {
-            if layer(&dependency).is_some_and(|other| other <= own) {
-                offences.push(format!("{name} depends on {dependency}"));
-            }
-        }
-        let product = tables.split("[dev-dependencies]").next().unwrap_or(tables);
-        if !["cluster-store", "snapshot"].contains(&&*name)
-            && dependencies(product).contains(&"store".to_owned())
-        {
-            offences.push(format!("{name} depends on store"));
-        }
-    }
-    none("a crate depends only on lower layers, and only two on the store", offences);
-    // The accept loop has a log target for the orchestrator's servers.
-    forbid(
-        &["orchestrator::", "kubernetes", "Kubernetes"],
-        &["store/"],
-        &["store/base/src/accept.rs"],
-    );
-    assert!(!needs("controller-runtime", "pki"), "it only passes keys on");
-}
-
 /// The store's modules, from the top down.
 const STORE_LAYERS: [&str; 15] = [
     "main allocator manual notify node",
@@ -416,7 +320,7 @@ fn words_of_the_wire_stay_at_the_edge() {
     forbid(
         &["prost"],
         store,
-        &[rpc, "store/src/engine/spill_state.rs", "store/src/engine/transfer/"],
+        &[rpc, "store/src/image/wire.rs", "store/src/engine/spill_state.rs", "store/src/engine/transfer/"],
     );
     forbid(&["redb"], store, &["store/src/engine/", "store/src/fault.rs"]);
     // The log's filter names openraft to quieten it.
