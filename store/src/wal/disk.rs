@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::thread;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use nix::sys::statvfs::statvfs;
 
 /// A directory of files, shared by the threads of one log.
 pub trait Disk: Send + Sync + 'static {
@@ -167,12 +166,7 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let found = statvfs(&self.dir)?;
-        // Some file systems report no size.
-        if found.blocks() == 0 {
-            return Ok(u64::MAX);
-        }
-        Ok(found.blocks_available().saturating_mul(found.fragment_size()))
+        Ok(base::disk::Disk::of(&self.dir)?.room_bytes())
     }
 
     fn describe(&self, name: &str) -> String {
