@@ -78,20 +78,20 @@ fn claims_keep_their_data_until_they_are_deleted() {
     cluster.kubectl("delete pod reader scratch");
     eventually("the volumes are reclaimed", || cluster.items("pv").is_empty().then_some(()));
     assert!(!Path::new(path.trim()).exists());
-    assert_eq!(in_bin(&cluster), 1, "an ephemeral volume's files are not kept");
+    assert_eq!(in_trash(&cluster), 1, "an ephemeral volume's files are not kept");
 
     a_volume_made_by_hand_is_retained(&cluster);
     a_sized_volume_is_a_file_system_of_its_own(&cluster);
     cluster.process.kill();
     cluster.up_again();
     a_sized_volume_grows(&cluster);
-    down_unmounts_and_the_bin_follows_the_history(&mut cluster);
+    down_unmounts_and_the_trash_follows_the_history(&mut cluster);
     snapshots::snapshots_and_clones_have_the_files_of_their_time(&cluster);
     cluster.purge();
 }
 
 /// The number of deleted claims that the Node shows.
-fn in_bin(cluster: &Cluster) -> usize {
+fn in_trash(cluster: &Cluster) -> usize {
     let annotations = cluster.items("nodes")[0]["metadata"]["annotations"].to_string();
     annotations.matches("bin.orchestrator.local/").count()
 }
@@ -121,7 +121,7 @@ fn wait_for_capacity(cluster: &Cluster, expected: Range<u64>) {
     });
 }
 
-/// It has the name of the claim in the bin.
+/// It has the name of the claim in the trash.
 fn a_sized_volume_is_a_file_system_of_its_own(cluster: &Cluster) {
     apply_sized(cluster, "16Mi");
     run(cluster, "holder", claimed("db", false), "sleep 999", "Running");
@@ -150,7 +150,7 @@ fn a_sized_volume_grows(cluster: &Cluster) {
     assert_eq!(loop_devices(cluster), 1);
 }
 
-fn down_unmounts_and_the_bin_follows_the_history(cluster: &mut Cluster) {
+fn down_unmounts_and_the_trash_follows_the_history(cluster: &mut Cluster) {
     assert!(cluster.orchestrator(&["down"]).status.success());
     eventually("`down` leaves no loop device", || (loop_devices(cluster) == 0).then_some(()));
     assert_eq!(cluster.data_dir().join("storage/.bin").read_dir().expect("is there").count(), 1);
@@ -158,11 +158,11 @@ fn down_unmounts_and_the_bin_follows_the_history(cluster: &mut Cluster) {
     cluster.up_again_by(cluster.up_command().arg("--history-retention=1s"));
     assert_eq!(run(cluster, "later", claimed("db", true), "cat /data/file", "Succeeded"), "new");
     cluster.kubectl("delete pod/holder pod/later pvc/db");
-    eventually("no files are left, also in the bin", || {
+    eventually("no files are left, also in the trash", || {
         let count = |path| cluster.data_dir().join(path).read_dir().expect("is there").count();
         let left =
-            [count("storage"), count("storage/.bin"), in_bin(cluster), loop_devices(cluster)];
-        // The bin and the disk's generation stay.
+            [count("storage"), count("storage/.bin"), in_trash(cluster), loop_devices(cluster)];
+        // The trash and the disk's generation stay.
         (left == [2, 0, 0, 0]).then_some(())
     });
 }

@@ -104,7 +104,7 @@ fn a_namespace_goes_back_and_loses_no_data() {
 
     let namespace_uid = cluster.kubectl("get namespace shop -o jsonpath={.metadata.uid}");
     cluster.kubectl("delete namespace shop");
-    wait_for_bin(&cluster, 2);
+    wait_for_trash(&cluster, 2);
     ours(&cluster, &format!("rewind -n shop --to {then} -y"), 0);
     wait_for_row(&cluster);
     assert_eq!(cluster.json("namespace/shop")["metadata"]["labels"]["team"], "a");
@@ -116,16 +116,16 @@ fn a_namespace_goes_back_and_loses_no_data() {
     assert_has(&ours(&cluster, &earlier_images, 1), &["cannot list"]);
 
     std::fs::remove_dir_all(cluster.data_dir().join("storage/.bin")).expect("is there");
-    wait_for_bin(&cluster, 0);
+    wait_for_trash(&cluster, 0);
     let plan = ours(&cluster, &format!("rewind -n shop --to {with_two_claims} --dry-run"), 0);
-    assert_has(&plan, &["leave  persistentvolumeclaim/v-db-1: it was deleted, and no bin has"]);
+    assert_has(&plan, &["leave  persistentvolumeclaim/v-db-1: it was deleted, and its files are not"]);
 }
 
-const BIN: &str = "get --raw /orchestrator/v1/bin/namespaces/shop/persistentvolumeclaims";
+const TRASH: &str = "get --raw /orchestrator/v1/bin/namespaces/shop/persistentvolumeclaims";
 
-fn wait_for_bin(cluster: &Cluster, claims: usize) {
-    eventually(&format!("the bin has {claims} claims"), || {
-        (cluster.kubectl(BIN).matches(r#""pending":false"#).count() == claims).then_some(())
+fn wait_for_trash(cluster: &Cluster, claims: usize) {
+    eventually(&format!("the trash has {claims} claims"), || {
+        (cluster.kubectl(TRASH).matches(r#""pending":false"#).count() == claims).then_some(())
     });
 }
 
@@ -143,7 +143,7 @@ fn a_team_gets_its_claims_back(cluster: &Cluster) -> String {
     cluster.kubectl("-n shop exec db-0 -- testbox write /v/row kept");
     let then = now(cluster);
     cluster.kubectl("-n shop delete statefulset db");
-    wait_for_bin(cluster, 2);
+    wait_for_trash(cluster, 2);
     let done = ours(cluster, &format!("rewind -n shop --to {then} -y --as bob"), 0);
     assert_has(&done, &["create persistentvolumeclaim/v-db-0: with its files"]);
     cluster.kubectl(wait);
@@ -195,8 +195,8 @@ fn delete_the_second_claim(cluster: &Cluster) -> (String, String) {
 }
 
 fn a_later_namespace_gets_no_files_by_itself(cluster: &Cluster, uid: &str) {
-    assert!(cluster.kubectl(BIN).contains(uid));
-    assert!(!cluster.kubectl(&format!("{BIN} --as bob")).contains(uid));
+    assert!(cluster.kubectl(TRASH).contains(uid));
+    assert!(!cluster.kubectl(&format!("{TRASH} --as bob")).contains(uid));
     let source = format!("{{apiGroup: orchestrator.local, kind: DeletedClaim, name: '{uid}'}}");
     let claim = CLAIM.replace("name: data", "name: heir");
     cluster.apply(&claim.replace("spec: {", &format!("spec: {{dataSourceRef: {source}, ")));

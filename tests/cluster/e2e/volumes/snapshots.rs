@@ -44,7 +44,7 @@ pub(super) fn snapshots_and_clones_have_the_files_of_their_time(cluster: &Cluste
     }
 
     cluster.kubectl("delete pods,pvc,volumesnapshots --all");
-    eventually("only the bin and the disk's generation are left", || {
+    eventually("only the trash and the disk's generation are left", || {
         let left = cluster.data_dir().join("storage").read_dir().expect("is there").count();
         (left == 2 && cluster.items("volumesnapshotcontents").is_empty()).then_some(())
     });

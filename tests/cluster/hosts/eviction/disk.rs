@@ -148,34 +148,34 @@ fn bind_claim(cluster: &Cluster, name: &str, source: Option<&str>) -> PathBuf {
 }
 
 #[test]
-fn the_bin_gives_way_to_a_copy_and_to_a_pod() {
-    if !tests::root("eviction::disk::the_bin_gives_way_to_a_copy_and_to_a_pod") {
+fn the_trash_gives_way_to_a_copy_and_to_a_pod() {
+    if !tests::root("eviction::disk::the_trash_gives_way_to_a_copy_and_to_a_pod") {
         return;
     }
-    let (disk, cluster) = Disk::with_cluster("bin", &[]);
-    let in_bin = |count: usize| {
-        wait(&cluster, "node n1", &format!("has {count} claims in its bin"), |node| {
+    let (disk, cluster) = Disk::with_cluster("trash", &[]);
+    let in_trash = |count: usize| {
+        wait(&cluster, "node n1", &format!("has {count} claims in its trash"), |node| {
             node["metadata"]["annotations"].to_string().matches("bin.orchestrator.local/").count()
                 == count
         })
     };
-    // Pods are evicted below 12 MiB, and the bin is emptied below 24.
-    let put_into_bin = |name: &str| {
+    // Pods are evicted below 12 MiB, and the trash is emptied below 24.
+    let put_into_trash = |name: &str| {
         disk.fill(&bind_claim(&cluster, name, None), 30 << 20);
         cluster.kubectl(&format!("delete pvc {name}"));
-        in_bin(1);
+        in_trash(1);
     };
     let content = vec![1; 12 << 20];
     fs::write(bind_claim(&cluster, "source", None), &content).expect("is ours");
-    put_into_bin("first");
+    put_into_trash("first");
     assert!(fs::read(bind_claim(&cluster, "clone", Some("source"))).expect("is there") == content);
-    in_bin(0);
+    in_trash(0);
 
     let scratch = run_shell(&cluster, "large", "sleep 600 & wait");
-    put_into_bin("second");
+    put_into_trash("second");
     let mut file = File::create(scratch.join("file")).expect("is ours");
     file.write_all(&vec![1; 22 << 20]).expect("fits");
-    in_bin(0);
+    in_trash(0);
     assert_eq!(cluster.json("pod large")["status"]["phase"], "Running");
     assert!(scratch.join("file").exists());
 }

@@ -94,7 +94,7 @@ pub(super) struct Model {
     pub(super) files: BTreeMap<Claim, History>,
     pub(super) volumes: BTreeMap<Claim, Volume>,
     /// The last volume of each deleted claim.
-    bin: BTreeMap<Claim, Volume>,
+    trash: BTreeMap<Claim, Volume>,
     /// In the order in which they were first listed.
     pub(super) versions: Vec<Version>,
     /// For each claim, the id of the version that was last made or restored.
@@ -115,12 +115,12 @@ impl Model {
     }
 
     pub(super) fn delete(&mut self, claim: Claim) {
-        self.bin.extend(self.volumes.remove_entry(&claim));
+        self.trash.extend(self.volumes.remove_entry(&claim));
     }
 
     /// The files of a deleted claim are back, perhaps in a volume that has no backup yet.
     pub(super) fn undelete(&mut self, claim: Claim) {
-        self.volumes.insert(claim, Volume { created: self.bin[&claim].created, saved: None });
+        self.volumes.insert(claim, Volume { created: self.trash[&claim].created, saved: None });
     }
 
     /// Records that the version `id` holds the present files of `claim`.

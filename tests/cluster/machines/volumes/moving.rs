@@ -91,7 +91,7 @@ impl Site {
     fn assert_only_directories_of(&self, claims: &[&str]) {
         let mut named = Vec::from_iter(claims.iter().map(|claim| self.place(claim).1));
         named.sort();
-        eventually("the old copies are in the bins", || {
+        eventually("the old copies are in the trash", || {
             let mut found = Vec::from_iter(self.cluster.all().flat_map(directories));
             found.sort();
             (found == named).then_some(())
@@ -395,7 +395,7 @@ fn a_restored_cluster_brings_back_only_the_volumes_that_are_lost() {
     assert_eq!(db.check(), saved);
     assert_eq!((kept.check(), site.place("kept").1), (newer, kept_at));
     assert_eq!(deleted.check(), 0);
-    assert_eq!(deleted.sh("cat /data/note"), "after the backup", "it comes from the bin");
+    assert_eq!(deleted.sh("cat /data/note"), "after the backup", "it comes from the trash");
 }
 
 /// A new file system of 128 MiB has a larger journal than one that has grown to that size.

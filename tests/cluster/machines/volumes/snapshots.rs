@@ -77,7 +77,7 @@ fn open(cluster: &Machines, claim: &str) -> u64 {
     transactions
 }
 
-/// The volumes and snapshots on a machine's disk, without its bin.
+/// The volumes and snapshots on a machine's disk, without its trash.
 fn directories(machine: &Machine) -> BTreeSet<String> {
     let entries = std::fs::read_dir(machine.data_dir().join("storage")).into_iter().flatten();
     let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());

@@ -110,7 +110,7 @@ impl Nodes {
     }
 
     /// As [`Self::exists`], but the node first takes a missing directory of this claim back from
-    /// its bin.
+    /// its trash.
     #[tasks::boxed]
     pub async fn undelete(&self, node: &str, directory: &str, claim_uid: &str) -> Result<bool> {
         Ok(self.connect(node).await?.undelete(directory, claim_uid).await?.exists)

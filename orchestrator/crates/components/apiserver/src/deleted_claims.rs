@@ -1,5 +1,5 @@
 //! `/orchestrator/v1/bin/namespaces/NS/persistentvolumeclaims`: the deleted claims whose files are in
-//! a node's bin ([`controller_runtime::local_path::bin`]), for users who may list claims and not Nodes.
+//! a node's trash ([`controller_runtime::local_path::trash`]), for users who may list claims and not Nodes.
 //! Beside them are the volumes that outlast their claims, by the reclaim policy `Retain`.
 //!
 //! As with history, a right in one namespace does not reach into an earlier one of the same name.
@@ -12,7 +12,7 @@ use super::history::is_allowed_everywhere;
 use super::respond::{self, Body, Encoding};
 use api::kinds::{NAMESPACE, NODE, PERSISTENT_VOLUME};
 use api::{Key, Object, Status};
-use controller_runtime::local_path::bin::{CLAIM_PREFIX, DeletedClaim};
+use controller_runtime::local_path::trash::{CLAIM_PREFIX, DeletedClaim};
 use controller_runtime::local_path::{ORDER_PREFIX, Order};
 use registry::ListOptions;
 
@@ -81,6 +81,6 @@ fn on_node(node: &Object) -> impl Iterator<Item = (DeletedClaim, bool)> {
             return Some((serde_json::from_str(text).ok()?, false));
         }
         let order = Order::read(node, key.strip_prefix(ORDER_PREFIX)?).filter(Order::is_open)?;
-        Some((order.to_bin?, true))
+        Some((order.to_trash?, true))
     })
 }

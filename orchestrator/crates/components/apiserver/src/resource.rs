@@ -34,7 +34,7 @@ pub(crate) async fn handle(
     slot: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let target = &request.target;
-    if target.bin {
+    if target.trash {
         return Box::pin(super::deleted_claims::handle(server, &request)).await;
     }
     if target.usage {

@@ -115,8 +115,8 @@ pub(crate) struct Target {
     pub(crate) summaries: bool,
     /// The path names the usage history, which is authorized as the resource that it is of.
     pub(crate) usage: bool,
-    /// The path names the deleted claims whose files are in a bin.
-    pub(crate) bin: bool,
+    /// The path names the deleted claims whose files are in the trash.
+    pub(crate) trash: bool,
     /// The path asks for the past of the object or the collection.
     pub(crate) past: Option<Past>,
 }
@@ -213,7 +213,7 @@ fn parse(path: &str) -> Route {
             version: "v1".to_owned(),
             resource: CLAIMS.to_owned(),
             namespace: Some((*namespace).to_owned()),
-            bin: true,
+            trash: true,
             ..Target::default()
         }),
         ["orchestrator", "v1", "history"] => Route::History,

@@ -158,7 +158,7 @@ pub struct Directory {
     pub path: String,
 }
 
-/// A directory that has yet to go into its node's bin.
+/// A directory that has yet to go into its node's trash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OldCopy {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use api::Key;
 use api::kinds::storage::generation;
 use api::volume_requests::{Action, Phase, Status, Volume};
-use controller_runtime::local_path::bin;
+use controller_runtime::local_path::trash;
 use controller_runtime::view::{Index, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 
 use crate::mover::plan::{self, Facts};
@@ -164,7 +164,7 @@ impl Mover {
         let node = |name: &str| {
             let node = self.nodes.get(&Key::cluster(name))?;
             let paths = old().map(|directory| directory.path.clone());
-            let retiring = paths.filter(|path| bin::is_retiring(&node.meta, path.as_ref()));
+            let retiring = paths.filter(|path| trash::is_retiring(&node.meta, path.as_ref()));
             let uid = node.meta.uid.clone();
             let is_ready = is_ready(&node);
             Some((name.to_owned(), plan::Node { uid, is_ready, retiring: retiring.collect() }))

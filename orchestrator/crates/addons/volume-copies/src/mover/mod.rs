@@ -31,7 +31,7 @@ use api::kinds::{NODE, PERSISTENT_VOLUME};
 use api::volume_requests::{OLD_COPIES, REQUEST, STATUS};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::key_index::KeyIndex;
-use controller_runtime::local_path::bin;
+use controller_runtime::local_path::trash;
 use controller_runtime::view::{
     Index, Node, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
@@ -178,7 +178,7 @@ impl Mover {
             Task::Retire(index) => {
                 let directory = &facts.volume.old_copies[*index].directory;
                 let order = |node: &mut api::Object| {
-                    bin::retire(node, directory.path.as_ref());
+                    trash::retire(node, directory.path.as_ref());
                     Ok(())
                 };
                 api.modify(&NODE, &Key::cluster(&directory.node), Subresource::Main, order).await?;

@@ -139,11 +139,11 @@ impl Mover {
         Ok(last.filter(|name| generation(name) > generation(&present.path)))
     }
 
-    /// Asks a node, which takes the directory `name` out of its bin if it is there.
+    /// Asks a node, which takes the directory `name` out of its trash if it is there.
     async fn has_directory(&self, node: &str, volume: &Volume, name: &str) -> anyhow::Result<bool> {
         Ok(match self.claim_of(&volume.name) {
             Some(claim) => self.directories.undelete(node, name, &claim.meta.uid).await?,
-            // The volume is about to be deleted, so its files stay in the bin.
+            // The volume is about to be deleted, so its files stay in the trash.
             None => self.directories.exists(node, name).await?,
         })
     }

@@ -2,7 +2,7 @@
 //!
 //! Before a copy begins, its target is written into an annotation of the target's Node. That record
 //! outlasts the user's objects, and the user cannot change it. It is removed when a content or a
-//! PersistentVolume names the directory, or when the directory goes into the node's bin.
+//! PersistentVolume names the directory, or when the directory goes into the node's trash.
 
 use std::path::{Path, PathBuf};
 

@@ -19,7 +19,7 @@ use crate::print;
 
 const MOVE_EXAMPLES: &str = "\
 The files are copied beside the running pods. Then the pods are evicted, and the last changes are
-copied. The other claims of these pods move too. The old directory goes into its node's bin.
+copied. The other claims of these pods move too. The old directory goes into its node's trash.
 
 Examples:
   orchestrator volume move data-db-0 -n shop

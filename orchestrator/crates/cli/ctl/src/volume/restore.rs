@@ -22,7 +22,7 @@ use crate::print;
 
 const EXAMPLES: &str = "\
 In place, the pods run until the backup is on their node. Then they are evicted, and the former
-files go into the node's bin. A claim that was deleted is created again.
+files go into the node's trash. A claim that was deleted is created again.
 
 Examples:
   orchestrator volume restore data-db-0 -n shop

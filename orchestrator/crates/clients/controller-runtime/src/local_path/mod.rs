@@ -12,7 +12,7 @@
 //! An older kubelet cannot read an order with a new action. So an order grows by fields, which such
 //! a kubelet ignores and leaves out of its answer: the answer shows what was really done.
 
-pub mod bin;
+pub mod trash;
 mod objects;
 
 use std::path::{Path, PathBuf};
@@ -60,12 +60,12 @@ pub struct Order {
     /// With `Make`: the volume has files already, and is not made if it is missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub exists: bool,
-    /// The uid of a deleted claim. `Make` takes its files from the bin, and `Discard` returns them.
+    /// The uid of a deleted claim. `Make` takes its files from the trash, and `Discard` returns them.
     #[serde(default, rename = "fromBin", skip_serializing_if = "Option::is_none")]
-    pub from_bin: Option<String>,
-    /// With `Remove`: the files go to the bin, as those of this claim.
+    pub from_trash: Option<String>,
+    /// With `Remove`: the files go to the trash, as those of this claim.
     #[serde(default, rename = "toBin", skip_serializing_if = "Option::is_none")]
-    pub to_bin: Option<bin::DeletedClaim>,
+    pub to_trash: Option<trash::DeletedClaim>,
     /// The node has done it.
     #[serde(default)]
     pub done: bool,
@@ -82,8 +82,8 @@ impl Order {
             path,
             size: None,
             exists: false,
-            from_bin: None,
-            to_bin: None,
+            from_trash: None,
+            to_trash: None,
             done: false,
             error: None,
         }

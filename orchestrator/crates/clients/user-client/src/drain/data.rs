@@ -6,8 +6,8 @@ use object_model::storage::{LOCAL_PATH_EPHEMERAL, LOCAL_PATH_NODE, LOCAL_PATH_PR
 use object_model::{Key, Object};
 use serde_json::{Value, json};
 
-/// A Node has an annotation with this prefix for each deleted claim in its bin.
-const BIN_PREFIX: &str = "bin.orchestrator.local/";
+/// A Node has an annotation with this prefix for each deleted claim in its trash.
+const TRASH_PREFIX: &str = "bin.orchestrator.local/";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// Files that no other node has.
@@ -25,7 +25,7 @@ pub enum Data {
     },
     Snapshot(Key),
     /// The files of a deleted claim, which a rewind would bring back.
-    InBin(Key),
+    InTrash(Key),
 }
 
 /// All that a drain leaves on the node.
@@ -63,7 +63,7 @@ impl fmt::Display for Data {
                 write!(out, "the volume {volume}, which has no claim")
             }
             Self::Snapshot(snapshot) => write!(out, "the VolumeSnapshot {snapshot}"),
-            Self::InBin(claim) => write!(out, "the deleted claim {claim}, in the bin"),
+            Self::InTrash(claim) => write!(out, "the deleted claim {claim}, in the trash"),
         }
     }
 }
@@ -81,8 +81,8 @@ pub(crate) fn on_node(
     data.extend(contents.iter().filter_map(|content| of_snapshot(content, name)));
 
     let annotations = node.into_iter().flat_map(Object::annotations);
-    for (_, claim) in annotations.filter(|(key, _)| key.starts_with(BIN_PREFIX)) {
-        data.extend(key_in(&serde_json::from_str(claim).unwrap_or_default()).map(Data::InBin));
+    for (_, claim) in annotations.filter(|(key, _)| key.starts_with(TRASH_PREFIX)) {
+        data.extend(key_in(&serde_json::from_str(claim).unwrap_or_default()).map(Data::InTrash));
     }
 
     data.sort();
@@ -167,7 +167,7 @@ mod tests {
             }))
         });
         let mut node = object(json!({}));
-        node.set_annotation(&format!("{BIN_PREFIX}1"), r#"{"namespace": "a", "name": "old"}"#);
+        node.set_annotation(&format!("{TRASH_PREFIX}1"), r#"{"namespace": "a", "name": "old"}"#);
 
         let data = on_node("n1", Some(&node), &volumes, &contents);
         let expected = [
@@ -175,7 +175,7 @@ mod tests {
             "the volume of claim a/static, which --move-volumes cannot move",
             "the volume pv, released by claim a/kept",
             "the VolumeSnapshot a/on-n1",
-            "the deleted claim a/old, in the bin",
+            "the deleted claim a/old, in the trash",
         ];
         assert_eq!(LeftBehind { data, unknown: Vec::new() }.lines(), expected);
     }

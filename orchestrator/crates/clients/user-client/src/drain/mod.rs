@@ -102,7 +102,7 @@ impl<'a> Drain<'a> {
             })
         };
 
-        // A deleted volume passes from the first list into the bin, so the Node is read last.
+        // A deleted volume passes from the first list into the trash, so the Node is read last.
         let volumes = or_note("volumes", self.list(VOLUMES).await);
         let contents = or_note("VolumeSnapshots", self.list(SNAPSHOT_CONTENTS).await);
         let node = self.client.get(&self.node_path(), JSON).await;

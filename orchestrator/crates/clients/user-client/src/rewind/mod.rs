@@ -2,9 +2,9 @@
 //!
 //! `past` reads the server's history and the live objects, `plan` compares them, and `write` makes
 //! the requests, first as a dry run. The user's own rights and every admission rule apply to them.
-//! `bin` and `retained` find the files of deleted claims, and `images` those pushed to a deleted namespace.
+//! `trash` and `retained` find the files of deleted claims, and `images` those pushed to a deleted namespace.
 
-mod bin;
+mod trash;
 mod images;
 mod past;
 mod plan;
@@ -41,7 +41,7 @@ pub async fn read(client: &Client, name: &str, at: Timestamp) -> Result<Contents
         contents.objects.iter().any(|versions| versions.past.is_some()),
         "the namespace {name} had no objects at {at:.0} that you may read"
     );
-    bin::find(client, name, &mut contents.objects).await?;
+    trash::find(client, name, &mut contents.objects).await?;
 
     let resource = discovery.find("namespaces")?.clone();
     let path = resource.path(None, Some(name));

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use object_model::Object;
 use serde_json::Value;
 
-use crate::rewind::bin::Files;
+use crate::rewind::trash::Files;
 use crate::rewind::images::Images;
 use crate::rewind::retained::Retained;
 use crate::rewind::text;
@@ -44,7 +44,7 @@ pub struct Versions {
 
 /// Data outside the store, which comes back with a deleted object.
 pub(crate) enum Data {
-    Bin(Files),
+    Trash(Files),
     Retained(Retained),
     Images(Images),
 }

@@ -197,17 +197,17 @@ impl Surroundings<'_> {
 
 const NAME_IS_TAKEN: &str =
     "a new claim has its name; delete that and rewind again to get the earlier files";
-const WAS_REPLACED: &str = "it was created anew, and no bin has its earlier files";
+const WAS_REPLACED: &str = "it was created anew, and its earlier files are not in the trash";
 const OLD_TOKEN: &str = "its token of that time is no longer valid";
 
 fn claim_creation(versions: &Versions) -> Action {
     Action::Leave(match &versions.data {
         None => {
-            "it was deleted, and no bin has its files; a StatefulSet or an operator would create \
-             it anew, empty"
+            "it was deleted, and its files are not in the trash; a StatefulSet or an operator \
+             would create it anew, empty"
         }
-        Some(Data::Bin(files)) if files.is_pending() && files.is_of_earlier_namespace() => {
-            "its node has not put its files into the bin yet; rewind again when it has"
+        Some(Data::Trash(files)) if files.is_pending() && files.is_of_earlier_namespace() => {
+            "its node has not put its files into the trash yet; rewind again when it has"
         }
         Some(_) => return Action::Create,
     })
@@ -255,7 +255,7 @@ impl Step<'_> {
                 }
             }
             None => match &self.versions.data {
-                Some(Data::Bin(files)) => files.request_in(&mut desired),
+                Some(Data::Trash(files)) => files.request_in(&mut desired),
                 Some(Data::Retained(volume)) => volume.request_in(&mut desired),
                 Some(Data::Images(_)) | None => {}
             },
@@ -269,12 +269,12 @@ impl Step<'_> {
             return None;
         }
         Some(match self.versions.data.as_ref()? {
-            Data::Bin(files) if files.is_pending() => format!(
+            Data::Trash(files) if files.is_pending() => format!(
                 "it stays Pending unless node {}, which has not answered, has its files",
                 files.node()
             ),
-            Data::Bin(files) => format!(
-                "with its files as they were at its deletion, from the bin of node {}",
+            Data::Trash(files) => format!(
+                "with its files as they were at its deletion, from the trash of node {}",
                 files.node()
             ),
             Data::Retained(retained) => format!("with its retained volume {}", retained.volume),

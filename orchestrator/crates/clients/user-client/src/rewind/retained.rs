@@ -6,7 +6,7 @@
 use object_model::Object;
 use serde_json::{Value, json};
 
-use crate::rewind::bin::unbind;
+use crate::rewind::trash::unbind;
 use crate::rewind::past::Versions;
 use crate::rewind::text;
 

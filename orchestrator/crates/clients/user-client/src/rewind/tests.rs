@@ -6,7 +6,7 @@ use object_model::Object;
 use serde_json::{Value, json};
 
 use crate::Resource;
-use crate::rewind::bin::Files;
+use crate::rewind::trash::Files;
 use crate::rewind::past::{Data, Versions};
 use crate::rewind::plan::{Action, BUILT_IN_GROUPS, plan};
 
@@ -137,14 +137,14 @@ fn an_autoscaler_keeps_its_replicas() {
 }
 
 #[test]
-fn a_claim_in_the_bin_comes_before_its_owner_unbound_and_at_its_last_size() {
+fn a_claim_in_the_trash_comes_before_its_owner_unbound_and_at_its_last_size() {
     let mut past = owned_by("StatefulSet", "db", true);
     past["metadata"]["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
     past["spec"] = json!({"volumeName": "v", "resources": {"requests": {"storage": "1Ki"}}});
     let objects = |live: Value| {
         let mut claim = versions("PersistentVolumeClaim", "data", past.clone(), live);
         let files = Files(json!({"node": "n1", "claim": {"uid": "data", "bytes": 2048}}));
-        claim.data = Some(Data::Bin(files));
+        claim.data = Some(Data::Trash(files));
         [versions("apps/StatefulSet", "db", json!({}), Value::Null), claim]
     };
     let deleted = objects(Value::Null);

@@ -6,7 +6,7 @@ use http::Method;
 use object_model::Object;
 use serde_json::{Value, json};
 
-use crate::rewind::bin::Files;
+use crate::rewind::trash::Files;
 use crate::rewind::images::{GONE, Images};
 use crate::rewind::past::{Contents, Data, Versions};
 use crate::rewind::plan::{Action, OWNERS, Step, has_cluster_ip};
@@ -50,7 +50,7 @@ impl<'a> Writer<'a> {
             Action::Create => match &step.versions.data {
                 Some(Data::Images(images)) => return self.adopt(images).await,
                 Some(Data::Retained(volume)) => self.create_with_volume(step, volume).await?,
-                Some(Data::Bin(_)) | None => self.create(step).await?,
+                Some(Data::Trash(_)) | None => self.create(step).await?,
             },
             Action::Update | Action::Delete => {
                 self.change(step, step.versions.live.as_ref()).await?
@@ -85,7 +85,7 @@ impl<'a> Writer<'a> {
             }
         }
         let Versions { resource, namespace, data, .. } = step.versions;
-        if let Some(Data::Bin(files)) = data
+        if let Some(Data::Trash(files)) = data
             && files.is_of_earlier_namespace()
         {
             self.hand_over(files, namespace).await?;

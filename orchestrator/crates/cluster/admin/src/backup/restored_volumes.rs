@@ -39,7 +39,7 @@ struct Volume {
     /// Whether it is of our provisioner, whose volumes are backed up.
     is_ours: bool,
     is_excluded: bool,
-    /// Where its directory would be on this machine, if it is neither there nor in the bin.
+    /// Where its directory would be on this machine, if it is neither there nor in the trash.
     missing: Option<PathBuf>,
 }
 
@@ -73,14 +73,14 @@ impl Volumes {
                 kubelet::locate_volume(dir, &name, recorded).unwrap_or_else(|| recorded.into());
             let claim =
                 volume.text("/spec/claimRef/namespace").zip(volume.text("/spec/claimRef/name"));
-            let is_in_bin = volume
+            let is_in_trash = volume
                 .text("/spec/claimRef/uid")
                 .is_some_and(|uid| kubelet::bin_has_claim(dir, uid));
             Some(Volume {
                 title: claim.map_or_else(|| name.clone(), |(of, claim)| format!("{of}/{claim}")),
                 is_ours: ours.contains_key(&name),
                 is_excluded: ours.get(&name).is_some_and(|volume| volume.is_excluded),
-                missing: Some(path).filter(|path| !path.exists() && !is_in_bin),
+                missing: Some(path).filter(|path| !path.exists() && !is_in_trash),
                 name,
             })
         });
@@ -266,7 +266,7 @@ fn notes_on_unsaved(volumes: Vec<&Volume>, is_starting: bool) -> Vec<String> {
         ));
         notes.extend(missing);
         notes.push(
-            "Leave out one that is still in another node's bin: it is put back by itself."
+            "Leave out one that is still in another node's trash: it is put back by itself."
                 .to_owned(),
         );
     }

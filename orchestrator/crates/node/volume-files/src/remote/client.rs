@@ -31,7 +31,7 @@ impl Connection {
         self.ask_status(directory.into(), None).await
     }
 
-    /// As [`Self::status`], after the node has taken a missing directory back from its bin.
+    /// As [`Self::status`], after the node has taken a missing directory back from its trash.
     #[tasks::boxed]
     pub async fn undelete(self, directory: &str, claim_uid: &str) -> Result<DirectoryStatus> {
         self.ask_status(directory.into(), Some(claim_uid.into())).await

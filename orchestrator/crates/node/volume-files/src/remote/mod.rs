@@ -63,7 +63,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 enum Request {
     Status {
         directory: String,
-        /// The uid of the directory's claim, if the node is to take it back from its bin first.
+        /// The uid of the directory's claim, if the node is to take it back from its trash first.
         /// An older node ignores it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         undelete: Option<String>,

@@ -22,7 +22,7 @@ pub trait Directories: Send + Sync {
     /// Whether it is there, and who uses it.
     async fn status(&self, directory: &str) -> Result<DirectoryStatus>;
 
-    /// Takes it back from the node's bin, if it is missing and the bin has it.
+    /// Takes it back from the node's trash, if it is missing and the trash has it.
     async fn undelete(&self, _directory: &str, _claim_uid: &str) -> Result<()> {
         Ok(())
     }

@@ -69,7 +69,7 @@ pub(crate) struct Pod {
 pub(crate) struct Node {
     pub(crate) uid: String,
     pub(crate) is_ready: bool,
-    /// The paths that it has an open order to put into its bin.
+    /// The paths that it has an open order to put into its trash.
     pub(crate) retiring: BTreeSet<String>,
 }
 
@@ -89,7 +89,7 @@ pub(crate) enum Step {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Task {
-    /// Order a node to put the old copy at this index into its bin.
+    /// Order a node to put the old copy at this index into its trash.
     Retire(usize),
     /// Find the backups, and choose the node.
     Prepare,
@@ -335,7 +335,7 @@ fn switch(facts: &Facts, status: &Status) -> Step {
     Step::Run(Task::RemovePods(elsewhere.map(|pod| pod.uid.clone()).collect()))
 }
 
-/// The next step towards the bin for the volume's old copies.
+/// The next step towards the trash for the volume's old copies.
 fn retire(facts: &Facts) -> Option<Step> {
     let volume = &facts.volume;
     for (index, copy) in volume.old_copies.iter().enumerate() {

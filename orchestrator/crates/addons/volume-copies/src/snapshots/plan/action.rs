@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use api::lifecycle::Subresource;
 use api::{Kind, Object};
 use controller_runtime::Severity;
-use controller_runtime::local_path::bin;
+use controller_runtime::local_path::trash;
 use controller_runtime::view::{ObjectRef, Typed};
 
 use crate::snapshots::directory::{Directory, Owner};
@@ -43,7 +43,7 @@ pub(crate) enum Edit {
     RemoveFinalizer(&'static str),
     /// Of a Node: the name of an unfinished directory, or none.
     Unfinished(Owner, Option<String>),
-    /// Of a Node: puts a directory into its bin.
+    /// Of a Node: puts a directory into its trash.
     Retire(PathBuf),
 }
 
@@ -87,7 +87,7 @@ impl Edit {
             Self::AddFinalizer(name) => object.add_finalizer(name),
             Self::RemoveFinalizer(name) => drop(object.remove_finalizer(name)),
             Self::Unfinished(owner, name) => owner.set_unfinished(object, name.as_deref()),
-            Self::Retire(path) => bin::retire(object, path),
+            Self::Retire(path) => trash::retire(object, path),
         }
     }
 }

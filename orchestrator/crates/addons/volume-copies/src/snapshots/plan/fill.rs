@@ -4,7 +4,7 @@
 //! record it in its Node ─▶ copy ─▶ name it in the content, or in a new volume ─▶ remove the record
 //! ```
 //!
-//! A recorded directory that is neither wanted nor named goes into the node's bin.
+//! A recorded directory that is neither wanted nor named goes into the node's trash.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use api::Key;
 use api::kinds::PERSISTENT_VOLUME;
-use controller_runtime::local_path::{self, bin};
+use controller_runtime::local_path::{self, trash};
 use controller_runtime::view::{Index, Node, ObjectRef, PersistentVolumeClaim, StorageClass};
 
 use super::action::report;
@@ -86,7 +86,7 @@ pub(super) fn plan(
     if let Some(protect) = wanted.protect.take() {
         return vec![protect];
     }
-    if bin::is_retiring(&wanted.node.meta, &wanted.path) {
+    if trash::is_retiring(&wanted.node.meta, &wanted.path) {
         return vec![Action::Recheck];
     }
     if unfinished.is_empty() {

@@ -4,7 +4,7 @@
 //! | the disk | what happens |
 //! |---|---|
 //! | is nearly full | the kubelet evicts pods; the API refuses new objects (`admission`); a master with room takes over (`report`) |
-//! | is full | the bin of volumes is emptied; then up to half of the reserve is released, a step at a time |
+//! | is full | the trash of volumes is emptied; then up to half of the reserve is released, a step at a time |
 //! | has stopped the store | a pod that takes freed room is evicted; more is released; all components start again |
 //! | has room again | the reserve is refilled |
 
@@ -80,7 +80,7 @@ async fn adjust(reserve: &Reserve) -> Infallible {
     let mut was_full = false;
     loop {
         sleep(if reserve.room().own < PLENTY { INTERVAL_LOW } else { INTERVAL }).await;
-        empty_bin(reserve).await;
+        empty_trash(reserve).await;
         let is_full = reserve.is_disk_full();
         if is_full && !was_full {
             logging::warn!("the disk is full: the API refuses new objects");
@@ -98,8 +98,8 @@ async fn adjust(reserve: &Reserve) -> Infallible {
     }
 }
 
-/// Deletes the oldest volumes of the bin while the disk is full. Returns whether there were any.
-async fn empty_bin(reserve: &Reserve) -> bool {
+/// Deletes the oldest volumes of the trash while the disk is full. Returns whether there were any.
+async fn empty_trash(reserve: &Reserve) -> bool {
     let mut has_freed = false;
     while reserve.is_disk_full() {
         let data_dir = reserve.data_dir().to_owned();
@@ -125,7 +125,7 @@ fn is_for_lack_of_room(error: &anyhow::Error, reserve: &Reserve) -> bool {
 
 /// Releases a step of the reserve, once nothing would take it before the store does.
 async fn make_room(reserve: &Reserve, progress: &Progress) {
-    if empty_bin(reserve).await && !reserve.is_disk_full() {
+    if empty_trash(reserve).await && !reserve.is_disk_full() {
         return;
     }
     let mut backoff = Backoff::new(INTERVAL_LOW, PROBE_PAUSE_MAX);

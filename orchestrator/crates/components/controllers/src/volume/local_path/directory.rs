@@ -8,7 +8,7 @@ use super::{Directory, LocalPathProvisioner, RECHECK, Source, record_size, repor
 use crate::write;
 use api::kinds::{NAMESPACE, NODE, PERSISTENT_VOLUME};
 use api::{Key, Object};
-use controller_runtime::local_path::bin::{self, DeletedClaim};
+use controller_runtime::local_path::trash::{self, DeletedClaim};
 use controller_runtime::local_path::{
     self, Action, FINALIZER, Order, ROOT_ANNOTATION, VOLUME_PREFIX, enforced_size, place,
     unsupported,
@@ -48,7 +48,7 @@ impl LocalPathProvisioner {
         }
         let waits = |claim: &Arc<PersistentVolumeClaim>| {
             let is_here = claim.selected_node() == Some(&directory.node);
-            let is_ours = matches!(Source::of(claim), Source::Empty | Source::Bin(_));
+            let is_ours = matches!(Source::of(claim), Source::Empty | Source::Trash(_));
             is_here && is_ours && volume.is_none() && claim.spec.volume_name.is_empty()
         };
         if let Some(claim) = claim.filter(waits)
@@ -64,7 +64,7 @@ impl LocalPathProvisioner {
             }
             (Step::Order(action), Some(made)) => {
                 let mut discard = Order::new(action, made.path.clone());
-                discard.from_bin.clone_from(&made.from_bin);
+                discard.from_trash.clone_from(&made.from_trash);
                 directory.write(Some(&discard), api).await?;
             }
             _ => {}
@@ -111,7 +111,7 @@ impl LocalPathProvisioner {
             Step::Order(action) => {
                 let mut removal = Order::new(action, path.to_owned());
                 if !self.retention.is_zero() && !local_path::is_ephemeral(volume) {
-                    removal.to_bin = deleted_claim(volume, api).await?;
+                    removal.to_trash = deleted_claim(volume, api).await?;
                 }
                 directory.write(Some(&removal), api).await
             }
@@ -197,10 +197,10 @@ async fn provision(
     };
     let mut wanted = Order::new(Action::Make, local_path::path(root, volume, claim));
     wanted.size = local_path::enforced_size_for(claim, class);
-    wanted.from_bin = bin::source(claim).map(str::to_owned);
-    // Once they are ordered, the files may have left the bin.
-    if let Some(uid) = bin::source(claim)
-        && order.is_none_or(|order| order.from_bin != wanted.from_bin)
+    wanted.from_trash = trash::source(claim).map(str::to_owned);
+    // Once they are ordered, the files may have left the trash.
+    if let Some(uid) = trash::source(claim)
+        && order.is_none_or(|order| order.from_trash != wanted.from_trash)
         && !may_take(claim, uid, node, api).await?
     {
         return Ok(Next::Await);
@@ -223,7 +223,7 @@ async fn provision(
     Ok(Next::Await)
 }
 
-/// Whether this node's bin has the files of the deleted claim `uid`, and `claim` may have them.
+/// Whether this node's trash has the files of the deleted claim `uid`, and `claim` may have them.
 async fn may_take(
     claim: &PersistentVolumeClaim,
     uid: &str,

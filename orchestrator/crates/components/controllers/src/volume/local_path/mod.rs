@@ -16,7 +16,7 @@ use api::kinds::storage::SELECTED_NODE;
 use api::kinds::{NODE, STORAGE_CLASS};
 use api::quantity::Format;
 use api::{Key, Object};
-use controller_runtime::local_path::bin::{self, DeletedClaim};
+use controller_runtime::local_path::trash::{self, DeletedClaim};
 use controller_runtime::local_path::{
     CLASS, ENFORCE_SIZE, Order, PROVISIONER, ROOT_ANNOTATION, SIZED_CLASS, enforced_size, place,
     unsupported, volume_name,
@@ -28,7 +28,7 @@ use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
-/// How often a claim looks again for a node that offers a directory, or has its files in the bin.
+/// How often a claim looks again for a node that offers a directory, or has its files in the trash.
 const RECHECK: Duration = Duration::from_secs(10);
 const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 
@@ -36,7 +36,7 @@ const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 pub(crate) enum Item {
     /// Once for each start, when the first node offers volumes.
     Class(&'static str),
-    /// Lets this node know how long its bin keeps files.
+    /// Lets this node know how long its trash keeps files.
     Retention(Key),
     Claim(Key),
     Directory(Directory),
@@ -85,7 +85,7 @@ pub(crate) struct LocalPathProvisioner {
     volumes: Cache<PersistentVolume>,
     classes: Cache<StorageClass>,
     nodes: Cache<Node>,
-    /// That of history; with zero there is no bin.
+    /// That of history; with zero there is no trash.
     retention: Duration,
     work: WorkQueue<Item>,
 }
@@ -126,7 +126,7 @@ impl LocalPathProvisioner {
             if node.annotation(ROOT_ANNOTATION).is_some() {
                 let classes = [CLASS, SIZED_CLASS].map(Item::Class);
                 first_offer.call_once(|| classes.into_iter().for_each(|item| queue.add(item)));
-                if bin::retention(node).map(|kept| kept.as_secs()) != Some(retention.as_secs()) {
+                if trash::retention(node).map(|kept| kept.as_secs()) != Some(retention.as_secs()) {
                     queue.add(Item::Retention(node.key()));
                 }
             }
@@ -153,7 +153,7 @@ impl Controller<Api> for LocalPathProvisioner {
             Item::Class(name) => self.create_class(name, api).await?,
             Item::Retention(node) if self.nodes.get(node).is_some() => {
                 let write = |node: &mut Object| {
-                    bin::set_retention(node, Duration::from_secs(self.retention.as_secs()));
+                    trash::set_retention(node, Duration::from_secs(self.retention.as_secs()));
                     Ok(())
                 };
                 api.modify(&NODE, node, Subresource::Main, write).await?;
@@ -194,7 +194,7 @@ impl LocalPathProvisioner {
         api.create(&STORAGE_CLASS, class).await.map(drop)
     }
 
-    /// Reports a claim that cannot be served, leads one to the bin that it asks for, and lets one grow.
+    /// Reports a claim that cannot be served, leads one to the trash that it asks for, and lets one grow.
     async fn sync_claim(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(Next::Await) };
         let Some(class) = self.class_of(&claim) else { return Ok(Next::Await) };
@@ -205,7 +205,7 @@ impl LocalPathProvisioner {
                 (Source::Unknown, _) => {
                     report_failure(&claim, "this kind of spec.dataSource is not supported", api);
                 }
-                (Source::Bin(uid), _) => return self.select_bin(&claim, uid, api).await,
+                (Source::Trash(uid), _) => return self.select_trash(&claim, uid, api).await,
             }
             return Ok(Next::Await);
         }
@@ -225,8 +225,8 @@ impl LocalPathProvisioner {
         claim.is_growing() && self.class_of(claim).is_some_and(|class| class.allow_volume_expansion)
     }
 
-    /// Gives a claim the node whose bin has its files. It waits for no pod, since they would expire.
-    async fn select_bin(
+    /// Gives a claim the node whose trash has its files. It waits for no pod, since they would expire.
+    async fn select_trash(
         &self,
         claim: &PersistentVolumeClaim,
         uid: &str,
@@ -235,14 +235,14 @@ impl LocalPathProvisioner {
         let volume = volume_name(claim);
         let nodes = self.nodes.list();
         let is_taking = |node: &Arc<Node>| {
-            Order::cached(&node.meta, &volume).is_some_and(|order| order.from_bin.is_some())
+            Order::cached(&node.meta, &volume).is_some_and(|order| order.from_trash.is_some())
         };
         if nodes.iter().any(is_taking) || self.volumes.get(&Key::cluster(&volume)).is_some() {
             return Ok(Next::After(RECHECK));
         }
         let holder = nodes.iter().find(|node| DeletedClaim::cached(&node.meta, uid).is_some());
         match holder.map(|node| node.meta.name.as_str()) {
-            None => report_failure(claim, "no node's bin has the files of the deleted claim", api),
+            None => report_failure(claim, "no node's trash has the files of the deleted claim", api),
             Some(node) if claim.selected_node() == Some(node) => {
                 self.work.add(Item::directory(node, &volume));
             }
@@ -259,7 +259,7 @@ impl LocalPathProvisioner {
 enum Source<'a> {
     Empty,
     /// The deleted claim with this uid.
-    Bin(&'a str),
+    Trash(&'a str),
     /// A claim or a snapshot, whose own controller makes the volume.
     Copy,
     Unknown,
@@ -271,7 +271,7 @@ impl<'a> Source<'a> {
         match (source["apiGroup"].as_str().unwrap_or_default(), source["kind"].as_str()) {
             ("", Some("PersistentVolumeClaim"))
             | ("snapshot.storage.k8s.io", Some("VolumeSnapshot")) => Self::Copy,
-            _ => bin::source(claim).map_or(Self::Unknown, Self::Bin),
+            _ => trash::source(claim).map_or(Self::Unknown, Self::Trash),
         }
     }
 }

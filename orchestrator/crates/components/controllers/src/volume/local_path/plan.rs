@@ -6,7 +6,7 @@
 
 use api::Quantity;
 use api::quantity::Format;
-use controller_runtime::local_path::bin::DeletedClaim;
+use controller_runtime::local_path::trash::DeletedClaim;
 use controller_runtime::local_path::{Action, Order};
 use controller_runtime::view::{PersistentVolume, PersistentVolumeClaim};
 
@@ -79,7 +79,7 @@ pub(super) fn plan(state: State, order: Option<&Order>) -> Step {
 
 /// The order to write in place of one that is `found` with other terms than are `wanted`.
 pub(super) fn amend(mut wanted: Order, found: Option<&Order>) -> Option<Order> {
-    let terms = |order: &Order| (order.size, order.exists, order.from_bin.clone());
+    let terms = |order: &Order| (order.size, order.exists, order.from_trash.clone());
     let found =
         found.filter(|found| found.action == wanted.action && terms(found) != terms(&wanted))?;
     if terms(found) == (None, false, None) {
@@ -163,7 +163,7 @@ mod tests {
     fn the_plain_directory_of_an_older_kubelet_is_not_taken_for_what_was_ordered() {
         let mut answer = Order::new(Action::Make, "/storage/v_n_c".into());
         let (mut sized, mut returned) = (answer.clone(), answer.clone());
-        (sized.size, returned.from_bin) = (Some(1), Some("uid".to_owned()));
+        (sized.size, returned.from_trash) = (Some(1), Some("uid".to_owned()));
         assert_eq!(amend(answer.clone(), Some(&answer)), None);
         answer.done = true;
         for wanted in [sized, returned] {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use api::{Key, Kind, Object};
 use controller_runtime::Cache;
-use controller_runtime::local_path::bin;
+use controller_runtime::local_path::trash;
 use controller_runtime::view::{Meta, ObjectRef, View};
 use registry::builtin_crds::VOLUME_SNAPSHOTS;
 
@@ -234,10 +234,10 @@ impl World {
         for node in self.cluster.caches.nodes.list() {
             let Meta { name, .. } = &node.meta;
             for path in
-                bin::retiring(&node.meta).filter(|_| !self.down.contains(name)).collect::<Vec<_>>()
+                trash::retiring(&node.meta).filter(|_| !self.down.contains(name)).collect::<Vec<_>>()
             {
                 self.disks.remove(&Directory::at(name, &path).expect("a name").handle());
-                self.edit(NODE, name, |node| bin::set_retired(node, &path));
+                self.edit(NODE, name, |node| trash::set_retired(node, &path));
             }
         }
         for volume in self.cluster.caches.volumes.list() {

@@ -1,4 +1,4 @@
-//! The files of deleted claims, which wait in the bins of their nodes.
+//! The files of deleted claims, which wait in the trash of their nodes.
 
 use object_model::Object;
 use object_model::object::escape;
@@ -17,7 +17,7 @@ const SIZE: &str = "/spec/resources/requests/storage";
 /// The server's item about the files of one claim.
 pub(crate) struct Files(pub(crate) Value);
 
-/// Gives each claim its files, if a bin or a retained volume has them.
+/// Gives each claim its files, if the trash or a retained volume has them.
 pub(crate) async fn find(
     client: &Client,
     namespace: &str,
@@ -27,17 +27,17 @@ pub(crate) async fn find(
         return Ok(());
     }
     let path = format!("/orchestrator/v1/bin/namespaces/{namespace}/persistentvolumeclaims");
-    let bins = match client.get(&path, JSON).await {
-        // An older server has no bin, and authorizes an unknown path before it looks for it.
+    let trash = match client.get(&path, JSON).await {
+        // An older server has no trash, and authorizes an unknown path before it looks for it.
         Err(error) if matches!(error.code(), Some(403 | 404)) => return Ok(()),
-        bins => bins?,
+        trash => trash?,
     };
     for versions in objects.iter_mut().filter(|versions| versions.is_deleted_claim()) {
         let uid = versions.past.as_ref().map(Object::uid);
-        let mut items = bins["items"].as_array().into_iter().flatten();
+        let mut items = trash["items"].as_array().into_iter().flatten();
         versions.data = match items.find(|item| item["claim"]["uid"].as_str() == uid) {
-            Some(item) => Some(Data::Bin(Files(item.clone()))),
-            None => Retained::find(versions, &bins["retained"]).map(Data::Retained),
+            Some(item) => Some(Data::Trash(Files(item.clone()))),
+            None => Retained::find(versions, &trash["retained"]).map(Data::Retained),
         };
     }
     Ok(())

@@ -1,9 +1,9 @@
-//! A node's bin, as its Node shows it. Files wait there for as long as history lasts.
+//! A node's trash, as its Node shows it. Files wait there for as long as history lasts.
 //!
 //! | annotation | written by | meaning |
 //! |---|---|---|
 //! | `orchestrator.local/bin-retention` | the controller | how long files wait |
-//! | `bin.orchestrator.local/UID` | the kubelet | the bin has the files of this [`DeletedClaim`] |
+//! | `bin.orchestrator.local/UID` | the kubelet | the trash has the files of this [`DeletedClaim`] |
 //! | `retire.orchestrator.local/HASH` | a master | this directory is to go there; the kubelet removes the annotation |
 //!
 //! A new claim asks for a deleted one by its data source. It gets the files only in the namespace
@@ -25,7 +25,7 @@ pub const CLAIM_PREFIX: &str = "bin.orchestrator.local/";
 const RETIRE_PREFIX: &str = "retire.orchestrator.local/";
 const RETENTION_ANNOTATION: &str = "orchestrator.local/bin-retention";
 
-/// The claim whose files are in a bin.
+/// The claim whose files are in the trash.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletedClaim {
@@ -75,7 +75,7 @@ pub fn source(claim: &PersistentVolumeClaim) -> Option<&str> {
     source["name"].as_str().filter(|_| is_ours)
 }
 
-/// How long a node's bin keeps files; `None` until a controller has written that.
+/// How long a node's trash keeps files; `None` until a controller has written that.
 pub fn retention(node: &Meta) -> Option<Duration> {
     base::duration::parse(node.annotation(RETENTION_ANNOTATION)?)
 }
@@ -85,7 +85,7 @@ pub fn set_retention(node: &mut Object, retention: Duration) {
     node.set_annotation(RETENTION_ANNOTATION, &base::duration::format(retention));
 }
 
-/// Asks a node to put a directory that no volume names any more into its bin, if it has it.
+/// Asks a node to put a directory that no volume names any more into its trash, if it has it.
 pub fn retire(node: &mut Object, path: &Path) {
     node.set_annotation(&retire_key(path), &path.to_string_lossy());
 }
