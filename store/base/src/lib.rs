@@ -1,23 +1,31 @@
-//! Small things that the store and the orchestrator need, and must do the same way everywhere.
+//! What both the store and the orchestrator need, and must do the same way everywhere: files and
+//! disks, connections with their TLS and signatures, text formats, and what goes into a log.
 //!
 //! Neither library exports this crate.
 
-pub mod accept;
-pub mod authority;
-pub mod backoff;
-pub mod blocking;
-pub mod disk;
-pub mod duration;
-pub mod entropy;
+// The machine.
 pub mod file;
-pub mod prometheus;
-pub mod regex;
-pub mod repeats;
+pub mod disk;
+pub mod blocking;
+pub mod entropy;
 pub mod resolv_conf;
+
+// Connections.
+pub mod accept;
+pub mod backoff;
+pub mod authority;
+pub mod tls;
+pub mod signatures;
+
+// Text that users write or read.
+pub mod text;
+pub mod duration;
 pub mod size;
 pub mod table;
-pub mod text;
-pub mod tls;
+pub mod regex;
 pub mod yaml;
+
+// Errors, logs and metrics.
 pub mod redact;
-pub mod signatures;
+pub mod repeats;
+pub mod prometheus;

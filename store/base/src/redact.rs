@@ -8,7 +8,7 @@ pub use rustls::pki_types::pem::Error as PemError;
 use serde_saphyr::Error as YamlError;
 
 const MASK: &str = "***";
-/// Shorter values would match parts of words.
+/// The shortest secret that is masked. A shorter one would match parts of words.
 const MASKED_BYTES_MIN: usize = 4;
 
 /// Describes a YAML error by its position and its cause.
@@ -20,7 +20,7 @@ pub fn yaml(error: &YamlError) -> String {
     }
 }
 
-/// Only the variants that are known to hold no input keep their details.
+/// Describes the cause. Only the variants that are known to hold no input keep their details.
 fn yaml_cause(error: &YamlError) -> String {
     use YamlError as E;
     match error {

@@ -140,7 +140,7 @@ impl ClientVerifier {
             return self.chain.verify_client_cert(certificate, intermediates, now);
         };
         let now = asn1_time(now).ok_or(Error::FailedToGetCurrentTime)?;
-        first.judge(&self.bundle, self.algorithms, now)?;
+        first.verify(&self.bundle, self.algorithms, now)?;
         Ok(ClientCertVerified::assertion())
     }
 }

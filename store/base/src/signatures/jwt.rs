@@ -88,7 +88,7 @@ fn sign(algorithm: Algorithm, key: &[u8], message: &[u8]) -> Option<Vec<u8>> {
         AlgorithmFamily::Rsa => {
             let pair = rsa_key_pair(key)?;
             let mut signature = vec![0; pair.public().modulus_len()];
-            pair.sign(padding(algorithm)?, &entropy, message, &mut signature).ok()?;
+            pair.sign(rsa_padding(algorithm)?, &entropy, message, &mut signature).ok()?;
             Some(signature)
         }
         AlgorithmFamily::Ec => {
@@ -119,13 +119,14 @@ impl Verifier<Vec<u8>> for RingVerifier {
     }
 }
 
+/// Returns `Some` if the signature is valid.
 fn verify(algorithm: Algorithm, key: &DecodingKey, message: &[u8], signature: &[u8]) -> Option<()> {
     let verified = match (key.kind(), hmac_of(algorithm)) {
         (DecodingKeyKind::SecretOrDer(secret), Some(kind)) => {
             hmac::verify(&hmac::Key::new(kind, secret), message, signature)
         }
         (DecodingKeyKind::SecretOrDer(der), None) => {
-            UnparsedPublicKey::new(asymmetric(algorithm)?, der).verify(message, signature)
+            UnparsedPublicKey::new(public_key_algorithm(algorithm)?, der).verify(message, signature)
         }
         (DecodingKeyKind::RsaModulusExponent { n, e }, _) => {
             // Identity providers written in Java publish a sign byte, which ring refuses.
@@ -146,7 +147,7 @@ fn hmac_of(algorithm: Algorithm) -> Option<hmac::Algorithm> {
     }
 }
 
-fn padding(algorithm: Algorithm) -> Option<&'static dyn RsaEncoding> {
+fn rsa_padding(algorithm: Algorithm) -> Option<&'static dyn RsaEncoding> {
     match algorithm {
         Algorithm::RS256 => Some(&ring_signature::RSA_PKCS1_SHA256),
         Algorithm::RS384 => Some(&ring_signature::RSA_PKCS1_SHA384),
@@ -170,7 +171,7 @@ fn rsa_parameters(algorithm: Algorithm) -> Option<&'static RsaParameters> {
     }
 }
 
-fn asymmetric(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
+fn public_key_algorithm(algorithm: Algorithm) -> Option<&'static dyn VerificationAlgorithm> {
     match algorithm {
         Algorithm::ES256 => Some(&ring_signature::ECDSA_P256_SHA256_FIXED),
         Algorithm::ES384 => Some(&ring_signature::ECDSA_P384_SHA384_FIXED),

@@ -1,7 +1,5 @@
-//! The cryptography that both the store and the orchestrator authenticate clients with.
-//!
-//! It is a crate of its own so that there is one implementation to audit, and so that the
-//! orchestrator's crates can use it without depending on the store.
+//! The signatures by which both the store and the orchestrator authenticate clients: those of JSON
+//! Web Tokens, and those of X.509 version 1 certificates, which rustls does not verify.
 
 pub mod jwt;
 pub mod x509_v1;

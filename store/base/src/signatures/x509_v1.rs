@@ -22,20 +22,22 @@ pub struct Version1<'a> {
 }
 
 impl<'a> Version1<'a> {
-    /// Reads a certificate, if it is of this version.
+    /// Parses a certificate. `None` if it is malformed or of another version.
     pub fn read(der: &'a CertificateDer<'_>) -> Option<Self> {
         let (rest, parsed) = X509Certificate::from_der(der).ok()?;
-        let is_first = rest.is_empty() && parsed.version() == X509Version::V1;
-        is_first.then_some(Self { der, parsed })
+        if !rest.is_empty() || parsed.version() != X509Version::V1 {
+            return None;
+        }
+        Some(Self { der, parsed })
     }
 
-    /// The public key, as DER writes it.
+    /// The certificate's SubjectPublicKeyInfo, in DER.
     pub fn key(&self) -> &[u8] {
         self.parsed.public_key().raw
     }
 
-    /// Verifies that it is valid at `now` and that a CA of the bundle has signed it.
-    pub fn judge(
+    /// Verifies that the certificate is valid at `now` and that a CA of the bundle has signed it.
+    pub fn verify(
         &self,
         bundle: &[CertificateDer<'_>],
         algorithms: WebPkiSupportedAlgorithms,
@@ -48,16 +50,19 @@ impl<'a> Version1<'a> {
         if now > validity.not_after {
             return Err(CertificateError::Expired);
         }
+
         let authorities = bundle.iter().filter_map(|der| X509Certificate::from_der(der).ok());
         let issuer = self.parsed.issuer().as_raw();
-        let mut named = authorities
+        let mut issuers = authorities
             .map(|(_, authority)| authority)
             .filter(|authority| authority.subject().as_raw() == issuer && may_sign(authority))
             .peekable();
-        if named.peek().is_none() {
+        if issuers.peek().is_none() {
             return Err(CertificateError::UnknownIssuer);
         }
-        match named.any(|authority| self.is_signed_by(&authority, algorithms)) {
+
+        // Several CAs may have the issuer's name, with different keys.
+        match issuers.any(|authority| self.is_signed_by(&authority, algorithms)) {
             true => Ok(()),
             false => Err(CertificateError::BadSignature),
         }
@@ -68,18 +73,21 @@ impl<'a> Version1<'a> {
         authority: &X509Certificate<'_>,
         algorithms: WebPkiSupportedAlgorithms,
     ) -> bool {
-        // The algorithm is named twice, and only one of the names is signed.
+        // The algorithm is named twice, and only one name is signed (RFC 5280, section 4.1.1.2).
         if self.parsed.signature_algorithm != self.parsed.tbs_certificate.signature {
             return false;
         }
-        let Some(named) = element(self.der, 1) else { return false };
+
+        // A certificate is a sequence of the signed part, the algorithm and the signature.
+        let Some(algorithm_id) = element(self.der, 1) else { return false };
         let algorithms = algorithms.all.iter().copied();
-        let fitting = algorithms.filter(|one| one.signature_alg_id().as_ref() == named);
+        let fitting =
+            algorithms.filter(|algorithm| algorithm.signature_alg_id().as_ref() == algorithm_id);
         let signed = self.parsed.tbs_certificate.as_ref();
         is_signed(authority.public_key(), fitting, signed, &self.parsed.signature_value.data)
     }
 
-    /// Whether its owner signed a handshake of TLS 1.2.
+    /// Verifies that the certificate's key has signed a TLS 1.2 handshake.
     pub fn verify_tls12(
         &self,
         message: &[u8],
@@ -94,7 +102,7 @@ impl<'a> Version1<'a> {
         }
     }
 
-    /// Whether its owner signed a handshake of TLS 1.3.
+    /// Verifies that the certificate's key has signed a TLS 1.3 handshake.
     pub fn verify_tls13(
         &self,
         message: &[u8],
@@ -118,21 +126,21 @@ fn may_sign(authority: &X509Certificate<'_>) -> bool {
         && matches!(authority.name_constraints(), Ok(None))
 }
 
-/// Whether a key made a signature by one of some algorithms.
+/// Whether `key` has signed `message` with one of `algorithms`.
 fn is_signed(
     key: &SubjectPublicKeyInfo<'_>,
     mut algorithms: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
     message: &[u8],
     signature: &[u8],
 ) -> bool {
-    let Some(kind) = element(key.raw, 0) else { return false };
+    let Some(key_algorithm_id) = element(key.raw, 0) else { return false };
     algorithms.any(|algorithm| {
-        algorithm.public_key_alg_id().as_ref() == kind
+        algorithm.public_key_alg_id().as_ref() == key_algorithm_id
             && algorithm.verify_signature(&key.subject_public_key.data, message, signature).is_ok()
     })
 }
 
-/// The content of one of the elements that a sequence of DER is made of.
+/// The content of the element at index `nth` of a DER sequence.
 fn element(sequence: &[u8], nth: usize) -> Option<&[u8]> {
     let (_, sequence) = Any::from_der(sequence).ok()?;
     let mut rest = sequence.data;

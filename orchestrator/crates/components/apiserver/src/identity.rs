@@ -45,6 +45,7 @@ impl Authenticator {
         for certificate in client_ca {
             roots.add(certificate.clone())?;
         }
+
         let algorithms = provider.signature_verification_algorithms;
         let ca = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
         Ok(Self { ca, bundle: client_ca.to_vec(), algorithms, admin_ids: Vec::new() })
@@ -59,6 +60,7 @@ impl Authenticator {
         if self.admin_ids.is_empty() || user.user != pki::ADMIN || !user.is_in(api::user::MASTERS) {
             return false;
         }
+
         let parsed = x509::certificate(certificate);
         let unit = parsed
             .as_ref()
@@ -78,33 +80,39 @@ impl Authenticator {
 
     /// Checks the chain a connection was opened with, once per connection.
     pub(crate) fn certificate(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> ClientCert {
-        let Some((own, between)) = chain.split_first() else { return ClientCert::Absent };
+        let Some((own, intermediates)) = chain.split_first() else { return ClientCert::Absent };
+
+        // webpki refuses X.509 version 1, so such a certificate has a check of its own.
         let is_trusted = match Version1::read(own) {
             Some(old) => ASN1Time::from_timestamp(now.as_secs().cast_signed())
-                .is_ok_and(|now| old.judge(&self.bundle, self.algorithms, now).is_ok()),
-            None => self.ca.verify_client_cert(own, between, now).inspect_err(log_validity).is_ok(),
+                .is_ok_and(|now| old.verify(&self.bundle, self.algorithms, now).is_ok()),
+            None => self.ca.verify_client_cert(own, intermediates, now).inspect_err(log_validity).is_ok(),
         };
         if !is_trusted {
             return PublicKey::of_certificate(own)
                 .map_or(ClientCert::Invalid, ClientCert::Unverified);
         }
-        subject(own)
-            .filter(|(user, _)| !self.is_former_admin(user, own))
-            .map_or(ClientCert::Invalid, |(user, until)| ClientCert::Valid { user, until })
+
+        match subject(own) {
+            Some((user, until)) if !self.is_former_admin(&user, own) => {
+                ClientCert::Valid { user, until }
+            }
+            _ => ClientCert::Invalid,
+        }
     }
 }
 
 /// The result of verifying a connection's client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ClientCert {
-    /// None was shown.
+    /// The client showed no certificate.
     Absent,
-    /// It names no user, or it is revoked.
+    /// The certificate names no user, or is revoked.
     Invalid,
-    /// The CA did not sign it, or it has expired. It shows only that the client holds this
-    /// key, which is how a machine joins and renews.
+    /// The CA did not sign the certificate, or it has expired. It shows only that the client holds
+    /// this key, which is how a machine joins and renews.
     Unverified(PublicKey),
-    /// It is valid until the given Unix time.
+    /// The certificate is valid until the given Unix time.
     Valid { user: Actor, until: u64 },
 }
 
@@ -129,6 +137,7 @@ pub enum BadAuthority {
     Verifier(#[from] rustls::server::VerifierBuilderError),
 }
 
+/// Adds the group `system:authenticated`, unless the user is anonymous or unauthenticated.
 pub(super) fn authenticated(mut user: Actor) -> Actor {
     if user.user != ANONYMOUS && !user.is_in(AUTHENTICATED) && !user.is_in(UNAUTHENTICATED) {
         user.groups.push(AUTHENTICATED.to_owned());
@@ -149,12 +158,14 @@ fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
     let parsed = x509::certificate(certificate)?;
     let names = parsed.subject();
     let name = x509::common_name(names)?;
+
     let mut uids = names.iter_attributes().filter(|name| name.attr_type().to_id_string() == UID);
     let uid = match (uids.next(), uids.next()) {
         (None, _) => String::new(),
         (Some(only), None) => only.as_str().ok().filter(|uid| !uid.is_empty())?.to_owned(),
         _ => return None,
     };
+
     let groups = names
         .iter_organization()
         .map(|group| group.as_str().map(str::to_owned))
@@ -163,7 +174,11 @@ fn subject(certificate: &CertificateDer<'_>) -> Option<(Actor, u64)> {
     let until = u64::try_from(parsed.validity().not_after.timestamp()).ok()?;
     let id = format!("X509SHA256={}", hex::encode(Sha256::digest(certificate)));
     let extra = [(CREDENTIAL_ID.to_owned(), vec![id])].into();
-    (!name.is_empty()).then(|| (authenticated(Actor { user: name, uid, groups, extra }), until))
+
+    if name.is_empty() {
+        return None;
+    }
+    Some((authenticated(Actor { user: name, uid, groups, extra }), until))
 }
 
 #[cfg(test)]
