@@ -23,7 +23,9 @@ pub const ALGORITHM: &str = "ES256";
 /// The keys of service-account tokens. The first signs; tokens of all are accepted.
 #[derive(Debug, Clone)]
 pub struct SigningKeys {
+    /// The private key that signs.
     first: Option<Arc<EcdsaKeyPair>>,
+    /// The public halves of all keys, as JSON Web Keys.
     public: Arc<[Value]>,
     /// The keys that have replaced these. A chain, because [`Self::public`] lends them out.
     successor: Arc<OnceLock<Self>>,
@@ -40,7 +42,10 @@ impl SigningKeys {
             let pair =
                 EcdsaKeyPair::from_pkcs8(curve, der.secret_pkcs8_der(), &SystemRandom::new());
             let pair = pair.ok()?;
+
+            // The key's id is the hash of its SubjectPublicKeyInfo, as in Kubernetes.
             let info = rcgen::KeyPair::try_from(&der).ok()?.subject_public_key_info();
+            // An uncompressed point is the byte 4, then x, then y.
             let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
             public.push(json!({
                 "use": "sig", "kty": "EC", "crv": "P-256", "alg": ALGORITHM,
@@ -49,6 +54,7 @@ impl SigningKeys {
             }));
             first.get_or_insert(pair);
         }
+
         Some(Self {
             first: Some(Arc::new(first?)),
             public: public.into(),
@@ -69,6 +75,7 @@ impl SigningKeys {
     /// Replaces the keys, also in every clone.
     #[doc(hidden)]
     pub fn replace(&self, new: &Self) {
+        // `set` fails if another thread has just extended the chain. Try again at the new end.
         while self.public() != new.public() {
             let _ = self
                 .current()
@@ -89,16 +96,19 @@ impl SigningKeys {
     pub fn signer_of(&self, token: &str) -> Option<&str> {
         let token = Jwt::parse(token)?;
         let id = token.header["kid"].as_str().filter(|id| !id.is_empty());
-        let is_signer =
-            |key: &&Value| id.map_or_else(|| token.check(key).is_some(), |id| key["kid"] == id);
+        let is_signer = |key: &&Value| match id {
+            Some(id) => key["kid"] == id,
+            None => token.check(key).is_some(),
+        };
         self.public().iter().find(is_signer)?["kid"].as_str()
     }
 
+    /// The newest keys: the end of the chain of successors.
     fn current(&self) -> &Self {
         std::iter::successors(Some(self), |keys| keys.successor.get()).last().unwrap_or(self)
     }
 
-    /// A token with these claims. Panics without a key.
+    /// Signs a token with these claims. Panics without a key.
     pub fn sign(&self, claims: &Value) -> String {
         let Self { first, public, .. } = self.current();
         let key = first.as_ref().expect("only a machine with the keys signs tokens");
@@ -113,18 +123,24 @@ impl SigningKeys {
 pub struct Jwt<'a> {
     header: Value,
     claims: Value,
+    /// The text that the signature covers: `HEADER.CLAIMS`.
     signed: &'a str,
     signature: Vec<u8>,
 }
 
 impl<'a> Jwt<'a> {
-    /// Reads the compact form.
+    /// Parses the compact form, `HEADER.CLAIMS.SIGNATURE`.
     pub fn parse(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, claims) = signed.split_once('.')?;
         let read = |part| serde_json::from_slice::<Value>(&BASE64.decode(part).ok()?).ok();
-        // No extension is understood here, so none may be critical.
-        let header = read(header).filter(|header| header.get("crit").is_none())?;
+
+        // No extension is understood here, so none may be critical (RFC 7515, section 4.1.11).
+        let header = read(header)?;
+        if header.get("crit").is_some() {
+            return None;
+        }
+
         let signature = BASE64.decode(signature).ok()?;
         Some(Self { header, claims: read(claims)?, signed, signature })
     }
@@ -139,13 +155,15 @@ impl<'a> Jwt<'a> {
         self.header["alg"].as_str().unwrap_or_default()
     }
 
-    /// Its claims, if one of these JSON Web Keys signed it.
+    /// The token's claims, if one of these JSON Web Keys has signed it.
     pub fn verify(&self, keys: &[Value]) -> Option<&Value> {
         let id = self.header["kid"].as_str().unwrap_or_default();
-        let mut named = keys.iter().filter(|key| id.is_empty() || key["kid"] == id);
-        named.find_map(|key| self.check(key)).map(|()| &self.claims)
+        let mut candidates = keys.iter().filter(|key| id.is_empty() || key["kid"] == id);
+        let is_signed = candidates.any(|key| self.check(key).is_some());
+        if is_signed { Some(&self.claims) } else { None }
     }
 
+    /// Returns `Some` if this JSON Web Key has signed the token.
     fn check(&self, jwk: &Value) -> Option<()> {
         let member = |name: &str| jwk[name].as_str();
         let key = match member("kty")? {
@@ -153,6 +171,7 @@ impl<'a> Jwt<'a> {
             "RSA" => DecodingKey::from_rsa_components(member("n")?, member("e")?),
             _ => return None,
         };
+
         // Not `jsonwebtoken::decode`, which would use the process-wide provider. The verifier
         // refuses an algorithm that is not of the key's family.
         let algorithm = self.algorithm().parse().ok()?;

@@ -10,13 +10,16 @@
 //! A leaf is made again when it is about to expire, when it misses a name or address the host now has,
 //! or when its CA changed. A CA keeps its key until a [`rotation`]: a lost or damaged one is an
 //! error, since every kubeconfig and every node trusts it.
+//!
+//! The keys of service-account tokens are kept with the certificates. [`jwt`] signs and verifies
+//! tokens.
 
 mod issue;
+mod signer;
 pub mod machine;
 pub mod pinned;
 pub mod rotation;
 mod sec1;
-mod signer;
 pub mod jwt;
 
 use std::fs;
@@ -34,7 +37,6 @@ use issue::{Ca, CertInfo};
 pub use sec1::to_sec1;
 pub use signer::Signer;
 
-pub use crate::jwt;
 use crate::jwt::SigningKeys;
 
 /// The identity that a certificate is issued to, named after Kubernetes' components.

@@ -1,25 +1,34 @@
 //! The built-in kinds: their schema and rules, and how their objects are admitted, changed and
-//! shown. Re-exports [`object_model`], so that a crate needs only one of the two. Pure.
+//! shown. [`volume_requests`] has the annotations by which a local volume is moved or restored.
+//! Re-exports [`object_model`], so that a crate needs only one of the two. Pure.
 //!
 //! Everything here is a function of its arguments. The current time is passed in, nothing is read
 //! or sent, and the same input always gives the same answer.
 
+// What the kinds are.
+pub mod kinds;
+pub mod schema;
+pub mod defaults;
+pub mod validate;
+
+// How an object is written and shown.
+pub mod lifecycle;
+pub mod patch;
+pub mod managed;
+pub mod table;
+
+// Which requests are allowed.
+pub mod rbac;
 pub mod admission;
+pub mod pod_security;
+
+// Languages and formats inside fields and annotations.
 pub mod cel;
 mod pattern;
-pub mod defaults;
-mod released;
 pub mod indexes;
-pub mod kinds;
-pub mod lifecycle;
-pub mod managed;
-pub mod patch;
-pub mod pod_security;
-pub mod rbac;
-pub mod schema;
-pub mod table;
-pub mod validate;
 pub mod volume_requests;
+
+mod released;
 
 pub use self::kinds::Kinds;
 pub use object_model::{

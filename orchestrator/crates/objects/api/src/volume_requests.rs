@@ -1,7 +1,7 @@
 //! Requests to move or restore a volume, as annotations of its PersistentVolume. Pure.
 //!
 //! A user writes a [`Request`], and cancels it by removing it. The mover answers in a [`Status`].
-//! A volume that has to move with another has no request of its own: that status lists it.
+//! A volume that has to move with another has no request of its own: the other's status lists it.
 
 use std::collections::BTreeSet;
 
@@ -27,26 +27,26 @@ pub const LAST_BACKUP: &str = "orchestrator.local/last-backup";
 /// The annotation of a claim that, with `"false"`, leaves it out of the backups.
 pub const BACKUP_ENABLED: &str = "orchestrator.local/backup";
 
-/// What a user asks for.
+/// A user's request to move, restore or recover a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Request {
-    /// Differs from that of the volume's previous request.
+    /// Tells this request from the volume's previous one.
     pub id: String,
     pub action: Action,
     /// The node that had the volume when the request was made. Empty for a new volume.
     #[serde(default, skip_serializing_if = "is_default")]
     pub from: String,
-    /// Without one, the constraints of the volume's pods decide.
+    /// The target node. Without one, the constraints of the volume's pods decide.
     #[serde(default, skip_serializing_if = "is_default")]
     pub to: Option<String>,
-    /// The claim whose backups are read, in the namespace of the volume's own.
+    /// The claim whose backups are read, in the namespace of the volume's own claim.
     #[serde(default, skip_serializing_if = "is_default")]
     pub claim: Option<String>,
-    /// The id of a backup, or its beginning.
+    /// The id of the backup to read, or a prefix of that id.
     #[serde(default, skip_serializing_if = "is_default")]
     pub version: Option<String>,
-    /// Without a version, the newest backup at or before this time.
+    /// Without `version`, the newest backup at or before this time is read.
     #[serde(default, skip_serializing_if = "is_default", with = "optional_time")]
     pub at: Option<Timestamp>,
     /// Pods without a controller may be deleted.
@@ -55,10 +55,12 @@ pub struct Request {
     /// Pods are deleted whatever their disruption budgets allow.
     #[serde(default, skip_serializing_if = "is_default")]
     pub disable_eviction: bool,
+    /// Overrides the grace period of the pods that are stopped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub grace_period_seconds: Option<i64>,
 }
 
+/// What a request does to the volume.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// Copy the present files to another node.
@@ -73,26 +75,26 @@ pub enum Action {
     RecoverIfLost,
 }
 
-/// How far a request is.
+/// The progress of a request, as the mover reports it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Status {
-    /// That of the request.
+    /// The id of the request that this status answers.
     pub id: String,
     pub phase: Phase,
-    /// What it waits for, or why it has ended.
+    /// What the request waits for, or why it has ended.
     #[serde(skip_serializing_if = "is_default")]
     pub message: String,
-    /// Attempts that have failed.
+    /// The number of attempts that have failed.
     #[serde(skip_serializing_if = "is_default")]
     pub failures: u32,
-    /// Where the volumes go.
+    /// The node that the volumes go to.
     #[serde(skip_serializing_if = "is_default")]
     pub node: String,
     /// The volumes of the last attempt, this one among them.
     #[serde(skip_serializing_if = "is_default")]
     pub transfers: Vec<Transfer>,
-    /// The value of the annotation [`HELD`] on each of them, new each time that pods are stopped.
+    /// The value of the annotation [`HELD`] on those volumes, new each time that pods are stopped.
     #[serde(skip_serializing_if = "is_default")]
     pub hold: String,
     /// The uids of the pods that were bound before the hold, and so may be running.
@@ -100,11 +102,12 @@ pub struct Status {
     pub pods: Vec<String>,
 }
 
+/// The step that a request has reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     #[default]
     Pending,
-    /// The new directories are filled, beside the running pods.
+    /// The new directories are being filled, while the pods still run.
     Copying,
     /// A disruption budget allows no eviction.
     Blocked,
@@ -120,6 +123,7 @@ pub enum Phase {
 }
 
 impl Phase {
+    /// Whether the request has ended.
     pub fn is_final(self) -> bool {
         matches!(self, Self::Succeeded | Self::Failed | Self::Cancelled)
     }
@@ -135,19 +139,19 @@ impl Phase {
 pub struct Transfer {
     pub volume: String,
     pub path: String,
-    /// What it is filled from. Without a backup, a move copies the volume's present directory, and
-    /// a recovery leaves the new one empty.
+    /// The backup that fills the directory. Without one, a move copies the volume's present
+    /// directory, and a recovery leaves the new one empty.
     #[serde(default, skip_serializing_if = "is_default")]
     pub backup: Option<Backup>,
 }
 
-/// A version in a repository.
+/// One backup of a volume: a version in a repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// The repository's folder in the backup place.
     pub volume: String,
     pub version: String,
-    /// For people to read.
+    /// When the backup was made. Only for display.
     pub time: String,
 }
 
@@ -163,7 +167,7 @@ pub struct Directory {
 #[serde(rename_all = "camelCase")]
 pub struct OldCopy {
     pub directory: Directory,
-    /// The uid of the Node that has the order. A machine that joins again has another.
+    /// The uid of the Node that was told to discard it. A machine that joins again has another uid.
     #[serde(default, skip_serializing_if = "is_default")]
     pub node_uid: String,
 }
@@ -176,12 +180,13 @@ pub struct Volume {
     pub directory: Option<Directory>,
     pub request: Option<Request>,
     pub status: Option<Status>,
+    /// The value of the annotation [`HELD`].
     pub hold: Option<String>,
     pub old_copies: Vec<OldCopy>,
 }
 
 impl Volume {
-    /// `None` for a volume of another provisioner, and for an ephemeral one.
+    /// Reads a PersistentVolume. `None` for a volume of another provisioner, or an ephemeral one.
     pub fn of(volume: &Object) -> Option<Self> {
         Self::parse(volume.name(), volume.text("/spec/local/path")?, &|key| volume.annotation(key))
     }
@@ -192,8 +197,11 @@ impl Volume {
         path: &str,
         annotation: &dyn Fn(&str) -> Option<&'a str>,
     ) -> Option<Self> {
-        annotation(PROVISIONED_BY).filter(|by| *by == LOCAL_PATH_PROVISIONER)?;
-        annotation(LOCAL_PATH_EPHEMERAL).is_none().then_some(())?;
+        let is_local = annotation(PROVISIONED_BY) == Some(LOCAL_PATH_PROVISIONER);
+        if !is_local || annotation(LOCAL_PATH_EPHEMERAL).is_some() {
+            return None;
+        }
+
         let directory = |node: &str| Directory { node: node.to_owned(), path: path.to_owned() };
         Some(Self {
             name: name.to_owned(),
@@ -205,7 +213,7 @@ impl Volume {
         })
     }
 
-    /// Empty if it has no directory yet.
+    /// The node that has the volume's directory. Empty if there is no directory yet.
     pub fn node(&self) -> &str {
         self.directory.as_ref().map_or("", |directory| &directory.node)
     }
@@ -216,16 +224,16 @@ impl Volume {
         self.status.as_ref().filter(|status| status.id == *id)
     }
 
-    /// Whether its last request is for files that are lost.
+    /// Whether the volume's last request is to recover lost files.
     pub fn is_recovering(&self) -> bool {
-        self.request
-            .as_ref()
-            .is_some_and(|it| matches!(it.action, Action::Recover | Action::RecoverIfLost))
+        let Some(request) = &self.request else { return false };
+        matches!(request.action, Action::Recover | Action::RecoverIfLost)
     }
 
     /// The request, unless it has ended.
     pub fn open_request(&self) -> Option<&Request> {
-        self.request.as_ref().filter(|_| self.answer().is_none_or(|it| !it.phase.is_final()))
+        let has_ended = self.answer().is_some_and(|status| status.phase.is_final());
+        if has_ended { None } else { self.request.as_ref() }
     }
 
     /// The status, while its request has directories. That request may have been cancelled.
@@ -234,22 +242,23 @@ impl Volume {
     }
 }
 
-/// The claims that have to be on one node with those of `first`, given the claims of each pod.
+/// The claims in `first`, and all that have to be on one node with them. `claims_beside` lists the
+/// claims that share a pod with a given claim.
 pub fn group(
     first: impl IntoIterator<Item = String>,
     claims_beside: &dyn Fn(&str) -> Vec<String>,
 ) -> BTreeSet<String> {
     let mut group = BTreeSet::new();
-    let mut open = Vec::from_iter(first);
-    while let Some(claim) = open.pop() {
+    let mut to_visit = Vec::from_iter(first);
+    while let Some(claim) = to_visit.pop() {
         if group.insert(claim.clone()) {
-            open.extend(claims_beside(&claim));
+            to_visit.extend(claims_beside(&claim));
         }
     }
     group
 }
 
-/// The text of an annotation.
+/// Encodes a value as the text of its annotation.
 pub fn to_json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("these types have only strings as keys")
 }
@@ -262,7 +271,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// RFC 3339.
+/// Serde's functions for an optional time in RFC 3339.
 mod optional_time {
     use jiff::Timestamp;
     use serde::de::Error as _;

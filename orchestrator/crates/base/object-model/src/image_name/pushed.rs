@@ -8,7 +8,7 @@
 
 use crate::image_name::Reference;
 
-/// Stands for the cluster in the name of an image. Nodes ask their masters, and never look it up.
+/// The registry host in the name of a pushed image. It is never resolved: nodes ask their masters.
 pub const REGISTRY: &str = "registry.orchestrator.local";
 /// The namespace whose images all pods may use.
 pub const PUBLIC_NAMESPACE: &str = "kube-public";
@@ -27,18 +27,22 @@ pub fn repository(mut name: &str) -> String {
         }
         name = rest;
     }
-    // A path of the API cannot have a port.
+
+    // The repository becomes part of a path of the distribution API, which allows no colon.
     name.to_ascii_lowercase().replace(':', "-")
 }
 
 /// The namespace and the repository of an image in the cluster's registry; `None` for any other.
 pub fn locate(reference: &Reference) -> Option<(&str, String)> {
+    if reference.registry() != REGISTRY {
+        return None;
+    }
     let path = reference.repository();
     let (namespace, name) = path.split_once('/').unwrap_or((path, ""));
-    (reference.registry() == REGISTRY).then(|| (namespace, repository(name)))
+    Some((namespace, repository(name)))
 }
 
-/// Whether the pods of `namespace` may use the images of `owner`.
+/// Whether the pods of `namespace` may use the images of the namespace `owner`.
 pub fn is_usable(owner: &str, namespace: &str) -> bool {
     owner == namespace || owner == PUBLIC_NAMESPACE
 }

@@ -1,4 +1,4 @@
-//! Image names: what people type, and the one full form the store keys by. Pure.
+//! Image names: what people type, and the full form under which a node stores the image. Pure.
 //!
 //! `testbox` means `docker.io/library/testbox:latest`, as everywhere in the container world. The
 //! grammar and its completion are those of Docker's `distribution/reference`. A name with a digest
@@ -10,9 +10,9 @@
 
 use std::fmt;
 
-/// Where names without a registry belong.
+/// Docker Hub, the registry of names that have none.
 const HUB: &str = "docker.io";
-/// What the Hub was called once; configurations still say it.
+/// Docker Hub's former host name, which configurations still use.
 const HUB_OLD: &str = "index.docker.io";
 /// Longest name without tag and digest.
 const NAME_BYTES_MAX: usize = 255;
@@ -31,7 +31,7 @@ enum Version {
     Digest(String),
 }
 
-/// Why a text is no image name.
+/// Why a text is not a valid image name.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("couldn't parse image name {text:?}: {reason}")]
 pub struct ReferenceError {
@@ -47,6 +47,7 @@ impl Reference {
         if text.len() == 64 && text.bytes().all(is_lower_hex) {
             return Err(refuse("64 hexadecimal digits are an image's id, not its name"));
         }
+
         let (registry, rest) = split_registry(text);
         let (rest, digest) = match rest.split_once('@') {
             Some((rest, digest)) => (rest.to_owned(), Some(digest.to_owned())),
@@ -56,6 +57,7 @@ impl Reference {
             Some((repository, tag)) => (repository.to_owned(), Some(tag.to_owned())),
             None => (rest, None),
         };
+
         if repository.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return Err(refuse(&format!(
                 "invalid reference format: repository name ({repository}) must be lowercase"
@@ -71,8 +73,9 @@ impl Reference {
             return Err(refuse("repository name must not be more than 255 characters"));
         }
         if digest.as_deref().is_some_and(|digest| !valid_digest(digest)) {
-            return Err(refuse("a digest is sha256: and 64 hexadecimal digits"));
+            return Err(refuse("a digest must be \"sha256:\" followed by 64 hexadecimal digits"));
         }
+
         let version = match (digest, tag) {
             (Some(digest), _) => Version::Digest(digest),
             (None, tag) => Version::Tag(tag.unwrap_or_else(|| "latest".to_owned())),
@@ -122,8 +125,8 @@ impl fmt::Display for Reference {
     }
 }
 
-/// The registry, and the rest in its full form. The first part is a registry only if it looks like
-/// a host, or like nothing a repository may be called.
+/// Splits a name into its registry and the rest, with `library/` before an official image. The first
+/// part is a registry only if it looks like a host, or has a capital letter, as no repository may.
 fn split_registry(text: &str) -> (&str, String) {
     let official = |rest: &str| format!("library/{rest}");
     let Some((first, rest)) = text.split_once('/') else { return (HUB, official(text)) };
@@ -147,13 +150,14 @@ fn is_lower_hex(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'f')
 }
 
-/// A host name, an IPv4 address or an IPv6 one in brackets, with a port perhaps.
+/// Whether `text` is a host name, an IPv4 address or an IPv6 one in brackets, with an optional port.
 fn valid_registry(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
         Some((host, port)) if !port.ends_with(']') => (host, Some(port)),
         _ => (text, None),
     };
-    let label = |label: &str| {
+
+    let is_label = |label: &str| {
         !label.is_empty()
             && !label.starts_with('-')
             && !label.ends_with('-')
@@ -162,7 +166,7 @@ fn valid_registry(text: &str) -> bool {
     let address = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     let host_fits = match address {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
-        None => host.split('.').all(label),
+        None => host.split('.').all(is_label),
     };
     host_fits && port.is_none_or(|port| port.parse::<u16>().is_ok())
 }
@@ -173,7 +177,8 @@ pub fn valid_tag(tag: &str) -> bool {
     (1..=128).contains(&tag.len()) && tag.bytes().all(plain) && !tag.starts_with(['.', '-'])
 }
 
-/// Letters and digits, with one dot, one or two underscores or any number of dashes between.
+/// Whether `part` can be a path component of a repository: lower-case letters and digits, with one
+/// dot, one or two underscores or any number of dashes between them.
 fn valid_component(part: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let edges = [part.bytes().next(), part.bytes().last()];

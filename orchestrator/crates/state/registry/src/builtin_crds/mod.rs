@@ -19,10 +19,12 @@ use crate::Registry;
 pub struct Bundle {
     /// The API group.
     pub group: &'static str,
-    /// The resources, in the order of `packed`. A start that finds all of them unpacks nothing.
+    /// The plural names, separated by spaces, in the order of `packed`. With them, a master that
+    /// finds all definitions in the store need not unpack any.
     plurals: &'static str,
-    /// The annotations that name the release of a definition, with the values of this one.
+    /// The annotations that name a definition's release, with their values in this bundle.
     release: &'static [(&'static str, &'static str)],
+    /// The definitions as gzipped JSON, one on each line.
     packed: &'static [u8],
 }
 
@@ -38,7 +40,7 @@ pub static GATEWAY_API: Bundle = Bundle {
     packed: include_bytes!("gateway-api.jsonl.gz"),
 };
 
-/// VolumeSnapshot, with its content and its class.
+/// VolumeSnapshot, VolumeSnapshotContent and VolumeSnapshotClass.
 pub static VOLUME_SNAPSHOTS: Bundle = Bundle {
     group: "snapshot.storage.k8s.io",
     plurals: "volumesnapshotclasses volumesnapshotcontents volumesnapshots",
@@ -47,8 +49,8 @@ pub static VOLUME_SNAPSHOTS: Bundle = Bundle {
 };
 
 impl Bundle {
-    /// Creates the definitions that are missing. A cluster that has some of another release gets
-    /// none: its controllers take the kinds that they find to be of the version that they know.
+    /// Creates the definitions that are missing. If the cluster has any from another release, none is
+    /// created: controllers expect all kinds of the group to be from the release that they know.
     #[tasks::boxed]
     pub async fn install(&self, registry: &Registry) -> Result<(), Status> {
         let mut missing = Vec::new();
@@ -63,6 +65,7 @@ impl Bundle {
         if missing.is_empty() {
             return Ok(());
         }
+
         let wanted = self.definitions().filter(|definition| missing.contains(&definition.key()));
         let writes = wanted.map(|wanted| crate::custom::install(registry, wanted));
         try_join_all(Vec::from_iter(writes)).await.map(drop)
@@ -88,11 +91,13 @@ impl Bundle {
         Kind::new(Watched { group: self.group, kind, plural, namespaced })
     }
 
+    /// Whether a stored definition is from the same release as this bundle.
     fn is_release_of(&self, definition: &Object) -> bool {
         self.release.iter().all(|(name, value)| definition.annotation(name) == Some(value))
     }
 }
 
+/// The strategy of [`Bundle::watched`]: names and a storage prefix, and no rules.
 struct Watched {
     group: &'static str,
     kind: &'static str,
