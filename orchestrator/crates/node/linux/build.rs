@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         .arg(&program)
         .arg("testbox/main.rs")
         .status();
+
     match outcome {
         Ok(status) if status.success() => ExitCode::SUCCESS,
         Ok(status) => {

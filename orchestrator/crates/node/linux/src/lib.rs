@@ -1,8 +1,15 @@
-//! Interfaces of the Linux kernel that several parts of a node use: the cgroup file system, a
-//! container's root file system, the mount table, sysctls and nf_tables.
+//! Interfaces of the Linux kernel that several parts of a node use. Nothing here watches the API.
+//!
+//! | module | job |
+//! |---|---|
+//! | [`cgroupfs`] | limits, lists, freezes and kills the processes of a cgroup, on v1 and v2 |
+//! | [`rootfs`] | mounts a container's layers; has the program of the built-in image |
+//! | [`mountinfo`] | reads the mount table |
+//! | [`sysctl`] | finds the file of a sysctl |
+//! | [`nftables`] | writes, reads and watches the packet filter |
 
 pub mod cgroupfs;
-pub mod mountinfo;
 pub mod rootfs;
+pub mod mountinfo;
 pub mod sysctl;
 pub mod nftables;

@@ -30,6 +30,8 @@ use std::time::{Duration, Instant};
 const LINGER: Duration = Duration::from_secs(2);
 /// More connections than this at once are closed unanswered.
 const CONNECTIONS_MAX: usize = 1024;
+const SIGINT: i32 = 2;
+const SIGTERM: i32 = 15;
 
 static TERMINATED: AtomicBool = AtomicBool::new(false);
 static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
@@ -48,9 +50,10 @@ fn main() {
     // could not be asked to stop.
     // SAFETY: `on_term` only stores to an atomic, which is async-signal-safe.
     unsafe {
-        signal(15, on_term as *const () as usize);
-        signal(2, on_term as *const () as usize);
+        signal(SIGTERM, on_term as *const () as usize);
+        signal(SIGINT, on_term as *const () as usize);
     }
+
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     for command in arguments.split(|word| word == "then") {
         let code = run(command);
@@ -60,6 +63,7 @@ fn main() {
     }
 }
 
+/// Runs one command, and returns its exit code.
 fn run(command: &[String]) -> i32 {
     let name = command.first().map_or("http", String::as_str);
     let rest = command.get(1..).unwrap_or_default();
@@ -115,6 +119,7 @@ fn http(port: u16) -> i32 {
         }
     };
     println!("testbox {} of {} serves on port {port}", version(), pod());
+
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             if CONNECTIONS.fetch_add(1, Ordering::SeqCst) >= CONNECTIONS_MAX {
@@ -128,6 +133,7 @@ fn http(port: u16) -> i32 {
             });
         }
     });
+
     while !TERMINATED.load(Ordering::SeqCst) {
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -148,6 +154,7 @@ fn answer(mut stream: TcpStream) -> std::io::Result<()> {
         }
         head.extend_from_slice(&chunk[..length]);
     }
+
     let head = String::from_utf8_lossy(&head);
     let path = head.split_whitespace().nth(1).unwrap_or("/");
     let body = match path {
@@ -228,6 +235,8 @@ fn burn(duration: Duration) -> i32 {
                 std::hint::black_box(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
         }
     }
+
+    // `utime` is the 12th field after the command's name, in ticks of 10 ms.
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
     let ticks: u64 = fields.get(11).and_then(|text| text.parse().ok()).unwrap_or(0);

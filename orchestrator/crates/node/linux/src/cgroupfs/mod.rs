@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use parking_lot::Mutex;
+
 use base::disk::Disk;
 
 /// Where the cgroup file systems are mounted.
 const MOUNT: &str = "/sys/fs/cgroup";
-const REMOVALS: u64 = 20;
-const EVACUATIONS: usize = 20;
+const REMOVE_ATTEMPTS: u64 = 20;
+const EVACUATE_ATTEMPTS: usize = 20;
 
 /// Whether the host runs cgroup v2 alone.
 pub fn is_v2() -> bool {
@@ -48,13 +49,14 @@ fn roots() -> Vec<PathBuf> {
     roots
 }
 
-/// A cgroup path as it lies below a root.
+/// A cgroup's path without its leading slash, to be joined to a root.
 fn relative(cgroup: &str) -> &Path {
     let relative = cgroup.trim_start_matches('/');
     assert!(!relative.is_empty(), "the root cgroup is never ours");
     Path::new(relative)
 }
 
+/// The cgroup's directory in each hierarchy that has it.
 fn directories(cgroup: &str) -> impl Iterator<Item = PathBuf> {
     let relative = relative(cgroup);
     roots().into_iter().map(move |root| root.join(relative)).filter(|path| path.is_dir())
@@ -77,15 +79,15 @@ pub fn create_for_container(cgroup: &str) -> io::Result<PathBuf> {
     Ok(root.join(cgroup))
 }
 
-/// The path of a file of the controller `by`, if this node has that controller.
-pub fn file(cgroup: &str, by: &str, name: &str) -> Option<PathBuf> {
-    /// Counters are read all day, and on v1 finding a controller means listing all of them.
+/// The path of one of a controller's files, if this node has that controller.
+pub fn file(cgroup: &str, controller: &str, name: &str) -> Option<PathBuf> {
+    /// Caches each controller's root: counters are read often, and on v1 a search lists all roots.
     static FOUND: Mutex<BTreeMap<String, PathBuf>> = Mutex::new(BTreeMap::new());
     let mut found = FOUND.lock();
-    if !found.contains_key(by) {
-        found.insert(by.to_owned(), controller(by)?);
+    if !found.contains_key(controller) {
+        found.insert(controller.to_owned(), controller_root(controller)?);
     }
-    Some(found[by].join(cgroup.trim_start_matches('/')).join(name))
+    Some(found[controller].join(cgroup.trim_start_matches('/')).join(name))
 }
 
 /// The text of one of a controller's files.
@@ -101,12 +103,12 @@ pub fn memory_usage(cgroup: &str) -> Option<i64> {
 
 /// Whether this node has the controller.
 pub fn has_controller(name: &str) -> bool {
-    controller(name).is_some()
+    controller_root(name).is_some()
 }
 
 /// Whether cgroups are mounted read-only, as in a container without privileges.
 pub fn is_read_only() -> bool {
-    controller("cpu").iter().any(|root| Disk::of(root).is_ok_and(|disk| disk.is_read_only))
+    controller_root("cpu").iter().any(|root| Disk::of(root).is_ok_and(|disk| disk.is_read_only))
 }
 
 /// Moves a process into a top-level cgroup, which is made if need be, in every hierarchy: also in
@@ -116,21 +118,25 @@ pub fn join(cgroup: &str, pid: i32) -> io::Result<()> {
         let directory = root.join(relative(cgroup));
         std::fs::create_dir_all(&directory)?;
         // On v1 a cpuset takes no process until it has processors and memory nodes.
-        for name in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| !is_v2()) {
-            if let Ok(all) = std::fs::read(root.join(name)) {
-                std::fs::write(directory.join(name), all)?;
+        if !is_v2() {
+            for name in ["cpuset.cpus", "cpuset.mems"] {
+                if let Ok(all) = std::fs::read(root.join(name)) {
+                    std::fs::write(directory.join(name), all)?;
+                }
             }
         }
         std::fs::write(directory.join("cgroup.procs"), pid.to_string())
     };
+
+    // A failure in one hierarchy does not keep the process out of the others.
     roots().into_iter().map(join).fold(Ok(()), Result::and)
 }
 
 /// On v1, moves this thread, and so its later children, into a container's cgroup in the hierarchy
-/// `name=systemd`. libcontainer mounts that one and does not join it, so all containers would see the
-/// cgroup of the shims. It sets no limit, so a container runs without this too.
+/// `name=systemd`. libcontainer mounts that hierarchy without joining it, so all containers would see
+/// the cgroup of the shims. Errors are ignored, because the hierarchy sets no limits.
 pub fn enter_systemd_hierarchy(cgroup: &str) {
-    let Some(root) = controller("systemd") else { return };
+    let Some(root) = controller_root("systemd") else { return };
     let directory = root.join(relative(cgroup));
     let _ = std::fs::create_dir_all(&directory);
     let _ = std::fs::write(directory.join("tasks"), "0");
@@ -144,8 +150,9 @@ pub fn evacuate_root() -> io::Result<()> {
     if !root.join("cgroup.type").exists() {
         return Ok(());
     }
+
     // Repeat for processes forked meanwhile.
-    for _ in 0..EVACUATIONS {
+    for _ in 0..EVACUATE_ATTEMPTS {
         let members = std::fs::read_to_string(root.join("cgroup.procs"))?;
         if members.is_empty() {
             return Ok(());
@@ -157,11 +164,11 @@ pub fn evacuate_root() -> io::Result<()> {
             }
         }
     }
-    Err(io::Error::other("some processes stay in it"))
+    Err(io::Error::other("processes remain in the root cgroup"))
 }
 
 /// Where a controller's cgroups are, if this node has it: inside a container some may be missing.
-fn controller(name: &str) -> Option<PathBuf> {
+fn controller_root(name: &str) -> Option<PathBuf> {
     if is_v2() {
         let mount = PathBuf::from(MOUNT);
         let all = std::fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default();
@@ -174,14 +181,16 @@ fn controller(name: &str) -> Option<PathBuf> {
     })
 }
 
-/// Writes a setting, by the name that the mounted version has for it; makes the cgroup if need be.
-pub fn set(cgroup: &str, by: &str, v1: &str, v2: &str, value: &str) -> io::Result<()> {
-    let Some(root) = controller(by) else { return Ok(()) };
+/// Writes `value` to the file named `v1` or `v2`, by the mounted version, and makes the cgroup if
+/// need be. Does nothing if the node lacks the controller.
+pub fn set(cgroup: &str, controller: &str, v1: &str, v2: &str, value: &str) -> io::Result<()> {
+    let Some(root) = controller_root(controller) else { return Ok(()) };
     let directory = root.join(relative(cgroup));
     std::fs::create_dir_all(&directory)?;
+
     let file = directory.join(if is_v2() { v2 } else { v1 });
     if is_v2() && !file.exists() {
-        enable_controller(&root, relative(cgroup), by);
+        enable_controller(&root, relative(cgroup), controller);
     }
     let written = std::fs::write(&file, value);
     written.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", file.display())))
@@ -201,7 +210,7 @@ fn enable_controller(root: &Path, cgroup: &Path, controller: &str) {
 pub fn processes(cgroup: &str) -> BTreeSet<i32> {
     fn collect(directory: &Path, found: &mut BTreeSet<i32>) {
         if let Ok(text) = std::fs::read_to_string(directory.join("cgroup.procs")) {
-            // 0 stands for a process of another pid namespace: not ours to name.
+            // A process of another pid namespace is listed as 0, and cannot be addressed from here.
             found.extend(
                 text.lines().filter_map(|line| line.parse::<i32>().ok()).filter(|p| *p > 0),
             );
@@ -228,6 +237,7 @@ pub fn kill_all(cgroup: &str, timeout: Duration) -> io::Result<()> {
         if start.elapsed() > timeout {
             return Err(io::Error::other(format!("processes {found:?} of {cgroup} do not die")));
         }
+
         for pid in found {
             // Gone already is as good as killed.
             let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
@@ -239,47 +249,48 @@ pub fn kill_all(cgroup: &str, timeout: Duration) -> io::Result<()> {
 
 /// Thaws the cgroup and all below it. On v1 a frozen process does not die of SIGKILL until then.
 pub fn thaw(cgroup: &str) {
-    let mut left = Vec::from_iter(controller("freezer").map(|root| root.join(relative(cgroup))));
-    while let Some(directory) = left.pop() {
+    let mut to_visit = Vec::from_iter(controller_root("freezer").map(|root| root.join(relative(cgroup))));
+    while let Some(directory) = to_visit.pop() {
         // It may be gone by now.
         let _ = std::fs::write(directory.join("freezer.state"), "THAWED");
-        left.extend(children(&directory));
+        to_visit.extend(children(&directory));
     }
 }
 
 /// Removes the cgroup and all below it. Not an error if it is not there. What cannot be removed is
 /// named, and the rest is removed all the same.
 pub fn remove(cgroup: &str) -> io::Result<()> {
-    let mut left = BTreeSet::new();
+    let mut errors = BTreeSet::new();
     // A process that just died may hold its cgroup for a moment longer.
-    for attempt in 1..=REMOVALS {
-        left.clear();
+    for attempt in 1..=REMOVE_ATTEMPTS {
+        errors.clear();
         for root in roots() {
-            remove_tree(&root, relative(cgroup), &mut left);
+            remove_tree(&root, relative(cgroup), &mut errors);
         }
-        if left.is_empty() {
+        if errors.is_empty() {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(2 * attempt));
     }
-    Err(io::Error::other(Vec::from_iter(left).join("; ")))
+    Err(io::Error::other(Vec::from_iter(errors).join("; ")))
 }
 
-/// Removes a tree bottom-up. `left` collects the errors of the lowest cgroups that remain, once for
-/// all controllers.
-fn remove_tree(root: &Path, cgroup: &Path, left: &mut BTreeSet<String>) -> bool {
+/// Removes a tree bottom-up, and returns whether it is gone. `errors` collects why the lowest of the
+/// remaining cgroups stay, once for all controllers.
+fn remove_tree(root: &Path, cgroup: &Path, errors: &mut BTreeSet<String>) -> bool {
     let directory = root.join(cgroup);
     let mut empty = true;
     for child in children(&directory) {
         let name = child.file_name().expect("a listed directory has a name");
-        empty &= remove_tree(root, &cgroup.join(name), left);
+        empty &= remove_tree(root, &cgroup.join(name), errors);
     }
+
     if !empty {
         return false;
     }
     match std::fs::remove_dir(&directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            left.insert(format!("cgroup /{}: {error}", cgroup.display()));
+            errors.insert(format!("cgroup /{}: {error}", cgroup.display()));
             false
         }
         _ => true,
@@ -346,8 +357,8 @@ pub fn create_v2(cgroup: &str) -> io::Result<()> {
 }
 
 /// The text of one of a controller's files, for each direct child of the cgroup.
-pub fn read_children(cgroup: &str, by: &str, name: &str) -> Vec<String> {
-    let children = controller(by).map(|root| children(&root.join(relative(cgroup))));
+pub fn read_children(cgroup: &str, controller: &str, name: &str) -> Vec<String> {
+    let children = controller_root(controller).map(|root| children(&root.join(relative(cgroup))));
     let files = children.into_iter().flatten().map(|child| child.join(name));
     files.filter_map(|file| std::fs::read_to_string(file).ok()).collect()
 }

@@ -4,6 +4,7 @@
 
 use std::io;
 
+use crate::nftables::nested::*;
 use crate::nftables::netlink::{self, Attributes, Fill, HEADER_BYTES, Message};
 use crate::nftables::numbers::*;
 use crate::nftables::rule::ACCEPT;
@@ -23,7 +24,7 @@ const CHAIN_TYPE: u16 = 7;
 const RULE_POSITION: u16 = 6;
 const SET_NAME: u16 = 2;
 const SET_FLAGS: u16 = 3;
-/// Each of these two is followed by the attribute for the length.
+/// The attribute for the length of keys has the next number. The same holds for values.
 const SET_KEY_TYPE: u16 = 4;
 const SET_DATA_TYPE: u16 = 6;
 const SET_DESCRIPTION: u16 = 9;
@@ -45,7 +46,7 @@ pub enum ChainType {
     Nat,
 }
 
-/// A field of a key or a value, by the numbers of `nft`. Each is padded to four bytes.
+/// The type of a field of a key or a value, as `nft` numbers it. Each field is padded to four bytes.
 #[derive(Debug, Clone, Copy)]
 pub enum DataType {
     Ipv4 = 7,
@@ -74,7 +75,7 @@ pub struct Element {
     pub data: Option<Data>,
 }
 
-/// What a map has for a key.
+/// The value that a map has for a key.
 #[derive(Debug, Clone)]
 pub enum Data {
     Value(Vec<u8>),
@@ -88,12 +89,12 @@ impl Element {
     }
 
     fn encode<'a, 'b>(&self, list: &'a mut Attributes<'b>) -> &'a mut Attributes<'b> {
-        list.nest(1, |element| {
-            element.value(1, &self.key);
+        list.nest(NFTA_LIST_ELEM, |element| {
+            element.value(NFTA_SET_ELEM_KEY, &self.key);
             match &self.data {
                 None => element,
-                Some(Data::Value(value)) => element.value(2, value),
-                Some(Data::Verdict(verdict)) => element.nest(2, |data| verdict.encode(data)),
+                Some(Data::Value(value)) => element.value(NFTA_SET_ELEM_DATA, value),
+                Some(Data::Verdict(verdict)) => element.nest(NFTA_SET_ELEM_DATA, |data| verdict.encode(data)),
             }
         })
     }
@@ -122,7 +123,7 @@ impl<'a> Batch<'a> {
         Self { comment: Some(comment), ..self }
     }
 
-    /// Creating the table first makes the deletion succeed whether or not it exists.
+    /// Deletes the table. Creating it first makes the deletion succeed whether or not it exists.
     pub fn delete_table(&mut self) {
         self.push(NEW_TABLE, F_CREATE, |table| table);
         self.push(DEL_TABLE, 0, |table| table);
@@ -143,7 +144,7 @@ impl<'a> Batch<'a> {
         self.push(NEW_CHAIN, F_CREATE, |chain| {
             chain
                 .text(CHAIN_NAME, name)
-                .nest(CHAIN_HOOK, |at| at.u32(1, hook as u32).u32(2, priority.cast_unsigned()))
+                .nest(CHAIN_HOOK, |at| at.u32(NFTA_HOOK_HOOKNUM, hook as u32).u32(NFTA_HOOK_PRIORITY, priority.cast_unsigned()))
                 .u32(CHAIN_POLICY, ACCEPT)
                 .text(CHAIN_TYPE, if kind == ChainType::Nat { "nat" } else { "filter" })
         });
@@ -197,7 +198,7 @@ impl<'a> Batch<'a> {
                 SetKind::DynamicMap { value, size } => set
                     .u32(SET_FLAGS, IS_MAP | IS_DYNAMIC)
                     .fields(SET_DATA_TYPE, value)
-                    .nest(SET_DESCRIPTION, |description| description.u32(1, size)),
+                    .nest(SET_DESCRIPTION, |description| description.u32(NFTA_SET_DESC_SIZE, size)),
             }
         });
     }
@@ -210,7 +211,7 @@ impl<'a> Batch<'a> {
         self.push_elements(NEW_ELEMENT, F_CREATE, set, &mut elements.into_iter());
     }
 
-    /// The transaction fails if one of them is not in the set.
+    /// Deletes elements of a set. The transaction fails if one of them is not there.
     pub fn delete_elements(&mut self, set: &str, elements: impl IntoIterator<Item = Element>) {
         self.push_elements(DEL_ELEMENT, 0, set, &mut elements.into_iter());
     }
@@ -232,6 +233,7 @@ impl<'a> Batch<'a> {
         }
     }
 
+    /// Adds a message about the batch's table.
     fn push(&mut self, kind: u16, flags: u16, fill: impl Fill) {
         self.last_start = Some(self.request.bytes.len());
         let header = [self.family, 0, 0, 0];
@@ -242,7 +244,7 @@ impl<'a> Batch<'a> {
     /// The transaction without its closing message: the kernel checks it, and then aborts it.
     pub fn dry_run(mut self) -> Request {
         let Some(start) = self.last_start else { return Request::default() };
-        // The acknowledgement of the last message comes after every error.
+        // Ask for an acknowledgement of the last message only: it comes after every error.
         let flags = &mut self.request.bytes[start + 6..start + 8];
         let with_ack = u16::from_ne_bytes([flags[0], flags[1]]) | F_ACK;
         flags.copy_from_slice(&with_ack.to_ne_bytes());
@@ -270,7 +272,7 @@ impl<'a> Batch<'a> {
 }
 
 impl Attributes<'_> {
-    /// The type and the length of a set's keys or values.
+    /// Writes the type and the length of a set's keys or values.
     fn fields(&mut self, kind: u16, fields: &[DataType]) -> &mut Self {
         let joined = fields.iter().fold(0, |joined, field| (joined << TYPE_BITS) | *field as u32);
         let length = u32::try_from(fields.len() * 4).expect("a key has five fields at most");
@@ -306,12 +308,12 @@ impl Request {
         request
     }
 
-    /// Fails unless the table of the family `ip` exists.
+    /// A request that fails unless the table of the family `ip` exists.
     pub fn get_table(table: &str) -> Self {
         Self::single(GET_TABLE, |message| message.text(TABLE_NAME, table))
     }
 
-    /// Fails unless the key is in a set of such a table.
+    /// A request that fails unless the key is in the set, in a table of the family `ip`.
     pub fn get_element(table: &str, set: &str, key: &[u8]) -> Self {
         Self::single(GET_ELEMENT, |message| {
             message.text(TABLE_NAME, table).text(SET_NAME, set);
@@ -332,7 +334,7 @@ impl Request {
         self.write_header(start, kind, flags);
     }
 
-    /// The port stays 0: the kernel knows it.
+    /// Fills in the `nlmsghdr` of the message at `start`. Its port stays 0: the kernel knows that.
     fn write_header(&mut self, start: usize, kind: u16, flags: u16) {
         let message = &mut self.bytes[start..];
         let length = u32::try_from(message.len()).expect("a message is far below 4 GiB");

@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::nftables::batch::user_data;
+use crate::nftables::nested::*;
 use crate::nftables::netlink::{attributes, find, number, text};
 use crate::nftables::numbers::*;
 use crate::nftables::rule::{
@@ -20,9 +21,9 @@ const TABLE_OWNER: u32 = 2;
 pub struct Table {
     pub family: u8,
     pub name: String,
-    /// Its chains see no packets.
+    /// Whether the table is switched off, so that its chains see no packets.
     pub is_dormant: bool,
-    /// Only the process that made it may change it.
+    /// Whether only the process that made the table may change it.
     pub is_owned: bool,
 }
 
@@ -33,7 +34,7 @@ pub struct Chain {
     pub table: String,
     pub name: String,
     pub hook: Option<Hook>,
-    /// Its policy is `drop`.
+    /// Whether the chain's policy is `drop`.
     pub drops: bool,
 }
 
@@ -59,7 +60,7 @@ pub enum Expression<'a> {
     },
     /// A target of iptables.
     Target(String),
-    /// By the kernel's name for it.
+    /// Any other expression, by the kernel's name for it.
     Other(String),
 }
 
@@ -79,7 +80,7 @@ pub fn tables() -> io::Result<Vec<Table>> {
     Ok(tables)
 }
 
-/// Whether there is a table whose name is `wanted`. False in a kernel without nf_tables.
+/// Whether `wanted` accepts the name of any table. False in a kernel without nf_tables.
 pub fn has_table(wanted: impl Fn(&str) -> bool) -> bool {
     tables().is_ok_and(|tables| tables.iter().any(|table| wanted(&table.name)))
 }
@@ -89,7 +90,7 @@ pub fn chains(each: &mut dyn FnMut(Chain)) -> io::Result<()> {
     let hooks = [Hook::Prerouting, Hook::Input, Hook::Forward, Hook::Output, Hook::Postrouting];
     let request = Request::dump(GET_CHAIN, ALL_FAMILIES, |all| all);
     Socket::with_default_buffer()?.dump(&request, |family, chain| {
-        let hook_number = find(chain, CHAIN_HOOK).and_then(|hook| number(hook, 1));
+        let hook_number = find(chain, CHAIN_HOOK).and_then(|hook| number(hook, NFTA_HOOK_HOOKNUM));
         each(Chain {
             family,
             table: text(chain, TABLE_NAME),
@@ -127,37 +128,37 @@ impl<'a> Rule<'a> {
 }
 
 fn read_expression(expression: &[u8]) -> Expression<'_> {
-    let name = text(expression, 1);
-    let data = find(expression, 2).unwrap_or_default();
+    let name = text(expression, NFTA_EXPR_NAME);
+    let data = find(expression, NFTA_EXPR_DATA).unwrap_or_default();
     // The second attribute is the key of `meta`, the header of `payload`, the operator of `cmp`.
     match (name.as_str(), number(data, 2)) {
         ("meta", Some(META_IN_NAME)) => Expression::LinkName(Side::In),
         ("meta", Some(META_OUT_NAME)) => Expression::LinkName(Side::Out),
         ("meta", Some(META_MARK)) => Expression::Mark,
-        ("payload", Some(NETWORK_HEADER)) if number(data, 3) >= Some(Address::Source as u32) => {
+        ("payload", Some(NETWORK_HEADER)) if number(data, NFTA_PAYLOAD_OFFSET) >= Some(Address::Source as u32) => {
             Expression::Address
         }
         ("cmp", Some(operator)) if operator == Operator::Is as u32 => {
-            Expression::Equals(find(data, 3).and_then(|value| find(value, 1)).unwrap_or_default())
+            Expression::Equals(find(data, NFTA_CMP_DATA).and_then(|value| find(value, NFTA_DATA_VALUE)).unwrap_or_default())
         }
         ("immediate", _) => Expression::Immediate(read_verdict(data)),
-        ("lookup", _) if find(data, 3).is_some() => Expression::MapLookup,
+        ("lookup", _) if find(data, NFTA_LOOKUP_DREG).is_some() => Expression::MapLookup,
         ("match", _) => {
-            Expression::Match { name: text(data, 1), info: find(data, 3).unwrap_or_default() }
+            Expression::Match { name: text(data, NFTA_MATCH_NAME), info: find(data, NFTA_MATCH_INFO).unwrap_or_default() }
         }
-        ("target", _) => Expression::Target(text(data, 1)),
+        ("target", _) => Expression::Target(text(data, NFTA_TARGET_NAME)),
         _ => Expression::Other(name),
     }
 }
 
 fn read_verdict(immediate: &[u8]) -> Option<Verdict> {
-    let verdict = find(find(immediate, 2)?, 2)?;
-    match number(verdict, 1)? {
+    let verdict = find(find(immediate, NFTA_IMMEDIATE_DATA)?, NFTA_DATA_VERDICT)?;
+    match number(verdict, NFTA_VERDICT_CODE)? {
         ACCEPT => Some(Verdict::Accept),
         DROP => Some(Verdict::Drop),
         RETURN => Some(Verdict::Return),
-        JUMP => Some(Verdict::Jump(text(verdict, 2))),
-        GOTO => Some(Verdict::Goto(text(verdict, 2))),
+        JUMP => Some(Verdict::Jump(text(verdict, NFTA_VERDICT_CHAIN))),
+        GOTO => Some(Verdict::Goto(text(verdict, NFTA_VERDICT_CHAIN))),
         _ => None,
     }
 }

@@ -6,18 +6,20 @@ use nix::errno::Errno;
 use rtnetlink::sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use rtnetlink::sys::{AsyncSocket as _, AsyncSocketExt as _, SocketAddr, TokioSocket};
 
+use crate::nftables::nested::*;
 use crate::nftables::netlink::{Message, attributes, find, messages, text};
 use crate::nftables::numbers::*;
 
-/// The multicast group 7, as a bit.
+/// The bit of the multicast group 7, `NFNLGRP_NFTABLES`.
 const NFTABLES_GROUP: u32 = 1 << 6;
 
-/// Receives the notifications since it was opened, which must be inside a runtime.
+/// Receives all notifications from the time that it is opened. Open it inside a tokio runtime.
 pub struct Listener(TokioSocket);
 
-/// How sure a listener is.
+/// Why [`Listener::wait`] has returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Notified {
+    /// A notification that matters has arrived.
     Seen,
     /// Notifications were lost, and one that matters may have been among them.
     Lost,
@@ -80,13 +82,13 @@ impl<'a> Change<'a> {
         self.0.kind == DEL_ELEMENT
     }
 
-    /// The keys, if the change is one of elements.
+    /// The keys of the set elements that were added or deleted.
     pub fn keys(self) -> impl Iterator<Item = &'a [u8]> {
         let elements = attributes(find(self.attributes(), SET_ELEMENTS).unwrap_or_default());
-        elements.filter_map(|(_, element)| find(find(element, 1)?, 1))
+        elements.filter_map(|(_, element)| find(find(element, NFTA_SET_ELEM_KEY)?, NFTA_DATA_VALUE))
     }
 
-    /// What follows netfilter's header.
+    /// The message's attributes, which follow the four bytes of netfilter's header.
     pub fn attributes(self) -> &'a [u8] {
         self.0.body.get(4..).unwrap_or_default()
     }

@@ -9,12 +9,13 @@
 //! attributes are those of `linux/netfilter/nf_tables.h`. Every socket belongs to the network
 //! namespace of the thread that opened it.
 
+mod rule;
 mod batch;
+mod socket;
 pub mod dump;
 mod listener;
 pub mod netlink;
-mod rule;
-mod socket;
+mod nested;
 
 pub use batch::{Batch, ChainType, Data, DataType, Element, Request, SetKind};
 pub use listener::{Change, Listener, Notified};
@@ -64,7 +65,7 @@ mod numbers {
     pub(crate) const GET_ELEMENT: u16 = 0x0a0d;
     pub(crate) const DEL_ELEMENT: u16 = 0x0a0e;
 
-    /// In messages of every type.
+    /// The table's name, which has this number in messages of every type.
     pub(crate) const TABLE_NAME: u16 = 1;
     pub(crate) const CHAIN_NAME: u16 = 3;
     pub(crate) const CHAIN_HOOK: u16 = 4;

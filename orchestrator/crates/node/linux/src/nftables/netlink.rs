@@ -3,6 +3,8 @@
 //!
 //! Numbers in headers are in the machine's byte order, those in netfilter's attributes big-endian.
 
+use crate::nftables::nested::NFTA_DATA_VALUE;
+
 pub(crate) const HEADER_BYTES: usize = 16;
 const NESTED: u16 = 0x8000;
 /// The bits of an attribute's type that are not flags.
@@ -30,21 +32,23 @@ impl Attributes<'_> {
         self.close(start)
     }
 
-    /// A constant of nf_tables: a key, or what a register is compared with.
+    /// Writes a constant of nf_tables: a key, or what a register is compared with.
     pub(crate) fn value(&mut self, kind: u16, value: &[u8]) -> &mut Self {
-        self.nest(kind, |data| data.bytes(1, value))
+        self.nest(kind, |data| data.bytes(NFTA_DATA_VALUE, value))
     }
 
-    /// Attributes that are encoded already.
+    /// Writes an attribute that holds other attributes, which are encoded already.
     pub(crate) fn nested(&mut self, kind: u16, attributes: &[u8]) -> &mut Self {
         self.bytes(kind | NESTED, attributes)
     }
 
+    /// Writes an attribute that holds the attributes that `fill` writes.
     pub(crate) fn nest(&mut self, kind: u16, fill: impl Fill) -> &mut Self {
         let start = self.open(kind | NESTED);
         fill(self).close(start)
     }
 
+    /// Begins an attribute with room for its length, and returns where it starts.
     fn open(&mut self, kind: u16) -> usize {
         let start = self.0.len();
         self.0.extend_from_slice(&[0, 0]);
@@ -52,6 +56,7 @@ impl Attributes<'_> {
         start
     }
 
+    /// Ends the attribute at `start`: fills in its length, and pads it.
     fn close(&mut self, start: usize) -> &mut Self {
         let length = u16::try_from(self.0.len() - start).expect("long lists are split");
         self.0[start..start + 2].copy_from_slice(&length.to_ne_bytes());
@@ -73,7 +78,7 @@ pub struct Message<'a> {
     pub sequence: u32,
     /// In a notification, the port of the socket that made the change.
     pub port: u32,
-    /// What follows the netlink header.
+    /// The bytes after the netlink header.
     pub body: &'a [u8],
 }
 
@@ -116,11 +121,12 @@ pub fn text(bytes: &[u8], kind: u16) -> String {
     c_string(find(bytes, kind).unwrap_or_default())
 }
 
-/// Text that is padded with zeros.
+/// Decodes text that is padded with zeros.
 pub fn c_string(value: &[u8]) -> String {
     String::from_utf8_lossy(value).trim_end_matches('\0').to_owned()
 }
 
+/// The value of a big-endian 32-bit attribute.
 pub(crate) fn number(bytes: &[u8], kind: u16) -> Option<u32> {
     Some(u32::from_be_bytes(find(bytes, kind)?.try_into().ok()?))
 }

@@ -8,6 +8,7 @@ use Operator::{Is, IsNot};
 use object_model::Cidr;
 
 use crate::nftables::FAMILY_IPV4;
+use crate::nftables::nested::*;
 use crate::nftables::netlink::{Attributes, Fill};
 
 pub const TCP: u8 = 6;
@@ -35,9 +36,15 @@ const STATE_NEW: u32 = 8;
 const STATUS_DNAT: u32 = 32;
 const LOOPBACK_INDEX: u32 = 1;
 const TCP_SYN: u8 = 2;
+const TCP_FLAGS_OFFSET: u32 = 13;
+const TCP_OPTION_MSS: u8 = 2;
+const DESTINATION_PORT_OFFSET: u32 = 2;
+const ICMP_PORT_UNREACHABLE: u8 = 3;
+/// The type of a route to one of the host's own addresses.
+const RTN_LOCAL: u32 = 2;
 
-/// 1 to 4 have 16 bytes each. 8 to 23 are the same memory in units of four bytes; the fields of a
-/// key lie in consecutive ones.
+/// The number of a register. 1 to 4 have 16 bytes each. 8 to 23 are the same memory in units of four
+/// bytes; the fields of a key lie in consecutive ones.
 pub type Register = u32;
 const VERDICT: Register = 0;
 
@@ -74,12 +81,12 @@ pub enum Verdict {
 
 impl Verdict {
     pub(crate) fn encode<'a, 'b>(&self, data: &'a mut Attributes<'b>) -> &'a mut Attributes<'b> {
-        data.nest(2, |verdict| match self {
-            Self::Accept => verdict.u32(1, ACCEPT),
-            Self::Drop => verdict.u32(1, DROP),
-            Self::Return => verdict.u32(1, RETURN),
-            Self::Jump(chain) => verdict.u32(1, JUMP).text(2, chain),
-            Self::Goto(chain) => verdict.u32(1, GOTO).text(2, chain),
+        data.nest(NFTA_DATA_VERDICT, |verdict| match self {
+            Self::Accept => verdict.u32(NFTA_VERDICT_CODE, ACCEPT),
+            Self::Drop => verdict.u32(NFTA_VERDICT_CODE, DROP),
+            Self::Return => verdict.u32(NFTA_VERDICT_CODE, RETURN),
+            Self::Jump(chain) => verdict.u32(NFTA_VERDICT_CODE, JUMP).text(NFTA_VERDICT_CHAIN, chain),
+            Self::Goto(chain) => verdict.u32(NFTA_VERDICT_CODE, GOTO).text(NFTA_VERDICT_CHAIN, chain),
         })
     }
 }
@@ -89,7 +96,7 @@ impl Verdict {
 #[must_use]
 pub struct Rule {
     pub(crate) expressions: Vec<u8>,
-    /// Methods that take no register overwrite this one.
+    /// The register that a method overwrites if it takes none as an argument.
     scratch: Register,
 }
 
@@ -106,7 +113,7 @@ impl Rule {
 
     /// Appends an expression by the kernel's name for it.
     pub fn expression(mut self, name: &str, fill: impl Fill) -> Self {
-        Attributes(&mut self.expressions).nest(1, |element| element.text(1, name).nest(2, fill));
+        Attributes(&mut self.expressions).nest(NFTA_LIST_ELEM, |element| element.text(NFTA_EXPR_NAME, name).nest(NFTA_EXPR_DATA, fill));
         self
     }
 }
@@ -117,7 +124,7 @@ impl Rule {
         self.load_payload(NETWORK_HEADER, which as u32, 4, into)
     }
 
-    /// Loads the first and the last address of the source's range of this length.
+    /// Loads the first and the last address of the CIDR with this prefix length around the source.
     pub fn load_source_range(self, prefix_length: u8, into: Register) -> Self {
         let mask = mask(prefix_length);
         self.load_address(Address::Source, into)
@@ -128,53 +135,53 @@ impl Rule {
 
     /// Loads `meta l4proto . th dport`.
     pub fn load_protocol_and_port(self, into: Register) -> Self {
-        self.load_meta(META_PROTOCOL, into).load_payload(TRANSPORT_HEADER, 2, 2, into + 1)
+        self.load_meta(META_PROTOCOL, into).load_payload(TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, into + 1)
     }
 
     pub fn load_constant(self, value: &[u8], into: Register) -> Self {
-        self.expression("immediate", |immediate| immediate.u32(1, into).value(2, value))
+        self.expression("immediate", |immediate| immediate.u32(NFTA_IMMEDIATE_DREG, into).value(NFTA_IMMEDIATE_DATA, value))
     }
 
     /// Loads `numgen random mod MODULUS`.
     pub fn load_random(self, modulus: u32, into: Register) -> Self {
-        self.expression("numgen", |numgen| numgen.u32(1, into).u32(2, modulus).u32(3, 1))
+        self.expression("numgen", |numgen| numgen.u32(NFTA_NG_DREG, into).u32(NFTA_NG_MODULUS, modulus).u32(NFTA_NG_TYPE, NFT_NG_RANDOM))
     }
 
     /// Loads what a map has for the key. The rule ends here if it has nothing.
     pub fn load_mapped(self, map: &str, key: Register, into: Register) -> Self {
-        self.expression("lookup", |lookup| lookup.text(1, map).u32(2, key).u32(3, into))
+        self.expression("lookup", |lookup| lookup.text(NFTA_LOOKUP_SET, map).u32(NFTA_LOOKUP_SREG, key).u32(NFTA_LOOKUP_DREG, into))
     }
 
     /// Matches if the key is in the set.
     pub fn lookup(self, set: &str, key: Register) -> Self {
-        self.expression("lookup", |lookup| lookup.text(1, set).u32(2, key))
+        self.expression("lookup", |lookup| lookup.text(NFTA_LOOKUP_SET, set).u32(NFTA_LOOKUP_SREG, key))
     }
 
     pub fn compare(self, register: Register, operator: Operator, value: &[u8]) -> Self {
-        self.expression("cmp", |cmp| cmp.u32(1, register).u32(2, operator as u32).value(3, value))
+        self.expression("cmp", |cmp| cmp.u32(NFTA_CMP_SREG, register).u32(NFTA_CMP_OP, operator as u32).value(NFTA_CMP_DATA, value))
     }
 
     /// Matches if the register's value is in `first..=last`.
     pub fn between(self, register: Register, first: &[u8], last: &[u8]) -> Self {
         self.expression("range", |range| {
-            range.u32(1, register).u32(2, Is as u32).value(3, first).value(4, last)
+            range.u32(NFTA_RANGE_SREG, register).u32(NFTA_RANGE_OP, Is as u32).value(NFTA_RANGE_FROM_DATA, first).value(NFTA_RANGE_TO_DATA, last)
         })
     }
 
     fn load_meta(self, key: u32, into: Register) -> Self {
-        self.expression("meta", |meta| meta.u32(1, into).u32(2, key))
+        self.expression("meta", |meta| meta.u32(NFTA_META_DREG, into).u32(NFTA_META_KEY, key))
     }
 
     fn load_payload(self, header: u32, offset: u32, length: u32, into: Register) -> Self {
         self.expression("payload", |payload| {
-            payload.u32(1, into).u32(2, header).u32(3, offset).u32(4, length)
+            payload.u32(NFTA_PAYLOAD_DREG, into).u32(NFTA_PAYLOAD_BASE, header).u32(NFTA_PAYLOAD_OFFSET, offset).u32(NFTA_PAYLOAD_LEN, length)
         })
     }
 
     fn bitwise(self, register: Register, and: &[u8], xor: &[u8]) -> Self {
         self.expression("bitwise", |bitwise| {
-            bitwise.u32(1, register).u32(2, register).u32(3, length(and));
-            bitwise.value(4, and).value(5, xor)
+            bitwise.u32(NFTA_BITWISE_SREG, register).u32(NFTA_BITWISE_DREG, register).u32(NFTA_BITWISE_LEN, length(and));
+            bitwise.value(NFTA_BITWISE_MASK, and).value(NFTA_BITWISE_XOR, xor)
         })
     }
 
@@ -199,10 +206,12 @@ impl Rule {
         self.meta(key, operator, &LOOPBACK_INDEX.to_ne_bytes())
     }
 
+    /// `ip saddr ADDRESS` or `ip daddr ADDRESS`
     pub fn address(self, which: Address, address: Ipv4Addr) -> Self {
         self.payload(NETWORK_HEADER, which as u32, &address.octets())
     }
 
+    /// `ip saddr CIDR` or `ip daddr CIDR`
     pub fn range(self, which: Address, operator: Operator, range: Cidr) -> Self {
         self.payload_range(NETWORK_HEADER, which as u32, operator, range)
     }
@@ -220,21 +229,21 @@ impl Rule {
     pub fn not_in_set(self, which: Address, set: &str) -> Self {
         let scratch = self.scratch;
         self.load_address(which, scratch)
-            .expression("lookup", |lookup| lookup.text(1, set).u32(2, scratch).u32(5, 1))
+            .expression("lookup", |lookup| lookup.text(NFTA_LOOKUP_SET, set).u32(NFTA_LOOKUP_SREG, scratch).u32(NFTA_LOOKUP_FLAGS, NFT_LOOKUP_F_INV))
     }
 
     /// `fib daddr type local`
     pub fn local_destination(self) -> Self {
         let scratch = self.scratch;
-        self.expression("fib", |fib| fib.u32(1, scratch).u32(2, 3).u32(3, 2)).compare(
+        self.expression("fib", |fib| fib.u32(NFTA_FIB_DREG, scratch).u32(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE).u32(NFTA_FIB_FLAGS, NFTA_FIB_F_DADDR)).compare(
             scratch,
             Is,
-            &2_u32.to_ne_bytes(),
+            &RTN_LOCAL.to_ne_bytes(),
         )
     }
 
     pub fn destination_port(self, protocol: u8, port: u16) -> Self {
-        self.meta(META_PROTOCOL, Is, &[protocol]).transport_bytes(2, &port.to_be_bytes())
+        self.meta(META_PROTOCOL, Is, &[protocol]).transport_bytes(DESTINATION_PORT_OFFSET, &port.to_be_bytes())
     }
 
     /// Matches these bytes at an offset from the start of the transport header.
@@ -242,7 +251,7 @@ impl Rule {
         self.payload(TRANSPORT_HEADER, offset, bytes)
     }
 
-    /// Matches an address of the range at such an offset.
+    /// Matches an address in `range` at an offset from the start of the transport header.
     pub fn transport_range(self, offset: u32, range: Cidr) -> Self {
         self.payload_range(TRANSPORT_HEADER, offset, Is, range)
     }
@@ -271,7 +280,7 @@ impl Rule {
     /// [`Self::marked`] as `iptables -m mark` writes it. Before version 1.8.8 it reads no other form.
     pub fn marked_for_iptables(self, bits: u32) -> Self {
         let info = [mark_match(bits), vec![0; 3]].concat();
-        self.expression("match", |xtables| xtables.text(1, "mark").u32(2, 1).bytes(3, &info))
+        self.expression("match", |xtables| xtables.text(NFTA_MATCH_NAME, "mark").u32(NFTA_MATCH_REV, 1).bytes(NFTA_MATCH_INFO, &info))
     }
 
     fn meta(self, key: u32, operator: Operator, value: &[u8]) -> Self {
@@ -290,10 +299,12 @@ impl Rule {
         loaded.masked(&mask(range.prefix_length()), operator, &range.network().octets())
     }
 
+    /// Matches on whether a field of the packet's conntrack entry has any of these bits.
     fn connection(self, key: u32, operator: Operator, any_of: u32) -> Self {
         let scratch = self.scratch;
+        // Some bit is set exactly if the masked field is not zero.
         let with_zero = if operator == Is { IsNot } else { Is };
-        let loaded = self.expression("ct", |ct| ct.u32(1, scratch).u32(2, key));
+        let loaded = self.expression("ct", |ct| ct.u32(NFTA_CT_DREG, scratch).u32(NFTA_CT_KEY, key));
         loaded.masked(&any_of.to_ne_bytes(), with_zero, &[0; 4])
     }
 }
@@ -302,7 +313,7 @@ impl Rule {
 impl Rule {
     pub fn verdict(self, verdict: Verdict) -> Self {
         self.expression("immediate", |immediate| {
-            immediate.u32(1, VERDICT).nest(2, |data| verdict.encode(data))
+            immediate.u32(NFTA_IMMEDIATE_DREG, VERDICT).nest(NFTA_IMMEDIATE_DATA, |data| verdict.encode(data))
         })
     }
 
@@ -319,12 +330,12 @@ impl Rule {
     /// `meta l4proto tcp reject with tcp reset`
     pub fn reject_tcp(self) -> Self {
         self.meta(META_PROTOCOL, Is, &[TCP])
-            .expression("reject", |reject| reject.u32(1, 1).bytes(2, &[0]))
+            .expression("reject", |reject| reject.u32(NFTA_REJECT_TYPE, NFT_REJECT_TCP_RST).bytes(NFTA_REJECT_ICMP_CODE, &[0]))
     }
 
     /// `reject with icmp port-unreachable`
     pub fn reject(self) -> Self {
-        self.expression("reject", |reject| reject.u32(1, 0).bytes(2, &[3]))
+        self.expression("reject", |reject| reject.u32(NFTA_REJECT_TYPE, NFT_REJECT_ICMP_UNREACH).bytes(NFTA_REJECT_ICMP_CODE, &[ICMP_PORT_UNREACHABLE]))
     }
 
     /// Sets these bits of the packet's mark, and keeps the others.
@@ -332,7 +343,7 @@ impl Rule {
         let scratch = self.scratch;
         self.load_meta(META_MARK, scratch)
             .bitwise(scratch, &(!bits).to_ne_bytes(), &bits.to_ne_bytes())
-            .expression("meta", |meta| meta.u32(2, META_MARK).u32(3, scratch))
+            .expression("meta", |meta| meta.u32(NFTA_META_KEY, META_MARK).u32(NFTA_META_SREG, scratch))
     }
 
     pub fn notrack(self) -> Self {
@@ -347,31 +358,31 @@ impl Rule {
     pub fn keep_source(self) -> Self {
         let scratch = self.scratch;
         self.load_address(Address::Source, scratch)
-            .expression("nat", |nat| nat.u32(1, 0).u32(2, FAMILY_IPV4.into()).u32(3, scratch))
+            .expression("nat", |nat| nat.u32(NFTA_NAT_TYPE, NFT_NAT_SNAT).u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into()).u32(NFTA_NAT_REG_ADDR_MIN, scratch))
     }
 
     /// `dnat` to the address in this register and the port in the next.
     pub fn dnat(self, to: Register) -> Self {
         self.expression("nat", |nat| {
-            nat.u32(1, 1).u32(2, FAMILY_IPV4.into()).u32(3, to).u32(5, to + 1)
+            nat.u32(NFTA_NAT_TYPE, NFT_NAT_DNAT).u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into()).u32(NFTA_NAT_REG_ADDR_MIN, to).u32(NFTA_NAT_REG_PROTO_MIN, to + 1)
         })
     }
 
     /// Adds an element to a dynamic map for `seconds`, or renews it with its old value. The rule
     /// ends here if the map is full.
     pub fn update_element(self, map: &str, key: Register, value: Register, seconds: u32) -> Self {
-        self.dynset(1, map, key, value, seconds)
+        self.dynset(NFT_DYNSET_OP_UPDATE, map, key, value, seconds)
     }
 
     /// Deletes what [`Self::update_element`] has added.
     pub fn delete_element(self, map: &str, key: Register, value: Register, seconds: u32) -> Self {
-        self.dynset(2, map, key, value, seconds)
+        self.dynset(NFT_DYNSET_OP_DELETE, map, key, value, seconds)
     }
 
     fn dynset(self, action: u32, map: &str, key: Register, value: Register, seconds: u32) -> Self {
         let milliseconds = (u64::from(seconds) * 1000).to_be_bytes();
         self.expression("dynset", |dynset| {
-            dynset.text(1, map).u32(3, action).u32(4, key).u32(5, value).bytes(6, &milliseconds)
+            dynset.text(NFTA_DYNSET_SET_NAME, map).u32(NFTA_DYNSET_OP, action).u32(NFTA_DYNSET_SREG_KEY, key).u32(NFTA_DYNSET_SREG_DATA, value).bytes(NFTA_DYNSET_TIMEOUT, &milliseconds)
         })
     }
 
@@ -379,16 +390,16 @@ impl Rule {
     pub fn clamp_segment_size(self) -> Self {
         let scratch = self.scratch;
         self.meta(META_PROTOCOL, Is, &[TCP])
-            .load_payload(TRANSPORT_HEADER, 13, 1, scratch) // the flags
+            .load_payload(TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1, scratch)
             .masked(&[TCP_SYN], Is, &[TCP_SYN])
             // The route's segment size, as two bytes in the network's order.
-            .expression("rt", |route| route.u32(1, scratch).u32(2, 3))
+            .expression("rt", |route| route.u32(NFTA_RT_DREG, scratch).u32(NFTA_RT_KEY, NFT_RT_TCPMSS))
             .expression("byteorder", |order| {
-                order.u32(1, scratch).u32(2, scratch).u32(3, 1).u32(4, 2).u32(5, 2)
+                order.u32(NFTA_BYTEORDER_SREG, scratch).u32(NFTA_BYTEORDER_DREG, scratch).u32(NFTA_BYTEORDER_OP, NFT_BYTEORDER_HTON).u32(NFTA_BYTEORDER_LEN, 2).u32(NFTA_BYTEORDER_SIZE, 2)
             })
-            // They go into TCP's option 2, at the offset 2.
+            // They go into the option, after the bytes for its type and its length.
             .expression("exthdr", |option| {
-                option.bytes(2, &[2]).u32(3, 2).u32(4, 2).u32(6, 1).u32(7, scratch)
+                option.bytes(NFTA_EXTHDR_TYPE, &[TCP_OPTION_MSS]).u32(NFTA_EXTHDR_OFFSET, 2).u32(NFTA_EXTHDR_LEN, 2).u32(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT).u32(NFTA_EXTHDR_SREG, scratch)
             })
     }
 }

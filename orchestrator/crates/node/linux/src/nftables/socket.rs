@@ -47,7 +47,7 @@ impl Error {
         matches!(errno, Some(Errno::EPROTONOSUPPORT | Errno::EOPNOTSUPP | Errno::EAFNOSUPPORT))
     }
 
-    /// Whether an object does not exist, or the module of an expression or a chain type.
+    /// Whether an object is missing, or the kernel module for an expression or a chain type.
     #[doc(hidden)]
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Refused { errno: Errno::ENOENT, .. })
@@ -101,6 +101,7 @@ impl Socket {
         if request.bytes.is_empty() {
             return Ok(());
         }
+
         // A batch is copied into the buffer as a whole; 10,000 Services take 1.1 MB. If the buffer
         // cannot grow, `send` reports it.
         let wanted = request.bytes.len().saturating_mul(2).max(BUFFER_BYTES);
@@ -108,6 +109,7 @@ impl Socket {
         {
             self.send_buffer = wanted;
         }
+
         self.exchange(request, &mut |_, _| {})
     }
 
@@ -120,10 +122,12 @@ impl Socket {
     fn exchange(&self, request: &Request, each: &mut dyn FnMut(u8, &[u8])) -> Result<(), Error> {
         let fd = self.fd.as_raw_fd();
         send(fd, &request.bytes, MsgFlags::empty())?;
+
         let mut buffer = vec![0; DATAGRAM_BYTES];
         loop {
             let length = recv(fd, &mut buffer, MsgFlags::empty())?;
             for message in messages(&buffer[..length]) {
+                // `head` is 0 or a negated errno in `DONE` and `ERROR`, and else netfilter's header.
                 let Some((head, attributes)) = message.body.split_first_chunk() else { continue };
                 match (message.kind, i32::from_ne_bytes(*head)) {
                     (DONE | ERROR, 0..) => return Ok(()),

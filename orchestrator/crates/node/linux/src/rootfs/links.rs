@@ -4,35 +4,37 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
-/// Links followed on the way to one name, as the kernel counts.
+/// The most links that are followed for one path, as in the kernel.
 const LINKS_MAX: usize = 40;
 
-/// Follows every symbolic link in `path`, where `link` says what a place links to. Places and the
-/// result are relative to a root, which no link leaves.
+/// Follows every symbolic link in `path`. `link` returns the target of a path that is a link. Its
+/// arguments and the result are relative to a root, which no link leaves.
 pub fn follow_links(path: &Path, link: impl Fn(&Path) -> Option<PathBuf>) -> io::Result<PathBuf> {
-    let mut found = PathBuf::new();
-    let mut left: Vec<OsString> = components(path);
+    let mut resolved = PathBuf::new();
+    let mut remaining: Vec<OsString> = components(path);
     let mut links = 0;
-    while let Some(component) = left.pop() {
+    while let Some(component) = remaining.pop() {
         if component == ".." {
-            found.pop();
+            resolved.pop();
             continue;
         }
-        let next = found.join(&component);
+
+        let next = resolved.join(&component);
         let Some(target) = link(&next) else {
-            found = next;
+            resolved = next;
             continue;
         };
+
         links += 1;
         if links > LINKS_MAX {
             return Err(nix::Error::ELOOP.into());
         }
         if target.is_absolute() {
-            found = PathBuf::new();
+            resolved = PathBuf::new();
         }
-        left.extend(components(&target));
+        remaining.extend(components(&target));
     }
-    Ok(found)
+    Ok(resolved)
 }
 
 /// The components of a path, last one first.

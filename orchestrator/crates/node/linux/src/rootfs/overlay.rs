@@ -18,28 +18,32 @@ use nix::unistd::{chdir, fchdir};
 ///
 /// The working directory changes meanwhile, so the calling thread must not share it with others.
 pub fn mount(lower: &[PathBuf], writable: Option<&Path>, target: &Path) -> io::Result<()> {
-    let lower: Vec<OwnedFd> = lower.iter().map(|path| directory(path)).collect::<Result<_, _>>()?;
+    let lower: Vec<OwnedFd> = lower.iter().map(|path| open_directory(path)).collect::<Result<_, _>>()?;
     let numbers: Vec<String> = lower.iter().map(|fd| fd.as_raw_fd().to_string()).collect();
+
     // Where the kernel's default is `index=on`, it refuses directories that another mount uses.
     let options = format!("index=off,lowerdir={}", numbers.join(":"));
     let Some(writable) = writable else {
         return Ok(mount_by_numbers(target, MsFlags::MS_RDONLY, &options)?);
     };
+
     let [upper, work] = ["upper", "work"].map(|name| {
         std::fs::create_dir_all(writable.join(name))?;
-        directory(&writable.join(name))
+        open_directory(&writable.join(name))
     });
     let upper = upper?;
     let work = work?;
     // An earlier volatile mount, even one that failed, has left a mark here, because of which the
     // kernel would answer EINVAL.
     let _ = std::fs::remove_dir_all(writable.join("work/work"));
+
     // Volatile, because a container's root is thrown away with it: unmounting need not sync it.
     let options =
         format!("{options},upperdir={},workdir={},volatile", upper.as_raw_fd(), work.as_raw_fd());
     Ok(mount_by_numbers(target, MsFlags::empty(), &options)?)
 }
 
+/// Mounts an overlay whose options name directories by the numbers of their descriptors.
 fn mount_by_numbers(target: &Path, flags: MsFlags, options: &str) -> nix::Result<()> {
     let before = open(".", OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
     chdir("/proc/thread-self/fd")?;
@@ -48,7 +52,7 @@ fn mount_by_numbers(target: &Path, flags: MsFlags, options: &str) -> nix::Result
     mounted
 }
 
-fn directory(path: &Path) -> io::Result<OwnedFd> {
+fn open_directory(path: &Path) -> io::Result<OwnedFd> {
     open(path, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())
         .map_err(|errno| io::Error::other(format!("{}: {errno}", path.display())))
 }
