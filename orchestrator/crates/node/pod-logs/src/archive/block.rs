@@ -16,7 +16,7 @@ pub(crate) const BLOCK_BYTES: usize = 256 << 10;
 
 const IS_STDERR: u64 = 1;
 const IS_WITHIN_GROUP: u64 = 2;
-/// Above those flags: 0 for no level, or 1 and its index.
+/// The bits above the two flags hold the level: 0 for none, or its index plus 1.
 const LEVEL_SHIFT: u32 = 2;
 
 /// The range of positions and times of a block.
@@ -28,16 +28,16 @@ pub(crate) struct Span {
     pub(crate) newest: i64,
 }
 
-/// All of a line but its text.
+/// The metadata of a line: everything but its text.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Head {
     pub(crate) position: u64,
     pub(crate) time: i64,
     pub(crate) output: Output,
-    /// It begins between the parts of another line, where no reader can start.
+    /// Whether the line begins between the parts of another line, where no reader can start.
     pub(crate) is_within_group: bool,
     pub(crate) level: Option<Level>,
-    /// Where the text begins in the block's.
+    /// Where the line begins in [`Block::text`].
     offset: usize,
 }
 
@@ -66,13 +66,11 @@ impl Block {
         self.text.push(b'\n');
     }
 
-    /// Its span, given where it starts. That of a block without lines holds no time.
+    /// The block's span, given where it starts. Without lines, the range of times is empty.
     pub(crate) fn span(&self, start: u64) -> Span {
         let times = || self.heads.iter().map(|head| head.time);
-        let oldest = times().min();
-        let newest = times().max();
-        let oldest = oldest.unwrap_or(i64::MAX);
-        let newest = newest.unwrap_or(i64::MIN);
+        let oldest = times().min().unwrap_or(i64::MAX);
+        let newest = times().max().unwrap_or(i64::MIN);
         Span { start, end: self.end, oldest, newest }
     }
 
@@ -98,7 +96,7 @@ impl Block {
         }
     }
 
-    /// The same lines as a reader sees them.
+    /// A copy of the block without escape sequences, as a person sees its lines.
     pub(crate) fn without_escapes(&self) -> Self {
         let mut plain = Self::new(self.end, self.text.len());
         for (index, head) in self.heads.iter().enumerate() {
@@ -115,7 +113,7 @@ impl Block {
         Line { position, time: timestamp(time), output, level, text }
     }
 
-    /// The texts, then the heads.
+    /// Encodes the block for compression: the texts, then the heads.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.text.clone();
         let mut position = 0;
@@ -125,8 +123,8 @@ impl Block {
             let flags = (u64::from(head.output == Output::Stderr) * IS_STDERR)
                 | (u64::from(head.is_within_group) * IS_WITHIN_GROUP)
                 | (head.level.map_or(0, |level| level as u64 + 1) << LEVEL_SHIFT);
-            let later = head.time.wrapping_sub(time).cast_unsigned();
-            for number in [length, flags, head.position.wrapping_sub(position), later] {
+            let time_step = head.time.wrapping_sub(time).cast_unsigned();
+            for number in [length, flags, head.position.wrapping_sub(position), time_step] {
                 encode_varint(number, &mut bytes);
             }
             // Counted from the text's end, the step is the same for nearly all lines.
@@ -156,6 +154,7 @@ impl Block {
             position = position.wrapping_add(length);
             offset = offset.checked_add(usize::try_from(length).ok()?)?.checked_add(1)?;
         }
+
         text.truncate(text_bytes);
         (offset == text_bytes).then_some(Self { end, heads, text })
     }

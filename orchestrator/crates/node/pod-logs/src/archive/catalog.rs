@@ -19,22 +19,23 @@ pub(crate) struct Catalog {
     pub(crate) pods: BTreeSet<String>,
     /// Counts the changes.
     pub(crate) version: u64,
+    /// Each stream, under the version of its last change.
     by_version: BTreeMap<u64, StreamId>,
 }
 
-/// One stream.
+/// The catalog's record of one stream.
 #[derive(Default)]
 pub(crate) struct Entry {
     pub(crate) source: Arc<Source>,
-    /// In the order of their positions.
+    /// The compressed parts of the stream, in the order of their positions.
     pub(crate) segments: Vec<Arc<Segment>>,
-    /// While the shim's files exist.
+    /// The part that is not compressed yet. `Some` while the shim's files exist.
     pub(crate) live: Option<Arc<Live>>,
     pub(crate) end: u64,
     pub(crate) ended: bool,
-    /// Its namespace is deleted: no search shows it, and it is removed once it is shipped.
+    /// Whether its namespace is deleted: no search shows the stream, and it is removed once shipped.
     pub(crate) is_withdrawn: bool,
-    /// All before this position is shipped.
+    /// The position up to which every sink has shipped the stream.
     pub(crate) acknowledged: u64,
     version: u64,
 }
@@ -53,16 +54,19 @@ enum Store {
 }
 
 impl Catalog {
-    /// Changes a stream's entry, which is made if there is none.
+    /// Changes a stream's entry. A missing entry is created, and one left without data is removed.
     pub(crate) fn update(&mut self, id: StreamId, change: impl FnOnce(&mut Entry)) {
         let entry = self.entries.entry(id).or_default();
         let before = (entry.end, entry.ended);
         change(entry);
+
+        // Readers learn of a stream that is new, has grown or has ended.
         if entry.version == 0 || before != (entry.end, entry.ended) {
             self.version += 1;
             self.by_version.remove(&std::mem::replace(&mut entry.version, self.version));
             self.by_version.insert(self.version, id);
         }
+
         if entry.live.is_none() && entry.segments.is_empty() {
             self.by_version.remove(&entry.version);
             self.entries.remove(&id);
@@ -105,6 +109,7 @@ impl Entry {
                 store: Store::Segment(Arc::clone(segment), index),
             })
         });
+
         // The writer publishes a segment before it drops that segment's live blocks.
         let archived_end = self.segments.last().map_or(0, |segment| segment.end());
         let live = self.live.iter().flat_map(move |live| {

@@ -44,6 +44,7 @@ fn after_final_byte(text: &[u8], least_final: u8) -> Option<&[u8]> {
     (least_final..=b'~').contains(&text[end]).then(|| &text[end + 1..])
 }
 
+/// Skips an operating system command, such as a link, up to and with its terminator.
 fn after_terminator(command: &[u8]) -> Option<&[u8]> {
     match &command[memchr::memchr2(BEL, ESC, command)?..] {
         [BEL, rest @ ..] | [ESC, b'\\', rest @ ..] => Some(rest),

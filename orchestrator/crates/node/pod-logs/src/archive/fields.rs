@@ -31,11 +31,12 @@ pub(crate) fn has_objects(text: &[u8]) -> bool {
     text.starts_with(b"{") || memchr::memmem::find(text, b"\n{").is_some()
 }
 
-/// `None` unless the line is a JSON object.
+/// Renders a line as the dashboard shows it. `None` unless the line is a JSON object.
 pub(crate) fn as_shown(line: &[u8]) -> Option<Vec<u8>> {
     let Json::Object(mut fields) = serde_json::from_slice(line).ok()? else { return None };
-    let text_at =
-        |key: &&str| fields.iter().position(|it| it.0 == *key && matches!(it.1, Json::Text(_)));
+    let text_at = |wanted: &&str| {
+        fields.iter().position(|(key, value)| key == *wanted && matches!(value, Json::Text(_)))
+    };
     let mut shown = Vec::with_capacity(line.len());
     if let Some((_, Json::Text(message))) =
         MESSAGE_KEYS.iter().find_map(text_at).map(|at| fields.remove(at))
@@ -43,8 +44,9 @@ pub(crate) fn as_shown(line: &[u8]) -> Option<Vec<u8>> {
         shown.extend_from_slice(&without_escapes(message.replace('\n', " ").as_bytes()));
         shown.extend_from_slice(b"  ");
     }
+
     fields.sort_by_key(|(key, _)| COLUMN_KEYS.contains(&key.as_str()));
-    let is_word = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_graphic());
+    let is_word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
     for (key, value) in fields {
         let pair = match value {
             Json::Text(text) if is_word(&text) => format!("{key}={text} "),

@@ -2,26 +2,26 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::archive::archive::Archive;
+use crate::archive::handle::Archive;
 use crate::archive::catalog::Catalog;
 use crate::archive::found::{CONTEXT_BYTES_MAX, Match, Reply};
 use crate::archive::query::Search;
 use crate::archive::stream::{Line, Stream, StreamId, nanoseconds};
 use crate::archive::trace::{ENTRY_LINES_MAX, Entries};
 
-/// What is read of one stream before the next has its turn.
+/// The bytes that are read of one stream before the next has its turn.
 const TURN_BYTES: usize = 256 << 10;
-/// What one call reads, if it need not stop within a turn.
+/// The bytes after which [`Follower::read`] begins no further turn.
 const CALL_BYTES: u64 = 256 << 10;
 
-/// The place of a search in each stream.
+/// A search that goes on with new lines. It remembers its position in each stream.
 pub struct Follower {
     archive: Archive,
     search: Search,
     version: u64,
-    /// Of the streams that may grow.
+    /// The cursors of the streams that may still grow.
     cursors: BTreeMap<StreamId, Cursor>,
-    /// The streams with unread lines, in their turns.
+    /// The streams with unread lines, in the order of their turns.
     behind: VecDeque<Stream>,
 }
 
@@ -34,9 +34,11 @@ struct Cursor {
     /// How many lines are still context of the last match.
     after: usize,
     entries: Entries,
-    /// The number of the latest entry, and how many lines have come since it began.
-    entry: (Option<u64>, usize),
-    /// The entry of the last match.
+    /// The number of the latest log entry, such as a message with its stack trace.
+    entry: Option<u64>,
+    /// How many lines have come since that entry began.
+    entry_lines: usize,
+    /// The number of the last match's entry.
     matched: Option<u64>,
 }
 
@@ -59,6 +61,7 @@ impl Follower {
     /// Reads some of the new lines, and returns the matches among them, with their context.
     pub fn read(&mut self) -> Vec<Reply> {
         self.queue_changes();
+
         // A clone has its own cache for the pattern, which is freed with it.
         let search = self.search.clone();
         let mut replies = Vec::new();
@@ -78,15 +81,16 @@ impl Follower {
                 self.behind.push_back(stream);
             }
         }
+
         self.trim_context();
         replies.sort_by_key(|reply| match reply {
-            Reply::Match(one) | Reply::Context(one) => Some(one.line.time),
+            Reply::Match(found) | Reply::Context(found) => Some(found.line.time),
             _ => None,
         });
         replies
     }
 
-    /// All streams together keep as many earlier lines as one match may have.
+    /// Trims the earlier lines that all cursors keep, to as many bytes as one match's context.
     fn trim_context(&mut self) {
         let sizes = self.cursors.values().map(|cursor| cursor.before_bytes);
         if sizes.clone().sum::<usize>() > CONTEXT_BYTES_MAX {
@@ -95,9 +99,11 @@ impl Follower {
         }
     }
 
+    /// Queues the selected streams that have changed, and skips the new lines of the others.
     fn queue_changes(&mut self) {
         let changes = self.archive.changes(self.version);
         self.version = changes.version;
+
         let changed = BTreeSet::from_iter(changes.streams.iter().map(|stream| stream.id));
         self.behind.retain(|stream| !changed.contains(&stream.id));
         for stream in changes.streams {
@@ -107,6 +113,8 @@ impl Follower {
                 self.cursors.insert(stream.id, Cursor { next: stream.end, ..Cursor::default() });
             }
         }
+
+        // Forget the streams that are read to their end and cannot grow.
         if !changed.is_empty() {
             let catalog = self.archive.0.catalog();
             let busy = BTreeSet::from_iter(self.behind.iter().map(|stream| stream.id));
@@ -116,24 +124,29 @@ impl Follower {
 }
 
 impl Cursor {
+    /// Takes a stream's next line: sends it as a match or as context, or keeps it for a later match.
     fn reply(&mut self, search: &Search, stream: &Stream, line: Line) -> Option<Reply> {
-        let number = search.shows_entries().then(|| self.number(&line)).flatten();
+        let number = if search.shows_entries() { self.number(&line) } else { None };
         let context = search.query.context;
-        let entry_lines = self.entry.1.min(ENTRY_LINES_MAX + 1);
+        let entry_lines = self.entry_lines.min(ENTRY_LINES_MAX + 1);
+
         if search.matches(&line) {
             let of_entry = if number.is_some() { entry_lines - 1 } else { 0 };
             self.trim(context.max(of_entry), CONTEXT_BYTES_MAX);
-            (self.after, self.before_bytes) = (context, 0);
+            self.after = context;
+            self.before_bytes = 0;
             self.matched = number.or(self.matched);
             let context = self.before.drain(..).collect();
             return Some(Reply::Match(Box::new(Match::new(stream, line, context))));
         }
+
         if self.after > 0 || (number.is_some() && number == self.matched) {
             self.after = self.after.saturating_sub(1);
             // Older lines would now come out of order.
             self.trim(0, 0);
             return Some(Reply::Context(Box::new(Match::new(stream, line, Vec::new()))));
         }
+
         if context.max(entry_lines) > 0 {
             self.before_bytes += line.bytes();
             self.before.push_back(line);
@@ -145,10 +158,13 @@ impl Cursor {
     /// The number of the next line's entry.
     fn number(&mut self, line: &Line) -> Option<u64> {
         let number = self.entries.number(line.text.as_bytes(), line.output, nanoseconds(line.time));
-        if number > self.entry.0 {
-            self.entry = (number, 0);
+        if number > self.entry {
+            self.entry = number;
+            self.entry_lines = 0;
         }
-        self.entry.1 += usize::from(self.entry.0.is_some());
+        if self.entry.is_some() {
+            self.entry_lines += 1;
+        }
         number
     }
 

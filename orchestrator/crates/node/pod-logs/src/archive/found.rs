@@ -10,7 +10,7 @@ use crate::archive::stream::{Line, Stream, StreamId, nanoseconds};
 
 /// The matches of one search take no more memory than this, whatever its limit.
 const BYTES_MAX: usize = 32 << 20;
-/// Of the context on one side of a match.
+/// The most bytes of context on one side of a match.
 pub(crate) const CONTEXT_BYTES_MAX: usize = 1 << 20;
 
 /// A line that matches, with its neighbours.
@@ -19,7 +19,7 @@ pub(crate) const CONTEXT_BYTES_MAX: usize = 1 << 20;
 pub struct Match {
     /// The line's stream.
     pub stream: StreamId,
-    /// The API server fills it in.
+    /// The pod's node. The API server fills it in.
     #[serde(skip)]
     pub node: String,
     /// The pod's namespace.
@@ -47,11 +47,11 @@ pub enum Reply {
     /// The first reply to a query with [newer filters](crate::archive::Query::newer_filters): those that the
     /// kubelet applies.
     Applied(Vec<String>),
-    /// Before `End` the newest first, after it the oldest.
+    /// A match. Before `End` the newest comes first; after it, the oldest.
     Match(Box<Match>),
     /// A line after a match that was sent while following.
     Context(Box<Match>),
-    /// Of all stored matches.
+    /// The histogram of all stored matches.
     Histogram(Histogram),
     /// All that is stored has been sent.
     End {
@@ -78,13 +78,13 @@ pub struct Found {
 }
 
 impl Reply {
-    /// Appends it as a line.
+    /// Appends the reply to `out` as one line of JSON.
     pub fn write(&self, out: &mut Vec<u8>) {
         serde_json::to_writer(&mut *out, self).expect("it has no map with other keys than numbers");
         out.push(b'\n');
     }
 
-    /// Reads a line.
+    /// Parses a line that [`Self::write`] has written.
     pub fn parse(line: &[u8]) -> Result<Self, String> {
         serde_json::from_slice(line).map_err(|error| error.to_string())
     }
@@ -107,7 +107,7 @@ impl Match {
         }
     }
 
-    /// The place of one of its lines among all.
+    /// The sort key of the matching line, or of a line of its context.
     pub fn key(&self, line: &Line) -> Key {
         (nanoseconds(line.time), self.stream, line.position)
     }
@@ -127,13 +127,14 @@ impl Found {
     }
 
     /// Adds a match, which may push out the oldest.
-    pub fn insert(&mut self, one: Match) {
-        let key = one.key(&one.line);
+    pub fn insert(&mut self, new: Match) {
+        let key = new.key(&new.line);
         if !self.wants(key) {
             return;
         }
-        self.bytes += one.bytes();
-        self.bytes -= self.matches.insert(key, Box::new(one)).map_or(0, |same| same.bytes());
+
+        self.bytes += new.bytes();
+        self.bytes -= self.matches.insert(key, Box::new(new)).map_or(0, |same| same.bytes());
         while self.matches.len() > self.limit || (self.bytes > BYTES_MAX && self.matches.len() > 1)
         {
             self.drop_oldest();
@@ -153,8 +154,8 @@ impl Found {
         self.floor
     }
 
-    /// Leaves out the oldest matches until `reserve` grants the bytes of the others, as it must
-    /// for none. Returns false if not even the newest is left.
+    /// Leaves out the oldest matches until `reserve` grants the bytes of the others. It must always
+    /// grant 0 bytes. Returns false if not even the newest match is left.
     pub fn fit_into(&mut self, reserve: &mut dyn FnMut(usize) -> bool) -> bool {
         let was_empty = self.matches.is_empty();
         while !reserve(self.bytes) {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 const SECOND: i64 = 1000;
 const MINUTE: i64 = 60 * SECOND;
 const HOUR: i64 = 60 * MINUTE;
-/// In milliseconds. Beyond the last, each is twice the one before.
+/// The widths of buckets, in milliseconds. Beyond the last, each is twice the one before.
 const STEPS: [i64; 16] = [
     1,
     10,
@@ -29,7 +29,7 @@ const STEPS: [i64; 16] = [
     3 * HOUR,
     6 * HOUR,
 ];
-/// More than the 584 years that times can span.
+/// The widest bucket: more than the 584 years that times can span.
 const STEP_MAX: i64 = (6 * HOUR) << 20;
 
 /// Matches and errors by time, in milliseconds since 1970.
@@ -38,12 +38,12 @@ const STEP_MAX: i64 = (6 * HOUR) << 20;
 pub struct Histogram {
     buckets_max: usize,
     step: i64,
-    /// By their starts, without the empty ones.
+    /// The counts of matches and errors, by the bucket's start. Empty buckets may be missing.
     buckets: BTreeMap<i64, [u64; 2]>,
 }
 
 impl Histogram {
-    /// An empty one. A range may straddle the start of a bucket of any size, so it takes two.
+    /// An empty histogram. It allows at least two buckets: a range may straddle the start of any.
     pub fn new(buckets_max: usize) -> Self {
         Self { buckets_max: buckets_max.max(2), step: STEPS[0], buckets: BTreeMap::new() }
     }
@@ -58,7 +58,7 @@ impl Histogram {
         }
     }
 
-    /// Adds the counts of another.
+    /// Adds the counts of another histogram.
     pub fn merge(&mut self, other: &Self) {
         while self.step < other.step.min(STEP_MAX) {
             self.coarsen();
@@ -89,6 +89,7 @@ impl Histogram {
         usize::try_from((last - self.start()) / self.step + 1).unwrap_or(usize::MAX)
     }
 
+    /// Goes to the next wider step, and joins the buckets.
     fn coarsen(&mut self) {
         self.step = STEPS.into_iter().find(|step| *step > self.step).unwrap_or(2 * self.step);
         for (start, [matches, errors]) in std::mem::take(&mut self.buckets) {

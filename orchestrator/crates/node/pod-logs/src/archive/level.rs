@@ -64,7 +64,7 @@ impl Level {
     pub(crate) const ALL: [Self; 6] =
         [Self::Trace, Self::Debug, Self::Info, Self::Warn, Self::Error, Self::Fatal];
 
-    /// Its name in lower case.
+    /// The level's name in lower case.
     pub fn name(self) -> &'static str {
         ["trace", "debug", "info", "warn", "error", "fatal"][self as usize]
     }
@@ -85,11 +85,12 @@ impl FromStr for Level {
 
     fn from_str(text: &str) -> Result<Self, String> {
         named(text.as_bytes()).ok_or_else(|| {
-            format!("{text:?} is no level: choose one of {}", Self::ALL.map(Self::name).join(", "))
+            format!("{text:?} is not a log level: choose one of {}", Self::ALL.map(Self::name).join(", "))
         })
     }
 }
 
+/// The level that a word names, in any case.
 fn named(word: &[u8]) -> Option<Level> {
     let mut lower = [0; "information".len()];
     let lower = lower.get_mut(..word.len())?;
@@ -109,6 +110,7 @@ fn named(word: &[u8]) -> Option<Level> {
     })
 }
 
+/// The level that its initial stands for.
 fn letter(byte: u8) -> Option<Level> {
     b"TDIWEF".iter().position(|own| *own == byte).map(|index| Level::ALL[index])
 }
@@ -127,7 +129,9 @@ pub(crate) fn is_exception(name: &[u8]) -> bool {
 
 /// The level of a field, if that is the level field. The numbers are those of pino and Bunyan.
 fn field(key: &[u8], value: &[u8]) -> Option<Level> {
-    KEYS.iter().find(|own| own.as_bytes().eq_ignore_ascii_case(key))?;
+    if !KEYS.iter().any(|own| own.as_bytes().eq_ignore_ascii_case(key)) {
+        return None;
+    }
     match value {
         [one] => letter(*one),
         _ if key == b"s" => None,
@@ -136,7 +140,7 @@ fn field(key: &[u8], value: &[u8]) -> Option<Level> {
     }
 }
 
-/// Looks at the members of an object, and at those of its member `log`, where ECS has the level.
+/// Finds the level among the members of an object, or of its member `log`, where ECS has it.
 fn json(mut rest: &[u8], is_outermost: bool) -> Option<Level> {
     let mut depth = 0_usize;
     loop {
@@ -148,7 +152,11 @@ fn json(mut rest: &[u8], is_outermost: bool) -> Option<Level> {
             b'"' => {
                 let key;
                 (key, rest) = quoted(rest)?;
-                let value = rest.trim_ascii_start().strip_prefix(b":").filter(|_| depth == 0);
+                if depth > 0 {
+                    continue;
+                }
+
+                let value = rest.trim_ascii_start().strip_prefix(b":");
                 let found = match value.map(<[u8]>::trim_ascii_start) {
                     Some([b'{', inner @ ..]) if is_outermost && key == b"log" => json(inner, false),
                     Some(value) => field(key, value_word(value)),
@@ -181,7 +189,8 @@ fn value_word(value: &[u8]) -> &[u8] {
     &value[..value.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count()]
 }
 
-/// `E1124 20:26:00.123456 1 main.go:12] text`, also with the year, and Tornado's `[E 261124 20:26`.
+/// The level of a line of klog, `E1124 20:26:00.123456 1 main.go:12] text`, also with the year, or of
+/// Tornado, `[E 261124 20:26`.
 fn klog(line: &[u8]) -> Option<Level> {
     let (first, rest) = match line {
         [b'[', first, b' ', rest @ ..] | [first, rest @ ..] => (letter(*first)?, rest),
@@ -191,7 +200,7 @@ fn klog(line: &[u8]) -> Option<Level> {
     (date >= 4 && matches!(&rest[date..], [b' ', _, _, b':', ..])).then_some(first)
 }
 
-/// `time=… level=error msg="text"`
+/// The level of a line of logfmt: `time=… level=error msg="text"`.
 fn logfmt(mut rest: &[u8]) -> Option<Level> {
     loop {
         let at = memchr::memchr2(b'=', b'"', rest)?;
@@ -202,25 +211,34 @@ fn logfmt(mut rest: &[u8]) -> Option<Level> {
             continue;
         }
         let key = before.rsplit(u8::is_ascii_whitespace).next()?;
-        if let Some(level) = field(key, value_word(after)).filter(|_| key != b"s") {
+        // MongoDB's key `s` counts only in JSON.
+        if key != b"s"
+            && let Some(level) = field(key, value_word(after))
+        {
             return Some(level);
         }
         rest = after;
     }
 }
 
-/// A line that is not JSON. A label at the start of an indented one is rather a key of an object.
+/// The level of a line that is neither JSON nor klog's, from the most reliable sign that it has.
 fn plain(line: &[u8], is_indented: bool) -> Option<Level> {
     let message = after_header(line);
     let Marks { first, hint } = marks(line);
     let header_bytes = line.len() - message.len();
+    if let Some((at, level)) = first
+        && at < header_bytes
+    {
+        return Some(level);
+    }
+
+    // A label at the start of an indented line is more likely the key of an object.
     let is_key = is_indented && header_bytes == 0;
-    first
-        .and_then(|(at, level)| (at < header_bytes).then_some(level))
-        .or_else(|| if is_key { None } else { label(message) })
-        .or_else(|| first.map(|(_, level)| level))
-        .or_else(|| logfmt(line))
-        .or(hint)
+    if !is_key && let Some(level) = label(message) {
+        return Some(level);
+    }
+
+    first.map(|(_, level)| level).or_else(|| logfmt(line)).or(hint)
 }
 
 /// Skips what loggers put before a message: times, numbers, and names in brackets.
@@ -247,6 +265,7 @@ fn label(message: &[u8]) -> Option<Level> {
     let mut words = message[..message.len().min(PLAIN_BYTES)].split(|byte| *byte == b' ');
     let first = words.next()?;
     let second = words.next().unwrap_or_default();
+
     let of_label = |word: &[u8]| {
         let name = word.strip_suffix(b":")?;
         named(name).or_else(|| name.ends_with(b"Warning").then_some(Level::Warn))
@@ -260,6 +279,7 @@ fn label(message: &[u8]) -> Option<Level> {
         }
         _ => None,
     };
+
     let begins = |phrase: &[u8]| phrase.first() == first.first() && message.starts_with(phrase);
     level.or_else(|| Some(PHRASES.iter().find(|(phrase, _)| begins(phrase.as_bytes()))?.1))
 }
@@ -269,7 +289,7 @@ fn label(message: &[u8]) -> Option<Level> {
 struct Marks {
     /// The first name of a level that stands out, as in `ERROR` or `[error]`, and where it is.
     first: Option<(usize, Level)>,
-    /// From a word that counts only if nothing else does, such as `TypeError:` within a message.
+    /// The level of a word that counts only if nothing else does, such as `TypeError:` in a message.
     hint: Option<Level>,
 }
 
@@ -304,6 +324,7 @@ fn marks(line: &[u8]) -> Marks {
     marks
 }
 
+/// Whether a word is set off as loggers set off a level: by capitals, brackets or separators.
 fn stands_out(before: u8, word: &[u8], rest: &[u8]) -> bool {
     let is_capitals = || word.iter().all(u8::is_ascii_uppercase);
     match (before, rest) {

@@ -22,7 +22,7 @@ const FILE: OFlag =
 pub struct LogFolder(Option<OwnedFd>);
 
 impl LogFolder {
-    /// The folder that holds `log`. One that does not exist has no files.
+    /// Opens the folder that holds `log`. A missing folder counts as empty.
     pub fn of(log: &Path) -> io::Result<Self> {
         let root = log.ancestors().nth(3).ok_or(io::ErrorKind::InvalidInput)?;
         let below = log.parent().into_iter().flatten().skip(root.iter().count());
@@ -31,6 +31,7 @@ impl LogFolder {
             let flags = FOLDER | OFlag::O_NOFOLLOW;
             folder = folder.and_then(|parent| openat(parent, name, flags, Mode::empty()));
         }
+
         match folder {
             Err(Errno::ENOENT) => Ok(Self(None)),
             Err(Errno::ENOTDIR) => {
@@ -40,7 +41,7 @@ impl LogFolder {
         }
     }
 
-    /// Opens its file with the name of `log`; `None` if there is no regular file of that name.
+    /// Opens the file with `log`'s name in this folder; `None` if that is not a regular file.
     pub fn open(&self, log: &Path) -> io::Result<Option<File>> {
         let (Some(folder), Some(name)) = (&self.0, log.file_name()) else { return Ok(None) };
         let file = match openat(folder, name, FILE, Mode::empty()) {
@@ -50,7 +51,7 @@ impl LogFolder {
         Ok(file.metadata()?.is_file().then_some(file))
     }
 
-    /// Removes its file with the name of `log`, if it can.
+    /// Removes the file with `log`'s name from this folder, and ignores errors.
     pub(crate) fn remove(&self, log: &Path) {
         if let (Some(folder), Some(name)) = (&self.0, log.file_name()) {
             let _ = unlinkat(folder, name, UnlinkatFlags::NoRemoveDir);

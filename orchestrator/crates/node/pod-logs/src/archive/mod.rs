@@ -9,10 +9,11 @@
 //! There is no index: a search decompresses the blocks of the selected streams and time range, the
 //! newest first, and runs the pattern over each as a whole.
 //!
-//! Reading order: `stream` has the words, `records` and `escapes` parse, `level` and `trace` find
+//! Reading order: `stream` defines the terms, `records` and `escapes` parse, `level` and `trace` find
 //! each line's level, and `block` and `segment` are the format on disk. `log_folder` opens one
 //! container's files, `tail` follows them, `writer` those of all, and `catalog` is what readers see.
-//! `fields`, `pattern`, `query`, `search`, `found`, `histogram` and `follow` make up the search.
+//! `retention` chooses what is removed, and `handle` has the [`Archive`] itself. `fields`, `pattern`,
+//! `query`, `search`, `found`, `histogram` and `follow` make up the search.
 //!
 //! Nothing here is async or runs by itself: the kubelet calls [`Archive::maintain`].
 
@@ -28,7 +29,7 @@ mod tail;
 mod writer;
 mod catalog;
 mod retention;
-mod archive;
+mod handle;
 mod fields;
 mod pattern;
 mod query;
@@ -39,7 +40,7 @@ mod follow;
 #[cfg(test)]
 mod tests;
 
-pub use archive::{Archive, Run};
+pub use handle::{Archive, Run};
 pub use follow::Follower;
 pub use found::{Found, Key, Match, Reply};
 pub use histogram::Histogram;

@@ -11,17 +11,17 @@ use crate::archive::fields::{as_shown, has_objects};
 
 /// The bound of a compiled pattern, and of its cache on each thread. `\w{64}` takes most of it.
 const PATTERN_BYTES_MAX: usize = 4 << 20;
-/// Nearly all patterns that people write take less.
+/// The size up to which a pattern adds no weight. Nearly all patterns that people write take less.
 const SMALL_PATTERN_BYTES: usize = 512 << 10;
-/// Of the requirements that are checked before a line is parsed.
+/// The most requirements that are checked before a line is parsed.
 const REQUIREMENTS_MAX: usize = 4;
-/// Of the words of one requirement, and of the letters of one word.
+/// The most words of one requirement, and the most letters of one word.
 const WORDS_MAX: usize = 16;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Pattern {
     pub(crate) regex: Regex,
-    /// A line of JSON can match only if all of these do.
+    /// The compiled [`Requirement`]s. A line of JSON is parsed only if it matches all of them.
     required: Vec<Regex>,
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Pattern {
 type Requirement = Vec<String>;
 
 impl Pattern {
-    /// As [`compile`].
+    /// Compiles a pattern as [`compile`] does, and finds the words that it requires.
     pub(crate) fn new(
         name: &str,
         text: &str,
@@ -37,6 +37,8 @@ impl Pattern {
         weight: &mut usize,
     ) -> Result<Option<Self>, String> {
         let Some(regex) = compile(name, text, ignore_case, weight)? else { return Ok(None) };
+
+        // Long words rule out the most lines.
         let mut all = regex_syntax::parse(text).map(|hir| requirements(&hir)).unwrap_or_default();
         all.sort_by_key(|words| std::cmp::Reverse(shortest(words)));
         let build = |words: &Requirement| {
@@ -63,7 +65,7 @@ impl Pattern {
     }
 }
 
-/// `None` for an empty pattern. A large one adds to the search's `weight`.
+/// Compiles the query's field `name`; `None` if it is empty. A large pattern adds to `weight`.
 pub(crate) fn compile(
     name: &str,
     pattern: &str,
@@ -73,6 +75,7 @@ pub(crate) fn compile(
     if pattern.is_empty() {
         return Ok(None);
     }
+
     let mut builder = RegexBuilder::new(pattern);
     builder.case_insensitive(ignore_case).multi_line(true).crlf(true);
     builder.dfa_size_limit(PATTERN_BYTES_MAX);
@@ -86,7 +89,7 @@ pub(crate) fn compile(
     built.map(Some).map_err(|error| format!("{name}: {error}"))
 }
 
-/// The parser bounds the depth of `hir`.
+/// The requirements that every match of `hir` meets. The parser bounds the depth of the recursion.
 fn requirements(hir: &Hir) -> Vec<Requirement> {
     match hir.kind() {
         HirKind::Literal(literal) => {

@@ -18,7 +18,7 @@ use crate::archive::stream::{Line, Source, nanoseconds};
 /// A pattern with one of these looks for escape sequences, and sees the lines as they were written.
 const NAMES_OF_ESC: [&str; 4] = ["\x1b", r"\x1b", r"\u001b", "{1b}"];
 
-/// A search. An empty text selects all.
+/// The parameters of a search. A filter that is an empty string selects everything.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Query {
@@ -36,29 +36,29 @@ pub struct Query {
     pub container: String,
     /// One of the pod's [owners](Source::owners).
     pub owner: String,
-    /// Of the pod's labels.
+    /// A selector of the pod's labels.
     pub label_selector: String,
     /// A regular expression that the line contains. The rest of its entry comes as context.
     pub grep: String,
-    /// One that it does not contain.
+    /// A regular expression that the line does not contain.
     pub exclude: String,
-    /// Of `grep` and `exclude`.
+    /// Whether `grep` and `exclude` ignore case.
     pub ignore_case: bool,
-    /// The least level.
+    /// The least severe level that matches.
     pub level: Option<Level>,
-    /// The first time, in nanoseconds since 1970.
+    /// The earliest time of a match, in nanoseconds since 1970.
     pub since: Option<i64>,
-    /// The last time.
+    /// The latest time of a match.
     pub until: Option<i64>,
-    /// Only matches before this one, which was the oldest of the page before.
+    /// The oldest match of the previous page. Only older matches are returned.
     pub before: Option<Key>,
-    /// The lines of its stream that come with a match, before it and after it.
+    /// How many lines of its stream come with a match, on each side.
     pub context: usize,
-    /// The number of matches.
+    /// The most matches to return.
     pub limit: usize,
     /// Counts all matches, in at most so many buckets.
     pub histogram: Option<usize>,
-    /// Goes on with new lines.
+    /// Whether the search goes on with new lines.
     pub follow: bool,
 }
 
@@ -66,9 +66,9 @@ pub struct Query {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Grant {
-    /// All of them.
+    /// All pods of the namespace.
     All,
-    /// Those of these names.
+    /// The pods with these names.
     Named(BTreeSet<String>),
 }
 
@@ -104,7 +104,7 @@ impl Query {
 }
 
 impl Search {
-    /// Fails with a message for the user if the selector or a pattern is malformed.
+    /// Compiles a query. Fails with a message for the user if the selector or a pattern is malformed.
     pub fn new(query: Query) -> Result<Self, String> {
         let selector =
             LabelSelector::parse(&query.label_selector).map_err(|status| status.message)?;
@@ -112,13 +112,17 @@ impl Search {
         let pattern = Pattern::new("grep", &query.grep, query.ignore_case, &mut weight)?;
         let exclude = Pattern::new("exclude", &query.exclude, query.ignore_case, &mut weight)?;
         let pod_pattern = compile("podPattern", &query.pod_pattern, false, &mut weight)?;
+
         let patterns = [&*query.grep, &query.exclude].concat().to_ascii_lowercase();
         let drops_escapes =
             !patterns.is_empty() && !NAMES_OF_ESC.iter().any(|name| patterns.contains(name));
+
+        // These escapes, and flags such as `(?-m)`, match differently in a text of many lines.
         let clears_flag =
             |group: &str| group.split([':', ')']).next().is_some_and(|flags| flags.contains('-'));
         let scans_blocks = ![r"\A", r"\z", r"\r"].iter().any(|escape| query.grep.contains(escape))
             && !query.grep.split("(?").skip(1).any(clears_flag);
+
         let times = query.since.unwrap_or(i64::MIN)..=query.until.unwrap_or(i64::MAX);
         Ok(Self {
             query,
@@ -133,12 +137,12 @@ impl Search {
         })
     }
 
-    /// For how many ordinary searches it counts, by the size of its patterns.
+    /// For how many ordinary searches this one counts, by the size of its patterns.
     pub fn weight(&self) -> usize {
         self.weight
     }
 
-    /// What it was made of.
+    /// The query that this search was compiled from.
     pub fn query(&self) -> &Query {
         &self.query
     }
@@ -151,6 +155,7 @@ impl Search {
             Some(Grant::Named(pods)) => pods.contains(&source.pod),
             None => false,
         });
+
         let is = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
         is_granted
             && is(namespace, &source.namespace)
@@ -183,22 +188,29 @@ impl Search {
         self.pattern.is_some()
     }
 
+    /// The pattern, if it can run over the text of a whole block.
+    fn block_pattern(&self) -> Option<&Pattern> {
+        if self.scans_blocks { self.pattern.as_ref() } else { None }
+    }
+
     /// Whether a block with this text may have a match.
     pub(crate) fn may_match(&self, text: &[u8]) -> bool {
-        let scanner = self.pattern.as_ref().filter(|_| self.scans_blocks);
-        scanner.is_none_or(|pattern| {
-            self.must_drop_escapes(text)
-                || pattern.regex.is_match(text)
-                || pattern.may_match_fields(text)
-        })
+        let Some(pattern) = self.block_pattern() else { return true };
+        self.must_drop_escapes(text)
+            || pattern.regex.is_match(text)
+            || pattern.may_match_fields(text)
     }
 
     /// The indexes of the lines that match.
     pub(crate) fn matches_in(&self, block: &Block) -> Vec<usize> {
         let plain = self.must_drop_escapes(&block.text).then(|| block.without_escapes());
         let block = plain.as_ref().unwrap_or(block);
-        let mut scanner = self.pattern.as_ref().filter(|_| self.scans_blocks);
-        scanner.take_if(|pattern| pattern.may_match_fields(&block.text));
+
+        // A scan of the block skips to the next line that may match. It would miss a line of JSON
+        // that matches only as it is shown.
+        let mut scanner =
+            self.block_pattern().filter(|pattern| !pattern.may_match_fields(&block.text));
+
         let has_patterns = self.pattern.is_some() || self.exclude.is_some();
         let mut found = Vec::new();
         let mut index = 0;
@@ -209,7 +221,9 @@ impl Search {
                 };
                 index = block.index_at(hit.start());
                 // Matches that span lines could make each scan reach the block's end.
-                scanner = scanner.filter(|_| hit.end() < block.offset(index + 1));
+                if hit.end() >= block.offset(index + 1) {
+                    scanner = None;
+                }
             }
             if self.times.contains(&block.heads[index].time)
                 && block.heads[index].level >= self.query.level

@@ -34,6 +34,7 @@ pub(crate) fn parse(bytes: &[u8], start: u64, is_final: bool) -> Block {
         let after = start + line_end as u64 + 1;
         let record = record(&bytes[next..line_end], &mut clock);
         next = line_end + 1;
+
         if let Some(Record { time, output, is_full, text }) = record {
             if group.has_paused(time) {
                 group.close(&mut block, position);
@@ -45,10 +46,12 @@ pub(crate) fn parse(bytes: &[u8], start: u64, is_final: bool) -> Block {
                 group.add(head, text, is_full);
             }
         }
+
         if group.open == [None; 2] || after - block.end >= GROUP_BYTES_MAX as u64 {
             group.close(&mut block, after);
         }
     }
+
     if is_final {
         group.close(&mut block, start + bytes.len() as u64);
     }
@@ -67,7 +70,7 @@ struct Record<'a> {
     text: &'a [u8],
 }
 
-/// `None` for what a full disk or a power cut has left of a record.
+/// Parses one record. `None` for what a full disk or a power cut has left of one.
 fn record<'a>(line: &'a [u8], clock: &mut Clock) -> Option<Record<'a>> {
     let (time, rest) = line.split_first_chunk()?;
     let (marks, text) = rest.split_first_chunk()?;
@@ -94,6 +97,7 @@ impl Clock {
         for digit in fraction.strip_suffix(b"Z")? {
             nanos = nanos * 10 + i64::from(char::from(*digit).to_digit(10)?);
         }
+
         if self.second.is_none_or(|(known, _)| known != *second) {
             let parsed: Timestamp = std::str::from_utf8(time).ok()?.parse().ok()?;
             self.second = Some((*second, nanoseconds(parsed).checked_sub(nanos)?));
@@ -118,13 +122,14 @@ impl Group {
     fn add(&mut self, head: Head, text: &[u8], is_full: bool) {
         let open = &mut self.open[head.output as usize];
         let index = open.map_or(self.lines.len(), |(index, _)| index);
-        *open = (!is_full).then_some((index, head.time));
+        *open = if is_full { None } else { Some((index, head.time)) };
         match self.lines.get_mut(index) {
             Some((_, so_far)) => so_far.extend_from_slice(text),
             None => self.lines.push((head, text.to_vec())),
         }
     }
 
+    /// Moves the group's lines into the block, which then ends at `end`.
     fn close(&mut self, block: &mut Block, end: u64) {
         for (head, text) in self.lines.drain(..) {
             block.push(head, &text);

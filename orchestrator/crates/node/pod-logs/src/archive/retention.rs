@@ -15,15 +15,15 @@ use crate::archive::segment::Segment;
 /// runs every minute leaves half as many in a week.
 pub(crate) const SEGMENTS_MAX: u64 = 20_000;
 
-/// The last is the first to go.
+/// A list of segments, of which the last is removed first.
 type Segments<'a> = Vec<&'a Arc<Segment>>;
 
 /// How much of its containers' logs a node keeps. With either bound at zero it keeps none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Retention {
-    /// On the disk, compressed.
+    /// The most bytes that the compressed logs take on the disk.
     pub bytes: u64,
-    /// Counted from the newest line of a segment.
+    /// How long a segment is kept, counted from its newest line.
     pub age: Duration,
 }
 
@@ -38,7 +38,7 @@ impl Retention {
         self.bytes == 0 || self.age.is_zero()
     }
 
-    /// When a segment is past the age.
+    /// The time at which a segment becomes too old.
     pub(crate) fn expiry(self, segment: &Segment) -> i64 {
         segment.newest().saturating_add(self.age.as_nanos().try_into().unwrap_or(i64::MAX))
     }
@@ -58,12 +58,15 @@ pub(crate) fn excess(
     if total <= limit {
         return Vec::new();
     }
+
     let mut namespaces: BTreeMap<&str, BTreeMap<&str, Segments<'_>>> = BTreeMap::new();
     for entry in catalog.entries.values() {
         let writers = namespaces.entry(&entry.source.namespace).or_default();
         let writer = entry.source.owner().unwrap_or(&entry.source.pod);
         writers.entry(writer).or_default().extend(&entry.segments);
     }
+
+    // Rank the segments among the writers of each namespace, and then among the namespaces.
     let namespaces = namespaces.into_values().map(|mut writers| {
         for own in writers.values_mut() {
             own.sort_by_cached_key(|segment| Reverse((segment.newest(), segment.start())));
@@ -71,6 +74,7 @@ pub(crate) fn excess(
         share_out(writers.into_values().collect(), weight)
     });
     let mut kept = share_out(namespaces.collect(), weight);
+
     let mut removed = Vec::new();
     while total > limit
         && let Some(last) = kept.pop()

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::archive::Level;
-use crate::archive::archive::Archive;
+use crate::archive::handle::Archive;
 use crate::archive::block::Block;
 use crate::archive::catalog::Place;
 use crate::archive::follow::Follower;
@@ -30,15 +30,15 @@ const THREADS_MAX: usize = 4;
 const BLOCKS_PER_THREAD: usize = 8;
 const NANOS_PER_MILLI: i64 = 1_000_000;
 
-/// What a node has found.
+/// The result of a search on one node.
 pub struct Outcome {
     /// The newest matches.
     pub found: Found,
-    /// Of all matches, if the query asks for it.
+    /// The histogram of all matches, if the query asks for one.
     pub histogram: Option<Histogram>,
     /// Why matches may be missing.
     pub problem: Option<String>,
-    /// Goes on after the last line that was searched.
+    /// Continues the search after the last line that was searched.
     pub follower: Follower,
 }
 
@@ -60,8 +60,10 @@ impl Archive {
     /// Searches until the limit is reached, `timeout` has passed, or the search `is_cancelled`.
     pub fn search(&self, search: &Search, timeout: Duration, is_cancelled: &AtomicBool) -> Outcome {
         let deadline = Instant::now() + timeout;
-        // Also the lines that inotify has yet to report.
+        // Pick up the lines that inotify has yet to report.
         self.flush();
+
+        // Under one lock, so that the follower starts exactly where these blocks end.
         let mut streams = Vec::new();
         let mut queue = Vec::new();
         let follower = {
@@ -73,16 +75,20 @@ impl Archive {
             }
             Follower::new(self.clone(), search.clone(), &catalog)
         };
+
         let since = *search.times.start();
         let until = *search.times.end();
         let wants_stored = search.query.limit > 0 || search.query.histogram.is_some();
-        for (stream, (_, places)) in streams.iter().enumerate().filter(|_| wants_stored) {
-            let spans = places.iter().map(|place| place.span).enumerate();
-            let within = spans.filter(|(_, span)| span.newest >= since && span.oldest <= until);
-            queue.extend(within.map(|(block, _)| (stream, block)));
+        if wants_stored {
+            for (stream, (_, places)) in streams.iter().enumerate() {
+                let spans = places.iter().map(|place| place.span).enumerate();
+                let within = spans.filter(|(_, span)| span.newest >= since && span.oldest <= until);
+                queue.extend(within.map(|(block, _)| (stream, block)));
+            }
         }
         queue
             .sort_by_key(|&(stream, block)| Reverse((streams[stream].1[block].span.newest, block)));
+
         let scan = Scan {
             dir: &self.0.dir,
             search,
@@ -102,6 +108,7 @@ impl Archive {
 }
 
 impl Scan<'_> {
+    /// Searches the queue's blocks on several threads, and merges their histograms.
     fn run(&self) -> Option<Histogram> {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let threads = cores.min(THREADS_MAX).min(self.queue.len() / BLOCKS_PER_THREAD);
@@ -120,7 +127,7 @@ impl Scan<'_> {
         })
     }
 
-    /// Takes blocks from the queue, and returns the histogram of those.
+    /// Searches blocks from the queue, and returns the histogram of their matches.
     fn work(&self) -> Option<Histogram> {
         let mut histogram = self.search.query.histogram.map(Histogram::new);
         // A pattern's cache is fastest for the one thread that owns it.
@@ -138,6 +145,7 @@ impl Scan<'_> {
                 *self.problem.lock() = Some(text.to_owned());
                 break;
             }
+
             let Some(block) = self.read(place, &mut reader, &|text| search.may_match(text)) else {
                 continue;
             };
@@ -152,6 +160,7 @@ impl Scan<'_> {
         histogram
     }
 
+    /// Reads a block. An error becomes the search's `problem`.
     fn read(
         &self,
         place: &Place,
@@ -178,6 +187,8 @@ impl Scan<'_> {
         let least = self.search.query.context;
         let around = if has_entries { least.max(ENTRY_LINES_MAX) } else { least };
         let (Some(first), Some(last)) = (matches.first(), matches.last()) else { return };
+
+        // The context may reach into the neighbouring blocks, but not across a gap in the stream.
         let lines = block.heads.len();
         let earlier = places[..=at].windows(2).rev();
         let later = places[at..].windows(2);
@@ -188,24 +199,27 @@ impl Scan<'_> {
         let after =
             self.neighbours(&mut later, false, (last + 1 + around).saturating_sub(lines), reader);
         let numbers = if has_entries { entry_numbers(&before, block, &after) } else { Vec::new() };
+
         for (nth, &index) in matches.iter().enumerate().rev() {
             let head = &block.heads[index];
             let key = (head.time, stream.id, head.position);
             if !self.search.query.reaches(key) || !self.found.lock().wants(key) {
                 continue;
             }
+
             let line = |index| block.line(index);
             let at = |index: &usize| before.len() + index;
             let others = [nth.checked_sub(1), Some(nth + 1)].map(|nth| matches.get(nth?).map(at));
-            let [up, down] = entry_around(&numbers, at(&index), others).map(|it| it.max(least));
+            let [up, down] = entry_around(&numbers, at(&index), others).map(|count| count.max(least));
             let mut above = (0..index).rev().map(line).chain(before.iter().cloned()).take(up);
             let mut below = (index + 1..lines).map(line).chain(after.iter().cloned()).take(down);
             let mut context = self.context(&mut above);
             context.reverse();
             context.extend(self.context(&mut below));
             context.shrink_to_fit();
-            let one = Match::new(stream, line(index), context);
-            self.found.lock().insert(one);
+
+            let found = Match::new(stream, line(index), context);
+            self.found.lock().insert(found);
         }
     }
 
@@ -272,15 +286,17 @@ fn entry_around(numbers: &[Option<u64>], at: usize, others: [Option<usize>; 2]) 
     [at - first, last - at]
 }
 
+/// Adds a block's matches to a histogram, with one call for each run of them in the same bucket.
 fn count(histogram: &mut Histogram, block: &Block, matches: &[usize]) {
     let millis = |index: &usize| block.heads[*index].time.div_euclid(NANOS_PER_MILLI);
     let mut rest = matches;
     while let Some(time) = rest.first().map(millis) {
         let start = time - time.rem_euclid(histogram.step());
         let bucket = start..start + histogram.step();
-        let run;
-        (run, rest) =
-            rest.split_at(rest.iter().take_while(|index| bucket.contains(&millis(index))).count());
+        let in_bucket = rest.iter().take_while(|index| bucket.contains(&millis(index))).count();
+        let (run, later) = rest.split_at(in_bucket);
+        rest = later;
+
         let errors =
             run.iter().filter(|index| block.heads[**index].level >= Some(Level::Error)).count();
         histogram.add(time, [run.len() as u64, errors as u64]);

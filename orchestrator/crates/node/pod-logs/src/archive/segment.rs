@@ -22,9 +22,9 @@ use crate::archive::stream::{Source, StreamId};
 use crate::archive::trace::Entries;
 
 pub(crate) const EXTENSION: &str = "zlog";
-/// Of a file that is being written.
+/// The extension of a file that is being written.
 pub(crate) const UNFINISHED: &str = "unfinished";
-/// The blocks of one segment: retention removes no less at a time.
+/// The most blocks in one segment, which is the unit that retention removes.
 pub(crate) const BLOCKS_MAX: usize = 64;
 
 const MAGIC: [u8; 4] = *b"OLOG";
@@ -40,7 +40,7 @@ const LOOK_BACK_LINES: usize = 500;
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) stream: StreamId,
-    /// Never empty.
+    /// The compressed blocks. There is at least one.
     pub(crate) frames: Box<[Frame]>,
     first_frame_at: u64,
     /// The version of the rules that gave its lines their levels.
@@ -53,7 +53,7 @@ pub(crate) struct Segment {
 pub(crate) struct Frame {
     positions: [u64; 2],
     times: [i64; 2],
-    /// After the header.
+    /// Where the frame begins, counted from the end of the header.
     offset: u64,
     bytes: usize,
     decompressed_bytes: usize,
@@ -102,11 +102,13 @@ impl Segment {
             });
             body.extend_from_slice(&compressed);
         }
+
         let header = Header { stream, source: source.clone(), rules: RULES, frames };
         let json = serde_json::to_vec(&header)?;
         let length = u32::try_from(json.len()).map_err(io::Error::other)?;
         let [version, length, crc] =
             [VERSION, length, crc32fast::hash(&json)].map(u32::to_le_bytes);
+
         let first_frame_at = PREAMBLE_BYTES + json.len() as u64;
         let segment = Self { stream, frames: header.frames.into(), first_frame_at, rules: RULES };
         let preamble = [MAGIC, version, length, crc];
@@ -125,11 +127,13 @@ impl Segment {
             let text = format!("its format {version} is that of a later release");
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
+
         let mut json = Vec::new();
         file.take(length.into()).read_to_end(&mut json)?;
         if preamble[0] != MAGIC || crc32fast::hash(&json) != crc {
             return Err(damaged());
         }
+
         let header = serde_json::from_slice::<Header>(&json).ok();
         let Header { stream, source, rules, frames } =
             header.filter(|header| !header.frames.is_empty()).ok_or_else(damaged)?;
@@ -154,7 +158,7 @@ impl Segment {
         self.frames.iter().map(|frame| frame.span().newest).max().unwrap_or(i64::MIN)
     }
 
-    /// What it takes on the disk.
+    /// The bytes that the segment takes on the disk.
     pub(crate) fn bytes(&self) -> u64 {
         let length = self.first_frame_at + self.last().offset + self.last().bytes as u64;
         length.next_multiple_of(DISK_BLOCK_BYTES)
@@ -182,6 +186,8 @@ impl Reader {
         wanted: &dyn Fn(&[u8]) -> bool,
     ) -> io::Result<Option<Block>> {
         let Some(mut block) = self.decode(dir, (segment, index), wanted)? else { return Ok(None) };
+
+        // Another release has stored these levels, so find them anew.
         if segment.rules != RULES {
             let mut entries = Entries::default();
             // Damage to the block before is reported by those who want its lines.
@@ -209,6 +215,7 @@ impl Reader {
         if crc32fast::hash(&self.compressed) != frame.crc {
             return Err(damaged());
         }
+
         let bytes = self.decompressor.decompress(&self.compressed, frame.decompressed_bytes)?;
         if !wanted(bytes.get(..frame.text_bytes).ok_or_else(damaged)?) {
             return Ok(None);

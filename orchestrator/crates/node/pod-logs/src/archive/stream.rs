@@ -29,7 +29,7 @@ pub struct StreamId {
 pub struct Source {
     /// The pod's namespace.
     pub namespace: String,
-    /// Tells that namespace from a later one of its name. The archive fills it in, if it can.
+    /// The uid that tells the namespace from a later one of its name. The archive fills it in.
     pub namespace_uid: String,
     /// The pod's name.
     pub pod: String,
@@ -37,7 +37,7 @@ pub struct Source {
     pub uid: String,
     /// The pod's latest labels.
     pub labels: Labels,
-    /// The pod's controller and that one's, as `ReplicaSet/web-5d9c` and `Deployment/web`.
+    /// The pod's controller and the controller's own, as `ReplicaSet/web-5d9c` and `Deployment/web`.
     pub owners: Vec<String>,
     /// The container's name.
     pub container: String,
@@ -54,9 +54,9 @@ pub struct Labels(Box<str>);
 /// A stream at one moment.
 #[derive(Debug, Clone)]
 pub struct Stream {
-    /// Its name.
+    /// The stream's id.
     pub id: StreamId,
-    /// Who writes it.
+    /// The container that writes the stream.
     pub source: Arc<Source>,
     /// The position after its last whole line.
     pub end: u64,
@@ -69,18 +69,18 @@ pub struct Stream {
 /// The streams that have changed since an earlier call.
 #[derive(Debug, Default)]
 pub struct Changes {
-    /// Those that are new, have grown or have ended.
+    /// The streams that are new, have grown or have ended.
     pub streams: Vec<Stream>,
-    /// What the next call passes.
+    /// The catalog's version, which the next call passes as `since`.
     pub version: u64,
 }
 
 /// Consecutive lines of a stream.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// In the order of their positions.
+    /// The lines, in the order of their positions.
     pub lines: Vec<Line>,
-    /// Where to go on. The position of a line will not do: it may lie between the parts of another.
+    /// Where the next read starts. A line's position will not do: it may lie inside another line.
     pub next: u64,
     /// The bytes before `lines` that are no longer kept.
     pub skipped: u64,
@@ -89,16 +89,16 @@ pub struct Batch {
 /// A whole line of a container's output.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Line {
-    /// Its place in the stream.
+    /// The line's position in its stream.
     pub position: u64,
     /// When the shim read its beginning.
     #[serde(serialize_with = "to_nanoseconds", deserialize_with = "from_nanoseconds")]
     pub time: Timestamp,
-    /// Where the container wrote it.
+    /// The output that the container wrote the line to.
     pub output: Output,
-    /// The severity that it states.
+    /// The severity that the line states, or that of the stack trace which it is part of.
     pub level: Option<Level>,
-    /// Without its line end. Bytes that are no UTF-8 are replaced.
+    /// The text, without its line end. Invalid UTF-8 is replaced.
     pub text: String,
 }
 
@@ -130,7 +130,10 @@ impl FromStr for StreamId {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parsed = || {
-            let (began, run) = text.split_at_checked(16).filter(|_| text.len() == 24)?;
+            if text.len() != 24 {
+                return None;
+            }
+            let (began, run) = text.split_at_checked(16)?;
             let began = u64::from_str_radix(began, 16).ok()?.cast_signed();
             Some(Self { began, run: u32::from_str_radix(run, 16).ok()? })
         };
@@ -179,7 +182,7 @@ impl<'a> FromIterator<(&'a str, &'a str)> for Labels {
 }
 
 impl Line {
-    /// What it takes in memory, or as JSON if that is more: a control character has six bytes there.
+    /// The line's size in memory, or as JSON if that is more: a control character has six bytes there.
     pub(crate) fn bytes(&self) -> usize {
         let escape = |byte: u8| match byte {
             b'"' | b'\\' => 1,

@@ -36,13 +36,13 @@ const OLD_FILES: u16 = 4;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Checkpoint {
-    /// `None` until the container writes.
+    /// The stream's id. `None` until the container writes.
     pub(crate) stream: Option<StreamId>,
     pub(crate) source: Source,
     /// The newest file.
     pub(crate) path: PathBuf,
     pub(crate) ended: bool,
-    /// All before this position has gone into segments.
+    /// The position up to which the lines have gone into segments.
     pub(crate) archived: u64,
     /// The first time and the base of each file that is still needed, the oldest first.
     bases: Vec<(i64, u64)>,
@@ -52,14 +52,14 @@ pub(crate) struct Checkpoint {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Live {
     pub(crate) blocks: Vec<LiveBlock>,
-    /// The oldest first.
+    /// The open files, the oldest first.
     files: Vec<LiveFile>,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct LiveBlock {
     pub(crate) span: Span,
-    /// Of each line.
+    /// The level of each line.
     levels: Arc<[Option<Level>]>,
 }
 
@@ -69,11 +69,11 @@ struct LiveFile {
     first_time: i64,
     base: u64,
     bytes: u64,
-    /// The shim has removed it; only its descriptor keeps it.
+    /// Whether the shim has removed the file, so that only this descriptor keeps it.
     is_removed: bool,
 }
 
-/// One run of a container.
+/// Follows the files of one run of a container.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
     pub(crate) state: Checkpoint,
@@ -82,8 +82,9 @@ pub(crate) struct Tail {
     pub(crate) end: u64,
     /// This kubelet has seen the pod in the API, so it belongs to the present namespace of its name.
     pub(crate) is_listed: bool,
+    /// The checkpoint as it is on the disk.
     saved: Checkpoint,
-    /// Has seen the lines before `end`.
+    /// Finds the levels of new lines. It has seen the lines before `end`.
     entries: Entries,
 }
 
@@ -100,7 +101,9 @@ impl Tail {
 
     /// Writes the checkpoint, if it has changed.
     pub(crate) fn save(&mut self, dir: &Path) -> io::Result<()> {
-        if let Some(path) = self.checkpoint(dir).filter(|_| self.state != self.saved) {
+        if self.state != self.saved
+            && let Some(path) = self.checkpoint(dir)
+        {
             replace_file(&path, &[&serde_json::to_vec(&self.state)?])?;
             self.saved = self.state.clone();
         }
@@ -143,6 +146,8 @@ impl Tail {
                 break;
             }
         }
+
+        // Files that have lost their name can still be read through their descriptors.
         let mut files = Vec::new();
         for held in &self.live.files {
             if found.iter().all(|file| file.first_time != held.first_time) {
@@ -151,6 +156,8 @@ impl Tail {
                 files.extend(now.filter(|now| now.first_time == held.first_time));
             }
         }
+
+        // A new file begins where its predecessor ends, or after a gap if that one is gone.
         let mut next = self.state.bases.last().map_or(0, |(_, base)| {
             // A file that was lost was about as long as its successors.
             let lengths = self.live.files.iter().chain(&files).chain(&found).map(|file| file.bytes);
@@ -162,6 +169,7 @@ impl Tail {
             next = file.end();
             files.push(file);
         }
+
         if let (None, Some(first)) = (self.state.stream, files.first()) {
             self.state.stream = Some(StreamId::new(&self.state.source, first.first_time));
         }
@@ -169,11 +177,13 @@ impl Tail {
         Ok(())
     }
 
+    /// Replaces the files, and drops the live blocks that are archived or have lost their file.
     fn set_files(&mut self, files: Vec<LiveFile>) {
         if !files.is_empty() {
             self.state.bases = files.iter().map(|file| (file.first_time, file.base)).collect();
         }
         self.live.files = files;
+
         let start = self.live.files.first().map_or(u64::MAX, |file| file.base);
         self.live.blocks.retain(|block| block.span.end > start.max(self.state.archived));
         if let Some(first) = self.live.blocks.first_mut() {
@@ -210,6 +220,7 @@ impl Tail {
             if block.end > start || is_short {
                 return Ok(block);
             }
+
             if wanted > GROUP_BYTES_MAX {
                 // No shim wrote this: a power cut leaves zeros.
                 return Ok(records::parse(&bytes, start, true));
@@ -238,12 +249,13 @@ impl Tail {
 }
 
 impl Live {
-    /// The lines of one of its blocks, from a position on at which a group begins.
+    /// Reads the lines of one block from `start` on, which must be where a group begins.
     pub(crate) fn block(&self, index: usize, start: u64) -> io::Result<Block> {
         let LiveBlock { span, levels } = &self.blocks[index];
         let bytes =
             self.read(start, usize::try_from(span.end - start).map_err(io::Error::other)?)?;
         let mut block = records::parse(&bytes, start, true);
+        // The first lines of the block may be left out, so pair lines and levels from the end.
         for (head, level) in block.heads.iter_mut().rev().zip(levels.iter().rev()) {
             head.level = *level;
         }
@@ -283,7 +295,7 @@ impl Live {
 }
 
 impl LiveFile {
-    /// `None` for a file that has no record yet.
+    /// Reads a file's first time and its length. `None` if it has no record yet.
     fn of(file: Arc<File>, base: u64) -> io::Result<Option<Self>> {
         let metadata = file.metadata()?;
         let mut first = [0; TIME_BYTES];

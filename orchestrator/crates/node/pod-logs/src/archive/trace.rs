@@ -21,9 +21,9 @@ use crate::archive::stream::Output;
 const ENTRY_NS_MAX: i64 = 3_000_000_000;
 /// A logger writes its line and the exception below it at once.
 const ONE_WRITE_NS_MAX: i64 = 50_000_000;
-/// Of an exception's message, between the heading and the first frame.
+/// The most lines of an exception's message, between the heading and the first frame.
 const MESSAGE_LINES_MAX: u8 = 16;
-/// With less, an indented line may be any logger's own.
+/// The indent that continues an entry. With less, an indented line may be any logger's own.
 const DEEP_INDENT: usize = 3;
 /// On each side of a match, a search shows no more lines of its entry.
 pub(crate) const ENTRY_LINES_MAX: usize = 200;
@@ -71,7 +71,7 @@ const JOINTS: [&str; 21] = [
     "[previous exception] ",
 ];
 
-/// Follows the lines of one stream, in their order.
+/// Groups the lines of one stream into entries. It must see the lines in their order.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
     /// The latest entry of each output.
@@ -81,13 +81,14 @@ pub(crate) struct Entries {
     count: u64,
 }
 
+/// A logger's message with the lines that continue it, such as a stack trace.
 #[derive(Debug, Clone, Copy)]
 struct Entry {
     level: Level,
     began: i64,
-    /// So many more plain lines belong to it.
+    /// How many more plain lines may belong to the entry.
     message_lines: u8,
-    /// A line that does not belong to it has come since. Only a frame takes it up again.
+    /// Whether an unrelated line has come since. Then only a frame continues the entry.
     is_interrupted: bool,
 }
 
@@ -123,12 +124,17 @@ impl Entries {
             let both = before.zip(self.latest[side]);
             both.is_some_and(|(before, after)| before.is_continued_by(*last, after, shape, line))
         };
-        let number = self.numbered[side].filter(is_continued).map_or(self.count + 1, |it| it.0);
+
+        let number = match self.numbered[side].filter(is_continued) {
+            Some((number, _)) => number,
+            None => self.count + 1,
+        };
         self.count = self.count.max(number);
         self.numbered[side] = Some((number, shape));
         Some(number)
     }
 
+    /// Updates an output's latest entry with its next line. `None` if the line is part of no entry.
     fn read(&mut self, line: &[u8], output: Output, time: i64) -> Option<(Level, Shape)> {
         let line = without_escapes(line);
         let latest = &mut self.latest[output as usize];
@@ -188,6 +194,7 @@ fn entry_of(
     let as_message = open.and_then(|entry| {
         Some(Entry { message_lines: entry.message_lines.checked_sub(1)?, ..entry })
     });
+
     match shape {
         // Not the level of a warning before it: a crash may follow that by chance.
         Shape::Heading(least, lines) => {
@@ -265,8 +272,8 @@ fn unindented(text: &[u8]) -> Shape {
     }
 }
 
-/// `TypeError: text`, `java.io.IOException`, Node's `Error [ERR_X]: text`, and of Rails
-/// `ActiveRecord::RecordNotFound (text):`.
+/// Recognises the heading of an exception: `TypeError: text`, `java.io.IOException`, Node's
+/// `Error [ERR_X]: text`, or `ActiveRecord::RecordNotFound (text):` of Rails.
 fn exception(text: &[u8]) -> Option<Shape> {
     let is_name = |byte: &&u8| byte.is_ascii_alphanumeric() || b"_.$".contains(byte);
     let (name, rest) = text.split_at(text.iter().take_while(is_name).count());
@@ -289,7 +296,7 @@ fn is_call(text: &[u8]) -> bool {
 
 /// Node shows the source of an uncaught error first, below a line such as `/app/index.js:3`.
 fn is_node_source(text: &[u8]) -> bool {
-    let is_script = || [&b"js:"[..], b"ts:"].iter().any(|end| text.windows(3).any(|it| it == *end));
+    let is_script = || [&b"js:"[..], b"ts:"].iter().any(|end| text.windows(3).any(|part| part == *end));
     let is_file = (begins(text, "/") || begins(text, "file://")) && is_script();
     (is_file || begins(text, "node:")) && has_line_number(text)
 }
@@ -299,7 +306,8 @@ fn has_line_number(text: &[u8]) -> bool {
     digits > 0 && text[..text.len() - digits].ends_with(b":")
 }
 
-/// `main.main()`, `net/http.(*conn).serve(0xc0, {0x1, 0x2})`, and as zap writes it, `main.main`.
+/// Whether a line is a function in a Go trace: `main.main()`,
+/// `net/http.(*conn).serve(0xc0, {0x1, 0x2})`, or as zap writes it, `main.main`.
 fn is_go_function(text: &[u8]) -> bool {
     let is_name = |byte: &&u8| byte.is_ascii_alphanumeric() || b"_./-%".contains(byte);
     let (name, rest) = text.split_at(text.iter().take_while(is_name).count());

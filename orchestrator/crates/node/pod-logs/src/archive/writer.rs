@@ -1,4 +1,4 @@
-//! All that changes the archive's directory, and the catalog after it. One thread does at a time.
+//! Makes every change to the archive's directory, and then to the catalog. One thread at a time.
 //!
 //! A kill at any point loses and doubles nothing: a segment is in place before the checkpoint counts
 //! it or the shim's files are removed, and a start goes on after the later of the two.
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use base::disk::Disk;
 
-use crate::archive::archive::{Inbox, Shared};
+use crate::archive::handle::{Inbox, Shared};
 use crate::archive::retention::{self, SEGMENTS_MAX};
 use crate::archive::segment::{self, BLOCKS_MAX, Segment};
 use crate::archive::stream::StreamId;
@@ -26,7 +26,7 @@ const AT_ONCE: Option<i64> = Some(i64::MIN);
 #[derive(Default)]
 pub(crate) struct Writer {
     is_loaded: bool,
-    /// By the path of the newest file.
+    /// The runs whose files are followed, by the path of the newest file.
     tails: BTreeMap<PathBuf, Tail>,
     /// When retention has to look next, at the latest.
     expiry: Option<i64>,
@@ -39,9 +39,11 @@ pub(crate) struct Writer {
 impl Writer {
     /// Brings the catalog up to date with the inbox, and with the files that it names.
     pub(crate) fn refresh(&mut self, shared: &Shared) {
-        if !std::mem::replace(&mut self.is_loaded, true) {
+        if !self.is_loaded {
+            self.is_loaded = true;
             self.load(shared);
         }
+
         let Inbox { runs, mut touched, is_all_touched, namespaces_changed } = shared.take_inbox();
         let has_runs = !runs.is_empty();
         for (path, mut run) in runs {
@@ -55,12 +57,14 @@ impl Writer {
         if has_runs {
             self.publish_pods(shared);
         }
+
         for (path, tail) in &mut self.tails {
             let lacks_namespace = namespaces_changed && tail.state.source.namespace_uid.is_empty();
             if touched.contains(path) || lacks_namespace || (is_all_touched && !tail.state.ended) {
                 report(&mut self.problem, read_on(shared, tail));
             }
         }
+
         if namespaces_changed {
             self.knows_namespaces = true;
             let all = Vec::from_iter(shared.catalog().entries.keys().copied());
@@ -80,8 +84,9 @@ impl Writer {
             report(&mut self.problem, tail.save(&shared.dir));
             publish(shared, tail);
         }
+
         if self.expiry.is_some_and(|expiry| expiry <= now) {
-            self.retain(shared, now);
+            self.apply_retention(shared, now);
         }
         self.expiry
     }
@@ -95,6 +100,7 @@ impl Writer {
             if !shared.retention.is_off() {
                 report(&mut self.problem, archive(shared, &mut tail));
             }
+
             tail.remove(&shared.dir);
             if let Some(id) = tail.state.stream {
                 shared.catalog().update(id, |entry| entry.live = None);
@@ -114,7 +120,8 @@ impl Writer {
         bytes > 0
     }
 
-    fn retain(&mut self, shared: &Shared, now: i64) {
+    /// Removes the segments that are too old or withdrawn, then those beyond the size and the count.
+    fn apply_retention(&mut self, shared: &Shared, now: i64) {
         let retention = shared.retention;
         let awaits_shipping = shared.awaits_shipping();
         let mut over = Vec::new();
@@ -126,17 +133,23 @@ impl Writer {
             over.extend(entry.segments.iter().filter(is_over).cloned());
         }
         remove(shared, over);
+
         let too_large = retention::excess(&shared.catalog(), retention.bytes, Segment::bytes);
         remove(shared, too_large);
         let too_many = retention::excess(&shared.catalog(), SEGMENTS_MAX, |_| 1);
         remove(shared, too_many);
+
         self.expiry =
             retention::segments(&shared.catalog()).map(|segment| retention.expiry(segment)).min();
     }
 
-    /// Withdraws those of the streams whose files and namespace are gone.
+    /// Hides each of these streams from searches, if its files and its namespace are gone.
     fn withdraw(&mut self, shared: &Shared, ids: &[StreamId]) {
-        for id in ids.iter().filter(|_| self.knows_namespaces) {
+        if !self.knows_namespaces {
+            return;
+        }
+
+        for id in ids {
             let mut catalog = shared.catalog();
             let Some(entry) = catalog.entries.get_mut(id) else { continue };
             let uid = &entry.source.namespace_uid;
@@ -159,6 +172,7 @@ impl Writer {
     fn load(&mut self, shared: &Shared) {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&shared.dir);
         report(&mut self.problem, made);
+
         let entries = fs::read_dir(&shared.dir).into_iter().flatten().flatten();
         let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
         // A stream's segments in their order, then its checkpoint.
@@ -176,6 +190,7 @@ impl Writer {
                 logging::warn!(file = %path.display(), %error, "a file of the kept logs {fate}");
             }
         }
+
         self.publish_pods(shared);
         self.expiry = AT_ONCE;
     }
@@ -196,10 +211,14 @@ fn load_segment(shared: &Shared, path: &Path) -> io::Result<()> {
     if segment.path(&shared.dir) != path {
         return Err(io::Error::other("it has been renamed"));
     }
+
     let id = segment.stream;
     let mut catalog = shared.catalog();
     catalog.add_segment(segment);
-    catalog.update(id, |entry| (entry.source, entry.ended) = (Arc::new(source), true));
+    catalog.update(id, |entry| {
+        entry.source = Arc::new(source);
+        entry.ended = true;
+    });
     Ok(())
 }
 
@@ -209,18 +228,23 @@ fn read_on(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
     if tail.is_listed && source.namespace_uid.is_empty() {
         source.namespace_uid = (shared.namespace_uid)(&source.namespace).unwrap_or_default();
     }
+
     tail.find_files()?;
     let Some(id) = tail.state.stream else { return Ok(()) };
+
+    // After a kill, a segment may reach further than the checkpoint says.
     if let Some(last) = shared.catalog().entries.get(&id).and_then(|entry| entry.segments.last()) {
         tail.state.archived = tail.state.archived.max(last.end());
     }
-    // Lines are served from a full disk too.
+
+    // Publish the lines even if the checkpoint cannot be saved, as on a full disk.
     let saved = tail.save(&shared.dir);
     let indexed = tail.index();
     publish(shared, tail);
     saved.and(indexed)
 }
 
+/// Copies a run's state into the catalog, where readers see it.
 fn publish(shared: &Shared, tail: &Tail) {
     let Some(id) = tail.state.stream else { return };
     shared.catalog().update(id, |entry| {
@@ -240,11 +264,13 @@ fn archive(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
         if Disk::of(&shared.dir)?.room_bytes() < FREE_BYTES_MIN {
             return Err(io::Error::other("the disk is nearly full"));
         }
+
         let live = &tail.live;
         let count = live.blocks.len().min(BLOCKS_MAX);
         let spans = live.blocks[..count].iter().map(|block| block.span).enumerate();
         let mut blocks = spans.map(|(index, span)| Ok((span, live.block(index, span.start)?)));
         let segment = Segment::write(&shared.dir, (id, &tail.state.source), &mut blocks)?;
+
         tail.state.archived = segment.end();
         tail.live.blocks.drain(..count);
         shared.catalog().add_segment(segment);
@@ -252,6 +278,7 @@ fn archive(shared: &Shared, tail: &mut Tail) -> io::Result<()> {
     Ok(())
 }
 
+/// Removes segments from the catalog and from the disk.
 pub(crate) fn remove(shared: &Shared, segments: Vec<Arc<Segment>>) {
     for segment in segments {
         shared.catalog().update(segment.stream, |entry| {

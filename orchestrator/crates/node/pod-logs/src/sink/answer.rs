@@ -1,6 +1,6 @@
 //! What a sink's response means for the lines of the request. Pure.
 
-/// Of a sink's own words, in the log and in `orchestrator status`.
+/// The most characters of a sink's error that are shown in the log and in `orchestrator status`.
 const REASON_CHARS_MAX: usize = 300;
 /// Loki's status for a tenant whose lines it discards.
 const INGESTION_BLOCKED: u16 = 260;
@@ -11,7 +11,7 @@ pub(crate) enum Answer {
     Each(Vec<Option<Refusal>>),
     /// The sink has stored all but `rejected` lines, and does not say which.
     Stored { rejected: usize, reason: String },
-    /// The request as a whole.
+    /// The sink has refused the request as a whole.
     Refused(Refusal),
 }
 
@@ -46,7 +46,7 @@ impl Cause {
 }
 
 impl Refusal {
-    /// `None` for a status of success.
+    /// The refusal that an HTTP response stands for. `None` for a status of success.
     pub(crate) fn of_response(status: u16, body: &[u8]) -> Option<Self> {
         let cause = match status {
             INGESTION_BLOCKED | 300..400 | 401 | 404 | 405 | 407 | 415 => Cause::Unreachable,

@@ -5,12 +5,12 @@ use serde_json::{Map, Value, json};
 use crate::sink::answer::{Answer, Cause, Refusal};
 use crate::sink::record::{Owner, Record};
 
-/// Of the daily indexes and their template.
+/// The name of the index template, and the prefix of the daily indexes.
 pub(crate) const NAME: &str = "orchestrator-logs";
 
 /// Errors with the status 400 that are about an index. The last ones have the type
 /// `illegal_argument_exception`, like some errors of one document.
-const OF_INDEX: [&str; 6] = [
+const INDEX_ERRORS: [&str; 6] = [
     "index_closed_exception",
     "invalid_index_name_exception",
     "validation_exception",
@@ -19,8 +19,8 @@ const OF_INDEX: [&str; 6] = [
     "pipeline with id",
 ];
 
-/// Without it the first line decides the types: one that looks like a date would make `message` a
-/// date, and every other line of that day invalid.
+/// The index template. Without it the first line decides the types: one that looks like a date would
+/// make `message` a date, and every other line of that day invalid.
 pub(crate) fn template() -> Value {
     let keyword = json!({"type": "keyword", "ignore_above": 1024});
     json!({
@@ -36,7 +36,7 @@ pub(crate) fn template() -> Value {
     })
 }
 
-/// `create` with a fixed id stores a line once, however often it is sent.
+/// Encodes a request. The action `create` with a fixed id stores a line once, however often sent.
 pub(crate) fn encode(records: &[Record], node: &str, into_daily_indexes: bool) -> Vec<u8> {
     let mut body = Vec::new();
     for record in records {
@@ -53,7 +53,7 @@ pub(crate) fn encode(records: &[Record], node: &str, into_daily_indexes: bool) -
     body
 }
 
-/// The fields of the Elastic Common Schema, and Filebeat's `kubernetes`, by which people search.
+/// A line's document, with the fields of the Elastic Common Schema and Filebeat's `kubernetes`.
 fn document(record: &Record, node: &str) -> Value {
     let Record { source, line, .. } = record;
     // With their dots, `app` and `app.kubernetes.io/name` would be a string and an object of one name.
@@ -79,6 +79,7 @@ fn document(record: &Record, node: &str) -> Value {
             "labels": labels,
         },
     });
+
     if let Some(image) = record.image() {
         document["container"]["image"] = json!({"name": image});
     }
@@ -100,6 +101,7 @@ pub(crate) fn answer(status: u16, body: &[u8], count: usize) -> Answer {
     if let Some(refusal) = Refusal::of_response(status, body) {
         return Answer::Refused(refusal);
     }
+
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     match answer["items"].as_array().filter(|items| items.len() == count) {
         // Servers that imitate the API may leave out the items.
@@ -110,21 +112,23 @@ pub(crate) fn answer(status: u16, body: &[u8], count: usize) -> Answer {
     }
 }
 
-/// `None` if the document is stored.
+/// Reads one item of a response. `None` if its document is stored.
 fn verdict(item: &Value) -> Option<Refusal> {
     // Its one key is the action, which imitations may call `index`.
     let item = item.as_object().and_then(|item| item.values().next()).unwrap_or(item);
     let status = item["status"].as_u64().unwrap_or(0);
     let error = &item["error"];
+    // With 409, an earlier request has stored the document.
     if matches!(status, 200..300 | 409) {
         return None;
     }
+
     let parts = [error, &error["type"], &error["reason"], &error["caused_by"]["reason"]];
     let text = Vec::from_iter(parts.into_iter().filter_map(Value::as_str)).join(": ");
     // A reason may quote the line, so only its beginning is the server's own.
     let own = text.trim_start_matches("illegal_argument_exception: ");
     let cause = match status {
-        400 if OF_INDEX.iter().any(|words| own.starts_with(words)) => Cause::Index,
+        400 if INDEX_ERRORS.iter().any(|words| own.starts_with(words)) => Cause::Index,
         400 if own.starts_with("Document contains at least one immense term") => Cause::TooLarge,
         400 | 422 => Cause::Invalid,
         413 => Cause::TooLarge,

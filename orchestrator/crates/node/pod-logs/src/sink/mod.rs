@@ -7,16 +7,16 @@
 //!
 //! After a crash the last lines are sent again. Each has a fixed id, so Elasticsearch stores it once.
 
-mod answer;
-mod bulk;
 mod options;
-mod otlp;
-mod outbox;
+mod shipper;
 mod queue;
 mod record;
-mod report;
+mod outbox;
+mod answer;
 mod sender;
-mod shipper;
+mod bulk;
+mod otlp;
+mod report;
 #[cfg(test)]
 mod tests;
 
@@ -35,7 +35,7 @@ pub use report::Report;
 use report::Reporter;
 use sender::Sender;
 
-/// In the data directory: how far each sink has come, and its report.
+/// The folder in the data directory with each sink's positions and its report.
 const DIRECTORY: &str = "log-sinks";
 
 /// What the sinks have done with this node's lines.
@@ -91,6 +91,7 @@ pub async fn run(
     if let Ok(Err(error)) = spawn_blocking(move || report::remove_all(&data_dir)).await {
         logging::warn!(%error, dir = %dir.display(), "cannot remove old reports of log sinks");
     }
+
     let progress = Arc::new(Progress::new(archive.clone(), options.sinks.len()));
     let sinks = options.sinks.iter().enumerate().map(|(index, sink)| {
         let file = dir.join(format!("{:08x}.json", crc32fast::hash(sink.to_string().as_bytes())));
@@ -101,7 +102,7 @@ pub async fn run(
             let shipping = async { shipper::run(queue, sender?, &mut reporter, stop).await };
             if let Err(error) = shipping.await {
                 logging::error!(%sink, "no logs are shipped: {error:#}");
-                reporter.lines_wait(format!("{error:#}; start `up` anew"));
+                reporter.lines_wait(format!("{error:#}; restart `orchestrator up`"));
                 reporter.publish_now().await;
             }
         }

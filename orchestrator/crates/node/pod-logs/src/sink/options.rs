@@ -1,4 +1,4 @@
-//! The flags of shipping.
+//! The flags `--log-sink`, `--log-sink-header` and `--log-sink-ca`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -34,6 +34,7 @@ impl Options {
             self.headers.is_empty() || self.sinks.len() == 1,
             "--log-sink-header needs exactly one --log-sink, so that no credential reaches another"
         );
+
         for (index, sink) in self.sinks.iter().enumerate() {
             let is_same = |other: &Sink| other.to_string() == sink.to_string();
             anyhow::ensure!(
@@ -41,6 +42,7 @@ impl Options {
                 "--log-sink {sink} is given twice"
             );
         }
+
         let is_tls = |sink: &Sink| sink.url.scheme() == "https";
         if self.ca.is_some() || self.sinks.iter().any(is_tls) {
             self.tls()?;
@@ -71,7 +73,7 @@ pub(crate) enum Protocol {
 /// Where logs go. It prints without its credentials and query.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Sink {
-    /// Of the requests that carry lines.
+    /// The URL of the requests that carry lines.
     pub(crate) url: Url,
     pub(crate) protocol: Protocol,
 }
@@ -82,6 +84,7 @@ impl FromStr for Sink {
     fn from_str(text: &str) -> Result<Self, String> {
         let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         let mut url = url.ok_or("expected a URL that begins with http:// or https://")?;
+
         let (path, protocol) = match url.path().trim_end_matches('/') {
             "" if url.port() == Some(OTLP_PORT) => ("/v1/logs", Protocol::Otlp),
             "" | "/_bulk" => ("/_bulk", Protocol::DailyIndexes),
@@ -95,6 +98,7 @@ impl FromStr for Sink {
         };
         let path = path.to_owned();
         url.set_path(&path);
+
         // With this parameter the bulk API would not say which lines it has stored.
         let parameters = url.query().into_iter().flat_map(|query| query.split('&'));
         let query =

@@ -10,7 +10,7 @@ use crate::sink::answer::{Answer, Cause, Refusal, shorten};
 use crate::sink::record::{Owner, Record};
 
 /// With these words and the status 400, Loki rejects some lines and has stored the others.
-const LOKI_OF_LINE: [&str; 5] = [
+const LOKI_LINE_ERRORS: [&str; 5] = [
     "has timestamp too old",
     "has timestamp too new",
     "while adding an entry with length",
@@ -109,22 +109,27 @@ pub(crate) fn answer(status: u16, body: &[u8]) -> Answer {
     let message = Status::decode(body).ok().and_then(|status| status.message);
     let message = message.as_deref().unwrap_or(body);
     if let Some(refusal) = Refusal::of_response(status, message) {
-        return match rejected_by_loki(&String::from_utf8_lossy(message)).filter(|_| status == 400) {
-            Some(rejected) => Answer::Stored { rejected, reason: refusal.reason },
-            None => Answer::Refused(refusal),
-        };
+        if status == 400
+            && let Some(rejected) = rejected_by_loki(&String::from_utf8_lossy(message))
+        {
+            return Answer::Stored { rejected, reason: refusal.reason };
+        }
+        return Answer::Refused(refusal);
     }
+
     let partial = partial_success(body);
     // A login page, or the user interface on a wrong port. Any other success has stored the lines.
     if partial.is_none() && body.trim_ascii_start().starts_with(b"<") {
         return Answer::Refused(Cause::Unreachable.because("the answer is a web page, not OTLP's"));
     }
+
     let PartialSuccess { rejected_log_records, error_message } = partial.unwrap_or_default();
     let rejected = usize::try_from(rejected_log_records).unwrap_or(usize::MAX);
     Answer::Stored { rejected, reason: shorten(&error_message) }
 }
 
-/// Some receivers answer in JSON, which writes a 64-bit number as a string or as a number.
+/// Reads the `partial_success` of a response. Some receivers answer in JSON, which writes a 64-bit
+/// number as a string or as a number.
 fn partial_success(body: &[u8]) -> Option<PartialSuccess> {
     let Ok(json) = serde_json::from_slice::<Value>(body) else {
         return ExportLogsServiceResponse::decode(body).ok()?.partial_success;
@@ -137,12 +142,14 @@ fn partial_success(body: &[u8]) -> Option<PartialSuccess> {
     })
 }
 
-/// Loki counts them as "3 errors like: …; 2 errors like: …", or as "total ignored: 5 out of 9".
+/// The number of lines that Loki has rejected, if its error is only about single lines. It counts them
+/// as "3 errors like: …; 2 errors like: …", or as "total ignored: 5 out of 9".
 fn rejected_by_loki(text: &str) -> Option<usize> {
-    let blames_lines = |text: &str| LOKI_OF_LINE.iter().any(|words| text.contains(words));
+    let blames_lines = |text: &str| LOKI_LINE_ERRORS.iter().any(|words| text.contains(words));
     if !blames_lines(text) || !text.split(" errors like: ").skip(1).all(blames_lines) {
         return None;
     }
+
     let is_no_digit = |letter: char| !letter.is_ascii_digit();
     let groups = text.rsplit(" errors like: ").skip(1).map(|rest| rest.rsplit(is_no_digit).next());
     let totals = text.split("total ignored: ").skip(1).map(|rest| rest.split(is_no_digit).next());
@@ -150,7 +157,7 @@ fn rejected_by_loki(text: &str) -> Option<usize> {
     Some(counts.fold(0, usize::saturating_add).max(1))
 }
 
-/// The names of OpenTelemetry's semantic conventions.
+/// Describes a line's container, with the names of OpenTelemetry's semantic conventions.
 fn resource(record: &Record, node: &str) -> Resource {
     let source = &record.source;
     let label = ["app.kubernetes.io/name", "app"].iter().find_map(|key| source.labels.get(key));
@@ -164,6 +171,7 @@ fn resource(record: &Record, node: &str) -> Resource {
         attribute("k8s.container.name", &source.container),
         attribute("k8s.node.name", node),
     ];
+
     attributes.extend(record.image().map(|image| attribute("container.image.name", image)));
     for owner in record.owners() {
         match owner {

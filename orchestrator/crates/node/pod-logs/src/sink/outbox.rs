@@ -19,11 +19,12 @@ use crate::sink::answer::{Answer, Cause, Refusal};
 use crate::sink::record::Record;
 
 const REQUEST_BYTES: usize = 1 << 20;
-/// A sink that finds a shorter line too large is set up wrongly.
+/// A line of this length is dropped if a sink finds it too large. A sink that says so of a shorter
+/// line may be set up wrongly.
 const LONG_LINE_BYTES: usize = 16 << 10;
 /// The strikes that drop a line which the sink calls invalid.
 const STRIKES_IF_INVALID: u32 = 3;
-/// For other refusals, which one broken server behind a load balancer gives to any line.
+/// The strikes for other refusals, which one broken server behind a load balancer gives to any line.
 const STRIKES: u32 = 16;
 /// So many attempts of a stream fail before a line that the sink only puts off is set aside.
 const ATTEMPTS_IN_ORDER: u32 = 4;
@@ -41,9 +42,9 @@ pub(crate) struct Outbox {
     streams: BTreeMap<StreamId, StreamState>,
     /// The sink has accepted a line since it last refused one that it had not refused before.
     is_working: bool,
-    /// How many lines it has accepted.
+    /// How many lines the sink has accepted.
     accepted: u64,
-    /// Less than [`REQUEST_BYTES`] after the sink has found a request too large.
+    /// The size limit of a request. Below [`REQUEST_BYTES`] after the sink has found one too large.
     request_bytes: usize,
 }
 
@@ -62,29 +63,31 @@ struct StreamState {
     due: Option<Instant>,
 }
 
+/// A line to send, with its history of refusals.
 struct Entry {
     record: Record,
     was_refused: bool,
-    /// Its index has called it invalid, and taken other lines of the same request.
+    /// Whether the line's index has called it invalid, and taken other lines of the same request.
     is_singled_out: bool,
-    /// `None` unless it is a suspect.
+    /// The strikes against the line. `None` unless it is a suspect.
     strikes: Option<u32>,
     /// How many lines the sink had accepted when it last refused this one.
     accepted_then: u64,
 }
 
+/// The sending of one batch, in as many requests as that takes.
 pub(crate) struct Attempt<'a> {
     outbox: &'a mut Outbox,
-    /// `None` for a sink without daily indexes.
+    /// The date of today's index. `None` for a sink without daily indexes.
     today: Option<Date>,
     unsent: VecDeque<Entry>,
     /// How many of `unsent` are in the request under way.
     in_flight: usize,
-    /// Halves with a refused request, and doubles with an accepted one.
+    /// The most lines of a request. Halves with a refused request, and doubles with an accepted one.
     lines_max: usize,
     suspects_in_a_row: usize,
     suspects_bytes: usize,
-    /// It has nothing but a few suspects, so no later line of their stream can overtake them.
+    /// Whether the attempt has only a few suspects, so no later line of their stream can overtake them.
     has_only_suspects: bool,
     tally: Tally,
 }
@@ -155,6 +158,7 @@ impl Outbox {
         // A sink that is short of time or of quota may still take a small request.
         let lines_max =
             if held.as_ref().is_some_and(|stream| stream.is_unfinished) { 1 } else { usize::MAX };
+
         let mut unsent = VecDeque::new();
         if let Some(stream) = held {
             stream.is_unfinished = false;
@@ -162,6 +166,7 @@ impl Outbox {
             stream.suspects.sort_by_key(|entry| entry.record.line.position);
             unsent.extend(stream.suspects.drain(..));
         }
+
         let suspects = unsent.len();
         for record in records {
             let stream = self.streams.entry(record.stream).or_default();
@@ -175,6 +180,7 @@ impl Outbox {
                 });
             }
         }
+
         self.request_bytes = (self.request_bytes * 2).min(REQUEST_BYTES);
         Attempt {
             suspects_bytes: self.streams.values().map(StreamState::suspects_bytes).sum(),
@@ -197,9 +203,11 @@ impl Outbox {
         if is_finished {
             stream.settled = stream.settled.split_off(&next);
         }
+
         let has_moved = stream.failures == 0 && is_finished;
         stream.backoff = if has_moved { Duration::ZERO } else { next_backoff(stream.backoff) };
         stream.due = Some(now + stream.backoff);
+
         if is_finished && suspects_from.is_none() && stream.settled.is_empty() {
             self.streams.remove(&id);
         }
@@ -226,7 +234,7 @@ impl Attempt<'_> {
         Some(self.unsent.iter().take(self.in_flight).map(|entry| entry.record.clone()).collect())
     }
 
-    /// Takes the answer to that request.
+    /// Applies the sink's answer to the lines of the last request.
     pub(crate) fn settle(&mut self, answer: Answer) -> Tally {
         let sent = Vec::from_iter(self.unsent.drain(..self.in_flight));
         match answer {
@@ -237,12 +245,14 @@ impl Attempt<'_> {
             }
             Answer::Refused(refusal) => self.settle_refused(sent, &refusal),
         }
+
         if self.suspects_in_a_row >= SUSPECTS_IN_A_ROW {
             self.postpone(&|_| true);
         }
         std::mem::take(&mut self.tally)
     }
 
+    /// Settles a request of which the sink has rejected some lines for good, without saying which.
     fn settle_stored(&mut self, sent: Vec<Entry>, rejected: usize, reason: &str) {
         let count = sent.len();
         let rejected = rejected.min(sent.len());
@@ -252,18 +262,20 @@ impl Attempt<'_> {
             let names = Vec::from_iter(names.into_iter().take(3)).join(", ");
             self.tally.drop_note = Some(format!("{names}{more}: {reason}"));
         }
+
         self.settle_each(sent, vec![None; count]);
         self.tally.accepted = count - rejected;
         self.tally.dropped = rejected;
     }
 
-    /// A request of several lines was refused as a whole.
+    /// Puts back the lines of a request that was refused as a whole, and halves the next request.
     fn settle_refused(&mut self, sent: Vec<Entry>, refusal: &Refusal) {
         if refusal.cause == Cause::TooLarge {
             self.outbox.request_bytes =
                 sent.iter().map(|entry| entry.record.bytes()).sum::<usize>() / 2;
         }
         self.lines_max = sent.len() / 2;
+
         for mut entry in sent.into_iter().rev() {
             self.note_refusal(&mut entry, refusal);
             self.unsent.push_front(entry);
@@ -274,6 +286,7 @@ impl Attempt<'_> {
         }
     }
 
+    /// Settles a request with a verdict for each line.
     fn settle_each(&mut self, sent: Vec<Entry>, verdicts: Vec<Option<Refusal>>) {
         assert_eq!(sent.len(), verdicts.len(), "every line has a verdict");
         let mut refused = Vec::new();
@@ -286,15 +299,17 @@ impl Attempt<'_> {
                 open_indexes.insert(self.index(&entry));
                 self.tally.accepted += 1;
                 self.outbox.accepted += 1;
-                let stream = self.decide(&entry);
+                let stream = self.mark_settled(&entry);
                 stream.accepted_to = stream.accepted_to.max(entry.record.line.position);
             }
         }
+
         // Suspects are judged in today's index, about which another one says nothing.
         self.outbox.is_working |= open_indexes.contains(&self.today);
         if !open_indexes.is_empty() {
             self.lines_max = self.lines_max.saturating_mul(2);
         }
+
         let mut again = Vec::new();
         let mut waiting = BTreeSet::new();
         for (mut entry, refusal) in refused {
@@ -303,9 +318,10 @@ impl Attempt<'_> {
             if self.vary(&mut entry, refusal.cause) {
                 again.push(entry);
             } else {
-                waiting.extend(self.judge(entry, &refusal));
+                waiting.extend(self.drop_or_defer(entry, &refusal));
             }
         }
+
         again.into_iter().rev().for_each(|entry| self.unsent.push_front(entry));
         if !waiting.is_empty() {
             self.postpone(&|entry| waiting.contains(&entry.record.stream));
@@ -313,17 +329,23 @@ impl Attempt<'_> {
     }
 
     fn note_refusal(&mut self, entry: &mut Entry, refusal: &Refusal) {
-        self.outbox.is_working &= entry.was_refused && refusal.cause != Cause::Unreachable;
+        if !entry.was_refused || refusal.cause == Cause::Unreachable {
+            self.outbox.is_working = false;
+        }
         entry.was_refused = true;
     }
 
-    /// Changes the fields or the index of a refused line, if that may help.
+    /// Changes the fields or the index of a refused line, if that may help. Returns whether it has.
     fn vary(&self, Entry { record, is_singled_out, .. }: &mut Entry, cause: Cause) -> bool {
         let may_be_index =
             matches!(cause, Cause::Index | Cause::Unknown | Cause::Invalid) && !*is_singled_out;
-        if let Some(fewer) = record.fields.fewer().filter(|_| cause == Cause::Invalid) {
+        if cause == Cause::Invalid
+            && let Some(fewer) = record.fields.fewer()
+        {
             record.fields = fewer;
-        } else if let Some(today) = self.today.filter(|today| may_be_index && *today != record.day)
+        } else if may_be_index
+            && let Some(today) = self.today
+            && today != record.day
         {
             record.reset();
             record.day = today;
@@ -334,16 +356,17 @@ impl Attempt<'_> {
     }
 
     /// Drops a refused line, or sets it aside, or else returns its stream, which has to wait.
-    fn judge(&mut self, mut entry: Entry, Refusal { cause, reason }: &Refusal) -> Option<StreamId> {
+    fn drop_or_defer(&mut self, mut entry: Entry, Refusal { cause, reason }: &Refusal) -> Option<StreamId> {
         let id = entry.record.stream;
         let time = entry.record.line.time;
         let note = format!("{} at {time}: {reason}", entry.record.container());
         if self.strike(&mut entry, *cause) {
-            self.decide(&entry);
+            self.mark_settled(&entry);
             self.tally.dropped += 1;
             self.tally.drop_note = Some(note);
             return None;
         }
+
         self.tally.wait_note =
             Some(if *cause == Cause::Unreachable { reason.clone() } else { note });
         if entry.strikes.is_some() {
@@ -381,13 +404,18 @@ impl Attempt<'_> {
                 return false;
             }
         };
-        entry.strikes = entry.strikes.map(|strikes| strikes + u32::from(self.outbox.is_working));
+
+        if self.outbox.is_working {
+            entry.strikes = entry.strikes.map(|strikes| strikes + 1);
+        }
+
         // Many strikes take minutes, during which the sink may have failed altogether.
         let still_works = entry.accepted_then < self.outbox.accepted;
         entry.accepted_then = self.outbox.accepted;
         entry.strikes >= Some(needed) && (still_works || needed == STRIKES_IF_INVALID)
     }
 
+    /// Whether the sink has accepted a later line of the same stream.
     fn is_overtaken(&mut self, entry: &Entry) -> bool {
         self.stream(entry).accepted_to > entry.record.line.position
     }
@@ -405,6 +433,7 @@ impl Attempt<'_> {
         is_in_doubt && has_room && stream.suspects_bytes() < STREAM_SUSPECTS_BYTES_MAX
     }
 
+    /// Keeps a line as a suspect, so that its stream can go on without it.
     fn set_aside(&mut self, mut entry: Entry) {
         entry.record.reset();
         entry.strikes.get_or_insert(0);
@@ -427,7 +456,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// A refused pod may have a thousand suspects. They take turns, so that its attempts stay short.
+    /// Postpones all suspects but the one whose turn it is. A refused pod may have a thousand, and its
+    /// attempts must stay short.
     fn postpone_suspects_but_one(&mut self, turn: usize) {
         let suspects = self.unsent.iter().take_while(|entry| entry.strikes.is_some()).count();
         if let Some(nth) = turn.checked_rem(suspects) {
@@ -439,7 +469,7 @@ impl Attempt<'_> {
     }
 
     /// Notes that a line is accepted or dropped.
-    fn decide(&mut self, entry: &Entry) -> &mut StreamState {
+    fn mark_settled(&mut self, entry: &Entry) -> &mut StreamState {
         self.suspects_in_a_row = 0;
         let stream = self.stream(entry);
         stream.settled.insert(entry.record.line.position);
@@ -448,8 +478,9 @@ impl Attempt<'_> {
         stream
     }
 
+    /// The date of the line's index. `None` for a sink without daily indexes.
     fn index(&self, entry: &Entry) -> Option<Date> {
-        self.today.and(Some(entry.record.day))
+        if self.today.is_some() { Some(entry.record.day) } else { None }
     }
 
     fn stream(&mut self, entry: &Entry) -> &mut StreamState {

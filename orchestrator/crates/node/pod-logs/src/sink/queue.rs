@@ -11,10 +11,10 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::archive::{Archive, Stream, StreamId};
 use crate::sink::record::Record;
 
-/// Taken from one stream before it is the next one's turn.
+/// The bytes that are taken from one stream before the next has its turn.
 const TURN_BYTES: usize = 256 << 10;
 const BATCH_BYTES: usize = 2 << 20;
-/// What was shipped since the last save is sent again after a crash.
+/// How often positions are saved. What was shipped since the last save is sent again after a crash.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the positions of removed streams are forgotten.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
@@ -64,7 +64,7 @@ pub(crate) struct Batch {
 /// One stream's part of a batch.
 pub(crate) struct Turn {
     pub(crate) stream: StreamId,
-    /// Where it goes on.
+    /// The position at which the stream's next turn starts.
     pub(crate) next: u64,
     pub(crate) lost_bytes: u64,
     /// Retention has removed all of the stream.
@@ -81,25 +81,23 @@ pub(crate) struct Queue {
     /// The streams that have lines after their position.
     behind: BTreeMap<StreamId, Stream>,
     last_turn: Option<StreamId>,
-    /// Of the archive's changes.
+    /// The archive's version when its changes were last read.
     version: u64,
-    /// `None` before the file is read.
+    /// When the positions were loaded or last pruned. `None` before the file is read.
     pruned: Option<Instant>,
     unsaved_since: Option<Instant>,
 }
 
 impl Queue {
     pub(crate) fn new(progress: Arc<Progress>, sink: usize, file: PathBuf) -> Self {
-        let behind = BTreeMap::new();
-        let version = 0;
         Self {
             progress,
             sink,
             file,
             read_ahead: Positions::new(),
-            behind,
+            behind: BTreeMap::new(),
             last_turn: None,
-            version,
+            version: 0,
             pruned: None,
             unsaved_since: None,
         }
@@ -119,6 +117,8 @@ impl Queue {
                 return batch;
             }
         };
+
+        // Round robin: begin after the stream that had the last turn.
         let others = self.behind.values().filter(|stream| !held.contains(&stream.id));
         let (before, after): (Vec<_>, Vec<_>) =
             others.partition(|stream| Some(stream.id) <= self.last_turn);
@@ -167,6 +167,7 @@ impl Queue {
                 Some(_) => self.read_ahead.insert(id, next),
                 None => self.read_ahead.remove(&id),
             };
+
             let position = suspects_from.unwrap_or(next);
             if position == self.position(id) {
                 continue;
@@ -178,6 +179,7 @@ impl Queue {
                 self.behind.remove(&id);
             }
         }
+
         if self.unsaved_since.is_some_and(|since| since.elapsed() >= SAVE_INTERVAL) {
             self.save();
         }
@@ -194,21 +196,28 @@ impl Queue {
 
     fn write(&self) -> io::Result<()> {
         let text = serde_json::to_vec(&self.progress.sinks()[self.sink])?;
-        self.file.parent().map(std::fs::create_dir_all).transpose()?;
+        if let Some(dir) = self.file.parent() {
+            std::fs::create_dir_all(dir)?;
+        }
         base::file::write_atomic(&self.file, &text, 0o600)
     }
 
-    /// Without a readable file, all that is kept is shipped.
+    /// Reads the saved positions. Without a readable file, all kept logs are shipped.
     fn read(&self) -> Positions {
         let read = std::fs::read(&self.file).and_then(|text| Ok(serde_json::from_slice(&text)?));
         read.unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
-                logging::warn!(%error, file = %self.file.display(), "all kept logs are shipped again");
+                logging::warn!(
+                    %error,
+                    file = %self.file.display(),
+                    "cannot read how far logs were shipped; all kept logs are shipped again"
+                );
             }
             Positions::new()
         })
     }
 
+    /// Loads or prunes the positions when that is due, and notes the streams that have new lines.
     fn refresh(&mut self) {
         match self.pruned {
             None => {
@@ -227,13 +236,16 @@ impl Queue {
             }
             Some(_) => {}
         }
+
         let changes = self.progress.archive.changes(self.version);
         self.version = changes.version;
         for stream in changes.streams {
-            match self.position(stream.id) {
-                position if position < stream.end => _ = self.behind.insert(stream.id, stream),
-                // The archive forgets through a restart what was shipped.
-                position => self.progress.advance(self.sink, stream.id, position),
+            let position = self.position(stream.id);
+            if position < stream.end {
+                self.behind.insert(stream.id, stream);
+            } else {
+                // A restart makes the archive forget what was shipped, so tell it again.
+                self.progress.advance(self.sink, stream.id, position);
             }
         }
     }

@@ -33,12 +33,12 @@ pub(crate) struct Record {
     /// Where the read began that gave the line. Shipping can resume there.
     pub(crate) read_from: u64,
     pub(crate) fields: Fields,
-    /// Of its daily index.
+    /// The date of the line's daily index.
     pub(crate) day: Date,
     description_bytes: usize,
 }
 
-/// A line that a sink finds invalid is tried again with fewer fields.
+/// Which fields go with a line. A line that a sink finds invalid is tried again with fewer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fields {
     All,
@@ -70,7 +70,7 @@ impl Record {
         lines.into_iter().map(record).collect()
     }
 
-    /// The same at every try.
+    /// The line's id in the sink, which is the same at every try.
     pub(crate) fn id(&self) -> String {
         format!("{}-{:012x}", self.stream, self.line.position)
     }
@@ -91,21 +91,23 @@ impl Record {
     }
 
     pub(crate) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        (self.fields == Fields::All).then(|| self.source.labels.iter()).into_iter().flatten()
+        let labels = if self.fields == Fields::All { Some(&self.source.labels) } else { None };
+        labels.into_iter().flat_map(|labels| labels.iter())
     }
 
     pub(crate) fn image(&self) -> Option<&str> {
-        (self.fields != Fields::Required).then_some(&self.source.image)
+        if self.fields == Fields::Required { None } else { Some(&self.source.image) }
     }
 
     pub(crate) fn level(&self) -> Option<Level> {
-        self.line.level.filter(|_| self.fields != Fields::Required)
+        if self.fields == Fields::Required { None } else { self.line.level }
     }
 
-    /// The pod's controller, and then that one's.
+    /// The pod's controller, and then the controller's own.
     pub(crate) fn owners(&self) -> impl Iterator<Item = Owner<'_>> {
-        let owners = self.source.owners.iter().filter(|_| self.fields != Fields::Required);
-        owners.filter_map(|owner| owner.split_once('/')).map(|(kind, name)| {
+        let owners: &[String] =
+            if self.fields == Fields::Required { &[] } else { &self.source.owners };
+        owners.iter().filter_map(|owner| owner.split_once('/')).map(|(kind, name)| {
             match WORKLOADS.into_iter().find(|field| field.eq_ignore_ascii_case(kind)) {
                 Some(field) => Owner::Workload { field, name },
                 None => Owner::Other { kind, name },
@@ -123,7 +125,7 @@ impl Fields {
         }
     }
 
-    /// Those of a first try, and the bytes of labels, image and owners among them.
+    /// The fields of a first try, and the bytes that labels, image and owners take among them.
     fn of(source: &Source) -> (Self, usize) {
         let names = source.image.len() + source.owners.iter().map(String::len).sum::<usize>();
         let labels: usize = source.labels.iter().map(|(key, value)| key.len() + value.len()).sum();

@@ -18,22 +18,22 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Report {
-    /// Its URL, without credentials.
+    /// The sink's URL, without credentials.
     pub sink: String,
     /// Why lines wait, if any do.
     pub waiting: Option<String>,
-    /// Since when it has refused lines and accepted none, in seconds since 1970.
+    /// Since when the sink has refused lines and accepted none, in seconds since 1970.
     pub stalled_since: Option<i64>,
-    /// The number of lines that it has rejected for good.
+    /// The number of lines that the sink has rejected for good.
     pub dropped: u64,
-    /// The latest of those, and why.
+    /// Names the latest dropped line, and says why it was rejected.
     pub last_dropped: String,
-    /// Logs that were removed before they were shipped.
+    /// The bytes of logs that were removed before they were shipped.
     pub lost_bytes: u64,
 }
 
 impl Report {
-    /// Those of the node that runs in `data_dir`.
+    /// Reads the reports of all sinks of the node that runs in `data_dir`.
     pub fn read_all(data_dir: &Path) -> io::Result<Vec<Self>> {
         let read = |file| Ok(serde_json::from_slice(&std::fs::read(file)?)?);
         files(data_dir)?.into_iter().map(read).collect()
@@ -69,7 +69,7 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Its file lies beside the sink's file of `positions`.
+    /// A reporter whose file lies beside `positions`, the file of the sink's positions.
     pub(crate) fn new(sink: &Sink, positions: &Path, counters: Counters) -> Self {
         Self {
             report: Report { sink: sink.to_string(), ..Report::default() },
@@ -90,6 +90,7 @@ impl Reporter {
         self.counters.rejected.inc_by(dropped);
         self.report.dropped += dropped;
         self.unlogged_drops += dropped;
+
         if let Some(note) = tally.drop_note {
             self.report.last_dropped = note;
         }
@@ -126,7 +127,7 @@ impl Reporter {
         self.report.stalled_since = None;
     }
 
-    /// Writes what has changed, unless it has just done so.
+    /// Writes the report if it has changed, at most once in [`WRITE_INTERVAL`].
     pub(crate) async fn publish(&mut self) {
         if self.written_at.is_none_or(|last| last.elapsed() >= WRITE_INTERVAL) {
             self.publish_now().await;
@@ -139,19 +140,23 @@ impl Reporter {
             let lines = std::mem::take(&mut self.unlogged_drops);
             logging::warn!(%sink, lines, last, "the log sink rejects lines, which are dropped");
         }
+
         if self.report == self.written {
             return;
         }
+
         self.written_at = Some(Instant::now());
         let file = self.file.clone();
         let report = self.report.clone();
         let write = move || {
-            file.parent().map(std::fs::create_dir_all).transpose()?;
+            if let Some(dir) = file.parent() {
+                std::fs::create_dir_all(dir)?;
+            }
             base::file::write_atomic(&file, &serde_json::to_vec(&report)?, 0o600).map(|()| report)
         };
         match tasks::try_blocking(write).await {
             Ok(report) => self.written = report,
-            Err(error) => logging::debug!(%error, "cannot write how shipping goes"),
+            Err(error) => logging::debug!(%error, "cannot write the status file of a log sink"),
         }
     }
 }

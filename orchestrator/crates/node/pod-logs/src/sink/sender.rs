@@ -44,6 +44,7 @@ impl Sender {
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(REQUEST_TIMEOUT);
+
         if sink.url.scheme() == "https" {
             http = http.tls_backend_preconfigured(options.tls()?);
         } else {
@@ -54,6 +55,7 @@ impl Sender {
         if matches!(sink.url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")) {
             http = http.no_proxy();
         }
+
         Ok(Self {
             sink: sink.clone(),
             http: http.build().with_context(|| format!("--log-sink {sink}"))?,
@@ -77,20 +79,24 @@ impl Sender {
         {
             return Ok((Answer::Refused(Cause::Unreachable.because(&reason)), Duration::ZERO));
         }
+
         let protocol = self.sink.protocol;
         let node = Arc::clone(&self.node);
         let count = records.len();
         let body = tokio::task::spawn_blocking(move || encode(protocol, &records, &node)).await?;
+
         let is_otlp = protocol == Protocol::Otlp;
         let media_type = if is_otlp { "application/x-protobuf" } else { "application/x-ndjson" };
         let request = self.http.post(self.sink.url.clone()).header(CONTENT_TYPE, media_type);
         let response = exchange(request.header(CONTENT_ENCODING, "gzip").body(body)).await;
         let retry_after = response.as_ref().map_or(Duration::ZERO, |response| response.retry_after);
+
         let answer = match response {
             Ok(Response { status, body, .. }) if is_otlp => otlp::answer(status, &body),
             Ok(Response { status, body, .. }) => bulk::answer(status, &body, count),
             Err(refusal) => Answer::Refused(refusal),
         };
+
         if let Answer::Refused(Refusal { cause: Cause::Unreachable | Cause::Busy, .. }) = answer {
             // The sink that comes back may be a new one.
             self.template_tries_left = TEMPLATE_TRIES;
@@ -99,7 +105,8 @@ impl Sender {
         Ok((answer, Duration::ZERO))
     }
 
-    /// One that exists stays as its operator has made it. A user who may only write goes on without.
+    /// Creates the index template. An existing one stays as its operator has made it, and a user who
+    /// may only write documents goes on without one.
     async fn create_template(&mut self) -> Result<(), Refusal> {
         let mut url = self.sink.url.clone();
         url.set_path(&format!("/_index_template/{}", bulk::NAME));
@@ -113,8 +120,13 @@ impl Sender {
             Err(refusal) if refusal.cause == Cause::Unreachable => return Err(refusal),
             Err(refusal) => Some(refusal),
         };
-        self.template_tries_left = if refusal.is_some() { self.template_tries_left - 1 } else { 0 };
-        refusal.filter(|_| self.template_tries_left > 0).map_or(Ok(()), Err)
+
+        let Some(refusal) = refusal else {
+            self.template_tries_left = 0;
+            return Ok(());
+        };
+        self.template_tries_left -= 1;
+        if self.template_tries_left > 0 { Err(refusal) } else { Ok(()) }
     }
 }
 
@@ -133,6 +145,7 @@ async fn exchange(request: RequestBuilder) -> Result<Response, Refusal> {
         let cause = if error.is_connect() { Cause::Unreachable } else { Cause::Busy };
         cause.because(&format!("{:#}", anyhow::Error::from(error.without_url())))
     })?;
+
     // The status counts even if the body breaks off.
     let mut body = Vec::new();
     while body.len() < ANSWER_BYTES_MAX
@@ -140,6 +153,7 @@ async fn exchange(request: RequestBuilder) -> Result<Response, Refusal> {
     {
         body.extend_from_slice(&chunk);
     }
+
     let seconds =
         response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     let retry_after = Duration::from_secs(seconds.unwrap_or(0)).min(RETRY_AFTER_MAX);

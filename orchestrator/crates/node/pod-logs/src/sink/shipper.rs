@@ -50,14 +50,16 @@ pub(crate) async fn run(
     let mut backoff = Duration::ZERO;
     while !stop.is_cancelled() {
         queue = shipper.attempt(queue, None).await?;
-        let held = shipper.outbox.due(Instant::now()).filter(|_| !stop.is_cancelled());
+        let held = if stop.is_cancelled() { None } else { shipper.outbox.due(Instant::now()) };
         if held.is_some() {
             queue = shipper.attempt(queue, held).await?;
         }
+
         let round = std::mem::take(&mut shipper.round);
         if shipper.outbox.held().len() == 0 && !round.has_unreadable_log {
             shipper.reporter.no_line_waits();
         }
+
         if round.has_progress {
             backoff = Duration::ZERO;
         }
@@ -72,13 +74,18 @@ pub(crate) async fn run(
         shipper.reporter.publish_now().await;
         let _ = timeout(pause, stop.cancelled()).await;
     }
+
     Ok(spawn_blocking(move || queue.save()).await?)
 }
 
 impl Shipper<'_> {
+    /// Ships one batch: of the `held` stream, or else of all streams that are not held. The queue is
+    /// passed by value, because its methods run on the blocking pool.
     async fn attempt(&mut self, mut queue: Queue, held: Option<StreamId>) -> anyhow::Result<Queue> {
-        let streams =
-            held.map_or_else(|| Streams::AllBut(self.outbox.held().collect()), Streams::Only);
+        let streams = match held {
+            Some(id) => Streams::Only(id),
+            None => Streams::AllBut(self.outbox.held().collect()),
+        };
         let batch;
         (batch, queue) = spawn_blocking(move || (queue.take(&streams), queue)).await?;
         let Batch { records, turns, has_more, error } = batch;
@@ -87,15 +94,19 @@ impl Shipper<'_> {
             self.round.has_unreadable_log = true;
             self.reporter.lines_wait(error);
         }
+
+        // Retention may have removed the held stream meanwhile.
         let is_kept = |id| turns.iter().any(|turn| turn.stream == id && !turn.is_removed);
         if let Some(id) = held.filter(|id| !is_kept(*id)) {
             self.outbox.forget(id);
         }
+
         let stop = self.stop;
         tokio::select! {
             sent = self.send(held, records) => sent?,
             () = async { stop.cancelled().await; sleep(STOP_TIMEOUT).await } => return Ok(queue),
         }
+
         let mut finished = Vec::new();
         for turn in turns {
             let progress = self.outbox.finish(turn.stream, turn.next, Instant::now());
@@ -116,6 +127,7 @@ impl Shipper<'_> {
             self.round.has_progress |= tally.accepted + tally.dropped > 0;
             self.round.has_failure |= tally.wait_note.is_some();
             self.reporter.count(tally);
+
             if retry_after.is_zero() {
                 self.reporter.publish().await;
             } else {

@@ -1,4 +1,4 @@
-//! The handle of a node's logs.
+//! [`Archive`], the handle through which the kubelet feeds and reads a node's logs.
 //!
 //! Three locks, taken in this order: the writer's, which is held during file operations, and those
 //! of the inbox and the catalog, which never are. So the calls that only fill the inbox do not block.
@@ -29,13 +29,13 @@ pub struct Archive(pub(crate) Arc<Shared>);
 pub struct Run {
     /// The pod and the container.
     pub source: Source,
-    /// The shim has written all of its output.
+    /// Whether the shim has written all of the container's output.
     pub ended: bool,
-    /// The pod is in the API.
+    /// Whether the pod exists in the API.
     pub is_listed: bool,
 }
 
-/// Gives the uid of the present namespace of a name.
+/// Looks up the uid of the namespace that now has a given name.
 type NamespaceUid = Box<dyn Fn(&str) -> Option<String> + Send + Sync>;
 
 pub(crate) struct Shared {
@@ -48,7 +48,7 @@ pub(crate) struct Shared {
     catalog: Mutex<Catalog>,
 }
 
-/// What the writer has yet to look at. A run is named by the path of its newest file.
+/// The events that the writer has yet to handle. A run is named by the path of its newest file.
 #[derive(Default)]
 pub(crate) struct Inbox {
     pub(crate) runs: BTreeMap<PathBuf, Run>,
@@ -71,24 +71,24 @@ impl Archive {
         }))
     }
 
-    /// Says who writes the log at `path`, or what has changed about that. Does not block.
+    /// Registers the run that writes the log at `path`, or updates that run. Does not block.
     pub fn announce(&self, path: PathBuf, mut run: Run) {
         let mut inbox = self.0.inbox.lock();
         run.is_listed |= inbox.runs.get(&path).is_some_and(|earlier| earlier.is_listed);
         inbox.runs.insert(path, run);
     }
 
-    /// Says that the log at `path` has grown or was rotated. Does not block.
+    /// Notes that the log at `path` has grown or was rotated. Does not block.
     pub fn touch(&self, path: PathBuf) {
         self.0.inbox.lock().touched.insert(path);
     }
 
-    /// Says that any log may have. Does not block.
+    /// Notes that any log may have grown or been rotated. Does not block.
     pub fn touch_all(&self) {
         self.0.inbox.lock().is_all_touched = true;
     }
 
-    /// Says that all namespaces are known, and that some have come or gone. Does not block.
+    /// Notes that all namespaces are known, and that some have come or gone. Does not block.
     pub fn touch_namespaces(&self) {
         self.0.inbox.lock().namespaces_changed = true;
     }
@@ -105,7 +105,7 @@ impl Archive {
         self.refresh().release(&self.0, path);
     }
 
-    /// Gives half of the compressed logs' room back. Returns whether there were any.
+    /// Removes half of the compressed logs, by size. Returns whether there were any.
     pub fn halve(&self) -> bool {
         let _writer = self.refresh();
         Writer::halve(&self.0)
@@ -128,8 +128,8 @@ impl Archive {
         self.0.catalog().changes(since)
     }
 
-    /// The lines of a stream from 0 or a [`Batch::next`] on, with about `bytes_max` of text but at
-    /// least one if there is any. The error is `NotFound` once all of the stream is removed.
+    /// Reads a stream's lines at `from`, which is 0 or a [`Batch::next`]: about `bytes_max` of text,
+    /// but at least one line if there is any. Fails with `NotFound` once the whole stream is removed.
     pub fn read(&self, id: StreamId, from: u64, bytes_max: usize) -> io::Result<Batch> {
         let (places, end) = {
             let catalog = self.0.catalog();
@@ -144,6 +144,7 @@ impl Archive {
                 skipped: end.saturating_sub(from),
             });
         }
+
         let mut batch = Batch { next: from, ..Batch::default() };
         let mut reader = Reader::default();
         let mut bytes = 0;
@@ -152,12 +153,15 @@ impl Archive {
                 Err(error) if segment::is_damage(&error) => None,
                 read => read?,
             };
+
+            // A batch has no hole: lost lines end it, and the next batch reports them as skipped.
             let kept_from = if block.is_some() { place.span.start } else { place.span.end };
             if kept_from > batch.next && !batch.lines.is_empty() {
                 break;
             }
             batch.skipped += kept_from.saturating_sub(batch.next);
             batch.next = place.span.end;
+
             let Some(block) = block else { continue };
             for (index, head) in
                 block.heads.iter().enumerate().filter(|(_, head)| head.position >= from)
@@ -179,15 +183,21 @@ impl Archive {
         self.0.awaits_shipping.store(true, Ordering::Relaxed);
     }
 
-    /// Says that a stream is shipped up to `position`. This is not kept through a restart.
+    /// Notes that a stream is shipped up to `position`. A restart forgets this.
     pub fn acknowledge(&self, id: StreamId, position: u64) {
-        let done = self.0.catalog().entries.get_mut(&id).and_then(|entry| {
+        let mut obsolete = Vec::new();
+        if let Some(entry) = self.0.catalog().entries.get_mut(&id) {
             entry.acknowledged = position;
-            (entry.is_withdrawn && position >= entry.end).then(|| entry.segments.clone())
-        });
-        writer::remove(&self.0, done.unwrap_or_default());
+            if entry.is_withdrawn && position >= entry.end {
+                obsolete.clone_from(&entry.segments);
+            }
+        }
+
+        // This locks the catalog again.
+        writer::remove(&self.0, obsolete);
     }
 
+    /// Locks the writer, and has it handle the inbox.
     pub(crate) fn refresh(&self) -> MutexGuard<'_, Writer> {
         let mut writer = self.0.writer.lock();
         writer.refresh(&self.0);
