@@ -1,19 +1,24 @@
-//! A client of the Kubernetes API that fails over between API servers.
+//! How components reach the masters: a [`Client`] of the Kubernetes API that fails over between API
+//! servers, and the [`tunnel`] that a node opens so that masters can connect back to it.
 //!
 //! All requests share one HTTP/2 connection. When that breaks, misses a ping or answers 503, the
 //! next request connects to another server that is ready, so a node needs no load balancer. Other
 //! errors and late responses lead to a `recheck`.
 //! [`Direct`] asks one given server instead. The user's client shares [`Lines`] and [`Retries`].
 
+// Connections to API servers.
+mod tls;
 mod connection;
-mod direct;
-mod gate;
-mod lines;
 mod recheck;
+mod gate;
+mod direct;
+
+// Requests and responses.
 mod request;
 mod retry;
 mod status;
-mod tls;
+mod lines;
+
 pub mod tunnel;
 
 use std::sync::Arc;

@@ -1,23 +1,32 @@
 //! The Kubernetes API as a user sees it, for the command line and the dashboard.
 //!
 //! `options` finds the user's kubeconfig, `client` makes requests with it, and `discovery` turns the
-//! words that users type into resources. Errors and YAML read as kubectl's. `why` explains an object that
-//! does not work.
+//! words that users type into resources. Errors and YAML read as kubectl's. [`kubeconfig`] adds a
+//! cluster to the user's file, and removes it again.
+//!
+//! The operations that both front ends offer are here too: `why` explains an object that does not
+//! work, [`port_forward`] reaches a pod's port, [`drain`] empties a node, and [`rewind`] puts a
+//! namespace back as it was.
 
-mod client;
-mod discovery;
-mod error;
-mod hub;
-mod lines;
-mod mask;
+// The user's configuration.
 mod options;
-pub mod pages;
-pub mod pods;
-pub mod port_forward;
-mod resource;
-mod why;
-mod yaml;
 pub mod kubeconfig;
+mod hub;
+
+// Requests and their responses.
+mod client;
+mod error;
+mod discovery;
+mod resource;
+pub mod pages;
+mod lines;
+mod yaml;
+mod mask;
+
+// Operations of several requests.
+pub mod pods;
+mod why;
+pub mod port_forward;
 pub mod drain;
 pub mod rewind;
 

@@ -17,7 +17,7 @@ use super::{CONNECTION_WINDOW, Executor, PING_TIMEOUT, REFUSAL_BYTES_MAX, STREAM
 /// A silent node is pinged after this time. Nodes ping more often, since they must reconnect.
 const PING_AFTER: Duration = Duration::from_secs(15);
 
-/// Opens connections from one node. Cheap to clone.
+/// A master's handle for opening TCP connections through one node. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Tunnel {
     sender: http2::SendRequest<Empty<Bytes>>,
@@ -38,21 +38,24 @@ impl Tunnel {
             .keep_alive_timeout(PING_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
+
         let (sender, driver) =
             builder.handshake(TokioIo::new(connection)).await.map_err(io::Error::other)?;
         let running = async move {
+            // The guard ends hyper's tasks when this future ends or is dropped.
             let _tasks = tasks;
             driver.await
         };
         Ok((Self { sender }, running))
     }
 
-    /// Has the node connect to an address. If it does not, the error has its reason.
+    /// Asks the node to connect to an address. If that fails, the error has the node's reason.
     #[tasks::boxed]
     pub async fn open(&self, target: SocketAddr) -> io::Result<TokioIo<Upgraded>> {
         let request = Request::connect(target.to_string()).body(Empty::new());
         let sending = self.sender.clone().send_request(request.map_err(io::Error::other)?);
         let response = sending.await.map_err(io::Error::other)?;
+
         let kind = match response.status() {
             StatusCode::OK => {
                 return hyper::upgrade::on(response)
@@ -63,6 +66,7 @@ impl Tunnel {
             StatusCode::FORBIDDEN => io::ErrorKind::PermissionDenied,
             _ => io::ErrorKind::Other,
         };
+
         let why = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).collect().await;
         Err(io::Error::new(kind, String::from_utf8_lossy(&why.unwrap_or_default().to_bytes())))
     }

@@ -1,4 +1,4 @@
-//! The connection by which a master reaches a node that accepts none.
+//! The tunnel by which a master reaches a node that accepts no connections, as behind NAT.
 //!
 //! ```text
 //! node ── TLS with its certificate: GET /orchestrator/v1/tunnel, Upgrade ──▶ master
@@ -23,7 +23,7 @@ pub use self::targets::Targets;
 use object_model::limits::TUNNEL_STREAMS_MAX;
 use tasks::Tasks;
 
-/// Where a node asks for a tunnel.
+/// The path of the API server at which a node asks for a tunnel.
 pub const PATH: &str = "/orchestrator/v1/tunnel";
 /// The protocol in the `Upgrade` header.
 pub const PROTOCOL: &str = "orchestrator-tunnel/1";
@@ -34,7 +34,7 @@ pub const RETRY_MAX: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes that a stream may have unread.
 const STREAM_WINDOW: u32 = 256 << 10;
-/// As much as all streams together, so that stalled ones block no other.
+/// The windows of all streams together, so that a stalled stream blocks no other.
 const CONNECTION_WINDOW: u32 = STREAM_WINDOW * TUNNEL_STREAMS_MAX;
 /// The most bytes of a node's reason for a refusal.
 const REFUSAL_BYTES_MAX: usize = 1024;

@@ -50,17 +50,18 @@ pub async fn run(
     let mut servers = client.servers();
     let node = Arc::new(Node { client, targets });
     // Dropping a guard ends the tunnel.
-    let mut kept = BTreeMap::<String, DropGuard>::new();
+    let mut tunnels = BTreeMap::<String, DropGuard>::new();
     loop {
         let wanted = servers.borrow_and_update().clone();
-        kept.retain(|server, _| wanted.contains(server));
+        tunnels.retain(|server, _| wanted.contains(server));
         for server in wanted {
-            kept.entry(server).or_insert_with_key(|server| {
-                let (executor, tasks) = Executor::new();
+            tunnels.entry(server).or_insert_with_key(|server| {
+                let (executor, guard) = Executor::new();
                 executor.execute(Arc::clone(&node).keep_tunnel(server.clone()));
-                tasks
+                guard
             });
         }
+
         if stop.run_until_cancelled(servers.changed()).await.is_none() {
             return Ok(());
         }
@@ -72,9 +73,11 @@ struct Node {
     targets: Targets,
 }
 
+/// The status and the reason with which a node answers a CONNECT that fails.
 type Refusal = (StatusCode, String);
 
 impl Node {
+    /// Opens the tunnel to one master, and opens it again whenever it ends.
     async fn keep_tunnel(self: Arc<Self>, server: String) {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
@@ -86,33 +89,39 @@ impl Node {
                     let ended = Arc::clone(&self).serve(connection).await;
                     let why = ended.map_or_else(|why| why.to_string(), |()| "closed".to_owned());
                     logging::info!(server, why, "the tunnel has ended");
+                    // A master that closes each tunnel at once is not asked at full speed.
                     if opened.elapsed() > RETRY_MAX {
                         backoff.reset();
                     }
                 }
                 Err(why) => {
                     let why = format!("{why:#}");
-                    logging::warn!(server, why, "cannot open the tunnel; trying on");
+                    logging::warn!(server, why, "cannot open the tunnel; retrying");
                 }
             }
             backoff.wait().await;
         }
     }
 
-    /// A connection to a master on which the roles of client and server are swapped.
+    /// Opens a connection to a master, and upgrades it so that client and server swap roles.
     async fn upgrade(&self, server: &str) -> anyhow::Result<Upgraded> {
         let stream = self.client.dial(server, b"http/1.1").await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let request = Request::get(PATH).header(HOST, server);
         let request = request.header(CONNECTION, "Upgrade").header(UPGRADE, PROTOCOL);
         let request = request.body(Empty::<Bytes>::new())?;
+
         let upgrading = async move {
             let response = sender.send_request(request).await?;
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                // If the server has sent an error, report that.
                 crate::read_json(response).await?;
                 anyhow::bail!("the server does not upgrade the connection");
             }
-            ensure!(response.headers().get(UPGRADE).is_some_and(|to| to == PROTOCOL));
+            ensure!(
+                response.headers().get(UPGRADE).is_some_and(|to| to == PROTOCOL),
+                "the server has upgraded the connection to another protocol than {PROTOCOL}"
+            );
             Ok(hyper::upgrade::on(response).await?)
         };
         // A failure of the connection also fails the request.
@@ -132,6 +141,7 @@ impl Node {
             .max_pending_accept_reset_streams(TUNNEL_STREAMS_MAX as usize)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW);
+
         let service = service_fn(move |request| {
             let node = Arc::clone(&self);
             let executor = executor.clone();
@@ -140,18 +150,22 @@ impl Node {
         builder.serve_connection(connection, service).await
     }
 
+    /// Answers a master's CONNECT, and relays the stream to its target in the background.
     async fn answer(
         &self,
         request: Request<Incoming>,
         executor: &Executor,
     ) -> Response<Full<Bytes>> {
         let target = request.uri().authority().and_then(|target| target.as_str().parse().ok());
-        let connected = match target.filter(|_| request.method() == Method::CONNECT) {
-            Some(target) => timeout(CONNECT_TIMEOUT, Box::pin(self.connect(target)))
-                .await
-                .unwrap_or_else(|_| Err((StatusCode::GATEWAY_TIMEOUT, "no answer".to_owned()))),
-            None => Err((StatusCode::BAD_REQUEST, "expected CONNECT IP:PORT".to_owned())),
+        let connected = match target {
+            Some(target) if request.method() == Method::CONNECT => {
+                timeout(CONNECT_TIMEOUT, Box::pin(self.connect(target)))
+                    .await
+                    .unwrap_or_else(|_| Err((StatusCode::GATEWAY_TIMEOUT, "no answer".to_owned())))
+            }
+            _ => Err((StatusCode::BAD_REQUEST, "expected CONNECT IP:PORT".to_owned())),
         };
+
         match connected {
             Ok(target) => {
                 executor.execute(async move {
@@ -169,18 +183,21 @@ impl Node {
         }
     }
 
+    /// Connects to a target, if masters may reach it.
     async fn connect(&self, target: SocketAddr) -> Result<TcpStream, Refusal> {
         if !self.targets.contains(target) && !self.is_port_of_pod(target).await? {
             let why = "it is neither the kubelet nor a pod of the node; a pod in the node's network \
                        must declare the port";
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
         }
+
         let stream = TcpStream::connect(target).await;
         let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
         stream.map_err(|why| (StatusCode::BAD_GATEWAY, why.to_string()))
     }
 
-    /// Asks the API each time: this is rare, and a cache might lag behind the master's.
+    /// Whether the address and the port belong to one of the node's pods. Asks the API each time:
+    /// this is rare, and a cache might lag behind the master's.
     async fn is_port_of_pod(&self, target: SocketAddr) -> Result<bool, Refusal> {
         let pods = self.client.json(Method::GET, &self.targets.pods_at(target.ip()), None).await;
         let pods = pods.map_err(|why| {
@@ -195,6 +212,7 @@ impl Node {
 async fn splice(master: Upgraded, mut target: TcpStream) {
     let (mut from_master, mut to_master) = tokio::io::split(TokioIo::new(master));
     let (mut from_target, mut to_target) = target.split();
+
     // However a copy ends, the shutdown passes that on to the other end.
     let up = async {
         let _ = copy(&mut from_master, &mut to_target).await;
@@ -204,6 +222,7 @@ async fn splice(master: Upgraded, mut target: TcpStream) {
         let _ = copy(&mut from_target, &mut to_master).await;
         let _ = to_master.shutdown().await;
     };
+
     tokio::pin!(up, down);
     tokio::select! {
         () = &mut up => drop(timeout(CLOSE_TIMEOUT, down).await),

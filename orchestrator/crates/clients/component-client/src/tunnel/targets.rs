@@ -10,14 +10,14 @@ use serde_json::Value;
 use object_model::Cidr;
 use object_model::validate::error::list;
 
-/// What a node lets masters reach.
+/// The addresses that a node lets masters reach.
 #[derive(Debug, Clone)]
 pub struct Targets {
     /// The node's name, by which its pods outside `pods` are looked up.
     pub node: String,
-    /// Its kubelet, at the address and port that the Node reports.
+    /// The node's kubelet, at the address and port that the Node reports.
     pub kubelet: SocketAddr,
-    /// Its range of pod addresses.
+    /// The node's pod CIDR.
     pub pods: Cidr,
 }
 
@@ -29,23 +29,27 @@ impl Targets {
         target == self.kubelet || matches!(target.ip(), IpAddr::V4(ip) if of_pod(ip))
     }
 
-    /// The path of the list of the node's pods that have an address: those in its own network, and
-    /// those whose address is from a CNI plugin's range.
+    /// The API path that lists the node's pods with this address. It finds the pods outside the pod
+    /// CIDR: those with `hostNetwork`, and those whose address is from a CNI plugin's range.
     pub(super) fn pods_at(&self, ip: IpAddr) -> String {
         format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{},status.podIP%3D{ip}", self.node)
     }
 }
 
-/// Whether a port at a pod's address belongs to the pod. In the node's network only the ports that
-/// it declares do: any other may be a service of the machine.
+/// Whether a port at a pod's address belongs to the pod. With `hostNetwork` only the ports that it
+/// declares do: any other may be a service of the machine.
 pub(super) fn has_port(pod: &Value, port: u16) -> bool {
+    if matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
+        return false;
+    }
+    if pod["spec"]["hostNetwork"] != true {
+        return true;
+    }
+
     let containers = ["containers", "initContainers"].map(|which| list(&pod["spec"][which]));
     let mut declared =
         containers.into_iter().flatten().flat_map(|container| list(&container["ports"]));
-    let has_ended = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
-    !has_ended
-        && (pod["spec"]["hostNetwork"] != true
-            || declared.any(|entry| entry["containerPort"] == port && entry["protocol"] == "TCP"))
+    declared.any(|entry| entry["containerPort"] == port && entry["protocol"] == "TCP")
 }
 
 #[cfg(test)]

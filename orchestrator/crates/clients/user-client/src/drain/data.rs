@@ -37,7 +37,7 @@ pub struct LeftBehind {
 }
 
 impl LeftBehind {
-    /// Empty only if the node is known to hold nothing.
+    /// A line for each item. Empty only if the node is known to hold nothing.
     pub fn lines(&self) -> Vec<String> {
         self.data.iter().map(Data::to_string).chain(self.unknown.iter().cloned()).collect()
     }
@@ -45,7 +45,10 @@ impl LeftBehind {
     /// The lines below a heading, for a terminal.
     pub fn describe(&self, node: &str) -> Option<String> {
         let lines = self.lines().join("\n  ");
-        (!lines.is_empty()).then(|| format!("this data stays on the disk of {node}:\n  {lines}"))
+        if lines.is_empty() {
+            return None;
+        }
+        Some(format!("this data stays on the disk of {node}:\n  {lines}"))
     }
 }
 
@@ -91,7 +94,10 @@ pub(crate) fn on_node(
 
 fn of_volume(volume: &Object, node: &str, hostname: &str) -> Option<Data> {
     let provisioned_on = volume.annotation(LOCAL_PATH_NODE);
-    let is_here = provisioned_on.map_or_else(|| is_pinned_to(volume, hostname), |on| on == node);
+    let is_here = match provisioned_on {
+        Some(holder) => holder == node,
+        None => is_pinned_to(volume, hostname),
+    };
     // An ephemeral volume is meant to go with its pod.
     if !is_here || volume.annotation(LOCAL_PATH_EPHEMERAL).is_some() {
         return None;
@@ -110,13 +116,13 @@ fn is_pinned_to(volume: &Object, hostname: &str) -> bool {
     let names_only_host = |term: &Value| {
         let lists = ["matchExpressions", "matchFields"].map(|list| term[list].as_array());
         let mut requirements = lists.into_iter().flatten().flatten();
-        requirements.any(|it| it["operator"] == "In" && it["values"] == json!([hostname]))
+        requirements.any(|rule| rule["operator"] == "In" && rule["values"] == json!([hostname]))
     };
     let terms = volume.items("/spec/nodeAffinity/required/nodeSelectorTerms");
     !terms.is_empty() && terms.iter().all(names_only_host)
 }
 
-/// The handle of a snapshot of the built-in provisioner is `NODE/DIRECTORY`.
+/// A snapshot of the built-in provisioner, if it is on the node. Its handle is `NODE/DIRECTORY`.
 fn of_snapshot(content: &Object, node: &str) -> Option<Data> {
     let given = content.text("/spec/source/snapshotHandle");
     let (holder, _) = given.or_else(|| content.text("/status/snapshotHandle"))?.split_once('/')?;

@@ -14,7 +14,7 @@ use crate::drain::Drain;
 use crate::{Error, escape};
 
 const ROUND: Duration = Duration::from_millis(500);
-/// After a disruption budget has refused.
+/// The pause before an eviction is repeated that a disruption budget has refused.
 pub const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The server's answer to one eviction.
@@ -48,7 +48,7 @@ pub struct Remaining {
 type Report<'a> = dyn Fn(&Object, Progress<'_>) + 'a;
 
 impl Drain<'_> {
-    /// Returns the pods whose eviction has failed, and those that outlast the `timeout`.
+    /// Evicts pods and waits for them. Returns those whose eviction has failed or outlasts `timeout`.
     #[tasks::boxed(?Send)]
     pub async fn evict_all(
         &self,
@@ -64,21 +64,21 @@ impl Drain<'_> {
 
         loop {
             if self.is_dry_run {
-                remaining.retain(|one| !matches!(one.eviction, Eviction::Accepted));
+                remaining.retain(|entry| !matches!(entry.eviction, Eviction::Accepted));
             }
             let present = self.pods().await?;
-            remaining.retain(|one| self.is_awaited(&one.pod, &present, report));
+            remaining.retain(|entry| self.is_awaited(&entry.pod, &present, report));
 
-            let is_over = remaining.iter().all(|one| matches!(one.eviction, Eviction::Failed(_)));
+            let is_over = remaining.iter().all(|entry| matches!(entry.eviction, Eviction::Failed(_)));
             if is_over || timeout.is_some_and(|timeout| start.elapsed() >= timeout) {
                 return Ok(remaining);
             }
 
             tokio::time::sleep(ROUND).await;
-            for one in &mut remaining {
-                let is_deferred = matches!(one.eviction, Eviction::Deferred(_));
-                if is_deferred && one.asked_at.elapsed() >= RETRY_PAUSE {
-                    *one = self.attempt(one.pod.clone(), report).await;
+            for entry in &mut remaining {
+                let is_deferred = matches!(entry.eviction, Eviction::Deferred(_));
+                if is_deferred && entry.asked_at.elapsed() >= RETRY_PAUSE {
+                    *entry = self.attempt(entry.pod.clone(), report).await;
                 }
             }
         }

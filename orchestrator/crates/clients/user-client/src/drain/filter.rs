@@ -14,7 +14,7 @@ pub struct Filter {
     pub delete_emptydir_data: bool,
     /// Evicts pods without a controller too.
     pub force: bool,
-    /// In seconds; 0 waits for every pod.
+    /// The seconds after which a terminating pod is no longer waited for. 0 waits for every pod.
     pub skip_wait_for_delete_timeout: u32,
 }
 
@@ -35,7 +35,7 @@ pub struct Plan {
     pub refusals: Vec<(String, Key)>,
 }
 
-/// The first two may come with a warning.
+/// The decision about one pod. `Evict` and `Leave` may come with a warning.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Evict(Option<&'static str>),
@@ -69,7 +69,7 @@ impl Filter {
         plan
     }
 
-    /// `daemon_set` is the result of reading the one of [`daemon_set_of`].
+    /// Decides about a pod. `daemon_set` is the result of reading the one of [`daemon_set_of`].
     fn judge(
         &self,
         pod: &Object,
@@ -77,7 +77,7 @@ impl Filter {
         now: Timestamp,
     ) -> Verdict {
         let refuse = |why: &str| Verdict::Refuse(why.to_owned());
-        let has_empty_dir = pod.items("/spec/volumes").iter().any(|it| it["emptyDir"].is_object());
+        let has_empty_dir = pod.items("/spec/volumes").iter().any(|volume| volume["emptyDir"].is_object());
         match daemon_set {
             _ if self.is_overdue(pod, now) || pod.annotation(MIRROR).is_some() => {
                 Verdict::Leave(None)

@@ -1,4 +1,4 @@
-//! The text of a kubeconfig with and without the cluster. No files.
+//! Edits the text of a kubeconfig: adds, refreshes and removes the cluster. Touches no file.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,7 @@ pub(super) const NAME: &str = "orchestrator";
 /// Names tried before giving up: `orchestrator`, `orchestrator-2`, …
 const NAMES_MAX: usize = 100;
 
-/// The cluster and who may use it.
+/// The cluster's address and CA, and a user's client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Address of the API, e.g. `https://127.0.0.1:6443`.
@@ -21,7 +21,7 @@ pub struct Entry {
     pub key_pem: String,
 }
 
-/// Why a text cannot be merged with.
+/// Why the text of a kubeconfig cannot be edited.
 #[derive(Debug, thiserror::Error)]
 pub enum MergeError {
     #[error("it is not YAML: {0}")]
@@ -32,7 +32,7 @@ pub enum MergeError {
     NoName,
 }
 
-/// The text with the cluster in it and current, and the name it has there.
+/// Adds the cluster and makes it current. Returns the new text, and the name that the cluster has.
 pub(super) fn with(
     before: Option<&str>,
     entry: &Entry,
@@ -43,6 +43,7 @@ pub(super) fn with(
     root.entry("apiVersion").or_insert_with(|| "v1".into());
     root.entry("kind").or_insert_with(|| "Config".into());
     root.entry("preferences").or_insert_with(|| json!({}));
+
     put(
         &mut root,
         "clusters",
@@ -63,9 +64,10 @@ pub(super) fn with(
             "client-key-data": STANDARD.encode(&entry.key_pem),
         }),
     )?;
+
     // A namespace chosen by `kubectl config set-context` outlives a restart of `up`.
     let mut context = find(&root, "contexts", &name)
-        .and_then(|held| held.get("context")?.as_object().cloned())
+        .and_then(|existing| existing.get("context")?.as_object().cloned())
         .unwrap_or_default();
     context.insert("cluster".into(), name.as_str().into());
     context.insert("user".into(), name.as_str().into());
@@ -85,14 +87,15 @@ pub(super) fn refreshed(
     if !is_same_cluster(&root, name, entry) {
         return Ok(None);
     }
+
     for (list, part, field, pem) in [
         ("clusters", "cluster", "certificate-authority-data", &entry.ca_pem),
         ("users", "user", "client-certificate-data", &entry.cert_pem),
         ("users", "user", "client-key-data", &entry.key_pem),
     ] {
-        let held = find(&root, list, name).and_then(|held| held.get(part)?.as_object().cloned());
+        let existing = find(&root, list, name).and_then(|existing| existing.get(part)?.as_object().cloned());
         // The user may have put a file or a token in its place, and kubectl refuses to have both.
-        let Some(mut fields) = held.filter(|held| held.contains_key(field)) else { continue };
+        let Some(mut fields) = existing.filter(|existing| existing.contains_key(field)) else { continue };
         fields.insert(field.into(), STANDARD.encode(pem).into());
         put(&mut root, list, name, part, fields.into())?;
     }
@@ -109,9 +112,10 @@ pub(super) fn without(
     if !shares_ca(&root, name, ca_pem) {
         return Ok(None);
     }
+
     for list in ["clusters", "users", "contexts"] {
         if let Some(entries) = entries(&mut root, list)? {
-            entries.retain(|held| held.get("name").and_then(Value::as_str) != Some(name));
+            entries.retain(|existing| existing.get("name").and_then(Value::as_str) != Some(name));
         }
     }
     if root.get("current-context").and_then(Value::as_str) == Some(name) {
@@ -126,15 +130,18 @@ pub(super) fn with_current(before: &str, name: &str) -> Result<String, MergeErro
     const KEY: &str = "current-context";
     let mut root = parse(before)?;
     root.insert(KEY.into(), name.into());
+
     let line = print(&Map::from_iter([(KEY.into(), name.into())]))?;
     let line = if before.contains("\r\n") { line.replace('\n', "\r\n") } else { line };
     let mut lines = Vec::from_iter(before.split_inclusive('\n'));
-    let is_it = |line: &str| line.strip_prefix(KEY).is_some_and(|rest| rest.starts_with(':'));
-    match lines.iter().position(|line| is_it(line)) {
+    let has_key = |line: &str| line.strip_prefix(KEY).is_some_and(|rest| rest.starts_with(':'));
+    match lines.iter().position(|line| has_key(line)) {
         Some(at) => lines[at] = &line,
         None if before.is_empty() || before.ends_with('\n') => lines.push(&line),
         None => lines.extend(["\n", &line]),
     }
+
+    // Keep the edited line only if the whole text now means what it should.
     let edited = lines.concat();
     if parse(&edited).is_ok_and(|read| read == root) { Ok(edited) } else { print(&root) }
 }
@@ -175,17 +182,17 @@ fn free_name(root: &Map<String, Value>, entry: &Entry, base: &str) -> Result<Str
 }
 
 fn is_same_cluster(root: &Map<String, Value>, name: &str, entry: &Entry) -> bool {
-    let server = find(root, "clusters", name).and_then(|held| held.pointer("/cluster/server"));
+    let server = find(root, "clusters", name).and_then(|existing| existing.pointer("/cluster/server"));
     shares_ca(root, name, &entry.ca_pem) || server.and_then(Value::as_str) == Some(&entry.server)
 }
 
-/// During a rotation one of the two bundles has a CA more.
+/// Whether the cluster `name` trusts a CA of `ca_pem`. During a rotation one bundle has a CA more.
 fn shares_ca(root: &Map<String, Value>, name: &str, ca_pem: &str) -> bool {
-    let held = authority(root, name).and_then(|held| STANDARD.decode(held).ok());
-    let Some(held) = held.filter(|held| !held.is_empty()) else { return false };
+    let existing = authority(root, name).and_then(|existing| STANDARD.decode(existing).ok());
+    let Some(existing) = existing.filter(|existing| !existing.is_empty()) else { return false };
     let own = Vec::from_iter(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten());
-    held == ca_pem.as_bytes()
-        || CertificateDer::pem_slice_iter(&held).flatten().any(|ca| own.contains(&ca))
+    existing == ca_pem.as_bytes()
+        || CertificateDer::pem_slice_iter(&existing).flatten().any(|ca| own.contains(&ca))
 }
 
 fn authority(root: &Map<String, Value>, name: &str) -> Option<String> {
@@ -195,7 +202,7 @@ fn authority(root: &Map<String, Value>, name: &str) -> Option<String> {
 
 fn find<'a>(root: &'a Map<String, Value>, list: &str, name: &str) -> Option<&'a Value> {
     let entries = root.get(list)?.as_array()?;
-    entries.iter().find(|held| held.get("name").and_then(Value::as_str) == Some(name))
+    entries.iter().find(|existing| existing.get("name").and_then(Value::as_str) == Some(name))
 }
 
 fn entries<'a>(
@@ -209,6 +216,7 @@ fn entries<'a>(
     }
 }
 
+/// Adds `{name: NAME, FIELD: VALUE}` to a list, in place of an entry with that name.
 fn put(
     root: &mut Map<String, Value>,
     list: &'static str,
@@ -222,9 +230,9 @@ fn put(
             root.insert(list.into(), json!([entry]));
         }
         Some(entries) => {
-            let held = entries.iter_mut().find(|held| held.get("name") == entry.get("name"));
-            match held {
-                Some(held) => *held = entry,
+            let existing = entries.iter_mut().find(|existing| existing.get("name") == entry.get("name"));
+            match existing {
+                Some(existing) => *existing = entry,
                 None => entries.push(entry),
             }
         }

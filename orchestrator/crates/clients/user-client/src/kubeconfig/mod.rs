@@ -1,4 +1,4 @@
-//! The cluster's entry in the user's kubeconfig: added beside others, taken out again, never more.
+//! Adds the cluster to the user's kubeconfig, beside any others, and removes it again.
 //!
 //! The file belongs to the user. Everything in it that is not the cluster's own entry stays as it
 //! is, unknown fields included (comments go, as they do with `kubectl config`). It is replaced as a
@@ -55,7 +55,7 @@ impl Caller {
     }
 }
 
-/// Why the kubeconfig was not changed. It is as it was.
+/// Why the kubeconfig was not changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("no kubeconfig: neither --kubeconfig, $KUBECONFIG nor $HOME says where it is")]
@@ -84,6 +84,7 @@ pub fn locate(flag: Option<&Path>, caller: &Caller) -> Result<Target, Error> {
     let home = caller.sudo.as_ref().map(|(home, ..)| home.clone()).or_else(|| caller.home.clone());
     let path = flag.map(Path::to_owned).or(listed);
     let path = path.or_else(|| home.map(|home| home.join(".kube").join("config")));
+
     // `down` reads the path from another working directory.
     let path = path.ok_or(Error::Nowhere)?;
     let path = std::path::absolute(&path).map_err(|source| Error::File { path, source })?;
@@ -135,23 +136,26 @@ pub fn remove(target: &Target, context: &str, ca_pem: &str) -> Result<bool, Erro
 /// Makes `context` the current one in a file that exists and may be written. The file keeps its
 /// owner and mode, and where possible all its other lines.
 pub fn use_context(file: &Path, context: &str) -> Result<(), Error> {
-    let at = |source| Error::File { path: file.to_owned(), source };
+    let file_error = |source| Error::File { path: file.to_owned(), source };
     let path = real_path(file)?;
-    let held = fs::metadata(&path).map_err(at)?;
+    let metadata = fs::metadata(&path).map_err(file_error)?;
     // `/dev/null` is often the first in `$KUBECONFIG`, and must not be replaced.
-    if !held.is_file() {
-        return Err(at(io::Error::other("it is not a regular file")));
+    if !metadata.is_file() {
+        return Err(file_error(io::Error::other("it is not a regular file")));
     }
-    fs::File::options().append(true).open(&path).map_err(at)?;
-    let text = merge::with_current(&fs::read_to_string(&path).map_err(at)?, context)
+    // A rename would replace even a read-only file, so check that the user may write it.
+    fs::File::options().append(true).open(&path).map_err(file_error)?;
+
+    let text = merge::with_current(&fs::read_to_string(&path).map_err(file_error)?, context)
         .map_err(|source| Error::Content { path: file.to_owned(), source })?;
+
     let temporary = path.with_extension(format!("new-{}", std::process::id()));
-    let replacement = base::file::Replacement::via(temporary, &path, 0o600).map_err(at)?;
+    let replacement = base::file::Replacement::via(temporary, &path, 0o600).map_err(file_error)?;
     let mut new = replacement.file();
-    new.write_all(text.as_bytes()).map_err(at)?;
-    fchown(new, Some(held.uid()), Some(held.gid())).map_err(at)?;
-    new.set_permissions(held.permissions()).map_err(at)?;
-    replacement.commit().map_err(at)
+    new.write_all(text.as_bytes()).map_err(file_error)?;
+    fchown(new, Some(metadata.uid()), Some(metadata.gid())).map_err(file_error)?;
+    new.set_permissions(metadata.permissions()).map_err(file_error)?;
+    replacement.commit().map_err(file_error)
 }
 
 /// Follows a symbolic link, so that it is the target that is replaced.
@@ -172,18 +176,23 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
 }
 
 fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Error> {
-    let at = |source| Error::File { path: path.to_owned(), source };
-    let held_by = fs::metadata(path).map(|held| (held.uid(), held.gid())).ok();
+    let file_error = |source| Error::File { path: path.to_owned(), source };
+    let previous_owner = fs::metadata(path).map(|metadata| (metadata.uid(), metadata.gid())).ok();
     if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(at)?;
-        set_owner(parent, owner).map_err(at)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(file_error)?;
+        set_owner(parent, owner).map_err(file_error)?;
     }
-    base::file::write_atomic(path, text.as_bytes(), 0o600).map_err(at)?;
-    set_owner(path, held_by.or(owner)).map_err(at)
+
+    base::file::write_atomic(path, text.as_bytes(), 0o600).map_err(file_error)?;
+    set_owner(path, previous_owner.or(owner)).map_err(file_error)
 }
 
+/// Changes a file's owner, if this process is root's and so may do that.
 fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
-    let Some((user, group)) = owner.filter(|_| Uid::effective().is_root()) else { return Ok(()) };
+    let Some((user, group)) = owner else { return Ok(()) };
+    if !Uid::effective().is_root() {
+        return Ok(());
+    }
     chown(path, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))).map_err(io::Error::from)
 }
 

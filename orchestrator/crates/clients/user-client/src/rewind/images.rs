@@ -77,7 +77,8 @@ pub(crate) fn missing(
     namespace: &str,
     available: &[Value],
 ) -> BTreeSet<String> {
-    let pods = objects.iter().filter_map(|it| it.past.as_ref()).filter(|it| it.kind() == "Pod");
+    let earlier = objects.iter().filter_map(|versions| versions.past.as_ref());
+    let pods = earlier.filter(|object| object.kind() == "Pod");
     let containers =
         pods.flat_map(|pod| [pod.items("/spec/initContainers"), pod.items("/spec/containers")]);
     let name_if_missing = |container: &Value| {
@@ -85,10 +86,14 @@ pub(crate) fn missing(
         let (named, digest) = text(&container["image"]).split_once('@')?;
         let reference = Reference::parse(named).ok()?;
         let (owner, repository) = pushed::locate(&reference)?;
-        let (separator, version) =
-            named.rsplit_once(':').map_or(('@', digest), |(_, tag)| (':', tag));
-        let is_missing = owner == namespace && !has(available, &repository, version);
-        is_missing.then(|| format!("{repository}{separator}{version}"))
+        let (separator, version) = match named.rsplit_once(':') {
+            Some((_, tag)) => (':', tag),
+            None => ('@', digest),
+        };
+        if owner != namespace || has(available, &repository, version) {
+            return None;
+        }
+        Some(format!("{repository}{separator}{version}"))
     };
     containers.flatten().filter_map(name_if_missing).collect()
 }

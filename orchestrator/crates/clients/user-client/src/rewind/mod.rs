@@ -2,16 +2,17 @@
 //!
 //! `past` reads the server's history and the live objects, `plan` compares them, and `write` makes
 //! the requests, first as a dry run. The user's own rights and every admission rule apply to them.
-//! `trash` and `retained` find the files of deleted claims, and `images` those pushed to a deleted namespace.
+//! `trash` and `retained` find the files of deleted claims, and `images` finds the images that were
+//! pushed to a deleted namespace.
 
-mod trash;
-mod images;
 mod past;
 mod plan;
+mod write;
+mod trash;
 mod retained;
+mod images;
 #[cfg(test)]
 mod tests;
-mod write;
 
 use anyhow::{Result, ensure};
 use jiff::Timestamp;
@@ -23,10 +24,10 @@ pub use self::plan::{Action, Step};
 pub use self::write::Writer;
 use crate::{Client, Discovery, JSON, pages};
 
-/// They hold the cluster's own keys and tokens, which must not go back.
+/// The namespaces that cannot be rewound: they hold the cluster's own keys and tokens.
 const SYSTEM_NAMESPACES: [&str; 3] = ["kube-system", "kube-public", "kube-node-lease"];
 
-/// The namespace's objects, and the Namespace itself if it has been deleted.
+/// Reads a namespace's objects at `at` and now, and the Namespace itself if it has been deleted.
 #[tasks::boxed]
 pub async fn read(client: &Client, name: &str, at: Timestamp) -> Result<Contents> {
     ensure!(
@@ -34,6 +35,7 @@ pub async fn read(client: &Client, name: &str, at: Timestamp) -> Result<Contents
         "{name} holds the cluster's own state, and cannot be rewound: apply single objects from \
          `orchestrator get --at`"
     );
+
     let discovery = Discovery::fetch(client).await?;
     let mut contents = Contents::read(client, &discovery, name, at).await?;
     // This is also what a user sees whose rights do not reach an earlier namespace of the name.

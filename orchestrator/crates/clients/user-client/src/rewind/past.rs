@@ -16,7 +16,7 @@ use crate::{Client, Discovery, Error, JSON, Resource, pages};
 
 /// Below this path a server has the changes of each object.
 pub const HISTORY: &str = "/orchestrator/v1/history";
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 /// Resources that only record what the cluster's components do, by group and name.
 const RECORDS: [(&str, &str); 5] = [
     ("", "events"),
@@ -32,7 +32,7 @@ pub struct Window {
     pub oldest: Timestamp,
 }
 
-/// What had one name at either time. At least one of the two exists.
+/// The earlier and the live object of one name. At least one of the two exists.
 pub struct Versions {
     pub(crate) resource: Resource,
     pub(crate) namespace: String,
@@ -67,6 +67,7 @@ impl Window {
             }
             answer => answer?,
         };
+
         let [now, oldest] =
             ["now", "oldest"].map(|name| object_model::time::parse(text(&window[name])));
         let (now, oldest) = now.zip(oldest).context("the server sent no time")?;
@@ -75,7 +76,7 @@ impl Window {
 }
 
 impl Versions {
-    /// `deployment.apps/web`.
+    /// The kind and the name, as in `deployment.apps/web`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.resource.qualified_kind(), self.name)
     }
@@ -84,14 +85,14 @@ impl Versions {
         self.resource.path(Some(&self.namespace), Some(&self.name))
     }
 
-    /// Whether it was a claim, other than that of a pod's ephemeral volume, and that claim is gone.
+    /// Whether the earlier object is a claim that is gone. Claims of ephemeral volumes do not count.
     pub(crate) fn is_deleted_claim(&self) -> bool {
         let is_claim =
             self.resource.group.is_empty() && self.resource.kind == "PersistentVolumeClaim";
-        self.past.as_ref().filter(|_| is_claim).is_some_and(|past| {
-            past.controller().is_none_or(|owner| owner.kind != "Pod")
-                && self.live.as_ref().is_none_or(|live| live.uid() != past.uid())
-        })
+        let Some(past) = &self.past else { return false };
+        is_claim
+            && past.controller().is_none_or(|owner| owner.kind != "Pod")
+            && self.live.as_ref().is_none_or(|live| live.uid() != past.uid())
     }
 
     pub fn has_controller(&self) -> bool {
@@ -116,10 +117,11 @@ impl Contents {
                     contents.forbidden.push(resource.plural.clone());
                     continue;
                 }
-                // An extension server holds them, so they have no history.
+                // An extension API server holds this resource, so it has no history.
                 (Err(error), _) if error.code() == Some(400) => continue,
                 (Err(error), _) | (_, Err(error)) => return Err(error.into()),
             };
+
             let mut by_name = BTreeMap::<String, [Option<Object>; 2]>::new();
             for (side, list) in lists.into_iter().enumerate() {
                 for object in list.into_iter().filter_map(Object::from_value) {
@@ -127,6 +129,7 @@ impl Contents {
                     sides[side] = Some(object);
                 }
             }
+
             for (name, [past, live]) in by_name {
                 let resource = resource.clone();
                 let namespace = namespace.to_owned();
@@ -146,12 +149,15 @@ impl Contents {
     /// A sentence about what is left out for lack of rights.
     pub fn omissions(&self) -> Option<String> {
         let names = self.forbidden.join(", ");
-        (!names.is_empty()).then(|| format!("Left out, since you may not list them: {names}."))
+        if names.is_empty() {
+            return None;
+        }
+        Some(format!("Left out, since you may not list them: {names}."))
     }
 }
 
 async fn list(client: &Client, path: &str, at: Option<Timestamp>) -> Result<Vec<Value>, Error> {
-    pages::read(client, &pages::path_at(path, at), JSON, PAGE).await.map(pages::items)
+    pages::read(client, &pages::path_at(path, at), JSON, PAGE_SIZE).await.map(pages::items)
 }
 
 /// The namespaced resources that users write, each in its preferred version.

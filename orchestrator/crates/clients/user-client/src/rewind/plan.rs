@@ -32,7 +32,7 @@ pub(crate) const BUILT_IN_GROUPS: [&str; 13] = [
     "resource.k8s.io",
     "storage.k8s.io",
 ];
-/// What the server sets.
+/// The fields that the server sets.
 const SERVER_SET: [&str; 8] = [
     "/metadata/creationTimestamp",
     "/metadata/deletionGracePeriodSeconds",
@@ -43,7 +43,7 @@ const SERVER_SET: [&str; 8] = [
     "/metadata/uid",
     "/status",
 ];
-/// What controllers maintain in objects of any kind.
+/// The fields that controllers maintain in objects of any kind.
 const MAINTAINED: [&str; 3] = [
     "/metadata/finalizers",
     "/metadata/annotations/deployment.kubernetes.io~1revision",
@@ -64,7 +64,7 @@ pub enum Action {
     Create,
     Update,
     Delete,
-    /// It differs, and stays so for this reason.
+    /// The object differs from its earlier version, and is left alone for this reason.
     Leave(&'static str),
 }
 
@@ -76,7 +76,7 @@ pub struct Step<'a> {
     kept: Vec<&'static str>,
 }
 
-/// What one object's step depends on among the others.
+/// The facts about other objects that an object's step depends on.
 struct Surroundings<'a> {
     /// The uids of the objects whose deletion would take a claim along; `None` if that is unknown.
     claim_owners: Option<BTreeSet<&'a str>>,
@@ -88,34 +88,41 @@ struct Surroundings<'a> {
 /// deletions last, so that a run that is cut short has removed nothing.
 pub(crate) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
     let surroundings = Surroundings {
-        claim_owners: knows_claims.then(|| claim_owners(objects)),
+        claim_owners: if knows_claims { Some(claim_owners(objects)) } else { None },
         autoscaled: objects.iter().filter_map(scale_target).collect(),
     };
-    let mut steps = Vec::from_iter(objects.iter().filter_map(|it| surroundings.step(it)));
+    let mut steps = Vec::from_iter(objects.iter().filter_map(|versions| surroundings.step(versions)));
+
     let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
     steps.sort_by_cached_key(|step| {
+        let Versions { resource, past: earlier, data, .. } = step.versions;
+        let is_deletion = step.action == Action::Delete;
+
         // Data follows the Namespace. It precedes whatever might create an empty claim in its place,
         // or pull a public image of the same name.
-        if step.versions.data.is_some() {
-            return (step.action == Action::Delete, 0, (0, true));
-        }
-        let owners = step.versions.past.as_ref().map_or(0, |it| ancestors(&past, [it]).len());
-        let rank = (object_files::rank(&step.versions.resource.kind), false);
-        (step.action == Action::Delete, owners, rank)
+        let has_data = data.is_some();
+        let owners = match earlier {
+            Some(object) if !has_data => ancestors(&past, [object]).len(),
+            _ => 0,
+        };
+        let kind_rank = if has_data { 0 } else { object_files::rank(&resource.kind) };
+        (is_deletion, owners, kind_rank, has_data)
     });
     steps
 }
 
 impl Surroundings<'_> {
+    /// The step for one name. `None` if nothing differs, or if a controller looks after the object.
     fn step<'a>(&self, versions: &'a Versions) -> Option<Step<'a>> {
         let resource = &versions.resource;
         let is_built_in = BUILT_IN_GROUPS.contains(&resource.group.as_str());
-        // A custom resource may have the name of a built-in kind.
+        // A custom resource may have the name of a built-in kind, so its kind counts as "".
         let kind = if is_built_in { resource.kind.as_str() } else { "" };
         let is_root_ca = versions.name() == "configmap/kube-root-ca.crt";
         if (versions.has_controller() && !versions.is_deleted_claim()) || is_root_ca {
             return None;
         }
+
         let past = versions.past.as_ref().filter(|past| !past.is_deleting());
         let mut step = Step { versions, action: Action::Update, kept: MAINTAINED.to_vec() };
         step.action = match (past, &versions.live) {
@@ -129,18 +136,22 @@ impl Surroundings<'_> {
             (Some(_), Some(live)) if live.is_deleting() => {
                 Action::Leave("it is being deleted; rewind again when it is gone")
             }
-            // Its volume has changed it since, and it cannot shrink.
+            // A claim is never updated: binding has changed it since, and it cannot shrink.
             (Some(past), Some(live)) if kind == "PersistentVolumeClaim" => {
                 claim_replacement(past, live, versions.data.as_ref())?
             }
             (Some(past), Some(live)) => {
                 step.kept.extend(self.kept(kind, past, live));
-                (!step.is_same(past, live)).then(|| self.update(kind, past, live))?
+                if step.is_same(past, live) {
+                    return None;
+                }
+                self.update(kind, past, live)
             }
         };
         Some(step)
     }
 
+    /// The action for an object that did not exist at the earlier time.
     fn deletion(&self, kind: &str, live: &Object) -> Action {
         Action::Leave(match kind {
             "PersistentVolumeClaim" => "it is new, but holds data",
@@ -154,6 +165,7 @@ impl Surroundings<'_> {
         })
     }
 
+    /// The action for an object that has changed.
     fn update(&self, kind: &str, past: &Object, live: &Object) -> Action {
         let ordinals = |set: &Object| {
             let start = set.int("/spec/ordinals/start").unwrap_or(0);
@@ -221,7 +233,7 @@ fn claim_replacement(past: &Object, live: &Object, data: Option<&Data>) -> Optio
     match data {
         // An earlier rewind has created the claim, and may not have got to its volume.
         Some(Data::Retained(volume)) if volume.is_requested_by(live) => {
-            (!volume.is_bound_to(live)).then_some(Action::Create)
+            if volume.is_bound_to(live) { None } else { Some(Action::Create) }
         }
         _ if has_its_files => None,
         Some(_) => Some(Action::Leave(NAME_IS_TAKEN)),
@@ -229,6 +241,7 @@ fn claim_replacement(past: &Object, live: &Object, data: Option<&Data>) -> Optio
     }
 }
 
+/// The action for an object that was deleted.
 fn creation(kind: &str, past: &Object) -> Action {
     const RUNS_ONCE: &str = "it was deleted, and may have run to its end";
     Action::Leave(match kind {
@@ -248,6 +261,7 @@ impl Step<'_> {
             Some(live) => self.kept.iter().for_each(|pointer| desired.copy(live, pointer)),
             None if past.kind() == "Pod" => {
                 desired.remove("/spec/ephemeralContainers");
+                // The pod keeps its node only if its author chose that, and not the scheduler.
                 let has_chosen =
                     |entry: &Value| !entry["fieldsV1"]["f:spec"]["f:nodeName"].is_null();
                 if !past.items("/metadata/managedFields").iter().any(has_chosen) {
@@ -304,7 +318,7 @@ impl Step<'_> {
             .map(|object| Some(self.content(object.as_ref()?)))
     }
 
-    /// An object as far as this step concerns it.
+    /// An object without the fields that this step leaves alone.
     fn content(&self, object: &Object) -> Object {
         without(object, &self.kept)
     }
@@ -321,6 +335,7 @@ impl Step<'_> {
     }
 }
 
+/// A copy of an object without the `kept` fields and those that the server sets.
 fn without(object: &Object, kept: &[&str]) -> Object {
     let mut object = object.clone();
     for pointer in SERVER_SET.iter().chain(kept) {
@@ -344,14 +359,18 @@ fn deletes_claims(set: &Object, when: &str) -> bool {
     set["spec"]["persistentVolumeClaimRetentionPolicy"][when] == "Delete"
 }
 
+/// The kind and the name of an autoscaler's workload, if the autoscaler exists at both times.
 fn scale_target(versions: &Versions) -> Option<(&str, &str)> {
-    let live = versions.past.as_ref().and(versions.live.as_ref())?;
+    let live = versions.live.as_ref()?;
+    if versions.past.is_none() || live.kind() != "HorizontalPodAutoscaler" {
+        return None;
+    }
     let target = live.get("/spec/scaleTargetRef")?;
-    (live.kind() == "HorizontalPodAutoscaler")
-        .then(|| (text(&target["kind"]), text(&target["name"])))
+    Some((text(&target["kind"]), text(&target["name"])))
 }
 
-/// The claim of a pod's ephemeral volume does not count: it is meant to go with the pod.
+/// The uids of all direct and indirect owners of live claims. The claim of a pod's ephemeral volume
+/// does not count: it is meant to go with the pod.
 fn claim_owners(objects: &[Versions]) -> BTreeSet<&str> {
     let live = || objects.iter().filter_map(|versions| versions.live.as_ref());
     let is_lasting_claim = |object: &&Object| {

@@ -14,7 +14,7 @@ use crate::{Client, Error, JSON};
 
 const SIZE: &str = "/spec/resources/requests/storage";
 
-/// The server's item about the files of one claim.
+/// The files of one deleted claim, as an item of the server's list of the trash.
 pub(crate) struct Files(pub(crate) Value);
 
 /// Gives each claim its files, if the trash or a retained volume has them.
@@ -26,12 +26,14 @@ pub(crate) async fn find(
     if !objects.iter().any(Versions::is_deleted_claim) {
         return Ok(());
     }
+
     let path = format!("/orchestrator/v1/bin/namespaces/{namespace}/persistentvolumeclaims");
     let trash = match client.get(&path, JSON).await {
         // An older server has no trash, and authorizes an unknown path before it looks for it.
         Err(error) if matches!(error.code(), Some(403 | 404)) => return Ok(()),
         trash => trash?,
     };
+
     for versions in objects.iter_mut().filter(|versions| versions.is_deleted_claim()) {
         let uid = versions.past.as_ref().map(Object::uid);
         let mut items = trash["items"].as_array().into_iter().flatten();
@@ -48,7 +50,7 @@ impl Files {
         text(&self.0["node"])
     }
 
-    /// The node has not answered since the claim was deleted.
+    /// Whether the node has not answered since the claim was deleted.
     pub(crate) fn is_pending(&self) -> bool {
         self.0["pending"] == true
     }
@@ -64,13 +66,15 @@ impl Files {
         let uid = &self.0["claim"]["uid"];
         let source = json!({"apiGroup": "orchestrator.local", "kind": "DeletedClaim", "name": uid});
         claim.set("/spec/dataSourceRef", source);
+
+        // The claim may have been expanded between the earlier time and its deletion.
         let last = Quantity::from_units(self.0["claim"]["bytes"].as_i64().unwrap_or(0));
         if claim.get(SIZE).and_then(Quantity::from_json) < Some(last) {
             claim.set(SIZE, last.to_text(Format::Binary));
         }
     }
 
-    /// The patch of their Node that hands them to the namespace with this uid.
+    /// The patch of the Node that hands these files to the namespace with this uid.
     pub(crate) fn handover(&self, namespace_uid: &Value) -> Value {
         let mut claim = self.0["claim"].clone();
         claim["namespaceUid"] = namespace_uid.clone();
@@ -81,7 +85,7 @@ impl Files {
 
 /// Removes all that ties an earlier claim to its volume, its source and its owner.
 pub(crate) fn unbind(claim: &mut Object) {
-    // Its owner is created after it, or a StatefulSet would make an empty one first.
+    // The owner does not exist yet: a StatefulSet that came first would make an empty claim.
     for pointer in ["/spec/volumeName", "/spec/dataSource", "/spec/dataSourceRef", OWNERS] {
         claim.remove(pointer);
     }

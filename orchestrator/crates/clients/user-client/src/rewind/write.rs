@@ -23,15 +23,15 @@ pub struct Writer<'a> {
     client: &'a Client,
     is_dry_run: bool,
     has_namespace: bool,
-    /// For the uid of an earlier object, that of the live one of its name.
+    /// Maps the uid of each earlier object to the uid of the live object of its name.
     uids: BTreeMap<String, String>,
 }
 
 impl<'a> Writer<'a> {
     pub fn new(client: &'a Client, Contents { objects, .. }: &Contents) -> Self {
-        let pairs = objects.iter().filter_map(|it| it.past.as_ref().zip(it.live.as_ref()));
+        let pairs = objects.iter().filter_map(|versions| versions.past.as_ref().zip(versions.live.as_ref()));
         let uids = pairs.map(|(past, live)| (past.uid().to_owned(), live.uid().to_owned()));
-        let has_namespace = objects.iter().all(|it| it.resource.namespaced);
+        let has_namespace = objects.iter().all(|versions| versions.resource.namespaced);
         Self { client, is_dry_run: false, has_namespace, uids: uids.collect() }
     }
 
@@ -46,6 +46,7 @@ impl<'a> Writer<'a> {
         if self.is_dry_run && !self.has_namespace {
             return Ok(());
         }
+
         let written = match step.action {
             Action::Create => match &step.versions.data {
                 Some(Data::Images(images)) => return self.adopt(images).await,
@@ -57,12 +58,14 @@ impl<'a> Writer<'a> {
             }
             Action::Leave(_) => return Ok(()),
         };
+
         let Some(past) = step.versions.past.as_ref() else { return Ok(()) };
         if step.action == Action::Delete || self.is_dry_run {
             return Ok(());
         }
         let uid = &written["metadata"]["uid"];
         self.uids.insert(past.uid().to_owned(), text(uid).to_owned());
+
         // The write has made us the manager of the fields that it changed, and the next server-side
         // apply, such as Helm's, would conflict with us. So their earlier managers get them back.
         let Some(managers) = past.get("/metadata/managedFields") else { return Ok(()) };
@@ -77,6 +80,7 @@ impl<'a> Writer<'a> {
 
     async fn create(&self, step: &Step<'_>) -> Result<Value, Error> {
         let Some(mut desired) = step.desired(None) else { return Ok(Value::Null) };
+        // An owner that was created again has a new uid.
         if let Some(Value::Array(owners)) = desired.get_mut(OWNERS) {
             for owner in owners {
                 if let Some(uid) = self.uids.get(text(&owner["uid"])) {
@@ -84,12 +88,14 @@ impl<'a> Writer<'a> {
                 }
             }
         }
+
         let Versions { resource, namespace, data, .. } = step.versions;
         if let Some(Data::Trash(files)) = data
             && files.is_of_earlier_namespace()
         {
             self.hand_over(files, namespace).await?;
         }
+
         let path = self.query(&resource.path(Some(namespace), None));
         let is_service = desired.kind() == "Service" && has_cluster_ip(&desired);
         match self.client.json(Method::POST, &path, Some(desired.as_value())).await {
@@ -127,7 +133,8 @@ impl<'a> Writer<'a> {
                 "it stays Pending until an administrator repeats this rewind: {}",
                 error.message()
             ))),
-            patched => patched.map(|_| claim),
+            Err(error) => Err(error),
+            Ok(_) => Ok(claim),
         }
     }
 
@@ -158,8 +165,10 @@ impl<'a> Writer<'a> {
             if shown.is_some_and(|shown| shown.uid() != live.uid() || !step.is_same(shown, &live)) {
                 return Err(Error::Other("it has changed since it was shown".to_owned()));
             }
-            let written = match step.desired(Some(&live)).filter(|_| step.action != Action::Delete)
-            {
+
+            let desired =
+                if step.action == Action::Delete { None } else { step.desired(Some(&live)) };
+            let written = match desired {
                 Some(mut desired) => {
                     for pointer in ["/metadata/uid", "/metadata/resourceVersion", "/status"] {
                         desired.copy(&live, pointer);
@@ -170,6 +179,7 @@ impl<'a> Writer<'a> {
                 }
                 None => self.delete(&path, &live).await,
             };
+
             match written {
                 Err(error) if error.code() == Some(409) && retries < CONFLICT_RETRIES => {
                     retries += 1
