@@ -168,6 +168,7 @@ impl Api {
             Err(Error::Refused(status)) if status.is_not_found() => return Ok(()),
             done => done?,
         };
+
         let mut options = uid_precondition(&pod.meta.uid);
         options.grace_period_seconds = grace;
         self.delete(Pod::kind(), &key, &options).await
@@ -209,6 +210,7 @@ impl Api {
                     None => revisions.push((kind.clone(), revision)),
                 }
             }
+            // After a time-out or a lost connection the write may still have been applied.
             Err(status) if status.code >= 500 => self.record_unknown_outcome(kind),
             Err(_) => {}
         }
@@ -225,6 +227,7 @@ impl Api {
                 cache.wait_for(revision).await;
             }
         }
+
         if !unknown_outcome.is_empty() {
             // If those writes were applied at all, it was at or before this revision.
             let Some(newest) = self.context().backend().0.newest_revision().await else { return };

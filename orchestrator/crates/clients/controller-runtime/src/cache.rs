@@ -41,9 +41,9 @@ const PROGRESS_RETRY: Duration = Duration::from_millis(100);
 pub struct Change<'a, T> {
     /// The object's name.
     pub key: &'a Key,
-    /// Before; absent when it is new.
+    /// The object before the change; absent when it is new.
     pub old: Option<&'a Arc<T>>,
-    /// After; absent when it is gone.
+    /// The object after the change; absent when it is gone.
     pub new: Option<&'a Arc<T>>,
 }
 
@@ -92,7 +92,7 @@ struct Inner<T> {
 struct Objects<T> {
     slots: Vec<Option<Arc<T>>>,
     indexer: Indexer,
-    /// What an object is found by, besides its name.
+    /// Computes the index terms by which an object is found, besides its name.
     terms: fn(&T) -> Terms,
 }
 
@@ -114,6 +114,7 @@ impl<T> Objects<T> {
             }
             None => self.indexer.insert(key, &terms),
         };
+
         if slot == self.slots.len() {
             self.slots.push(None);
         }
@@ -142,6 +143,7 @@ impl<T> Event<T> {
     }
 }
 
+/// False once the term of leadership in which the subscription was made has ended.
 fn is_wanted<T>((_, until): &Subscription<T>) -> bool {
     !until.as_ref().is_some_and(CancellationToken::is_cancelled)
 }
@@ -196,7 +198,8 @@ impl<T> Cache<T> {
         self.find(&|indexer| indexer.iter().map(|(_, slot)| slot).collect())
     }
 
-    /// The names and objects of a namespace, or all. That of cluster-wide objects is empty.
+    /// The keys and objects of one namespace, or of all. The namespace of cluster-scoped objects is
+    /// the empty string.
     pub(super) fn entries(&self, namespace: Option<&str>) -> Vec<(Key, Arc<T>)> {
         self.read(|objects| {
             let entry =
@@ -219,7 +222,7 @@ impl<T> Cache<T> {
         self.read(|objects| objects.indexer.len())
     }
 
-    /// True when there is none.
+    /// True when the cache holds no object.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -272,12 +275,15 @@ impl<T> Cache<T> {
             all.map(|(key, slot)| (Arc::clone(key), Arc::clone(objects.at(slot))))
                 .collect::<Vec<_>>()
         });
+
+        // No change is applied during the replay, since `apply` takes the same lock.
         let replay = || {
             for (key, object) in &present {
                 subscriber(&Change { key, old: None, new: Some(object) });
             }
         };
         bulk::run(present.len(), Box::new(replay));
+
         subscribers.retain(is_wanted);
         subscribers.push((subscriber, until));
     }
@@ -291,6 +297,7 @@ impl<T> Cache<T> {
     pub(super) fn apply(&self, events: Vec<Event<T>>, revision: i64) {
         let mut subscribers = bulk::lock(&self.inner.subscribers);
         subscribers.retain(is_wanted);
+
         for event in events {
             match event {
                 Event::Put(key, object) => {
@@ -306,6 +313,8 @@ impl<T> Cache<T> {
             }
         }
         drop(subscribers);
+
+        // The revision moves last: when `wait_for` returns, all subscribers have seen the changes.
         self.inner.revision.send_if_modified(|seen| {
             let moved = revision > *seen;
             *seen = revision.max(*seen);
@@ -329,6 +338,7 @@ impl<T> Cache<T> {
                     events.push(Event::Delete(Key::clone(key)));
                 }
             }
+
             for (key, object) in listed {
                 let known = objects.get(&key);
                 if known.is_none_or(|known| !is_same(known, &object)) {
@@ -336,6 +346,7 @@ impl<T> Cache<T> {
                 }
             }
         });
+
         self.apply(events, revision);
     }
 }
@@ -378,7 +389,8 @@ impl<T: View> Cache<T> {
         found
     }
 
-    /// Searches the objects of `hint` instead, if they are fewer than those of any label.
+    /// Finds the objects that `selector` matches. The candidates come from the smallest index
+    /// entry: that of a required label, or `hint`.
     fn select(
         &self,
         namespace: &str,
@@ -386,14 +398,14 @@ impl<T: View> Cache<T> {
         hint: Option<Terms>,
     ) -> Vec<Arc<T>> {
         let required = Terms::required(namespace, selector);
-        let mut found = self.find(&|indexer| match required
-            .iter()
-            .chain(&hint)
-            .min_by_key(|terms| indexer.count(terms))
-        {
-            Some(rarest) => indexer.find(rarest),
-            None => indexer.in_namespace(namespace),
+        let mut found = self.find(&|indexer| {
+            let rarest = required.iter().chain(&hint).min_by_key(|terms| indexer.count(terms));
+            match rarest {
+                Some(terms) => indexer.find(terms),
+                None => indexer.in_namespace(namespace),
+            }
         });
+
         found.retain(|object| selector.matches_map(&object.meta().labels));
         found
     }
@@ -408,7 +420,7 @@ impl<T: View> Cache<T> {
         self.apply(vec![Event::Delete(key.clone())], self.revision() + 1);
     }
 
-    /// [`Self::replace_by`] the objects' revisions.
+    /// [`Self::replace_by`], where an object is unchanged if its revision is the same.
     pub(super) fn replace(&self, listed: Vec<(Key, Arc<T>)>, revision: i64) {
         self.replace_by(listed, revision, |old, new| old.meta().revision == new.meta().revision);
     }

@@ -58,8 +58,10 @@ impl Context {
             }),
             requested: Arc::default(),
         };
+
         let clock_jumps = watch::Sender::default();
         tasks.spawn("clock", root, clock::watch_jumps(clock_jumps.clone(), tasks.token()));
+
         let metrics = metrics::Registry::default();
         Self { caches, events, identity: None, clock_jumps, metrics }
     }
@@ -193,12 +195,12 @@ struct Inner {
 struct Slot {
     typed: Arc<dyn Any + Send + Sync>,
     any: Arc<dyn AnyCache>,
-    /// Stops its reflector.
+    /// Stops the cache's reflector.
     stop: CancellationToken,
 }
 
 impl Caches {
-    /// Where they get their objects.
+    /// The back end from which the caches list and watch.
     #[doc(hidden)]
     pub fn backend(&self) -> &Backend {
         &self.inner.backend
@@ -239,6 +241,7 @@ impl Caches {
         if cache.revision() >= revision {
             return Ok(namespace.map_or_else(|| cache.list(), |name| cache.in_namespace(name)));
         }
+
         let scope = namespace.map_or(Scope::All, |name| Scope::Namespace(name.to_owned()));
         let mut objects = Vec::new();
         let mut add = |record| objects.extend(informer::parse(T::kind(), &record));
@@ -315,6 +318,7 @@ impl Caches {
         start: fn(&Self, &Kind, &Scope) -> Slot,
     ) -> Slot {
         let scope = self.inner.backend.0.widen(kind, scope);
+
         let selection = (kind.storage.clone(), scope.clone());
         let mut slots = self.inner.slots.lock();
         let views = slots.entry(selection.clone()).or_default();
@@ -332,7 +336,7 @@ impl Caches {
         Slot { typed: Arc::new(cache.clone()), any: Arc::new(cache), stop }
     }
 
-    /// Returns the token that stops it.
+    /// Runs an informer in a task, and returns the token that stops it.
     fn spawn_informer(
         &self,
         informer: Box<dyn AnyInformer>,

@@ -86,7 +86,7 @@ impl Writer for Api {
 pub trait Controller<W: Writer>: Sync {
     /// The unit of work: mostly an object's name.
     type Key: Ord + Clone + Debug + Send + Sync + 'static;
-    /// Its name in logs and events.
+    /// The controller's name in logs and events.
     const NAME: &'static str;
 
     /// All keys, for the periodic resync.
@@ -139,6 +139,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
             queue.add(key);
             is_ready = queue.depth() > depth;
         });
+
         // For a key that waits, runs or cools down, the loop wakes by itself.
         if is_ready {
             self.inner.added.notify_one();
@@ -162,7 +163,7 @@ impl<K: Ord + Clone> WorkQueue<K> {
     }
 }
 
-/// Ends a queue's reports when its loop ends or is dropped.
+/// Stops reporting a queue's metrics when its loop ends or is dropped.
 struct Reporting<'a, K: Ord + Clone>(&'a WorkQueue<K>);
 
 impl<K: Ord + Clone> Drop for Reporting<'_, K> {
@@ -225,6 +226,7 @@ async fn run_any<K: Ord + Clone + Debug + Send + Sync>(
     let workers =
         Workers { name: controller.name(), count: WORKERS, metrics: api.context().metrics() };
     let run = |key| attempt(controller, key, api).boxed();
+
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
@@ -253,15 +255,15 @@ async fn resync<K: Ord + Clone>(controller: &dyn AnyController<K>, work: &WorkQu
 pub struct Workers<'a> {
     /// The controller's name.
     pub name: &'static str,
-    /// Keys that run at the same time.
+    /// How many keys may run at the same time.
     pub count: usize,
-    /// Where the queue is measured.
+    /// The registry for the queue's metrics.
     pub metrics: &'a metrics::Registry,
 }
 
 /// A run that has ended.
 pub struct Finished<K> {
-    /// Its key.
+    /// The key that was reconciled.
     pub key: K,
     /// Whether the key runs again.
     pub outcome: Outcome,
@@ -278,26 +280,32 @@ impl Workers<'_> {
     ) {
         // An earlier term of leadership may have ended in the middle of runs.
         work.queue().change(now(), Queue::recover);
+
         let series = Series::of(self.metrics, self.name);
         work.queue().report_as(Some(series));
         let _reporting = Reporting(work);
+
         let mut running = FuturesUnordered::new();
         loop {
             // Runs that write nothing never wait, and a resync has thousands of them.
             tokio::task::coop::consume_budget().await;
+
             while running.len() < self.count {
                 let began = now();
                 let Some(key) = work.queue().next(began) else { break };
                 running.push(run(key).map(move |ended| (ended, began)));
             }
+
             // While all workers are busy no timer is needed: the end of a run wakes the loop.
-            let wake = work.queue().wake_at().filter(|_| running.len() < self.count);
+            let wake_at = work.queue().wake_at();
+            let has_free_worker = running.len() < self.count;
             let alarm = async {
-                match wake {
-                    Some(at) => tokio::time::sleep_until(at.into()).await,
-                    None => std::future::pending().await,
+                match wake_at {
+                    Some(at) if has_free_worker => tokio::time::sleep_until(at.into()).await,
+                    _ => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 () = work.inner.added.notified() => {}
                 () = alarm => {}
@@ -312,16 +320,19 @@ impl Workers<'_> {
     }
 }
 
-/// One run and its barrier.
+/// Reconciles `key` once, then waits at the revision barrier.
 async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api) -> Finished<K> {
     let api = api.fresh();
     let mut visited = 0;
     let run = count_visits(controller.reconcile(&key, &api), &mut visited);
     let ended = AssertUnwindSafe(run).catch_unwind().await;
+
+    // A run that failed may have written too, so every run waits.
     let controller = controller.name();
     if tokio::time::timeout(BARRIER, api.wait_for_caches()).await.is_err() {
         logging::warn!(controller, ?key, "the caches do not show the last writes yet");
     }
+
     let now = Instant::now();
     let outcome = match ended {
         Ok(Ok(Next::Await)) => Outcome::Settled,

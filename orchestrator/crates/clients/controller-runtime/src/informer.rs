@@ -20,7 +20,7 @@ use api::kinds::Kind;
 pub(super) struct Informer<T> {
     kind: Kind,
     cache: Cache<T>,
-    /// For Events about malformed objects.
+    /// Records Events about malformed objects.
     events: Recorder,
     /// The part of an update that has been read so far.
     pending: Vec<Event<T>>,
@@ -95,6 +95,7 @@ impl<T: View> Informer<T> {
         let Some(object) = parse::<T>(&self.kind, &record) else {
             return Event::Delete(record.key);
         };
+
         if object.meta().malformed.is_some() {
             let known = self.cache.get(&record.key);
             let known = known.as_deref().map(View::meta);
@@ -110,6 +111,7 @@ fn report_malformed(events: &Recorder, kind: &Kind, name: &Key, meta: &Meta, kno
     if known.is_some_and(|known| known.uid == meta.uid && known.malformed == meta.malformed) {
         return;
     }
+
     logging::error!(kind = kind.kind, %name, why, "a stored object cannot be read whole");
     let about = ObjectRef {
         kind: kind.clone(),
@@ -127,6 +129,7 @@ pub(super) fn parse<T: View>(kind: &Kind, record: &Record) -> Option<Arc<T>> {
         Ok(text) => (read::<T>(kind, &text), None),
         Err(status) => (T::default(), Some(status.message)),
     };
+
     let meta = object.meta_mut();
     meta.malformed = unread.or_else(|| meta.malformed.take());
     meta.revision = record.revision;

@@ -18,6 +18,7 @@ pub mod controller;
 pub mod events;
 pub mod exposure;
 pub mod key_index;
+pub mod last_known;
 pub mod local_path;
 pub mod node_lease;
 pub mod node_pods;

@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::Context;
 use crate::backend::{Backend, Record, Scope};
 use api::kinds::POD;
-use api::{Key, Object, Status};
+use api::{Key, Object};
 
 /// A change to the pods that this node should run.
 #[derive(Debug)]
@@ -41,6 +41,7 @@ pub async fn deliver(backend: &Backend, node: String, changes: mpsc::Sender<Chan
     let mut reflector = backend.reflector(&POD, Scope::Node(node));
     let mut delivered = Delivered::default();
     loop {
+        // The reflector logs a failure, and pauses before its next attempt.
         let Ok(update) = reflector.next(|record| record).await else { continue };
         for change in delivered.changes(update.items, update.is_list) {
             if changes.send(change).await.is_err() {
@@ -57,6 +58,8 @@ struct Delivered(BTreeMap<Key, i64>);
 impl Delivered {
     fn changes(&mut self, records: Vec<Record>, is_list: bool) -> Vec<Change> {
         let mut changes: Vec<_> = records.iter().filter_map(|record| self.change(record)).collect();
+
+        // A pod that a relist lacks was deleted while no watch ran.
         if is_list {
             let listed: BTreeSet<_> = records.into_iter().map(|record| record.key).collect();
             let gone = self.0.extract_if(.., |pod, _| !listed.contains(pod));
@@ -66,17 +69,25 @@ impl Delivered {
         changes
     }
 
+    /// The change that `record` means; `None` if it was delivered before or cannot be read.
     fn change(&mut self, record: &Record) -> Option<Change> {
         if record.value.is_none() {
             self.0.remove(&record.key);
             return Some(Change::Gone(record.key.clone()));
         }
-        if self.0.insert(record.key.clone(), record.revision) == Some(record.revision) {
+
+        let delivered_revision = self.0.insert(record.key.clone(), record.revision);
+        if delivered_revision == Some(record.revision) {
             return None;
         }
-        let unreadable =
-            |error: &Status| logging::error!(%error, "an unreadable pod is left as it was");
-        Some(Change::Now(Arc::new(record.object()?.inspect_err(unreadable).ok()?)))
+
+        match record.object()? {
+            Ok(pod) => Some(Change::Now(Arc::new(pod))),
+            Err(error) => {
+                logging::error!(%error, "an unreadable pod is left as it was");
+                None
+            }
+        }
     }
 }
 

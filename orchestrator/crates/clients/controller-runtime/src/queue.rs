@@ -45,7 +45,7 @@ pub enum Outcome {
     Settled,
     /// Look again at this time, changed or not.
     Again(Instant),
-    /// Did not work; the back-off counts from this time.
+    /// The run failed; the back-off counts from this time.
     Failed(Instant),
 }
 
@@ -72,7 +72,7 @@ pub struct Queue<K> {
     failures: BTreeMap<K, u32>,
 }
 
-/// What holds a key back after an expensive run.
+/// The pause of a key after an expensive run.
 #[derive(Debug)]
 struct Cooldown {
     until: Instant,
@@ -157,6 +157,7 @@ impl<K: Ord + Clone> Queue<K> {
         {
             self.end_cooldown(key.clone());
         }
+
         while let Some((at, _)) = self.later.first()
             && *at <= now
         {
@@ -164,6 +165,7 @@ impl<K: Ord + Clone> Queue<K> {
             self.due.remove(&key);
             self.add(key);
         }
+
         let key = self.ready.pop_front()?;
         self.queued.remove(&key);
         let fresh = self.running.insert(key.clone());
@@ -175,6 +177,7 @@ impl<K: Ord + Clone> Queue<K> {
     pub fn done(&mut self, key: K, outcome: Outcome) {
         let ran = self.running.remove(&key);
         assert!(ran, "a key was done that did not run");
+
         match outcome {
             Outcome::Settled => {
                 self.failures.remove(&key);
@@ -190,6 +193,8 @@ impl<K: Ord + Clone> Queue<K> {
                 self.add_at(key.clone(), now + wait);
             }
         }
+
+        // A key that was added during its run runs again, without waiting for the back-off.
         if let Some(changes) = self.dirty.remove(&key) {
             self.add_changes(key, changes);
         }

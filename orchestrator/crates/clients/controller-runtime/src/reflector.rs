@@ -31,7 +31,7 @@ const REFUSED_PAUSE_MAX: Duration = Duration::from_secs(10);
 pub trait ListWatch: Send {
     /// One object of a list, or one change of a watch.
     type Item;
-    /// For how long it must work before the back-off starts anew.
+    /// For how long the source must work before the back-off starts anew.
     const STABLE_AFTER: Duration = Duration::ZERO;
 
     /// Delivers all objects, and returns their revision, which is positive.
@@ -51,7 +51,7 @@ pub trait ListWatch: Send {
 
 /// How a reflector goes on after a failure.
 pub struct Recovery {
-    /// The watch cannot be resumed.
+    /// Whether a new list is needed, because the watch cannot be resumed.
     pub lists_again: bool,
     /// The upper bound of the back-off.
     pub pause_max: Duration,
@@ -74,9 +74,9 @@ pub struct Reflector<S = Scoped> {
 pub struct Update<T> {
     /// All objects if this is a list, otherwise the changes in their order.
     pub items: Vec<T>,
-    /// It is a list, which replaces all earlier updates.
+    /// Whether this update is a list, which replaces all earlier updates.
     pub is_list: bool,
-    /// The revision that the objects have reached with it.
+    /// The revision that the objects have reached with this update.
     pub revision: i64,
 }
 
@@ -99,16 +99,19 @@ impl<S: ListWatch> Reflector<S> {
         Ok(Update { items, is_list, revision })
     }
 
+    /// Lists if a list is due, and otherwise waits for changes. Returns the revision reached.
     #[tasks::boxed]
     async fn advance<'s>(&'s mut self, sink: Sink<'s, S::Item>) -> Result<i64, Failure> {
         if self.works_since.is_none() && !self.pause.is_zero() {
             // Nodes that lost their master together do not come back together.
             sleep(backoff::jitter(self.pause)).await;
         }
+
         let reached = match self.revision {
             None => self.source.list(sink).await,
             Some(revision) => self.watch_after(revision, sink).await,
         };
+
         match &reached {
             Ok(revision) => {
                 self.revision = Some(*revision);
@@ -133,10 +136,13 @@ impl<S: ListWatch> Reflector<S> {
         }
     }
 
+    /// Reports a failure to the source, and sets the pause before the next attempt.
     fn back_off(&mut self, error: &Status) {
-        if self.works_since.take().is_some_and(|since| since.elapsed() >= S::STABLE_AFTER) {
+        let working_since = self.works_since.take();
+        if working_since.is_some_and(|since| since.elapsed() >= S::STABLE_AFTER) {
             self.pause = Duration::ZERO;
         }
+
         let recovery = self.source.failed(error, self.pause);
         if recovery.lists_again {
             self.revision = None;
@@ -188,12 +194,14 @@ impl ListWatch for Scoped {
                 Some(watch) => watch,
                 none => none.insert(self.backend.0.watch(&self.kind, &self.scope, revision).await?),
             };
+
             let reached = loop {
                 tokio::select! {
                     () = self.progress_requested.notified() => watch.request_progress(),
                     reached = watch.next(sink) => break reached?,
                 }
             };
+
             if reached.is_none() {
                 self.watch = None;
             }
@@ -203,6 +211,7 @@ impl ListWatch for Scoped {
 
     fn failed(&mut self, error: &Status, last_pause: Duration) -> Recovery {
         self.watch = None;
+
         let kind = &self.kind.kind;
         let scope = &self.scope;
         if error.is_expired() {
@@ -213,6 +222,7 @@ impl ListWatch for Scoped {
         } else {
             logging::debug!(kind, ?scope, %error, "the watch is lost, resuming");
         }
+
         let pause_max = if error.code < 500 { REFUSED_PAUSE_MAX } else { PAUSE_MAX };
         Recovery { lists_again: error.is_expired(), pause_max }
     }

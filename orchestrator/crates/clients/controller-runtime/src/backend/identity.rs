@@ -32,6 +32,7 @@ impl Remote {
                 "name": bound.name, "uid": bound.uid,
             });
         }
+
         let status = self.review(&path(&SERVICE_ACCOUNT, account, "token")?, spec).await?;
         let expires = text(&status, "expirationTimestamp").parse().map_err(Status::internal)?;
         Ok((text(&status, "token").to_owned(), expires))
@@ -39,8 +40,12 @@ impl Remote {
 
     pub(super) async fn post_token_review(&self, token: &str) -> Result<Option<Actor>, Status> {
         let status = self.review(TOKEN_REVIEWS, json!({"token": token})).await?;
+        if status["authenticated"] != true {
+            return Ok(None);
+        }
+
         let user = &status["user"];
-        Ok((status["authenticated"] == true).then(|| Actor {
+        Ok(Some(Actor {
             user: text(user, "username").to_owned(),
             uid: text(user, "uid").to_owned(),
             groups: texts(list(&user["groups"])),
@@ -64,6 +69,7 @@ impl Remote {
                 "namespace": wanted.namespace, "name": wanted.name,
             });
         }
+
         Ok(self.review(ACCESS_REVIEWS, spec).await?["allowed"] == true)
     }
 

@@ -36,13 +36,13 @@ pub struct Backend(pub(crate) Arc<dyn Driver>);
 /// The objects of a kind that a list or a watch covers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// All of them.
+    /// All objects.
     All,
-    /// All of them, with at least the fields that any node may read.
+    /// All objects, with at least the fields that any node may read.
     Summaries,
-    /// Those of a namespace.
+    /// The objects of one namespace.
     Namespace(String),
-    /// At least those whose `spec.nodeName` is this node; of pods, only those.
+    /// At least the objects whose `spec.nodeName` is this node. For pods, exactly those.
     Node(String),
     /// One object.
     Named(Key),
@@ -86,7 +86,7 @@ impl Record {
         Some(self.json()?.and_then(|json| {
             let value = serde_json::from_slice(&json).map_err(unreadable)?;
             let mut object =
-                Object::from_value(value).ok_or_else(|| unreadable("it is no object"))?;
+                Object::from_value(value).ok_or_else(|| unreadable("it is not a JSON object"))?;
             object.set_resource_version(self.revision);
             Ok(object)
         }))
@@ -98,13 +98,13 @@ fn unreadable(why: impl Display) -> Status {
 }
 
 impl Backend {
-    /// One that calls `driver`.
+    /// A back end that calls `driver`.
     #[doc(hidden)]
     pub fn new(driver: impl Driver + 'static) -> Self {
         Self(Arc::new(driver))
     }
 
-    /// One that makes requests of the API.
+    /// A back end that sends requests to the API server.
     pub fn api(client: component_client::Client) -> Self {
         Self::new(Remote(client))
     }

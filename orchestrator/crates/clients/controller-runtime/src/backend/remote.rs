@@ -28,7 +28,7 @@ use crate::Caches;
 
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
-/// Its first part becomes the field manager of a node's writes.
+/// The `User-Agent`. Its part before the slash becomes the field manager of a node's writes.
 const AGENT: &str = concat!("kubelet/", env!("CARGO_PKG_VERSION"));
 /// Objects per page of a list, as in client-go.
 const PAGE: usize = 500;
@@ -74,14 +74,19 @@ impl Driver for Remote {
     ) -> Reply<'a, Object> {
         Box::pin(async move {
             let path = path(kind, key, subresource.name())?;
+
+            // Try the caller's copy first, which saves a read unless that copy is stale.
             if let Some(mut seen) = seen {
                 change(&mut seen)?;
-                // They are half of the object, and the server keeps its own if none are sent.
+                // Managed fields are half of the object, and the server keeps its own if none are
+                // sent.
                 seen.remove("/metadata/managedFields");
                 if let Some(written) = self.update(kind, &path, &seen).await? {
                     return Ok(written);
                 }
             }
+
+            // Read, change and write, as client-go's `RetryOnConflict`.
             for _ in 0..ATTEMPTS_MAX {
                 let current = self.get(kind, key).await?;
                 let mut next = current.clone();
@@ -94,6 +99,7 @@ impl Driver for Remote {
                     return Ok(written);
                 }
             }
+
             Err(Status::modified(kind, &key.name))
         })
     }
@@ -195,6 +201,7 @@ impl Driver for Remote {
         if identity.is_none() {
             return work(stop);
         }
+
         // Elections are held in the store, so a node wins none.
         Box::pin(async move {
             stop.cancelled().await;
@@ -226,6 +233,7 @@ impl Remote {
             for item in page.get_mut("items").and_then(Value::as_array_mut).into_iter().flatten() {
                 sink(record(kind, item.take(), true)?);
             }
+
             match page["metadata"]["continue"].as_str().unwrap_or_default() {
                 "" => return revision_of(&page),
                 token => path = format!("{first}&continue={}", escape(token)),
@@ -248,6 +256,7 @@ impl Remote {
                 .err()
                 .unwrap_or_else(malformed));
         }
+
         Ok(Events { kind: kind.clone(), lines: Lines::new(response.into_body(), EVENT_BYTES_MAX) })
     }
 
@@ -291,6 +300,7 @@ impl Events {
     async fn read(&mut self, sink: Sink<'_>) -> Result<Option<i64>, Status> {
         match tokio::time::timeout(SILENCE_MAX, self.lines.next()).await {
             Ok(Ok(Some(line))) => deliver(&self.kind, &line, sink).map(Some),
+            // A silent watch counts as ended, so that the reflector opens another.
             Ok(Ok(None)) | Err(_) => Ok(None),
             Ok(Err(LinesError::TooLong)) => Err(Status::too_large(EVENT_BYTES_MAX)),
             Ok(Err(LinesError::Broken(why))) => {
@@ -312,6 +322,7 @@ fn deliver(kind: &Kind, line: &[u8], sink: Sink<'_>) -> Result<i64, Status> {
         Some("ERROR") => return Err(component_client::refusal(&object)),
         _ => return Err(malformed()),
     };
+
     let record = record(kind, object, exists)?;
     let revision = record.revision;
     sink(record);
@@ -323,8 +334,12 @@ fn record(kind: &Kind, value: Value, exists: bool) -> Result<Record, Status> {
     let mut object = as_stored(kind, value)?;
     object.remove("/metadata/resourceVersion");
     object.remove("/metadata/selfLink");
-    let json = exists
-        .then(|| serde_json::to_vec(object.as_value()).expect("JSON values always encode").into());
+
+    let json = if exists {
+        Some(serde_json::to_vec(object.as_value()).expect("JSON values always encode").into())
+    } else {
+        None
+    };
     Ok(Record::of_json(object.key(), revision, json))
 }
 
@@ -343,6 +358,7 @@ fn as_stored(kind: &Kind, mut value: Value) -> Result<Object, Status> {
     if kind.scheme().custom_resource().is_none() {
         remove_nulls(&mut value);
     }
+
     let mut object = Object::from_value(value).ok_or_else(malformed)?;
     object.set("/apiVersion", kind.api_version());
     object.set("/kind", kind.kind.as_str());
@@ -364,13 +380,16 @@ fn escape(text: &str) -> impl std::fmt::Display {
     utf8_percent_encode(text, ESCAPED)
 }
 
+/// The path of a kind's objects, in one namespace or in all.
 fn collection(kind: &Kind, namespace: Option<&str>) -> String {
     let root = if kind.group.is_empty() { "api" } else { "apis" };
     let version = kind.api_version();
     let plural = &kind.plural;
-    match namespace.filter(|_| kind.namespaced) {
-        Some(namespace) => format!("/{root}/{version}/namespaces/{}/{plural}", escape(namespace)),
-        None => format!("/{root}/{version}/{plural}"),
+    match namespace {
+        Some(namespace) if kind.namespaced => {
+            format!("/{root}/{version}/namespaces/{}/{plural}", escape(namespace))
+        }
+        _ => format!("/{root}/{version}/{plural}"),
     }
 }
 
@@ -380,6 +399,7 @@ pub(super) fn path(kind: &Kind, key: &Key, subresource: &str) -> Result<String, 
     if key.name.is_empty() {
         return Err(Status::not_found(kind, ""));
     }
+
     let object = format!("{}/{}", collection(kind, key.namespace.as_deref()), escape(&key.name));
     Ok(if subresource.is_empty() { object } else { format!("{object}/{subresource}") })
 }
@@ -391,6 +411,7 @@ fn query(kind: &Kind, scope: &Scope) -> String {
         let value = value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
         format!("{}?fieldSelector={field}%3D{}&", collection(kind, namespace), escape(&value))
     };
+
     match scope {
         Scope::All => format!("{}?", collection(kind, None)),
         Scope::Summaries => format!("/orchestrator/v1/summaries/{}?", kind.plural),
@@ -406,6 +427,7 @@ fn delete_options(options: &DeleteOptions) -> Value {
         Propagation::Foreground => "Foreground",
         Propagation::Orphan => "Orphan",
     });
+
     let mut body = json!({
         "apiVersion": "v1", "kind": "DeleteOptions",
         "gracePeriodSeconds": options.grace_period_seconds,
