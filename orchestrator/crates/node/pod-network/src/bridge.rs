@@ -45,16 +45,19 @@ pub(crate) async fn ensure(
                 _ => {}
             }
         }
+
         let pods: BTreeSet<String> = pool.holders().iter().map(|uid| host_link(uid)).collect();
         let links = link::all(&handle).await?;
         let bridge = links.iter().find(|link| name_of(link) == Some(name));
         let bridge = bridge.ok_or_else(|| kernel(name)(io::ErrorKind::NotFound.into()))?;
         let index = bridge.header.index;
+
         configure(&handle, bridge, config).await?;
         ensure_address(&handle, index, name, gateway, config.pod_cidr.prefix_length()).await?;
         let routes = routes::list(&handle, &links).await?;
         ensure_routes(&handle, index, config, gateway, &routes).await?;
-        // The ports of a bridge that was deleted.
+
+        // Plug pods back in whose bridge was deleted.
         for port in links.iter().filter(|link| controller(link).is_none()) {
             if let Some(name) = name_of(port).filter(|name| pods.contains(*name)) {
                 let plug = LinkUnspec::new_with_index(port.header.index).controller(index).build();
@@ -62,6 +65,7 @@ pub(crate) async fn ensure(
                 link::set_hairpin(&handle, port.header.index, name).await?;
             }
         }
+
         // A bridge silently drops frames that are too large for a port, so new pods take the MTU
         // of those that run.
         let ports = links.iter().filter(|link| controller(link) == Some(index));
@@ -85,11 +89,12 @@ pub(crate) fn host_links(links: &[LinkMessage]) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// True also of a bridge's vxlan devices.
+/// Whether a link is the bridge of any cluster, or one of a bridge's vxlan devices.
 pub(crate) fn is_cluster_bridge(name: &str) -> bool {
     name.starts_with("orch-") || name.split('-').next() == Some(SHARED_BRIDGE)
 }
 
+/// Sets the bridge up, gives it its alias, and has its packets pass netfilter.
 async fn configure(
     handle: &Handle,
     bridge: &LinkMessage,
@@ -103,6 +108,7 @@ async fn configure(
         let up = LinkUnspec::new_with_index(bridge.header.index).up().append_extra_attribute(owner);
         handle.link().set(up.build()).execute().await.map_err(failed(name))?;
     }
+
     // For this bridge alone; `bridge-nf-call-iptables` would filter all bridges of the host.
     if skips_netfilter(bridge) {
         let filtered = LinkBridge::new(name).nf_call_iptables(true).build();
@@ -111,7 +117,7 @@ async fn configure(
     Ok(())
 }
 
-/// False also in a kernel that cannot filter bridged packets.
+/// Whether the bridge has `nf_call_iptables` off. False in a kernel that lacks the setting.
 fn skips_netfilter(bridge: &LinkMessage) -> bool {
     let is_off = |info: &LinkInfo| {
         matches!(info, LinkInfo::Data(InfoData::Bridge(settings))
@@ -138,10 +144,12 @@ pub(crate) async fn ensure_address(
     if of_length.any(|address| address.attributes.contains(&wanted)) {
         return Ok(());
     }
+
     let added = handle.address().add(index, gateway.into(), prefix_length).replace();
     added.execute().await.map_err(failed(context()))
 }
 
+/// Adds the route to this node's pods and the cluster range's `unreachable` route, if missing.
 async fn ensure_routes(
     handle: &Handle,
     index: u32,
@@ -154,6 +162,7 @@ async fn ensure_routes(
     let has = |wanted: &dyn Fn(&Route) -> bool| routes.iter().any(|(_, route)| wanted(route));
     let has_pods = has(&|route| route.range == pods && route.link.as_ref() == Some(&config.bridge));
     let has_cluster = has(&|route| route.range == cluster && route.metric == config.metric);
+
     if !has_pods {
         // The route that the kernel made with the address.
         let route = RouteMessageBuilder::<Ipv4Addr>::new()
@@ -176,6 +185,7 @@ pub(crate) fn uplink_mtu(routes: &[(RouteMessage, Route)], links: &[LinkMessage]
     let defaults = routes.iter().filter(|(_, route)| route.range.prefix_length() == 0);
     let defaults = defaults.filter(|(_, route)| route.link.is_some());
     let (message, route) = defaults.min_by_key(|(_, route)| route.metric)?;
+
     let metrics = message.attributes.iter().flat_map(|attribute| match attribute {
         RouteAttribute::Metrics(metrics) => metrics.as_slice(),
         _ => &[],
@@ -184,8 +194,9 @@ pub(crate) fn uplink_mtu(routes: &[(RouteMessage, Route)], links: &[LinkMessage]
         RouteMetric::Mtu(mtu) => Some(*mtu),
         _ => None,
     });
+
     let link = links.iter().find(|link| name_of(link) == route.link.as_deref());
-    // That of loopback is more than a veth can have.
+    // The MTU of loopback is more than a veth can have.
     own.chain(link.and_then(mtu_of)).min().map(|mtu| mtu.min(u16::MAX.into()))
 }
 

@@ -14,11 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use object_model::Cidr;
 
+/// The contents of the pool's file.
 #[derive(Debug, Default, Clone, PartialEq, Serialize, Deserialize)]
 struct Record {
     /// Pod uid → address.
     held: BTreeMap<String, Ipv4Addr>,
-    /// Where the last search ended.
+    /// The position in the range of the address that was assigned last.
     last: u64,
 }
 
@@ -62,6 +63,7 @@ impl Pool {
             record.held.retain(|_, held| *held != address);
             record.held.insert(uid, address);
         }
+
         if is_lost || *record != before { self.save(&record) } else { Ok(()) }
     }
 
@@ -75,6 +77,7 @@ impl Pool {
         if let Some(address) = self.address_of(uid) {
             return Ok(Some(address));
         }
+
         self.change(|record| {
             if !record.held.contains_key(uid)
                 && let Some((position, address)) = next_free(self.range, record)
@@ -105,6 +108,7 @@ impl Pool {
         let _writer = self.writer.lock();
         let mut changed = self.record.lock().clone();
         edit(&mut changed);
+
         if changed != *self.record.lock() {
             self.save(&changed)?;
             *self.record.lock() = changed;
@@ -122,6 +126,8 @@ fn next_free(range: Cidr, record: &Record) -> Option<(u64, Ipv4Addr)> {
     const FIRST: u64 = 2;
     let usable = range.size().checked_sub(FIRST + 1).filter(|count| *count > 0)?;
     let held: BTreeSet<Ipv4Addr> = record.held.values().copied().collect();
+
+    // The position after `last`, counted from `FIRST`.
     let start = record.last.max(FIRST - 1) + 1 - FIRST;
     (0..usable)
         .map(|step| FIRST + (start + step) % usable)

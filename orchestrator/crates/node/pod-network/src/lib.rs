@@ -64,7 +64,7 @@ use ruleset::Traffic;
 
 /// The bridge of every cluster that an earlier version set up: it may carry pods of several.
 pub const SHARED_BRIDGE: &str = "orch0";
-/// A bridge's vxlan device has its name and this.
+/// The suffix that makes the name of a bridge's vxlan device from the bridge's name.
 pub const VXLAN_SUFFIX: &str = "-v";
 /// The kernel's limit for a link's alias.
 const ALIAS_BYTES: usize = 255;
@@ -99,12 +99,12 @@ pub(crate) async fn blocking<T: Send + 'static>(
     done.map_err(|error| kernel("a blocking call")(std::io::Error::other(error)))?
 }
 
-/// What the pod network is made of.
+/// The settings of a node's pod network.
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
     /// All pod addresses of the cluster.
     pub cluster_cidr: Cidr,
-    /// This node's subnet of them.
+    /// This node's subnet of `cluster_cidr`.
     pub pod_cidr: Cidr,
     /// The bridge's name, at most 15 bytes.
     pub bridge: String,
@@ -118,7 +118,7 @@ pub struct NetworkConfig {
     pub no_firewall_rules: bool,
     /// The file that pods take the node's resolvers from, instead of `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
-    /// For [`Network::connect_peers`]; `None` leaves the routes between nodes to others.
+    /// The options of [`Network::connect_peers`]; `None` leaves the routes between nodes to others.
     pub mesh: Option<MeshOptions>,
     /// Leaves pods' links and addresses to CNI plugins.
     pub cni: Option<CniOptions>,
@@ -129,7 +129,7 @@ pub struct NetworkConfig {
 pub struct Network {
     config: NetworkConfig,
     pool: Arc<Pool>,
-    /// For the next pod.
+    /// The MTU that the next pod gets.
     mtu: AtomicU32,
     /// Where the node keeps the state of its network.
     folder: PathBuf,
@@ -146,6 +146,8 @@ impl Network {
         // Where br_netfilter cannot be loaded, preflight says what will not work.
         preflight::bridge_netfilter();
         let folder = record.parent().unwrap_or(record).to_owned();
+
+        // A node cannot switch between the bridge and CNI plugins while the other is still set up.
         let has_other_pods = match config.cni {
             Some(_) => {
                 routes::all().await?.iter().any(|route| route.link.as_ref() == Some(&config.bridge))
@@ -153,14 +155,16 @@ impl Network {
             None => cni::has_pods(&folder),
         };
         if has_other_pods {
-            let remedy = "run `orchestrator down` before --no-network is given or taken back";
-            return Err(kernel("this node has another one")(std::io::Error::other(remedy)));
+            let remedy = "run `orchestrator down` before --no-network is added or removed";
+            return Err(kernel("this node is still set up for another network")(std::io::Error::other(remedy)));
         }
+
         let cni = config.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));
         let cni = cni.transpose()?;
         let mtu = AtomicU32::new(bridge::DEFAULT_MTU);
         let problem = watch::Sender::new(cni.as_ref().and_then(Cni::problem));
         let network = Self { config, pool, mtu, folder, cni, problem };
+
         // `maintain` logs what is wrong with the firewall.
         network.sync().await?;
         Ok(network)
@@ -217,7 +221,8 @@ impl Network {
         if self.has_plugin() { plugin_address(&self.folder, uid) } else { self.address(uid).ok() }
     }
 
-    /// [`Self::attach`] by the bridge or by the plugins.
+    /// Connects a pod's network namespace, to the bridge or by the plugins, and returns its
+    /// address.
     #[tasks::boxed]
     pub async fn connect(&self, pod: &Object, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
         match &self.cni {
@@ -293,11 +298,12 @@ pub async fn admit_masters(
     .await
 }
 
-/// Undoes what only the node's state in `folder` tells of: the work of CNI plugins, and the
-/// addresses that firewalld trusts. Returns the failures.
+/// Undoes the changes that only the node's state in `folder` records: the work of CNI plugins, and
+/// the addresses that firewalld trusts. Returns the failures.
 #[tasks::boxed]
 pub async fn release(folder: &Path) -> Vec<NetworkError> {
     let mut failures = cni::release_all(folder).await;
+
     let folder = folder.to_owned();
     let distrust = move || {
         let none = BTreeSet::new();
@@ -315,13 +321,17 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     link::remove_bridge(bridge, uids).await?;
     mesh::remove_device(&mesh::device_name(bridge)).await?;
     mesh::cluster_set::remove(bridge).await?;
+
     let links = link::with_netlink(async |handle| link::all(&handle).await).await?;
     // The last cluster turns forwarding off.
     let is_last = !links.iter().filter_map(link::name_of).any(bridge::is_cluster_bridge);
     let links = if is_last { bridge::host_links(&links) } else { Vec::new() };
+
     let bridge = bridge.to_owned();
     blocking(move || {
         let close = |traffic| firewall::close(traffic).map_err(kernel("removing firewall rules"));
+
+        // Every step runs, even after a failure. The first error is returned.
         let outcomes = [
             mesh::remove_filter(&bridge),
             mesh::mark_masters(&bridge, 0, &BTreeSet::new()),

@@ -61,7 +61,7 @@ pub(super) async fn all(handle: &Handle) -> Result<Vec<LinkMessage>, NetworkErro
     handle.link().get().execute().try_collect().await.map_err(failed("links"))
 }
 
-/// The node's end of a pod's pair: short, and derivable from the uid alone.
+/// The name of the node's end of a pod's veth pair: short, and derivable from the uid alone.
 pub(super) fn host_link(uid: &str) -> String {
     let hex: String = uid.chars().filter(char::is_ascii_hexdigit).collect();
     // The tail of a random uid is as unique as its head, and differs for made-up uids in tests.
@@ -79,7 +79,7 @@ pub(super) fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
     [&[0x0a, 0x58][..], &address.octets()].concat()
 }
 
-/// Makes the pair with one end in `netns`, and plugs the other into the bridge.
+/// Makes a pod's veth pair with one end in `netns`, and plugs the other into the bridge.
 pub(super) async fn connect(
     bridge: &str,
     uid: &str,
@@ -95,6 +95,7 @@ pub(super) async fn connect(
         if let Some(stale) = index_of(&handle, &name).await? {
             delete(&handle, stale, &name).await?;
         }
+
         let inside = LinkMessageBuilder::<LinkUnspec>::new()
             .name("eth0".to_owned())
             .mtu(mtu)
@@ -107,9 +108,11 @@ pub(super) async fn connect(
             .up()
             .build();
         handle.link().add(pair).execute().await.map_err(failed(name.clone()))?;
+
         // A port needs no link-local address, and Chromium on this machine drops all its requests when
         // one appears. A kernel without IPv6 has neither the setting nor the address.
         let _ = sysctl::set(&format!("ipv6/conf/{name}/disable_ipv6"), "1");
+
         let index = index_of(&handle, &name)
             .await?
             .ok_or_else(|| kernel(name.clone())(io::ErrorKind::NotFound.into()))?;
@@ -128,7 +131,7 @@ pub(super) async fn set_hairpin(
     handle.link().set_port(port).execute().await.map_err(failed(format!("{name}: hairpin")))
 }
 
-/// Inside the pod: loopback, the address, the default route.
+/// Sets up the inside of a pod's namespace: loopback, the address of `eth0`, the default route.
 pub(super) async fn configure(
     netns: OwnedFd,
     address: Ipv4Addr,
@@ -138,8 +141,10 @@ pub(super) async fn configure(
     in_namespace(netns, move || async move {
         // Pods inherit this from a Kubernetes node, and VPN servers in pods rely on it.
         sysctl::set("ipv4/ip_forward", "1").map_err(kernel("the pod's network"))?;
+
         with_netlink(async |handle| {
             set_loopback_up(&handle).await?;
+
             let index = index_of(&handle, "eth0")
                 .await?
                 .ok_or_else(|| kernel("eth0")(io::ErrorKind::NotFound.into()))?;
@@ -153,6 +158,7 @@ pub(super) async fn configure(
                 .execute()
                 .await
                 .map_err(failed(format!("eth0: address {address}")))?;
+
             let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
             handle
                 .route()
@@ -167,7 +173,7 @@ pub(super) async fn configure(
     .await
 }
 
-/// Inside a pod whose other links are left to a plugin.
+/// Sets loopback up in a pod whose other links are left to a plugin.
 pub(super) async fn start_loopback(netns: OwnedFd) -> Result<(), NetworkError> {
     in_namespace(netns, || with_netlink(async |handle| set_loopback_up(&handle).await)).await
 }
@@ -200,6 +206,7 @@ pub async fn in_namespace<T: Send + 'static, F: Future<Output = Result<T, Networ
             let _ = done.send(run());
         })
         .map_err(kernel("a thread for the pod's network"))?;
+
     outcome.await.unwrap_or_else(|_| {
         Err(kernel("the pod's network")(io::Error::other("its thread ended early")))
     })
@@ -222,20 +229,22 @@ pub(super) async fn remove_bridge(bridge: &str, uids: &[String]) -> Result<(), N
         let Some(index) = index_of(&handle, bridge).await? else { return Ok(()) };
         let links = all(&handle).await?;
         let own: BTreeSet<String> = uids.iter().map(|uid| host_link(uid)).collect();
+
         let mut others = Vec::new();
         for link in &links {
             if !link.attributes.contains(&LinkAttribute::Controller(index)) {
                 continue;
             }
-            match name_of(link).filter(|name| bridge == SHARED_BRIDGE && !own.contains(*name)) {
-                Some(other) => others.push(other),
-                None => delete(&handle, link.header.index, bridge).await?,
+            match name_of(link) {
+                Some(name) if bridge == SHARED_BRIDGE && !own.contains(name) => others.push(name),
+                _ => delete(&handle, link.header.index, bridge).await?,
             }
         }
+
         if others.is_empty() {
             return delete(&handle, index, bridge).await;
         }
-        let others = format!("other pods are on it by {}", others.join(", "));
+        let others = format!("pods of another cluster still use it, with the links {}", others.join(", "));
         Err(kernel(bridge)(io::Error::new(io::ErrorKind::ResourceBusy, others)))
     })
     .await

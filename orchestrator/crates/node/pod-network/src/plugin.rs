@@ -16,7 +16,7 @@ use crate::{Network, NetworkError, Port, kernel};
 
 /// The plugin's type, and the name of its file.
 pub const NAME: &str = "orchestrator-cni";
-/// A runtime takes the first file of its folder.
+/// The network configuration. Its name sorts first, since a runtime takes its folder's first file.
 const CONFIG_FILE: &str = "00-orchestrator.conflist";
 const PORT_FILE: &str = "network.json";
 const VERSION: &str = "1.0.0";
@@ -28,30 +28,34 @@ const ERROR_CODE: u32 = 100;
 pub struct Installation {
     pub conf_dir: PathBuf,
     pub bin_dir: PathBuf,
-    /// Has a directory for each pod, named by its uid.
+    /// The folder with a directory for each pod, named by the pod's uid.
     pub pods_dir: PathBuf,
 }
 
 impl Installation {
-    /// Makes what is missing. Refused if the runtime serves another node.
+    /// Installs the plugin's link and configuration, if missing. Refused if the runtime serves
+    /// another node.
     pub fn ensure(&self, program: &Path) -> Result<(), NetworkError> {
         let config = self.conf_dir.join(CONFIG_FILE);
         let link = self.bin_dir.join(NAME);
-        let user = self.user();
+        let installed = self.installed_pods_dir();
+
         let install = || {
-            if let Some(other) = user.as_ref().filter(|dir| **dir != self.pods_dir && dir.exists())
+            if let Some(other) = installed.as_ref().filter(|dir| **dir != self.pods_dir && dir.exists())
             {
                 let other = other.display();
                 let why = format!("the runtime has the pods of {other}; take that node down first");
                 return Err(io::Error::other(why));
             }
+
             // After an upgrade the running program has no file any more.
             if program.exists() && link.read_link().ok().as_deref() != Some(program) {
                 std::fs::create_dir_all(&self.bin_dir)?;
                 let _ = std::fs::remove_file(&link);
                 std::os::unix::fs::symlink(program, &link)?;
             }
-            if user.as_ref() == Some(&self.pods_dir) {
+
+            if installed.as_ref() == Some(&self.pods_dir) {
                 return Ok(());
             }
             let list = json!({
@@ -66,16 +70,17 @@ impl Installation {
 
     /// Removes both files, unless they are another node's.
     pub fn remove(&self) -> Result<(), NetworkError> {
-        if self.user().as_ref() != Some(&self.pods_dir) {
+        if self.installed_pods_dir().as_ref() != Some(&self.pods_dir) {
             return Ok(());
         }
+
         let _ = std::fs::remove_file(self.bin_dir.join(NAME));
         let config = self.conf_dir.join(CONFIG_FILE);
         std::fs::remove_file(&config).map_err(kernel(config.display().to_string()))
     }
 
     /// The folder of pods that the installed configuration names.
-    fn user(&self) -> Option<PathBuf> {
+    fn installed_pods_dir(&self) -> Option<PathBuf> {
         let text = std::fs::read(self.conf_dir.join(CONFIG_FILE)).ok()?;
         let list: Value = serde_json::from_slice(&text).ok()?;
         list["plugins"][0]["podsDir"].as_str().map(PathBuf::from)
@@ -99,6 +104,7 @@ pub fn main() -> ExitCode {
         "VERSION" => Ok(json!({"supportedVersions": [VERSION]})),
         other => Err(io::Error::other(format!("CNI_COMMAND {other:?} is not supported"))),
     };
+
     let code = if answer.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     let mut answer =
         answer.unwrap_or_else(|error| json!({"code": ERROR_CODE, "msg": error.to_string()}));
@@ -114,12 +120,15 @@ fn add(config: &str) -> io::Result<Value> {
     else {
         return Err(io::Error::other("it needs K8S_POD_UID, podsDir and the interface eth0"));
     };
+
     let text = std::fs::read(Path::new(pods).join(uid).join(PORT_FILE)).map_err(|error| {
         io::Error::other(format!("pod {uid} has no address in {pods}: {error}"))
     })?;
     let port: Port = serde_json::from_slice(&text)?;
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(port.connect(uid, File::open(&netns)?.into())).map_err(io::Error::other)?;
+
     let address = format!("{}/{}", port.address, port.range.prefix_length());
     Ok(json!({
         "interfaces": [{"name": interface, "sandbox": netns}],

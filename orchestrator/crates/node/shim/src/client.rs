@@ -27,7 +27,7 @@ pub enum ShimError {
     /// The shim does not respond: its process is gone or stuck.
     #[error("the pod's shim does not answer: {0}")]
     Gone(#[source] io::Error),
-    /// It answered, and refused or failed.
+    /// The shim responded with an error.
     #[error("{0}")]
     Refused(String),
     /// The program took longer than it may, and was killed.
@@ -61,6 +61,7 @@ impl Shim {
                 .create(true)
                 .append(true)
                 .open(self.pod.join("shim.log"))?;
+
             // Its own process group, so that a terminal's Ctrl-C is not also for the shim, and no
             // environment, so that it does not take the caller's NOTIFY_SOCKET or LISTEN_FDS.
             let mut child = command(program)
@@ -73,6 +74,7 @@ impl Shim {
                 .process_group(0)
                 .kill_on_drop(false)
                 .spawn()?;
+
             let mut line = String::new();
             if let Some(mut out) = child.stdout.take() {
                 out.read_to_string(&mut line).await?;
@@ -81,16 +83,19 @@ impl Shim {
                 // Dropping the handle leaves it running; tokio reaps it when it ends.
                 return Ok(());
             }
+
+            // The shim has failed, and the last line of its log says why.
             let log = tokio::fs::read_to_string(self.pod.join("shim.log")).await?;
-            Err(io::Error::other(log.lines().last().unwrap_or("it ended at once").to_owned()))
+            Err(io::Error::other(log.lines().last().unwrap_or("it exited without a message").to_owned()))
         };
+
         match timeout(REQUEST_TIMEOUT, start).await {
             Ok(outcome) => outcome.map_err(ShimError::Gone),
             Err(_) => Err(ShimError::Gone(io::ErrorKind::TimedOut.into())),
         }
     }
 
-    /// The state now.
+    /// Asks the shim for the current state of its containers.
     pub async fn state(&self) -> Result<State, ShimError> {
         match self.request(&Request::State).await? {
             Response::State(state) => Ok(state),
@@ -115,6 +120,7 @@ impl Shim {
                 REQUEST_BYTES_MAX >> 10
             )));
         }
+
         self.command(&request).await
     }
 
@@ -156,6 +162,7 @@ impl Shim {
             }
             Ok(serde_json::from_str(&line)?)
         };
+
         match timeout(REQUEST_TIMEOUT, exchange).await {
             Ok(Ok(Response::Error { message, .. })) => Err(ShimError::Refused(message)),
             Ok(outcome) => outcome.map_err(ShimError::Gone),
@@ -169,6 +176,7 @@ impl Shim {
         let directory = open(&self.pod, flags, Mode::empty())?;
         let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", directory.as_raw_fd());
         let mut stream = UnixStream::connect(path).await?;
+
         let mut line = serde_json::to_vec(request)?;
         line.push(b'\n');
         stream.write_all(&line).await?;

@@ -33,9 +33,9 @@ pub(super) struct Launched {
 
 /// Our ends of a program's streams.
 pub(super) enum Io {
-    /// A pipe each.
+    /// One pipe for each stream.
     Pipes { stdin: OwnedFd, stdout: OwnedFd, stderr: OwnedFd },
-    /// One terminal, which will arrive here.
+    /// One terminal for all streams. Its master end will arrive on this socket.
     Terminal(ConsoleSocket),
 }
 
@@ -50,12 +50,16 @@ pub(super) fn launch(
     request: &StartRequest,
 ) -> io::Result<(Launched, Vec<Flock<File>>)> {
     let bundle = bundle(pod, &request.id);
+
+    // The shared locks keep the container's images from being removed while it lives.
     let files = request.volume_use_files.iter().chain([&request.use_file]);
     let use_locks = files.map(|file| lock_image(file)).collect::<io::Result<_>>()?;
+
     match UserNamespace::of(pod, &request.spec)? {
         Some(users) => mount_mapped_root(&bundle, request, &users)?,
         None => mount_root(&bundle, &request.layers_dir, request)?,
     }
+
     let launched =
         write_spec(pod, &bundle, request).and_then(|spec| start_init(pod, &bundle, request, &spec));
     if launched.is_err() {
@@ -91,12 +95,14 @@ fn lock_image(path: &Path) -> io::Result<Flock<File>> {
 fn mount_root(bundle: &Path, layers: &Path, request: &StartRequest) -> io::Result<()> {
     let root = bundle.join("rootfs");
     std::fs::create_dir_all(&root)?;
+
     let mut lower: Vec<PathBuf> = request.layers.iter().map(|layer| layers.join(layer)).collect();
     // An image may have no layer, but an overlay needs one.
     if lower.is_empty() {
         std::fs::create_dir_all(bundle.join("empty"))?;
         lower.push(bundle.join("empty"));
     }
+
     linux::rootfs::overlay::mount(&lower, Some(bundle), &root).map_err(|error| {
         let cause = match error.raw_os_error() {
             Some(number) => Errno::from_raw(number).to_string(),
@@ -114,9 +120,11 @@ fn mount_mapped_root(
 ) -> io::Result<()> {
     std::fs::create_dir_all(bundle.join("upper"))?;
     std::os::unix::fs::chown(bundle.join("upper"), Some(users.root), Some(users.root))?;
+
     let tree = binds::clone_tree(&open_path(&request.layers_dir)?, false)?;
     users.map(&tree)?;
     Root::new(bundle)?.attach(&tree, Path::new("/layers"))?;
+
     let layers = bundle.join("layers");
     let mounted = mount_root(bundle, &layers, request);
     // The overlay has its own copy of the mount. Removing the bundle must not reach the layers.
@@ -130,6 +138,7 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<V
     let mut spec = request.spec.clone();
     devices::clear_mount_point(&root)?;
     mounts::resolve(bundle, &root, &mut spec)?;
+
     let readonly = spec.pointer("/root/readonly").and_then(Value::as_bool);
     spec["root"] = serde_json::json!({
         "path": root,
@@ -139,6 +148,7 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<V
     if request.host_devices {
         devices::add_of_node(&mut spec);
     }
+
     let mut config = spec.clone();
     if UserNamespace::of(pod, &spec)?.is_some() {
         allow_entry(&mut config["process"]);
@@ -156,15 +166,18 @@ enum ChildIo {
     Terminal(UnixStream, Option<WindowSize>),
 }
 
+/// Makes a program's standard streams, and returns the shim's ends and the program's.
 fn streams(process: &Value, size: Option<WindowSize>) -> io::Result<(Io, ChildIo)> {
     if process["terminal"] == true {
         let (ours, theirs) = ConsoleSocket::open()?;
         return Ok((Io::Terminal(ours), ChildIo::Terminal(theirs, size)));
     }
+
     // Pipes for all three, because libcontainer reopens /dev/null read-only.
     let (theirs_in, stdin) = pipe2(OFlag::O_CLOEXEC)?;
     let (stdout, theirs_out) = pipe2(OFlag::O_CLOEXEC)?;
     let (stderr, theirs_err) = pipe2(OFlag::O_CLOEXEC)?;
+
     // Programs open /dev/stdout and /dev/stderr again, which the kernel allows to the owner.
     let uid = process.pointer("/user/uid").and_then(Value::as_u64);
     let uid = uid.and_then(|uid| u32::try_from(uid).ok()).map(Uid::from_raw);
@@ -175,6 +188,7 @@ fn streams(process: &Value, size: Option<WindowSize>) -> io::Result<(Io, ChildIo
     Ok((Io::Pipes { stdin, stdout, stderr }, ChildIo::Pipes(theirs)))
 }
 
+/// A libcontainer builder whose program gets `theirs` as its standard streams.
 fn connect(id: &str, executor: PodExecutor, theirs: ChildIo) -> ContainerBuilder {
     match theirs {
         ChildIo::Pipes([stdin, stdout, stderr]) => {
@@ -187,6 +201,7 @@ fn connect(id: &str, executor: PodExecutor, theirs: ChildIo) -> ContainerBuilder
     }
 }
 
+/// Forks the helper that creates the container and starts its first process.
 fn start_init(
     pod: &Path,
     bundle: &Path,
@@ -200,6 +215,8 @@ fn start_init(
         std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref())?;
         let executor = executor.with_user_namespace(pod, &request.spec, Role::Init)?;
+
+        // As `runc create`: the first process then exists, but waits for `start`.
         let (mut container, _) = connect(&request.id, executor, theirs)
             .validate_id()
             .and_then(|builder| builder.with_root_path(&runtime))
@@ -208,7 +225,8 @@ fn start_init(
                 init.with_detach(true).as_sibling(true).build()
             })
             .map_err(|error| binds::hook_error(bundle).unwrap_or_else(|| describe(&error)))?;
-        let pid = container.pid().ok_or("libcontainer names no process")?.as_raw();
+        let pid = container.pid().ok_or("libcontainer reported no pid")?.as_raw();
+
         linux::cgroupfs::keep_from_swap(&request.cgroup);
         let started = finish_mounts(spec, pid)
             .and_then(|()| container.start().map_err(|error| describe(&error)));
@@ -252,15 +270,18 @@ pub(super) fn exec(
     {
         environment.push("TERM=xterm".into());
     }
+
     let (io, theirs) = streams(&process, request.size)?;
     // The executor makes the terminal.
     process["terminal"] = false.into();
+
     let helper = Helper::start(|| {
         linux::cgroupfs::enter_systemd_hierarchy(&container.cgroup);
         let file = pod.join(format!("{name}.json"));
         std::fs::write(&file, process.to_string()).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&container.spec, container.seccomp.as_deref())?;
         let executor = executor.with_user_namespace(pod, &container.spec, Role::Exec)?;
+
         let started = connect(&container.id, executor, theirs)
             .with_root_path(pod.join("runtime"))
             .and_then(|builder| {

@@ -39,12 +39,14 @@ use super::{console, home};
 /// The exit code of a program that was found but could not be executed, as under runc.
 const NOT_EXECUTED: i32 = 255;
 
-/// Runs the program, behind the filter where one is asked for.
+/// Executes a container's program, under a seccomp filter if one is asked for.
 #[derive(Clone)]
 pub(super) struct PodExecutor {
-    sandbox: Option<(Filter, LinuxCapabilities)>,
+    /// The seccomp filter, and the capabilities to keep once it is loaded.
+    seccomp: Option<(Filter, LinuxCapabilities)>,
     /// Where to send the terminal, if the program has one, and its size.
     terminal: Option<(Rc<UnixStream>, Option<WindowSize>)>,
+    /// Whether the spec sets `HOME`.
     has_home: bool,
     /// The pod's user namespace, and the capabilities to keep in it.
     users: Option<Rc<(UserNamespace, LinuxCapabilities, Role)>>,
@@ -62,8 +64,9 @@ impl PodExecutor {
     pub(super) fn new(spec: &Value, wanted: Option<&[String]>) -> Result<Self, String> {
         let has_home = home::is_set(&spec["process"]);
         let Some(wanted) = wanted else {
-            return Ok(Self { sandbox: None, terminal: None, has_home, users: None });
+            return Ok(Self { seccomp: None, terminal: None, has_home, users: None });
         };
+
         let mut set = HashSet::new();
         for name in wanted {
             let capability: Capability = serde_json::from_value(name.as_str().into())
@@ -78,15 +81,16 @@ impl PodExecutor {
             .ambient(HashSet::new())
             .build()
             .map_err(|error| error.to_string())?;
+
         Ok(Self {
-            sandbox: Some((Filter::new(spec, wanted)?, capabilities)),
+            seccomp: Some((Filter::new(spec, wanted)?, capabilities)),
             terminal: None,
             has_home,
             users: None,
         })
     }
 
-    /// Changes nothing unless `spec` asks for one.
+    /// Has the program run in the pod's user namespace, if `spec` asks for that.
     pub(super) fn with_user_namespace(
         self,
         pod: &Path,
@@ -97,6 +101,7 @@ impl PodExecutor {
         else {
             return Ok(self);
         };
+
         let capabilities: LinuxCapabilities =
             serde_json::from_value(spec["process"]["capabilities"].clone())
                 .map_err(|error| error.to_string())?;
@@ -107,7 +112,7 @@ impl PodExecutor {
         Self { terminal: Some((Rc::new(socket), size)), ..self }
     }
 
-    /// Returns only with the reason why the program does not run.
+    /// Replaces this process with the program. It returns only if that fails, with the reason.
     fn run(&self, spec: &Spec) -> Result<Infallible, String> {
         if let Some((_, capabilities, role)) = self.users.as_deref() {
             // The pod owns the copy, in which the kernel locks all mounts and their `ro`.
@@ -118,16 +123,21 @@ impl PodExecutor {
             drop_privileges(capabilities, create_syscall().as_ref())
                 .map_err(|error| format!("cannot drop capabilities: {error}"))?;
         }
+
         let (program, arguments) = command(spec)?;
-        if let Some((filter, capabilities)) = &self.sandbox {
+        if let Some((filter, capabilities)) = &self.seccomp {
             filter.load().map_err(|error| format!("cannot load the seccomp filter: {error}"))?;
-            // With no_new_privs it has no others, and a profile need not allow the calls for this.
-            if spec.process().as_ref().and_then(|process| process.no_new_privileges()) != Some(true)
-            {
+
+            // With no_new_privs the process was given no extra capability, and a seccomp profile
+            // need not allow the calls that drop one.
+            let no_new_privileges =
+                spec.process().as_ref().and_then(|process| process.no_new_privileges());
+            if no_new_privileges != Some(true) {
                 drop_privileges(capabilities, create_syscall().as_ref())
                     .map_err(|error| format!("cannot drop capabilities: {error}"))?;
             }
         }
+
         // Not `execvp`, which hands a program for another processor to the shell as a script.
         execv(&program, &arguments).map_err(|errno| {
             format!("exec {}: {}", program.to_string_lossy(), errno.desc().to_lowercase())
@@ -144,15 +154,18 @@ impl Executor for PodExecutor {
         exit_now(NOT_EXECUTED)
     }
 
-    /// Also enters the user namespace and makes the terminal, before the start is reported.
+    /// Checks that the program exists. Also enters the user namespace and makes the terminal, since
+    /// this runs before the start is reported.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let failed = ExecutorValidationError::ArgValidationError;
         command(spec).map_err(failed)?;
+
         if let Some((namespace, ..)) = self.users.as_deref() {
             namespace
                 .enter()
                 .map_err(|error| failed(format!("cannot enter the user namespace: {error}")))?;
         }
+
         let Some((socket, size)) = &self.terminal else { return Ok(()) };
         console::create(socket, *size).map_err(|error| failed(format!("open /dev/ptmx: {error}")))
     }
@@ -171,9 +184,11 @@ fn command(spec: &Spec) -> Result<(CString, Vec<CString>), String> {
     let arguments = process.and_then(|process| process.args().as_deref()).unwrap_or_default();
     let environment = process.and_then(|process| process.env().as_deref()).unwrap_or_default();
     let path = environment.iter().rev().find_map(|line| line.strip_prefix("PATH=")).unwrap_or("");
+
     let name = arguments.first().map_or("", String::as_str);
     let failed = |why: &str| format!("exec: {name:?}: {why}");
     let program = find(name, path).map_err(|why| failed(&why))?;
+
     let text = |bytes: &[u8]| CString::new(bytes).map_err(|_| failed("an argument has a nul byte"));
     let arguments = arguments.iter().map(|argument| text(argument.as_bytes()));
     Ok((text(program.as_os_str().as_encoded_bytes())?, arguments.collect::<Result<_, _>>()?))
@@ -191,13 +206,17 @@ fn find(program: &str, path: &str) -> Result<PathBuf, String> {
             Err(error) => Err(error.desc().to_lowercase()),
         };
     }
+
+    let not_found = || "executable file not found in $PATH".to_owned();
+    if program.is_empty() {
+        return Err(not_found());
+    }
     path.split(':')
-        .filter(|_| !program.is_empty())
         .map(|directory| {
             Path::new(if directory.is_empty() { "." } else { directory }).join(program)
         })
         .find(|candidate| executable(candidate).is_ok())
-        .ok_or_else(|| "executable file not found in $PATH".to_owned())
+        .ok_or_else(not_found)
 }
 
 fn executable(path: &Path) -> nix::Result<()> {

@@ -25,9 +25,9 @@ use super::live::nonblocking;
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Report {
-    /// This process runs the program.
+    /// The program runs with this pid.
     Running(i32),
-    /// Nothing runs.
+    /// The start failed for this reason.
     Failed(String),
 }
 
@@ -50,6 +50,8 @@ impl Helper {
         if let ForkResult::Parent { .. } = forked {
             return Ok(Self { pipe: nonblocking(result)?, text: Vec::new() });
         }
+
+        // Only the child gets here.
         let outcome = reset_signals().map_err(|error| error.to_string()).and_then(|()| work());
         let outcome = outcome.map_or_else(Report::Failed, Report::Running);
         let mut line = serde_json::to_vec(&outcome).unwrap_or_default();
@@ -70,7 +72,7 @@ impl Helper {
     pub(super) fn read(&mut self) -> Option<Report> {
         let mut chunk = [0_u8; 4096];
         match self.pipe.read(&mut chunk) {
-            Ok(0) => Some(Report::Failed("the helper died".to_owned())),
+            Ok(0) => Some(Report::Failed("the process that starts the program died".to_owned())),
             Ok(length) => {
                 self.text.extend_from_slice(&chunk[..length]);
                 let end = self.text.iter().position(|byte| *byte == b'\n')?;
@@ -102,6 +104,7 @@ fn reset_signals() -> nix::Result<()> {
     let mask_bytes = size_of::<u64>();
     let new = default.as_ptr();
     let old = std::ptr::null_mut::<u64>();
+
     // A shell starts background jobs with SIGQUIT ignored, which is the stop signal of some images.
     // glibc starts programs with 32 and 33 ignored, and its `sigaction` refuses these two.
     for signal in (1..=libc::SIGRTMAX()).filter(|n| !matches!(*n, libc::SIGKILL | libc::SIGSTOP)) {
@@ -110,5 +113,6 @@ fn reset_signals() -> nix::Result<()> {
         let result = unsafe { libc::syscall(libc::SYS_rt_sigaction, signal, new, old, mask_bytes) };
         nix::errno::Errno::result(result)?;
     }
+
     nix::sys::signal::sigprocmask(SigmaskHow::SIG_SETMASK, Some(&SigSet::empty()), None)
 }

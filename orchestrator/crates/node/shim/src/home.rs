@@ -17,7 +17,7 @@ pub(super) fn is_set(process: &Value) -> bool {
     lines.rev().find_map(|line| line.strip_prefix("HOME=")).is_some_and(|home| !home.is_empty())
 }
 
-/// Keeps libcontainer from looking it up.
+/// Sets a placeholder for a missing `HOME`, so that libcontainer does not look one up.
 pub(super) fn preset(process: &mut Value) {
     if !is_set(process)
         && let Some(environment) = process["env"].as_array_mut()

@@ -28,7 +28,7 @@ const FILE_MODE: u32 = 0o640;
 pub struct LogRotation {
     /// A file is set aside at this many bytes.
     pub max_size: u64,
-    /// Counts the one that is being written, too.
+    /// How many files are kept, including the one that is being written.
     pub max_files: u16,
 }
 
@@ -73,8 +73,10 @@ impl LineCutter {
                 bytes = &bytes[end + 1..];
                 continue;
             }
+
             self.rest.extend_from_slice(window);
             bytes = &bytes[window.len()..];
+
             // A line of exactly the limit may still end with the very next byte.
             if self.rest.len() == PART_BYTES && bytes.first().is_none_or(|next| *next != b'\n') {
                 entry(&self.rest, false);
@@ -112,6 +114,7 @@ impl LogFile {
         if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
+
         let file = OpenOptions::new().create(true).append(true).mode(FILE_MODE).open(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self { path: path.to_owned(), file, bytes, rotation, is_torn: false })
@@ -123,10 +126,12 @@ impl LogFile {
         if self.is_torn && !self.append(b"\n") {
             return;
         }
+
         if self.bytes >= self.rotation.max_size && self.rotate().is_err() {
             // The old file is still open: go on with it, and try again once it has grown more.
             self.bytes = self.rotation.max_size / 2;
         }
+
         self.append(entries);
     }
 
@@ -155,10 +160,12 @@ impl LogFile {
 
 /// Gives each file of a log the next older name.
 pub fn set_aside(path: &Path, max_files: u16) -> io::Result<()> {
-    // These are left from a higher limit.
+    // Remove the files that are left from a higher limit.
     for surplus in files(path).skip(usize::from(max_files)) {
         let _ = std::fs::remove_file(surplus);
     }
+
+    // The oldest is renamed first, so that only the last file is overwritten.
     let names = Vec::from_iter((0..max_files).map(|age| name(path, age)));
     for pair in names.windows(2).rev() {
         match std::fs::rename(&pair[0], &pair[1]) {

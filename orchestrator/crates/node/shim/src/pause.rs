@@ -24,10 +24,11 @@ use linux::rootfs::TESTBOX;
 const NOBODY: u32 = 65535;
 const NONE: Option<&str> = None;
 
-/// Starts it in a new pid namespace. It ends with the shim.
+/// Starts the pause process in a new pid namespace, and returns its pid. It ends with the shim.
 pub(super) fn start(pod: &Path) -> io::Result<i32> {
     let root = pod.join("pause");
     std::fs::create_dir_all(&root)?;
+
     let mut command = Command::new("/pause");
     command.arg("pause").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     // SAFETY: the shim has one thread, so its child may run any code.
@@ -35,6 +36,8 @@ pub(super) fn start(pod: &Path) -> io::Result<i32> {
     unsafe {
         command.pre_exec(move || confine(&root));
     }
+
+    // `unshare` sets the pid namespace of all later children, so it is undone after this one.
     let own = File::open("/proc/self/ns/pid")?;
     unshare(CloneFlags::CLONE_NEWPID)?;
     let child = command.spawn()?;
@@ -42,10 +45,12 @@ pub(super) fn start(pod: &Path) -> io::Result<i32> {
     Ok(child.id().cast_signed())
 }
 
+/// Runs between fork and exec: leaves the node's file systems, and drops all privileges.
 fn confine(root: &Path) -> io::Result<()> {
     setsid()?;
     // Close the descriptors that the orchestrator inherited.
     create_syscall().close_range(0).map_err(io::Error::other)?;
+
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(Some("tmpfs"), root, Some("tmpfs"), MsFlags::empty(), Some("mode=755"))?;
     chdir(root)?;
@@ -53,9 +58,11 @@ fn confine(root: &Path) -> io::Result<()> {
     // A program that its user cannot read cannot be traced by that user. A container of the same user
     // could otherwise act through this process, which is outside its cgroup and its device filter.
     std::fs::set_permissions("pause", Permissions::from_mode(0o111))?;
+
     mount(NONE, root, NONE, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, NONE)?;
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
+
     setgroups(&[])?;
     setgid(NOBODY.into())?;
     setuid(NOBODY.into())?;

@@ -16,11 +16,13 @@ const OOM_SCORE_ADJ: &str = "/proc/self/oom_score_adj";
 pub(super) fn set_up() {
     // For a container's root directory, and for the mount points that are made in it.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
+
     // One above the parent's, as containerd's shims have it.
     let inherited = std::fs::read_to_string(OOM_SCORE_ADJ).unwrap_or_default();
     if let Ok(inherited) = inherited.trim().parse::<i32>() {
         let _ = std::fs::write(OOM_SCORE_ADJ, (inherited + 1).min(1000).to_string());
     }
+
     // Started as /proc/self/exe, it would be listed as "exe".
     let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     if let Some(Ok(name)) = program.file_name().map(|name| CString::new(name.as_encoded_bytes())) {
@@ -31,9 +33,9 @@ pub(super) fn set_up() {
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Exit {
-    /// 128 + signal where a signal ended it.
+    /// The exit code; 128 + signal where a signal ended the process.
     pub(super) code: i32,
-    /// Or 0.
+    /// The signal that ended the process, or 0.
     pub(super) signal: i32,
 }
 

@@ -26,7 +26,7 @@ pub struct Sandbox {
     pub hostname: String,
     /// The pod stays in the node's network namespace.
     pub host_network: bool,
-    /// And in its ipc namespace.
+    /// The pod stays in the node's ipc namespace.
     #[serde(default)]
     pub host_ipc: bool,
     /// All containers are in one pid namespace.
@@ -43,11 +43,11 @@ pub struct Sandbox {
 /// A file system in memory, for a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tmpfs {
-    /// Where.
+    /// The mount point.
     pub path: PathBuf,
-    /// At most so many bytes.
+    /// The size limit in bytes.
     pub size: Option<i64>,
-    /// The group it belongs to, and everything made in it.
+    /// The group that owns the volume and every file made in it.
     #[serde(default)]
     pub group: Option<u32>,
 }
@@ -91,11 +91,11 @@ pub(super) enum Request {
     Attach {
         /// The container.
         id: String,
-        /// Input as well, if the container takes any.
+        /// Whether to attach to standard input, if the container takes any.
         stdin: bool,
-        /// Output.
+        /// Whether to attach to standard output.
         stdout: bool,
-        /// Errors.
+        /// Whether to attach to standard error.
         stderr: bool,
     },
 }
@@ -107,7 +107,7 @@ pub struct ExecRequest {
     pub id: String,
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Its streams are one terminal.
+    /// Whether the program's streams are one terminal.
     pub tty: bool,
     /// The terminal's size from the start.
     pub size: Option<WindowSize>,
@@ -117,11 +117,11 @@ pub struct ExecRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Stream {
-    /// To write into.
+    /// The write end of the program's standard input.
     Stdin,
-    /// To read from.
+    /// The read end of the program's standard output.
     Stdout,
-    /// To read from.
+    /// The read end of the program's standard error.
     Stderr,
     /// A terminal's master: to write into and to resize; to read from unless `Stdout` came as well.
     Terminal,
@@ -139,11 +139,11 @@ pub struct WindowSize {
 /// All it takes to start one container.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct StartRequest {
-    /// Unique in the pod: name and attempt.
+    /// The container's id, unique in the pod: its name and attempt.
     pub id: String,
     /// The container's name in the pod's spec.
     pub name: String,
-    /// How many times it was started before.
+    /// How many times the container was started before.
     pub attempt: u32,
     /// The image, as the status should name it.
     pub image: String,
@@ -155,9 +155,9 @@ pub struct StartRequest {
     pub layers_dir: PathBuf,
     /// Layer directories, uppermost first.
     pub layers: Vec<String>,
-    /// Locked shared while the container lives.
+    /// The image's lock file, which the shim locks shared while the container lives.
     pub use_file: PathBuf,
-    /// The same for the images that it has as volumes.
+    /// The lock files of the images that the container mounts as volumes.
     #[serde(default)]
     pub volume_use_files: Vec<PathBuf>,
     /// The CRI log.
@@ -182,13 +182,13 @@ pub struct StartRequest {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "kebab-case")]
 pub(super) enum Response {
-    /// Done.
+    /// The request succeeded.
     Ok,
-    /// The state.
+    /// The state of all containers.
     State(State),
     /// Connected: one open file comes along for each of these.
     Streams {
-        /// In this order.
+        /// The streams, in the order of the file descriptors.
         streams: Vec<Stream>,
     },
     /// The program that was asked for ended.
@@ -196,11 +196,11 @@ pub(super) enum Response {
         /// Its exit code; 128 + signal where a signal ended it.
         code: i32,
     },
-    /// Not done.
+    /// The request failed.
     Error {
-        /// Why.
+        /// The error's text.
         message: String,
-        /// Older shims leave it out.
+        /// The class of the error. Older shims leave it out.
         #[serde(default)]
         cause: Option<Cause>,
     },
@@ -212,7 +212,7 @@ pub(super) enum Response {
 pub(super) enum Cause {
     /// The shim cannot read the request, so it is older than the kubelet.
     UnknownRequest,
-    /// Any other, also one that a later shim names.
+    /// Any other cause, including those that only a newer shim knows.
     #[serde(other)]
     Failed,
 }
@@ -258,7 +258,7 @@ pub struct State {
 pub struct ContainerState {
     /// The container's name in the pod's spec.
     pub name: String,
-    /// How many times it was started before.
+    /// How many times the container was started before.
     pub attempt: u32,
     /// The image, as given.
     pub image: String,
@@ -266,9 +266,9 @@ pub struct ContainerState {
     pub image_id: String,
     /// The first process, as the node sees it.
     pub pid: i32,
-    /// When it was started, milliseconds since 1970.
+    /// The start time, in milliseconds since 1970.
     pub started_ms: i64,
-    /// Its phase.
+    /// The container's phase.
     pub phase: ContainerPhase,
 }
 
@@ -276,29 +276,29 @@ pub struct ContainerState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "phase", rename_all = "kebab-case")]
 pub enum ContainerPhase {
-    /// Being made.
+    /// The container is being created.
     Starting,
-    /// Its program runs.
+    /// The container's program runs.
     Running,
-    /// It never ran.
+    /// The container could not be started.
     Failed {
-        /// Why.
+        /// Why the start failed.
         message: String,
-        /// When, milliseconds since 1970.
+        /// The time of the failure, in milliseconds since 1970.
         finished_ms: i64,
     },
-    /// It ended.
+    /// The container's first process has exited.
     Exited {
         /// Its exit code; 128 + signal where a signal ended it.
         code: i32,
         /// The signal that ended it, or 0.
         signal: i32,
-        /// The kernel killed a process of it for memory.
+        /// Whether the OOM killer has killed any process of the container.
         oom: bool,
-        /// When, milliseconds since 1970.
+        /// The time of the exit, in milliseconds since 1970.
         finished_ms: i64,
     },
-    /// It ran under a shim that died, and nobody saw its end.
+    /// The container ran under a shim that died, so its exit code is unknown.
     Lost {
         /// When a new shim found out, milliseconds since 1970.
         finished_ms: i64,

@@ -17,30 +17,37 @@ pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
     unshare(flags)?;
     // The node's later mounts and unmounts still reach here; ours never reach the node.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+
     match user_namespace::recorded_root(pod)? {
         Some(root) => user_namespace::create(pod, root, &|| set_sysctls(sandbox, ID_COUNT - 1))
             .map_err(|error| io::Error::other(format!("the pod's user namespace: {error}")))?,
         None => set_sysctls(sandbox, i32::MAX.unsigned_abs())?,
     }
     nix::unistd::sethostname(&sandbox.hostname)?;
+
     // POSIX shared memory belongs to the ipc namespace: one for all containers of the pod.
     let shm = pod.join("shm");
     std::fs::create_dir_all(&shm)?;
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("shm"), &shm, Some("tmpfs"), flags, Some("mode=1777,size=64m"))?;
+
     mount_tmpfs(&sandbox.tmpfs)
 }
 
+/// Sets the default sysctls, then the pod's own. `group_max` is the highest group id in the pod.
 fn set_sysctls(sandbox: &Sandbox, group_max: u32) -> io::Result<()> {
     // As under containerd, any program may bind ports below 1024 and `ping`.
     let groups = format!("0 {group_max}");
     let defaults = [("ip_unprivileged_port_start", "0"), ("ping_group_range", groups.as_str())];
-    for (name, value) in defaults.iter().filter(|_| !sandbox.host_network) {
-        if let Err(error) = std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value) {
-            // Not fatal: only unprivileged programs need it.
-            let _ = writeln!(io::stderr(), "shim: {name}: {error}");
+    if !sandbox.host_network {
+        for (name, value) in defaults {
+            if let Err(error) = std::fs::write(format!("/proc/sys/net/ipv4/{name}"), value) {
+                // Not fatal: only unprivileged programs need it.
+                let _ = writeln!(io::stderr(), "shim: {name}: {error}");
+            }
         }
     }
+
     for (name, value) in &sandbox.sysctls {
         // In the node's own network it would be the node's setting.
         if sandbox.host_network && name.starts_with("net.") {
@@ -63,6 +70,7 @@ pub fn mount_tmpfs(volumes: &[Tmpfs]) -> io::Result<()> {
             Some(group) => format!("mode=3777,gid={group}{size}"),
             None => format!("mode=1777{size}"),
         };
+
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         let attempt =
             |options: &str| mount(Some("tmpfs"), &volume.path, Some("tmpfs"), flags, Some(options));

@@ -44,6 +44,7 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
         }
         Err(_) => Err(io::Error::other("usage: orchestrator shim PODDIR (the kubelet starts it)")),
     };
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -53,30 +54,37 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     }
 }
 
+/// Makes the pod's sandbox, then serves requests until the shim is shut down.
 fn run(pod: PathBuf) -> io::Result<()> {
     let signals = block_signals()?;
     process::set_up();
     nix::sys::prctl::set_child_subreaper(true)?;
+
     let sandbox: Sandbox = serde_json::from_slice(&std::fs::read(pod.join(SANDBOX_FILE))?)?;
     sandbox::enter(&pod, &sandbox)?;
-    // Relative, because a socket's path has 107 bytes at most; renamed when it answers.
+
+    // The socket's path is relative, because such a path has 107 bytes at most.
     std::env::set_current_dir(&pod)?;
     let _ = std::fs::remove_file(SOCKET_FILE);
     let listener = UnixListener::bind(SOCKET_FILE)?;
     listener.set_nonblocking(true)?;
+
     let mut shim = Shim::new(pod);
-    shim.state.pause = sandbox.share_pids.then(|| super::pause::start(&shim.pod)).transpose()?;
+    shim.state.pause = if sandbox.share_pids { Some(super::pause::start(&shim.pod)?) } else { None };
     shim.publish();
+
     // The kubelet reads this line, then the pipe's end.
     let mut out = io::stdout();
     out.write_all(b"ready\n")?;
     out.flush()?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
     nix::unistd::dup2_stdout(&null)?;
+
     while !shim.is_done() {
         shim.poll_once(Some(&listener), &signals)?;
     }
     std::fs::remove_file(SOCKET_FILE)?;
+
     // Finish sending the containers' last output to attached clients.
     while !shim.taps.is_empty() {
         shim.poll_once(None, &signals)?;
@@ -95,6 +103,7 @@ fn block_signals() -> io::Result<SignalFd> {
     Ok(SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?)
 }
 
+/// The state of the loop: the pod's containers, and the clients that are connected.
 pub(super) struct Shim {
     pub(super) pod: PathBuf,
     pub(super) state: State,
@@ -106,6 +115,7 @@ pub(super) struct Shim {
     pub(super) taps: Taps,
     /// Exits seen before the report that says whose process it was.
     pub(super) early: BTreeMap<i32, Exit>,
+    /// `state` has changed since it was last published.
     changed: bool,
     /// SIGTERM came, and no kubelet has begun to watch since.
     terminating: bool,
@@ -148,7 +158,7 @@ impl Shim {
         self.done || (self.terminating && self.live.is_empty() && self.clients.is_empty())
     }
 
-    /// Waits for something and handles all that is ready.
+    /// Waits until a descriptor is ready, handles all ready ones, and publishes the new state.
     fn poll_once(&mut self, listener: Option<&UnixListener>, signals: &SignalFd) -> io::Result<()> {
         for source in self.wait(listener, signals)? {
             match source {
@@ -170,17 +180,20 @@ impl Shim {
                 Source::Tap => {}
             }
         }
+
         self.taps.flush_and_prune();
         if std::mem::take(&mut self.changed) {
             self.state.version += 1;
             self.publish();
         }
+
         let gone: Vec<u64> = self.clients.iter().filter(|c| c.gone).map(|c| c.id).collect();
         gone.into_iter().for_each(|client| self.abandon(client));
         self.clients.retain(|client| !client.gone);
         Ok(())
     }
 
+    /// Calls poll(2) on all descriptors, and returns the owners of those that are ready.
     fn wait(&self, listener: Option<&UnixListener>, signals: &SignalFd) -> io::Result<Vec<Source>> {
         let mut waited: Vec<(BorrowedFd<'_>, Source)> = vec![(signals.as_fd(), Source::Signals)];
         waited.extend(listener.map(|listener| (listener.as_fd(), Source::Listener)));
@@ -206,11 +219,14 @@ impl Shim {
                 waited.push((helper.pipe.as_fd(), Source::ExecReport(*client)));
             }
         }
+
+        // The descriptors so far are polled for reading, the pipes to attached clients for writing.
         let inputs = waited.len();
         waited.extend(self.taps.awaited().map(|pipe| (pipe, Source::Tap)));
         let flags = |at| if at < inputs { PollFlags::POLLIN } else { PollFlags::POLLOUT };
         let mut polled: Vec<PollFd<'_>> =
             waited.iter().enumerate().map(|(at, (fd, _))| PollFd::new(*fd, flags(at))).collect();
+
         let timeout = self.taps.timeout().map_or(PollTimeout::NONE, |left| {
             PollTimeout::try_from(left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
         });
@@ -218,11 +234,13 @@ impl Shim {
             Err(nix::Error::EINTR) => return Ok(Vec::new()),
             outcome => outcome?,
         };
+
         let ready: Vec<bool> = polled.iter().map(|fd| fd.any().unwrap_or(true)).collect();
         Ok(waited
             .into_iter()
             .zip(ready)
-            .filter_map(|((_, source), ready)| ready.then_some(source))
+            .filter(|(_, ready)| *ready)
+            .map(|((_, source), _)| source)
             .collect())
     }
 
@@ -231,6 +249,7 @@ impl Shim {
             if self.clients.len() >= CLIENTS_MAX || stream.set_nonblocking(true).is_err() {
                 continue;
             }
+
             let id = self.next_client;
             self.next_client += 1;
             self.clients.push(Client {
@@ -295,13 +314,16 @@ impl Shim {
         }
     }
 
+    /// Launches a container. `client` gets its response later, from [`Self::read_report`].
     fn start(&mut self, request: StartRequest, client: u64) -> io::Result<()> {
         if self.state.containers.contains_key(&request.id) {
             return Err(io::Error::other(format!("container {} exists", request.id)));
         }
+
         let log = LogFile::open(&request.log, LogRotation::of(&request.spec).unwrap_or_default())?;
         let started_ms = now_ms();
         let (launched, use_locks) = container::launch(&self.pod, &request)?;
+
         let id = request.id.clone();
         self.state.containers.insert(
             id.clone(),
@@ -315,6 +337,7 @@ impl Shim {
                 phase: ContainerPhase::Starting,
             },
         );
+
         let (input, stdout, stderr) = match launched.io {
             // Nobody is going to write: the program reads the end at once.
             Io::Pipes { stdout, stderr, .. } if !request.stdin => {
@@ -337,15 +360,18 @@ impl Shim {
         Ok(())
     }
 
+    /// Completes a container's start once its helper has reported, and responds to the client.
     fn read_report(&mut self, id: &str) {
         let Some(live) = self.live.get_mut(id) else { return };
         let Some(report) = live.helper.as_mut().and_then(Helper::read) else { return };
         live.helper = None;
+
         if matches!(report, Report::Running(_))
             && let Err(error) = live.take_terminal()
         {
             let _ = writeln!(io::stderr(), "shim: the terminal of {id}: {error}");
         }
+
         let client = live.client.take();
         let response = match report {
             Report::Running(pid) => {
@@ -354,6 +380,8 @@ impl Shim {
                     container.phase = ContainerPhase::Running;
                     container.started_ms = now_ms();
                 }
+
+                // A short-lived program may have exited before the report named its pid.
                 if let Some(exit) = self.early.remove(&pid) {
                     self.ended(pid, exit);
                 }
@@ -366,6 +394,7 @@ impl Shim {
                 Response::error(&message)
             }
         };
+
         self.forget_early_exits();
         if let Some(client) = client {
             self.send(client, &response);
@@ -392,6 +421,7 @@ impl Shim {
             // No container can start without the pause process: exit, so that the kubelet makes a
             // new sandbox.
             self.done |= self.state.pause == Some(pid);
+
             if !self.ended(pid, exit) && !self.exec_ended(pid, exit) && self.expects_reports() {
                 self.early.insert(pid, exit);
             }
@@ -404,6 +434,7 @@ impl Shim {
             |state: &ContainerState| state.pid == pid && state.phase == ContainerPhase::Running;
         let found = self.state.containers.iter().find(|(_, state)| running(state));
         let Some(id) = found.map(|(id, _)| id.clone()) else { return false };
+
         let oom = self
             .live
             .get(&id)
@@ -417,18 +448,22 @@ impl Shim {
     fn finish(&mut self, id: &str, phase: ContainerPhase) {
         if let Some(mut live) = self.live.remove(id) {
             self.wait_for_helpers(&live.request.cgroup);
+
             // In a pid namespace that is not its own, a container's other processes outlive the
             // first. Survivors are reported below, when the cgroup cannot be removed.
             let _ = linux::cgroupfs::kill_all(&live.request.cgroup, Duration::from_secs(1));
+
             for which in 0..live.outputs.len() {
                 while live.pump(which, &mut self.taps) {}
                 live.close(which, &mut self.taps);
             }
+
             container::unmount_root(&self.pod, id);
             if let Err(error) = linux::cgroupfs::remove(&live.request.cgroup) {
                 let _ = writeln!(io::stderr(), "shim: {}: {error}", live.request.cgroup);
             }
         }
+
         if let Some(container) = self.state.containers.get_mut(id) {
             container.phase = phase;
         }
@@ -444,9 +479,14 @@ impl Shim {
             Some(_) => Ok(()),
             None => Err(format!("no container {id}")),
         };
-        if let Some(live) = self.live.get(id).filter(|_| signal == nix::libc::SIGKILL) {
+
+        // Under cgroup v1, a frozen process does not die until it is thawed.
+        if signal == nix::libc::SIGKILL
+            && let Some(live) = self.live.get(id)
+        {
             linux::cgroupfs::thaw(&live.request.cgroup);
         }
+
         match outcome {
             Ok(()) => Response::Ok,
             Err(message) => Response::error(&message),
@@ -474,6 +514,7 @@ impl Shim {
         if let Err(error) = write() {
             let _ = writeln!(io::stderr(), "shim: {STATE_FILE}: {error}");
         }
+
         let response = Response::State(self.state.clone());
         for client in self.clients.iter_mut().filter(|client| client.watches) {
             client.send(&response);
@@ -487,6 +528,7 @@ fn inherited() -> State {
         .ok()
         .and_then(|text| serde_json::from_slice::<State>(&text).ok())
         .unwrap_or_default();
+
     for container in state.containers.values_mut() {
         if matches!(container.phase, ContainerPhase::Starting | ContainerPhase::Running) {
             container.phase = ContainerPhase::Lost { finished_ms: now_ms() };
