@@ -13,7 +13,8 @@ use api::validate::{meta, names};
 use api::{Key, Object, Status, kinds, time};
 use store_client::{Entry, Txn};
 
-/// Writers that race for one pod; the kubelet does not touch it before it is bound.
+/// Attempts before a binding gets a conflict. Few writers race for an unbound pod: the kubelet does
+/// not touch it yet.
 const ATTEMPTS_MAX: usize = 16;
 
 impl Registry {
@@ -47,6 +48,7 @@ impl Registry {
             Box::pin(self.admit_subresource(actor, &kinds::POD, pod, "binding", binding, options))
                 .await?;
         validate(&binding)?;
+
         let (guess, entry) = self.guess_entry(&kinds::POD, pod).await?;
         let result = self.bind_from(actor, pod, &guess, entry, &binding, options).await;
         match self.check_guess(&kinds::POD, pod, &guess, result.as_ref()).await? {
@@ -55,6 +57,7 @@ impl Registry {
         }
     }
 
+    /// Sets the pod's node by compare-and-swap. The first round takes `entry` for the stored pod.
     async fn bind_from(
         &self,
         actor: &Actor,
@@ -68,9 +71,10 @@ impl Registry {
         for _ in 0..ATTEMPTS_MAX {
             let current = guess.decode(&kinds::POD, &entry)?;
             let mut bound = current.clone();
-            // Parsed for `bound` alone, the spec need not be copied.
+            // The spec is parsed for `bound` alone, so that it need not be copied.
             bound.unshare(Part::Spec);
             check(&bound, binding.text("/metadata/uid"))?;
+
             bound.set("/spec/nodeName", node);
             binding.labels().for_each(|(key, value)| bound.set_label(key, value));
             binding.annotations().for_each(|(key, value)| bound.set_annotation(key, value));
@@ -84,6 +88,7 @@ impl Registry {
             if options.dry_run {
                 return Ok(bound);
             }
+
             let change =
                 Change::new(&kinds::POD, pod, Some(&current), Some(&bound)).by(actor, None);
             // A binding adds to no quota.
@@ -98,10 +103,12 @@ impl Registry {
                 Outcome::Refused => entry = self.entry(&kinds::POD, pod).await?,
             }
         }
+
         Err(Status::modified(&kinds::POD, &pod.name))
     }
 }
 
+/// Refuses a pod that cannot be bound, with upstream's messages.
 fn check(pod: &Object, uid: Option<&str>) -> Result<(), Status> {
     let name = pod.name();
     let refuse = |why: String| Err(Status::conflict_as("pods/binding", &kinds::POD, name, &why));
@@ -125,12 +132,15 @@ fn check(pod: &Object, uid: Option<&str>) -> Result<(), Status> {
 }
 
 fn validate(binding: &Object) -> Result<(), Status> {
-    let (mut causes, target, path) = (Causes::default(), &binding["target"], Path::root("target"));
+    let mut causes = Causes::default();
+    let target = &binding["target"];
+    let path = Path::root("target");
     if target.get("kind").is_some_and(|kind| kind != "Node" && kind != "") {
         causes.unsupported(&path.child("kind"), &target["kind"], &["Node", "<empty>"]);
     }
     causes.name(target, "name", &path, names::dns_subdomain);
     meta::check(&kinds::POD, binding, &mut causes);
+
     match causes.count() {
         0 => Ok(()),
         _ => Err(Status::invalid_as("", "Binding", binding.name(), causes.into_vec())),

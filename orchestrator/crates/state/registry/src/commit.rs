@@ -26,20 +26,20 @@ pub(super) struct Change<'a> {
     pub after: Option<&'a Object>,
     /// The lease to attach the object to; 0 for none.
     pub lease: i64,
-    /// Keys that must be as the writer saw them.
+    /// Other keys, each with the revision that it must still have; 0 for a key that must be absent.
     pub unchanged: Vec<(String, i64)>,
     /// Allocation keys to acquire, which must be free.
     pub acquire: Vec<String>,
     /// Allocation keys to release.
     pub release: Vec<String>,
-    /// Who makes it, for history.
+    /// The change's author, for history.
     pub author: Author<'a>,
 }
 
 /// How a change ended.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// It is done, at this revision.
+    /// The change is committed, at this revision.
     Done(i64),
     /// Not written: the object has changed since it was read. This is its current entry.
     Changed(Option<Entry>),
@@ -67,15 +67,19 @@ impl<'a> Change<'a> {
         Self { author: Author { actor: Some(actor), field_manager }, ..self }
     }
 
+    /// The revision that the object must still have; 0 for a create.
     fn revision(&self) -> i64 {
         self.before.and_then(Object::resource_version).unwrap_or(0)
     }
 
+    /// Adds the change's compares and writes to `begun`. `path` is the object's key in the store,
+    /// and `value` its new value, or `None` to delete it.
     fn txn(&self, begun: Txn, path: &str, value: Option<&Bytes>) -> Txn {
         let mut txn = begun.when_modified_at(path.to_owned(), self.revision());
         for (key, revision) in &self.unchanged {
             txn = txn.when_modified_at(key.clone(), *revision);
         }
+
         for acquired in &self.acquire {
             txn = txn.when_absent(acquired.clone()).put(acquired.clone(), self.key.to_string());
         }
@@ -86,10 +90,13 @@ impl<'a> Change<'a> {
             // This revokes a joined node's certificate and frees its pod range.
             txn = txn.delete(key::node_binding(&self.key.name));
         }
+
         txn = match value {
             Some(value) => txn.put_with_lease(path.to_owned(), value.clone(), self.lease),
             None => txn.delete(path.to_owned()),
         };
+
+        // If a compare fails, the same transaction returns the current object for the retry.
         self.index(txn, value).else_read(&Range::key(path.to_owned()))
     }
 
@@ -100,7 +107,10 @@ impl<'a> Change<'a> {
         };
         let old = node(self.before);
         let new = node(self.after);
-        if let Some(old) = old.filter(|old| Some(*old) != new) {
+
+        if let Some(old) = old
+            && Some(old) != new
+        {
             txn = txn.delete(key::pod_by_node(old, self.key));
         }
         match (new, value) {
@@ -123,15 +133,19 @@ impl Registry {
         if change.before == change.after {
             return Ok(Outcome::Done(change.revision()));
         }
+
         let stored = change.after.map(Stored::of);
         let value = stored.clone().map(Bytes::from_owner);
         let response = self.send(change, begun, &path, value.as_ref()).await;
         self.shared.hooks.note_write(change.kind);
+
         let outcome = match response {
             Ok(response) if response.succeeded => {
-                match stored.filter(|_| change.lease == 0) {
-                    Some(stored) => self.shared.last_written.put(path, stored, response.revision),
-                    None => drop(self.shared.last_written.take(&path)),
+                match stored {
+                    Some(stored) if change.lease == 0 => {
+                        self.shared.last_written.put(path, stored, response.revision);
+                    }
+                    _ => drop(self.shared.last_written.take(&path)),
                 }
                 Ok(Outcome::Done(response.revision))
             }
@@ -149,14 +163,16 @@ impl Registry {
             }
             Err(error) => Err(codec::store_error(&error)),
         };
+
         if let Ok(Outcome::Done(revision)) = outcome {
             self.shared.caches.note_write(change.kind, revision);
         }
         outcome
     }
 
-    /// Runs the transaction of a change, with its stamp for history. History yields where it would
-    /// fail the write: a full store takes only deletions, and a transaction only so many operations.
+    /// Runs the transaction of a change, with its stamp for history. The stamp is left out where it
+    /// would fail the write: a full store takes only deletions, and a transaction has a limit on
+    /// its operations.
     async fn send(
         &self,
         change: &Change<'_>,
@@ -176,6 +192,7 @@ impl Registry {
                 response => return response,
             }
         }
+
         self.store().txn(change.txn(begun, path, value)).await
     }
 
@@ -188,6 +205,7 @@ impl Registry {
         let is_applied = |object: &Object| {
             object.items(MANAGED_FIELDS).iter().any(|entry| entry["operation"] == "Apply")
         };
+
         match (self.commit(&change).await, change.after) {
             (Err(status), Some(after)) if status.code == 413 && !is_applied(after) => {
                 let mut smaller = after.clone();
@@ -214,6 +232,7 @@ impl Registry {
         if revision != change.revision() && found_value == value.as_ref() {
             return Ok(Outcome::Done(revision));
         }
+
         // If the object is unchanged, the write may still be in flight; otherwise it may have been
         // overwritten.
         Err(lost())

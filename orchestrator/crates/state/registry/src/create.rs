@@ -9,7 +9,7 @@ use api::lifecycle::{self, Subresource};
 use api::{Key, Kind, Object, Status, schema, validate};
 use store_client::Entry;
 
-/// Tries to find a free generated name.
+/// How many generated names are tried before a create fails.
 const NAMES_MAX: usize = 8;
 
 impl Registry {
@@ -38,10 +38,12 @@ impl Registry {
         options: &WriteOptions,
     ) -> Result<Object, Status> {
         let write = Write { registry: self, actor, kind, subresource: Subresource::Main, options };
+
         object.remove("/metadata/deletionTimestamp");
         object.remove("/metadata/deletionGracePeriodSeconds");
         normalize(kind, &mut object);
         options.warn(Vec::from_iter(lifecycle::dedup_owner_references(&mut object)));
+
         write.track_create(&mut object).await;
         Box::pin(write.create(object)).await
     }
@@ -67,22 +69,26 @@ impl Registry {
             );
             return Err(Status::conflict(kind, &key.name, &why));
         }
+
         object.remove("/metadata/resourceVersion");
         let identity = Object::new(kind, key);
         object.copy(&identity, "/metadata/name");
         object.copy(&identity, "/metadata/namespace");
         normalize(kind, &mut object);
+
         Box::pin(write.create(object)).await
     }
 }
 
 impl Write<'_> {
+    /// Creates the object under its own name, or else under one made from `generateName`.
     async fn create(&self, object: Object) -> Result<Object, Status> {
         let object = self.registry.convert(self.kind, self.kind.hub(), object).await?;
         let prefix = object.text("/metadata/generateName").unwrap_or("");
         if !object.name().is_empty() || prefix.is_empty() {
             return self.create_named(object, false).await;
         }
+
         for _ in 0..NAMES_MAX {
             let mut attempt = object.clone();
             attempt.set("/metadata/name", super::generate_name(prefix));
@@ -94,18 +100,25 @@ impl Write<'_> {
         Err(Status::generate_name_conflict(self.kind.hub(), prefix))
     }
 
+    /// Admits, validates and stores an object that has its name. `generated` says that the server
+    /// chose that name.
     async fn create_named(&self, mut object: Object, generated: bool) -> Result<Object, Status> {
         let Self { registry, options, .. } = *self;
         let kind = self.kind.hub();
+
+        // Mutating admission: the built-in plugins, then the hooks.
         registry.choose_class(kind, &mut object).await?;
         registry.admit_create(self.actor, kind, &mut object).await?;
         Box::pin(self.mutate_new(&mut object, generated)).await?;
         let is_pinned = registry.pin_images(kind, &mut object).await?;
-        // Reported last, as upstream: a denial by admission tells the writer more.
+
+        // The error for a `resourceVersion` is reported last, as upstream: a denial by admission
+        // tells the writer more.
         let unversioned = lifecycle::clear_resource_version(&mut object);
         lifecycle::before_create(kind, &mut object, &super::new_uid(), super::now())?;
         // Some defaults follow from the name and from what the server has just decided.
         normalize(kind, &mut object);
+
         let mut causes = validate::create(kind, &object, registry.limits());
         causes.extend(validate::version(self.kind, None, &object));
         if !causes.is_empty() {
@@ -114,10 +127,12 @@ impl Write<'_> {
         self.validate_admission(None, &object).await?;
         self.validate_by_hooks("CREATE", None, &object).await?;
         unversioned?;
+
         options.warn(kind.create_strategy().warnings_on_create(&object));
         options.warn(kind.validation().spec_warnings(&object));
         options.warn(inactive(kind));
         options.warn(registry.warnings_of_new(kind, &object).await);
+
         let stored = registry.convert(kind, kind.stored(), object).await?;
         registry.present(self.kind, self.insert(stored, is_pinned).await?).await
     }
@@ -131,14 +146,16 @@ impl Write<'_> {
             key.name.clear();
         }
         let Some(admission) = self.admission("CREATE", "", &key).await? else { return Ok(()) };
+
         let mut sent = self.as_sent(object).await?;
         if generated {
             sent.remove("/metadata/name");
         }
         let Some(mutated) = admission.mutate(None, Some(&sent)).await? else { return Ok(()) };
         *object = registry.convert(self.kind, hub, mutated).await?;
-        if let Some(prefix) =
-            object.text("/metadata/generateName").filter(|_| object.name().is_empty())
+
+        if let Some(prefix) = object.text("/metadata/generateName")
+            && object.name().is_empty()
         {
             object.set("/metadata/name", super::generate_name(prefix));
         }
@@ -146,7 +163,8 @@ impl Write<'_> {
         registry.admit_create(self.actor, hub, object).await
     }
 
-    /// `is_pinned` is the result of [`Registry::pin_images`].
+    /// Allocates a valid new object's addresses and ports, and commits it. `is_pinned` is the
+    /// result of [`Registry::pin_images`].
     async fn insert(&self, mut object: Object, mut is_pinned: bool) -> Result<Object, Status> {
         let Self { registry, actor, options, .. } = *self;
         let kind = self.kind.stored();
@@ -154,6 +172,7 @@ impl Write<'_> {
         let key = Key::of(&object);
         super::check_scope(kind, &key)?;
         let lease = if options.dry_run { 0 } else { registry.lease_for(kind).await? };
+
         for _ in 0..ATTEMPTS_MAX {
             // A dry run has no transaction that would detect a stale cached namespace.
             if options.dry_run {
@@ -161,12 +180,17 @@ impl Write<'_> {
             }
             let namespace = registry.active_namespace(kind, &object).await?;
             registry.allocate(kind, &mut claims, &mut object).await?;
+
             let mut change = Change::new(kind, &key, None, Some(&object))
                 .by(actor, options.field_manager.as_deref());
             change.lease = lease;
             change.unchanged.extend(namespace);
-            change.unchanged.extend((!is_pinned).then(|| (key::IMAGES_IN_USE.to_owned(), 0)));
+            if !is_pinned {
+                // The images may stay as they are only while the cluster has no pushed ones.
+                change.unchanged.push((key::IMAGES_IN_USE.to_owned(), 0));
+            }
             change.acquire.extend(claims.acquired());
+
             if options.dry_run {
                 return match registry.entry(kind, &key).await {
                     Ok(entry) => Err(already_exists(kind, &key, Some(entry))),
@@ -174,6 +198,7 @@ impl Write<'_> {
                     Err(status) => Err(status),
                 };
             }
+
             match registry.commit_fitting(change).await? {
                 (Outcome::Done(revision), smaller) => {
                     let mut object = smaller.unwrap_or(object);
@@ -187,6 +212,7 @@ impl Write<'_> {
             }
             is_pinned = is_pinned || registry.pin_images_late(&mut object).await?;
         }
+
         Err(Status::timeout("the object could not be created: others kept changing its namespace"))
     }
 }

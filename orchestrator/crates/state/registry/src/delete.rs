@@ -26,6 +26,7 @@ impl Registry {
     ) -> Result<Deleted, Status> {
         let (guess, entry) = self.guess_entry(kind.stored(), key).await?;
         let result = self.delete_from(actor, kind, key, &guess, entry, options).await;
+
         let object =
             result.as_ref().map(|(Deleted::Waiting(object) | Deleted::Gone(object))| object);
         match self.check_guess(kind.stored(), key, &guess, object).await? {
@@ -34,6 +35,7 @@ impl Registry {
         }
     }
 
+    /// The loop of [`Self::delete`], whose first round takes `entry` for the stored object.
     async fn delete_from(
         &self,
         actor: &Actor,
@@ -43,16 +45,18 @@ impl Registry {
         mut entry: Entry,
         options: &DeleteOptions,
     ) -> Result<Deleted, Status> {
-        let own = kind;
+        let requested_kind = kind;
         let kind = kind.stored();
+
         for _ in 0..ATTEMPTS_MAX {
             let current = match guess.decode(kind, &entry) {
-                Err(_) if options.ignore_read_error => bare(kind, key, &entry),
+                Err(_) if options.ignore_read_error => placeholder(kind, key, &entry),
                 read => read?,
             };
-            self.admit_deletion(actor, own, key, &current, options).await?;
+            self.admit_deletion(actor, requested_kind, key, &current, options).await?;
+
             let after = match lifecycle::before_delete(kind, &current, options, super::now())? {
-                Deletion::Wait => return Ok(Deleted::Waiting(self.present(own, current).await?)),
+                Deletion::Wait => return Ok(Deleted::Waiting(self.present(requested_kind, current).await?)),
                 Deletion::Mark(marked) => Some(marked),
                 Deletion::Remove => None,
             };
@@ -62,6 +66,7 @@ impl Registry {
                 logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
                 return Ok(Deleted::Gone(gone));
             }
+
             let mut change = Change::new(kind, key, Some(&current), after.as_ref()).by(actor, None);
             match after {
                 // An Event keeps its lease when it is marked for deletion.
@@ -73,6 +78,7 @@ impl Registry {
             } else {
                 self.commit(&change).await?
             };
+
             match done {
                 Outcome::Done(revision) => {
                     logging::debug!(kind = kind.kind, %key, user = actor.user, "deleted");
@@ -82,7 +88,8 @@ impl Registry {
                     if is_gone && kind.delete_strategy().supports_graceful_delete() {
                         lifecycle::mark_as_deleting(&mut object, 0, super::now());
                     }
-                    let object = self.present(own, object).await?;
+
+                    let object = self.present(requested_kind, object).await?;
                     return Ok(if is_gone {
                         Deleted::Gone(object)
                     } else {
@@ -94,6 +101,7 @@ impl Registry {
                 Outcome::Refused => entry = self.entry(kind, key).await?,
             }
         }
+
         Err(Status::modified(kind, &key.name))
     }
 
@@ -106,7 +114,7 @@ impl Registry {
         current: &Object,
         options: &DeleteOptions,
     ) -> Result<(), Status> {
-        let how = WriteOptions {
+        let write_options = WriteOptions {
             dry_run: options.dry_run,
             warnings: options.warnings.clone(),
             ..WriteOptions::default()
@@ -117,11 +125,12 @@ impl Registry {
             part: Subresource::Main,
             before: Some(current),
             after: None,
-            options: &how,
+            options: &write_options,
         };
         self.validate_admission(&attempt).await?;
+
         let write =
-            Write { registry: self, actor, kind, subresource: Subresource::Main, options: &how };
+            Write { registry: self, actor, kind, subresource: Subresource::Main, options: &write_options };
         Box::pin(write.admit_delete(key, current, options)).await
     }
 
@@ -143,6 +152,7 @@ impl Registry {
         {
             return Ok(None);
         }
+
         let key = &current.key();
         let mut marked = current.clone();
         lifecycle::mark_as_deleting(&mut marked, 0, super::now());
@@ -153,10 +163,12 @@ impl Registry {
             Ok(Outcome::Done(revision)) => marked.set_resource_version(revision),
             _ => return Ok(None),
         }
+
         for _ in 0..ATTEMPTS_MAX {
             match self.commit(&Change::new(kind, key, Some(&marked), None).by(actor, None)).await? {
                 Outcome::Done(revision) => marked.set_resource_version(revision),
                 Outcome::Changed(Some(entry)) => {
+                    // Another uid means that the pod is gone, and a new one has its name.
                     let newer = codec::decode(&entry)?;
                     if newer.uid() == marked.uid() {
                         marked = newer;
@@ -189,6 +201,7 @@ impl Registry {
             keys.push(Key::of(&object));
             gone(object);
         }
+
         let mut deletions = futures_util::stream::iter(keys)
             .map(|key| async move { self.delete(actor, kind, &key, options).await })
             .buffered(AT_ONCE);
@@ -198,12 +211,13 @@ impl Registry {
                 Ok(_) | Err(_) => {}
             }
         }
+
         Ok(listing.end().expect("the listing has been read to its end").clone())
     }
 }
 
 /// A placeholder for an object whose stored value is unreadable: its name and its revision.
-fn bare(kind: &Kind, key: &Key, entry: &Entry) -> Object {
+fn placeholder(kind: &Kind, key: &Key, entry: &Entry) -> Object {
     let mut object = Object::new(kind, key);
     object.set_resource_version(entry.mod_revision);
     object

@@ -106,7 +106,9 @@ struct Shared {
 impl Registry {
     /// A registry over a store.
     pub fn new(store: Store, config: Config) -> Self {
-        let (catalog, caches, namespaces) = Default::default();
+        let catalog = Catalog::default();
+        let caches = cache::Caches::default();
+        let namespaces = Mutex::default();
         let event_lease = tokio::sync::Mutex::default();
         Self {
             validator: None,
@@ -132,12 +134,12 @@ impl Registry {
         }
     }
 
-    /// The store below.
+    /// The client of the store that holds the objects.
     pub fn store(&self) -> &Store {
         &self.shared.store
     }
 
-    /// How this cluster is served.
+    /// The cluster's settings, such as the ranges of Service addresses and node ports.
     pub fn config(&self) -> &Config {
         &self.shared.config
     }

@@ -90,6 +90,7 @@ enum Phase {
         /// The next report of progress becomes a bookmark.
         bookmark_due: bool,
     },
+    /// A subscription to the watch cache.
     Cached {
         subscription: Subscription,
         prefix: String,
@@ -139,17 +140,19 @@ impl Registry {
             bookmark: Box::pin(sleep(BOOKMARK_INTERVAL)),
             last_bookmark: None,
             revision: options.since.unwrap_or(0),
-            cache: options.cached.then(|| self.cache(kind)).flatten(),
+            cache: if options.cached { self.cache(kind) } else { None },
             selects_topic: topic.implies(kind, &options.selector),
             options,
             topic,
         };
+
         // After a restart, all clients resume while the cache fills.
         let resumes =
             watch.revision > 0 && watch.cache.is_some() && convert::webhook(kind).is_none();
         if resumes || watch.needs_index() {
             watch.wait_for_cache().await;
         }
+
         watch.phase = match watch.options.since {
             Some(revision) => {
                 if revision == 0 {
@@ -181,6 +184,7 @@ fn range(kind: &Kind, namespace: Option<&str>, selector: &Selector) -> (String, 
         (Some(name), _) if !kind.namespaced => Some(Key::cluster(name)),
         _ => None,
     };
+
     match one {
         Some(one) => (key::object(kind, &one), bytes::Bytes::new()),
         None => {
@@ -206,7 +210,10 @@ fn watch_error(error: &StoreError) -> Status {
 fn next_bookmark(last: Option<Instant>) -> Instant {
     let now = Instant::now();
     let regular = now + BOOKMARK_INTERVAL;
-    last.filter(|last| *last > now).map_or(regular, |last| last.min(regular))
+    match last {
+        Some(last) if last > now => last.min(regular),
+        _ => regular,
+    }
 }
 
 impl Watch {
@@ -236,25 +243,34 @@ impl Watch {
 
     /// The oldest revision of the cache, if the watch would cost too much without it.
     fn oldest_indexed(&self) -> Option<i64> {
-        let state = self.cache.as_ref().filter(|_| self.needs_index())?.state();
-        state.oldest().filter(|_| state.object_count() > LONG.into())
+        if !self.needs_index() {
+            return None;
+        }
+
+        let state = self.cache.as_ref()?.state();
+        if state.object_count() > LONG.into() { state.oldest() } else { None }
     }
 
+    /// Chooses the source of the changes after `revision`: the cache, the cache after a backfill,
+    /// or a watch of the store.
     async fn changes(&self) -> Result<Phase, Status> {
         if let Some(cached) = self.cached() {
             return Ok(cached);
         }
+
         let first = compact::first_unexpired(self.registry.store()).await;
         let first = first.map_err(|error| watch_error(&error))?;
         if self.revision < first - 1 {
             return Ok(Phase::Expired(first));
         }
+
         if let Some(cache) = &self.cache {
             Box::pin(cache.backfill(self.registry.store(), self.revision)).await;
         }
         if let Some(phase) = self.cached().or_else(|| self.oldest_indexed().map(Phase::Expired)) {
             return Ok(phase);
         }
+
         let (from, to) = range(&self.kind, self.namespace.as_deref(), &self.options.selector);
         let from = WatchFrom {
             key: from.into(),
@@ -286,6 +302,7 @@ impl Watch {
                 Phase::Stored { .. } => Box::pin(self.step_stored()).await,
                 Phase::Cached { .. } => self.step_cached().await,
             };
+
             if step.is_err() {
                 self.phase = Phase::End;
             }
@@ -310,12 +327,14 @@ impl Watch {
         if let Some(item) = listing.next_item().await? {
             return Ok(Some(Event::Added(item)));
         }
+
         self.revision = listing.revision();
         self.phase = self.changes().await?;
-        Ok(self.options.tell_complete.then_some(Event::Complete(self.revision)))
+        Ok(if self.options.tell_complete { Some(Event::Complete(self.revision)) } else { None })
     }
 
     async fn step_stored(&mut self) -> Step {
+        // Hand over to the cache as soon as its history has this watch's revision.
         if self.options.cached && !self.cache.as_ref().is_some_and(|cache| cache.runs()) {
             self.cache = self.registry.shared.caches.get(&self.kind);
         }
@@ -327,6 +346,8 @@ impl Watch {
         let Phase::Stored { stream, waiting, bookmark_due } = &mut self.phase else {
             return Ok(None);
         };
+
+        // The event is converted before it is taken, so that a cancelled call does not lose it.
         if let Some(WatchEvent { entry, prev, .. }) = waiting.as_mut_slice().first_mut() {
             self.registry
                 .convert_entries(&self.kind, prev.iter_mut().chain([entry]).collect())
@@ -337,6 +358,7 @@ impl Watch {
             let seen = to_event(&self.kind, &self.options.selector, summaries, &event)?;
             return Ok(seen.map(|event| event.map(Item::Decoded)));
         }
+
         let batch = tokio::select! {
             batch = stream.recv() => batch,
             () = &mut self.bookmark, if self.options.bookmarks || self.options.cached => {
@@ -350,6 +372,7 @@ impl Watch {
                 return Ok(None);
             }
         };
+
         match batch {
             Some(Ok(batch)) => {
                 self.revision = self.revision.max(batch.revision);
@@ -369,13 +392,16 @@ impl Watch {
         let Phase::Cached { subscription, prefix, waiting } = &mut self.phase else {
             unreachable!("only a cache is read as one")
         };
-        let selector = (!self.selects_topic).then_some(&self.options.selector);
+
+        let selector = if self.selects_topic { None } else { Some(&self.options.selector) };
         let seen = waiting.find_map(|change| change.to_event(prefix, &self.topic, selector));
         if seen.is_some() {
             return Ok(seen);
         }
+
         let Some((changes, reached)) = subscription.read(self.revision, CHANGES_AT_ONCE) else {
             let Some(oldest) = subscription.oldest() else {
+                // The cache has ended: go on from another source.
                 if self.needs_index() {
                     Box::pin(self.wait_for_cache()).await;
                 }
@@ -387,15 +413,18 @@ impl Watch {
                 self.revision
             )));
         };
-        (self.revision, *waiting) = (reached, changes.into_iter());
+        self.revision = reached;
+        *waiting = changes.into_iter();
         if waiting.len() > 0 {
             return Ok(None);
         }
+
         // Also without bookmarks `revision` is kept fresh, to go on from if the cache ends.
         if self.bookmark.is_elapsed() {
             self.bookmark.as_mut().reset(next_bookmark(self.last_bookmark));
-            return Ok(self.options.bookmarks.then_some(Event::Bookmark(reached)));
+            return Ok(if self.options.bookmarks { Some(Event::Bookmark(reached)) } else { None });
         }
+
         tokio::select! {
             biased;
             () = &mut self.bookmark => {}
@@ -420,6 +449,7 @@ fn to_event(
     if key::parse(kind, &event.entry.key).is_none() {
         return Ok(None);
     }
+
     let matching = |entry: &Entry| {
         codec::decode_or_skip(kind, &event.entry.key, &entry.value, revision)
             .map(|object| if summaries { summary::of(&object) } else { object })
@@ -428,6 +458,8 @@ fn to_event(
     let before = event.prev.as_ref().and_then(matching);
     let deleted = event.kind == EventKind::Delete;
     let after = if deleted { None } else { matching(&event.entry) };
+
+    // The key had a previous value, but the store has compacted it.
     let lost = event.prev.is_none() && (deleted || event.entry.version > 1);
     Ok(match (before, after) {
         (Some(before), Some(after)) if summaries && !summary::differ(&before, &after) => None,

@@ -32,7 +32,7 @@ pub(super) const ATTEMPTS_MAX: usize = 5 * api::limits::WRITES_MAX;
 pub(super) struct Write<'a> {
     pub registry: &'a Registry,
     pub actor: &'a Actor,
-    /// In the request's API version.
+    /// The kind, in the request's API version.
     pub kind: &'a Kind,
     pub subresource: Subresource,
     pub options: &'a WriteOptions,
@@ -42,8 +42,11 @@ type Edit<'a> = &'a mut (dyn FnMut(&Object) -> Result<Object, Status> + Send);
 
 /// Where the desired object comes from.
 enum Source<'a> {
+    /// A client's update or patch.
     Edit(Edit<'a>),
+    /// A component's function, from [`Registry::modify`].
     Modify(Edit<'a>),
+    /// A server-side apply.
     Apply { config: &'a Object, force: bool },
 }
 
@@ -59,10 +62,12 @@ impl Registry {
         object: Object,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        let spare = (subresource == Subresource::Main
-            && kind.stored().update_strategy().allow_create_on_update())
-        .then(|| object.clone());
-        match (self.update_existing(actor, kind, key, subresource, object, options).await, spare) {
+        let may_create = subresource == Subresource::Main
+            && kind.stored().update_strategy().allow_create_on_update();
+        let to_create = if may_create { Some(object.clone()) } else { None };
+
+        let updated = self.update_existing(actor, kind, key, subresource, object, options).await;
+        match (updated, to_create) {
             (Err(status), Some(object)) if status.is_not_found() => {
                 self.create_by_update(actor, kind, object, options).await
             }
@@ -138,6 +143,7 @@ impl Registry {
             check_name(key, &next)?;
             fill_type(sent, &mut next)?;
             options.warn(check_patched(sent, &mut next, change, options.field_validation)?);
+
             // A uid is a precondition of an update, but a field like any other in a patch.
             if subresource != Subresource::Scale && !next.uid().is_empty() {
                 let mut causes = Causes::default();
@@ -146,6 +152,7 @@ impl Registry {
             }
             Ok(next)
         };
+
         let write = Write { registry: self, actor, kind, subresource, options };
         write.change(key, Source::Edit(&mut apply)).await
     }
@@ -182,6 +189,7 @@ impl Registry {
             change(&mut next)?;
             Ok(next)
         };
+
         let options = &WriteOptions::default();
         let write = Write { registry: self, actor, kind, subresource, options };
         write.change(key, Source::Modify(&mut edit)).await
@@ -194,6 +202,8 @@ impl Write<'_> {
     async fn change<'s>(&self, key: &'s Key, mut source: Source<'s>) -> Result<Object, Status> {
         let registry = self.registry;
         let kind = self.kind.stored();
+
+        // Start from this process's last write, which saves a read, and repeat if that was stale.
         let (guess, entry) = registry.guess_entry(kind, key).await?;
         let result = self.change_from(key, &guess, entry, &mut source).await;
         match registry.check_guess(kind, key, &guess, result.as_ref()).await? {
@@ -202,6 +212,7 @@ impl Write<'_> {
         }
     }
 
+    /// The loop of [`Self::change`], whose first round takes `entry` for the stored object.
     async fn change_from(
         &self,
         key: &Key,
@@ -212,6 +223,7 @@ impl Write<'_> {
         let Self { registry, actor, subresource, .. } = *self;
         let hub = self.kind.hub();
         let kind = self.kind.stored();
+
         for _ in 0..ATTEMPTS_MAX {
             let mut stored = guess.decode(kind, &entry)?;
             let current = if hub.scheme().custom_resource().is_some() {
@@ -221,23 +233,29 @@ impl Write<'_> {
                 normalize(kind, &mut stored);
                 Cow::Borrowed(&stored)
             };
+
             if kind == &*api::kinds::POD
                 && actor.node().is_some_and(|node| current.text("/spec/nodeName") != Some(node))
             {
-                // Refused before its patch runs, whose errors can quote any field of the pod.
+                // A node's write to another node's pod is refused before its patch runs, whose
+                // errors can quote any field of the pod.
                 Box::pin(self.validate_admission(Some(&current), &current)).await?;
             }
+
             let mut next = self.next(&current, source).await?;
             if matches!(source, Source::Modify(_)) && next == *current {
                 // A component that changes nothing makes no request, so no webhook is called.
                 return self.as_sent(&next).await;
             }
+
             Box::pin(self.mutate(key, &current, &mut next)).await?;
             registry.pin_changed_images((hub, subresource), &current, &mut next).await?;
             Managers::ignore_times(&current, &mut next);
+
             self.validate(&current, &next)?;
             self.validate_admission(Some(&current), &next).await?;
             self.validate_by_hooks("UPDATE", Some(&current), &next).await?;
+
             let next = registry.convert(hub, kind, next).await?;
             match self.replace(key, &stored, next).await? {
                 Written::Done(object) => {
@@ -253,6 +271,7 @@ impl Write<'_> {
                 Written::Conflict(None) => return Err(Status::not_found(kind, &key.name)),
             }
         }
+
         Err(Status::modified(kind, &key.name))
     }
 
@@ -261,6 +280,8 @@ impl Write<'_> {
         let Self { registry, kind, subresource, .. } = *self;
         let hub = self.kind.hub();
         let live = registry.converted(hub, kind, current).await?;
+
+        // `applied` is set for an apply, which has worked out the new `managedFields` itself.
         let (mut desired, applied) = match source {
             Source::Edit(edit) | Source::Modify(edit) if subresource == Subresource::Scale => {
                 (edit(&lifecycle::scale(hub, &live))?, None)
@@ -269,12 +290,16 @@ impl Write<'_> {
             Source::Apply { config, force } => {
                 let mut whole = self.apply(Some(&live), config, *force).await?;
                 let managers = whole.remove(MANAGED_FIELDS);
-                let scale =
-                    (subresource == Subresource::Scale).then(|| lifecycle::scale(hub, &whole));
-                (scale.unwrap_or(whole), Some(managers))
+                let desired = if subresource == Subresource::Scale {
+                    lifecycle::scale(hub, &whole)
+                } else {
+                    whole
+                };
+                (desired, Some(managers))
             }
         };
         check_preconditions(hub, subresource, current, &desired)?;
+
         if kind != hub {
             normalize(kind, &mut desired);
             desired = registry.convert(kind, hub, desired).await?;
@@ -283,11 +308,13 @@ impl Write<'_> {
             super::admission::complete_update(hub, current, &mut desired);
         }
         let mut next = self.merge(current, desired);
+
         match applied {
             Some(Some(managers)) => next.set(MANAGED_FIELDS, managers),
             Some(None) => drop(next.remove(MANAGED_FIELDS)),
             None if kind == hub => self.track_update(current, &mut next).await,
             None => {
+                // A manager owns fields in the version that it wrote.
                 let mut written = registry.convert(hub, kind, next.clone()).await?;
                 self.track_update(&live, &mut written).await;
                 next.copy(&written, MANAGED_FIELDS);
@@ -296,7 +323,7 @@ impl Write<'_> {
         Ok(next)
     }
 
-    /// An object of the hub as the writer sends it: in its version, or as a Scale.
+    /// Converts an object from the hub version to the writer's form: its version, or a Scale.
     pub(super) async fn as_sent(&self, object: &Object) -> Result<Object, Status> {
         if self.subresource == Subresource::Scale {
             return Ok(lifecycle::scale(self.kind.hub(), object));
@@ -309,9 +336,11 @@ impl Write<'_> {
         let Some(admission) = self.admission("UPDATE", self.subresource.name(), key).await? else {
             return Ok(());
         };
+
         let old = self.as_sent(current).await?;
         let mut new = self.as_sent(next).await?;
         new.copy(&old, "/metadata/generation");
+
         if let Some(mutated) = admission.mutate(Some(&old), Some(&new)).await? {
             let mutated = self.registry.convert(self.kind, self.kind.hub(), mutated).await?;
             let unmutated = std::mem::replace(next, self.merge(current, mutated));
@@ -322,6 +351,8 @@ impl Write<'_> {
         Ok(())
     }
 
+    /// Runs validating admission policies and webhooks. Objects that configure admission are
+    /// exempt, so that a broken hook can always be mended.
     pub(super) async fn validate_by_hooks(
         &self,
         operation: &'static str,
@@ -331,11 +362,13 @@ impl Write<'_> {
         if self.kind.group == api::kinds::ADMISSION_GROUP {
             return Box::pin(self.authorize_params(old, new)).await;
         }
+
         let key = new.key();
         let Some(admission) = self.admission(operation, self.subresource.name(), &key).await?
         else {
             return Ok(());
         };
+
         let old = match old {
             Some(old) => Some(self.as_sent(old).await?),
             None => None,
@@ -359,9 +392,11 @@ impl Write<'_> {
         if matches!(self.subresource, Subresource::Status | Subresource::Approval) {
             kind.update_strategy().prepare_for_status_update(current, &mut desired, super::now());
         }
+
         lifecycle::merge(kind, self.subresource, current, desired)
     }
 
+    /// Validates an update, and adds its warnings to the response.
     fn validate(&self, current: &Object, next: &Object) -> Result<(), Status> {
         let Self { registry, subresource, options, .. } = *self;
         let kind = self.kind.hub();
@@ -375,6 +410,7 @@ impl Write<'_> {
                 _ => Status::invalid(kind, current.name(), causes),
             });
         }
+
         match subresource {
             Subresource::Main => {
                 if !kind.has_generation || next.generation() != current.generation() {
@@ -406,18 +442,22 @@ impl Write<'_> {
             // The response then copies the text that is written for the store.
             next.share();
         }
-        let ends = lifecycle::should_delete_during_update(kind, &next);
-        let mut change = Change::new(kind, key, Some(current), (!ends).then_some(&next))
+
+        // An object that is being deleted goes with the update that removes its last finalizer.
+        let is_deleted = lifecycle::should_delete_during_update(kind, &next);
+        let after = if is_deleted { None } else { Some(&next) };
+        let mut change = Change::new(kind, key, Some(current), after)
             .by(self.actor, self.options.field_manager.as_deref());
         change.acquire.extend(claims.acquired());
         change.release.extend(claims.released());
-        if ends {
+        if is_deleted {
             change.release.extend(allocate::held(kind, current));
         }
         if self.options.dry_run {
             return Ok(Written::Done(next));
         }
-        if !ends {
+
+        if !is_deleted {
             change.lease = registry.lease_for(kind).await?;
         }
         Ok(match registry.commit_fitting(change).await? {
@@ -434,6 +474,7 @@ impl Write<'_> {
     }
 }
 
+/// The outcome of [`Write::replace`].
 enum Written {
     Done(Object),
     /// Another writer came first; this is the current entry.
@@ -462,6 +503,7 @@ pub fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
             kind.kind
         )));
     }
+
     object.set("/apiVersion", version);
     object.set("/kind", kind.kind.as_str());
     Ok(())
@@ -474,6 +516,7 @@ fn patched(kind: &Kind, current: &Object, change: &Patch) -> Result<Object, Stat
         // Its operations may name a field that the client has read as `null`.
         super::protobuf::unset::fill(kind, current.to_mut());
     }
+
     let mut next = patch::apply(&kind.definition, &current, change)?;
     if matches!(change, Patch::Strategic(_)) {
         // Upstream reads the result into the path's type, whatever type it names.
@@ -506,6 +549,7 @@ pub(super) fn check_name(key: &Key, object: &Object) -> Result<(), Status> {
             key.name
         )));
     }
+
     match (object.namespace(), key.namespace.as_deref()) {
         (Some(own), Some(namespace)) if own != namespace => Err(Status::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
@@ -526,6 +570,8 @@ fn check_preconditions(
     if !uid.is_empty() && uid != current.uid() {
         return Err(other_uid(kind, name, uid, current.uid()));
     }
+
+    // Only a delete may start a deletion.
     if subresource == Subresource::Main && !current.is_deleting() {
         let mut causes = Causes::default();
         for field in ["/metadata/deletionTimestamp", "/metadata/deletionGracePeriodSeconds"] {
@@ -535,6 +581,7 @@ fn check_preconditions(
         }
         causes.into_result(kind, name)?;
     }
+
     match desired.text("/metadata/resourceVersion").unwrap_or("") {
         "" | "0"
             if !kind.update_strategy().allow_unconditional_update()
@@ -567,6 +614,7 @@ pub(super) fn normalize(kind: &Kind, object: &mut Object) {
             object.unshare(part);
         }
     }
+
     object.edit_shallow(super::protobuf::as_go_writes);
     kind.scheme().set_defaults(object);
     kind.scheme().set_time_defaults(object, super::now());
@@ -575,6 +623,7 @@ pub(super) fn normalize(kind: &Kind, object: &mut Object) {
     }
 }
 
+/// The conflict for a failed UID precondition.
 fn other_uid(kind: &Kind, name: &str, desired: &str, stored: &str) -> Status {
     let why = format!(
         "Precondition failed: UID in precondition: {desired}, UID in object meta: {stored}"

@@ -20,9 +20,9 @@ use store_client::Entry;
 const GENERATION_BYTES: usize = 16 << 20;
 /// How long a generation takes entries. Only age removes those of objects that others delete.
 const GENERATION_TIME: Duration = Duration::from_mins(1);
-/// Beside the work on a larger object, its read costs little.
+/// Larger values are not kept: reading one costs little compared with processing it.
 const VALUE_BYTES_MAX: usize = 64 << 10;
-/// What an entry takes besides its key and value.
+/// The memory that an entry takes besides its key and value.
 const OVERHEAD_BYTES: usize = 256;
 
 /// Values and their revisions, by key.
@@ -51,11 +51,14 @@ impl LastWritten {
         if value.as_str().len() > VALUE_BYTES_MAX {
             return;
         }
+
         let mut all = self.0.lock();
         if all.newer_bytes > GENERATION_BYTES || all.newer_until.is_none_or(|end| end <= now) {
-            (all.older, all.newer_bytes) = (std::mem::take(&mut all.newer), 0);
+            all.older = std::mem::take(&mut all.newer);
+            all.newer_bytes = 0;
             all.newer_until = Some(now + GENERATION_TIME);
         }
+
         all.newer_bytes += size(&path, &value);
         all.newer.insert(path, (value, revision));
     }
@@ -79,7 +82,7 @@ fn size(path: &str, value: &Stored) -> usize {
     path.len() + value.as_str().len() + OVERHEAD_BYTES
 }
 
-/// Without the values, which may be secret.
+/// Leaves out the values, which may be secret.
 impl std::fmt::Debug for LastWritten {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         to.debug_struct("LastWritten").finish_non_exhaustive()
@@ -94,11 +97,12 @@ impl Guess {
     /// The object of an entry, with its parts unparsed where that pays.
     pub(super) fn decode(&self, kind: &Kind, entry: &Entry) -> Result<Object, Status> {
         let object = match &self.0 {
-            // Its schema and its rules read all of it.
+            // The schema and the rules of a custom resource read all of it anyway.
             _ if kind.scheme().custom_resource().is_some() => None,
             Some((stored, revision)) if *revision == entry.mod_revision => stored.to_object(),
             _ => Stored::scan(&entry.value).and_then(|stored| stored.to_object()),
         };
+
         let Some(mut object) = object else { return codec::decode(entry) };
         object.set_resource_version(entry.mod_revision);
         Ok(object)
@@ -113,6 +117,7 @@ impl Registry {
         if kind.scheme().custom_resource().is_some() || kind != kind.stored() {
             return None;
         }
+
         let known = self.shared.last_written.peek(&key::object(kind, key))?;
         Stored::scan(body)?.into_object_like(&known, &mut |rest| {
             let (value, twice) = decode::value(rest.as_bytes(), Format::Json).ok()?;
@@ -131,6 +136,7 @@ impl Registry {
         let Some((stored, mod_revision)) = self.shared.last_written.take(&path) else {
             return Ok((Guess(None), self.entry(kind, key).await?));
         };
+
         let key = path.into();
         let value = Bytes::from_owner(stored.clone());
         let entry = Entry { key, value, mod_revision, create_revision: 0, version: 0, lease: 0 };
@@ -146,6 +152,8 @@ impl Registry {
         result: Result<&Object, &Status>,
     ) -> Result<Option<Entry>, Status> {
         let Guess(Some((_, guessed))) = *guess else { return Ok(None) };
+
+        // A write that may have been applied must not be repeated.
         let may_have_written = match result {
             Ok(object) => object.resource_version() != Some(guessed),
             Err(status) => status.code >= 500,
@@ -153,7 +161,9 @@ impl Registry {
         if may_have_written {
             return Ok(None);
         }
-        Ok(Some(self.entry(kind, key).await?).filter(|entry| entry.mod_revision != guessed))
+
+        let current = self.entry(kind, key).await?;
+        Ok(if current.mod_revision == guessed { None } else { Some(current) })
     }
 }
 

@@ -38,7 +38,7 @@ pub struct AdmissionConfig {
 /// one side at least.
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt<'a> {
-    /// Who writes.
+    /// The user who writes.
     pub actor: &'a Actor,
     /// The kind, in the version whose rules apply.
     pub kind: &'a Kind,
@@ -48,7 +48,7 @@ pub struct Attempt<'a> {
     pub before: Option<&'a Object>,
     /// The new object; none for a delete.
     pub after: Option<&'a Object>,
-    /// Whether it is a dry run, and where warnings go.
+    /// The write's options: whether it is a dry run, and where warnings go.
     pub options: &'a WriteOptions,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Attempt<'a> {
 
     /// The object's namespace; empty if it has none.
     pub fn namespace(&self) -> &'a str {
-        self.object().namespace().filter(|_| self.kind.namespaced).unwrap_or_default()
+        if self.kind.namespaced { self.object().namespace().unwrap_or_default() } else { "" }
     }
 
     /// The refusal of this write.
@@ -93,6 +93,7 @@ fn priority(pod: &mut Object, class: Option<&Object>) -> Result<(), Status> {
     let value = class.and_then(|class| class.int("/value")).unwrap_or(0);
     let policy = class.and_then(|class| class.text("/preemptionPolicy"));
     let policy = policy.unwrap_or("PreemptLowerPriority");
+
     let refuse = |what: &str, own: &str, computed: &str| {
         let why = format!(
             "the {what} ({own}) must not be provided in pod spec; priority admission controller \
@@ -126,6 +127,7 @@ pub(super) fn complete_update(kind: &Kind, before: &Object, pod: &mut Object) {
     }
 }
 
+/// Adds the default tolerations that a pod lacks: upstream's `DefaultTolerationSeconds`.
 fn tolerations(pod: &mut Object) {
     for taint in ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"] {
         if !pod.items("/spec/tolerations").iter().any(|toleration| tolerates(toleration, taint)) {
@@ -173,6 +175,7 @@ impl Registry {
         if let Some(validator) = &self.validator {
             validator.validate(attempt).await?;
         }
+
         Box::pin(self.check_default_priority(attempt)).await?;
         Box::pin(self.check_admin_access(attempt)).await?;
         Box::pin(self.check_limit_ranges(attempt)).await?;
@@ -183,6 +186,7 @@ impl Registry {
         }
         self.check_ephemeral_secrets(attempt).await?;
         self.check_resize(attempt).await?;
+
         // A real write is charged to its quotas when it is committed.
         if attempt.options.dry_run {
             let Attempt { kind, before, after, .. } = *attempt;
@@ -201,6 +205,7 @@ impl Registry {
     ) -> Result<(), Status> {
         // First, so that a missing namespace is reported before any plugin or webhook fails on it.
         self.active_namespace(kind, object).await?;
+
         if kind == &*kinds::POD {
             self.apply_runtime_class(object).await?;
             self.apply_limit_ranges(object).await?;
@@ -238,16 +243,22 @@ impl Registry {
         kind: &Kind,
         object: &Object,
     ) -> Result<Option<(String, i64)>, Status> {
-        let Some(name) = object.namespace().filter(|_| kind.namespaced) else { return Ok(None) };
+        if !kind.namespaced {
+            return Ok(None);
+        }
+        let Some(name) = object.namespace() else { return Ok(None) };
+
         let path = key::object(&kinds::NAMESPACE, &Key::cluster(name));
         if let Some(revision) = self.namespaces().get(name) {
             return Ok(Some((path, *revision)));
         }
+
         let entry = self.entry(&kinds::NAMESPACE, &Key::cluster(name)).await?;
         let namespace = codec::decode(&entry)?;
         if namespace.is_deleting() || namespace.text("/status/phase") == Some("Terminating") {
             return Err(terminating(kind, object, name));
         }
+
         let mut known = self.namespaces();
         if known.len() >= NAMESPACES_MAX {
             known.clear();
@@ -264,6 +275,7 @@ impl Registry {
         self.active_namespace(kind, object).await.map(drop)
     }
 
+    /// Drops the object's namespace from the cache of active ones, so that it is read again.
     pub(super) fn forget_namespace(&self, object: &Object) {
         if let Some(name) = object.namespace() {
             self.namespaces().remove(name);
@@ -296,6 +308,7 @@ fn terminating(kind: &Kind, object: &Object, namespace: &str) -> Status {
         "unable to create new content in namespace {namespace} because it is being terminated"
     );
     let mut status = Status::forbidden(kind, object.name(), &why);
+
     let cause = Cause {
         reason: "NamespaceTerminating",
         message: format!("namespace {namespace} is being terminated"),

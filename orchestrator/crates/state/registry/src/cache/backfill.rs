@@ -27,6 +27,7 @@ impl Cache {
         if after >= until || *has_failed || convert::webhook(&self.kind).is_some() {
             return;
         }
+
         match timeout(TIMEOUT, self.read_changes(store, after, until)).await {
             Ok(Some(changes)) => self.state().prepend(after, changes),
             _ => *has_failed = true,
@@ -40,12 +41,14 @@ impl Cache {
         let start_revision = after + 1;
         let from = WatchFrom { key, range_end, start_revision, prev_kv: true, progress: false };
         let mut stream = store.watch(from).await.ok()?;
+
         let recent = Arc::default();
         let mut compressor = Compressor::default();
         let mut encode = |entry: &Entry| {
             key::parse(&self.kind, &entry.key)?;
             Encoded::cached(&self.kind, entry, &recent, Some(&mut compressor))
         };
+
         let mut changes = Vec::new();
         let mut bytes = 0;
         stream.request_progress();
@@ -55,6 +58,7 @@ impl Cache {
                 continue;
             };
             let batch = batch?.ok()?;
+
             for event in batch.events.iter().filter(|event| event.entry.mod_revision <= until) {
                 let entry = &event.entry;
                 let is_put = event.kind == EventKind::Put;
@@ -65,6 +69,7 @@ impl Cache {
                 bytes += change.bytes();
                 changes.push(change);
             }
+
             if batch.revision >= until {
                 return Some(changes);
             }

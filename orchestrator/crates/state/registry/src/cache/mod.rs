@@ -34,15 +34,15 @@ pub(super) use self::topic::{Subscription, Topic, indexed_value};
 use super::{Encoded, Registry, Shared, convert, key};
 use api::limits::CACHE_BYTES_MAX;
 use api::{Kind, Object, Status};
-use store_client::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchFrom};
+use store_client::{Entry, EventKind, Range, Store, StoreError, WatchBatch, WatchEvent, WatchFrom};
 
 /// Changes are kept, and an unused cache lives, for one to two of these.
 const PERIOD: Duration = Duration::from_secs(60);
 /// A list of more objects is worth a watch cache, and worth waiting for it.
 pub(super) const LONG: u16 = 250;
-/// How often a waiting reader asks again.
+/// How often a reader that waits for a revision repeats its progress request.
 const POLL: Duration = Duration::from_millis(100);
-/// A cache whose objects take more compresses further ones.
+/// Once a cache's objects take more bytes than this, it compresses further ones.
 const PLAIN_BYTES_MAX: usize = 24 << 20;
 /// Pauses before a cache restarts: after it lost the store, and after it grew too large.
 const PAUSE_LOST: Duration = Duration::from_secs(1);
@@ -71,12 +71,13 @@ impl Caches {
         let running = self.running.lock();
         let cache = &running.get(kind)?.0;
         cache.used.store(true, Relaxed);
-        (cache.kind.is(kind) && cache.runs()).then(|| Arc::clone(cache))
+        if cache.kind.is(kind) && cache.runs() { Some(Arc::clone(cache)) } else { None }
     }
 
     /// The cache of a kind, started if necessary. `None` during the pause after a failure.
     pub(super) fn start(&self, registry: &Registry, kind: &Kind) -> Option<Arc<Cache>> {
         let mut running = self.running.lock();
+        // The task of a failed cache sleeps through its pause, so its entry prevents a restart.
         running.retain(|_, (_, task)| task.try_join_next().is_none());
         if !running.get(kind).is_some_and(|(cache, _)| cache.kind.is(kind)) {
             let reflector = Reflector::new(registry, kind);
@@ -86,6 +87,7 @@ impl Caches {
             running.insert(kind.clone(), (cache, task));
         }
         drop(running);
+
         self.get(kind)
     }
 
@@ -97,6 +99,7 @@ impl Caches {
         if registry.cache(kind).is_none() && is_lost() {
             sleep(PAUSE_LOST + POLL).await;
         }
+
         let cache = registry.cache(kind)?;
         cache.progress.clone().wait_for(|at| *at > 0).await.ok()?;
         Some(cache)
@@ -115,18 +118,19 @@ impl Caches {
 pub(super) struct Cache {
     kind: Kind,
     state: Mutex<State>,
-    /// The revision that is reached.
+    /// The revision that the cache has reached; 0 while it fills. Closed when the cache ends.
     progress: watch::Receiver<i64>,
     /// The revision of the last change.
     changed: AtomicI64,
-    /// Progress alone wakes none of them. Locked before `state`.
+    /// The watchers, by topic. Progress alone wakes none of them. Locked before `state`.
     watchers: Watchers,
     /// Signalled when a reader waits for progress.
     progress_requested: Notify,
-    /// Locked during a [`Self::backfill`].
+    /// Whether a [`Self::backfill`] has failed. The lock is held during each backfill.
     has_backfill_failed: tokio::sync::Mutex<bool>,
+    /// A reader has asked for the cache in the current [`PERIOD`].
     used: AtomicBool,
-    /// It has ended because it lost the store, and may soon start again.
+    /// The cache has ended because it lost the store, and may soon start again.
     lost: AtomicBool,
     /// The revision of this process's last write of the kind.
     written: AtomicI64,
@@ -150,13 +154,14 @@ impl Cache {
         self.selected(from, to, &Topic::All)
     }
 
-    /// Those of [`Self::latest`] that belong to a topic.
+    /// The objects of [`Self::latest`] that belong to a topic.
     pub(super) fn selected(&self, from: &[u8], to: &[u8], topic: &Topic) -> Option<Vec<Object>> {
         let revision = self.written.load(Relaxed).max(*self.progress.borrow());
         let state = self.state();
         let found = state.range((from, to), topic, revision)?;
         let found: Vec<_> = found.map(|(_, one)| Arc::clone(one)).collect();
         drop(state);
+
         Some(found.iter().map(|encoded| encoded.decode_on_demand()).collect())
     }
 
@@ -182,7 +187,7 @@ impl Cache {
 
 /// Keeps a cache up to date, and empties it when it ends.
 struct Reflector {
-    /// The registry owns this task.
+    /// A weak handle, because the registry owns this task.
     registry: Weak<Shared>,
     store: Store,
     cache: Arc<Cache>,
@@ -221,6 +226,7 @@ impl Reflector {
             lost: AtomicBool::new(false),
             written: AtomicI64::new(0),
         });
+
         Self {
             registry: Arc::downgrade(&registry.shared),
             store: registry.store().clone(),
@@ -234,11 +240,14 @@ impl Reflector {
         }
     }
 
+    /// Feeds the cache. After a failure it empties the cache, and sleeps until a restart is
+    /// allowed.
     async fn run(mut self) {
         let Err(failure) = self.follow().await else { return };
         let kind = self.cache.kind.clone();
         self.cache.lost.store(matches!(failure, Failure::Store(_)), Relaxed);
         drop(self);
+
         let pause = match failure {
             Failure::Store(_) => {
                 logging::debug!(?kind, "the watch cache has lost the store: {failure}");
@@ -251,15 +260,17 @@ impl Reflector {
         sleep(pause).await;
     }
 
-    /// Returns when nobody uses the cache.
+    /// Lists the kind, then applies its changes. Returns when nobody uses the cache.
     async fn follow(&mut self) -> Result<(), Failure> {
         let all = Range::prefix(key::prefix(&self.cache.kind, None));
         let mut mark = self.load(Range { limit: PAGE_MIN, ..all.clone() }).await?;
+
         let key = all.key;
         let range_end = all.range_end;
         let start_revision = mark + 1;
         let from = WatchFrom { key, range_end, start_revision, ..WatchFrom::default() };
         let mut changes = self.store.watch(from).await?;
+
         let mut periods = interval_at(Instant::now() + PERIOD, PERIOD);
         loop {
             tokio::select! {
@@ -270,6 +281,8 @@ impl Reflector {
                     if !self.cache.used.swap(false, Relaxed) && Arc::strong_count(&self.cache) <= 2 {
                         return Ok(());
                     }
+
+                    // `mark` is the revision of one period ago.
                     self.cache.state().forget(mark);
                     self.recent.clear();
                     self.compressor.sweep();
@@ -286,18 +299,24 @@ impl Reflector {
         let store = self.store.clone();
         let mut page = store.page(&mut range).await?;
         range.revision = page.revision;
-        while let Some(last) = page.entries.last().filter(|_| page.more) {
+
+        while page.more
+            && let Some(last) = page.entries.last()
+        {
+            // The smallest key after the last one.
             range.key = [&last.key, &b"\0"[..]].concat().into();
             if convert::webhook(&self.cache.kind).is_none() {
                 let bytes: usize = page.entries.iter().map(|entry| entry.value.len()).sum();
                 let fitting = i64::try_from(PAGE_BYTES * page.entries.len() / bytes.max(1));
                 range.limit = fitting.unwrap_or(PAGE_MAX).clamp(PAGE_MIN, PAGE_MAX);
             }
+
             let (next, loaded) = tokio::join!(store.page(&mut range), self.load_page(page.entries));
             loaded?;
             page = next?;
         }
         self.load_page(page.entries).await?;
+
         self.cache.state().advance(range.revision);
         self.cache.changed.store(range.revision, Relaxed);
         self.progress.send_replace(range.revision);
@@ -317,11 +336,14 @@ impl Reflector {
         self.count_bytes()
     }
 
+    /// Applies a batch of the store's watch, and wakes the watchers that it concerns.
     async fn apply(&mut self, mut batch: WatchBatch) -> Result<(), Failure> {
         self.convert(batch.events.iter_mut().map(|event| &mut event.entry).collect()).await?;
-        let put =
-            batch.events.iter().map(|event| (event.kind == EventKind::Put).then_some(&event.entry));
-        let objects: Vec<_> = put.map(|entry| self.encode(entry?)).collect();
+        let encode = |event: &WatchEvent| {
+            if event.kind == EventKind::Put { self.encode(&event.entry) } else { None }
+        };
+        let objects: Vec<_> = batch.events.iter().map(encode).collect();
+
         let mut state = self.cache.state();
         let mut changed = BTreeSet::new();
         for (event, object) in batch.events.iter().zip(objects) {
@@ -329,6 +351,7 @@ impl Reflector {
         }
         state.advance(batch.revision);
         drop(state);
+
         if !batch.events.is_empty() {
             self.cache.changed.store(batch.revision, Relaxed);
             self.cache.watchers.wake(&changed);
@@ -346,12 +369,15 @@ impl Reflector {
     fn encode(&mut self, entry: &Entry) -> Option<Arc<Encoded>> {
         let kind = &self.cache.kind;
         key::parse(kind, &entry.key)?;
-        Encoded::cached(kind, entry, &self.recent, self.compresses.then_some(&mut self.compressor))
+        let compressor = if self.compresses { Some(&mut self.compressor) } else { None };
+        Encoded::cached(kind, entry, &self.recent, compressor)
     }
 
+    /// Updates the total size of all caches. Fails if that is over the limit and this cache grew.
     fn count_bytes(&mut self) -> Result<(), Failure> {
         let state = self.cache.state();
         self.compresses = state.object_bytes() > PLAIN_BYTES_MAX;
+
         let before = std::mem::replace(&mut self.bytes, state.bytes() + self.compressor.bytes());
         self.all_bytes.fetch_sub(before, Relaxed);
         let all = self.all_bytes.fetch_add(self.bytes, Relaxed) + self.bytes;
@@ -380,7 +406,6 @@ mod tests {
     use super::*;
     use api::Key;
     use api::kinds::SECRET;
-    use store_client::WatchEvent;
 
     fn created(revision: i64, bytes: usize) -> WatchBatch {
         let mut object = Object::new(&SECRET, &Key::namespaced("a", revision.to_string()));

@@ -27,14 +27,17 @@ struct Queue {
 }
 
 impl RecentEncodings {
+    /// The encoding that `memo` refers to. If it is no longer kept, `make` encodes it again.
     pub(crate) fn get_or_make(&self, memo: &Memo, make: impl FnOnce() -> Vec<u8>) -> Arc<Vec<u8>> {
         let mut memo = memo.0.lock();
         if let Some(kept) = memo.upgrade() {
             return kept;
         }
+
         // A copy, because an allocator need not free the spare capacity of a shrunk buffer.
         let made = Arc::new(Vec::from(make().as_slice()));
         *memo = Arc::downgrade(&made);
+
         let mut queue = self.0.lock();
         queue.bytes += made.len();
         queue.oldest_first.push_back(Arc::clone(&made));

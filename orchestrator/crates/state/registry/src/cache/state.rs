@@ -54,6 +54,7 @@ impl Change {
         if !self.key.starts_with(prefix.as_bytes()) {
             return None;
         }
+
         let selected = |encoded: &&Arc<Encoded>| match selector {
             Some(selector) => encoded.matches(selector),
             None => belongs(&self.key, encoded, topic),
@@ -92,7 +93,8 @@ impl Change {
     /// The distinct indexed values before and after the change.
     fn values(&self) -> impl Iterator<Item = &str> {
         let [old, new] = [&self.old, &self.new].map(|side| side.as_ref()?.indexed.as_deref());
-        old.into_iter().chain(new.filter(|_| old != new))
+        let distinct_new = if new == old { None } else { new };
+        old.into_iter().chain(distinct_new)
     }
 
     /// The change as the watchers of a topic get it, if it concerns them.
@@ -100,9 +102,12 @@ impl Change {
         if *topic == Topic::Summaries {
             return self.summarized();
         }
-        self.objects().any(|encoded| belongs(&self.key, encoded, topic)).then(|| Arc::clone(self))
+
+        let concerns_topic = self.objects().any(|encoded| belongs(&self.key, encoded, topic));
+        if concerns_topic { Some(Arc::clone(self)) } else { None }
     }
 
+    /// The change of the object's summary; `None` if the summary stays the same.
     fn summarized(&self) -> Option<Arc<Self>> {
         let [old, new] =
             [&self.old, &self.new].map(|side| side.as_ref().map(|encoded| encoded.summary()));
@@ -135,6 +140,7 @@ struct History {
 }
 
 impl History {
+    /// The changes after `revision`; `None` if some are already dropped.
     fn since(&self, revision: i64) -> Option<Changes<'_>> {
         let is_seen = |change: &Arc<Change>| change.revision <= revision;
         // Most watchers are at the end, and each step of a search loads an old change.
@@ -142,7 +148,7 @@ impl History {
             Some(unseen) => self.changes.len() - unseen,
             None => self.changes.partition_point(is_seen),
         };
-        (self.oldest <= revision).then(|| self.changes.range(first..))
+        if self.oldest <= revision { Some(self.changes.range(first..)) } else { None }
     }
 
     /// Drops the first change, and returns whether it was the last.
@@ -153,7 +159,12 @@ impl History {
 
     /// Drops the first change, if `is_due` says so.
     fn pop_if(&mut self, is_due: impl FnOnce(i64) -> bool) -> Option<Arc<Change>> {
-        self.oldest = self.changes.front().filter(|first| is_due(first.revision))?.revision;
+        let revision = self.changes.front()?.revision;
+        if !is_due(revision) {
+            return None;
+        }
+
+        self.oldest = revision;
         self.changes.pop_front()
     }
 }
@@ -198,6 +209,7 @@ impl State {
             }
             None => self.objects.remove(key)?,
         };
+
         self.object_bytes -= old.bytes();
         if let Some(value) = &old.indexed
             && new.is_none_or(|new| new.indexed != old.indexed)
@@ -221,6 +233,7 @@ impl State {
     ) {
         let old = self.replace(&key, new.as_ref());
         let change = Arc::new(Change::new(revision, key, old, new));
+
         for topic in change.topics() {
             if let Some(history) = self.topics.get_mut(&topic)
                 && let Some(change) = change.within(&topic)
@@ -235,7 +248,7 @@ impl State {
 
     /// The revision up to which [`Self::prepend`] takes changes, if it takes any.
     pub(super) fn extensible_from(&self) -> Option<i64> {
-        self.oldest().filter(|_| !self.has_dropped)
+        if self.has_dropped { None } else { self.oldest() }
     }
 
     /// Extends the history by all changes between a revision and [`Self::extensible_from`].
@@ -243,13 +256,18 @@ impl State {
         if self.extensible_from().is_none() {
             return;
         }
+
+        // The indexes of the history are in the order of revisions, so they are built anew.
         let later = std::mem::take(&mut self.history.changes);
-        (self.by_key, self.by_value, self.history_bytes) = Default::default();
+        self.by_key = BTreeMap::new();
+        self.by_value = HashMap::new();
+        self.history_bytes = 0;
         self.history.oldest = after;
         earlier.into_iter().map(Arc::new).chain(later).for_each(|change| self.record(change));
         self.forget(0);
     }
 
+    /// Appends a change to the history, and to its indexes by key and by value.
     fn record(&mut self, change: Arc<Change>) {
         self.history_bytes += change.bytes();
         for value in change.values() {
@@ -268,13 +286,16 @@ impl State {
         self.forget(0);
     }
 
-    /// Drops the changes up to a revision, and those beyond the bound.
+    /// Drops the changes up to a revision, and further ones while the history exceeds its limit in
+    /// bytes. With 0 it only enforces that limit.
     pub(super) fn forget(&mut self, until: i64) {
         while let Some(first) =
             self.history.pop_if(|at| at <= until || self.history_bytes > HISTORY_BYTES_MAX)
         {
             self.history_bytes -= first.bytes();
             self.has_dropped = true;
+
+            // The oldest change of all is also the oldest in each index that has it.
             if let Entry::Occupied(mut history) = self.by_key.entry(first.key.clone())
                 && history.get_mut().pop_empties()
             {
@@ -318,7 +339,10 @@ impl State {
 
     /// At least the changes of a topic after a revision, whether or not it is watched.
     fn candidates(&self, topic: &Topic, after: i64) -> Option<impl Iterator<Item = &Arc<Change>>> {
-        self.oldest().filter(|oldest| *oldest <= after)?;
+        if after < self.oldest()? {
+            return None;
+        }
+
         let history = match topic {
             Topic::Key(key) => self.by_key.get(key),
             Topic::Field(value) => self.by_value.get(value),
@@ -375,7 +399,12 @@ impl State {
         topic: &'a Topic,
         revision: i64,
     ) -> Option<impl Iterator<Item = (&'a Bytes, &'a Arc<Encoded>)>> {
-        let later = self.candidates(topic, revision).filter(|_| revision <= self.revision)?;
+        let later = self.candidates(topic, revision)?;
+        if revision > self.revision {
+            return None;
+        }
+
+        // The current objects, and the histories of the keys that may have changed since.
         let (now, changed): (Entries<'a, Arc<Encoded>>, Entries<'a, History>) = match topic {
             Topic::Field(value) => {
                 let now = self.by_field.get(value).into_iter();
@@ -390,6 +419,8 @@ impl State {
             }
             _ => (seek(&self.objects, keys, topic), seek(&self.by_key, keys, topic)),
         };
+
+        // Merge the two by key. The inner `None` is for a key that had no object of the topic.
         let mut now = now.peekable();
         let mut changed = changed.peekable();
         let merged = std::iter::from_fn(move || {
@@ -397,6 +428,8 @@ impl State {
             tests::visit();
             let next = changed.next_if(|(key, _)| now.peek().is_none_or(|(next, _)| key <= next));
             let Some((key, history)) = next else { return now.next().map(Some) };
+
+            // The first change after `revision` has the object as it was then.
             let current = now.next_if(|(next, _)| *next == key);
             let Some(undone) = history.since(revision)?.next() else { return Some(current) };
             Some(undone.old.as_ref().filter(|old| belongs(key, old, topic)).map(|old| (key, old)))
@@ -411,7 +444,7 @@ fn seek<'a, T>(
     (from, to): (&'a [u8], &'a [u8]),
     topic: &'a Topic,
 ) -> Entries<'a, T> {
-    let get = move |key: &[u8]| map.get_key_value(key).filter(|_| from <= key && key < to);
+    let get = move |key: &[u8]| if from <= key && key < to { map.get_key_value(key) } else { None };
     match topic {
         Topic::All | Topic::Summaries | Topic::Field(_) => Box::new(between(map, (from, to))),
         Topic::Namespace(prefix) => {

@@ -43,7 +43,7 @@ impl Text {
         }
     }
 
-    /// Its size without the dictionary.
+    /// The text's size in memory, without the dictionary.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Plain(text) => text.len(),
@@ -75,16 +75,18 @@ pub(crate) struct Compressor {
 }
 
 impl Compressor {
-    /// `None` if the text does not get smaller.
+    /// Compresses an object's text; `None` if it does not get smaller.
     pub(crate) fn compress(&mut self, text: &str) -> Option<Text> {
         self.uses += 1;
         let mut compressed = self.with_current(text);
+
         let is_poor =
             |compressed: &Text| compressed.bytes() * RATIO_MIN > text.len() && self.uses > USES_MIN;
         if compressed.as_ref().is_none_or(is_poor) {
             self.replace_dictionary(text.as_bytes());
             compressed = self.with_current(text);
         }
+
         compressed.filter(|compressed| compressed.bytes() < text.len())
     }
 

@@ -17,8 +17,8 @@ use api::kinds::ENDPOINT_SLICE;
 use api::scan::Scanner;
 use api::{FieldSelector, Kind, Selector};
 
-/// The field by which the cache indexes a kind, and its JSON pointer: that by which a node asks for
-/// its pods, and `kubectl describe` for an object's Events.
+/// The field by which the cache indexes a kind, and its JSON pointer. A node selects its pods by
+/// such a field, and `kubectl describe` an object's Events.
 pub(super) fn indexed_field(kind: &Kind) -> Option<(&'static str, &'static str)> {
     let mut fields = kind.scheme().field_selectors().iter().copied();
     fields.find(|(name, _)| {
@@ -65,6 +65,7 @@ impl Topic {
         let namespace = namespace.or_else(|| selector.fields.required("metadata.namespace"));
         let value = indexed_field(kind).and_then(|(field, _)| selector.fields.required(field));
         let prefix = key::prefix(kind, namespace);
+
         match (name, value, namespace) {
             (Some(name), _, None) if kind.namespaced => Self::Name(name.to_owned().into()),
             (Some(name), _, _) => Self::Key((prefix + name).into()),
@@ -74,8 +75,8 @@ impl Topic {
         }
     }
 
-    /// Whether the selector that the topic is [of](Self::of) matches all its objects, as a node's
-    /// selectors do. Their labels and fields then need not be extracted.
+    /// Whether `selector`, from which [`Self::of`] made this topic, matches every object of the
+    /// topic, as a node's selectors do. Labels and fields then need not be extracted.
     pub(crate) fn implies(&self, kind: &Kind, selector: &Selector) -> bool {
         let implied = match (self, indexed_field(kind)) {
             (Self::Key(_) | Self::Name(_), _) => {
