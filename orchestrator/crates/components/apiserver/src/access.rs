@@ -14,30 +14,32 @@ pub(crate) enum Access {
     Public,
     /// The registrar checks the machine's token or key. No seat is taken, and no role counts.
     Registrar,
-    /// By a certificate, or a token that may come as a password. The registry of images authorizes
-    /// the request, and has limits of its own.
+    /// The client shows a certificate, or a token that may come as a password. The registry of
+    /// images authorizes the request, and has limits of its own.
     Images,
-    /// By a certificate or a bearer token.
+    /// The client shows a certificate or a bearer token.
     Authenticated(Seat, Authorization),
 }
 
 /// How flow control sees a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Seat {
-    /// Not at all: the request holds a connection, and has limits of its own.
+    /// The request takes no seat: it holds a connection, and has limits of its own.
     Exempt,
+    /// The request is classified by its URL path.
     ByPath,
+    /// The request is classified by its resource.
     ByResource,
 }
 
 /// Who may make a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Authorization {
-    /// Whoever the authorizer allows to.
+    /// The users whom the authorizer allows.
     Roles,
-    /// The same, and every node.
+    /// The users whom the authorizer allows, and every node.
     RolesOrNode,
-    /// The same, but only members of `system:masters`.
+    /// The users whom the authorizer allows, if they are in `system:masters`.
     RolesAndMasters,
     /// The handler decides.
     Handler,
@@ -47,6 +49,7 @@ impl Access {
     pub(crate) fn of(route: &Route, method: &Method) -> Self {
         use Authorization::{Handler, Roles, RolesAndMasters, RolesOrNode};
         use Seat::{ByPath, ByResource, Exempt};
+
         let (seat, authorization) = match route {
             Route::Health | Route::Version if is_read(method) => return Self::Public,
             Route::Join | Route::Renew => return Self::Registrar,
@@ -86,16 +89,15 @@ fn is_stream(target: &Target) -> bool {
 pub(crate) fn resolve(method: &Method, path: &str, admin: Option<usize>) -> (Route, Access) {
     let route = route(path);
     let access = Access::of(&route, method);
-    match (admin.map(Route::Admin), access) {
-        (
-            Some(admin),
-            Access::Authenticated(_, Authorization::Roles | Authorization::RolesOrNode),
-        ) => {
-            let access = Access::of(&admin, method);
-            (admin, access)
-        }
-        _ => (route, access),
+
+    if let Some(index) = admin
+        && let Access::Authenticated(_, Authorization::Roles | Authorization::RolesOrNode) = access
+    {
+        let admin = Route::Admin(index);
+        let access = Access::of(&admin, method);
+        return (admin, access);
     }
+    (route, access)
 }
 
 /// Whether a path is served without a quorum of the store, because it tells what is wrong.

@@ -61,6 +61,7 @@ pub(crate) struct TokenAuthenticator {
 #[derive(Clone)]
 struct Verified {
     actor: Actor,
+    /// The token's trust anchor, if a rotation can take that away.
     anchor: Option<Arc<str>>,
     until: Instant,
 }
@@ -84,8 +85,9 @@ impl TokenAuthenticator {
         peer: &Peer,
         headers: &HeaderMap,
     ) -> Result<Actor, Status> {
-        let Verified { actor, anchor, .. } =
-            self.verify(token(headers).ok_or_else(Status::unauthorized)?).await?;
+        let token = token(headers).ok_or_else(Status::unauthorized)?;
+        let Verified { actor, anchor, .. } = self.verify(token).await?;
+
         if let Some(anchor) = anchor {
             // In this order: a rotation either finds the anchor on the connection, or is seen here.
             peer.token_anchors.lock().insert(Arc::clone(&anchor));
@@ -96,12 +98,14 @@ impl TokenAuthenticator {
         Ok(actor)
     }
 
+    /// Verifies a token, or finds it among those verified within [`CACHE_TTL`].
     async fn verify(&self, token: &str) -> Result<Verified, Status> {
         let digest = digest(token);
         let now = Instant::now();
         if let Some(known) = self.recent.lock().get(&digest).filter(|known| now < known.until) {
             return Ok(known.clone());
         }
+
         let anchor = self.credentials.now().anchor_of(token);
         let actor = match Box::pin(self.review(token, &[ISSUER.to_owned()])).await {
             Ok((actor, _)) => actor,
@@ -111,6 +115,7 @@ impl TokenAuthenticator {
                 return Err(Status::unauthorized());
             }
         };
+
         let mut recent = self.recent.lock();
         if recent.len() >= CACHE_ENTRIES_MAX {
             recent.clear();
@@ -141,11 +146,13 @@ impl TokenAuthenticator {
         if self.credentials.now().texts.admin_tokens.contains(&pki::rotation::digest(token)) {
             return Ok(Some(Actor::new(pki::ADMIN, &[api::user::MASTERS])));
         }
+
         if let Some(key) = bootstrap_token::secret_of(token) {
             let secret = self.registry.find(&SECRET, &key).await?;
             let now = jiff::Timestamp::now();
             return Ok(secret.and_then(|secret| bootstrap_token::user(token, &secret, now)));
         }
+
         if let Some(oidc) = &self.oidc
             && let Some(token) = Jwt::parse(token).filter(|token| oidc.issued(token))
         {
@@ -167,6 +174,7 @@ pub(super) fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<(), Stat
         [one] if !others.is_empty() => URL_SAFE_NO_PAD.decode(&one[PREFIX.len()..]).ok(),
         _ => None,
     };
+
     let header =
         token.and_then(|token| HeaderValue::try_from([b"Bearer ", &token[..]].concat()).ok());
     let others = HeaderValue::try_from(others.join(",")).map_err(Status::internal)?;
@@ -187,7 +195,12 @@ fn digest(token: &str) -> Digest {
 /// The token of an `Authorization` header. The scheme's case does not matter.
 fn bearer(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())
+    if !scheme.eq_ignore_ascii_case("bearer") {
+        return None;
+    }
+
+    let token = token.trim();
+    if token.is_empty() { None } else { Some(token) }
 }
 
 #[cfg(test)]

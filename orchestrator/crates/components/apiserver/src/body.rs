@@ -39,6 +39,7 @@ pub(crate) async fn read(
                 return Err(Status::bad_request(format!("cannot read the request body: {error}")));
             }
         };
+
         if let Ok(data) = frame.into_data() {
             pools.reserve_body_memory(actor, &mut permit, bytes.len() + data.len())?;
             bytes.extend_from_slice(&data);
@@ -53,7 +54,8 @@ pub(crate) fn media_type(headers: &HeaderMap) -> String {
     header.split(';').next().unwrap_or("").trim().to_ascii_lowercase()
 }
 
-/// The size by which a body waits for its turn: with all that its aliases or copies may add.
+/// The size that a body may have once decoded, with all that YAML aliases or a JSON patch's `copy`
+/// may add. Large requests are queued by this size.
 pub(crate) fn expanded_bytes(headers: &HeaderMap, body: &[u8]) -> usize {
     let media = media_type(headers);
     let added = if media == "application/json-patch+json" {
@@ -120,11 +122,15 @@ pub(crate) fn strict_errors(
     let unknown_too = |path: &String| unknown.contains(path);
     let paths: Vec<_> =
         twice.iter().filter(|path| !unknown_too(path)).chain(&unknown).cloned().collect();
+
     // Nearly every body has nothing to order, and is not worth a thread.
-    let ordered = match format(media).filter(|_| paths.len() > 1) {
-        Some(format) => on_a_large_stack(|| decode::in_order(body, format, paths)),
-        None => paths,
+    let ordered = match format(media) {
+        Some(format) if paths.len() > 1 => {
+            on_a_large_stack(|| decode::in_order(body, format, paths))
+        }
+        _ => paths,
     };
+
     let message = |path: String| {
         if unknown_too(&path) {
             schema::unknown_field(&path)

@@ -28,13 +28,13 @@ pub(crate) struct Loaded {
     pub(crate) authenticator: Authenticator,
     /// Dials the kubelets of masters.
     pub(crate) kubelets: TlsConnector,
-    /// Dials those of joined nodes, and trusts the kubelets' CA alone.
+    /// Dials the kubelets of joined nodes, and trusts the kubelets' CA alone.
     pub(crate) joined_kubelets: Option<TlsConnector>,
     pub(crate) front_proxy: Arc<dyn ResolvesClientCert>,
     pub(crate) texts: Texts,
 }
 
-/// What [`Loaded`] is made from.
+/// The certificates, keys and token digests from which [`Loaded`] is made.
 #[derive(Clone)]
 pub(crate) struct Texts {
     identity: Pem,
@@ -50,7 +50,8 @@ pub(crate) struct Texts {
 }
 
 impl Credentials {
-    /// Has the server use these from now on. [`Config::token_keys`] must be replaced before.
+    /// Has the server use the credentials of `pki` from now on. [`Config::token_keys`] must be
+    /// replaced before.
     pub fn replace(&self, pki: &Pki, kubelet_ca: &str) -> anyhow::Result<()> {
         let pem = |role| {
             pki.identity(role).map(|own| Pem { certificates: own.cert_pem, key: own.key_pem })
@@ -69,7 +70,7 @@ impl Credentials {
         })?)
     }
 
-    /// Those that a server starts with.
+    /// The credentials that a server starts with.
     pub(crate) fn of(config: &Config) -> Result<Self, BadTls> {
         let credentials = config.credentials.clone();
         let FrontProxy { identity, authority } = &config.front_proxy;
@@ -124,7 +125,7 @@ impl Credentials {
         }
     }
 
-    /// Shows new connections each certificate that comes.
+    /// Makes each certificate from `identities` the one that new connections see.
     pub(crate) async fn follow_identity(&self, identities: Option<watch::Receiver<Pem>>) {
         let Some(mut identities) = identities else { return };
         while identities.changed().await.is_ok() {
@@ -137,12 +138,14 @@ impl Credentials {
 }
 
 impl Loaded {
-    /// The id of what a token is trusted by, if a rotation can take that away.
+    /// A token's trust anchor, if a rotation can take that away: the digest of an administrator's
+    /// token, or the id of the key that signed the token.
     pub(crate) fn anchor_of(&self, token: &str) -> Option<Arc<str>> {
         let admin = self.texts.admin_tokens.get(&digest(token)).map(String::as_str);
         admin.or_else(|| self.texts.token_keys.signer_of(token)).map(Arc::from)
     }
 
+    /// Whether an anchor from [`Self::anchor_of`] is still trusted.
     pub(crate) fn has_anchor(&self, id: &str) -> bool {
         self.texts.admin_tokens.contains(id)
             || self.texts.token_keys.public().iter().any(|key| key["kid"] == id)

@@ -84,7 +84,7 @@ pub(crate) struct Server {
     pub(crate) images: Option<Arc<pushed_images::ImageRegistry>>,
 }
 
-/// What the handling of a request leaves for its response, also if it fails.
+/// The state that a request's handling leaves for its response, also if it fails.
 struct RequestState<'a> {
     record: Option<AuditRecord>,
     warnings: Warnings,
@@ -161,6 +161,7 @@ impl Handler for Server {
             measured: self.metrics.begin(),
             ticket: Ticket::default(),
         };
+
         let meter = Meter::default();
         let handling = meter.run(Box::pin(self.dispatch(peer, parts, body, &meter, &mut state)));
         let handling =
@@ -169,6 +170,7 @@ impl Handler for Server {
             Some(_) => Annotations::default().collect(Box::pin(handling)).await,
             None => handling.await,
         };
+
         let RequestState { mut record, warnings, measured, ticket } = state;
         let outcome = outcome.unwrap_or_else(|_| {
             logging::error!(request = about(), "a request handler panicked");
@@ -183,6 +185,7 @@ impl Handler for Server {
             }
             respond::error(&status, error_encoding(&uri, &negotiation_headers))
         });
+
         measured.record(&method, response.status());
         respond::warn(&mut response, &warnings.take());
         let response = ticket.finish(response);
@@ -197,6 +200,7 @@ impl Handler for Server {
 }
 
 impl Server {
+    /// Routes, authenticates, admits and authorizes a request, then calls its handler.
     async fn dispatch(
         self: &Arc<Self>,
         peer: &Peer,
@@ -221,6 +225,7 @@ impl Server {
             }
             Access::Authenticated(seat, authorization) => (seat, authorization),
         };
+
         // A search refuses other methods itself, once they are audited.
         let verb =
             if route == Route::LogSearch { "get" } else { verb(&route, &head.method, &query)? };
@@ -230,6 +235,8 @@ impl Server {
         let selected = self.selected(&route, verb, &query);
         let attributes = request_attributes(&route, verb, &path, &query, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
+
+        // Flow control comes between authentication and authorization, as upstream.
         let digest = RequestDigest { actor: &actor, attributes, verb, path: &path, query: &query };
         if let Some(team) = self.flow_control.team(&actor, &attributes) {
             let longest = options::timeout(&query).unwrap_or(REQUEST_TIMEOUT) / 4;
@@ -238,10 +245,13 @@ impl Server {
         }
         let remote = self.aggregator.find(&route);
         let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
-        let admitted = self.admit(seat, digest, reads_body.then_some(&mut body), ticket).await?;
+        let body_to_read = if reads_body { Some(&mut body) } else { None };
+        let admitted = self.admit(seat, digest, body_to_read, ticket).await?;
         meter.received(admitted.body.as_ref().map_or(0, |(body, _)| body.len()));
+
         self.authorize(authorization, &actor, attributes).await?;
         history::admit(self, &actor, &route, verb)?;
+
         if let Some(remote) = remote {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(aggregator::handle(self, &remote, &actor, head, body)).await;
@@ -252,11 +262,13 @@ impl Server {
             meter.searched(search_began.map_or(Duration::ZERO, |began| began.elapsed()));
             return answer;
         };
+
         super::connect::admit(self, &actor, &target, &query, warnings).await?;
         if let Some(rest) = &target.rest {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(proxy::handle(self, &actor, &target, rest, head, body)).await;
         }
+
         let sender = history::sender(&actor, &mut head);
         let request = AuthorizedRequest {
             actor,
@@ -269,11 +281,23 @@ impl Server {
             warnings: warnings.clone(),
         };
         if resource::is_long_running(&request) {
-            let is_shared = peer.node().is_none() || verb != "watch";
-            let permit = is_shared.then(|| self.pools.long_running_permit(&request.actor));
-            return Box::pin(resource::handle(self, request, permit.transpose()?)).await;
+            let permit = self.long_running_permit(peer, &request)?;
+            return Box::pin(resource::handle(self, request, permit)).await;
         }
         sender.scope(self.handle_with_deadline(request, admitted, record)).await
+    }
+
+    /// Takes a long-running request's permit from the shared pool. A node's watch needs none: it
+    /// holds a permit of that node's own pools.
+    fn long_running_permit(
+        &self,
+        peer: &Peer,
+        request: &AuthorizedRequest,
+    ) -> Result<Option<Permit>, Status> {
+        if peer.node().is_some() && request.verb == "watch" {
+            return Ok(None);
+        }
+        Ok(Some(self.pools.long_running_permit(&request.actor)?))
     }
 
     /// Answers a health check or `/version`. These take no seat, but clients look at their headers
@@ -293,9 +317,11 @@ impl Server {
             }
             None => Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED]),
         };
+
         let path = head.uri.path();
         let attributes = Attributes { verb: "get", path: Some(path), ..Attributes::default() };
         *ticket = self.flow_control.classify(&actor, &attributes);
+
         if *route == Route::Health {
             respond::dated(health::probe(self, path, query).await)
         } else {
@@ -320,10 +346,12 @@ impl Server {
             Seat::ByPath => Some(request.path),
             Seat::ByResource => None,
         };
+
         if let Some(body) = body {
             let read = timeout_at(deadline, body::read(body, &self.pools, request.actor)).await;
             admitted.body = read.map_err(|_| timed_out())?;
         }
+
         self.flow_control.admit(request, timeout, ticket).await?;
         Ok(Admitted { has_seat: ticket.has_seat(), ..admitted })
     }
@@ -360,7 +388,7 @@ impl Server {
                 self.registry.catalog().established().await;
                 describe::handle(&documents, &which, &head, query).await
             }
-            // All but the first are answered before.
+            // Of these only `Unknown` gets here: `dispatch` has answered the others.
             Route::Unknown
             | Route::Health
             | Route::Version
@@ -380,14 +408,22 @@ impl Server {
     ) -> Result<Response<Body>, Status> {
         options::timeout(&request.query)?;
         let (body, _memory) = body?;
-        let permit = || self.pools.inflight_permit(&request.actor, request.verb);
-        let _permit = (!has_seat).then(permit).transpose()?;
+
+        // A request without a seat of flow control counts against the limit on requests in flight.
+        let _permit = if has_seat {
+            None
+        } else {
+            Some(self.pools.inflight_permit(&request.actor, request.verb)?)
+        };
+
         let bytes = match request.target.past {
-            // It compares many versions of an object, which may be large.
+            // A request for changes compares many versions of an object, which may be large.
             Some(Past::Changes) => LARGE_BODY_BYTES,
             _ => body::expanded_bytes(&request.headers, &body),
         };
-        let owner_if_large = (bytes >= LARGE_BODY_BYTES).then(|| Owner::of(&request.actor));
+        let is_large = bytes >= LARGE_BODY_BYTES;
+        let owner_if_large = if is_large { Some(Owner::of(&request.actor)) } else { None };
+
         let handling = std::pin::pin!(async {
             if let Some(record) = record {
                 record.received(&request.headers, &body);
@@ -400,6 +436,7 @@ impl Server {
             };
             handling.await
         });
+
         let running = async {
             match &owner_if_large {
                 Some(owner) => Box::pin(self.pools.run_large_request(owner, bytes, handling)).await,
@@ -426,12 +463,14 @@ impl Server {
             Some(user) => Ok(user.clone()),
             None => self.tokens.authenticate(peer, &head.headers).await,
         };
+
         if let Some(audit) = &self.audit {
             let version = reported_target(route).map_or("", |target| &target.version);
             *record = audit.begin(head, peer.address, sender.as_ref().ok(), (attributes, version));
         }
         let sender = sender?;
         peer.mark_authenticated(&sender);
+
         let other = impersonate::resolve(&self.authorizer, &sender, &mut head.headers).await?;
         if let (Some(record), Some(other)) = (record, &other) {
             record.impersonated(other);
@@ -443,16 +482,18 @@ impl Server {
 
     /// The fields by which a list or a watch is narrowed. A name in the path replaces them.
     fn selected(&self, route: &Route, verb: &str, query: &Query) -> FieldSelector {
-        let (Route::Resource(target @ Target { name: None, .. }), "list" | "watch", Some(text)) =
-            (route, verb, query.get("fieldSelector"))
-        else {
+        let Route::Resource(target) = route else { return FieldSelector::default() };
+        if target.name.is_some() || !matches!(verb, "list" | "watch") {
             return FieldSelector::default();
-        };
+        }
+        let Some(text) = query.get("fieldSelector") else { return FieldSelector::default() };
+
         let kinds = self.registry.catalog().now();
         let kind = kinds.find(&target.group, &target.version, &target.resource);
         kind.and_then(|kind| FieldSelector::parse(kind, text).ok()).unwrap_or_default()
     }
 
+    /// Fails with 403 unless `actor` passes the check that the route's `authorization` names.
     async fn authorize(
         &self,
         authorization: Authorization,
@@ -467,6 +508,7 @@ impl Server {
         if authorization == Authorization::RolesAndMasters {
             admin::require_master(actor, attributes.path.unwrap_or_default())?;
         }
+
         // `exec`, `attach` and `portforward` need `create`, also where the handshake is a `GET`.
         if let ("", "pods", "exec" | "attach" | "portforward") =
             (attributes.group, attributes.resource, attributes.subresource)
@@ -477,7 +519,8 @@ impl Server {
     }
 }
 
-/// A resource request's `timeout` is checked later, since a long-running one has none.
+/// Parses the query and checks its `timeout`. That of a resource request is checked later, since a
+/// long-running request has no time-out.
 fn parse_query(uri: &Uri, route: &Route) -> Result<Query, Status> {
     let query = Query::parse(uri.query().unwrap_or(""))
         .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
@@ -506,6 +549,8 @@ pub(super) fn negotiated(headers: &HeaderMap, forms: &[Form]) -> Result<Negotiat
     negotiate::negotiate(accept, forms).ok_or_else(|| Status::not_acceptable(negotiate::OFFERED))
 }
 
+/// The verb by which a request is authorized. For a path that names no resource, it is the method
+/// in lower case.
 pub(super) fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'static str, Status> {
     let Route::Resource(target) = route else {
         let verb = match *method {
@@ -519,6 +564,7 @@ pub(super) fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'st
         };
         return Ok(verb);
     };
+
     let named = target.name.is_some();
     let verb = match *method {
         Method::GET if target.watch => "watch",
@@ -541,6 +587,7 @@ pub(super) fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'st
     Ok(verb)
 }
 
+/// The attributes by which a request is authorized, audited and classified.
 fn request_attributes<'a>(
     route: &'a Route,
     verb: &'a str,
@@ -553,6 +600,8 @@ fn request_attributes<'a>(
         Route::LogSearch => return log_search::attributes(query),
         _ => return Attributes { verb, path: Some(path), ..Attributes::default() },
     };
+
+    // A list or a watch that selects one name is authorized as a request for that object.
     let name = target.name.as_deref().or_else(|| selected.required("metadata.name"));
     Attributes {
         verb,

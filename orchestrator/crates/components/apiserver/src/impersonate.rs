@@ -28,6 +28,7 @@ pub(super) async fn resolve(
             "requested groups, extra or a UID without impersonating a user",
         ));
     }
+
     let account = user::account(&other.user);
     let namespace = account.as_ref().and_then(|key| key.namespace.as_deref()).unwrap_or_default();
     let part = |group, resource, name| Attributes {
@@ -46,10 +47,15 @@ pub(super) async fn resolve(
         let extras = values.iter().map(|value| part(GROUP, "userextras", value));
         parts.extend(extras.map(|extra| Attributes { subresource, ..extra }));
     }
-    parts.extend((!other.uid.is_empty()).then(|| part(GROUP, "uids", &other.uid)));
+    if !other.uid.is_empty() {
+        parts.push(part(GROUP, "uids", &other.uid));
+    }
+
     for part in &parts {
         authorizer.require(sender, part).await?;
     }
+
+    // The groups that authentication would have added need no permission.
     if account.is_some() && other.groups.is_empty() {
         other.groups = user::account_groups(namespace);
     }
@@ -60,9 +66,11 @@ pub(super) async fn resolve(
     Ok(Some(other))
 }
 
+/// Removes the `Impersonate-*` headers, and returns the identity that they name.
 fn take(headers: &mut HeaderMap) -> Result<Actor, Status> {
     let ours = |name: &&HeaderName| name.as_str().starts_with(PREFIX);
     let names: Vec<HeaderName> = headers.keys().filter(ours).cloned().collect();
+
     let mut actor = Actor::default();
     for name in names {
         let values = headers.get_all(&name).iter();
@@ -70,6 +78,7 @@ fn take(headers: &mut HeaderMap) -> Result<Actor, Status> {
         let mut values = values
             .collect::<Result<Vec<_>, _>>()
             .map_err(|_| Status::bad_request(format!("the header {name} is not UTF-8")))?;
+
         match &name.as_str()[PREFIX.len()..] {
             "user" => actor.user = values.swap_remove(0),
             "uid" => actor.uid = values.swap_remove(0),

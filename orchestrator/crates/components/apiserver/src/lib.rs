@@ -109,9 +109,9 @@ pub struct Config {
     pub listeners: Vec<TcpListener>,
     /// The server's certificate and key.
     pub identity: Pem,
-    /// The certificate and key it shows to kubelets.
+    /// The client certificate and key that the server shows to kubelets.
     pub kubelet_client: Pem,
-    /// Its credentials towards extension API servers.
+    /// The server's credentials towards extension API servers.
     pub front_proxy: FrontProxy,
     /// The CA, in PEM, that signs clients' and kubelets' certificates.
     pub ca: String,
@@ -121,9 +121,9 @@ pub struct Config {
     pub token_keys: SigningKeys,
     /// An OIDC provider whose ID tokens are accepted.
     pub oidc: Option<Oidc>,
-    /// Where requests are recorded.
+    /// The audit log, if requests are recorded.
     pub audit: Option<Audit>,
-    /// Where the objects are.
+    /// The registry through which all objects are read and written.
     pub registry: Registry,
     /// The address that the `kubernetes` service leads to.
     pub advertise: SocketAddr,
@@ -181,13 +181,16 @@ pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
     let caches = Tasks::new();
     let _stop_caches = caches.token().drop_guard();
     let context = Context::new(config.registry.clone(), &caches, &caches);
+
     let serving = Box::pin(serve(config, &context, &caches, stop));
     let served = caches.token().run_until_cancelled(serving).await;
+
     caches.stop();
     caches.wait(STOP_TIMEOUT).await?;
     served.unwrap_or(Ok(()))
 }
 
+/// Builds the server's state, then runs its listeners and background work until all have ended.
 async fn serve(
     config: Config,
     context: &Context,
@@ -196,7 +199,8 @@ async fn serve(
 ) -> Result<(), Error> {
     let opened = leaving.run_until_cancelled(Box::pin(open(&config.registry))).await;
     let Some((definitions, repairing)) = opened.transpose()? else { return Ok(()) };
-    // Follows `leaving`, once clients have had time to move.
+
+    // `stop` is cancelled after `leaving`, once clients have had time to move.
     let stop = CancellationToken::new();
     let endpoint = bootstrap::Endpoint::new(&config);
     let credentials = Credentials::of(&config)?;
@@ -214,6 +218,7 @@ async fn serve(
     let history =
         registry::history::History::new(config.registry.clone(), config.history_retention);
     let guard = config.guard.unwrap_or_else(|| Box::new(|validator| validator));
+
     let server = Arc::new(dispatch::Server {
         registry: config.registry.validated_by(guard(authorizer.clone())),
         history,
@@ -242,11 +247,13 @@ async fn serve(
         images: config.images.map(|own| images::open(own, &config.registry, &credentials, tasks)),
     });
     config.registry.dialer().use_kubelets(Arc::<dispatch::Server>::downgrade(&server));
+
     let connections =
         listen::ConnectionServer::new(credentials.clone(), machines.clone(), server.clone());
     let serve_on = |listener| connections.clone().serve(listener, stop.clone());
     let serving = futures_util::future::join_all(config.listeners.into_iter().map(serve_on));
     let serving = futures_util::future::join(serving, machines.run(&stop));
+
     let bootstrapping = async {
         bootstrap::run(&config.registry, &endpoint, bootstrapped, &leaving).await;
         stop.cancel();
@@ -261,6 +268,7 @@ async fn serve(
     let prioritizing = stop.run_until_cancelled(server.flow_control.run(&config.registry));
     let following = futures_util::future::join3(following, prioritizing, aggregator::run(&server));
     let images = images::maintain(&server);
+
     tokio::join!(serving, bootstrapping, compacting, following, monitoring, renewing, images);
     Ok(())
 }

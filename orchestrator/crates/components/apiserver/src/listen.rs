@@ -82,6 +82,7 @@ impl<H: Handler> ConnectionServer<H> {
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, stop: CancellationToken) {
         // The default of 128 drops most SYNs of nodes that reconnect together.
         let _ = listen(&listener, Backlog::MAXCONN);
+
         let mut connections = JoinSet::new();
         loop {
             let accepting = async {
@@ -93,6 +94,7 @@ impl<H: Handler> ConnectionServer<H> {
                 Some(_) = connections.join_next() => continue,
                 accepted = accepting => accepted,
             };
+
             let server = Arc::clone(&self);
             let stop = stop.clone();
             let slot = server.limiter.take();
@@ -102,6 +104,7 @@ impl<H: Handler> ConnectionServer<H> {
                 }
             });
         }
+
         drop(listener);
         let drained = async { while connections.join_next().await.is_some() {} };
         // Whatever is left is aborted when the set is dropped.
@@ -117,13 +120,16 @@ impl<H: Handler> ConnectionServer<H> {
     ) -> Result<(), String> {
         let _ = stream.set_nodelay(true);
         let _ = setsockopt(&stream, sockopt::TcpUserTimeout, &UNREAD_MS_MAX);
+
         let handshake = tokio::select! {
             handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)) => handshake,
-            () = slot.evicted() => return Err("others needed the place".to_owned()),
+            () = slot.evicted() => return Err("evicted at the connection limit".to_owned()),
         };
         let stream = handshake
             .map_err(|_| "handshake took too long".to_owned())?
             .map_err(|error| error.to_string())?;
+
+        // The client's certificate is verified once, for all requests of the connection.
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let known = self.credentials.now();
         let opened = UnixTime::now();
@@ -134,6 +140,8 @@ impl<H: Handler> ConnectionServer<H> {
         let mut peer = Peer::new(client_cert, slot);
         peer.address = stream.get_ref().0.peer_addr().ok().map(|address| address.ip());
         let peer = Arc::new(peer);
+
+        // The connection ends with the trust in its credentials, or its watches would go on.
         let has_old_certificate = |new: &Loaded| {
             peer.client_cert.user(opened).is_some()
                 && !node.as_ref().is_some_and(|node| self.machines.is_bound(node))
@@ -158,6 +166,7 @@ impl<H: Handler> ConnectionServer<H> {
                 () = rotated_out => "its credential was rotated out",
             }
         });
+
         let is_http2 = matches!(stream.get_ref().1.alpn_protocol(), Some(b"h2"));
         let handler = Arc::clone(&self.handler);
         tokio::select! {
@@ -171,10 +180,13 @@ impl<H: Handler> ConnectionServer<H> {
     async fn handshake(&self, mut stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
         let mut first = [0];
         stream.peek(&mut first).await?;
+
+        // An HTTP request begins with its method, a TLS handshake with the byte 22.
         if !first[0].is_ascii_uppercase() {
             let acceptor = self.credentials.now().acceptor.clone();
             return acceptor.accept(stream).await.map(Box::new);
         }
+
         let why = "Client sent an HTTP request to an HTTPS server.";
         stream.write_all(format!("HTTP/1.0 400 Bad Request\r\n\r\n{why}\n").as_bytes()).await?;
         stream.shutdown().await?;
@@ -208,13 +220,15 @@ async fn serve<H: Handler>(
             Ok::<_, Infallible>(response.map(|body| guarded(body, (running, permit))))
         })
     });
+
     let builder = builder(if peer.node().is_some() { NODE_STREAMS_MAX } else { STREAMS_MAX });
     let (stream, mut turns) = gather(stream, is_http2);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
+
     let closing = when_woken(async {
         tokio::select! {
-            () = peer.evicted() => Err("others needed the place".to_owned()),
+            () = peer.evicted() => Err("evicted at the connection limit".to_owned()),
             () = peer.idle() => Ok(()),
             () = handler.sheds() => Ok(()),
             () = stop.cancelled() => Ok(()),
@@ -226,15 +240,16 @@ async fn serve<H: Handler>(
             // The upgrade's job watches the server's stop token itself.
             tokio::select! {
                 () = upgrade_slot.run() => return Ok(()),
-                () = peer.evicted() => return Err("others needed the place".to_owned()),
+                () = peer.evicted() => return Err("evicted at the connection limit".to_owned()),
             }
         }
         graceful = closing => graceful?,
     }
+
     connection.as_mut().graceful_shutdown();
     match tokio::time::timeout(GRACE, connection).await {
         Ok(ended) => ended.map_err(|error| error.to_string()),
-        Err(_) => Err("the client did not let go".to_owned()),
+        Err(_) => Err("the client did not close the connection in time".to_owned()),
     }
 }
 

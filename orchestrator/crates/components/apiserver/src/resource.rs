@@ -11,6 +11,7 @@ use super::negotiate::Form;
 use super::options;
 use super::pools::Permit;
 use super::respond::{self, Body};
+use super::route::Target;
 use super::{body, health, list, log, patch, present, stream, watch};
 use api::kinds::{COMPONENT_STATUS, NAMESPACE};
 use api::rbac::Attributes;
@@ -26,12 +27,12 @@ pub(crate) fn is_long_running(request: &AuthorizedRequest) -> bool {
         || stream::is_streaming(&request.target)
 }
 
-/// Handles a request for an object, a collection or a sub-resource. `slot` is the permit of a
+/// Handles a request for an object, a collection or a sub-resource. `permit` is that of a
 /// [long-running](is_long_running) request.
 pub(crate) async fn handle(
     server: &Server,
     request: AuthorizedRequest,
-    slot: Option<Permit>,
+    permit: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let target = &request.target;
     if target.trash {
@@ -40,10 +41,12 @@ pub(crate) async fn handle(
     if target.usage {
         return Box::pin(super::usage::handle(server, &request)).await;
     }
+
     let kinds = server.registry.catalog().now();
-    let gvr = (&*target.group, &*target.version, &*target.resource);
-    let is_health = gvr == ("", "v1", "componentstatuses");
-    let kind = if is_health { Some(&*COMPONENT_STATUS) } else { kinds.find(gvr.0, gvr.1, gvr.2) };
+    let Target { group, version, resource, .. } = target;
+    let is_health = group.is_empty() && version == "v1" && resource == "componentstatuses";
+    let kind =
+        if is_health { Some(&*COMPONENT_STATUS) } else { kinds.find(group, version, resource) };
     let Some(kind) = kind.filter(|kind| kind.served) else {
         let kind =
             super::resource_metrics::find(server, target).ok_or_else(Status::no_such_path)?;
@@ -51,17 +54,20 @@ pub(crate) async fn handle(
         return Box::pin(super::resource_metrics::handle(server, kind, &request)).await;
     };
     check_scope(kind, &request)?;
+
     server.rewrites.admit(&request)?;
     if let Some(warning) = kind.validation().deprecation_warning() {
         request.warnings.add(warning);
     }
+
     let Some(subresource) = target.subresource.clone() else {
         if is_health {
             return Box::pin(health::components(server, &request)).await;
         }
-        let answer = main_resource(server, kind, request, slot).await;
+        let answer = main_resource(server, kind, request, permit).await;
         return answer.map_err(|status| in_own_group(kind, status));
     };
+
     let known = kind.subresource(&subresource).ok_or_else(Status::no_such_path)?;
     if !known.verbs.contains(&request.verb) {
         return Err(Status::no_such_method());
@@ -76,8 +82,8 @@ pub(crate) async fn handle(
         }
         "resize" => handle_subresource(server, kind, Subresource::Resize, request).await,
 
-        "log" => log::handle(server, request, slot).await,
-        "exec" | "attach" | "portforward" => stream::handle(server, request, slot).await,
+        "log" => log::handle(server, request, permit).await,
+        "exec" | "attach" | "portforward" => stream::handle(server, request, permit).await,
         _ => Err(Status::no_such_path()),
     }
 }
@@ -107,17 +113,18 @@ pub(super) fn check_scope(kind: &Kind, request: &AuthorizedRequest) -> Result<()
     if target.subresource.is_some() {
         return Ok(());
     }
+
     // All namespaces at once can be read, not written.
     let everywhere = kind.namespaced && !within;
-    let sound = match request.verb {
+    let fits_path = match request.verb {
         "list" | "watch" => true,
         "create" => !everywhere && target.name.is_none(),
         "update" | "patch" => target.name.is_some(),
         _ => !everywhere,
     };
     match request.verb {
-        verb if sound && kind.verbs.contains(&verb) => Ok(()),
-        "create" if sound && kind.scheme().custom_resource().is_some() => {
+        verb if fits_path && kind.verbs.contains(&verb) => Ok(()),
+        "create" if fits_path && kind.scheme().custom_resource().is_some() => {
             Err(terminating(kind, request))
         }
         _ => Err(Status::no_such_method()),
@@ -134,7 +141,7 @@ async fn main_resource(
     server: &Server,
     kind: &Kind,
     request: AuthorizedRequest,
-    slot: Option<Permit>,
+    permit: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     match request.verb {
         "get" => get(server, kind, Subresource::Main, &request).await,
@@ -147,7 +154,7 @@ async fn main_resource(
             )
             .await
         }
-        "watch" => watch::handle(server, kind, request, slot).await,
+        "watch" => watch::handle(server, kind, request, permit).await,
         "create" => create(server, kind, request).await,
         "update" => update(server, kind, Subresource::Main, request).await,
         "patch" => patch::handle(server, kind, Subresource::Main, request).await,
@@ -192,12 +199,14 @@ async fn get(
             "the export parameter, deprecated since v1.14, is no longer supported",
         ));
     }
+
     if let at_least @ 1.. = parse_revision(request.query.get("resourceVersion").unwrap_or(""))? {
         let newest = server.registry.newest_revision().await?;
         if newest < at_least {
             return Err(Status::too_large_revision(at_least, newest));
         }
     }
+
     let key = key(kind, request)?;
     let item = match subresource {
         Subresource::Scale => {
@@ -210,7 +219,7 @@ async fn get(
 
 /// The namespace a collection is limited to.
 fn namespace<'a>(kind: &Kind, request: &'a AuthorizedRequest) -> Option<&'a str> {
-    request.target.namespace.as_deref().filter(|_| kind.namespaced)
+    if kind.namespaced { request.target.namespace.as_deref() } else { None }
 }
 
 async fn create(
@@ -224,6 +233,7 @@ async fn create(
     if let Some(namespace) = namespace(kind, &request) {
         object.set("/metadata/namespace", namespace);
     }
+
     let created = server.registry.create_checked(&request.actor, kind, object, &options).await?;
     Ok(server.rewrites.respond(&request, &format, StatusCode::CREATED, kind, created))
 }
@@ -237,13 +247,17 @@ async fn update(
     let format = present::ResponseFormat::of_subresource(&request, kind, subresource)?;
     let options = options::write_of(&request, "UpdateOptions")?;
     let key = key(kind, &request)?;
+
+    // A body mostly repeats the stored object, and the repeated parts need no parsing.
     let is_like_stored = subresource != Subresource::Scale
         && body::media_type(&request.headers) == "application/json";
-    let known = is_like_stored.then(|| server.registry.decode_update(kind, &key, &request.body));
-    let object = match known.flatten() {
+    let known =
+        if is_like_stored { server.registry.decode_update(kind, &key, &request.body) } else { None };
+    let object = match known {
         Some(object) => checked(kind, &request, &options, subresource, object, Vec::new())?,
         None => object(kind, &request, &options, subresource)?,
     };
+
     if object.name().is_empty() {
         return Err(Status::missing_name(&key.name));
     }
@@ -254,6 +268,7 @@ async fn update(
             key.name
         )));
     }
+
     let registry = &server.registry;
     let actor = &request.actor;
     let creates = subresource == Subresource::Main
@@ -281,6 +296,7 @@ async fn delete(
     let format = present::ResponseFormat::of_subresource(&request, kind, Subresource::Main)?;
     let options = options::delete(kind, &request)?;
     let key = key(kind, &request)?;
+
     if options.ignore_read_error {
         const VERB: &str = "unsafe-delete-ignore-read-errors";
         let attributes =
@@ -291,6 +307,7 @@ async fn delete(
             return Err(Status::forbidden(kind, &key.name, &why));
         }
     }
+
     let deleted = server.registry.delete(&request.actor, kind, &key, &options).await?;
     let accepted = matches!(deleted, Deleted::Waiting(_)) && options::expects_accepted(&request);
     let code = if accepted { StatusCode::ACCEPTED } else { StatusCode::OK };
@@ -317,6 +334,7 @@ async fn delete_collection(
     let which = options::list(kind, &request.query)?;
     let namespace = namespace(kind, &request);
     let _permit = server.pools.list_permit(&request.actor).await;
+
     let mut text = Vec::new();
     let mut first = true;
     format.begin_list(kind, &mut text);
@@ -349,6 +367,7 @@ fn check_type(expected: &Kind, object: &mut Object) -> Result<(), Status> {
             expected.kind,
         )));
     }
+
     // Upstream still takes the evictions of kubectl before 1.22.
     if expected.kind == "Eviction" && api_version == "policy/v1beta1" {
         object.remove("/apiVersion");
@@ -364,29 +383,31 @@ fn object(
     subresource: Subresource,
 ) -> Result<Object, Status> {
     let media = body::media_type(&request.headers);
-    let (value, twice) = body::decode(&media, &request.body)?;
+    let (value, duplicates) = body::decode(&media, &request.body)?;
     let object = Object::from_value(value)
         .ok_or_else(|| Status::bad_request("the body of the request must be one object"))?;
-    checked(kind, request, options, subresource, object, twice)
+    checked(kind, request, options, subresource, object, duplicates)
 }
 
-/// Checks a decoded body. `twice` are its duplicate fields.
+/// Checks a decoded body. `duplicates` are the paths of the fields that it has twice.
 fn checked(
     kind: &Kind,
     request: &AuthorizedRequest,
     options: &WriteOptions,
     subresource: Subresource,
     mut object: Object,
-    twice: Vec<String>,
+    duplicates: Vec<String>,
 ) -> Result<Object, Status> {
     let media = body::media_type(&request.headers);
     let expected = subresource.kind(kind);
     check_type(expected, &mut object)?;
+
     let refusal = |why: String| schema::decoding_error(&expected.version, &expected.kind, &why);
     let unknown = schema::check_changed(expected, &mut object).map_err(refusal)?;
-    let strict_errors = body::strict_errors(&media, &request.body, twice, unknown);
+    let strict_errors = body::strict_errors(&media, &request.body, duplicates, unknown);
     let warnings = options.field_validation.enforce(strict_errors).map_err(refusal)?;
     warnings.into_iter().for_each(|warning| options.warnings.add(warning));
+
     let inside = object.namespace().filter(|namespace| !namespace.is_empty());
     let on_path = namespace(kind, request);
     match (inside, on_path) {

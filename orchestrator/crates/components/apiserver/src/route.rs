@@ -113,7 +113,7 @@ pub(crate) struct Target {
     pub(crate) watch: bool,
     /// The path names the summaries of the collection, which can only be listed and watched.
     pub(crate) summaries: bool,
-    /// The path names the usage history, which is authorized as the resource that it is of.
+    /// The path names the usage history of a resource, and is authorized as that resource.
     pub(crate) usage: bool,
     /// The path names the deleted claims whose files are in the trash.
     pub(crate) trash: bool,
@@ -132,9 +132,13 @@ pub(crate) enum Past {
 
 /// Parses a request path.
 pub(crate) fn route(path: &str) -> Route {
-    let proxied = split_proxy(path);
-    match (parse(proxied.map_or(path, |(own, _)| own)), proxied) {
-        (Route::Resource(target), Some((_, rest))) => {
+    let (own_path, backend_path) = match split_proxy(path) {
+        Some((own, rest)) => (own, Some(rest)),
+        None => (path, None),
+    };
+
+    match (parse(own_path), backend_path) {
+        (Route::Resource(target), Some(rest)) => {
             Route::Resource(Target { rest: Some(rest.to_owned()), ..target })
         }
         (Route::Unknown, _) => literal(path),
@@ -174,12 +178,15 @@ fn split_proxy(path: &str) -> Option<(&str, &str)> {
         ["namespaces", _, "pods" | "services", _, "proxy", ..] => &parts[..5],
         _ => return None,
     };
-    Some(path.split_at("/api/v1".len() + own.iter().map(|part| 1 + part.len()).sum::<usize>()))
+
+    let own_bytes = "/api/v1".len() + own.iter().map(|part| 1 + part.len()).sum::<usize>();
+    Some(path.split_at(own_bytes))
 }
 
 fn parse(path: &str) -> Route {
     let Some(segments) = segments(path) else { return Route::Unknown };
     let parts: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
+
     match parts.as_slice() {
         ["livez" | "readyz" | "healthz", ..] => Route::Health,
         ["version"] => Route::Version,
@@ -242,6 +249,7 @@ fn usage(rest: &[&str]) -> Route {
         }
         _ => None,
     };
+
     match group.map(|group| target(group, "v1", rest)) {
         Some(Route::Resource(target)) => Route::Resource(Target { usage: true, ..target }),
         _ => Route::Unknown,
@@ -255,11 +263,13 @@ fn past(parts: &[&str], past: Past) -> Route {
     }
 }
 
+/// Parses the segments after group and version, as upstream's `NewRequestInfo`.
 fn target(group: &str, version: &str, rest: &[&str]) -> Route {
     let mut found =
         Target { group: group.to_owned(), version: version.to_owned(), ..Target::default() };
     found.watch = matches!(rest, ["watch", _, ..]);
     let rest = &rest[usize::from(found.watch)..];
+
     let parts = match rest {
         // The namespace object and its own two subresources.
         ["namespaces"] | ["namespaces", _] | ["namespaces", _, "status" | "finalize"] => {
@@ -274,11 +284,15 @@ fn target(group: &str, version: &str, rest: &[&str]) -> Route {
         }
         cluster => cluster,
     };
+
     let [resource, after @ ..] = parts else { return Route::Unknown };
     found.resource = (*resource).to_owned();
     found.name = after.first().map(|name| (*name).to_owned());
     found.subresource = after.get(1).map(|name| (*name).to_owned());
-    found.rest = (after.len() > 2).then(|| format!("/{}", after[2..].join("/")));
+    if after.len() > 2 {
+        found.rest = Some(format!("/{}", after[2..].join("/")));
+    }
+
     if (found.rest.is_some() && group.is_empty()) || (found.watch && found.subresource.is_some()) {
         return Route::Unknown;
     }
@@ -345,7 +359,7 @@ impl Query {
             .is_some_and(|value| !value.eq_ignore_ascii_case("false") && value != "0")
     }
 
-    /// A number, with the name of the parameter if it is none.
+    /// The value of a parameter as a number. The error names the parameter.
     pub(crate) fn number(&self, name: &'static str) -> Result<Option<i64>, BadNumber> {
         let parse = |text: &str| text.parse().map_err(|_| BadNumber(name, text.to_owned()));
         self.get(name).map(parse).transpose()

@@ -50,7 +50,7 @@ pub(crate) async fn handle(
     server: &Server,
     kind: &Kind,
     mut request: AuthorizedRequest,
-    slot: Option<Permit>,
+    permit: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let format = ResponseFormat::of_subresource(&request, kind, Subresource::Main)?;
     let mut options = options::watch(kind, &request.query)?;
@@ -60,19 +60,23 @@ pub(crate) async fn handle(
     if let Some(since @ 1..) = options.since {
         Box::pin(history::check_revision(server, kind, &request, since)).await?;
     }
+
+    // Flow control must learn when the initial events end, even if the client does not ask to.
     let sends_complete = std::mem::replace(&mut options.tell_complete, true);
-    let initial = options.since.is_none().then(Arc::default);
+    let initial = if options.since.is_none() { Some(Arc::new(())) } else { None };
     let initial_events = InitialEvents(initial.as_ref().map_or_else(Weak::new, Arc::downgrade));
-    let life = life(&request.query)?;
-    let namespace = request.target.namespace.as_deref().filter(|_| kind.namespaced);
+
+    let lifetime = lifetime(&request.query)?;
+    let namespace = if kind.namespaced { request.target.namespace.as_deref() } else { None };
     let mut watch = if request.target.summaries {
         server.registry.watch_summaries(kind, options).await?
     } else {
         server.registry.watch(kind, namespace, options).await?
     };
-    if life > LAST_BOOKMARK {
-        watch.bookmark_after(life - LAST_BOOKMARK);
+    if lifetime > LAST_BOOKMARK {
+        watch.bookmark_after(lifetime - LAST_BOOKMARK);
     }
+
     let socket = request.upgrade.take().filter(Upgrade::is_websocket);
     let batched = socket.is_none();
     let writer = WatchWriter {
@@ -83,14 +87,16 @@ pub(crate) async fn handle(
         columns_sent: false,
         sends_complete,
         initial,
-        _slot: slot,
+        _permit: permit,
     };
     let frames = futures_util::stream::unfold(Box::new(writer), WatchWriter::next)
-        .take_until(when_woken(end(server, kind, life)))
+        .take_until(when_woken(end(server, kind, lifetime)))
         .map(|line| Ok(Frame::data(line)));
     let body = StreamBody::new(frames).boxed_unsync();
+
     if let Some(socket) = socket {
-        // A message tells its own length. No sub-protocol means anything here.
+        // A WebSocket message has its own length, so a protobuf frame loses its prefix. Whichever
+        // sub-protocol the client offers first is accepted.
         let message: fn(Bytes) -> Message = if format.is_protobuf() {
             |frame| Message::Binary(frame.slice(size_of::<u32>()..))
         } else {
@@ -99,6 +105,7 @@ pub(crate) async fn handle(
         let chosen = upgrade::offered(&request.headers).next().unwrap_or_default();
         return stream::over_websocket(body, socket, &request.headers, chosen, message);
     }
+
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
     response.extensions_mut().insert(initial_events);
@@ -110,7 +117,7 @@ pub(crate) async fn handle(
 }
 
 /// Resolves when a watch is to end.
-fn end(server: &Server, kind: &Kind, life: Duration) -> impl Future<Output = ()> + use<> {
+fn end(server: &Server, kind: &Kind, lifetime: Duration) -> impl Future<Output = ()> + use<> {
     let stop = server.stop.clone();
     let kind = kind.clone();
     let mut kinds = server.registry.catalog().follow();
@@ -119,15 +126,17 @@ fn end(server: &Server, kind: &Kind, life: Duration) -> impl Future<Output = ()>
         sleep(LINGER).await;
     };
     let no_quorum = server.quorum.lost();
+
     async move {
         tokio::select! {
-            _ = stop.run_until_cancelled(tokio::time::timeout(life, replaced)) => {}
+            _ = stop.run_until_cancelled(tokio::time::timeout(lifetime, replaced)) => {}
             () = no_quorum => {}
         }
     }
 }
 
-fn life(query: &Query) -> Result<Duration, Status> {
+/// How long the watch lasts: its `timeoutSeconds`, or a random default.
+fn lifetime(query: &Query) -> Result<Duration, Status> {
     match query.number("timeoutSeconds") {
         Ok(Some(seconds)) if seconds > 0 => {
             Ok(Duration::from_secs(seconds.unsigned_abs()).min(TIMEOUT_MAX))
@@ -150,10 +159,11 @@ struct WatchWriter {
     /// Keeps [`InitialEvents`] alive until the present objects are written.
     initial: Option<Arc<()>>,
     /// The long-running permit, released with the stream.
-    _slot: Option<Permit>,
+    _permit: Option<Permit>,
 }
 
 impl WatchWriter {
+    /// The next frame: it waits for one event, and adds those that are ready without waiting.
     async fn next(mut self: Box<Self>) -> Option<(Bytes, Box<Self>)> {
         let mut frame = Vec::new();
         let mut next = Some(self.watch.recv_item().await?);
@@ -169,6 +179,7 @@ impl WatchWriter {
         Some((frame.into(), self))
     }
 
+    /// Appends an event in the negotiated format. The end of the initial events may append nothing.
     fn write(&mut self, event: Result<Event<Item>, Status>, to: &mut Vec<u8>) {
         let bookmark = |revision, complete| self.format.bookmark(&self.kind, revision, complete);
         let (name, item) = match event {
@@ -186,6 +197,7 @@ impl WatchWriter {
             }
             Err(status) => return self.write_value("ERROR", &status.to_value(), to),
         };
+
         if self.format.is_protobuf() {
             return encode::watch_event(name, &self.format.protobuf_event(&self.kind, item), to);
         }
@@ -201,6 +213,7 @@ impl WatchWriter {
     }
 }
 
+/// Appends one line of JSON for an event of type `name`.
 fn line(name: &str, to: &mut Vec<u8>, object: impl FnOnce(&mut Vec<u8>)) {
     for text in [r#"{"type":""#, name, r#"","object":"#] {
         to.extend_from_slice(text.as_bytes());
@@ -215,12 +228,12 @@ mod tests {
 
     #[test]
     fn a_watch_ends_whatever_its_client_asks_for() {
-        let life =
-            |query: &str| life(&Query::parse(query).expect("well formed")).expect("a number");
-        assert_eq!(life("timeoutSeconds=5"), Duration::from_secs(5));
-        assert_eq!(life(&format!("timeoutSeconds={}", i64::MAX)), TIMEOUT_MAX);
+        let lifetime =
+            |query: &str| lifetime(&Query::parse(query).expect("well formed")).expect("a number");
+        assert_eq!(lifetime("timeoutSeconds=5"), Duration::from_secs(5));
+        assert_eq!(lifetime(&format!("timeoutSeconds={}", i64::MAX)), TIMEOUT_MAX);
         for unsaid in ["", "timeoutSeconds=0", "timeoutSeconds=-1"] {
-            assert!((TIMEOUT_MIN..2 * TIMEOUT_MIN).contains(&life(unsaid)), "{unsaid}");
+            assert!((TIMEOUT_MIN..2 * TIMEOUT_MIN).contains(&lifetime(unsaid)), "{unsaid}");
         }
     }
 }

@@ -64,10 +64,13 @@ impl Authorizer {
         {
             return Ok(Decision { allowed: true, reason: String::new() });
         }
+
         let decision = self.rbac.decide(user, attributes);
         if decision.allowed {
             return Ok(decision);
         }
+
+        // This may read the store, so it comes after the cached roles.
         let as_node = match user.node().filter(|node| !node.is_empty()) {
             Some(node) => Box::pin(self.decide_for_node(node, attributes)).await?,
             None => Decision::default(),
@@ -75,6 +78,8 @@ impl Authorizer {
         if as_node.allowed {
             return Ok(as_node);
         }
+
+        // Before a refusal, ask again with the newest roles.
         Box::pin(self.catch_up()).await?;
         let decision = self.rbac.decide(user, attributes);
         Ok(if decision.allowed || as_node.reason.is_empty() { decision } else { as_node })

@@ -23,7 +23,7 @@ const SECRETS_OF_VOLUME: [&str; 3] =
 #[derive(Debug, PartialEq, Eq)]
 enum Rule {
     Allowed,
-    /// If the object has to do with the node.
+    /// Allowed if the object belongs to the node, or one of the node's pods refers to it.
     IfRelated,
     Refused(&'static str),
 }
@@ -141,13 +141,19 @@ impl Authorizer {
                 return Ok(Decision { allowed: true, reason: String::new() });
             }
         };
+
         let reason = if reason.is_empty() { reason } else { format!("node: {reason}") };
         Ok(Decision { allowed: false, reason })
     }
 
+    /// Whether the requested object belongs to the node, or one of the node's pods refers to it.
     async fn is_related(&self, node: &str, attributes: &Attributes<'_>) -> Result<bool, Status> {
-        let namespace = (!attributes.namespace.is_empty()).then(|| attributes.namespace.to_owned());
+        let namespace = match attributes.namespace {
+            "" => None,
+            namespace => Some(namespace.to_owned()),
+        };
         let key = Key { namespace, name: attributes.name.to_owned() };
+
         match attributes.resource {
             "volumeattachments" | "resourceslices" | "podcertificaterequests" => {
                 let kinds = self.registry.catalog().now();
@@ -191,7 +197,8 @@ impl Authorizer {
         Ok(pods.iter().any(|pod| uses(pod, resource, name)))
     }
 
-    /// Such a Secret may be in any namespace.
+    /// Whether a PersistentVolume of one of the node's pods names the Secret, which may be in any
+    /// namespace.
     async fn is_secret_of_volume(&self, node: &str, secret: &Key) -> Result<bool, Status> {
         let names_it = |volume: &Object| {
             SECRETS_OF_VOLUME.iter().any(|field| {
@@ -199,6 +206,7 @@ impl Authorizer {
                 Key::namespaced(text(named, "namespace"), text(named, "name")) == *secret
             })
         };
+
         for pod in self.pods_below(key::pods_by_node(node)).await? {
             if self.persistent_volumes(&pod).await?.iter().any(names_it) {
                 return Ok(true);
@@ -216,14 +224,15 @@ impl Authorizer {
             let claim = self.registry.find(&PERSISTENT_VOLUME_CLAIM, &key).await?;
             let name = claim.as_ref().and_then(|claim| claim.text("/spec/volumeName"));
             let Some(name) = name.filter(|name| !name.is_empty()) else { continue };
+
             let volume = self.registry.find(&PERSISTENT_VOLUME, &Key::cluster(name)).await?;
             volumes.extend(volume.filter(|volume| claim_of(volume) == key));
         }
         Ok(volumes)
     }
 
-    /// From the store and not from a cache: a node may ask as soon as it has seen the pod, also
-    /// through another master.
+    /// The pods under a prefix of the pods-by-node index. They are read from the store and not from
+    /// a cache: a node may ask as soon as it has seen the pod, also through another master.
     async fn pods_below(&self, prefix: String) -> Result<Vec<Object>, Status> {
         let found = self.registry.store().range(&Range::prefix(prefix)).await;
         let found = found.map_err(|error| codec::store_error(&error))?;
@@ -240,12 +249,16 @@ fn claim_of(volume: &Object) -> Key {
 fn claims(pod: &Object) -> Vec<String> {
     let claim = |volume: &Value| match volume["persistentVolumeClaim"]["claimName"].as_str() {
         Some(name) => Some(name.to_owned()),
-        None => volume.get("ephemeral").map(|_| format!("{}-{}", pod.name(), text(volume, "name"))),
+        None if volume.get("ephemeral").is_some() => {
+            Some(format!("{}-{}", pod.name(), text(volume, "name")))
+        }
+        None => None,
     };
     let volumes = if mirror_pod::is_mirror(pod) { &[] } else { pod.items("/spec/volumes") };
     volumes.iter().filter_map(claim).collect()
 }
 
+/// Whether a pod refers to the named object. A mirror pod grants nothing, since its node wrote it.
 fn uses(pod: &Object, resource: &str, name: &str) -> bool {
     let refers_to = |reference| references::of_spec(&pod.as_value()["spec"]).contains(&reference);
     match resource {
