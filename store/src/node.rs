@@ -640,10 +640,10 @@ async fn compact(mut compactor: Compactor, member: Arc<Member>, stop: Cancellati
             // A client has compacted as far or further meanwhile.
             Ok(Outcome { result: Err(Refusal::Compacted { .. }), .. }) => compactor.done(now, at),
             Ok(Outcome { result: Err(refusal), .. }) => {
-                tracing::warn!(%refusal, "not compacted automatically; tried again soon");
+                tracing::warn!(%refusal, "automatic compaction has failed; retrying soon");
             }
             Err(error) => {
-                tracing::warn!(%error, "not compacted automatically; tried again soon");
+                tracing::warn!(%error, "automatic compaction has failed; retrying soon");
             }
         }
     }

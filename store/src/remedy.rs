@@ -35,9 +35,9 @@ const OF_BINARY: Remedies = Remedies {
     unfence: "To rejoin them, move its data away, then `etcdctl member remove` and `member add` it \
         there. To keep its data instead, stop the others, delete member/db/history.json and start \
         it once with --force-new-cluster",
-    other_revisions: "`etcdctl endpoint status -w json` has the others'",
-    verify: "`store verify` looks closer",
-    restore: "`store snapshot restore` takes a backup",
+    other_revisions: "`etcdctl endpoint status -w json` shows the others' revisions",
+    verify: "run `store verify` for details",
+    restore: "restore a backup with `store snapshot restore`",
     force_new_cluster: "--force-new-cluster",
     election_timeout: "--election-timeout",
 };

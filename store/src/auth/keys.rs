@@ -30,7 +30,7 @@ impl KeyError {
         match self {
             Self::Missing => "a key is needed: priv-key, or pub-key to check tokens only",
             Self::Private => "priv-key holds no private key that fits the sign-method",
-            Self::Encrypted => "priv-key is encrypted, and nobody can be asked for its passphrase",
+            Self::Encrypted => "priv-key is encrypted; give a key without a passphrase",
             Self::Public => "pub-key holds no public key that fits the sign-method",
             Self::Mismatch => "pub-key and priv-key do not belong together",
         }

@@ -46,10 +46,10 @@ pub(crate) enum Denied {
     #[error("the user has no password")]
     NoPasswordUser,
     /// Too many are logging in at this moment.
-    #[error("too many are logging in")]
+    #[error("too many logins are in progress")]
     Busy,
     /// This member can check tokens and cannot make any.
-    #[error("this member cannot make tokens")]
+    #[error("this member cannot sign tokens: --auth-token has no priv-key")]
     VerifyOnly,
     /// Tokens are turned off.
     #[error("tokens are turned off")]

@@ -25,7 +25,7 @@ const PASSWORD_BYTES_MAX: usize = 72;
 pub(crate) enum PasswordError {
     #[error("the password is longer than {PASSWORD_BYTES_MAX} bytes")]
     TooLong,
-    #[error("too many are logging in")]
+    #[error("too many logins are in progress")]
     Busy,
 }
 

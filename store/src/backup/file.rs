@@ -125,7 +125,7 @@ pub(super) async fn read_changes(
     let records = read(timeline, segment, file).await?;
     let changes: Option<Vec<Change>> = records.into_iter().map(change).collect();
     changes.filter(|changes| changes.last().is_some_and(|last| last.at == end)).ok_or_else(|| {
-        Error::damaged(&timeline.url(&segment.path(file)), "it does not end where its name says")
+        Error::damaged(&timeline.url(&segment.path(file)), "its changes are malformed, or do not end at the entry in its name")
     })
 }
 

@@ -207,7 +207,7 @@ impl Rebuilt {
                 }
             }
             if !is_unknown && self.at != *at {
-                let reason = format!("its replay gives {} in place of {at}", self.at.revision);
+                let reason = format!("replaying it ends at revision {} in place of {at}", self.at.revision);
                 return Err(Error::damaged(url, reason));
             }
         }

@@ -144,7 +144,8 @@ fn ensure_unambiguous(catalog: &Catalog, base: Point, target: Target) -> Result<
     match steps.find(|step| step.entry > base.entry && (base.time..=time).contains(&step.time)) {
         None => Ok(()),
         Some(step) => Err(Error::Target(format!(
-            "{target} is ambiguous, since the clock was set back before {step}; restore a revision"
+            "{target} is ambiguous, since the clock was set back before {step}; restore a \
+             revision instead of a time"
         ))),
     }
 }

@@ -91,7 +91,7 @@ impl Service<'_> {
     /// Runs the writer, and turns a panic, as in the S3 client, into a failure that is reported.
     async fn write(&self, stop: &CancellationToken) {
         if AssertUnwindSafe(writer::run(self, stop).boxed()).catch_unwind().await.is_err() {
-            let error = Error::Local("the writer has panicked, and starts again".to_owned());
+            let error = Error::Local("the backup writer has panicked, and starts again".to_owned());
             self.member.monitor.attempted::<()>(Activity::Changes, Err(error));
             stop.run_until_cancelled(sleep(PANIC_PAUSE)).await;
         }

@@ -197,7 +197,7 @@ fn a_replay_stops_inside_an_entry_and_notices_another_outcome() {
     assert_eq!(replay(2, 4, Target::Revision(3)), Ok((3, 0)));
     assert_eq!(replay(2, 4, Target::Revision(4)), Ok((4, 1)));
     assert_eq!(replay(2, 4, Target::Time(point(1).time)), Ok((1, 0)));
-    for (entry, revision, problem) in [(2, 5, "its replay gives 4"), (3, 4, "it lacks entry 2")] {
+    for (entry, revision, problem) in [(2, 5, "ends at revision 4"), (3, 4, "it lacks entry 2")] {
         let error = replay(entry, revision, Target::Newest).expect_err(problem).to_string();
         assert!(error.contains(problem), "{error}");
     }

@@ -107,8 +107,8 @@ async fn resolving<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static)
 
 fn already_bootstrapped(ids: Ids) -> String {
     format!(
-        "member {:x} has already been bootstrapped: its data are lost, and with them what it has \
-         promised. {}",
+        "member {:x} has already been bootstrapped: its data are lost, and with them its \
+         Raft votes and the log entries that it has acknowledged. {}",
         ids.member.0,
         crate::remedy::remedies().fetch_data
     )

@@ -104,7 +104,7 @@ pub(crate) async fn step_down(raft: &raft::Handle) {
         return;
     }
     match tokio::time::timeout(STEP_DOWN_DEADLINE, raft.transfer_leadership(None)).await {
-        Ok(Ok(())) => tracing::info!("another member leads"),
-        Ok(Err(_)) | Err(_) => tracing::warn!("no other member leads yet; they will elect one"),
+        Ok(Ok(())) => tracing::info!("transferred the leadership to another member"),
+        Ok(Err(_)) | Err(_) => tracing::warn!("cannot transfer the leadership; the other members will elect a leader"),
     }
 }

@@ -99,5 +99,5 @@ async fn at_leader(
             return changed.map(drop).map_err(|refusal| refusal.to_string());
         }
     }
-    Err("they have no leader".to_owned())
+    Err("the other members have no leader".to_owned())
 }

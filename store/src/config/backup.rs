@@ -218,7 +218,7 @@ impl BackupPlace {
         for (what, name) in [("bucket", bucket), ("region", &region)] {
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
             if name.is_empty() || !name.bytes().all(is_plain) {
-                return Err(format!("the backup's {what} {name:?} is no {what}'s name"));
+                return Err(format!("the backup's {what} {name:?} is not a valid {what} name"));
             }
         }
         let endpoint = self.backup_s3_endpoint.as_ref().map(|given| {

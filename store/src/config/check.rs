@@ -77,7 +77,7 @@ fn add_warnings(options: &RawOptions, config: &Config, warnings: &mut Vec<String
     if let Some(tls) = &listen.tls {
         for url in places().filter(|url| !url.tls()) {
             let lost = if tls.client_ca_file.is_some() { " and client certificates" } else { "" };
-            warn(format!("{url} is plain: certificate and key{lost} are not used there"));
+            warn(format!("{url} has no TLS: certificate and key{lost} are not used there"));
         }
     }
     let queried = |flag: &&&str| options.set(flag).is_some_and(|value| value != "false");
@@ -88,7 +88,7 @@ fn add_warnings(options: &RawOptions, config: &Config, warnings: &mut Vec<String
         warn(format!("--{flag} changes nothing: there is no https URL for other members"));
     }
     for url in listen.peer_urls.iter().filter(|url| !url.tls() && config.cluster.tls.is_some()) {
-        warn(format!("{url} is plain: peer certificates are not used there"));
+        warn(format!("{url} has no TLS: peer certificates are not used there"));
     }
     let cost = options.text("bcrypt-cost");
     if config.auth.bcrypt_cost.to_string() != cost {
@@ -99,10 +99,10 @@ fn add_warnings(options: &RawOptions, config: &Config, warnings: &mut Vec<String
     }
     const LARGE_REQUEST: usize = 10 << 20;
     if config.requests.max_bytes > LARGE_REQUEST {
-        warn("--max-request-bytes is above 10 MiB: one request can hold up many".to_owned());
+        warn("--max-request-bytes is above 10 MiB: one request can delay many others".to_owned());
     }
     if !config.disk.fsync {
-        warn("--unsafe-no-fsync: what is acknowledged can be lost".to_owned());
+        warn("--unsafe-no-fsync: acknowledged writes can be lost".to_owned());
     }
     if config.disk.storage == StorageKind::Memory {
         warn("--storage=memory: everything is gone when the process ends".to_owned());

@@ -164,8 +164,8 @@ pub(super) fn from_args(args: impl Iterator<Item = String>) -> Result<RawOptions
                     format!("{arg}: etcd's proxies are not part of this program")
                 }
                 _ => format!(
-                    "{arg:?} is not a valid flag: `store` alone starts a server, `store --help` \
-                     tells the rest"
+                    "{arg:?} is not a valid flag: `store` alone starts a server, `store \
+                     --help` lists the flags and sub-commands"
                 ),
             }));
         };

@@ -56,7 +56,7 @@ const GATES: &[Line] = &[
         Gate::FastLeaseKeepAlive,
         "FastLeaseKeepAlive",
         Stage::Beta,
-        Some("keep-alives never wait for anything here"),
+        Some("lease keep-alives always take the fast path"),
     ),
     line(Gate::InitialCorruptCheck, "InitialCorruptCheck", Stage::Alpha, None),
     line(Gate::LeaseCheckpoint, "LeaseCheckpoint", Stage::Alpha, None),
@@ -65,20 +65,20 @@ const GATES: &[Line] = &[
         Gate::PriorityRequest,
         "PriorityRequest",
         Stage::Alpha,
-        Some("requests share one queue, which none waits long in"),
+        Some("all requests share one short queue"),
     ),
     line(Gate::SetMemberLocalAddr, "SetMemberLocalAddr", Stage::Alpha, None),
     line(
         Gate::StopGrpcServiceOnDefrag,
         "StopGRPCServiceOnDefrag",
         Stage::Alpha,
-        Some("defragmentation serves meanwhile, so nobody need be sent away"),
+        Some("a member keeps serving while it is defragmented"),
     ),
     line(
         Gate::TxnModeWriteWithSharedBuffer,
         "TxnModeWriteWithSharedBuffer",
         Stage::Beta,
-        Some("transactions read a view that costs nothing to take"),
+        Some("transactions never copy a read buffer"),
     ),
 ];
 

@@ -60,7 +60,7 @@ pub(super) fn text() -> String {
         text.push_str(&format!("  {name}=true|false ({}, default {on})\n", stage.as_str()));
     }
     text.push_str("  AllAlpha, AllBeta: all gates of a stage that are not named themselves\n");
-    text.push_str("\nTaken, so that scripts go on working, and without effect:\n");
+    text.push_str("\nAccepted for compatibility with etcd, and without effect:\n");
     for (why, names) in idle() {
         text.push_str(&format!("  {why}:\n"));
         text.extend(names.iter().map(|name| format!("    --{name}\n")));

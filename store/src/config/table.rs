@@ -99,7 +99,7 @@ const fn dead(name: &'static str) -> Flag {
     Flag { name, default: "", kind: Text, support: Support::Dead, help: "" }
 }
 
-const BY_ELECTION_TIMEOUT: &str = "a silent member is given up after --election-timeout";
+const BY_ELECTION_TIMEOUT: &str = "an unresponsive peer times out after --election-timeout";
 const POLLED: &str = "the discovery service is polled, so no connection is idle";
 const NO_BBOLT: &str = "writes go to the log at once and to the database by checkpoints";
 const NO_TRACES: &str = "traces are not sent anywhere; see --warning-unary-request-duration";
@@ -131,13 +131,13 @@ const MEMBER: &[Flag] = &[
     works("memory-mlock", "false", Switch, "Lock the process's memory against paging."),
     works("unsafe-no-fsync", "false", Switch, "Do not wait for the disk: a crash loses data."),
     works("config-file", "", Text, "A YAML file; all other flags and variables are then ignored."),
-    works("feature-gates", "", Text, "name=true|false,...; see the end."),
+    works("feature-gates", "", Text, "name=true|false,...; `store --help` lists the gates."),
     works("version", "false", Switch, "Print the version and exit."),
     works(
         "snapshot-catchup-entries",
         "100000",
         Count,
-        "Log entries kept for members that lag, in 64 MiB.",
+        "Log entries kept for members that lag, up to 64 MiB.",
     ),
     idle("max-snapshots", "5", Count, "a checkpoint replaces the one before it"),
     idle("max-wals", "5", Count, "segments of the log are reused once a checkpoint covers them"),
@@ -154,7 +154,7 @@ const MEMBER: &[Flag] = &[
         "force-new-cluster",
         "false",
         Switch,
-        "Go on alone with what this member holds: all others are lost.",
+        "Start a new one-member cluster from this member's data; removes all other members.",
     ),
 ];
 
@@ -169,16 +169,16 @@ const LISTENING: &[Flag] = &[
         "listen-client-http-urls",
         "",
         Urls,
-        "Where clients speak HTTP; the places above then speak gRPC only.",
+        "URLs for HTTP clients; --listen-client-urls then serves gRPC only.",
     ),
-    works("listen-metrics-urls", "", Urls, "Extra places for /metrics, /health, /livez, /readyz."),
+    works("listen-metrics-urls", "", Urls, "Extra URLs for /metrics, /health, /livez, /readyz."),
     works("listen-peer-urls", "http://localhost:2380", Urls, "Where other members connect."),
-    works("advertise-client-urls", "http://localhost:2379", Urls, "Client URLs told to clients."),
+    works("advertise-client-urls", "http://localhost:2379", Urls, "Client URLs that this member advertises."),
     works("socket-reuse-port", "false", Switch, "Let several processes listen on one port."),
-    works("socket-reuse-address", "false", Switch, "Bind to an address that waits to be freed."),
+    works("socket-reuse-address", "false", Switch, "Bind to an address in TIME_WAIT (SO_REUSEADDR)."),
     works("enable-grpc-gateway", "true", Switch, "Serve JSON over HTTP and WebSockets under /v3/."),
     works("cors", "*", Text, "Origins that browsers may call from; empty or *: all."),
-    works("host-whitelist", "*", List, "Host names taken on plain HTTP; empty or *: all."),
+    works("host-whitelist", "*", List, "Host names accepted on plain HTTP; empty or *: all."),
     works(
         "grpc-keepalive-interval",
         "2h0m0s",
@@ -190,7 +190,8 @@ const LISTENING: &[Flag] = &[
         "grpc-keepalive-min-time",
         "5s",
         Time,
-        "Clients that ping more often are sent away, not over TLS; 0: gRPC's five minutes.",
+        "Disconnect clients that ping more often, except on TLS ports with HTTP; 0: five \
+         minutes.",
     ),
     idle("raft-read-timeout", "5s", Time, BY_ELECTION_TIMEOUT),
     idle("raft-write-timeout", "5s", Time, BY_ELECTION_TIMEOUT),
@@ -203,7 +204,7 @@ const LIMITS: &[Flag] = &[
     works("heartbeat-interval", "100", Count, "Milliseconds between heartbeats."),
     works("election-timeout", "1000", Count, "Milliseconds without a leader before an election."),
     idle("initial-election-tick-advance", "true", Switch, "a new cluster elects at once"),
-    idle("pre-vote", "true", Switch, "members always ask before they stand for election"),
+    idle("pre-vote", "true", Switch, "pre-vote is always on"),
 ];
 
 const CLUSTER: &[Flag] = &[
@@ -215,27 +216,27 @@ const CLUSTER: &[Flag] = &[
         Choice(&["new", "existing"]),
         "'new', or 'existing' for a member that was added to a running cluster.",
     ),
-    works("initial-cluster-token", "etcd-cluster", Text, "Makes clusters with equal URLs differ."),
+    works("initial-cluster-token", "etcd-cluster", Text, "Gives clusters with the same URLs different ids."),
     works(
         "strict-reconfig-check",
         "true",
         Switch,
         "Refuse changes of the members that endanger the majority.",
     ),
-    works("max-learners", "1", Integer, "Members without a vote that there may be."),
+    works("max-learners", "1", Integer, "Most learners (non-voting members) in the cluster."),
     works("discovery-srv", "", Text, "Domain whose SRV records name the members at first start."),
-    works("discovery-srv-name", "", Text, "Suffix of the service in those records."),
-    works("discovery-endpoints", "", List, "A cluster at which the first members register."),
-    works("discovery-token", "", Text, "What the new cluster is called there."),
-    works("discovery-dial-timeout", "2s", Time, "How long connecting to it may take."),
-    works("discovery-request-timeout", "5s", Time, "How long a request to it may take."),
-    works("discovery-insecure-transport", "true", Switch, "Endpoints without a scheme are plain."),
-    works("discovery-insecure-skip-tls-verify", "false", Switch, "Do not check its certificate."),
-    works("discovery-cert", "", Text, "Certificate to show to it (PEM)."),
-    works("discovery-key", "", Text, "Key of that certificate (PEM)."),
-    works("discovery-cacert", "", Text, "CA bundle that its certificate is checked against."),
-    works("discovery-user", "", Text, "User to log in as there."),
-    works("discovery-password", "", Text, "That user's password."),
+    works("discovery-srv-name", "", Text, "Suffix of the service name in the SRV records."),
+    works("discovery-endpoints", "", List, "Endpoints of the discovery service, a cluster at which the first members register."),
+    works("discovery-token", "", Text, "The new cluster's name in the discovery service."),
+    works("discovery-dial-timeout", "2s", Time, "Timeout for connecting to the discovery service."),
+    works("discovery-request-timeout", "5s", Time, "Timeout of a request to the discovery service."),
+    works("discovery-insecure-transport", "true", Switch, "Discovery endpoints without a scheme use no TLS."),
+    works("discovery-insecure-skip-tls-verify", "false", Switch, "Do not verify the discovery service's certificate."),
+    works("discovery-cert", "", Text, "Client certificate for the discovery service (PEM)."),
+    works("discovery-key", "", Text, "Key of --discovery-cert (PEM)."),
+    works("discovery-cacert", "", Text, "CA bundle that the discovery service's certificate is checked against."),
+    works("discovery-user", "", Text, "User name for the discovery service."),
+    works("discovery-password", "", Text, "Password of --discovery-user."),
     idle("discovery-keepalive-time", "2s", Time, POLLED),
     idle("discovery-keepalive-timeout", "6s", Time, POLLED),
     idle("discovery-fallback", "exit", Choice(&["exit"]), "there is no proxy to fall back to"),
@@ -245,13 +246,13 @@ const OWN_CLIENT: &str = "the JSON gateway calls its services directly and needs
 
 const SECURITY: &[Flag] = &[
     works("cert-file", "", Text, "Certificate of the client ports (PEM)."),
-    works("key-file", "", Text, "Key of that certificate (PEM)."),
+    works("key-file", "", Text, "Key of --cert-file (PEM)."),
     works("client-cert-auth", "false", Switch, "Demand a certificate from every client."),
     works("trusted-ca-file", "", Text, "CA bundle that client certificates are checked against."),
-    works("client-crl-file", "", Text, "Certificates revoked since (PEM or DER)."),
+    works("client-crl-file", "", Text, "Revocation list for client certificates (PEM or DER)."),
     works("client-cert-allowed-hostname", "", List, "Names a client's certificate must cover."),
-    works("auto-tls", "false", Switch, "Make a certificate when none is given."),
-    works("self-signed-cert-validity", "1", Count, "Years that such a certificate is good for."),
+    works("auto-tls", "false", Switch, "Generate a self-signed certificate when none is given."),
+    works("self-signed-cert-validity", "1", Count, "Years for which a self-signed certificate is valid."),
     works("cipher-suites", "", List, "TLS cipher suites, by Go's names; empty: all safe ones."),
     works("tls-min-version", "TLS1.2", Text, "TLS1.2 or TLS1.3."),
     works("tls-max-version", "", Text, "TLS1.2 or TLS1.3; empty: the newest."),
@@ -263,7 +264,7 @@ const SECURITY: &[Flag] = &[
         Text,
         "Certificate of the peer ports, also shown to other members (PEM).",
     ),
-    works("peer-key-file", "", Text, "Key of that certificate (PEM)."),
+    works("peer-key-file", "", Text, "Key of --peer-cert-file (PEM)."),
     works(
         "peer-client-cert-auth",
         "false",
@@ -271,7 +272,7 @@ const SECURITY: &[Flag] = &[
         "Demand a certificate from every member that connects.",
     ),
     works("peer-client-cert-file", "", Text, "Another certificate to show to other members (PEM)."),
-    works("peer-client-key-file", "", Text, "Key of that certificate (PEM)."),
+    works("peer-client-key-file", "", Text, "Key of --peer-client-cert-file (PEM)."),
     works(
         "peer-trusted-ca-file",
         "",
@@ -286,12 +287,12 @@ const SECURITY: &[Flag] = &[
         Switch,
         "Encrypt between members without checking who they are.",
     ),
-    works("peer-crl-file", "", Text, "Members' certificates revoked since (PEM or DER)."),
+    works("peer-crl-file", "", Text, "Revocation list for members' certificates (PEM or DER)."),
     works(
         "peer-skip-client-san-verification",
         "false",
         Switch,
-        "Take members that connect from an address which their certificate does not name.",
+        "Accept members that connect from an address which their certificate does not name.",
     ),
 ];
 
@@ -306,23 +307,23 @@ const MAINTENANCE: &[Flag] = &[
         "auto-compaction-mode",
         "periodic",
         Text,
-        "'periodic' keeps a time, 'revision' a number of revisions.",
+        "'periodic' keeps the history of a duration, 'revision' a number of revisions.",
     ),
-    works("auto-compaction-retention", "0", Text, "How much to keep; 0: compact never by itself."),
-    works("compaction-batch-limit", "1000", Integer, "Revisions compacted in one go."),
-    works("compaction-sleep-interval", "10ms", Time, "Pause between two goes."),
+    works("auto-compaction-retention", "0", Text, "How much history to keep; 0: no automatic compaction."),
+    works("compaction-batch-limit", "1000", Integer, "Revisions compacted in one batch."),
+    works("compaction-sleep-interval", "10ms", Time, "Pause between two batches of a compaction."),
     works(
         "watch-progress-notify-interval",
         "10m",
         Time,
-        "How often idle watches hear the revision.",
+        "How often idle watches get a progress notification.",
     ),
     works("corrupt-check-time", "0s", Time, "How often the members' data are compared; 0: never."),
     works(
         "compact-hash-check-time",
         "1m0s",
         Time,
-        "With CompactHashCheck: how soon after a compaction they are compared.",
+        "With CompactHashCheck: how soon after a compaction the members' hashes are compared.",
     ),
     idle("downgrade-check-time", "5s", Time, "the cluster's version follows its members at once"),
 ];
@@ -334,13 +335,13 @@ pub(super) const BACKUP: &[Flag] = &[
     works("backup-interval", "1s", Time, "The longest that a change waits before it is saved."),
     works("backup-snapshot-interval", "6h", Time, "A snapshot is taken at least so often."),
     works("backup-buffer-bytes", "67108864", Count, "Memory for changes that are not saved yet."),
-    works("backup-min-free-bytes", "2147483648", Count, "What a directory's disk keeps free."),
+    works("backup-min-free-bytes", "2147483648", Count, "Free space to leave on the disk of a backup directory."),
     works("backup-s3-endpoint", "", Text, "The S3 server, if it is not AWS."),
     works("backup-s3-region", "", Text, "The bucket's region. Default: AWS_REGION, or us-east-1."),
     works("backup-s3-ca-file", "", Text, "The CA of the S3 server's certificate."),
     works("backup-s3-virtual-hosted", "false", Switch, "The endpoint's host names the bucket."),
     works("backup-s3-credentials-file", "", Text, "Like ~/.aws/credentials. Default: AWS_*."),
-    works("backup-s3-instance-credentials", "false", Switch, "Use the role of this machine."),
+    works("backup-s3-instance-credentials", "false", Switch, "Use the IAM role of this machine."),
 ];
 
 const LOGGING: &[Flag] = &[
@@ -352,7 +353,8 @@ const LOGGING: &[Flag] = &[
         "log-rotation-config-json",
         r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#,
         Text,
-        "Megabytes of a file, days and number of old ones (0: all), how they are named and kept.",
+        "maxsize: megabytes of a log file; maxage, maxbackups: days and number of old files \
+         (0: all).",
     ),
     works("logger", "zap", Text, "zap is the only value."),
     works("warning-unary-request-duration", "300ms", Time, "Requests slower than this are logged."),

@@ -37,7 +37,7 @@ fn probing() -> String {
 
 fn refuse_etcd(request: &Parts) -> Response<Body> {
     const TEXT: &str =
-        "a member of etcd's was refused: etcd and this store cannot be in one cluster";
+        "an etcd member was refused: etcd and this store cannot be in one cluster";
     let from = request.headers.get("X-Server-From").and_then(|from| from.to_str().ok());
     tracing::error!(from, "{TEXT}");
     refuse(412, format!("{TEXT}\n"))

@@ -38,7 +38,7 @@ pub enum LogError {
     Io { path: PathBuf, source: io::Error },
     #[error("{path} is damaged at offset {offset}: {what}")]
     Damaged { path: PathBuf, offset: u64, what: &'static str },
-    #[error("{path} holds no log of etcd's")]
+    #[error("{path} holds no etcd write-ahead log")]
     Missing { path: PathBuf },
 }
 
@@ -116,14 +116,14 @@ impl Log {
                 Frame::Record(record) => record,
                 Frame::End => return Ok(()),
                 Frame::Torn if is_last => return Ok(()),
-                Frame::Torn => return damaged("a record breaks off"),
+                Frame::Torn => return damaged("a record is truncated"),
             };
             match self.record(&record) {
                 Ok(true) => offset += length,
                 // Sectors that never arrived are zeros; then the record was never acknowledged.
                 Ok(false) | Err(Malformed) if is_last && has_hole(&record) => return Ok(()),
-                Ok(false) => return damaged("a checksum does not hold"),
-                Err(Malformed) => return damaged("a record makes no sense"),
+                Ok(false) => return damaged("a record's checksum does not match"),
+                Err(Malformed) => return damaged("a record is malformed"),
             }
         }
     }

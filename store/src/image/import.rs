@@ -78,9 +78,9 @@ pub enum ImportError {
     NoDigest,
     #[error("expected sha256 {expected}, got {found}: the file was damaged after it was saved")]
     Digest { expected: String, found: String },
-    #[error("the file's entry in the bucket `{bucket}` makes no sense")]
+    #[error("the file has a malformed entry in the bucket `{bucket}`")]
     Entry { bucket: String },
-    #[error("the file's version at revision {revision} makes no sense: {what}")]
+    #[error("the file cannot be imported at revision {revision}: {what}")]
     Version { revision: i64, what: &'static str },
     #[error("the new store cannot be written")]
     Store(#[from] Fault),
@@ -223,7 +223,7 @@ pub(crate) fn import_until(
     let mut revision = Revision(until.map_or_else(|| revisions(image).map(|all| *all.end()), Ok)?);
     if bump > 0 {
         let sum = revision.0.checked_add(bump).filter(|sum| *sum <= REVISION_MAX);
-        let what = "it cannot be increased by so much";
+        let what = "the revision bump exceeds the largest possible revision";
         revision = Revision(sum.ok_or(ImportError::Version { revision: revision.0, what })?);
         // Which forgets versions that are still in the file.
         (is_swept, compacted) = (false, revision);
@@ -275,7 +275,7 @@ fn newest(image: &Image<impl Source>) -> Result<i64, ImportError> {
     let mut newest = 0;
     image.walk_only(Bucket::KEY, &mut |entry: &Entry<'_>| {
         let (Some(_), [_]) = (entry.value, entry.path) else { return Ok(()) };
-        let what = "its name is none";
+        let what = "malformed revision key";
         let read = schema::read_revision_key(entry.key);
         newest = read.map_err(|_| ImportError::Version { revision: newest, what })?.0.main.0;
         Ok::<(), ImportError>(())
@@ -291,21 +291,21 @@ fn version<'a>(
 ) -> Result<(Version, bool, Stored<'a>), ImportError> {
     let wrong = |what| ImportError::Version { revision: last.main.0, what };
     let (at, is_tombstone) =
-        schema::read_revision_key(key).map_err(|_| wrong("its name is none"))?;
+        schema::read_revision_key(key).map_err(|_| wrong("malformed revision key"))?;
     let wrong = |what| Err(ImportError::Version { revision: at.main.0, what });
-    let Ok(stored) = schema::read_stored(value) else { return wrong("its value is none") };
+    let Ok(stored) = schema::read_stored(value) else { return wrong("malformed key-value record") };
     if at <= last {
-        return wrong("it does not come after the one before");
+        return wrong("the revisions are not in ascending order");
     }
     if is_tombstone && stored.key.is_empty() {
-        return wrong("it deletes no key");
+        return wrong("a tombstone has an empty key");
     }
     if is_tombstone || is_revision_mark(&stored) {
         return Ok((at, is_tombstone, stored));
     }
     let main = at.main.0;
     if stored.modified != main || stored.create < 1 || stored.create > main || stored.version < 1 {
-        return wrong("its revisions contradict each other");
+        return wrong("a key has an invalid create_revision, mod_revision or version");
     }
     Ok((at, is_tombstone, stored))
 }

@@ -54,9 +54,9 @@ pub enum Stop {
     #[error(transparent)]
     Store(#[from] Fault),
     /// What takes the bytes failed.
-    #[error("the image cannot be written")]
+    #[error("the snapshot cannot be written")]
     Sink(#[from] std::io::Error),
     /// Nobody takes the bytes any more.
-    #[error("nobody takes the image any more")]
+    #[error("the receiver of the snapshot has stopped reading")]
     Gone,
 }

@@ -21,7 +21,7 @@ use crate::limits::{IMAGE_BRANCH_BYTES_MAX, IMAGE_DEPTH_MAX, IMAGE_LEAF_BYTES_MA
 pub enum ReadError {
     #[error("the file cannot be read")]
     Io(#[from] io::Error),
-    #[error("this is no etcd database file: neither of its meta pages is sound")]
+    #[error("this is no etcd database file: neither of its meta pages is valid")]
     NoMeta,
     #[error("the file is cut short: it says it has {expected} bytes and has {found}")]
     Cut { expected: u64, found: u64 },
@@ -195,10 +195,10 @@ impl<S: Source> Image<S> {
         let header = Header::decode(&bytes);
         let last = id.checked_add(u64::from(header.overflow));
         if header.id != id {
-            return Err(ReadError::Damaged { page: id, what: "it says that it is another one" });
+            return Err(ReadError::Damaged { page: id, what: "its header has the id of another page" });
         }
         if last.is_none_or(|last| last >= self.meta.high_water) {
-            return Err(ReadError::Damaged { page: id, what: "it goes on beyond the end" });
+            return Err(ReadError::Damaged { page: id, what: "its overflow pages reach beyond the last page" });
         }
         Ok(header)
     }
@@ -211,13 +211,13 @@ impl<S: Source> Image<S> {
             page::LEAF => IMAGE_LEAF_BYTES_MAX,
             page::BRANCH => IMAGE_BRANCH_BYTES_MAX,
             _ => {
-                let what = "a page of another kind stands where a branch or a leaf should";
+                let what = "expected a branch page or a leaf page";
                 return Err(ReadError::Damaged { page: id, what });
             }
         };
         let length = usize::try_from(size * pages).unwrap_or(usize::MAX);
         if length > max {
-            return Err(ReadError::Damaged { page: id, what: "it is larger than any should be" });
+            return Err(ReadError::Damaged { page: id, what: "it exceeds the size limit of a page" });
         }
         let mut bytes = vec![0; length];
         self.source.fill(id * size, &mut bytes)?;
@@ -317,7 +317,7 @@ impl VisitedPages {
         for page in page..=page + u64::from(overflow) {
             let (word, bit) = Self::bit_of(page);
             if self.bits[word] & bit != 0 {
-                return Err(ReadError::Damaged { page, what: "it is used twice" });
+                return Err(ReadError::Damaged { page, what: "the page is referenced twice" });
             }
             self.bits[word] |= bit;
         }
@@ -359,11 +359,11 @@ struct Elements<'a> {
 impl<'a> Elements<'a> {
     fn new(page: u64, bytes: &'a [u8]) -> Result<Self, ReadError> {
         let header: &[u8; HEADER] =
-            bytes.first_chunk().ok_or(ReadError::Damaged { page, what: "it is too short" })?;
+            bytes.first_chunk().ok_or(ReadError::Damaged { page, what: "it is shorter than a page header" })?;
         let header = Header::decode(header);
         let count = usize::from(header.count);
         if HEADER + count * ELEMENT > bytes.len() {
-            return Err(ReadError::Damaged { page, what: "its elements do not fit into it" });
+            return Err(ReadError::Damaged { page, what: "its element headers do not fit into the page" });
         }
         let elements = Self { page, bytes, is_leaf: header.flags == page::LEAF, count };
         // Elements that shared their bytes could make gigabytes of a small file.
@@ -371,7 +371,7 @@ impl<'a> Elements<'a> {
         let held: u64 =
             sizes.map(|element| u64::from(element.key) + u64::from(element.value)).sum();
         if held > (bytes.len() - HEADER - count * ELEMENT) as u64 {
-            return Err(ReadError::Damaged { page, what: "its elements hold more than it does" });
+            return Err(ReadError::Damaged { page, what: "its keys and values do not fit into the page" });
         }
         Ok(elements)
     }
@@ -394,7 +394,7 @@ impl<'a> Elements<'a> {
             Some((key, value)) if !key.is_empty() => Ok((element, key, value)),
             Some(_) => Err(ReadError::Damaged { page: self.page, what: "a key is empty" }),
             None => {
-                let what = "a key or a value lies outside of it";
+                let what = "a key or a value lies outside the page";
                 Err(ReadError::Damaged { page: self.page, what })
             }
         }
@@ -434,7 +434,7 @@ impl<S: Source, E: From<ReadError>> Walk<'_, S, E> {
             return self.leaf(&elements, depth);
         }
         if elements.count == 0 {
-            return Err(ReadError::Damaged { page: id, what: "a branch leads nowhere" }.into());
+            return Err(ReadError::Damaged { page: id, what: "a branch page has no children" }.into());
         }
         for nth in 0..elements.count {
             let (element, key, _) = elements.get(nth)?;
@@ -475,7 +475,7 @@ impl<S: Source, E: From<ReadError>> Walk<'_, S, E> {
         }
         let elements = Elements::new(page, inline)?;
         if !elements.is_leaf {
-            return Err(ReadError::Damaged { page, what: "a bucket inside is no leaf" }.into());
+            return Err(ReadError::Damaged { page, what: "an inline bucket is not a leaf page" }.into());
         }
         elements.check_order(Bounds::default())?;
         self.leaf(&elements, depth)

@@ -42,7 +42,7 @@ pub struct HashKv {
 pub enum SummaryError {
     #[error(transparent)]
     Read(#[from] ReadError),
-    #[error("the file holds a version that makes no sense, after revision {after}")]
+    #[error("the file has a malformed key-value record after revision {after}")]
     Version { after: i64 },
     #[error("the revision has been compacted; the oldest is {compacted}")]
     Compacted { compacted: i64 },

@@ -21,8 +21,8 @@ pub(super) fn data(page: &mut Page, member: &Member) {
     let name = "etcd_mvcc_db_total_size_in_bytes";
     page.gauge(name, "Bytes of retained revisions, as the quota counts them.", sizes.retained);
     let name = "etcd_mvcc_db_total_size_in_use_in_bytes";
-    page.gauge(name, "The same: a defragmentation has nothing to give back.", sizes.retained);
-    page.gauge("store_db_file_bytes", "The file of the database.", sizes.file);
+    page.gauge(name, "Bytes in use; always equal to the total size.", sizes.retained);
+    page.gauge("store_db_file_bytes", "Size of the database file.", sizes.file);
     // Alerts divide by it, and none may ring where there is none: etcd tells what it was given.
     let quota = member.quota_bytes.map_or_else(|| "-1".to_owned(), |bytes| bytes.to_string());
     let name = "etcd_server_quota_backend_bytes";
@@ -36,7 +36,7 @@ pub(super) fn data(page: &mut Page, member: &Member) {
         view.compacted().0,
     );
     let name = "etcd_debugging_server_alarms";
-    page.family(name, Kind::Gauge, "1 for each alarm that stands.");
+    page.family(name, Kind::Gauge, "1 for each active alarm.");
     let me = format!("{:x}", member.ids.member.0);
     for alarm in view.alarms() {
         let kind = match alarm.kind {
@@ -47,7 +47,7 @@ pub(super) fn data(page: &mut Page, member: &Member) {
     }
     let reading = SLOW_READS_MAX - member.slow_reads.available_permits();
     let name = "etcd_mvcc_db_open_read_transactions";
-    page.gauge(name, "Long reads at work.", reading);
+    page.gauge(name, "Long-running reads in progress.", reading);
 }
 
 /// The disk: the log, and the database behind it.
@@ -73,9 +73,9 @@ pub(super) fn disk(page: &mut Page, member: &Member) {
     let at = at.map_or(0.0, |(ago, now)| (now - ago.as_secs_f64()).round());
     page.gauge(name, "When a compaction was done last, as a Unix time; 0 before.", at);
     let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
-    page.histogram(name, "Time of each batch of removal.", &counters.pauses, 1.0);
+    page.histogram(name, "Time of each batch of a compaction.", &counters.pauses, 1.0);
     let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
-    page.histogram(name, "Work of each compaction.", &counters.compactions, 1.0);
+    page.histogram(name, "Working time of each compaction.", &counters.compactions, 1.0);
     // What only a member that is sent another's snapshot does.
     let none = Histogram::of_disk();
     let name = "etcd_snap_db_fsync_duration_seconds";
@@ -114,25 +114,25 @@ pub(super) fn raft(page: &mut Page, member: &Member) {
     let has_leader = u8::from(raft.leader.is_some());
     let is_leader = u8::from(raft.leader == Some(me));
     page.gauge("etcd_server_has_leader", "1 if there is a leader.", has_leader);
-    page.gauge("etcd_server_is_leader", "1 if it is this member.", is_leader);
+    page.gauge("etcd_server_is_leader", "1 if this member is the leader.", is_leader);
     let is_learner = u8::from(member.raft.is_learner());
     page.gauge("etcd_server_is_learner", "1 if this member is a learner.", is_learner);
     let name = "etcd_server_leader_changes_seen_total";
     page.counter(name, "Leaders seen.", counts.leader_changes.load(Relaxed));
     let name = "etcd_server_learner_promote_successes";
-    page.counter(name, "Learners made voters.", member.promotions.load(Relaxed));
+    page.counter(name, "Learners promoted to voting members.", member.promotions.load(Relaxed));
     let name = "etcd_server_heartbeat_send_failures_total";
     page.counter(name, "Heartbeats that could not be sent.", member.peers.heartbeat_failures());
-    page.gauge("etcd_server_proposals_committed_total", "Entries agreed on.", raft.committed);
+    page.gauge("etcd_server_proposals_committed_total", "Entries committed.", raft.committed);
     page.gauge("etcd_server_proposals_applied_total", "Entries applied.", raft.applied);
     let name = "etcd_server_proposals_pending";
     page.gauge(name, "Proposals that wait for an answer.", member.raft.pending());
     let name = "etcd_server_proposals_failed_total";
-    page.counter(name, "Proposals without an answer.", counts.proposals_failed.load(Relaxed));
+    page.counter(name, "Proposals that failed.", counts.proposals_failed.load(Relaxed));
     let name = "etcd_server_read_indexes_failed_total";
-    page.counter(name, "Reads that got no leave.", counts.reads_failed.load(Relaxed));
+    page.counter(name, "ReadIndex requests of linearizable reads that failed.", counts.reads_failed.load(Relaxed));
     let name = "etcd_server_slow_read_indexes_total";
-    page.counter(name, "Reads that got no leave in time.", counts.reads_late.load(Relaxed));
+    page.counter(name, "ReadIndex requests that were not answered in time.", counts.reads_late.load(Relaxed));
     let name = "etcd_network_known_peers";
     page.family(name, Kind::Gauge, "1 for each member that this one knows.");
     let id = format!("{me:x}");
@@ -144,10 +144,10 @@ pub(super) fn raft(page: &mut Page, member: &Member) {
 /// The member's identity and feature gates.
 pub(super) fn identity(page: &mut Page, member: &Member) {
     let name = "etcd_server_version";
-    page.family(name, Kind::Gauge, "1, with the release of etcd that this store answers like.");
+    page.family(name, Kind::Gauge, "1, labelled with the etcd version that this store reports.");
     page.sample(name, &[("server_version", SERVER_VERSION)], 1);
     let name = "etcd_cluster_version";
-    page.family(name, Kind::Gauge, "1, with the level of the cluster.");
+    page.family(name, Kind::Gauge, "1, labelled with the cluster's version.");
     let Versions { newest, api: (major, minor), .. } = member.cluster_versions();
     page.sample(name, &[("cluster_version", &format!("{major}.{minor}"))], 1);
     page.gauge(
@@ -156,7 +156,7 @@ pub(super) fn identity(page: &mut Page, member: &Member) {
         newest,
     );
     let name = "etcd_server_id";
-    page.family(name, Kind::Gauge, "1, with the id of this member.");
+    page.family(name, Kind::Gauge, "1, labelled with this member's id.");
     page.sample(name, &[("server_id", &format!("{:x}", member.ids.member.0))], 1);
     let name = "etcd_server_feature_enabled";
     page.family(name, Kind::Gauge, "1 for each feature gate that is on.");

@@ -49,7 +49,7 @@ impl Verify {
         if checked.applied != checked.written {
             let versions = checked.in_runs;
             let last = entry(checked.applied);
-            print::line(&format!("runs on top of it: {versions} versions, log entry {last}"))?;
+            print::line(&format!("not yet merged into the database: {versions} versions, log entry {last}"))?;
         }
         raft::describe(checked.raft.clone())?;
         self.log(context, &checked, &mut problems)?;
@@ -92,7 +92,7 @@ impl Verify {
             problems.push(damage.fault.to_string());
         } else if checked.applied > last.max(checked.installed) {
             problems.push(format!(
-                "the log ends at entry {}, but the data are of entry {}",
+                "the log ends at entry {}, but the database is at entry {}",
                 entry(last),
                 entry(checked.applied)
             ));
@@ -100,7 +100,7 @@ impl Verify {
         let purged = found.state.purged.map(|purged| purged.index);
         if purged > checked.applied {
             problems.push(format!(
-                "the log begins after entry {}, but the data are of entry {}",
+                "the log begins after entry {}, but the database is at entry {}",
                 entry(purged),
                 entry(checked.applied)
             ));
@@ -125,7 +125,7 @@ impl Defrag {
         self.dir.check()?;
         let (before, after) = retry_while_locked(context, || maintenance::shrink(&self.dir.db()))?;
         Context::report(&format!(
-            "the database took {} and takes {}",
+            "the database took {} before, and takes {} now",
             size::decimal_rounded(before),
             size::decimal_rounded(after)
         ));

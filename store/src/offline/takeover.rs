@@ -38,21 +38,21 @@ const PROGRESS_EVERY: u64 = 500_000;
 #[derive(Debug, thiserror::Error)]
 pub enum TakeoverError {
     /// They are damaged, in use, or lack changes that only etcd can apply.
-    #[error("it holds data of etcd's, which cannot be taken over: {0}")]
+    #[error("it holds etcd's data, which cannot be taken over: {0}")]
     Unusable(String),
     /// Their members cannot form a cluster as they are.
     #[error(
-        "it holds data of etcd's, of a removed member or of a cluster with a learner: promote or \
-             remove learners while etcd runs"
+        "it holds etcd's data from a removed member or from a cluster with a learner: \
+         promote or remove learners while etcd runs"
     )]
     OneOfSeveral,
     /// They were taken over already, and what has become of them is not there.
     #[error(
-        "the database {} is missing, though segments of its log are there ({}). Beside them are \
-         data of etcd's, which are older than what that log goes on from and are not taken over a \
-         second time. Put the database and the log of one copy of this directory back; or, to give \
-         up all that was written since etcd was stopped, move that segment and all others with \
-         names of sixteen digits away, and etcd's data will be taken over again",
+        "the database {} is missing, though segments of its log are there ({}). The etcd \
+         data beside them are older than that log, and are not taken over a second time. Put \
+         back the database and the log from the same copy of this directory. Or, to discard \
+         all that was written since etcd was stopped, move away that segment and all others \
+         with names of sixteen digits: etcd's data will then be taken over again",
         .database.display(),
         .segment.display()
     )]
@@ -64,8 +64,8 @@ pub enum TakeoverError {
     },
     /// Etcd has data where they were taken from, so either may be the newer.
     #[error(
-        "there are data of etcd's ({}) beside those of this store ({}), and nobody can tell which \
-         count. Move the ones away that you do not want",
+        "the directory has both etcd's data ({}) and this store's ({}), and it is unknown \
+         which are current. Move away the ones that you do not want",
         .etcds.display(),
         .ours.display()
     )]

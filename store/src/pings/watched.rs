@@ -165,7 +165,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncRead for PingLimited<T> {
             && let Verdict::TooManyPings(goaway) =
                 limiter.received(&buffer.filled()[before..], Instant::now)
         {
-            tracing::warn!("a client pings too often and is sent away");
+            tracing::warn!("a client pings too often and is disconnected");
             this.closing = Some(Closing::new(goaway));
         }
         Poll::Ready(Ok(()))

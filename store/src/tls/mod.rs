@@ -200,7 +200,7 @@ impl Tls {
                 current.server = Arc::new(server);
             }
             Err(error) => {
-                tracing::warn!(%error, "changed certificate files cannot be used; the old go on");
+                tracing::warn!(%error, "changed certificate files cannot be used; the old certificates stay in use");
             }
         }
         Arc::clone(&current.server)

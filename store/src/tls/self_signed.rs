@@ -41,7 +41,7 @@ pub(super) fn in_folder(
             pair.certified(&provider).map_err(|error| unusable(&files.0, error))
         });
         let Err(error) = found else { return Ok(files) };
-        tracing::warn!(%error, "the certificate made earlier is put aside, and another made");
+        tracing::warn!(%error, "the self-signed certificate is unusable; generating a new one");
         for file in [&files.0, &files.1] {
             std::fs::rename(file, file.with_extension("pem.old"))
                 .map_err(|error| unusable(file, error))?;

@@ -235,7 +235,7 @@ fn a_server_that_starts_on_etcds_data_goes_on_with_them() {
     assert_eq!(contents(&tools, &etcd, now, &leases), expected, "etcd's files are as they were");
     etcd.process.kill();
     let (code, said) = refused(&again);
-    assert!(code == 1 && said.contains("nobody can tell which"), "{said}");
+    assert!(code == 1 && said.contains("it is unknown which"), "{said}");
 
     // Our database is lost and our log is there: etcd's data would be served without "only".
     fs::remove_dir_all(data.join("member/db")).expect("it is stopped");

@@ -183,9 +183,9 @@ fn bad_options_are_told_in_one_line() {
     let ed = folder.openssl("genpkey -algorithm ed25519 -out @/ed");
     let empty = folder.write("empty", b"");
     for (options, needle) in [
-        (vec![], "sign-method \"\" is none"),
-        (vec![("sign-method", "none"), ("priv-key", &rsa)], "sign-method \"none\" is none"),
-        (vec![("sign-method", "ES512"), ("priv-key", &rsa)], "ES512 is not built"),
+        (vec![], "sign-method \"\" is unknown"),
+        (vec![("sign-method", "none"), ("priv-key", &rsa)], "sign-method \"none\" is unknown"),
+        (vec![("sign-method", "ES512"), ("priv-key", &rsa)], "ES512 is not supported"),
         (vec![("sign-method", "RS256")], "a key is needed"),
         (vec![("sign-method", "HS256")], "a key is needed"),
         (vec![("sign-method", "HS256"), ("priv-key", &empty)], "a key is needed"),

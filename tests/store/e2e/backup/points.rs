@@ -135,7 +135,7 @@ fn a_time_is_restored_and_the_revision_never_goes_back() {
         site.refuses(&point, &["does not hold", &format!("to revision {newest}")]);
     }
     site.refuses("--revision=2 --entry=2", &["cannot be used with"]);
-    site.refuses("--bump-revision=9999999999999999999", &["cannot be raised so far"]);
+    site.refuses("--bump-revision=9999999999999999999", &["cannot be bumped"]);
 }
 
 /// Goal: an ordinary snapshot file gives an earlier revision, whose leased keys can still expire.
