@@ -23,12 +23,12 @@ pub(super) struct Output {
 
 /// A container's stdin.
 pub(super) enum Input {
-    /// Nothing, or no longer.
+    /// The container takes no input, or its input was closed.
     Closed,
     Pipe(OwnedFd),
-    /// A terminal that the container has not sent yet,
+    /// The socket on which the container has yet to send its terminal.
     Awaited(ConsoleSocket),
-    /// and its master.
+    /// The master end of the container's terminal.
     Terminal(OwnedFd),
 }
 
@@ -45,12 +45,13 @@ pub(super) struct Live {
     pub(super) _use_locks: Vec<Flock<File>>,
 }
 
+/// A connection to the shim's socket.
 pub(super) struct Client {
     pub(super) id: u64,
     pub(super) stream: UnixStream,
     pub(super) input: Vec<u8>,
     pub(super) watches: bool,
-    /// It is a user's exec or attach session.
+    /// The connection is a user's exec or attach session.
     pub(super) streams: bool,
     pub(super) gone: bool,
 }
@@ -73,6 +74,7 @@ impl Client {
                 break;
             }
         }
+
         let end = self.input.iter().position(|byte| *byte == b'\n')?;
         let rest = self.input.split_off(end + 1);
         Some(std::mem::replace(&mut self.input, rest))
@@ -86,11 +88,16 @@ impl Client {
     pub(super) fn send_with(&mut self, response: &Response, files: &[BorrowedFd<'_>]) {
         let mut line = serde_json::to_vec(response).unwrap_or_default();
         line.push(b'\n');
+
         let mut rest = &line[..];
         let mut files = files;
         while !rest.is_empty() {
             match descriptors::send(self.stream.as_fd(), rest, files) {
-                Ok(sent) => (rest, files) = (&rest[sent..], &[]),
+                Ok(sent) => {
+                    rest = &rest[sent..];
+                    // The descriptors have gone with the first bytes.
+                    files = &[];
+                }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(_) => {
                     self.gone = true;
@@ -109,7 +116,7 @@ impl Output {
 }
 
 impl Live {
-    /// The container runs: its terminal is there, if it has one.
+    /// Receives the container's terminal, if it has one. Call this once the container runs.
     pub(super) fn take_terminal(&mut self) -> io::Result<()> {
         match std::mem::replace(&mut self.input, Input::Closed) {
             Input::Awaited(socket) => {
@@ -127,6 +134,7 @@ impl Live {
     pub(super) fn pump(&mut self, which: usize, taps: &mut Taps) -> bool {
         let output = &mut self.outputs[which];
         let Some(pipe) = &mut output.pipe else { return false };
+
         let mut chunk = [0_u8; 64 << 10];
         let length = match pipe.read(&mut chunk) {
             Ok(0) => {
@@ -142,7 +150,9 @@ impl Live {
                 return false;
             }
         };
+
         taps.push((&self.request.id, which), &chunk[..length]);
+
         let time = now_text();
         let mut entries = Vec::with_capacity(length + 64);
         output.cutter.push(&chunk[..length], |text, full| {
@@ -152,10 +162,12 @@ impl Live {
         true
     }
 
+    /// Closes an output stream, and logs its unfinished last line.
     pub(super) fn close(&mut self, which: usize, taps: &mut Taps) {
         taps.end((&self.request.id, which));
         let output = &mut self.outputs[which];
         output.pipe = None;
+
         let time = now_text();
         let mut entries = Vec::new();
         output.cutter.finish(|text, full| {
