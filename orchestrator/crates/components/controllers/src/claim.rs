@@ -17,7 +17,8 @@ use controller_runtime::{Cache, Error, Next};
 use master_runtime::Api;
 use registry::Subresource;
 
-/// The changed pods requeue their owner. This is for a write that has changed nothing.
+/// The delay before an owner runs again after adopting or releasing. The changed pods requeue it
+/// sooner, unless the write has changed nothing.
 const RECHECK: Duration = Duration::from_secs(1);
 
 /// An owner's candidate objects, grouped by the action they need.
@@ -29,8 +30,8 @@ pub(super) struct Claim<T> {
     pub(super) adopt: Vec<Arc<T>>,
     /// Objects that no longer match the selector.
     pub(super) release: Vec<Arc<T>>,
-    /// Added on adoption and removed on release, so that no object vanishes before the owner sees
-    /// it.
+    /// A finalizer that is added on adoption and removed on release, so that no object vanishes
+    /// before the owner sees it.
     pub(super) finalizer: Option<&'static str>,
 }
 
@@ -108,7 +109,8 @@ pub(super) struct OwnerChanges {
 }
 
 impl OwnerChanges {
-    /// Returns whether the owner controls the pod and keeps it.
+    /// Adds or removes a pod that needs adoption or release. Returns whether the owner controls the
+    /// pod and keeps it.
     pub(super) fn count(
         &mut self,
         owner: &Meta,
@@ -125,7 +127,7 @@ impl OwnerChanges {
         false
     }
 
-    /// `None` if there is nothing to do.
+    /// The pods to adopt and to release; `None` if there are none.
     pub(super) fn claim(&self) -> Option<Claim<Pod>> {
         if self.adopt.is_empty() && self.release.is_empty() {
             return None;
@@ -172,12 +174,14 @@ pub(super) async fn execute<T: Typed>(
             return Err(Status::modified(&owner.kind, &owner.key.name).into());
         }
     }
+
     for (objects, adopts) in [(&adopt, true), (&release, false)] {
         parallel::each(objects, |object| {
             change_owner(object.meta(), owner, finalizer, T::kind(), api, adopts)
         })
         .await?;
     }
+
     owned.extend(adopt);
     Ok(owned)
 }
@@ -197,7 +201,9 @@ async fn change_owner(
         if adopt && object.controller().is_some() {
             return Err(Status::conflict(kind, &meta.name, "somebody else manages it now"));
         }
-        write::replace_owners(object, &[&owner.uid], adopt.then(|| owner.controller_reference()));
+
+        let added = if adopt { Some(owner.controller_reference()) } else { None };
+        write::replace_owners(object, &[&owner.uid], added);
         match finalizer {
             Some(finalizer) if adopt => object.add_finalizer(finalizer),
             Some(finalizer) => drop(object.remove_finalizer(finalizer)),

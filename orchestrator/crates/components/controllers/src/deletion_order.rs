@@ -51,18 +51,21 @@ struct OnNode {
 }
 
 impl DeletionOrder {
-    /// A pod that is not the set's own only counts towards the pods on its node.
+    /// Adds or removes a pod. One that is not the set's own only counts towards the pods on its
+    /// node.
     pub(super) fn count(&mut self, delta: Delta, pod: &Arc<Pod>, is_own: bool) {
         let node = self.nodes.entry(pod.node.clone()).or_default();
         let first = |node: &OnNode| node.ranked().next().map(|(rank, _)| (rank, pod.node.clone()));
         if let Some(first) = first(node) {
             self.firsts.remove(&first);
         }
+
         node.all += delta.of(true);
         self.own += delta.of(is_own);
         if is_own {
             delta.apply(&mut node.own, (Worth::of(pod), Age::of(pod)), pod);
         }
+
         self.firsts.extend(first(node));
         if node.all == 0 {
             self.nodes.remove(&pod.node);

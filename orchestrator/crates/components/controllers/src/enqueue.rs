@@ -60,7 +60,11 @@ pub(super) fn enqueue_owner<T: View>(
     move |change| {
         let [old, new] = [change.old, change.new].map(|side| side.map(|object| object.meta()));
         let is_same = old.zip(new).is_some_and(|(old, new)| has_same_membership(old, new));
-        for meta in old.filter(|_| !is_same).into_iter().chain(new) {
+
+        // With the same owners and labels, the old side leads to no other key, and an orphan to no
+        // new adopter.
+        let old = if is_same { None } else { old };
+        for meta in old.into_iter().chain(new) {
             if !is_same || meta.controller().is_some() {
                 owners_or_adopters(meta, kind, &adopters).into_iter().for_each(|key| work.add(key));
             }

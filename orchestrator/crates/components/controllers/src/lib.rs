@@ -110,7 +110,7 @@ pub struct Config {
     pub signer: Option<Signer>,
     /// Takes the place of `root_ca` and `signer` where the CA can be rotated.
     pub rotated: Option<tokio::sync::watch::Receiver<Authority>>,
-    /// How long they wait for a node.
+    /// How long the controllers wait for a silent or missing node.
     pub grace_periods: GracePeriods,
     /// How long history lasts. So long the files of a deleted claim wait in their node's trash.
     pub history_retention: Duration,
@@ -161,6 +161,7 @@ pub async fn run(context: Context, config: Config) -> Result<(), Error> {
             context.caches.keep_only_metadata(kind);
         }
     }
+
     // Each term has new controllers, as a new process would: one that stands by queues nothing.
     let work = |term: CancellationToken| {
         let mut running = JoinSet::new();
@@ -258,6 +259,7 @@ fn resyncing<C: Controller<Api> + Send + 'static>(
 ) -> Runner {
     let context = context.separate();
     let (controller, work) = new(&context);
+
     Box::new(|term| {
         Box::pin(async move {
             // An unsynced cache would show owners and pods as missing. Wait only for the caches

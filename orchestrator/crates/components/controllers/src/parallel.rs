@@ -20,9 +20,11 @@ pub(super) fn each<'a, T: Sync, F: Future<Output = Result<(), Error>> + Send + '
         let mut running = FuturesUnordered::new();
         let mut outcome = Ok(());
         let mut server_errors = 0;
+
         loop {
             let room = IN_FLIGHT_MAX - running.len() - server_errors;
             running.extend(waiting.by_ref().take(room).map(&act));
+
             let Some(done) = running.next().await else { return outcome };
             if matches!(&done, Err(Error::Refused(status)) if status.code >= 500) {
                 server_errors += 1;

@@ -59,6 +59,7 @@ pub(super) fn from_template(template: &Value, owner: &ObjectRef) -> Value {
             Some(value) => metadata[field] = value.clone(),
         }
     }
+
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod"});
     pod["metadata"] = metadata;
     pod["spec"] = template["spec"].clone();
@@ -78,6 +79,7 @@ pub(super) async fn slow_start<E, F: Future<Output = Result<(), E>>>(
         let next = done..count.min(done + batch);
         let size = next.len();
         let all = join_all(next.map(&act)).await;
+
         let good = all.iter().filter(|result| result.is_ok()).count();
         done += good;
         if good < size {
@@ -135,6 +137,7 @@ pub(super) fn available_in(pod: &Pod, min_ready_seconds: i64, now: Timestamp) ->
     if controller_runtime::clock::is_ahead(since, now) {
         return None;
     }
+
     let left = since.as_second() + min_ready_seconds - now.as_second();
     u64::try_from(left).ok().filter(|left| *left > 0).map(Duration::from_secs)
 }
@@ -158,5 +161,5 @@ pub(super) fn backoff_left(
         return None;
     }
     let left = SignedDuration::try_from(backoff).ok()? - now.duration_since(failed);
-    left.is_positive().then(|| left.unsigned_abs())
+    if left.is_positive() { Some(left.unsigned_abs()) } else { None }
 }

@@ -28,7 +28,7 @@ pub(super) enum Delta {
 }
 
 impl Delta {
-    /// What it adds to a count of the pods for which something holds.
+    /// The change of a count of the pods for which a condition `holds`: 1, -1 or 0.
     pub(super) fn of(self, holds: bool) -> i64 {
         if self == Self::Add { i64::from(holds) } else { -i64::from(holds) }
     }
@@ -49,7 +49,7 @@ type Count<'a, S> = &'a dyn Fn(&mut S, Delta, &Arc<Pod>, Timestamp) -> Option<Du
 /// How to summarize the pods of one set.
 pub(super) struct Query<'a, S> {
     pub(super) set: &'a Meta,
-    /// The orphans that it matches are counted too.
+    /// The set's selector. The orphans that it matches are counted too.
     pub(super) selector: &'a LabelSelector,
     /// Other sets, whose pods are counted too.
     pub(super) related: &'a [&'a Meta],
@@ -78,14 +78,15 @@ struct Kept<S> {
     version: u64,
     read_at: Timestamp,
     changes: Arc<Changes>,
-    /// By name, with the time at which each was added.
+    /// The counted pods by name, with the time at which each was added.
     counted: BTreeMap<String, (Arc<Pod>, Timestamp)>,
     /// When pods have to be counted again.
     expiries: BTreeSet<(Timestamp, String)>,
 }
 
 impl<S: Default> Summaries<S> {
-    /// Call it before subscribing a work queue, so that a reconcile finds the change that caused it.
+    /// Subscribes to the pods. Call this before subscribing a work queue, so that a reconcile finds
+    /// the change that caused it.
     pub(super) fn new(pods: &Cache<Pod>, kind: &'static Kind, adopters: Selecting) -> Self {
         let this = Self { pods: pods.clone(), readers: Arc::default(), kept: Mutex::default() };
         let readers = Arc::clone(&this.readers);
@@ -94,6 +95,7 @@ impl<S: Default> Summaries<S> {
             if readers.is_empty() {
                 return;
             }
+
             let sets =
                 change.sides().flat_map(|pod| owners_or_adopters(&pod.meta, kind, &adopters));
             let of_sets = sets.filter_map(|set| readers.get(&set));
@@ -110,6 +112,7 @@ impl<S: Default> Summaries<S> {
     ) -> (R, Option<Duration>) {
         let key = query.set.key();
         let earlier = self.kept.lock().remove(&key).filter(|kept| kept.answers(query));
+
         let size: usize = query.sets().map(|set| self.pods.count(Index::Owner, &set.uid)).sum();
         if size < KEPT_MIN {
             let mut summary = S::default();
@@ -118,6 +121,7 @@ impl<S: Default> Summaries<S> {
             let next = pods.iter().filter_map(add).min();
             return (read(&mut summary), next);
         }
+
         let mut kept = earlier.unwrap_or_else(|| self.start(query));
         let next = kept.update(query);
         let result = read(&mut kept.summary);
@@ -150,13 +154,15 @@ impl<S: Default> Summaries<S> {
             version: query.version,
             ..Kept::default()
         };
-        // Before the list, so that no change is missed.
+
+        // Register before listing, so that no change is missed.
         for set in query.sets() {
             let mut readers = self.readers.lock();
             let readers = readers.entry(set.key()).or_default();
             readers.retain(|reader| reader.strong_count() > 0);
             readers.push(Arc::downgrade(&kept.changes));
         }
+
         for pod in self.list(query) {
             kept.replace(pod.meta.name.clone(), Some(pod), query);
         }
@@ -182,7 +188,7 @@ impl<S> Query<'_, S> {
 }
 
 impl<S> Kept<S> {
-    /// Whether it was made for the same query, and the clock has not been set back.
+    /// Whether the summary was made for the same query, and the clock has not been set back.
     fn answers(&self, query: &Query<'_, S>) -> bool {
         self.uids.iter().eq(query.sets().map(|set| &set.uid))
             && (&self.selector, self.version) == (query.selector, query.version)
@@ -195,8 +201,10 @@ impl<S> Kept<S> {
         for (_, name) in self.expiries.iter().take_while(|(at, _)| *at <= query.now) {
             changes.entry(name.clone()).or_insert_with(|| Some(Arc::clone(&self.counted[name].0)));
         }
+
         visits::add(changes.len());
         changes.into_iter().for_each(|(name, pod)| self.replace(name, pod, query));
+
         self.read_at = query.now;
         self.expiries.first().map(|(at, _)| at.duration_since(query.now).unsigned_abs())
     }
@@ -206,6 +214,7 @@ impl<S> Kept<S> {
             let holds_for = (query.count)(&mut self.summary, delta, pod, at)?;
             Some((at.checked_add(holds_for).ok()?, name.clone()))
         };
+
         if let Some((old, at)) = self.counted.remove(&name)
             && let Some(expiry) = count(Delta::Remove, &old, at)
         {

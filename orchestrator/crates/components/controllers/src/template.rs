@@ -27,6 +27,7 @@ pub(super) fn same(one: &Value, other: &Value) -> bool {
     if one["spec"] == other["spec"] && metadata(one) == metadata(other) {
         return true;
     }
+
     let one = complete(one);
     let other = complete(other);
     schema::semantic_eq("io.k8s.api.core.v1.PodTemplateSpec", Some(&one), Some(&other))
@@ -63,6 +64,7 @@ pub(super) fn hash(template: &Value, collisions: i64) -> String {
     if collisions > 0 {
         text.push_str(&collisions.to_string());
     }
+
     // FNV-1a. JSON objects keep their keys sorted or as given; sorted here by `normalize`.
     let hash = text
         .bytes()
@@ -96,11 +98,12 @@ fn normalize(value: &Value) -> Option<Value> {
         Value::Object(fields) => {
             let mut sorted: Vec<(&String, &Value)> = fields.iter().collect();
             sorted.sort_by_key(|(name, _)| *name);
+
             let mut normalized = Map::new();
             for (name, value) in sorted {
-                let idle = name == "metadata" || name == "labels" || name == "annotations";
+                let is_metadata = name == "metadata" || name == "labels" || name == "annotations";
                 match normalize(value) {
-                    Some(Value::Object(empty)) if empty.is_empty() && idle => {}
+                    Some(Value::Object(empty)) if empty.is_empty() && is_metadata => {}
                     Some(value) => {
                         normalized.insert(name.clone(), value);
                     }

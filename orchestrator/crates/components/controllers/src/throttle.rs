@@ -14,7 +14,7 @@ pub(super) struct Throttle(Mutex<Intervals>);
 
 #[derive(Default)]
 struct Intervals {
-    /// By UID.
+    /// The end of each object's interval, by UID.
     ends: BTreeMap<String, Instant>,
     next_sweep: Option<Instant>,
 }
@@ -30,10 +30,10 @@ impl Throttle {
         intervals.ends.insert(uid.to_owned(), now + INTERVAL);
     }
 
-    /// What is left of an object's interval.
+    /// The time that is left of an object's interval.
     pub(super) fn left(&self, uid: &str, now: Instant) -> Option<Duration> {
         let end = *self.0.lock().ends.get(uid)?;
-        (end > now).then(|| end - now)
+        if end > now { Some(end - now) } else { None }
     }
 }
 

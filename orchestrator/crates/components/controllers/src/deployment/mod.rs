@@ -40,16 +40,22 @@ impl DeploymentController {
             sets: context.caches.get(),
             pods: context.caches.get(),
         };
+
         let adopters =
             this.deployments.selecting(|deployment| Some(deployment.spec.selector.clone()));
         this.deployments.subscribe(enqueue_object(&work));
         this.sets.subscribe(enqueue_owner(&work, &DEPLOYMENT, adopters));
+
         // `Recreate` waits until the last old pod is gone, which no ReplicaSet status shows.
         let queue = work.clone();
         let sets = this.sets.clone();
         let deployments = this.deployments.clone();
         this.pods.subscribe(move |change| {
-            let Some(pod) = change.old.filter(|_| change.new.is_none()) else { return };
+            if change.new.is_some() {
+                return;
+            }
+            let Some(pod) = change.old else { return };
+
             let set = controller_key(&pod.meta, &REPLICA_SET).and_then(|key| sets.get(&key));
             if let Some(owner) = set.as_ref().and_then(|set| set.meta.controller()) {
                 let key = Key::namespaced(&pod.meta.namespace, &owner.name);
@@ -58,6 +64,7 @@ impl DeploymentController {
                 }
             }
         });
+
         (this, work)
     }
 
@@ -93,10 +100,12 @@ impl Controller<Api> for DeploymentController {
             api.report(&owner, Severity::Warning, "SelectingAll", message.to_owned());
             return Ok(Next::Await);
         }
+
         let selector = &deployment.spec.selector;
         let sets = claim::owned(&self.sets, &deployment.meta, &owner, selector, api).await?;
         let old_pods = recreates(&deployment) && self.old_pods(&deployment, &sets);
         let plan = rollout::plan(&deployment, &sets, old_pods);
+
         let executor = Executor { deployment: &deployment, owner: &owner, api };
         executor.sets(&plan).await?;
         let (status, wake) = status::status(&deployment, &plan, api.now());
@@ -113,10 +122,12 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
+    /// Creates, updates and deletes ReplicaSets as planned.
     async fn sets(&self, plan: &Plan) -> Result<(), Error> {
         if let Some(create) = &plan.create {
             self.create(create).await?;
         }
+
         for set in plan.new.iter().chain(&plan.old) {
             let newest = plan.new.as_ref().is_some_and(|new| std::ptr::eq(new, set));
             let min_ready_changed =
@@ -125,6 +136,7 @@ impl Executor<'_> {
                 self.change(set, newest).await?;
             }
         }
+
         for set in &plan.cleanup {
             write::delete(&**set, self.api).await?;
         }
@@ -171,10 +183,12 @@ impl Executor<'_> {
         if ours && template::same(template, &self.deployment.spec.template) {
             return Ok(());
         }
+
         let seen = self.deployment.status.collision_count.unwrap_or(0);
         template::count_collision(self.owner, seen, self.api).await
     }
 
+    /// Updates one ReplicaSet. `newest` says that it is the one of the current template.
     async fn change(&self, set: &PlannedSet, newest: bool) -> Result<(), Error> {
         let meta = &set.set.meta;
         let change = |object: &mut Object| {
@@ -189,6 +203,7 @@ impl Executor<'_> {
             }
         };
         write::edit(&REPLICA_SET, meta, Subresource::Main, &change, self.api).await?;
+
         if set.is_scaled() {
             self.report_scaled(&meta.name, set.set.spec.replicas, set.replicas);
         }
@@ -204,10 +219,11 @@ impl Executor<'_> {
     /// Writes the status, and with it the revision annotation, which is no desired state either.
     async fn status(&self, status: &DeploymentStatus, revision: Option<&str>) -> Result<(), Error> {
         let annotated = self.deployment.meta.annotation(rollout::REVISION);
-        let revision = revision.filter(|_| revision != annotated);
+        let revision = if revision == annotated { None } else { revision };
         if *status == self.deployment.status && revision.is_none() {
             return Ok(());
         }
+
         let change = |object: &mut Object| {
             if let Some(revision) = revision {
                 object.set_annotation(rollout::REVISION, revision);
@@ -223,6 +239,7 @@ impl Executor<'_> {
                 ],
             );
             object.set("/status/observedGeneration", status.observed_generation);
+
             // Keep the stored conditions of other writers: they may be newer than the cache.
             let own = status.conditions.iter().filter(|condition| status::is_own(&condition.kind));
             let mut conditions = object.items("/status/conditions").to_vec();
@@ -244,6 +261,7 @@ fn set_for(deployment: &Deployment, owner: &ObjectRef, new: &NewSet) -> Value {
         new.hash.as_str().into(),
     );
     let selector = deployment.spec.selector.clone().and(HASH_LABEL, &new.hash);
+
     json!({
         "apiVersion": "apps/v1",
         "kind": "ReplicaSet",

@@ -62,11 +62,13 @@ impl PlannedSet {
         self.replicas != self.set.spec.replicas
     }
 
-    /// Capped by the spec: the status may still count pods that are being scaled down.
+    /// The available replicas, capped by the spec: the status may still count pods that are being
+    /// scaled down.
     fn available(&self) -> i64 {
         self.set.status.available_replicas.min(self.set.spec.replicas)
     }
 
+    /// The value of one of the set's annotations, as a number.
     fn number(&self, annotation: &str) -> Option<i64> {
         self.set.meta.annotation(annotation)?.parse().ok()
     }
@@ -95,7 +97,7 @@ pub(super) struct NewSet {
     pub(super) hash: String,
     /// The initial `spec.replicas`.
     pub(super) replicas: i64,
-    /// Its annotations.
+    /// The new set's annotations.
     pub(super) annotations: BTreeMap<String, String>,
 }
 
@@ -112,13 +114,15 @@ impl Bounds {
         if recreates(deployment) {
             return Self { surge: 0, unavailable: 0 };
         }
+
         let replicas = deployment.spec.replicas;
-        let usual = IntOrPercent::Percent("25%".to_owned());
+        let default = IntOrPercent::Percent("25%".to_owned());
         let share = |share: &Option<IntOrPercent>, round_up: bool| {
-            share.as_ref().unwrap_or(&usual).of(replicas, round_up)
+            share.as_ref().unwrap_or(&default).of(replicas, round_up)
         };
         let surge = share(&strategy.rolling_update.max_surge, true);
         let unavailable = share(&strategy.rolling_update.max_unavailable, false).min(replicas);
+
         // With both at zero, the rollout could never progress.
         if surge == 0 && unavailable == 0 {
             return Self { surge: 0, unavailable: 1 };
@@ -144,7 +148,10 @@ pub(super) fn plan(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: 
     if deployment.meta.is_deleting() {
         return plan;
     }
+
     let bounds = Bounds::of(deployment);
+
+    // Upstream's `isScalingEvent`: an active set was last scaled for another `spec.replicas`.
     let desired = Some(deployment.spec.replicas);
     let mut all = plan.old.iter().chain(&plan.new);
     let rescaled = all.any(|set| {
@@ -160,6 +167,7 @@ pub(super) fn plan(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: 
         annotate_replicas(&mut plan, deployment, bounds);
         return plan;
     }
+
     match deployment.spec.strategy.kind.as_str() {
         "Recreate" => recreate(&mut plan, deployment, bounds, old_pods),
         _ => roll(&mut plan, deployment, bounds),
@@ -176,17 +184,20 @@ pub(super) fn plan(deployment: &Deployment, sets: &[Arc<ReplicaSet>], old_pods: 
 fn sorted(deployment: &Deployment, sets: &[Arc<ReplicaSet>]) -> Plan {
     let mut sets: Vec<PlannedSet> = sets.iter().cloned().map(PlannedSet::new).collect();
     sets.sort_by_cached_key(|set| (set.set.meta.created, set.set.meta.name.clone()));
+
     let present =
         |set: &PlannedSet| template::same(&set.set.spec.template, &deployment.spec.template);
     let new = sets.iter().position(present).map(|at| sets.remove(at));
     Plan { new, create: None, old: sets, cleanup: Vec::new(), revision: None }
 }
 
+/// The size to which the new set may grow now, within `maxSurge`: upstream's `NewRSNewReplicas`.
 fn new_set_replicas(plan: &Plan, deployment: &Deployment, bounds: Bounds) -> i64 {
     let present = plan.new.as_ref().map_or(0, |new| new.replicas);
     if recreates(deployment) {
         return deployment.spec.replicas;
     }
+
     let pods: i64 = plan.old.iter().chain(&plan.new).map(|set| set.replicas).sum();
     let room = (bounds.max_replicas(deployment) - pods).max(0);
     present + room.min(deployment.spec.replicas - present).max(0)
@@ -197,6 +208,8 @@ fn roll(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     let wanted = deployment.spec.replicas;
     let up_to = new_set_replicas(plan, deployment, bounds);
     ensure_new(plan, deployment, up_to);
+
+    // A step that creates or scales the new set leaves the old ones alone.
     let Some(new) = &mut plan.new else { return };
     if new.replicas != wanted {
         new.replicas = if new.replicas > wanted { wanted } else { up_to };
@@ -204,6 +217,7 @@ fn roll(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
             return;
         }
     }
+
     scale_down_old(plan, deployment, bounds);
 }
 
@@ -211,13 +225,16 @@ fn roll(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
 /// since that costs no availability.
 fn scale_down_old(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
     let Some(new) = &plan.new else { return };
+
+    // New pods that are not available yet use up the allowance, so a broken template stops here.
     let old_pods: i64 = plan.old.iter().map(|set| set.replicas).sum();
-    let least = deployment.spec.replicas - bounds.unavailable;
-    let new_missing = new.replicas - new.available();
-    let spare = old_pods + new.replicas - least - new_missing;
+    let min_available = deployment.spec.replicas - bounds.unavailable;
+    let new_unavailable = new.replicas - new.available();
+    let spare = old_pods + new.replicas - min_available - new_unavailable;
     if old_pods == 0 || spare <= 0 {
         return;
     }
+
     let mut left = spare;
     for set in &mut plan.old {
         let unhealthy = (set.replicas - set.available()).max(0);
@@ -225,8 +242,10 @@ fn scale_down_old(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
         set.replicas -= down;
         left -= down;
     }
+
+    // Then healthy replicas go, from the oldest set on, while enough stay available.
     let available: i64 = plan.old.iter().map(PlannedSet::available).sum::<i64>() + new.available();
-    let mut left = available - least;
+    let mut left = available - min_available;
     for set in &mut plan.old {
         if left <= 0 {
             break;
@@ -244,6 +263,7 @@ fn recreate(plan: &mut Plan, deployment: &Deployment, bounds: Bounds, old_pods: 
         plan.old.iter_mut().for_each(|set| set.replicas = 0);
         return;
     }
+
     // A ReplicaSet whose scale-down has not been observed yet may still be creating pods.
     let busy = |set: &ReplicaSet| {
         set.status.replicas > 0 || set.status.observed_generation < set.meta.generation
@@ -251,6 +271,7 @@ fn recreate(plan: &mut Plan, deployment: &Deployment, bounds: Bounds, old_pods: 
     if old_pods || plan.old.iter().any(|old| busy(&old.set)) {
         return;
     }
+
     let up_to = new_set_replicas(plan, deployment, bounds);
     ensure_new(plan, deployment, up_to);
     if let Some(new) = &mut plan.new {
@@ -264,10 +285,12 @@ fn ensure_new(plan: &mut Plan, deployment: &Deployment, replicas: i64) {
         annotate_new(plan, deployment);
         return;
     }
+
     let revision = next_revision(plan).to_string();
     let mut annotations = copied(deployment);
     annotations.insert(REVISION.to_owned(), revision.clone());
     plan.revision = Some(revision);
+
     let collisions = deployment.status.collision_count.unwrap_or(0);
     let hash = template::hash(&deployment.spec.template, collisions);
     let name = format!("{:.*}-{hash}", SUBDOMAIN_MAX - 1 - hash.len(), deployment.meta.name);
@@ -284,6 +307,7 @@ fn annotate_new(plan: &mut Plan, deployment: &Deployment) {
     let next = next_revision(plan);
     let Some(new) = &mut plan.new else { return };
     new.annotations.extend(copied(deployment));
+
     let was = new.number(REVISION);
     if was.is_none_or(|was| was < next) {
         new.annotations.insert(REVISION.to_owned(), next.to_string());
@@ -300,6 +324,7 @@ fn annotate_new(plan: &mut Plan, deployment: &Deployment) {
             new.annotations.insert(HISTORY.to_owned(), history);
         }
     }
+
     plan.revision =
         new.annotations.get(REVISION).cloned().or_else(|| was.map(|was| was.to_string()));
 }
@@ -319,6 +344,7 @@ fn annotate_replicas(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
         (DESIRED_REPLICAS.to_owned(), deployment.spec.replicas.to_string()),
         (MAX_REPLICAS.to_owned(), bounds.max_replicas(deployment).to_string()),
     ];
+
     let noted = plan.old.iter_mut().filter(|set| set.replicas > 0 || set.is_scaled());
     noted.chain(&mut plan.new).for_each(|set| set.annotations.extend(notes.clone()));
     if let Some(create) = &mut plan.create {
@@ -338,6 +364,8 @@ fn scale(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
         }
         return;
     }
+
+    // The new set already has all desired pods available, so the old sets are not needed.
     let saturated = plan.new.as_ref().is_some_and(|new| {
         new.replicas == wanted
             && new.number(DESIRED_REPLICAS) == Some(wanted)
@@ -347,6 +375,7 @@ fn scale(plan: &mut Plan, deployment: &Deployment, bounds: Bounds) {
         plan.old.iter_mut().for_each(|set| set.replicas = 0);
         return;
     }
+
     if !recreates(deployment) {
         let mut active: Vec<&mut PlannedSet> =
             plan.old.iter_mut().chain(&mut plan.new).filter(|set| set.replicas > 0).collect();
@@ -360,12 +389,14 @@ fn scale_proportionally(active: &mut [&mut PlannedSet], deployment: &Deployment,
     let allowed = if deployment.spec.replicas > 0 { bounds.max_replicas(deployment) } else { 0 };
     let pods: i64 = active.iter().map(|set| set.replicas).sum();
     let to_add = allowed - pods;
+
     // Largest first; of equal ones the newer grows first and the older shrinks first.
     active.sort_by(|one, other| {
         let by_age = one.set.meta.created.cmp(&other.set.meta.created);
         let by_age = if to_add > 0 { by_age.reverse() } else { by_age };
         other.replicas.cmp(&one.replicas).then(by_age)
     });
+
     let mut added = 0;
     for set in active.iter_mut() {
         let share = fraction(set, deployment, bounds);
@@ -374,20 +405,24 @@ fn scale_proportionally(active: &mut [&mut PlannedSet], deployment: &Deployment,
         set.replicas += change;
         added += change;
     }
+
     if let Some(largest) = active.first_mut() {
         largest.replicas = (largest.replicas + to_add - added).max(0);
     }
 }
 
+/// By how many replicas a set must change to keep its share of the Deployment's maximum.
 fn fraction(set: &PlannedSet, deployment: &Deployment, bounds: Bounds) -> i64 {
     if deployment.spec.replicas == 0 {
         return -set.replicas;
     }
+
     let before =
         set.number(MAX_REPLICAS).filter(|most| *most > 0).unwrap_or(deployment.status.replicas);
     if before <= 0 {
         return 0;
     }
+
     // Rounded to the nearest, half up.
     let scaled = (2 * set.replicas * bounds.max_replicas(deployment) + before) / (2 * before);
     scaled - set.replicas
@@ -410,6 +445,7 @@ fn cleanup(plan: &mut Plan, deployment: &Deployment) {
         plan.old.iter().filter(|set| !set.set.meta.is_deleting()).collect();
     let surplus = alive.len().saturating_sub(limit);
     alive.sort_by_key(|set| set.number(REVISION).unwrap_or(0));
+
     let unused = |set: &&&PlannedSet| {
         let ReplicaSet { meta, spec, status } = &*set.set;
         set.replicas == 0

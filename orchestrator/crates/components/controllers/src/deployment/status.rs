@@ -26,14 +26,18 @@ pub(super) fn status(
     now: Timestamp,
 ) -> (DeploymentStatus, Option<Duration>) {
     let mut status = counts(deployment, plan);
-    let least = deployment.spec.replicas - Bounds::of(deployment).unavailable();
-    let (holds, reason, message) = if status.available_replicas >= least {
+
+    let min_available = deployment.spec.replicas - Bounds::of(deployment).unavailable();
+    let (holds, reason, message) = if status.available_replicas >= min_available {
         ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
     } else {
         ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
     };
     set(&mut status.conditions, condition(AVAILABLE, holds, reason, message.to_owned()), now);
+
     progress(deployment, plan, &mut status, now);
+
+    // A ReplicaSet that cannot create or delete pods passes its condition on to the Deployment.
     let failure = plan
         .new
         .iter()
@@ -44,6 +48,7 @@ pub(super) fn status(
         Some(failure) => set(&mut status.conditions, failure.clone(), now),
         None => status.conditions.retain(|condition| condition.kind != FAILURE),
     }
+
     let wake = deadline(deployment, &status.conditions).and_then(|at| {
         // One second more, because stored times are truncated to seconds.
         u64::try_from(at - now.as_second() + 1).ok().map(Duration::from_secs)
@@ -64,7 +69,7 @@ pub(super) fn refused(
     status
 }
 
-/// `i32::MAX` means no deadline.
+/// Whether the Deployment has a progress deadline; `i32::MAX` means none.
 fn has_deadline(deployment: &Deployment) -> bool {
     deployment.spec.progress_deadline_seconds.is_some_and(|seconds| seconds < i64::from(i32::MAX))
 }
@@ -75,6 +80,7 @@ fn counts(deployment: &Deployment, plan: &Plan) -> DeploymentStatus {
     let available = sum(|set| set.set.status.available_replicas);
     let created = plan.create.as_ref().map_or(0, |create| create.replicas);
     let desired = sum(|set| set.replicas) + created;
+
     DeploymentStatus {
         replicas: sum(|set| set.set.status.replicas),
         updated_replicas: plan.new.as_ref().map_or(0, |new| new.set.status.replicas),
@@ -88,12 +94,14 @@ fn counts(deployment: &Deployment, plan: &Plan) -> DeploymentStatus {
     }
 }
 
+/// Updates the condition `Progressing`, as upstream's `syncRolloutStatus`.
 fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus, now: Timestamp) {
     if !has_deadline(deployment) {
         status.conditions.retain(|condition| condition.kind != PROGRESSING);
         return;
     }
-    let current = find(&status.conditions).cloned();
+
+    let current = find_progressing(&status.conditions).cloned();
     let reason = current.as_ref().map_or("", |current| current.reason.as_str());
     if deployment.spec.paused {
         if reason != PAUSED && reason != TIMED_OUT {
@@ -107,16 +115,18 @@ fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus,
         let resumed = condition(PROGRESSING, "Unknown", "DeploymentResumed", message);
         set(&mut status.conditions, resumed, now);
     }
+
     if let Some(create) = &plan.create {
         let message = format!("Created new replica set {:?}", create.name);
-        replace(&mut status.conditions, "NewReplicaSetCreated", message, now);
+        record_progress(&mut status.conditions, "NewReplicaSetCreated", message, now);
         return;
     }
-    let (kind, name) = plan
-        .new
-        .as_ref()
-        .map_or(("Deployment", &deployment.meta.name), |new| ("ReplicaSet", &new.set.meta.name));
-    if plan.new.is_some() && find(&status.conditions).is_none() {
+
+    let (kind, name) = match &plan.new {
+        Some(new) => ("ReplicaSet", &new.set.meta.name),
+        None => ("Deployment", &deployment.meta.name),
+    };
+    if plan.new.is_some() && find_progressing(&status.conditions).is_none() {
         let message = format!("Found new replica set \"{name}\"");
         set(
             &mut status.conditions,
@@ -124,10 +134,13 @@ fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus,
             now,
         );
     }
-    let was = &deployment.status;
+
+    // After a finished rollout, scaling or a lost pod does not start the deadline again.
     if status.updated_replicas == status.replicas && reason == DONE {
         return;
     }
+
+    let was = &deployment.status;
     let desired = deployment.spec.replicas;
     let complete = status.updated_replicas == desired
         && status.replicas == desired
@@ -136,12 +149,13 @@ fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus,
         || status.replicas - status.updated_replicas < was.replicas - was.updated_replicas
         || status.ready_replicas > was.ready_replicas
         || status.available_replicas > was.available_replicas;
+
     if complete {
         let message = format!("{kind} \"{name}\" has successfully progressed.");
         set(&mut status.conditions, condition(PROGRESSING, "True", DONE, message), now);
     } else if moved {
         let message = format!("{kind} \"{name}\" is progressing.");
-        replace(&mut status.conditions, "ReplicaSetUpdated", message, now);
+        record_progress(&mut status.conditions, "ReplicaSetUpdated", message, now);
     } else if deadline(deployment, &status.conditions).is_some_and(|at| at < now.as_second()) {
         let message = format!("{kind} \"{name}\" has timed out progressing.");
         set(&mut status.conditions, condition(PROGRESSING, "False", TIMED_OUT, message), now);
@@ -151,13 +165,16 @@ fn progress(deployment: &Deployment, plan: &Plan, status: &mut DeploymentStatus,
 /// The progress deadline of an unfinished rollout, in Unix seconds.
 fn deadline(deployment: &Deployment, conditions: &[Condition]) -> Option<i64> {
     let seconds = deployment.spec.progress_deadline_seconds?;
-    let current = find(conditions)?;
-    let open = ![DONE, TIMED_OUT, PAUSED].contains(&current.reason.as_str());
+    let current = find_progressing(conditions)?;
+    if [DONE, TIMED_OUT, PAUSED].contains(&current.reason.as_str()) {
+        return None;
+    }
+
     let since = current.update.or(current.transition)?;
-    open.then(|| since.as_second().saturating_add(seconds))
+    Some(since.as_second().saturating_add(seconds))
 }
 
-fn find(conditions: &[Condition]) -> Option<&Condition> {
+fn find_progressing(conditions: &[Condition]) -> Option<&Condition> {
     conditions.iter().find(|condition| condition.kind == PROGRESSING)
 }
 
@@ -178,6 +195,7 @@ fn set(conditions: &mut Vec<Condition>, mut new: Condition, now: Timestamp) {
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
     new.update = Some(now);
     new.transition = Some(now);
+
     match conditions.iter_mut().find(|old| old.kind == new.kind) {
         Some(old) if old.status == new.status && old.reason == new.reason => {}
         Some(old) => {
@@ -191,8 +209,8 @@ fn set(conditions: &mut Vec<Condition>, mut new: Condition, now: Timestamp) {
 }
 
 /// Sets `Progressing` with a new update time, which restarts the progress deadline.
-fn replace(conditions: &mut Vec<Condition>, reason: &str, message: String, now: Timestamp) {
-    let transition = find(conditions).filter(|old| old.is_true()).and_then(|old| old.transition);
+fn record_progress(conditions: &mut Vec<Condition>, reason: &str, message: String, now: Timestamp) {
+    let transition = find_progressing(conditions).filter(|old| old.is_true()).and_then(|old| old.transition);
     conditions.retain(|condition| condition.kind != PROGRESSING);
     set(conditions, condition(PROGRESSING, "True", reason, message), now);
     if let (Some(transition), Some(last)) = (transition, conditions.last_mut()) {

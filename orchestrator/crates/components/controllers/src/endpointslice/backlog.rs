@@ -23,7 +23,8 @@ const PAUSE_STARTING_MIN: Duration = Duration::from_millis(500);
 /// A pause ends when no pod has changed for this fraction of it.
 const QUIET_DIVISOR: u32 = 8;
 
-/// `S` is the state that a run hands to the next one.
+/// The pending changes and the pause of each Service. `S` is the state that a run hands to the next
+/// one.
 #[derive(Default)]
 pub(super) struct Backlog<S>(BTreeMap<Key, Entry<S>>);
 
@@ -65,15 +66,18 @@ impl<S: Default> Backlog<S> {
             pause: Duration::ZERO,
             is_urgent: false,
         });
-        let pause = match entry.is_urgent || entry.pause.is_zero() {
-            true => entry.pause,
-            false => entry.pause.max(PAUSE_STARTING_MIN),
+
+        let pause = if entry.is_urgent || entry.pause.is_zero() {
+            entry.pause
+        } else {
+            entry.pause.max(PAUSE_STARTING_MIN)
         };
         let quiet = entry.last_change.max(entry.last_run) + pause / QUIET_DIVISOR;
         let due = quiet.min(entry.last_run + pause);
         if due > now {
             return Err(due - now);
         }
+
         entry.is_urgent = false;
         Ok(std::mem::take(&mut entry.batch))
     }

@@ -17,16 +17,21 @@ pub(super) type Labels = BTreeMap<String, String>;
 /// For each port of a Service, the number that its `targetPort` has in a pod.
 pub(super) type PortNumbers = Vec<Option<i64>>;
 
-/// A pod's endpoint, without zone and hints; `None` if it has no address of this family.
+/// A pod's endpoint, without zone and hints; `None` if the pod has terminated, or has no address of
+/// this family.
 pub(super) fn endpoint<'a>(service: &Service, family: &str, pod: &'a Pod) -> Option<Endpoint<'a>> {
     let ip = pod.addresses.iter().find(|ip| ip.contains(':') == (family == "IPv6"))?;
+    if pod.is_terminal() {
+        return None;
+    }
+
     let serving = pod.is_ready();
     let terminating = pod.meta.is_deleting();
     let ready = service.spec.publish_not_ready_addresses || (serving && !terminating);
     let namespace = &pod.meta.namespace;
     let name = &pod.meta.name;
     let uid = &pod.meta.uid;
-    (!pod.is_terminal()).then(|| Endpoint {
+    Some(Endpoint {
         addresses: Names::one(ip),
         conditions: EndpointConditions { ready, serving, terminating },
         hostname: if pod.subdomain == service.meta.name { &pod.hostname } else { "" },
@@ -43,6 +48,7 @@ pub(super) fn endpoint_json(endpoint: &Endpoint<'_>) -> Value {
         "addresses": [endpoint.address()],
         "conditions": {"ready": ready, "serving": serving, "terminating": terminating},
     });
+
     if !endpoint.zone.is_empty() {
         value["zone"] = endpoint.zone.into();
     }

@@ -10,7 +10,7 @@ use controller_runtime::exposure::is_ready;
 use controller_runtime::view::discovery::{Endpoint, Names};
 use controller_runtime::view::{Node, Service};
 
-/// In the order of their precedence.
+/// The annotations that ask for automatic hints, in the order of their precedence.
 const MODE_ANNOTATIONS: [&str; 2] =
     ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
 const MASTER_LABELS: [&str; 2] =
@@ -27,7 +27,7 @@ pub(super) fn is_automatic(service: &Service) -> bool {
 /// The allocatable CPU of the ready nodes that are no masters.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Capacity {
-    /// In thousandths of a core.
+    /// The CPU of each zone, in thousandths of a core.
     by_zone: BTreeMap<String, i64>,
     /// How many nodes lack a zone or CPU.
     unknown: i64,
@@ -48,6 +48,7 @@ impl Capacity {
             }
         }
         self.by_zone.retain(|_, cpu| *cpu > 0);
+
         old != new
     }
 
@@ -63,6 +64,7 @@ impl Capacity {
         if self.by_zone.len() > zones.len() {
             return Err(format!("Insufficient number of endpoints {counts}"));
         }
+
         let total = self.by_zone.values().sum::<i64>() as f64;
         let endpoints = zones.len() as f64;
         // How many endpoints each zone has beyond those that it should.
@@ -84,6 +86,7 @@ impl Capacity {
         if zones.contains(&"") {
             return Err("One or more endpoints do not have a zone specified".to_owned());
         }
+
         let mut moves = BTreeMap::<_, VecDeque<_>>::new();
         while let Some((from, to)) = next_move(&mut surplus) {
             moves.entry(from).or_default().push_back(to);
@@ -97,7 +100,7 @@ impl Capacity {
 fn share(node: &Node) -> Option<(Option<&str>, i64)> {
     let is_master = MASTER_LABELS.iter().any(|label| node.meta.labels.contains_key(*label));
     let cpu = node.status.allocatable.get("cpu").map_or(0, |cpu| cpu.milli());
-    (is_ready(node) && !is_master).then(|| (node.zone(), cpu))
+    if is_ready(node) && !is_master { Some((node.zone(), cpu)) } else { None }
 }
 
 /// Moves one endpoint from the zone with the largest surplus to the one with the largest lack, if
@@ -109,6 +112,7 @@ fn next_move<'a>(surplus: &mut BTreeMap<&'a str, f64>) -> Option<(&'a str, &'a s
     if spare.min(-lack) < 0.5 || spare.max(-lack) < 1.0 {
         return None;
     }
+
     surplus.extend([(from, spare - 1.0), (to, lack + 1.0)]);
     Some((from, to))
 }
@@ -130,6 +134,7 @@ pub(super) fn set<'a: 'b, 'b>(
         }
         return;
     }
+
     let names_node = match service.spec.traffic_distribution.as_str() {
         "PreferClose" | "PreferSameZone" => false,
         "PreferSameNode" => true,

@@ -49,8 +49,10 @@ impl EndpointsController {
         let endpoints = caches.get();
         let slices = caches.get();
         let this = Self { tracker, endpoints, slices, orphans: Arc::default() };
+
         this.endpoints.subscribe(enqueue_object(&work));
         enqueue_services(&this.slices, mirror::MANAGER, &work);
+
         let orphans = Arc::clone(&this.orphans);
         let endpoints = this.endpoints.clone();
         let queue = work.clone();
@@ -62,9 +64,11 @@ impl EndpointsController {
                 queue.add(change.key.clone());
             }
         });
+
         (this, work)
     }
 
+    /// Creates or updates a Service's Endpoints from its pods.
     async fn publish(&self, service: &Service, pods: &[Arc<Pod>], api: &Api) -> Result<(), Error> {
         let key = service.meta.key();
         let desired = DesiredEndpoints::new(service, pods);
@@ -88,6 +92,7 @@ impl EndpointsController {
         written.map(drop).inspect_err(|error| report(service, reason, what, error, api))
     }
 
+    /// Publishes the Endpoints of a Service with a selector, or mirrors those of one without.
     async fn sync(
         &self,
         key: &Key,
@@ -104,6 +109,7 @@ impl EndpointsController {
             }
             Some(_) | None => {}
         }
+
         let mut slices = self.slices.by(Index::Service, &key.to_string());
         slices.retain(|slice| is_managed_by(slice, mirror::MANAGER));
         for action in mirror::plan(source, slices) {
@@ -115,7 +121,7 @@ impl EndpointsController {
     /// The UID of the Endpoints, if this controller has written them.
     fn own_uid(&self, key: &Key) -> Option<String> {
         let meta = &self.endpoints.get(key)?.meta;
-        (meta.labels.get(OWNER_LABEL)? == Self::NAME).then(|| meta.uid.clone())
+        if meta.labels.get(OWNER_LABEL)? == Self::NAME { Some(meta.uid.clone()) } else { None }
     }
 }
 
@@ -131,22 +137,26 @@ impl Controller<Api> for EndpointsController {
         if let Err(wait) = self.tracker.begin(key, Instant::now()) {
             return Ok(Next::After(wait));
         }
+
         let orphan = self.orphans.lock().remove(key);
         let service = self.tracker.services.get(key);
         let selecting = service.as_deref().filter(|service| has_pods(service));
         let pods = selecting.map(|service| self.tracker.pods_of(service)).unwrap_or_default();
         let synced = self.sync(key, service.as_deref(), &pods, api).await;
         self.tracker.end(key, pods.len(), (), PAUSE_FACTOR * pods.len());
+
         if service.is_none()
             && let Some(uid) = self.own_uid(key).or(orphan)
         {
             let deleted = api.delete(&ENDPOINTS, key, &uid_precondition(&uid)).await;
-            // A conflict means that they were replaced. After any other failure the retry needs the UID.
+            // A conflict means that the Endpoints were replaced. After any other failure the retry
+            // needs the UID.
             if deleted.as_ref().is_err_and(|error| !error.is_routine()) {
                 self.orphans.lock().entry(key.clone()).or_insert(uid);
             }
             deleted?;
         }
+
         synced.map(|()| Next::Await)
     }
 }
@@ -154,7 +164,7 @@ impl Controller<Api> for EndpointsController {
 /// The content that a Service's Endpoints should have.
 pub(super) struct DesiredEndpoints<'a> {
     labels: Labels,
-    /// The ports and addresses of each.
+    /// The ports and addresses of each subset.
     subsets: Vec<(Vec<Value>, Vec<Endpoint<'a>>)>,
     is_truncated: bool,
 }
@@ -165,16 +175,20 @@ impl<'a> DesiredEndpoints<'a> {
         let all = pods.iter().filter_map(|pod| {
             let endpoint = desired::endpoint(service, family, pod)?;
             let numbers = desired::port_numbers(service, pod);
-            (numbers.is_empty() || numbers.iter().any(Option::is_some))
-                .then_some((endpoint, numbers))
+            let has_port = numbers.is_empty() || numbers.iter().any(Option::is_some);
+            if has_port { Some((endpoint, numbers)) } else { None }
         });
+
+        // Ready addresses come first, so that truncation drops the others.
         let ready = all.clone().filter(|(endpoint, _)| endpoint.conditions.ready);
         let not_ready = all
             .filter(|(endpoint, _)| !endpoint.conditions.ready && !endpoint.conditions.terminating);
-        let (mut listed, mut groups) = (ready.chain(not_ready), BTreeMap::<_, Vec<_>>::new());
+        let mut listed = ready.chain(not_ready);
+        let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (endpoint, numbers) in listed.by_ref().take(ADDRESSES_MAX) {
             groups.entry(numbers).or_default().push(endpoint);
         }
+
         let subsets = groups.into_iter().map(|(numbers, mut addresses)| {
             let mut ports = desired::ports(service, &numbers);
             for port in ports.iter_mut().filter_map(Value::as_object_mut) {
@@ -183,6 +197,7 @@ impl<'a> DesiredEndpoints<'a> {
             addresses.sort_by_cached_key(Endpoint::address);
             (ports, addresses)
         });
+
         Self {
             labels: desired::labels(service, &[(OWNER_LABEL, EndpointsController::NAME)]),
             subsets: subsets.collect(),
@@ -201,6 +216,7 @@ impl<'a> DesiredEndpoints<'a> {
     pub(super) fn apply(&self, endpoints: &mut Object) {
         endpoints.set("/metadata/labels", json!(self.labels));
         set_annotation(endpoints, OVER_CAPACITY, self.is_truncated.then_some("truncated"));
+
         let subsets = self.subsets.iter().map(|(ports, addresses)| {
             let [ready, others] = [true, false].map(|ready| {
                 let side = addresses.iter().filter(|endpoint| endpoint.conditions.ready == ready);

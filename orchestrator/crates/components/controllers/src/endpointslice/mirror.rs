@@ -28,13 +28,19 @@ pub(super) fn plan(
     let mut actions = Vec::new();
     if let Some((service, endpoints)) = source {
         let mut desired = mirrored(&endpoints);
+
+        // A slice that already has a desired content needs no write: both leave their lists.
         desired.retain(|(content, endpoints)| {
             let same = slices.iter().position(|slice| {
                 (&slice.endpoints, &slice.ports, &slice.meta.labels)
                     == (endpoints, &content.ports, &content.labels)
             });
-            same.map(|nth| slices.swap_remove(nth)).is_none()
+            if let Some(nth) = same {
+                slices.swap_remove(nth);
+            }
+            same.is_none()
         });
+
         for (content, _) in desired {
             let spare = slices.iter().position(|slice| slice.address_type == content.address_type);
             actions.push(match spare {
@@ -43,6 +49,7 @@ pub(super) fn plan(
             });
         }
     }
+
     actions.extend(slices.into_iter().map(Action::Delete));
     actions
 }
@@ -52,9 +59,11 @@ fn mirrored(endpoints: &Object) -> Vec<(Content, EndpointList)> {
     if endpoints.label(SKIP_MIRROR) == Some("true") || endpoints.annotation(LEADER).is_some() {
         return Vec::new();
     }
+
     let own = [(SERVICE_NAME_LABEL, endpoints.name()), (MANAGED_BY_LABEL, MANAGER)];
     let labels = endpoints.labels().chain(own);
     let labels: Labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+
     let mut contents = Vec::new();
     for subset in endpoints.items("/subsets") {
         let mut ports = list(&subset["ports"]).to_vec();
@@ -76,6 +85,7 @@ fn by_family(subset: &Value) -> BTreeMap<&'static str, Vec<Value>> {
     let side =
         |field: &str, ready: bool| list(&subset[field]).iter().map(move |address| (address, ready));
     let addresses = side("addresses", true).chain(side("notReadyAddresses", false));
+
     for (address, ready) in addresses.take(ADDRESSES_MAX) {
         let mut endpoint = json!({"addresses": [address["ip"]], "conditions": {"ready": ready}});
         for field in ["hostname", "nodeName", "targetRef"] {

@@ -61,7 +61,7 @@ pub(super) struct EndpointSliceController {
 #[derive(Default)]
 struct Zones {
     capacity: Capacity,
-    /// The Services whose hints depend on it.
+    /// The Services whose hints depend on `capacity`.
     services: BTreeSet<Key>,
 }
 
@@ -73,6 +73,7 @@ impl EndpointSliceController {
         (Self::follow(tracker, caches.get(), caches.get()), work)
     }
 
+    /// Makes the controller, and subscribes it to slices, Services and nodes.
     fn follow(
         tracker: Arc<Tracker<Placement>>,
         slices: Cache<EndpointSlice>,
@@ -80,13 +81,16 @@ impl EndpointSliceController {
     ) -> Self {
         enqueue_services(&slices, MANAGER, &tracker.work);
         let this = Self { tracker, slices, nodes, zones: Arc::default() };
+
         let zones = Arc::clone(&this.zones);
         this.tracker.services.subscribe(move |change| {
-            match change.new.is_some_and(|service| hints::is_automatic(service)) {
-                true => zones.lock().services.insert(change.key.clone()),
-                false => zones.lock().services.remove(change.key),
-            };
+            if change.new.is_some_and(|service| hints::is_automatic(service)) {
+                zones.lock().services.insert(change.key.clone());
+            } else {
+                zones.lock().services.remove(change.key);
+            }
         });
+
         let tracker = Arc::clone(&this.tracker);
         let zones = Arc::clone(&this.zones);
         this.nodes.subscribe(move |change| {
@@ -96,6 +100,7 @@ impl EndpointSliceController {
                 let pods = tracker.pods.by(Index::Node, &change.key.name);
                 pods.iter().for_each(|pod| tracker.pod_changed(pod));
             }
+
             let mut zones = zones.lock();
             if zones.capacity.update(old, new) {
                 zones.services.iter().for_each(|key| tracker.work.add(key.clone()));
@@ -113,18 +118,22 @@ impl EndpointSliceController {
             self.tracker.forget(key);
             return Err(Next::Await);
         };
+
         let mut slices = self.slices.by(Index::Service, &key.to_string());
         slices.retain(|slice| is_managed_by(slice, MANAGER) && !slice.meta.is_deleting());
-        // An automatic hint depends on all endpoints.
-        let scope = placement.scope(&slices, pods).filter(|_| !hints::is_automatic(&service));
+        let scope = placement.scope(&slices, pods);
+        // An automatic hint depends on all endpoints, so such a Service is compared whole.
+        let scope = if hints::is_automatic(&service) { None } else { scope };
+
         let selected = |name: &String| {
             let pod = self.tracker.pods.get(&Key::namespaced(&service.meta.namespace, name))?;
-            map_matches(&service.spec.selector, &pod.meta.labels).then_some(pod)
+            if map_matches(&service.spec.selector, &pod.meta.labels) { Some(pod) } else { None }
         };
         let pods = match &scope {
             Some(scope) => scope.pods.iter().filter_map(selected).collect(),
             None => self.tracker.pods_of(&service),
         };
+
         let with_node = |pod: Arc<Pod>| {
             let node = self.nodes.get(&Key::cluster(&pod.node));
             (pod, node)
@@ -143,6 +152,7 @@ impl EndpointSliceController {
     ) -> Result<(), Error> {
         let cost = writes.len() * SLICE_MAX + pods.len() / COMPARISONS_PER_WRITE;
         let result = Result::from_iter(writes).map(|writes| placement.synced(slices, writes));
+
         let size = match scope {
             Some(_) => slices.iter().map(|slice| slice.endpoints.len()).sum(),
             None => pods.len(),
@@ -170,12 +180,14 @@ impl Controller<Api> for EndpointSliceController {
         };
         let service = &input.service;
         let actions = input.plan();
-        // A resync is no news. Without a write, the reason is told when the Service has changed.
+
+        // Hints are reported after a write or a change of the Service, and not on every resync.
         let is_news = !actions.is_empty()
             || input.slices.iter().all(|slice| slice.meta.revision < service.meta.revision);
         if is_news && hints::is_automatic(service) {
             report_hints(&input, api);
         }
+
         let writes = Vec::from_iter(actions.into_iter().map(|action| action.execute(api)));
         let writes = stream::iter(writes).buffer_unordered(WRITES_MAX).collect().await;
         self.end(&input, placement, writes).inspect_err(|error| {
@@ -207,13 +219,14 @@ fn report(service: &Service, reason: &str, what: &str, error: &Error, api: &Api)
     }
 }
 
-/// Tells when automatic hints begin, and why there are none.
+/// Records an event when automatic hints begin, or with the reason why there are none.
 fn report_hints(input: &Input, api: &Api) {
     let service = &*input.service;
     let family = if service.spec.ip_families == ["IPv6"] { "IPv6" } else { "IPv4" };
     let ready =
         input.endpoints(family).into_iter().filter(|(endpoint, _)| endpoint.conditions.ready);
     let zones = Vec::from_iter(ready.map(|(endpoint, _)| endpoint.zone));
+
     let mut published = input.slices.iter().flat_map(|slice| slice.endpoints.iter());
     let had = published.any(|endpoint| !endpoint.for_zones.is_empty());
     let (severity, reason, text) = match input.capacity.allocate(&zones) {

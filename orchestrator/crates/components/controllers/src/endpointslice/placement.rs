@@ -29,6 +29,8 @@ impl Placement {
         if self.expected.take()? != revisions(slices) {
             return None;
         }
+
+        // Bring `by_pod` up to date, from the slices that have changed.
         let indexed = std::mem::replace(&mut self.indexed, slices.to_vec());
         let mut indexed =
             BTreeMap::from_iter(indexed.iter().map(|slice| (&slice.meta.name, slice)));
@@ -39,6 +41,7 @@ impl Placement {
             }
         }
         indexed.into_values().for_each(|gone| self.by_pod.update(Some(gone), None, pod_names));
+
         let holders = pods.iter().flat_map(|pod| self.by_pod.find(hash(pod)));
         Some(Scope { slices: holders.map(|key| key.name.clone()).collect(), pods })
     }

@@ -25,7 +25,7 @@ pub(super) struct Input {
     pub(super) service: Arc<Service>,
     /// All slices that this controller has made for the Service's name.
     pub(super) slices: Vec<Arc<EndpointSlice>>,
-    /// `None` for all pods.
+    /// The pods and slices that the run compares; `None` for all.
     pub(super) scope: Option<Scope>,
     /// The selected pods within the scope, each with its node.
     pub(super) pods: Vec<(Arc<Pod>, Option<Arc<Node>>)>,
@@ -47,6 +47,7 @@ struct Group<'a> {
 type Groups<'a> = BTreeMap<PortNumbers, Group<'a>>;
 
 impl Input {
+    /// The writes that bring the Service's slices up to date.
     pub(super) fn plan(&self) -> Vec<Action> {
         let Service { meta, spec, .. } = &*self.service;
         let mut actions = Vec::new();
@@ -64,6 +65,7 @@ impl Input {
                 actions.extend(stale.into_iter().cloned().map(Action::Delete));
             }
         }
+
         // A finalizer may keep a terminating Service for long: update its slices, but create none.
         actions.retain(|action| !(meta.is_deleting() && matches!(action, Action::Create(_))));
         actions
@@ -79,6 +81,7 @@ impl Input {
         all
     }
 
+    /// The writes for one address family, whose existing slices are `own`.
     fn plan_family(&self, family: &'static str, own: Vec<&Arc<EndpointSlice>>) -> Vec<Action> {
         let service = &*self.service;
         let mut groups = Groups::new();
@@ -90,11 +93,14 @@ impl Input {
                 });
             group.by_pod.insert(&pod.meta.name, (endpoint, pod));
         }
+
+        // Endpoints stay in their slices, so only those that `refresh` leaves over are placed.
         let mut drafts =
             Vec::from_iter(own.into_iter().map(|slice| self.refresh(slice, &mut groups)));
         for group in groups.values().filter(|group| !group.by_pod.is_empty()) {
             place(group, &mut drafts);
         }
+
         let (mut empty, mut kept): (Vec<_>, Vec<_>) =
             drafts.into_iter().partition(|draft| draft.size() == 0);
         if kept.is_empty() {
@@ -105,6 +111,7 @@ impl Input {
             }
             kept.push(placeholder);
         }
+
         let own = [(SERVICE_NAME_LABEL, &*service.meta.name), (MANAGED_BY_LABEL, MANAGER)];
         let labels = desired::labels(service, &own);
         let writes = kept.into_iter().filter_map(|draft| self.write(draft, family, &labels));
@@ -119,10 +126,13 @@ impl Input {
         if self.scope.as_ref().is_some_and(|scope| !scope.slices.contains(&slice.meta.name)) {
             return draft;
         }
+
+        // A slice whose ports are those of no group loses all endpoints within the scope.
         let numbers = Vec::from_iter(self.service.spec.ports.iter().map(|port| {
             slice.ports.iter().find(|stored| stored["name"] == port.name)?["port"].as_i64()
         }));
         let mut group = groups.get_mut(&numbers).filter(|group| group.ports == slice.ports);
+
         let mut items = Vec::new();
         for (nth, old) in slice.endpoints.iter().enumerate() {
             let name = old.target_ref.name;
@@ -131,7 +141,7 @@ impl Input {
             } else if let Some((new, pod)) =
                 group.as_mut().and_then(|group| group.by_pod.remove(name))
             {
-                if (old.target_ref, old.conditions.serving) != (new.target_ref, pod.is_ready()) {
+                if old.target_ref != new.target_ref || old.conditions.serving != pod.is_ready() {
                     draft.triggered_by(pod);
                 }
                 items.push(match new == old {
@@ -140,15 +150,20 @@ impl Input {
                 });
             }
         }
+
         let unchanged = items.iter().filter(|item| matches!(item, Item::Stored(_))).count();
-        draft.edited = (unchanged < slice.endpoints.len()).then_some(items);
+        if unchanged < slice.endpoints.len() {
+            draft.edited = Some(items);
+        }
         draft
     }
 
+    /// The create or update that a draft needs, if any.
     fn write(&self, mut draft: Draft<'_>, family: &'static str, labels: &Labels) -> Option<Action> {
         if draft.stored.is_none_or(|slice| slice.meta.labels != *labels) {
             draft.edit();
         }
+
         let meta = &self.service.meta;
         let content = Content {
             endpoints: draft.edited?,
@@ -167,12 +182,15 @@ impl Input {
 /// Finds slices for the new endpoints of a group.
 fn place<'a>(group: &'a Group<'_>, drafts: &mut Vec<Draft<'a>>) {
     let mut rest = group.by_pod.values();
+
+    // Slices that are written anyway take endpoints at no further cost.
     for draft in drafts.iter_mut().filter(|draft| draft.edited.is_some()) {
         let room = draft.room(&group.ports);
         rest.by_ref()
             .take(room)
             .for_each(|(endpoint, pod)| draft.push(&group.ports, endpoint, pod));
     }
+
     while rest.len() > 0 {
         let count = rest.len().min(SLICE_MAX);
         let nth = drafts.iter().position(|draft| draft.room(&group.ports) >= count);
@@ -191,9 +209,10 @@ fn place<'a>(group: &'a Group<'_>, drafts: &mut Vec<Draft<'a>>) {
 struct Draft<'a> {
     stored: Option<&'a Arc<EndpointSlice>>,
     ports: &'a [Value],
-    /// Its endpoints, if it has to be written.
+    /// The slice's endpoints, if it has to be written.
     edited: Option<Vec<Item>>,
-    /// The earliest change of readiness that it publishes. No object has the time of other causes.
+    /// The earliest change of readiness that the slice publishes. No object records the time of
+    /// other causes.
     triggered: Option<Timestamp>,
 }
 
@@ -203,7 +222,7 @@ impl<'a> Draft<'a> {
         self.edited.as_ref().map_or(stored, Vec::len)
     }
 
-    /// How many more endpoints with these ports it takes. An empty slice takes any ports.
+    /// How many more endpoints with these ports the slice takes. An empty one takes any ports.
     fn room(&self, ports: &[Value]) -> usize {
         match self.size() {
             0 => SLICE_MAX,
@@ -212,6 +231,7 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Marks the slice to be written, and returns its endpoints.
     fn edit(&mut self) -> &mut Vec<Item> {
         let size = self.size();
         self.edited.get_or_insert_with(|| (0..size).map(Item::Stored).collect())
@@ -223,6 +243,7 @@ impl<'a> Draft<'a> {
         if self.stored.is_some() && (had.is_empty() || had == ports) {
             self.triggered_by(pod);
         }
+
         self.ports = ports;
         self.edit().push(Item::New(desired::endpoint_json(endpoint)));
     }

@@ -27,7 +27,10 @@ pub(super) struct Tracker<S> {
 impl<S: Default + Send + 'static> Tracker<S> {
     pub(super) fn new(services: Cache<Service>, pods: Cache<Pod>) -> Arc<Self> {
         let selectors = services.selecting(|service: &Service| {
-            has_pods(service).then(|| LabelSelector::from_map(&json!(service.spec.selector)))
+            if !has_pods(service) {
+                return None;
+            }
+            Some(LabelSelector::from_map(&json!(service.spec.selector)))
         });
         let this = Arc::new(Self {
             services,
@@ -37,11 +40,13 @@ impl<S: Default + Send + 'static> Tracker<S> {
             backlog: Mutex::default(),
             has_run: AtomicBool::new(false),
         });
+
         let tracker = Arc::clone(&this);
         this.services.subscribe(move |change| {
             tracker.forget(change.key);
             tracker.work.add(change.key.clone());
         });
+
         let tracker = Arc::clone(&this);
         this.pods.subscribe(move |change| match change.old.zip(change.new) {
             Some((old, new)) if !endpoints_differ(old, new) => {}
@@ -62,6 +67,7 @@ impl<S: Default + Send + 'static> Tracker<S> {
         if pod.addresses.is_empty() || !self.has_run.load(Ordering::SeqCst) {
             return;
         }
+
         for service in self.selectors.matching(&pod.meta.namespace, &pod.meta.labels) {
             if self.backlog.lock().add(&service, &pod.meta.name, is_urgent, Instant::now()) {
                 self.work.add(service);
@@ -77,9 +83,10 @@ impl<S: Default + Send + 'static> Tracker<S> {
 
     /// Ends the run of a Service with `size` pods. See [`Backlog::pause`].
     pub(super) fn end(&self, service: &Key, size: usize, state: S, cost: usize) {
-        match size > SLICE_MAX {
-            true => self.backlog.lock().pause(service, state, cost, Instant::now()),
-            false => self.forget(service),
+        if size > SLICE_MAX {
+            self.backlog.lock().pause(service, state, cost, Instant::now());
+        } else {
+            self.forget(service);
         }
     }
 
@@ -104,7 +111,8 @@ fn is_starting(old: &Pod, new: &Pod) -> bool {
     old.addresses.is_empty() || (became_ready && old.addresses == new.addresses)
 }
 
-/// Ports and host name are not compared: they are fixed for a UID.
+/// Whether a pod's change matters to endpoints. Ports and host name are not compared: they are
+/// fixed for a UID.
 fn endpoints_differ(old: &Pod, new: &Pod) -> bool {
     let state = |pod: &Pod| (pod.is_ready(), pod.meta.is_deleting(), pod.is_terminal());
     state(old) != state(new)

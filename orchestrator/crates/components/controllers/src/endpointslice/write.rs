@@ -15,7 +15,7 @@ use controller_runtime::view::{Meta, TRIGGER_TIME_ANNOTATION};
 use master_runtime::Api;
 use registry::Subresource;
 
-/// One write.
+/// One write of a slice.
 #[derive(Debug)]
 pub(super) enum Action {
     Create(Object),
@@ -67,6 +67,7 @@ impl Content {
             Item::New(endpoint) => Some(endpoint.clone()),
         });
         slice.set("/endpoints", Value::from_iter(endpoints));
+
         slice.set("/ports", self.ports.clone());
         slice.set("/metadata/labels", json!(self.labels));
         let triggered = self.triggered.map(api::time::seconds);
@@ -83,6 +84,8 @@ impl Action {
             Self::Create(slice) => api.create(&ENDPOINT_SLICE, slice.into_value()).await?,
             Self::Update(slice, content) => {
                 let change = |stored: &mut Object| {
+                    // The positions in `Item::Stored` hold only for the revision that was planned
+                    // on.
                     if stored.resource_version() != Some(slice.meta.revision) {
                         return Err(Status::modified(&ENDPOINT_SLICE, &slice.meta.name));
                     }

@@ -71,8 +71,10 @@ impl<T: Replicated> ReplicaSetController<T> {
         let pods = context.caches.get::<Pod>();
         let adopters = sets.selecting(|object| Some(object.set().spec.selector.clone()));
         let planner = Planner::new(&pods, T::kind(), &adopters);
+
         sets.subscribe(enqueue_object(&work));
         pods.subscribe(pods::on_lifecycle_change(enqueue_owner(&work, T::kind(), adopters)));
+
         let status_writes = Throttle::default();
         let refusals = Throttle::default();
         (Self { sets, planner, status_writes, refusals }, work)
@@ -97,7 +99,11 @@ impl<T: Replicated> Controller<Api> for ReplicaSetController<T> {
         if let Some(wait) = self.refusals.left(&set.meta.uid, Instant::now()) {
             return Ok(Next::After(wait));
         }
+
         let owner = ObjectRef::to(&*object);
+
+        // A scale-down prefers nodes with many pods, and counts those of the owner's other sets
+        // too.
         let siblings = set.meta.controller().map(|owner| self.sets.by(Index::Owner, &owner.uid));
         let mut related = Vec::from_iter(siblings.iter().flatten().map(|other| other.meta()));
         related.retain(|other| other.uid != set.meta.uid && other.namespace == set.meta.namespace);
@@ -105,12 +111,14 @@ impl<T: Replicated> Controller<Api> for ReplicaSetController<T> {
         if let Some(claim) = plan.claim {
             return claim::reconcile(claim, &owner, api).await;
         }
+
         let pod = |_| pods::from_template(&set.spec.template, &owner);
         let (count, created) = pods::create(&owner, plan.create, pod, api).await;
         if created.is_ok() && count < plan.create {
             self.refusals.start(&set.meta.uid, Instant::now());
         }
         let deleted = pods::delete(&plan.delete, &owner, api).await;
+
         let failure = match (&created, &deleted) {
             (Err(error), _) => Some(("FailedCreate", error)),
             (_, Err(error)) => Some(("FailedDelete", error)),
@@ -145,6 +153,7 @@ async fn write_status(
             return Ok(Next::After(wait));
         }
     }
+
     let now = time::seconds(api.now());
     let change = |object: &mut Object| {
         write::set_counts(
@@ -159,8 +168,11 @@ async fn write_status(
         if *kind == *REPLICA_SET {
             object.set("/status/terminatingReplicas", status.terminating_replicas);
         }
+
+        // Unlike the other counters, `replicas` is written also when it is zero.
         object.set("/status/replicas", status.replicas);
         object.set("/status/observedGeneration", status.observed_generation);
+
         match failure {
             Some((reason, error)) if !failing => object.set_condition(json!({
                 "type": "ReplicaFailure", "status": "True", "lastTransitionTime": now,
@@ -174,6 +186,7 @@ async fn write_status(
             _ => {}
         }
     };
+
     write::ignore_not_found(write::edit(kind, &set.meta, Subresource::Status, &change, api).await)?;
     throttle.start(&set.meta.uid, Instant::now());
     Ok(Next::Await)

@@ -36,7 +36,7 @@ pub(super) struct Plan {
 
 pub(super) struct Planner {
     counts: Summaries<Counts>,
-    /// Only for sets that scale down.
+    /// The deletion order of pods, kept only for sets that scale down.
     orders: Summaries<DeletionOrder>,
 }
 
@@ -66,7 +66,7 @@ impl Planner {
         self.orders.resync();
     }
 
-    /// `related` are the other sets of the same Deployment.
+    /// Plans one reconcile of `set`. `related` are the other sets of the same Deployment.
     pub(super) fn plan(&self, set: &ReplicaSet, related: &[&Meta], now: Timestamp) -> Plan {
         let meta = &set.meta;
         let spec = &set.spec;
@@ -83,6 +83,7 @@ impl Planner {
         });
         status.observed_generation = meta.generation;
         status.conditions.clone_from(&set.status.conditions);
+
         let active = status.replicas;
         let most = if meta.is_deleting() { 0 } else { burst(usize::try_from(active).unwrap_or(0)) };
         let step = |pods: i64| usize::try_from(pods).unwrap_or(0).min(most);
@@ -94,6 +95,7 @@ impl Planner {
         if active == 0 {
             self.orders.forget(&meta.key());
         }
+
         Plan { claim, create: step(spec.replicas - active - rejected), delete, status, next }
     }
 
@@ -115,6 +117,7 @@ impl Planner {
             }
             None
         };
+
         let query = Query { set, selector, related, version: 0, count: &count, now };
         // A pod may have gone since `surplus` was counted.
         let left = |order: &DeletionOrder| usize::try_from(order.own - desired).unwrap_or(0);
@@ -123,6 +126,8 @@ impl Planner {
 }
 
 impl Counts {
+    /// Adds a pod to the counts or takes it out. Returns the time after which the pod counts
+    /// differently even without a change.
     fn count(
         &mut self,
         set: &ReplicaSet,
@@ -134,17 +139,21 @@ impl Counts {
         if is_ended_orphan || !self.owner_changes.count(&set.meta, &set.spec.selector, delta, pod) {
             return None;
         }
+
         let status = &mut self.status;
         if !pod.is_active() {
             status.terminating_replicas += delta.of(!pod.is_terminal());
             let is_rejected = terminated_early(pod, at);
             self.rejected += delta.of(is_rejected);
-            return is_rejected.then_some(POD_LIFETIME_MIN);
+            return if is_rejected { Some(POD_LIFETIME_MIN) } else { None };
         }
+
         let mut labels = template_labels(set).as_object().into_iter().flatten();
         let has_all = labels
             .all(|(name, value)| pod.meta.labels.get(name).map(String::as_str) == value.as_str());
-        let wait = available_in(pod, set.spec.min_ready_seconds, at).filter(|_| pod.is_ready());
+        let wait =
+            if pod.is_ready() { available_in(pod, set.spec.min_ready_seconds, at) } else { None };
+
         status.replicas += delta.of(true);
         status.fully_labeled_replicas += delta.of(has_all);
         status.ready_replicas += delta.of(pod.is_ready());
@@ -161,10 +170,13 @@ pub(super) fn status_may_wait(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool 
     if gained < 0 || new.ready_replicas < old.ready_replicas || new.replicas < old.replicas {
         return false;
     }
+
     let starting = set.spec.replicas - new.available_replicas;
     if starting >= BURST_PODS_MIN {
         return old.replicas > 0 && gained <= starting / STARTING_PER_WITHHELD;
     }
+
+    // Otherwise only a change in the count of many terminating pods may wait.
     let terminating_replicas = new.terminating_replicas;
     terminating_replicas.min(old.terminating_replicas) >= BURST_PODS_MIN
         && *new == ReplicaSetStatus { terminating_replicas, ..old.clone() }
