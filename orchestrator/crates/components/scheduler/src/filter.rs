@@ -45,13 +45,13 @@ fn bit(nth: usize) -> u64 {
 /// What the filters subtract for the pods that preemption would take off a node.
 #[derive(Default)]
 pub(super) struct Evicted<'a> {
-    /// For each request of the incoming pod.
+    /// The amount that the victims free, for each request of the incoming pod.
     amounts: Vec<i64>,
-    /// Their host ports that conflict with its own.
+    /// How many host ports of the victims conflict with those of the incoming pod.
     ports: i64,
-    /// By the id of a counter or a term.
+    /// How many victims each counter or term includes, by its id.
     counts: BTreeMap<Fingerprint, i64>,
-    /// The UIDs of those with claims.
+    /// The UIDs of the victims that have claims.
     with_claims: BTreeMap<&'a str, i64>,
 }
 
@@ -95,6 +95,7 @@ impl<'a> CycleState<'a> {
         if !pod.spec.gates.is_empty() {
             return Err(PendingReason::Gated);
         }
+
         let unusable = |why| PendingReason::Claim { nodes: snapshot.node_count, why };
         let names = pod.spec.requests.keys().map(String::as_str).filter(|name| *name != PODS);
         let request =
@@ -149,11 +150,12 @@ impl<'a> CycleState<'a> {
         if !tolerates_node(&pod.spec.tolerations, node) {
             return Some(Reason::Taint);
         }
+
         let has_label = |&(key, domain)| snapshot.domains.get(slot, key) == Some(domain);
         let required = pod.spec.affinity.node_affinity.required.as_ref();
         let is_selected = self.node_selector.iter().all(has_label)
             && required.is_none_or(|terms| terms.holds(&snapshot.names[slot], &node.labels));
-        (!is_selected).then_some(Reason::Affinity)
+        if is_selected { None } else { Some(Reason::Affinity) }
     }
 
     /// How many of these ports conflict with one of the pod's.
@@ -207,6 +209,7 @@ impl<'a> CycleState<'a> {
         if !other.claims.is_empty() {
             add(&mut evicted.with_claims, &other.meta.uid.as_str(), sign);
         }
+
         let counters = self.topology_spread.counters().chain(self.affinities.counters());
         let counters =
             counters.filter(|counter| counter.includes(self.snapshot, slot, Some(other)));
@@ -243,6 +246,7 @@ impl<'a> CycleState<'a> {
                 *reasons.entry(reason).or_insert(0) += nodes;
             }
         }
+
         if left > 0 {
             *reasons.entry(rest).or_insert(0) += left;
         }
@@ -279,13 +283,14 @@ impl<'a> CycleState<'a> {
     /// The version of the inputs of dependent rejections. Volumes have none.
     pub(super) fn version(&self, with_evictions: bool) -> Option<Fingerprint> {
         let versions = (self.topology_spread.version(), self.affinities.version(with_evictions));
-        self.pod.claims.is_empty().then(|| fingerprint(versions))
+        if self.pod.claims.is_empty() { Some(fingerprint(versions)) } else { None }
     }
 
     /// The class in which the pod waits.
     pub(super) fn class(&self, why: &PendingReason, is_nominated: bool) -> Class {
         let pod = self.pod;
         let claims = of_all(pod.claims.iter().map(|claim| (&pod.meta.namespace, &claim.name)));
+
         // With the lasting reasons in the class, all of its pods get a new message when those change.
         let lasting = match why {
             PendingReason::Nodes { nodes: 1.., reasons } => {
@@ -295,11 +300,17 @@ impl<'a> CycleState<'a> {
             }
             _ => None,
         };
+
+        // A pod that names one node and depends on no other is woken only by changes of that node.
         let is_local =
             pod.claims.is_empty() && pod.spec.spread.is_empty() && self.affinities.allows_all();
-        let only = self.named_nodes.as_ref().filter(|names| is_local && names.len() == 1);
+        let node = match &self.named_nodes {
+            Some(names) if is_local && names.len() == 1 => names.first().map(fingerprint),
+            _ => None,
+        };
+
         Class {
-            node: only.and_then(BTreeSet::first).map(fingerprint),
+            node,
             id: fingerprint((
                 self.shape(),
                 claims,

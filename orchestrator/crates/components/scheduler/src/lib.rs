@@ -87,6 +87,7 @@ pub async fn run(context: Context) -> Result<(), Error> {
     // A standby keeps the largest caches warm.
     let _ = (context.caches.get::<Pod>(), context.caches.get::<Node>());
     context.metrics().get::<Instruments>();
+
     let term = async |term| Scheduler::new(&context).work(term).await;
     context.lead("scheduler", |token| Box::pin(term(token))).await
 }
@@ -103,7 +104,7 @@ struct Scheduler {
 struct Attempt {
     pod: Arc<Pod>,
     began: std::time::Instant,
-    /// Since when the pod has waited, and its attempts with this one.
+    /// Since when the pod has waited, and the number of its attempts including this one.
     waited: Option<(std::time::Instant, usize)>,
 }
 
@@ -122,6 +123,7 @@ impl Scheduler {
             woken: Arc::default(),
             instruments: context.metrics().get(),
         };
+
         scheduler.follow(State::node_changed);
         scheduler.follow(State::pod_changed);
         scheduler.follow(State::namespace_changed);
@@ -138,6 +140,7 @@ impl Scheduler {
         scheduler
     }
 
+    /// Applies each change of a kind to the state, and wakes the loop if that gives it work.
     fn follow<T: Typed>(&self, apply: fn(&mut State, &Change<'_, T>, std::time::Instant)) {
         let state = Arc::clone(&self.state);
         let woken = Arc::clone(&self.woken);
@@ -151,10 +154,12 @@ impl Scheduler {
         });
     }
 
+    /// The loop of one term: decides for one pod at a time, and keeps many writes in flight.
     async fn work(&self, stop: CancellationToken) -> Result<(), Error> {
         if stop.run_until_cancelled(self.api.context().caches.synced()).await.is_none() {
             return Ok(());
         }
+
         let mut actions = FuturesUnordered::new();
         loop {
             while actions.len() < IN_FLIGHT_MAX && !stop.is_cancelled() {
@@ -164,14 +169,17 @@ impl Scheduler {
                 while let Some(Some(())) = actions.next().now_or_never() {}
                 tokio::task::yield_now().await;
             }
-            let wake =
-                self.state.lock().pending.wake_at().filter(|_| actions.len() < IN_FLIGHT_MAX);
+
+            // At the limit no timer is needed: the end of an action wakes the loop.
+            let wake_at = self.state.lock().pending.wake_at();
+            let has_room = actions.len() < IN_FLIGHT_MAX;
             let alarm = async {
-                match wake {
-                    Some(at) => tokio::time::sleep_until(at.into()).await,
-                    None => std::future::pending().await,
+                match wake_at {
+                    Some(at) if has_room => tokio::time::sleep_until(at.into()).await,
+                    _ => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 () = self.woken.notified() => {}
@@ -192,6 +200,7 @@ impl Scheduler {
                 state.pending.remove(&key);
                 continue;
             };
+
             let action = state.schedule(&pod, now);
             let waited = state.pending.waited(&key);
             if pod.spec.gates.is_empty() {
@@ -201,12 +210,16 @@ impl Scheduler {
         }
     }
 
+    /// Performs the writes of a scheduling cycle.
     async fn execute(&self, action: Action, Attempt { pod, began, waited }: Attempt) {
         if pod.spec.gates.is_empty()
             && matches!(action, Action::ReportFailure(..) | Action::Preempt { .. })
         {
             self.instruments.attempted(AttemptResult::Unschedulable, began.elapsed());
         }
+
+        // Only volume binding and preemption get past this match. They prepare the node, and the
+        // pod then needs another cycle.
         let binds_volumes = matches!(action, Action::BindVolumes(..));
         let prepared = match action {
             Action::Bind(node) => {
@@ -248,6 +261,7 @@ impl Scheduler {
         if let Err(error) = &prepared {
             logging::debug!(pod = %pod.meta.key(), %error, "its node is not prepared");
         }
+
         // Caches that lag further have lost their watch, and every write is a compare-and-swap.
         let _ = tokio::time::timeout(BARRIER, Box::pin(self.wait_for_caches(binds_volumes))).await;
         self.state.lock().prepared(&pod, prepared.ok(), Instant::now().into_std());
@@ -262,6 +276,7 @@ impl Scheduler {
         if !with_volumes {
             return self.pods.wait_for(revision).await;
         }
+
         let claims = caches.get::<PersistentVolumeClaim>();
         let volumes = caches.get::<PersistentVolume>();
         tokio::join!(
@@ -291,6 +306,7 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Gives each victim the condition `DisruptionTarget`, and deletes it.
     async fn preempt(&self, pod: &Pod, node: &str, victims: &[Arc<Pod>]) -> Result<(), Error> {
         let why = Condition {
             kind: "DisruptionTarget",
@@ -298,6 +314,7 @@ impl Scheduler {
             reason: preemption::REASON,
             message: "default-scheduler: preempting to accommodate a higher priority pod",
         };
+
         let mut deletes = Vec::new();
         for victim in victims.iter().filter(|victim| !victim.meta.is_deleting()) {
             deletes.push(async move {
@@ -310,6 +327,8 @@ impl Scheduler {
         join_all(deletes).await.into_iter().collect()
     }
 
+    /// Writes the binding of an assumed pod. After a failure the pod is taken off its node in the
+    /// snapshot, and retried after a back-off.
     async fn bind(&self, pod: &Pod, node: &str) -> AttemptResult {
         let key = pod.meta.key();
         // A bound pod is dequeued by its cache event, not here: another pod may have its name by
@@ -319,8 +338,10 @@ impl Scheduler {
             self.report(&ObjectRef::to(pod), Severity::Normal, "Scheduled", message);
             return AttemptResult::Scheduled;
         };
+
         logging::debug!(pod = %key, node, %error, "not bound");
         self.report_write_error(pod, r#"Bind plugin "DefaultBinder""#, &error).await;
+
         let mut state = self.state.lock();
         let now = Instant::now().into_std();
         match self.pods.get(&key).filter(|seen| seen.meta.uid == pod.meta.uid) {
@@ -330,6 +351,7 @@ impl Scheduler {
             }
             _ => _ = state.snapshot.remove_pod(&pod.meta.uid),
         }
+
         state.pending.add_backoff(&key, now);
         state.room_freed(node, now);
         self.woken.notify_one();
@@ -359,6 +381,7 @@ impl Scheduler {
         if is_reported && pod.nominated == nominated {
             return;
         }
+
         let now = self.api.now();
         let condition =
             Condition { kind: "PodScheduled", status: "False", reason, message: &message };
@@ -374,6 +397,7 @@ impl Scheduler {
             }
             Ok(())
         };
+
         let key = pod.meta.key();
         let written = self.api.modify(&POD, &key, Subresource::Status, change).await;
         if let Err(error) = written {

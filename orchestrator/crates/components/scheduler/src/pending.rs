@@ -44,10 +44,10 @@ pub enum ClusterEvent {
     Storage,
 }
 
-/// Unschedulable pods of which none fits while one does not.
+/// A set of unschedulable pods with equal requirements: if one of them fits no node, none does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Class {
-    /// The name of the only node whose changes can help them, if there is one.
+    /// The fingerprint of the only node whose changes can help these pods, if there is one.
     pub(crate) node: Option<Fingerprint>,
     pub(crate) id: Fingerprint,
 }
@@ -59,6 +59,7 @@ impl Class {
     }
 }
 
+/// The highest priority first, then the order of arrival.
 type QueueOrder = (Reverse<i32>, u64);
 
 #[derive(Debug)]
@@ -70,18 +71,19 @@ struct Entry {
     /// The queue's counts of events when the pod was popped; `None` if the pod has changed since.
     seen: Option<EventCounts>,
     state: State,
-    /// Since when it could be scheduled, and how often it has been popped.
+    /// Since when the pod has been ready for scheduling.
     since: Option<Instant>,
+    /// How often the pod has been popped since then.
     pops: usize,
     /// The class that waits for the result of this pod's next attempt.
     tries_for: Option<Class>,
-    /// It was woken by the pod before it in that class, not by an event.
+    /// The pod was woken by the one before it in that class, not by an event.
     is_successor: bool,
-    /// Room was freed on its nominated node during its flight.
+    /// Room was freed on the pod's nominated node while the pod was in flight.
     skips_backoff: bool,
 }
 
-/// By [`ClusterEvent`].
+/// How often each [`ClusterEvent`] has happened.
 type EventCounts = [u64; EVENTS.len()];
 const EVENTS: [ClusterEvent; 4] =
     [ClusterEvent::Nodes, ClusterEvent::Room, ClusterEvent::Pods, ClusterEvent::Storage];
@@ -117,10 +119,12 @@ impl SchedulingQueue {
             entry.seen = None;
             return;
         }
+
         let arrival = self.arrivals;
         self.arrivals += 1;
         self.leave_class(key);
         self.detach(key);
+
         let entry = self.pods.entry(key.clone()).or_insert_with(|| Entry {
             order: (Reverse(priority), arrival),
             attempts: 0,
@@ -167,6 +171,7 @@ impl SchedulingQueue {
             let (_, key) = self.timers.pop_first().expect("a first element was just seen");
             self.activate(&key);
         }
+
         let (_, key) = self.active.pop_first()?;
         let entry = self.pods.get_mut(&key).expect("an active pod is pending");
         entry.state = State::InFlight;
@@ -196,6 +201,8 @@ impl SchedulingQueue {
             self.activate(key);
             return true;
         }
+
+        // A helpful event during the flight will not come again, so the pod must not wait for it.
         let has_missed = |seen: EventCounts| {
             let is_new = |event: &ClusterEvent| seen[*event as usize] != events[*event as usize];
             EVENTS.into_iter().filter(is_new).any(|event| why.may_be_resolved_by(event))
@@ -204,12 +211,14 @@ impl SchedulingQueue {
             self.add_backoff(key, now);
             return true;
         }
+
         let stays = entry.tries_for.take_if(|tried| *tried == class).is_some();
         let has_failed = !(stays && entry.is_successor);
         if has_failed {
             entry.backoff_until = Some(now + backoff(entry.attempts));
             entry.attempts = entry.attempts.saturating_add(1);
         }
+
         entry.state = State::Unschedulable(class, now + UNSCHEDULABLE_MAX);
         if !stays {
             self.send_to_back(key);
@@ -276,7 +285,7 @@ impl SchedulingQueue {
         }
     }
 
-    /// Gives a detached pod its new state.
+    /// Makes a detached pod active, at once or when its backoff ends.
     fn activate_after_backoff(&mut self, key: Key, now: Instant) {
         let entry = self.pods.get_mut(&key).expect("it was unschedulable");
         match entry.backoff_until {
@@ -320,7 +329,7 @@ impl SchedulingQueue {
     fn first_of(&self, class: Class) -> Option<&Key> {
         let ((found, _), key) =
             self.unschedulable.range((class, (Reverse(i32::MAX), 0))..).next()?;
-        (*found == class).then_some(key)
+        if *found == class { Some(key) } else { None }
     }
 
     fn stop_waiting(&mut self, class: Class) {

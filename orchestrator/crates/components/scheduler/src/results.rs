@@ -72,6 +72,7 @@ impl<V: Ord + Clone> ResultsByShape<V> {
         let kept = self.0.iter().rposition(|(other, _)| *other == shape);
         let mut results = kept.map_or_else(Results::new, |at| self.0.remove(at).1);
         results.refresh(journal, version);
+
         if self.0.len() == SHAPES_MAX {
             self.0.remove(0);
         }
@@ -83,8 +84,9 @@ impl<V: Ord + Clone> ResultsByShape<V> {
 /// The results of one shape, by position.
 pub(super) struct Results<V> {
     values: Vec<Option<V>>,
-    /// Bit sets.
+    /// A bit for each position that a search passes over.
     known: Vec<u64>,
+    /// A bit for each position whose result is dependent.
     dependent: Vec<u64>,
     /// How many nodes have each result.
     pub(super) tally: BTreeMap<V, usize>,
@@ -138,6 +140,7 @@ impl<V: Ord + Clone> Results<V> {
         self.values[at] = Some(value);
     }
 
+    /// Drops the results of changed nodes, and the dependent ones unless `version` is the same.
     fn refresh(&mut self, journal: &Journal, version: Option<Fingerprint>) {
         let behind = usize::try_from(journal.generation - self.generation).unwrap_or(usize::MAX);
         if behind > journal.changes.len() {
@@ -145,6 +148,7 @@ impl<V: Ord + Clone> Results<V> {
         } else if !self.values.is_empty() {
             journal.changes.range(..behind).flatten().for_each(|at| self.forget(*at));
         }
+
         if version.is_none() || version != self.version {
             for word in 0..self.dependent.len() {
                 while self.dependent[word] != 0 {
@@ -152,6 +156,7 @@ impl<V: Ord + Clone> Results<V> {
                 }
             }
         }
+
         for bits in [&mut self.known, &mut self.dependent] {
             bits.resize(journal.order.len().div_ceil(WORD), 0);
         }
@@ -164,6 +169,7 @@ impl<V: Ord + Clone> Results<V> {
         for bits in [&mut self.known, &mut self.dependent] {
             bits[at / WORD] &= !(1 << (at % WORD));
         }
+
         let Some(value) = value.take() else { return };
         match self.tally.get_mut(&value) {
             Some(nodes @ 2..) => *nodes -= 1,

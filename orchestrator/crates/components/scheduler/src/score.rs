@@ -28,16 +28,20 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
     if feasible.len() < 2 {
         return feasible.first().copied();
     }
+
     let snapshot = cycle.snapshot;
     let pod = cycle.pod;
     let requests = Requests::from(&pod.spec.requests);
     let (cpu, memory) = non_zero_requests(&requests);
+
+    // These scores are relative to the other feasible nodes, so all raw values come first.
     let slots = || feasible.iter().copied();
     let taints = Vec::from_iter(slots().map(|slot| soft_taints(snapshot, slot, pod)));
     let node_affinity =
         Vec::from_iter(slots().map(|slot| node_affinity_score(snapshot, slot, pod)));
     let pod_affinity = Vec::from_iter(slots().map(|slot| cycle.affinities.score(slot)));
     let spread = spread_counts(snapshot, pod, feasible);
+
     let taints_max = *taints.iter().max()?;
     let node_affinity_max = *node_affinity.iter().max()?;
     let spread_max = spread.iter().max()?.unwrap_or(0);
@@ -45,6 +49,7 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
     let spread_top = FULL + normalize(*spread.iter().flatten().min().unwrap_or(&0), spread_max);
     let pod_affinity_min = *pod_affinity.iter().min()?;
     let pod_affinity_range = pod_affinity.iter().max()? - pod_affinity_min;
+
     let image_locality = snapshot.images.scorer(pod, snapshot.node_count);
     let total = |nth: usize, slot: usize| {
         let used = snapshot.scored[slot];
@@ -59,6 +64,7 @@ pub(super) fn select_host(cycle: &CycleState<'_>, feasible: &[usize]) -> Option<
             + WEIGHT_AFFINITY * normalize(pod_affinity[nth] - pod_affinity_min, pod_affinity_range)
             + image_locality(slot)
     };
+
     let rank =
         |nth, slot: usize| (-total(nth, slot), snapshot.pods.used[slot], &snapshot.names[slot]);
     slots().enumerate().min_by_key(|&(nth, slot)| rank(nth, slot)).map(|(_, slot)| slot)

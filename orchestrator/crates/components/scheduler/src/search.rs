@@ -40,17 +40,18 @@ impl Search {
         nominated: &str,
     ) -> Result<usize, PendingReason> {
         let snapshot = cycle.snapshot;
-        let none = Evicted::default();
+        let no_victims = Evicted::default();
         if let Some(slot) = snapshot.node(nominated)
-            && cycle.filter(slot, &none).is_none()
+            && cycle.filter(slot, &no_victims).is_none()
         {
             return Ok(slot);
         }
+
         let mut feasible = Vec::new();
         let mut of_named = BTreeMap::new();
         let rejections = if let Some(names) = &cycle.named_nodes {
             for slot in names.iter().filter_map(|name| snapshot.node(name)) {
-                match cycle.filter(slot, &none) {
+                match cycle.filter(slot, &no_victims) {
                     Some(rejection) => *of_named.entry(rejection).or_insert(0) += 1,
                     None => feasible.push(slot),
                 }
@@ -59,6 +60,7 @@ impl Search {
         } else {
             self.scan(cycle, &mut feasible)
         };
+
         select_host(cycle, &feasible).ok_or_else(|| cycle.fit_error(rejections, Reason::Affinity))
     }
 
@@ -69,22 +71,24 @@ impl Search {
         feasible: &mut Vec<usize>,
     ) -> &BTreeMap<Rejection, usize> {
         let journal = &cycle.snapshot.journal;
-        let none = Evicted::default();
+        let no_victims = Evicted::default();
         let enough = self.enough.max(nodes_for_preferences(cycle));
         let results = self.rejections.get(journal, cycle.shape(), cycle.version(false));
+
         let mut positions = self.start..self.start + journal.order.len();
         while feasible.len() < enough
             && let Some(slot) = results.next_unknown(journal, &mut positions)
         {
             if !cycle.snapshot.alive[slot] {
                 results.skip(journal, slot);
-            } else if let Some(rejection) = cycle.filter(slot, &none) {
+            } else if let Some(rejection) = cycle.filter(slot, &no_victims) {
                 let is_dependent = rejection.is_dependent();
                 results.insert(journal, slot, rejection, is_dependent);
             } else {
                 feasible.push(slot);
             }
         }
+
         self.start = positions.start % journal.order.len().max(1);
         &results.tally
     }
@@ -98,5 +102,7 @@ fn nodes_for_preferences(cycle: &CycleState<'_>) -> usize {
     if affinity.node_affinity.preferred.is_empty() && affinity.pod_affinity.preferred.is_empty() {
         return 0;
     }
+
+    // The formula of upstream's `numFeasibleNodesToFind`.
     nodes * 50_usize.saturating_sub(nodes / 125).max(5) / 100
 }

@@ -42,15 +42,19 @@ pub(super) struct State {
 /// The writes that follow from a scheduling cycle.
 #[derive(Debug)]
 pub(super) enum Action {
+    /// Binds the pod to this node.
     Bind(String),
-    /// The bindings that are still to be written; none if the pod only waits for them to complete.
+    /// Binds the pod's volumes for this node. The list has the bindings that are still to be
+    /// written; none if the pod only waits for them to complete.
     BindVolumes(String, Vec<Binding>),
-    /// Without victims, the pod waits for those of its last preemption.
+    /// Nominates the pod for a node, and evicts the victims. Without victims, the pod waits for
+    /// those of its last preemption.
     Preempt {
         node: String,
         victims: Vec<Arc<Pod>>,
         why: PendingReason,
     },
+    /// Reports with this message that the pod cannot be scheduled.
     ReportFailure(String, PendingReason),
     /// The pod goes on waiting, and there is nothing new to report.
     Wait,
@@ -61,12 +65,16 @@ impl State {
     pub(super) fn schedule(&mut self, pod: &Arc<Pod>, now: Instant) -> Action {
         let key = pod.meta.key();
         let uid = &pod.meta.uid;
+
+        // The pod must not compete with the room that an earlier cycle has kept for it.
         let was_nominated = self.nominated.remove(pod);
         self.snapshot.remove_pod(uid);
         self.nominated.count_for(&mut self.snapshot, pod.priority);
+
         let (action, class) =
             self.choose_action(pod, was_nominated.as_ref().unwrap_or(&pod.nominated));
         let class = class.unwrap_or_else(|| Class::single(&key));
+
         // The chosen node, and why the pod waits unless it stays in flight.
         let (node, why) = match &action {
             Action::Bind(node) => {
@@ -75,30 +83,37 @@ impl State {
             }
             Action::BindVolumes(node, bindings) => {
                 self.nominate(pod, node, false, class);
-                if !bindings.is_empty() {
+                if bindings.is_empty() {
+                    (Some(node), Some(&PendingReason::Volumes))
+                } else {
                     let assumed = (node.clone(), bindings.clone());
                     self.snapshot.storage.assumed.insert(uid.clone(), assumed);
+                    (Some(node), None)
                 }
-                (Some(node), bindings.is_empty().then_some(&PendingReason::Volumes))
             }
             Action::Preempt { node, victims, why } => {
                 self.nominate(pod, node, true, class);
-                (Some(node), victims.is_empty().then_some(why))
+                if victims.is_empty() { (Some(node), Some(why)) } else { (Some(node), None) }
             }
             Action::ReportFailure(_, why) => (None, Some(why)),
             Action::Wait => (None, None),
         };
-        if let Some(was) = was_nominated.filter(|was| Some(was) != node) {
-            self.room_freed(&was, now);
+
+        if let Some(former_node) = was_nominated
+            && Some(&former_node) != node
+        {
+            self.room_freed(&former_node, now);
         }
+
         let Some(why) = why else {
             self.pending.leave_class(&key);
             return action;
         };
-        if self.pending.park(&key, why, class, now) { action } else { Action::Wait }
+        let has_failed = self.pending.park(&key, why, class, now);
+        if has_failed { action } else { Action::Wait }
     }
 
-    /// What to do for a pod, and its class if no node passes the filters.
+    /// Chooses the action for a pod. Also returns the pod's class if no node passes the filters.
     fn choose_action(&mut self, pod: &Pod, nominated: &str) -> (Action, Option<Class>) {
         let snapshot = &self.snapshot;
         let failure = |why: PendingReason, futile: String| match why {
@@ -107,6 +122,7 @@ impl State {
             }
             _ => Action::ReportFailure(why.to_string(), why),
         };
+
         let cycle = match CycleState::new(snapshot, pod) {
             Ok(cycle) => cycle,
             Err(why) => return (failure(why, unresolvable(pod, snapshot.node_count)), None),
@@ -115,6 +131,7 @@ impl State {
             Ok(slot) => return (bind(&cycle, slot), None),
             Err(why) => why,
         };
+
         let preemption = self.victims.preempt(&cycle, nominated);
         let class = cycle.class(&why, preemption.is_ok());
         let action = match preemption {
@@ -132,7 +149,7 @@ impl State {
         self.nominated.insert(&mut self.snapshot, Nomination { pod, node, preempts, class });
     }
 
-    /// A pod has released resources on a node.
+    /// Retries the pods that may fit, now that a pod has released resources on a node.
     pub(super) fn room_freed(&mut self, node: &str, now: Instant) {
         self.requeue_on_node(ClusterEvent::Room, node, now);
     }
@@ -143,14 +160,15 @@ impl State {
         self.pending.requeue_on_node(event, node, now);
     }
 
-    /// The writes that prepare a pod's node have ended, and the caches show them. `why` it waits
-    /// now; `None` if they have failed.
+    /// Returns a pod to the queue once the writes that prepare its node have ended and the caches
+    /// show them. `why` is the reason for which it waits now; `None` if the writes have failed.
     pub(super) fn prepared(&mut self, pod: &Pod, why: Option<PendingReason>, now: Instant) {
         let key = pod.meta.key();
         let uid = &pod.meta.uid;
         if self.snapshot.storage.assumed.remove(uid).is_some() && why.is_none() {
             self.pending.requeue_on(ClusterEvent::Storage, now);
         }
+
         // Without a nomination the pod is gone or bound, and another may have its name.
         let Some(nomination) = self.nominated.get(pod) else { return };
         match why {
@@ -178,12 +196,14 @@ impl State {
 
     pub(super) fn budget_changed(&mut self, change: &Change<'_, PodDisruptionBudget>) {
         mirror(&mut self.snapshot.budgets, change);
+
         let index = &mut self.snapshot.budget_selectors;
         let namespace = &change.latest().meta.namespace;
         match change.new.and_then(|budget| budget.spec.selector.clone()) {
             Some(selector) => index.insert(change.key.clone(), namespace, selector),
             None => index.remove(change.key),
         }
+
         self.victims.budgets_version += 1;
     }
 
@@ -232,6 +252,7 @@ impl State {
         let node = change.latest().node();
         let all = &mut self.snapshot.storage.attachments;
         mirror(all.entry(node.to_owned()).or_default(), change);
+
         if change.new.is_none() {
             if all[node].is_empty() {
                 all.remove(node);
@@ -240,14 +261,17 @@ impl State {
         }
     }
 
+    /// Applies a pod's change: an unbound pod enters the queue, and a bound one counts on its node.
     pub(super) fn pod_changed(&mut self, change: &Change<'_, Pod>, now: Instant) {
         claim_uses(change.old).for_each(|entry| _ = self.consumers.remove(&entry));
         self.consumers.extend(claim_uses(change.new));
+
+        // Release what the old pod held, if it is deleted, replaced or counts no longer.
         let counts =
             |pod: &&Arc<Pod>| needs_scheduling(pod) || !(pod.node.is_empty() || pod.is_terminal());
         let new = change.new.filter(counts);
-        if let Some(old) =
-            change.old.filter(|old| new.is_none_or(|new| new.meta.uid != old.meta.uid))
+        if let Some(old) = change.old
+            && new.is_none_or(|new| new.meta.uid != old.meta.uid)
         {
             self.pending.remove(change.key);
             if let Some(node) = self.end_nomination(old) {
@@ -255,6 +279,7 @@ impl State {
                 self.room_freed(&node, now);
             }
         }
+
         let Some(pod) = new else { return };
         if pod.node.is_empty() {
             if change.old.is_none_or(|old| scheduling_inputs_differ(old, pod)) {
@@ -272,6 +297,7 @@ impl State {
             }
             return;
         }
+
         let is_resized = change.old.is_some_and(|old| old.spec.requests != pod.spec.requests);
         // A pod that was bound before is neither queued nor nominated.
         let was_bound =
@@ -286,6 +312,8 @@ impl State {
         if let Some(node) = freed {
             self.room_freed(&node, now);
         }
+
+        // Pod affinity and topology spread depend on where pods are, and on their labels.
         let same = |old: &Arc<Pod>| {
             old.node == pod.node
                 && old.meta.labels == pod.meta.labels
@@ -328,6 +356,7 @@ fn bind(cycle: &CycleState<'_>, slot: usize) -> Action {
     if bindings.is_empty() {
         return Action::Bind(node);
     }
+
     bindings.retain(|binding| !snapshot.storage.shows(binding));
     Action::BindVolumes(node, bindings)
 }
