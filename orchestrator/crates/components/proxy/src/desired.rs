@@ -3,7 +3,7 @@
 //! Besides the Services, the plan holds the host ports of this node's pods, and on a node that is
 //! no master the way to the ingress proxies. Both are planned like Services with node ports.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(super) struct DesiredState {
     config: Config,
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
-    /// Holds this node, whole.
+    /// A cache with this node's whole object; `nodes` may have only summaries.
     pub(super) own_node: Cache<Node>,
     nodes: Cache<Node>,
     pub(super) host_ports: HostPorts,
@@ -86,6 +86,7 @@ impl DesiredState {
     pub(super) async fn follow(&self, dirty: &DirtySet) {
         let marks = dirty.clone();
         self.services.subscribe(move |change| marks.add(change.key.to_string()));
+
         let marks = dirty.clone();
         self.slices.subscribe(move |change| {
             if change.sides().any(|slice| IngressServer::depend_on(slice)) {
@@ -95,6 +96,7 @@ impl DesiredState {
             let services = change.sides().filter_map(|slice| slice.service());
             services.for_each(|service| marks.add(service.to_string()));
         });
+
         let marks = dirty.clone();
         let services = self.services.clone();
         let own = self.config.node_name.clone();
@@ -107,6 +109,7 @@ impl DesiredState {
                 services.keys().iter().for_each(|key| marks.add(key.to_string()));
             }
         });
+
         let marks = dirty.clone();
         let slices = self.slices.clone();
         let nodes = self.nodes.clone();
@@ -116,6 +119,7 @@ impl DesiredState {
                 marks.add(PORTS.to_owned());
             }
         });
+
         self.follow_cluster_ports(dirty);
         self.services.synced().await;
         self.slices.synced().await;
@@ -143,6 +147,7 @@ impl DesiredState {
                 host_ports.mark_all(&marks);
             }
         });
+
         let marks = dirty.clone();
         self.nodes.subscribe(move |change| {
             let [old, new] = [change.old, change.new].map(|node| {
@@ -161,6 +166,7 @@ impl DesiredState {
         if dirty.remove(ADDRESSES) {
             dirty.append(&mut self.conflicts.dependents);
         }
+
         let mut reserve = dirty.contains(PORTS);
         for name in &dirty {
             self.conflicts.dependents.remove(name);
@@ -172,8 +178,9 @@ impl DesiredState {
             self.reserve(node.as_deref());
             dirty.insert(PORTS.to_owned());
         }
+
         let mut changes = Changes::default();
-        let mut there = Vec::new();
+        let mut present = Vec::new();
         let mut gone = Vec::new();
         let neighbours = Neighbours::of(&self.config.table);
         let mut neighbours = neighbours.unwrap_or_else(|error| {
@@ -189,16 +196,17 @@ impl DesiredState {
                         self.yield_ports(&name, &mut service, others);
                     }
                     self.withhold_cluster_ports(&name, &mut service);
-                    there.push((name, (service, slices)));
+                    present.push((name, (service, slices)));
                 }
                 None => gone.push(name),
             }
         }
+
         let plan = Arc::make_mut(&mut self.plan);
         for name in gone {
             changes.append(plan.set(&name, None, &[]));
         }
-        for (name, (service, slices)) in there {
+        for (name, (service, slices)) in present {
             changes.append(plan.set(&name, Some(&service), &slices));
         }
         changes
@@ -216,19 +224,22 @@ impl DesiredState {
             all.iter().flat_map(|server| server.ports.values().copied()).collect()
         };
         let taken = ports(&servers);
+
         let address = node.and_then(exposure::address_of);
         let is_here = |server: &IngressServer| Some(server.address) == address.map(IpAddr::V4);
         let forwards = !self.config.is_master && address.is_some() && !servers.iter().any(is_here);
         servers.retain(|server| forwards && server.is_shared);
         let mut forwarded = ports(&servers);
         forwarded.retain(|port| !self.host_ports.has(*port));
+
         // Other cloud controllers use the same finalizer, and need none of the node's ports.
         let has_balancers = |node: &Node| {
             exposure::provider_of(node) == Some(exposure::PROVIDER) && exposure::is_included(node)
         };
-        let address = address.filter(|_| node.is_some_and(has_balancers));
+        let address = if node.is_some_and(has_balancers) { address } else { None };
         let ingress = IngressPorts { taken, forwarded };
         self.reserved.send_modify(|report| self.reservations.sync(address, &ingress, report));
+
         self.to_ingress = to_ingress(&servers, &self.reserved.borrow());
         self.relay(&servers);
         self.to_ingress.0.ports.retain(|port| !self.relays.has(port.port));
@@ -236,19 +247,24 @@ impl DesiredState {
 
     /// Relays the forwarded ports in place of translating them, if all proxies ask for that.
     fn relay(&mut self, servers: &[IngressServer]) {
-        let is_wanted = servers.iter().all(|server| server.accepts_relays);
+        if !servers.iter().all(|server| server.accepts_relays) {
+            self.relays.set(BTreeMap::new());
+            return;
+        }
+
         let masters = |port: u16, is_ready: bool| {
             let has_port = |it: &&IngressServer| it.ports.values().any(|own| *own == port);
             let servers = servers.iter().filter(has_port).filter(|it| it.is_ready == is_ready);
             let nodes = servers.filter_map(|server| self.nodes.get(&Key::cluster(&server.node)));
             nodes.filter_map(|node| Some((exposure::relay_address(&node)?, port).into())).collect()
         };
-        let ports = self.reservations.forwarded().filter(|_| is_wanted).map(|(port, socket)| {
+        let ports = self.reservations.forwarded().map(|(port, socket)| {
             (port, (socket, Masters { ready: masters(port, true), others: masters(port, false) }))
         });
         self.relays.set(ports.collect());
     }
 
+    /// Gives a Service's health check node port the number of ready endpoints on this node.
     fn report_health(&mut self, name: &str, slices: &[plan::Slice]) {
         let key = view::key(name);
         let port = self.services.get(&key).map_or(0, |service| service.spec.health_check_node_port);
@@ -269,6 +285,7 @@ impl DesiredState {
                     && others.forward(port.protocol, *at)
             });
             let Some(number) = number else { continue };
+
             port.node_port = None;
             logging::warn!(name, number, "another cluster of this machine forwards this port");
             if let Some(service) = self.services.get(&view::key(name)) {
@@ -287,13 +304,17 @@ impl DesiredState {
         let Some((Frontend { address, protocol, port, .. }, owner)) = conflicts.first() else {
             return;
         };
-        // All nodes find the same of a Service, so they leave its event to the masters that are nodes.
+
+        // All nodes find the same conflicts for a Service, so they leave its event to the masters
+        // that are nodes.
         let has_master = || self.nodes.list().iter().any(|node| cluster_ports::is_master(node));
         let service = || {
             let service = self.services.get(&view::key(name))?;
-            (self.config.is_master || !has_master()).then(|| ObjectRef::to(&*service))
+            let reports = self.config.is_master || !has_master();
+            if reports { Some(ObjectRef::to(&*service)) } else { None }
         };
         let Some(about) = self.host_ports.reference(name).or_else(service) else { return };
+
         let protocol = protocol.name();
         let owner = owner.name();
         let kind = &about.kind.kind;
@@ -317,14 +338,18 @@ impl DesiredState {
         if let Some(pod) = self.host_ports.get(name) {
             return pod.map(|(service, slice)| (service, vec![slice]));
         }
+
         let service = self.services.get(&view::key(name))?;
         if service.meta.labels.contains_key(OTHER_PROXY) {
             return None;
         }
+
         let here = Place { node: &self.config.node_name, zone };
         let slices = self.slices.by(Index::Service, name);
         let mut slices = Vec::from_iter(slices.iter().filter_map(|slice| view::slice(slice, here)));
-        if let Some(socket) = self.config.dns_server.filter(|_| is_built_in_dns(&service)) {
+        if let Some(socket) = self.config.dns_server
+            && is_built_in_dns(&service)
+        {
             // Queries stay on this node; only the port of the metrics follows its slice.
             slices.retain(|slice| slice.ports.iter().all(|port| port.name == "metrics"));
             slices.push(view::dns_server(socket));
@@ -348,7 +373,7 @@ impl DesiredState {
     }
 }
 
-/// With a selector, `kube-dns` leads to the pods of a user's own DNS server.
+/// Whether this is `kube-dns` without a selector. With one, it leads to a user's own DNS pods.
 fn is_built_in_dns(service: &Service) -> bool {
     service.meta.name == cluster_dns::NAME
         && service.meta.namespace == cluster_dns::NAMESPACE
@@ -378,6 +403,7 @@ fn to_ingress(servers: &[IngressServer], reserved: &ReservedPorts) -> Planned {
     let numbers: BTreeSet<&u16> = servers.iter().flat_map(|server| server.ports.values()).collect();
     let ports =
         numbers.into_iter().map(target).filter(|port| reserved.ingress.contains(&port.name));
+
     let slice = |server: &IngressServer| {
         let IpAddr::V4(address) = server.address else { return None };
         let ready = server.is_ready;
@@ -388,6 +414,7 @@ fn to_ingress(servers: &[IngressServer], reserved: &ReservedPorts) -> Planned {
             endpoints: vec![endpoint],
         })
     };
+
     let service = plan::Service { ports: ports.collect(), ..plan::Service::default() };
     (service, servers.iter().filter_map(slice).collect())
 }

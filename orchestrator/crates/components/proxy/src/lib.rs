@@ -118,6 +118,7 @@ pub fn preflight() -> Result<(), Error> {
     let frontend = Frontend::new(Ipv4Addr::new(192, 0, 2, 1), Protocol::Tcp, 1);
     // A Service with session affinity needs every kind of expression.
     let service = Element::Service { frontend, count: 1, affinity: Some(1) };
+
     let mut writer =
         Writer::new("preflight-orchestrator", Ranges { cluster: range, service: range });
     let table = writer.replace(&[service]).dry_run();
@@ -131,12 +132,14 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     install_service_route(ranges.service, config.metric).await.map_err(Error::Route)?;
     let checked = tokio::task::spawn_blocking(preflight).await;
     checked.map_err(|error| Error::Open(io::Error::other(error).into()))??;
+
     let route = routes::maintain(ranges.service, config.metric);
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
     // At the node's address, the DNS server would resolve for the whole network.
     kernel.writer.private = config.dns_server.filter(|at| !ranges.cluster.contains(*at.ip()));
     let mut monitor =
         TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
+
     let node = config.node_name.clone();
     let policies = policy::enforce(&context, config.clone());
     let mut desired = DesiredState::new(context.clone(), config);
@@ -144,10 +147,12 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
     let reserved = desired.reserved.subscribe();
     let report =
         reservations::report(context.api(COMPONENT), own_node, Key::cluster(&node), reserved);
+
     let dirty = DirtySet::default();
     let instruments = context.metrics().get::<Instruments>();
     // Before the subscriber that wakes the sync loop, which then finds the change's trigger time.
     instruments.follow(&context.caches.get());
+
     let host_ports = desired.host_ports.clone();
     let pods = host_ports.follow(&context, &node, &dirty, stop.clone());
     let services = async {
@@ -158,6 +163,7 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
         }
         write(&mut desired, &dirty, &mut kernel, &mut monitor, &instruments, &stop).await
     };
+
     // Services and pods both end on `stop`; a failure returns at once.
     tokio::select! {
         result = services => result,
@@ -182,6 +188,7 @@ async fn write(
     let mut flows = false;
     let mut port_retry = tokio::time::interval(PORT_RETRY);
     port_retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         let began = Instant::now();
         let pending = instruments.pending();
@@ -189,6 +196,7 @@ async fn write(
         let pause = (began.elapsed() * 9).min(PAUSE_MAX);
         changes.again.iter().for_each(|name| dirty.add(name.clone()));
         flows |= changes.flows;
+
         if full_sync || !changes.is_empty() {
             full_sync = !kernel.write(full_sync, &changes, &desired.plan).await;
             instruments.wrote(began.elapsed(), !full_sync);
@@ -197,10 +205,13 @@ async fn write(
         if !full_sync {
             instruments.programmed(pending);
         }
+
+        // Only once the rules are written: a flow cleared earlier could get its old endpoint again.
         if flows && !full_sync {
             desired.clear_stale_flows().await;
             flows = false;
         }
+
         if changes.planned > LARGE_PLAN {
             tokio::time::sleep(pause).await;
         }
@@ -281,6 +292,7 @@ impl Kernel {
         } else {
             self.writer.change(changes)
         };
+
         let result = commit(&mut self.socket, batch).await;
         if let Err(error) = &result {
             logging::warn!(%error, "Services were not written; replacing the table");

@@ -57,7 +57,7 @@ impl Protocol {
         }
     }
 
-    /// Its number in the IP header.
+    /// The protocol's number in the IP header.
     pub(super) fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,
@@ -84,7 +84,8 @@ pub(super) struct Frontend {
     pub(super) address: Ipv4Addr,
     pub(super) protocol: Protocol,
     pub(super) port: u16,
-    /// For pods and the node itself, before the frontend that all clients have.
+    /// Whether the frontend is only for pods and the node itself. Such a frontend is looked up
+    /// before the one for all clients.
     pub(super) internal: bool,
 }
 
@@ -102,7 +103,7 @@ pub(super) struct Service {
     pub(super) addresses: Vec<Ipv4Addr>,
     /// The `externalIPs`.
     pub(super) external: Vec<Ipv4Addr>,
-    /// The frontends outside its ClusterIP that it does not get: the cluster needs them.
+    /// The external frontends that the Service does not get, because the cluster needs them.
     pub(super) withheld: BTreeSet<Frontend>,
     /// The `loadBalancerSourceRanges`; `None` admits all clients.
     pub(super) sources: Option<BTreeSet<Cidr>>,
@@ -145,9 +146,9 @@ pub(super) struct Endpoint {
     pub(super) terminating: bool,
     /// Whether the endpoint runs on this node.
     pub(super) local: bool,
-    /// Whether its hints name this node; `None` if they name no node.
+    /// Whether the endpoint's hints name this node; `None` if they name no node.
     pub(super) for_node: Option<bool>,
-    /// The same for this node's zone.
+    /// Whether the endpoint's hints name this node's zone; `None` if they name no zone.
     pub(super) for_zone: Option<bool>,
 }
 
@@ -201,7 +202,7 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Nothing to write.
+    /// Whether no element changes.
     pub(super) fn is_empty(&self) -> bool {
         self.remove.is_empty() && self.add.is_empty()
     }
@@ -224,7 +225,7 @@ pub(super) struct Plan {
     frontends: BTreeMap<Frontend, FrontendState>,
     /// The Services that wait for a frontend that another Service owns.
     waiting: BTreeMap<Frontend, BTreeSet<String>>,
-    /// The same by Service.
+    /// The reverse of `waiting`: the frontends that each Service waits for.
     wanted: BTreeMap<String, Vec<Frontend>>,
     /// How many frontends need each of the elements that they share.
     shared: BTreeMap<Element, usize>,
@@ -235,9 +236,9 @@ pub(super) struct Plan {
 /// The backends and options programmed for a frontend.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct FrontendState {
-    /// In the order of their indexes in the `ep` map.
+    /// The backends, in the order of their indexes in the `ep` map.
     backends: Vec<Backend>,
-    /// The addresses of those on other machines.
+    /// The addresses of the backends on other machines.
     remote: BTreeSet<Ipv4Addr>,
     affinity: Option<u32>,
     refusal: Option<Refusal>,
@@ -266,7 +267,7 @@ impl Frontend {
         Self { address, protocol, port, internal: false }
     }
 
-    /// Whether it stands for every address of the node.
+    /// Whether the frontend stands for every address of the node.
     pub(super) fn is_node_port(self) -> bool {
         self.address.is_unspecified()
     }
@@ -284,6 +285,8 @@ impl Plan {
         let affinity = service.and_then(|service| service.affinity);
         let planned = slices.iter().map(|slice| slice.endpoints.len()).sum();
         let mut changes = Changes { planned, ..Changes::default() };
+
+        // A frontend that the Service gives up goes to the Services that wait for it.
         self.stop_waiting(name);
         let before = self.services.remove(name).unwrap_or_default();
         for frontend in before.iter().filter(|frontend| !desired.contains_key(frontend)) {
@@ -291,6 +294,7 @@ impl Plan {
             changes.flows |= self.flows.remove(frontend).is_some();
             changes.again.extend(self.waiting.remove(frontend).unwrap_or_default());
         }
+
         let mut owned = BTreeSet::new();
         for (frontend, Targets { backends, remote, serving, refusal, sources }) in desired {
             // Addresses are allocated uniquely. If two Services claim one anyway, the first keeps
@@ -300,13 +304,15 @@ impl Plan {
                 self.wanted.entry(name.to_owned()).or_default().push(frontend);
                 continue;
             }
-            let held = self.frontends.get(&frontend).map_or(&[][..], |choice| &choice.backends);
+
+            let held = self.frontends.get(&frontend).map_or(&[][..], |state| &state.backends);
             let backends = assign_indexes(held, &backends);
             self.replace(
                 frontend,
                 FrontendState { backends, remote, affinity, refusal, sources },
                 &mut changes,
             );
+
             if frontend.protocol == Protocol::Udp {
                 let previous = self.flows.insert(frontend, serving).unwrap_or_default();
                 // Before there was an endpoint, a flow led to the node itself.
@@ -314,6 +320,7 @@ impl Plan {
             }
             owned.insert(frontend);
         }
+
         if !owned.is_empty() {
             self.services.insert(name.to_owned(), owned);
         }
@@ -323,8 +330,8 @@ impl Plan {
     /// All elements, for a full sync.
     pub(super) fn everything(&self) -> Vec<Element> {
         let mut all = Vec::new();
-        for (frontend, choice) in &self.frontends {
-            all.extend(elements(*frontend, choice));
+        for (frontend, state) in &self.frontends {
+            all.extend(elements(*frontend, state));
         }
         all.extend(self.shared.keys());
         all
@@ -344,9 +351,15 @@ impl Plan {
         is_pod: impl Fn(Ipv4Addr) -> bool,
     ) -> bool {
         let frontend = |address| Frontend::new(address, Protocol::Udp, flow.to.port);
-        let at_node = || self.flows.get(&frontend(Ipv4Addr::UNSPECIFIED));
-        let serving = self.flows.get(&frontend(flow.to.address));
-        match serving.or_else(|| at_node().filter(|_| is_local(flow.to.address))) {
+        let mut serving = self.flows.get(&frontend(flow.to.address));
+        if serving.is_none()
+            && let Some(at_node_port) = self.flows.get(&frontend(Ipv4Addr::UNSPECIFIED))
+            && is_local(flow.to.address)
+        {
+            serving = Some(at_node_port);
+        }
+
+        match serving {
             Some(serving) => !serving.contains(&flow.from),
             // The Service is gone as a whole.
             None => flow.to != flow.from && is_pod(flow.from.address),
@@ -363,20 +376,24 @@ impl Plan {
         }
     }
 
-    fn replace(&mut self, frontend: Frontend, choice: FrontendState, changes: &mut Changes) {
+    /// Gives a frontend a new state, and adds the difference in its elements to `changes`.
+    fn replace(&mut self, frontend: Frontend, state: FrontendState, changes: &mut Changes) {
         let before = self.frontends.remove(&frontend).unwrap_or_default();
-        if before != choice {
+        if before != state {
             let held: BTreeSet<Element> = elements(frontend, &before).collect();
-            let desired: BTreeSet<Element> = elements(frontend, &choice).collect();
+            let desired: BTreeSet<Element> = elements(frontend, &state).collect();
             changes.remove.extend(held.difference(&desired));
             changes.add.extend(desired.difference(&held));
-            self.count_shared(&before, &choice, changes);
+            self.count_shared(&before, &state, changes);
         }
-        if !choice.backends.is_empty() || choice.refusal.is_some() {
-            self.frontends.insert(frontend, choice);
+
+        if !state.backends.is_empty() || state.refusal.is_some() {
+            self.frontends.insert(frontend, state);
         }
     }
 
+    /// Updates the use counts of shared elements. New uses are counted first, so that an element
+    /// which stays is not removed and added again.
     fn count_shared(&mut self, before: &FrontendState, after: &FrontendState, out: &mut Changes) {
         for element in shared_elements(after) {
             let uses = self.shared.entry(element).or_default();
@@ -385,6 +402,7 @@ impl Plan {
                 out.add.push(element);
             }
         }
+
         for element in shared_elements(before) {
             let uses = self.shared.get_mut(&element).expect("counted when it was placed");
             *uses -= 1;
@@ -397,31 +415,35 @@ impl Plan {
 }
 
 /// The elements that a frontend shares with all that have a backend at the same address.
-fn shared_elements(choice: &FrontendState) -> impl Iterator<Item = Element> {
-    let hairpins = choice.backends.iter().map(|backend| Element::Hairpin(backend.address));
-    hairpins.chain(choice.remote.iter().copied().map(Element::Remote))
+fn shared_elements(state: &FrontendState) -> impl Iterator<Item = Element> {
+    let hairpins = state.backends.iter().map(|backend| Element::Hairpin(backend.address));
+    hairpins.chain(state.remote.iter().copied().map(Element::Remote))
 }
 
 /// The elements of a frontend.
-fn elements(frontend: Frontend, choice: &FrontendState) -> impl Iterator<Item = Element> {
-    let FrontendState { backends, affinity, refusal, sources, .. } = choice;
+fn elements(frontend: Frontend, state: &FrontendState) -> impl Iterator<Item = Element> {
+    let FrontendState { backends, affinity, refusal, sources, .. } = state;
     visits::add(backends.len());
+
     let count = u32::try_from(backends.len()).expect("a store cannot hold 2^32 endpoints");
-    let head = Element::Service { frontend, count, affinity: *affinity };
+    let verdict = match refusal {
+        Some(Refusal::Reject) => Some(Element::Closed(frontend)),
+        Some(Refusal::Drop) => Some(Element::Dropped(frontend)),
+        None if count > 0 => Some(Element::Service { frontend, count, affinity: *affinity }),
+        None => None,
+    };
+
     let numbered = (0..).zip(backends).map(move |(index, backend)| (index, *backend));
     let numbered =
         numbered.map(move |(index, backend)| Element::Endpoint { frontend, index, backend });
-    let sticky = backends.iter().filter(|_| affinity.is_some());
-    let sticky = sticky.map(move |backend| Element::Sticky { frontend, backend: *backend });
-    let head = match refusal {
-        Some(Refusal::Reject) => Some(Element::Closed(frontend)),
-        Some(Refusal::Drop) => Some(Element::Dropped(frontend)),
-        None => (count > 0).then_some(head),
-    };
-    let restricted = sources.is_some().then_some(Element::Restricted(frontend));
+    let sticky: &[Backend] = if affinity.is_some() { backends.as_slice() } else { &[] };
+    let sticky = sticky.iter().map(move |backend| Element::Sticky { frontend, backend: *backend });
+
+    let restricted = if sources.is_some() { Some(Element::Restricted(frontend)) } else { None };
     let admitted =
         sources.iter().flatten().map(move |&sources| Element::Admitted { frontend, sources });
-    head.into_iter().chain(numbered).chain(sticky).chain(restricted).chain(admitted)
+
+    verdict.into_iter().chain(numbered).chain(sticky).chain(restricted).chain(admitted)
 }
 
 /// The desired endpoints and options of a frontend.
@@ -444,14 +466,16 @@ fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, 
         let inside = select_endpoints(service.local_only, slices, port);
         let outside = select_endpoints(service.external_local_only, slices, port);
         // No other rule keeps packets to an external address from leaving the node.
-        let closed = outside.backends.is_empty().then_some(Refusal::Reject);
+        let closed = if outside.backends.is_empty() { Some(Refusal::Reject) } else { None };
         let external = Targets { refusal: outside.refusal.or(closed), ..outside.clone() };
+
         let clusters = service.addresses.iter().map(|address| (*address, port.port, &inside));
         let externals = service.external.iter().map(|address| (*address, port.port, &external));
         let restricted = Targets { sources: service.sources.clone(), ..external.clone() };
         let balanced = port.balanced.iter().map(|address| (*address, port.port, &restricted));
         let at = port.node_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
         let nodes = port.node_port.map(|number| (at, number, &outside));
+
         let mut add = |frontend, targets: &Targets| {
             if !targets.backends.is_empty() || targets.refusal.is_some() {
                 frontends.insert(frontend, targets.clone());
@@ -460,7 +484,13 @@ fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, 
         for (address, number, targets) in clusters {
             add(Frontend::new(address, port.protocol, number), targets);
         }
-        let internal = service.external_local_only.then(|| select_endpoints(false, slices, port));
+
+        // The external policy `Local` does not bind pods and the node itself.
+        let internal = if service.external_local_only {
+            Some(select_endpoints(false, slices, port))
+        } else {
+            None
+        };
         for (address, number, targets) in externals.chain(balanced).chain(nodes) {
             let frontend = Frontend::new(address, port.protocol, number);
             if service.withheld.contains(&frontend) {
@@ -487,10 +517,12 @@ fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> T
             usable.extend(slice.endpoints.iter().map(|endpoint| (backend(endpoint), endpoint)));
         }
     }
+
     usable.retain(|(_, endpoint)| endpoint.ready || endpoint.serving);
     let serving = usable.iter().map(|(backend, _)| *backend).collect();
+
     usable.retain(|(_, endpoint)| endpoint.ready || endpoint.terminating);
-    let any = !usable.is_empty();
+    let has_any_in_cluster = !usable.is_empty();
     usable.retain(|(_, endpoint)| endpoint.local || !local_only);
     if usable.iter().any(|(_, endpoint)| endpoint.ready) {
         usable.retain(|(_, endpoint)| endpoint.ready);
@@ -498,6 +530,7 @@ fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> T
             follow_hints(&mut usable);
         }
     }
+
     Targets {
         backends: usable.iter().map(|(backend, _)| *backend).collect(),
         remote: usable
@@ -506,7 +539,7 @@ fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> T
             .map(|(_, endpoint)| endpoint.address)
             .collect(),
         serving,
-        refusal: (any && usable.is_empty()).then_some(Refusal::Drop),
+        refusal: if has_any_in_cluster && usable.is_empty() { Some(Refusal::Drop) } else { None },
         sources: None,
     }
 }
@@ -534,12 +567,14 @@ fn assign_indexes(held: &[Backend], desired: &BTreeSet<Backend>) -> Vec<Backend>
         .map(|backend| if staying.contains(backend) { Some(*backend) } else { new.next().copied() })
         .collect();
     slots.extend(new.map(|backend| Some(*backend)));
+
     // The holes left are closed from the end: the last endpoint moves into the first hole.
     for hole in 0..slots.len() {
         while slots.get(hole) == Some(&None) {
             slots.swap_remove(hole);
         }
     }
+
     let placed: Vec<Backend> = slots.into_iter().flatten().collect();
     assert_eq!(placed.len(), desired.len(), "every endpoint has one number");
     placed

@@ -149,7 +149,7 @@ struct DispatchChain {
     node_port: bool,
     internal: bool,
     count: u32,
-    /// In seconds.
+    /// The time-out of session affinity, in seconds.
     affinity: Option<u32>,
 }
 
@@ -183,6 +183,7 @@ impl Writer {
         batch.reset_table();
         declare_sets(&mut batch);
         self.declare_chains(&mut batch);
+
         self.chains = Chains::default();
         self.chains.acquire(&mut batch, elements);
         add_elements(&mut batch, elements);
@@ -194,36 +195,43 @@ impl Writer {
         Request::get_table(&self.table)
     }
 
-    /// Writes what changed.
+    /// The transaction that applies `changes`.
     pub(super) fn change(&mut self, changes: &Changes) -> Request {
         let mut batch = Batch::new(FAMILY_IPV4, &self.table);
         for (set, elements) in by_set(&changes.remove) {
             batch.delete_elements(set, elements.into_iter().map(encode));
         }
+
+        // A chain must exist before an element leads to it, and can go only when none does.
         self.chains.acquire(&mut batch, &changes.add);
         add_elements(&mut batch, &changes.add);
         self.chains.release(&mut batch, &changes.remove);
         batch.finish()
     }
 
+    /// Adds the fixed chains, which the head of this file shows.
     fn declare_chains(&self, batch: &mut Batch<'_>) {
         let Ranges { cluster, service } = self.ranges;
         declare_sources(batch);
         self.declare_dispatch(batch, "prerouting", Hook::Prerouting);
         self.declare_dispatch(batch, "output", Hook::Output);
         self.declare_masquerade(batch);
+
         let drop_from_outside = &rule().loopback(Side::In, IsNot).verdict(Verdict::Drop);
         batch.add_base_chain("loopback", Filter, Hook::Prerouting, priority::RAW);
         let to_loopback = rule().range(Destination, Is, loopback());
         batch.add_rule("loopback", to_loopback.and(drop_from_outside));
+
         batch.add_base_chain("clamp", Filter, Hook::Forward, priority::MANGLE);
         for pod in [Source, Destination] {
             batch.add_rule("clamp", rule().range(pod, Is, cluster).clamp_segment_size());
         }
+
         for (name, hook) in [("forward", Hook::Forward), ("local", Hook::Output)] {
             batch.add_base_chain(name, Filter, hook, priority::FILTER);
             reject(batch, name, rule().range(Destination, Is, service));
         }
+
         batch.add_base_chain("input", Filter, Hook::Input, priority::FILTER);
         if let Some(socket) = self.private {
             let address = socket.ip().octets();
@@ -235,6 +243,7 @@ impl Writer {
             batch.add_rule("input", from_node.verdict(Verdict::Accept));
             batch.add_rule("input", from_no_pod.and(drop_from_outside));
         }
+
         for name in ["forward", "local", "input"] {
             reject(batch, name, rule().new_connection().and(&frontend_in(SET_CLOSED)));
         }
@@ -244,15 +253,18 @@ impl Writer {
     fn declare_dispatch(&self, batch: &mut Batch<'_>, chain: &str, hook: Hook) {
         batch.add_base_chain(chain, Nat, hook, priority::DESTINATION_NAT);
         batch.add_rule(chain, frontend_in(SET_RESTRICTED).verdict(Verdict::Jump("sources".into())));
+
         let from_inside = match hook {
             Hook::Prerouting => rule().range(Source, Is, self.ranges.cluster),
             _ => rule(),
         };
         let internal = Dispatch::of(true);
         let external = Dispatch::of(false);
+
         let by_address = |map| load_frontend().verdict_map(map, KEY);
         batch.add_rule(chain, from_inside.clone().and(&by_address(internal.services)));
         batch.add_rule(chain, by_address(external.services));
+
         let by_port =
             |map| rule().local_destination().load_protocol_and_port(KEY).verdict_map(map, KEY);
         batch.add_rule(chain, from_inside.and(&by_port(internal.ports)));
@@ -264,6 +276,7 @@ impl Writer {
         // Between the two chains, the pod network exempts a federation's pods from masquerading.
         batch.add_base_chain("hairpins", Nat, Hook::Postrouting, priority::SOURCE_NAT - 2);
         batch.add_base_chain("postrouting", Nat, Hook::Postrouting, priority::SOURCE_NAT);
+
         batch.add_rule("hairpins", rule().in_set(&[Source, Destination], SET_HAIRPIN).masquerade());
         for packets in [
             rule().range(Source, Is, loopback()),
@@ -299,7 +312,7 @@ fn declare_sources(batch: &mut Batch<'_>) {
 /// The dispatch chains in the table.
 #[derive(Debug, Default)]
 struct Chains {
-    /// With the number of elements that lead to each.
+    /// The chains in use, with the number of elements that lead to each.
     used: BTreeMap<DispatchChain, usize>,
     unused: BTreeSet<DispatchChain>,
 }
@@ -325,6 +338,7 @@ impl Chains {
                 None => {}
             }
         }
+
         if self.unused.len() > UNUSED_CHAINS_MAX {
             for chain in std::mem::take(&mut self.unused) {
                 batch.delete_chain(&chain.name());
@@ -355,6 +369,7 @@ fn declare_sets(batch: &mut Batch<'_>) {
         batch.add_set(sets.endpoints, &[Ipv4, Protocol, Port, Mark], SetKind::Map(endpoint));
         batch.add_set(sets.sticky, &[Ipv4, Protocol, Port, Ipv4, Port], SetKind::Plain);
     }
+
     batch.add_set(SET_REMOTE, &[Ipv4], SetKind::Plain);
     batch.add_set(SET_HAIRPIN, &[Ipv4, Ipv4], SetKind::Plain);
     batch.add_set(SET_CLOSED, FRONTEND, SetKind::Plain);
@@ -374,6 +389,7 @@ fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
     };
     let pick = rule().load_random(dispatch.count, NUMBER).load_mapped(sets.endpoints, KEY, DATA);
     batch.add_chain(&name);
+
     if let Some(seconds) = dispatch.affinity {
         let client = || rule().load_address(Source, CLIENT).and(&frontend);
         let known = client()
@@ -381,6 +397,7 @@ fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
             .lookup(sets.sticky, KEY)
             .update_element(MAP_CLIENTS, CLIENT, NUMBER, seconds);
         batch.add_rule(&name, known.dnat(NUMBER));
+
         // Delete first: an update alone would keep the client's old endpoint.
         let new = client()
             .and(&pick)
@@ -388,6 +405,8 @@ fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
             .update_element(MAP_CLIENTS, CLIENT, DATA, seconds);
         batch.add_rule(&name, new.dnat(DATA));
     }
+
+    // With affinity, this rule is for the clients that do not fit into the map.
     batch.add_rule(&name, frontend.and(&pick).dnat(DATA));
 }
 
@@ -450,6 +469,7 @@ fn dispatch_key(frontend: Frontend) -> Vec<u8> {
     frontend_key(frontend)[start..].to_vec()
 }
 
+/// A backend's address and port. nf_tables pads each field of a concatenation to four bytes.
 fn backend_bytes(backend: Backend) -> [u8; 8] {
     let [a, b, c, d] = backend.address.octets();
     let [high, low] = backend.port.to_be_bytes();
