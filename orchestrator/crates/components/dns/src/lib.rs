@@ -54,7 +54,7 @@ const COMPONENT: &str = "cluster-dns";
 /// The DNS server's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// `cluster.local`
+    /// The cluster's domain, such as `cluster.local`.
     pub domain: String,
     pub cluster_cidr: Cidr,
     pub service_cidr: Cidr,
@@ -64,7 +64,7 @@ pub struct Config {
     pub listen: Ipv4Addr,
     /// The file that names the upstream servers, instead of `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
-    /// Own names and forwarders, to which those of the ConfigMap are added.
+    /// The names and forwarders from flags, to which those of the ConfigMap are added.
     pub custom: Custom,
 }
 
@@ -73,12 +73,12 @@ pub struct Config {
 pub enum Error {
     #[error("{0:?} cannot be a cluster's domain")]
     Domain(String),
-    #[error("cannot listen for questions at {0}")]
+    #[error("cannot listen for DNS queries at {0}")]
     Listen(Ipv4Addr, #[source] io::Error),
 }
 
 /// Maintains the Service `kube-dns` and reports mistakes in the ConfigMap, while this process is
-/// elected to. `server` is its own, if it has one.
+/// the elected leader. `server` is the address of this process's DNS server, if it has one.
 #[tasks::boxed]
 pub async fn publish(
     context: Context,
@@ -95,6 +95,7 @@ pub async fn publish(
             config_map::warn_of_coredns(&api, &services),
         );
     };
+
     // A master without a server leaves the slice alone, so it must not keep others from writing it.
     let election = if server.is_some() { COMPONENT } else { "cluster-dns-service" };
     let term = |term: CancellationToken| {
@@ -119,13 +120,14 @@ impl Listener {
     pub fn bind(config: &Config) -> Result<Self, Error> {
         let domain = Name::from_ascii(format!("{}.", config.domain));
         let domain = domain.map_err(|_| Error::Domain(config.domain.clone()))?;
+
         let failed = |error| Error::Listen(config.listen, error);
         let sockets = Sockets::open(config.listen, PORT).map_err(failed)?;
         let address = SocketAddrV4::new(config.listen, sockets.port().map_err(failed)?);
         Ok(Self { domain, sockets, address })
     }
 
-    /// Where it listens. The port is 53 unless another program has that.
+    /// The address of the sockets. The port is 53 unless another program has that.
     pub fn address(&self) -> SocketAddrV4 {
         self.address
     }
@@ -150,6 +152,7 @@ pub async fn run(
         custom: custom.clone(),
         forwarder: Forwarder::new(resolvers, context.metrics().get()),
     });
+
     let api = context.api(COMPONENT);
     let serving = async {
         // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.

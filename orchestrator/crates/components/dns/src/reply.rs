@@ -58,18 +58,22 @@ impl<O: Objects> Responder<O> {
         if header.metadata.message_type == MessageType::Response {
             return None;
         }
+
         let mut message = response(&header.metadata, ResponseCode::FormErr);
         let mut limit = DATAGRAM_MIN;
         let Ok(request) = Message::from_vec(bytes) else {
             return Some(Reply::Ready(Response { message, limit }));
         };
         message.queries.clone_from(&request.queries);
+
+        // A query with EDNS gets a response with EDNS, and may allow larger datagrams (RFC 6891).
         if let Some(request_edns) = &request.edns {
             let mut edns = Edns::new();
             edns.set_max_payload(DATAGRAM_MAX).set_dnssec_ok(request_edns.flags().dnssec_ok);
             message.edns = Some(edns);
             limit = request_edns.max_payload().clamp(DATAGRAM_MIN, DATAGRAM_MAX);
         }
+
         message.metadata.response_code = validate(&request);
         let response = Response { message, limit };
         Some(match &request.queries[..] {
@@ -85,6 +89,7 @@ impl<O: Objects> Responder<O> {
         let kind = query.query_type();
         let answer = self.zone.answer(query.name(), kind, &self.objects, &self.custom.borrow());
         message.metadata.authoritative = answer != Lookup::Elsewhere;
+
         let name = match answer {
             Lookup::Records(answers, extra) => {
                 message.answers = shuffled(answers);
@@ -104,6 +109,7 @@ impl<O: Objects> Responder<O> {
             }
             Lookup::Elsewhere => query.name().clone(),
         };
+
         let Some(permit) = self.forwarder.try_acquire() else {
             message.metadata.response_code = ResponseCode::ServFail;
             return Reply::Ready(response);
@@ -121,6 +127,7 @@ impl<O: Objects> Responder<O> {
         let PendingQuery { mut response, name, kind, .. } = pending;
         let custom = Arc::clone(&self.custom.borrow());
         let upstream = self.forwarder.lookup(&name, kind, custom.forwarders(&name)).await;
+
         let message = &mut response.message;
         message.metadata.response_code = upstream.code;
         message.answers.extend(upstream.answers);

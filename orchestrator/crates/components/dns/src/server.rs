@@ -52,7 +52,7 @@ impl Sockets {
         Ok(Self { datagrams: UdpSocket::from_std(datagrams.into())?, streams })
     }
 
-    /// The port of both.
+    /// The port that both sockets listen on.
     pub(super) fn port(&self) -> io::Result<u16> {
         Ok(self.streams.local_addr()?.port())
     }
@@ -86,6 +86,7 @@ fn bound(kind: SockType, address: SocketAddrV4) -> io::Result<OwnedFd> {
     Ok(fd)
 }
 
+/// Answers UDP queries: those for cluster names at once, and each forwarded one in a task.
 async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
     let mut waiting = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_BYTES];
@@ -96,6 +97,7 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
         };
         // A receive error refers to an earlier response, whose client is gone.
         let Ok((length, client)) = received else { continue };
+
         let query = Received::now("udp", length);
         match responder.read(&buffer[..length]) {
             None => {}
@@ -114,7 +116,8 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
     }
 }
 
-/// Ignores send errors: like after any lost datagram, the client retries.
+/// Sends a UDP response and counts it. Errors are ignored: as after any lost datagram, the client
+/// retries.
 async fn send(
     socket: &UdpSocket,
     responder: &Names,
@@ -130,18 +133,21 @@ async fn send(
 /// Serves one TCP connection until the client closes it or idles.
 async fn serve_stream(mut stream: TcpStream, responder: Arc<Names>) -> io::Result<()> {
     loop {
+        // Over TCP each message follows its length in two bytes (RFC 1035, section 4.2.2).
         let request = tokio::time::timeout(IDLE, async {
             let mut request = vec![0; usize::from(stream.read_u16().await?)];
             stream.read_exact(&mut request).await?;
             io::Result::Ok(request)
         });
         let request = request.await??;
+
         let query = Received::now("tcp", request.len());
         let response = match responder.read(&request) {
             None => return Ok(()),
             Some(Reply::Ready(response)) => response,
             Some(Reply::Forward(pending)) => responder.finish(pending).await,
         };
+
         let framed = response.framed();
         responder.count(query, &response, framed.len() - size_of::<u16>());
         tokio::time::timeout(IDLE, stream.write_all(&framed)).await??;

@@ -37,7 +37,7 @@ const CLUSTER_SET_DOMAIN: &str = "clusterset.local.";
 /// A cluster gets this namespace when it joins a federation.
 const FEDERATION_NAMESPACE: &str = "federation-system";
 const CLUSTER_SET_VERSION: &str = "1.0.0";
-/// On an imported slice: the cluster of its endpoints.
+/// The label of an imported slice that names the cluster of its endpoints.
 const SOURCE_CLUSTER_LABEL: &str = "multicluster.kubernetes.io/source-cluster";
 /// The longest chain of ExternalName Services; a longer chain counts as a loop.
 const ALIASES_MAX: usize = 8;
@@ -123,7 +123,7 @@ enum TargetFilter<'a> {
 }
 
 impl<'a> TargetFilter<'a> {
-    /// For the labels `_name._protocol`.
+    /// The filter for the labels `_name._protocol`; `None` if one lacks its underscore.
     fn port(name: &'a str, protocol: &'a str) -> Option<Self> {
         Some(Self::Port { name: name.strip_prefix('_')?, protocol: protocol.strip_prefix('_')? })
     }
@@ -167,6 +167,8 @@ impl Zone {
         if !self.is_own(name, objects, custom) {
             return self.reverse(name, kind, objects, custom);
         }
+
+        // Follow CNAMEs for as long as they lead to names that are answered here.
         let mut aliases = Vec::new();
         let mut name = name.clone();
         while aliases.len() < ALIASES_MAX {
@@ -176,6 +178,7 @@ impl Zone {
                 Some(Entry::Alias(alias)) => alias,
                 Some(found) => return self.records(&name, kind, &found, aliases),
             };
+
             let Ok(target) = fully_qualified(&alias) else { return Lookup::NoName };
             aliases.push(record(&name, TTL, RData::CNAME(CNAME(target.clone()))));
             match kind {
@@ -183,11 +186,13 @@ impl Zone {
                 RecordType::A | RecordType::AAAA => {}
                 _ => return Lookup::NoData,
             }
+
             if !self.is_own(&target, objects, custom) {
                 return Lookup::Alias(aliases, target);
             }
             name = target;
         }
+
         // A dangling CNAME is returned without an address.
         Lookup::Records(aliases, Vec::new())
     }
@@ -206,10 +211,12 @@ impl Zone {
             || outside(name, objects, custom).is_some()
     }
 
+    /// The data at a name; `None` if the name does not exist.
     fn find(&self, name: &Name, objects: &impl Objects, custom: &Custom) -> Option<Entry> {
         let Some(domain) = self.served_domain(name, objects, custom) else {
             return outside(name, objects, custom);
         };
+
         let own = name.iter().count() - domain.iter().count();
         let labels: Vec<String> = name
             .iter()
@@ -217,6 +224,7 @@ impl Zone {
             .map(|label| String::from_utf8_lossy(label).to_ascii_lowercase())
             .collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+
         if *domain != self.domain {
             return in_cluster_set(&labels, objects);
         }
@@ -227,7 +235,7 @@ impl Zone {
                 let host = vec!["ns".to_owned(), "dns".to_owned()];
                 Some(Entry::Targets(vec![Target { host, address: self.server.into(), port: None }]))
             }
-            [namespace, "svc" | "pod"] => objects.has_namespace(namespace).then_some(Entry::Parent),
+            [namespace, "svc" | "pod"] if objects.has_namespace(namespace) => Some(Entry::Parent),
             [address, namespace, "pod"] => pod(address, namespace, objects),
             [name, namespace, "svc"] => service(name, namespace, TargetFilter::All, objects),
             [host, name, namespace, "svc"] => {
@@ -240,41 +248,43 @@ impl Zone {
         }
     }
 
+    /// An entry's records of the queried type. `answers` has the CNAMEs that have led to `name`.
     fn records(
         &self,
         name: &Name,
         kind: RecordType,
         found: &Entry,
-        mut before: Vec<Record>,
+        mut answers: Vec<Record>,
     ) -> Lookup {
         let mut extra = Vec::new();
-        let aliased = !before.is_empty();
+        let aliased = !answers.is_empty();
         match (found, kind) {
             (Entry::Targets(targets), RecordType::A | RecordType::AAAA) => {
                 let addresses: BTreeSet<IpAddr> =
                     targets.iter().map(|target| target.address).collect();
                 let data =
                     addresses.into_iter().map(address).filter(|data| data.record_type() == kind);
-                before.extend(data.map(|data| record(name, TTL, data)));
+                answers.extend(data.map(|data| record(name, TTL, data)));
             }
             (Entry::Targets(targets), RecordType::SRV) => {
-                (before, extra) = self.srv_records(name, targets);
+                (answers, extra) = self.srv_records(name, targets);
             }
             (Entry::Version(version), RecordType::TXT) => {
                 let text = TXT::try_from((*version).to_owned()).expect("a short text");
-                before.push(record(name, VERSION_TTL, RData::TXT(text)));
+                answers.push(record(name, VERSION_TTL, RData::TXT(text)));
             }
             (Entry::Parent, RecordType::SOA) if self.domain_of(name) == Some(name) => {
-                before.extend(self.authority(name));
+                answers.extend(self.authority(name));
             }
             (Entry::Parent, RecordType::NS) if self.domain_of(name) == Some(name) => {
                 let server = self.name_in_zone(&["ns", "dns"]);
                 extra.push(record(&server, TTL, address(self.server.into())));
-                before.push(record(name, TTL, RData::NS(NS(server))));
+                answers.push(record(name, TTL, RData::NS(NS(server))));
             }
             _ => {}
         }
-        if before.is_empty() && !aliased { Lookup::NoData } else { Lookup::Records(before, extra) }
+
+        if answers.is_empty() && !aliased { Lookup::NoData } else { Lookup::Records(answers, extra) }
     }
 
     /// SRV records of equal weight, and the addresses of the names in them.
@@ -282,6 +292,7 @@ impl Zone {
         let with_port: BTreeSet<(&Target, u16)> =
             targets.iter().filter_map(|target| Some((target, target.port?))).collect();
         let weight = 100 / u16::try_from(with_port.len().clamp(1, 100)).unwrap_or(100);
+
         let mut records = Vec::new();
         let mut addresses = BTreeSet::new();
         let domain = self.domain_of(name).unwrap_or(&self.domain);
@@ -291,6 +302,7 @@ impl Zone {
             records.push(record(name, TTL, data));
             addresses.insert((host, target.address));
         }
+
         let extra = addresses.into_iter().map(|(host, ip)| record(&host, TTL, address(ip)));
         (records, extra.collect())
     }
@@ -309,6 +321,7 @@ impl Zone {
             None => self.hosts_at(address, objects),
         };
         let names = if names.is_empty() { custom.names_at(address) } else { names };
+
         let own = |range: &Cidr| matches!(address, IpAddr::V4(address) if range.contains(address));
         match (names.is_empty(), kind) {
             (true, _) if self.ranges.iter().any(own) => Lookup::NoName,
@@ -321,6 +334,7 @@ impl Zone {
         }
     }
 
+    /// The names of the ready endpoints that have this address.
     fn hosts_at(&self, address: IpAddr, objects: &impl Objects) -> Vec<Name> {
         let mut names = BTreeSet::new();
         for (namespace, service, slice) in objects.slices_at(address) {
@@ -349,7 +363,7 @@ fn in_cluster_set(labels: &[&str], objects: &impl Objects) -> Option<Entry> {
     let (name, namespace, target_filter) = match *labels {
         [] | ["svc"] => return Some(Entry::Parent),
         ["dns-version"] => return Some(Entry::Version(CLUSTER_SET_VERSION)),
-        [namespace, "svc"] => return objects.has_namespace(namespace).then_some(Entry::Parent),
+        [namespace, "svc"] if objects.has_namespace(namespace) => return Some(Entry::Parent),
         [name, namespace, "svc"] => (name, namespace, TargetFilter::All),
         [first, second, name, namespace, "svc"] => {
             let host = TargetFilter::Host(first, Some(second));
@@ -357,6 +371,7 @@ fn in_cluster_set(labels: &[&str], objects: &impl Objects) -> Option<Entry> {
         }
         _ => return None,
     };
+
     let service = objects.imported_service(namespace, name)?;
     if matches!(target_filter, TargetFilter::Host(..)) && service.spec.cluster_ip != "None" {
         return None;
@@ -371,17 +386,26 @@ fn outside(name: &Name, objects: &impl Objects, custom: &Custom) -> Option<Entry
         Some(custom::Entry::Addresses(addresses)) => addresses.iter().copied().collect(),
         None => objects.node_addresses(name.to_lowercase().to_ascii().trim_end_matches('.')),
     };
+    if addresses.is_empty() {
+        return None;
+    }
+
     let target = |address| Target { host: Vec::new(), address, port: None };
-    (!addresses.is_empty()).then(|| Entry::Targets(addresses.into_iter().map(target).collect()))
+    Some(Entry::Targets(addresses.into_iter().map(target).collect()))
 }
 
 /// The address encoded in a pod's DNS name. Does not check that a pod has it.
 fn pod(text: &str, namespace: &str, objects: &impl Objects) -> Option<Entry> {
-    let address = parse_dashed(text).filter(|_| objects.has_namespace(namespace))?;
+    let address = parse_dashed(text)?;
+    if !objects.has_namespace(namespace) {
+        return None;
+    }
+
     let host = vec![text.to_owned(), namespace.to_owned(), "pod".to_owned()];
     Some(Entry::Targets(vec![Target { host, address, port: None }]))
 }
 
+/// Parses an address that has dashes for its dots or colons, as `10-244-0-7`.
 pub(super) fn parse_dashed(text: &str) -> Option<IpAddr> {
     let v4 = text.replace('-', ".").parse::<Ipv4Addr>().ok().map(IpAddr::V4);
     v4.or_else(|| text.replace('-', ":").parse().ok())
@@ -398,7 +422,7 @@ fn service(
     if spec.kind == "ExternalName" {
         let is_name =
             target_filter == TargetFilter::All && spec.external_name.parse::<IpAddr>().is_err();
-        return is_name.then(|| Entry::Alias(spec.external_name.clone()));
+        return if is_name { Some(Entry::Alias(spec.external_name.clone())) } else { None };
     }
     targets(&service, None, target_filter, objects)
 }
@@ -414,6 +438,7 @@ fn targets(
     let namespace = &*service.meta.namespace;
     let name = &*service.meta.name;
     let host = [import.unwrap_or(name), namespace, "svc"].map(str::to_owned).to_vec();
+
     let targets: Vec<Target> = match spec.cluster_ip.parse::<IpAddr>() {
         Ok(address) if !matches!(target_filter, TargetFilter::Host(..)) => {
             let picked = spec.ports.iter().filter(|port| {
@@ -424,18 +449,21 @@ fn targets(
             picked.map(|port| target(port.port)).collect()
         }
         _ => {
+            // The Service is headless, or the query names one endpoint.
             let slices = match target_filter {
                 TargetFilter::Host(host, _) => objects.slices_with_host(namespace, name, host),
                 TargetFilter::All | TargetFilter::Port { .. } => objects.slices(namespace, name),
             };
             let of_slice = |slice: &Arc<EndpointSlice>| {
-                let cluster = import.and_then(|_| slice.meta.labels.get(SOURCE_CLUSTER_LABEL));
+                let cluster =
+                    if import.is_some() { slice.meta.labels.get(SOURCE_CLUSTER_LABEL) } else { None };
                 endpoints(slice, target_filter, cluster.map(String::as_str), &host)
             };
             slices.iter().flat_map(of_slice).collect()
         }
     };
-    (!targets.is_empty()).then_some(Entry::Targets(targets))
+
+    if targets.is_empty() { None } else { Some(Entry::Targets(targets)) }
 }
 
 fn number(port: i64) -> Option<u16> {
@@ -463,6 +491,7 @@ fn endpoints(
     // A headless Service may have no ports at all; its endpoints have addresses all the same.
     let portless = slice.ports.is_empty() && !matches!(target_filter, TargetFilter::Port { .. });
     let ports = if portless { vec![None] } else { ports };
+
     let picked = ready(slice).filter(|(host, _)| match target_filter {
         TargetFilter::Host(wanted, of) => host == wanted && of == cluster,
         TargetFilter::All | TargetFilter::Port { .. } => true,
@@ -492,7 +521,8 @@ fn ready(slice: &EndpointSlice) -> impl Iterator<Item = (String, IpAddr)> {
 /// The address in a reverse lookup's name.
 fn reversed(name: &Name) -> Option<IpAddr> {
     let range = name.parse_arpa_name().ok()?;
-    (range.prefix_len() == range.max_prefix_len()).then(|| range.addr())
+    let is_one_address = range.prefix_len() == range.max_prefix_len();
+    if is_one_address { Some(range.addr()) } else { None }
 }
 
 fn fully_qualified(text: &str) -> Result<Name, hickory_resolver::proto::ProtoError> {
