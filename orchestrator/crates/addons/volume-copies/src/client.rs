@@ -20,7 +20,7 @@ use streams::upgrade::FROM_MASTER;
 use volume_files::remote::{Connection, PATH, PROTOCOL};
 use volume_files::{Error, ErrorKind, Progress, Result, Sink, Source, Summary};
 
-pub use volume_files::remote::{DirectoryStatus, Target};
+pub(crate) use volume_files::remote::{DirectoryStatus, Target};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most bytes of a refusal that are read.
@@ -32,6 +32,7 @@ const REFUSAL_MAX: usize = 16 << 10;
 #[derive(Debug, Clone)]
 pub struct Nodes(Route);
 
+/// The API server through which kubelets are reached.
 #[derive(Debug, Clone)]
 enum Route {
     OwnApiServer(Registry),
@@ -52,7 +53,7 @@ impl Nodes {
     /// A directory as a source. The pods that use it are frozen for at most `pause_max` at a time.
     /// Fails with [`ErrorKind::NotFound`] only if the node answers that it lacks the directory.
     #[tasks::boxed]
-    pub async fn source(
+    pub(crate) async fn source(
         &self,
         node: &str,
         directory: &str,
@@ -64,13 +65,13 @@ impl Nodes {
     /// A directory as a sink. It is made if it is missing, and must not be in use by a pod. Whatever
     /// the source lacks is removed from it. An earlier sink of the same directory is ended.
     #[tasks::boxed]
-    pub async fn sink(&self, node: &str, target: &Target) -> Result<Box<dyn Sink>> {
+    pub(crate) async fn sink(&self, node: &str, target: &Target) -> Result<Box<dyn Sink>> {
         self.connect(node).await?.sink(target).await
     }
 
     /// Copies a directory to another of the same node, with reflinks where its disk has them.
     #[tasks::boxed]
-    pub async fn copy_within(
+    pub(crate) async fn copy_within(
         &self,
         node: &str,
         directory: &str,
@@ -83,7 +84,7 @@ impl Nodes {
 
     /// Copies a directory to any node: within its own, or else through this process.
     #[tasks::boxed]
-    pub async fn copy(
+    pub(crate) async fn copy(
         &self,
         (from, directory): (&str, &str),
         (to, target): (&str, &Target),
@@ -99,20 +100,20 @@ impl Nodes {
 
     /// Whether the node has the directory, and which pods use it.
     #[tasks::boxed]
-    pub async fn status(&self, node: &str, directory: &str) -> Result<DirectoryStatus> {
+    pub(crate) async fn status(&self, node: &str, directory: &str) -> Result<DirectoryStatus> {
         self.connect(node).await?.status(directory).await
     }
 
     /// Whether the node has the directory, complete or not.
     #[tasks::boxed]
-    pub async fn exists(&self, node: &str, directory: &str) -> Result<bool> {
+    pub(crate) async fn exists(&self, node: &str, directory: &str) -> Result<bool> {
         Ok(self.status(node, directory).await?.exists)
     }
 
     /// As [`Self::exists`], but the node first takes a missing directory of this claim back from
     /// its trash.
     #[tasks::boxed]
-    pub async fn undelete(&self, node: &str, directory: &str, claim_uid: &str) -> Result<bool> {
+    pub(crate) async fn undelete(&self, node: &str, directory: &str, claim_uid: &str) -> Result<bool> {
         Ok(self.connect(node).await?.undelete(directory, claim_uid).await?.exists)
     }
 
@@ -131,7 +132,7 @@ impl Nodes {
 }
 
 impl Route {
-    /// A connection, and the path by which it leads to the node's route.
+    /// Opens a connection, and returns the URL path that reaches the node's volumes over it.
     #[tasks::boxed]
     async fn dial(&self, node: &str) -> Result<(Stream, String)> {
         match self {
@@ -142,7 +143,8 @@ impl Route {
                 Ok((stream.map_err(|status| refusal(status.code, &status.message))?, PATH.into()))
             }
             Self::Proxy(client) => {
-                let (servers, mut failures) = (client.servers().borrow().clone(), Vec::new());
+                let servers = client.servers().borrow().clone();
+                let mut failures = Vec::new();
                 for server in servers {
                     match client.dial(&server, b"http/1.1").await {
                         Ok(stream) => {
@@ -158,7 +160,8 @@ impl Route {
     }
 }
 
-/// Generic, because rustc cannot prove the future `Send` for a boxed stream.
+/// Upgrades an HTTP connection to the copy protocol. It is generic because rustc cannot prove the
+/// future `Send` for a boxed stream.
 #[tasks::boxed]
 async fn upgrade<S: Io + 'static>(
     stream: S,
@@ -169,12 +172,14 @@ async fn upgrade<S: Io + 'static>(
     let request = Request::post(path).header(HOST, "kubelet").header(UPGRADE, PROTOCOL);
     let request = request.header(CONNECTION, format!("Upgrade, {FROM_MASTER}"));
     let request = request.body(Empty::<Bytes>::new()).map_err(Error::invalid)?;
+
     let upgrading = async move {
         let response = sender.send_request(request).await.map_err(unavailable)?;
         let code = response.status();
         if code == StatusCode::SWITCHING_PROTOCOLS {
             return hyper::upgrade::on(response).await.map(TokioIo::new).map_err(unavailable);
         }
+
         let mut body = response.into_body();
         let mut text = Vec::new();
         while text.len() < REFUSAL_MAX
@@ -184,6 +189,7 @@ async fn upgrade<S: Io + 'static>(
         }
         Err(refusal(code.as_u16(), &String::from_utf8_lossy(&text)))
     };
+
     // A failure of the connection also fails the request.
     tokio::join!(upgrading, connection.with_upgrades()).0
 }

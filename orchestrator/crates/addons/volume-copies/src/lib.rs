@@ -6,10 +6,10 @@
 //! | [`mover`] | moves a volume to another node, or restores it from a backup |
 //! | [`snapshots`] | VolumeSnapshots and clones |
 //! | [`client`] | reads and writes a volume's files through its node's kubelet |
-//! | [`restic`] | restic's repository format |
+//! | `restic` | restic's repository format |
 
 pub mod backup;
 pub mod mover;
 pub mod snapshots;
 pub mod client;
-pub mod restic;
+mod restic;

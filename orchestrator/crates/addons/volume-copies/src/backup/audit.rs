@@ -1,4 +1,4 @@
-//! Compares the catalog with the place, from which people and lifecycle rules delete files.
+//! Compares the catalog with the backup place, from which people and lifecycle rules delete files.
 //!
 //! Each comparison lists first and then proves that the timeline is still there. Otherwise a disk
 //! that was just unmounted would seem to have lost everything.
@@ -38,11 +38,13 @@ impl Backups {
         Ok(())
     }
 
-    /// Fails if the cluster's passphrase came after one of its snapshots, which has the keys in clear.
+    /// Fails if the cluster has a passphrase, but the place holds a snapshot from before it was
+    /// set. Such a snapshot has the cluster's keys in clear.
     pub(crate) async fn audit_encryption(&self, catalog: &Catalog) -> anyhow::Result<()> {
         if self.place.protection != Protection::Everything {
             return Ok(());
         }
+
         let own = catalog.mirror.data_ids(&catalog.timeline).await?;
         let foreign = &catalog.listed_by_others().await? - &own;
 
@@ -92,6 +94,7 @@ impl Backups {
         let age = catalog.stored.heartbeat().await?.context("no timeline was begun")?.age;
         let own = catalog::versions(&entries).filter(|(it, _)| it.timeline == catalog.timeline);
         let saved_since = BTreeSet::from_iter(own.map(|(_, files)| &files.volume));
+
         let mut changed = Vec::new();
         for (entry, files) in catalog::versions(&entries) {
             let Some(ids) = present.get(&files.repository) else { continue };
@@ -106,6 +109,7 @@ impl Backups {
                 changed.push(Entry { missing_since: is_missing.then_some(age), ..entry.clone() });
             }
         }
+
         catalog.stored.put_entries(&changed).await?;
         ensure!(failures.is_empty(), "{}", failures.join("; "));
         Ok(())

@@ -20,6 +20,7 @@ pub(crate) const UNSAVED_MAX: Duration = Duration::from_mins(10);
 const LATENESS_MIN: SignedDuration = SignedDuration::from_mins(1);
 const LATENESS_MAX: SignedDuration = SignedDuration::from_hours(1);
 
+/// The severity of a finding. The worst sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
     Problem,
@@ -27,6 +28,7 @@ pub enum Health {
     Ok,
 }
 
+/// The part of the cluster's data that a finding is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// The objects, and the place as a whole.
@@ -54,13 +56,13 @@ pub struct Finding {
     pub text: String,
 }
 
-/// All that the backups of a place are judged by.
+/// The inputs from which the findings about one backup place are computed.
 pub struct Coverage<'a> {
     /// The path or URL of the place.
     pub place: &'a str,
     pub policy: &'a Policy,
     pub facts: &'a Facts,
-    /// By the names of the present masters.
+    /// The report of each current master, by its name.
     pub reports: &'a BTreeMap<String, Report>,
     pub now: Timestamp,
 }
@@ -80,6 +82,7 @@ impl Coverage<'_> {
         findings.collect()
     }
 
+    /// The failures that masters report, and their disagreements about the place.
     fn masters(&self) -> Vec<(Health, String)> {
         let mut lines = Vec::new();
         for (master, report) in self.reports {
@@ -108,6 +111,7 @@ impl Coverage<'_> {
         lines
     }
 
+    /// The state of the timeline and of its newest snapshot.
     fn objects(&self) -> Vec<(Health, String)> {
         let Some(heartbeat) = &self.facts.heartbeat else {
             return vec![(
@@ -115,6 +119,7 @@ impl Coverage<'_> {
                 format!("objects: not saved yet; opening {}", self.place),
             )];
         };
+
         let mut lines =
             vec![(Health::Ok, format!("timeline {} in {}", heartbeat.timeline, self.place))];
         if let Some(other) = &heartbeat.overtaken_by {
@@ -140,26 +145,26 @@ impl Coverage<'_> {
         };
 
         let saved = self.saved_as_of(entry, &format!("snapshot {}", snapshot.name));
-        match (
-            self.is_overdue(entry, self.policy.snapshot_schedule.as_ref()),
-            self.policy.is_continuous,
-        ) {
+        let is_overdue = self.is_overdue(entry, self.policy.snapshot_schedule.as_ref());
+        match (is_overdue, self.policy.is_continuous) {
             (false, true) => {}
             (false, false) => lines.push((Health::Ok, format!("objects: {saved}"))),
             (true, false) => {
                 lines.push((Health::Problem, format!("objects: {saved}; the next is overdue")))
             }
             (true, true) => {
-                let text = format!("a snapshot is overdue; the last is of {}", seconds(entry.time));
+                let text = format!("a snapshot is overdue; the last is from {}", seconds(entry.time));
                 lines.push((Health::Problem, text));
             }
         }
         lines
     }
 
+    /// One line for each volume.
     fn volumes(&self) -> Vec<(Health, String)> {
         let newest = self.facts.newest();
         let lost = self.facts.volumes_with_lost_backup();
+
         // The files of a volume that is excluded and has no claim are being deleted.
         let mut volumes =
             Vec::from_iter(self.facts.volumes.iter().filter(|it| it.is_bound || !it.is_excluded));
@@ -180,7 +185,7 @@ impl Coverage<'_> {
             }
             if lost.contains(&*volume.name) && !volume.is_excluded {
                 health = Health::Problem;
-                text.push_str("; its newest backup has vanished from the place");
+                text.push_str("; its newest backup has vanished from the folder or bucket");
             }
             (health, format!("{}: {text}", volume.title()))
         };
@@ -200,14 +205,17 @@ impl Coverage<'_> {
                 version.timeline
             ));
         }
+
         let has_claim = last_snapshot.is_some_and(|(entry, snapshot)| {
             snapshot.volumes.contains_key(&volume.name) || self.time_of(entry) > volume.created
         });
-        (!self.policy.is_continuous && !has_claim).then(|| {
-            "its claim is in no snapshot yet; `orchestrator snapshot save` saves it".into()
-        })
+        if self.policy.is_continuous || has_claim {
+            return None;
+        }
+        Some("its claim is in no snapshot yet; `orchestrator snapshot save` saves it".into())
     }
 
+    /// The health of one volume and its description, given its `newest` version.
     fn volume(&self, volume: &Volume, newest: Option<(&Entry, &Files)>) -> (Health, String) {
         if volume.is_excluded {
             return (Health::Ok, format!("left out by its annotation {ENABLED}"));
@@ -220,6 +228,7 @@ impl Coverage<'_> {
             Some((entry, files)) => self.saved_as_of(entry, &format!("version {:.8}", files.id)),
             None => "not saved yet".to_owned(),
         };
+
         let schedules = [&self.policy.volume_schedule, &self.policy.snapshot_schedule];
         let (health, remark) = match (newest, &volume.failure) {
             (Some(_), _) if volume.is_in_transfer => (
@@ -262,6 +271,7 @@ impl Coverage<'_> {
         if self.facts.blobs.is_empty() {
             return None;
         }
+
         let failure = self.reports.values().find_map(|report| report.images_failure.as_ref());
         Some(match failure {
             _ if self.facts.are_images_saved() => {
@@ -283,13 +293,14 @@ impl Coverage<'_> {
         )
     }
 
-    /// The health of data that were `created` then, and have no version.
+    /// The health of data that exist since `created` and have never been saved.
     fn unsaved_health(&self, created: Timestamp) -> Health {
         let timeline_age = self.running_time(|heartbeat| heartbeat.began_at_age);
         let unsaved = self.now.duration_since(created).unsigned_abs().min(timeline_age);
         if unsaved > UNSAVED_MAX { Health::Problem } else { Health::Warning }
     }
 
+    /// Whether the scheduled backup that follows `entry` should have finished by now.
     fn is_overdue(&self, entry: &Entry, schedule: Option<&Schedule>) -> bool {
         let deadline = || {
             let due = schedule?.next(self.time_of(entry))?;
@@ -308,6 +319,7 @@ impl Coverage<'_> {
         entry.time.min(self.now.checked_sub(passed).unwrap_or(Timestamp::MIN))
     }
 
+    /// How long the cluster has run since its timeline had the age that `since` returns.
     fn running_time(&self, since: impl Fn(&Heartbeat) -> u64) -> Duration {
         self.facts.heartbeat.as_ref().map_or(Duration::ZERO, |now| now.since(since(now)))
     }

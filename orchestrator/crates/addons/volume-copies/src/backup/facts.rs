@@ -18,7 +18,7 @@ use crate::backup::volume::Volume;
 /// A cluster's data, and its catalog of one place.
 #[derive(Debug, Default)]
 pub struct Facts {
-    /// `None` if no timeline was begun.
+    /// The latest heartbeat of the cluster's timeline; `None` if no timeline was begun.
     pub heartbeat: Option<Heartbeat>,
     pub entries: Vec<Entry>,
     pub volumes: Vec<Volume>,
@@ -26,7 +26,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// `place_id` is `None` if the place has never been reached.
+    /// Reads the facts from the store. `place_id` is `None` if the place has never been reached.
     #[tasks::boxed]
     pub async fn read(registry: &Registry, place_id: Option<&str>) -> anyhow::Result<Self> {
         let mut facts = Self::default();
@@ -71,7 +71,7 @@ impl Facts {
     }
 }
 
-/// The volumes of our provisioner.
+/// Lists the volumes of the built-in provisioner.
 #[tasks::boxed]
 pub async fn volumes(registry: &Registry) -> anyhow::Result<Vec<Volume>> {
     let mut volumes = Vec::new();
@@ -88,10 +88,11 @@ pub(crate) async fn volume(registry: &Registry, name: &str) -> anyhow::Result<Op
     }
 }
 
+/// Joins a PersistentVolume with its claim; `None` for a volume of another provisioner.
 async fn describe(registry: &Registry, object: &Object) -> anyhow::Result<Option<Volume>> {
     let Ok(volume) = object.typed::<PersistentVolume>() else { return Ok(None) };
-    let Some(alone) = Volume::new(&volume, None) else { return Ok(None) };
-    let Some(key) = &alone.claim else { return Ok(Some(alone)) };
+    let Some(without_claim) = Volume::new(&volume, None) else { return Ok(None) };
+    let Some(key) = &without_claim.claim else { return Ok(Some(without_claim)) };
     let claim = registry.find_readable(&PERSISTENT_VOLUME_CLAIM, key).await?;
     Ok(Volume::new(&volume, claim.and_then(|claim| claim.typed().ok()).as_ref()))
 }
@@ -100,32 +101,33 @@ async fn describe(registry: &Registry, object: &Object) -> anyhow::Result<Option
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Report {
-    /// The path or URL of its place; empty if backups are off.
+    /// The path or URL of the master's backup place; empty if backups are off.
     pub place: String,
-    /// `None` until it has opened the timeline there.
+    /// The id of that place; `None` until the master has opened the timeline there.
     pub place_id: Option<String>,
-    /// Whether its place is a folder on the file system of its data directory.
+    /// Whether the place is a folder on the file system of the master's data directory.
     pub is_on_own_disk: bool,
-    /// Whether it saves scheduled snapshots.
+    /// Whether the master saves scheduled snapshots.
     pub has_schedule: bool,
     /// The cause of each activity that fails, by words such as "save a snapshot".
     pub failures: BTreeMap<String, String>,
     /// Why the pushed images are not saved in time.
     pub images_failure: Option<String>,
-    /// Its flags that contradict the cluster's settings.
+    /// The master's flags that contradict the cluster's settings.
     pub overruled: Vec<String>,
 }
 
 impl Report {
     /// A warning if `master` has flags that the cluster overrules.
     pub fn overruled_warning(&self, master: &str) -> Option<String> {
-        (!self.overruled.is_empty()).then(|| {
-            format!(
-                "the cluster's backup settings overrule {} of {master}; remove that from its flags or \
-                 configuration. Only a flag that is new or changed at a start changes the cluster",
-                self.overruled.join(" and ")
-            )
-        })
+        if self.overruled.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the cluster's backup settings overrule {} of {master}; remove that from its flags or \
+             configuration. Only a flag that is new or changed at a start changes the cluster",
+            self.overruled.join(" and ")
+        ))
     }
 
     /// Writes the report of `master`, if it differs from the stored one. An empty one is deleted.
@@ -135,6 +137,7 @@ impl Report {
         if records::get::<Self>(store, &key).await?.0.unwrap_or_default() == *self {
             return Ok(());
         }
+
         if *self == Self::default() {
             store.txn(Txn::new().delete(key)).await?;
             return Ok(());

@@ -34,6 +34,7 @@ impl Collect for Gauges {
         if findings.is_empty() {
             return;
         }
+
         for subject in [Subject::Objects, Subject::Volumes, Subject::Images] {
             let problems =
                 findings.iter().filter(|it| it.subject == subject && it.health == Health::Problem);
@@ -49,9 +50,11 @@ impl Collect for Gauges {
             let last =
                 volume.meta.annotation(LAST_BACKUP).and_then(|it| it.parse::<Timestamp>().ok());
             let has_failed = volume.meta.annotation(FAILURE).is_some();
-            let Some(claim) = volume.claim().filter(|_| last.is_some() || has_failed) else {
+            let Some(claim) = volume.claim() else { continue };
+            if last.is_none() && !has_failed {
                 continue;
-            };
+            }
+
             let labels = [
                 ("namespace", claim.namespace.as_deref().unwrap_or_default()),
                 ("persistentvolumeclaim", &*claim.name),

@@ -27,7 +27,7 @@ const CHUNKS_AT_ONCE: usize = 8;
 pub struct Blobs(pub(crate) BTreeMap<String, String>);
 
 impl Blobs {
-    /// All that the store has a record of.
+    /// Reads the blobs that the store has a record of.
     #[tasks::boxed]
     pub async fn recorded(store: &Store) -> anyhow::Result<Self> {
         let range = Range { keys_only: true, ..Range::prefix(IMAGE_RECORDS) };
@@ -68,7 +68,7 @@ impl Blobs {
         hex::encode(Digest::of(String::from_iter(self.0.keys().cloned()).as_bytes()).0)
     }
 
-    /// Splits them into those that the registry's `folder` has, and those that it lacks.
+    /// Splits the blobs into those that the registry's `folder` has, and those that it lacks.
     pub(crate) async fn partition(self, folder: &Path) -> anyhow::Result<(Self, Self)> {
         let folder = blobs_in(folder);
         let split = move || self.0.into_iter().partition(|(path, _)| folder.join(path).exists());
@@ -110,6 +110,7 @@ pub async fn restore(sources: &Sources, folder: &Path, spare_bytes: u64) -> anyh
     failure.map_or(Ok(lacking), Err)
 }
 
+/// Writes the `lacking` blobs that `version` has into `folder`, and removes them from `lacking`.
 /// The registry serves any file with the name of a digest, so each appears only when it is whole.
 async fn fetch(
     version: &mut Restore,
@@ -129,6 +130,7 @@ async fn fetch(
         let unwritable = || format!("cannot write {}", path.display());
         bucket::folder::remove_abandoned(path.parent().unwrap_or(folder));
         let mut blob = bucket::folder::begin(&path, *size, spare_bytes).with_context(unwritable)?;
+
         let ids = Vec::from_iter((0..).zip(chunks).map(|(index, _)| ChunkId { entry, index }));
         for batch in ids.chunks(CHUNKS_AT_ONCE) {
             let chunks = version.read(batch).await?;
@@ -140,6 +142,7 @@ async fn fetch(
             };
             blob = tokio::task::spawn_blocking(append).await?.with_context(unwritable)?;
         }
+
         tokio::task::spawn_blocking(move || blob.commit()).await?.with_context(unwritable)?;
         lacking.0.remove(&*name);
     }

@@ -19,9 +19,10 @@ use registry::key::VOLUME_BACKUP_SECRET;
 use store_client::{Range, Store, Txn};
 
 use crate::backup::Refused;
+use crate::restic;
 
 const CHECK_FILE: &str = "passphrase.json";
-/// 32 MiB, as restic's default.
+/// scrypt's parameter N. It takes 32 MiB of memory, as restic's default does.
 const SCRYPT_COST: u32 = 1 << 15;
 
 /// The cluster's secret. The first caller makes it.
@@ -29,7 +30,9 @@ pub(crate) async fn secret(store: &Store) -> anyhow::Result<Vec<u8>> {
     if let Some(entry) = store.get(VOLUME_BACKUP_SECRET).await? {
         return Ok(entry.value.to_vec());
     }
-    let new = hex::encode(crate::restic::random::<32>()?);
+
+    // If another master creates the secret first, the transaction reads that one.
+    let new = hex::encode(restic::random::<32>()?);
     let create =
         Txn::new().when_absent(VOLUME_BACKUP_SECRET).put(VOLUME_BACKUP_SECRET, new.clone());
     let created = store.txn(create.else_read(&Range::key(VOLUME_BACKUP_SECRET))).await?;
@@ -61,7 +64,7 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    /// `None` if the cluster has used no key in this place yet.
+    /// Reads the file in the cluster's folder; `None` if the cluster has used no key there yet.
     pub(crate) async fn read(cluster: &Location) -> anyhow::Result<Option<Self>> {
         let Some(text) = cluster.get(CHECK_FILE).await? else { return Ok(None) };
         let damaged = || format!("{} is damaged; delete it", cluster.url(CHECK_FILE));
@@ -69,6 +72,7 @@ impl Check {
     }
 }
 
+/// The root key from which the password of each repository is derived.
 #[derive(Clone)]
 pub(crate) struct Keys {
     root: Vec<u8>,
@@ -76,10 +80,10 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Blocks, if there is a passphrase.
+    /// Derives the root key. With a passphrase this runs scrypt, which blocks.
     pub(crate) fn new(secret: &[u8], passphrase: Option<&[u8]>) -> anyhow::Result<Self> {
         let root = match passphrase {
-            Some(passphrase) => crate::restic::stretch(passphrase, secret, SCRYPT_COST)?.to_vec(),
+            Some(passphrase) => restic::stretch(passphrase, secret, SCRYPT_COST)?.to_vec(),
             None => secret.to_vec(),
         };
         Ok(Self { root, has_passphrase: passphrase.is_some() })
@@ -110,7 +114,7 @@ impl Keys {
         Err(Refused(format!("the backups in {place} {problem}")))
     }
 
-    /// Begins the cluster's folder, unless another master was first.
+    /// Writes the [`Check`] into the cluster's folder, unless another master was first.
     pub(crate) async fn record(&self, cluster: &Location) -> anyhow::Result<()> {
         cluster.create(CHECK_FILE, serde_json::to_vec(&self.check())?.into()).await.map(drop)
     }

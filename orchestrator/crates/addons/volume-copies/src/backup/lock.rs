@@ -15,7 +15,7 @@ use store_client::{Range, Store, Txn};
 const LEASE_SECONDS: i64 = 15;
 const RENEWAL: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(250);
-/// The longest that the hook of a pod may hold up its own volume.
+/// The longest wait for a lock. A pod's hook may hold up the backup of its volume this long.
 const WAIT_MAX: Duration = Duration::from_hours(1);
 
 /// What a lock guards in one place.
@@ -76,7 +76,7 @@ impl Lock {
         }
     }
 
-    /// `None` if another holds the lock.
+    /// Takes the lock; `None` if it is held already.
     pub(crate) async fn try_acquire(
         store: &Store,
         place_id: &str,
@@ -86,6 +86,7 @@ impl Lock {
         if store.get(key.clone()).await?.is_some() {
             return Ok(None);
         }
+
         let lock = Self::new(store.clone(), store.lease_grant(LEASE_SECONDS).await?);
         let take = Txn::new().when_absent(key.clone()).put_with_lease(key, "", lock.lease);
         if store.txn(take).await?.succeeded {
@@ -116,6 +117,7 @@ impl Lock {
         Self { store, lease, _renewal: renewal }
     }
 
+    /// Revokes the lease, which deletes the lock's key. If that fails, the lease expires.
     pub async fn release(self) {
         let _ = self.store.lease_revoke(self.lease).await;
     }

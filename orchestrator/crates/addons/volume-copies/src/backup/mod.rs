@@ -1,5 +1,8 @@
-//! Backups of volumes and pushed images, and the upkeep of the [catalog](backup_state::catalog) that lists
-//! them. For users there is `docs/backups.md`.
+//! Backups of volumes and pushed images, and the upkeep of the [catalog](backup_state::catalog)
+//! that lists them. For users there is `docs/backups.md`.
+//!
+//! A *place* is the folder or bucket that backups go to. A *timeline* is the part of a place that
+//! one cluster writes; a restored cluster begins a new one. A *version* is one backup of a volume.
 //!
 //! A master pulls each volume from its node, and encrypts it into a restic repository of the
 //! cluster's timeline. Each repository has a lock of its own in the store, so one volume holds up

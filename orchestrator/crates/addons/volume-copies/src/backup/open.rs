@@ -23,6 +23,7 @@ use crate::backup::lock::{Lock, Subject};
 use crate::backup::{Backups, Protection, Refused, Report, keys, unlisted};
 
 const FILE: &str = "backup-place.json";
+/// A heartbeat that takes longer is reported as a failure.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 
@@ -38,7 +39,8 @@ pub struct KnownPlace {
 }
 
 impl KnownPlace {
-    /// `None` unless `up` on this data directory has last written to the place at `url`.
+    /// Reads the record; `None` unless `up` on this data directory last wrote to the place at
+    /// `url`.
     pub fn at(data_dir: &Path, url: &str) -> Option<Self> {
         Self::read(data_dir).filter(|known| known.url == url)
     }
@@ -55,6 +57,7 @@ impl Backups {
         let store = self.registry.store();
         // Every snapshot from now on must hold the secret.
         keys::secret(store).await?;
+
         let mirror = Mirror::new(&self.place.location, self.place.writing_passphrase()?);
         let stored = Stored::new(store, &self.identify(&mirror).await?);
         if self.place.protection == Protection::Everything {
@@ -68,11 +71,11 @@ impl Backups {
             begun?;
         }
 
+        // A cloned data directory still names the original's timeline, which it must not write to.
         let disk = base::file::identity(&self.data_dir)?;
-        let of_original = KnownPlace::read(&self.data_dir).filter(|known| known.disk != disk);
-        match Catalog::open(stored, mirror, of_original.as_ref().map(|it| it.timeline.as_str()))
-            .await
-        {
+        let original = KnownPlace::read(&self.data_dir).filter(|known| known.disk != disk);
+        let original_timeline = original.as_ref().map(|known| known.timeline.as_str());
+        match Catalog::open(stored, mirror, original_timeline).await {
             // Nothing in clear may join an encrypted timeline.
             Err(error) if is_passphrase_error(&error) => Err(Refused(format!("{error:#}")).into()),
             opened => opened,
@@ -113,27 +116,28 @@ impl Backups {
         loop {
             // A slow attempt is reported, but goes on: it may be copying a large catalog.
             let mut attempt = Box::pin(self.beat_once(&mut last_age));
-            let beaten = loop {
+            let result = loop {
                 match timeout(ANSWER_MAX, &mut attempt).await {
-                    Ok(beaten) => break beaten,
+                    Ok(result) => break result,
                     Err(_) => {
                         observe(Err(anyhow!("{} answers slowly or not at all", self.place.url())))
                     }
                 }
             };
 
-            let pause = if beaten.is_ok() {
+            let pause = if result.is_ok() {
                 backoff.reset();
                 HEARTBEAT_INTERVAL
             } else {
                 backoff.next_exact()
             };
-            observe(beaten);
+            observe(result);
             sleep(pause).await;
         }
     }
 
-    /// `last_age` is the timeline's age at this master's last heartbeat, and when that was.
+    /// Writes one heartbeat. `last_age` is the timeline's age at this master's previous heartbeat,
+    /// and when that was.
     async fn beat_once(&self, last_age: &mut Option<(u64, Instant)>) -> anyhow::Result<Catalog> {
         // An outage does not count as running time, nor does a suspended machine.
         let age = last_age
@@ -153,6 +157,7 @@ impl Backups {
         Ok(catalog)
     }
 
+    /// Records the place and the timeline as the [`KnownPlace`], if they have changed.
     fn remember(&self, catalog: &Catalog) -> anyhow::Result<()> {
         let known = KnownPlace {
             url: self.place.url(),
@@ -163,13 +168,14 @@ impl Backups {
         if KnownPlace::read(&self.data_dir).as_ref() == Some(&known) {
             return Ok(());
         }
+
         logging::info!(place = known.url, timeline = known.timeline, "backups go to this timeline");
         let path = self.data_dir.join(FILE);
         base::file::write_atomic(&path, &serde_json::to_vec_pretty(&known)?, 0o600)
             .with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// The id of the place, which a new place gets now.
+    /// Returns the id of the place, and first gives a new place one.
     async fn identify(&self, mirror: &Mirror) -> anyhow::Result<String> {
         if let Some(place_id) = mirror.place_id().await? {
             return Ok(place_id);
@@ -184,6 +190,8 @@ impl Backups {
         if mirror.heartbeat_sequences(&known.timeline).await?.len() > 1 {
             return mirror.create_place_id(Some(known.place_id)).await;
         }
+
+        // A folder outside the data directory may be a mount point whose disk is missing.
         let url = known.url;
         if matches!(&self.place.location, Location::Folder(it) if !it.path().starts_with(&self.data_dir))
         {
@@ -202,7 +210,9 @@ impl Backups {
         if !self.policy.is_place_shared {
             return Ok(());
         }
+
         let url = self.place.url();
+
         let store = self.registry.store();
         for (master, report) in Report::read_all(store).await? {
             let has_backups =

@@ -36,7 +36,7 @@ type KeyInputs = (Vec<u8>, Option<Vec<u8>>);
 pub struct Place {
     pub location: Location,
     pub protection: Protection,
-    /// Read at each use.
+    /// The file with the passphrase, which is read again at each use.
     passphrase_file: Option<PathBuf>,
     /// The keys that were derived last, since scrypt is slow on purpose.
     derived: Arc<Mutex<Option<(KeyInputs, Keys)>>>,
@@ -51,7 +51,7 @@ impl Place {
         Self { location, protection, passphrase_file, derived: Arc::default() }
     }
 
-    /// Its path or URL.
+    /// The path or URL of the place.
     pub fn url(&self) -> String {
         self.location.url("")
     }
@@ -91,7 +91,8 @@ impl Place {
         Ok(Repositories { place: self.location.clone(), keys })
     }
 
-    /// The same for writing. The first call settles the passphrase of the cluster in this place.
+    /// The repositories of the cluster in `store`, for writing. The first call settles the
+    /// cluster's passphrase in this place.
     #[tasks::boxed]
     pub async fn writable_repositories(&self, store: &Store) -> anyhow::Result<Repositories> {
         self.ensure_has_passphrase()?;
@@ -100,6 +101,8 @@ impl Place {
         if Check::read(&cluster).await?.is_none() {
             keys.record(&cluster).await?;
         }
+
+        // Read it back, since another master may have been first with another passphrase.
         let check = Check::read(&cluster)
             .await?
             .context("the place has lost a file that was just written")?;
@@ -162,13 +165,13 @@ impl Repositories {
         self.place.below(folder)
     }
 
-    /// A repository; `None` if there is none.
+    /// Opens the repository in `folder`; `None` if there is none.
     #[tasks::boxed]
     pub async fn find(&self, folder: &str) -> anyhow::Result<Option<Repository>> {
-        Repository::open(self.location(folder), &self.password(folder)).await.map_err(explain)
+        Repository::open(self.location(folder), &self.password(folder)).await.map_err(explain_wrong_password)
     }
 
-    /// A repository that the catalog lists.
+    /// Opens a repository that the catalog lists, and fails if it is missing.
     pub async fn open(&self, folder: &str) -> anyhow::Result<Repository> {
         self.find(folder).await?.with_context(|| format!("{} is missing", self.place.url(folder)))
     }
@@ -181,7 +184,7 @@ impl Repositories {
     pub(crate) async fn open_or_create(&self, folder: &str) -> anyhow::Result<Repository> {
         Repository::open_or_create(self.location(folder), &self.password(folder))
             .await
-            .map_err(explain)
+            .map_err(explain_wrong_password)
     }
 }
 
@@ -190,7 +193,7 @@ pub(crate) fn volume_of(folder: &str) -> &str {
     folder.rsplit('/').next().unwrap_or(folder)
 }
 
-fn explain(error: anyhow::Error) -> anyhow::Error {
+fn explain_wrong_password(error: anyhow::Error) -> anyhow::Error {
     if error.is::<WrongPassword>() {
         error.context("the repository was made with another passphrase, or by another cluster")
     } else {

@@ -13,7 +13,7 @@ use backup_state::catalog::{IMAGES, Origin};
 
 use crate::backup::Facts;
 
-/// A new volume is empty. Its first backup waits so long for its pod to fill it.
+/// The delay of a new volume's first backup, in which its pod can fill it.
 pub(crate) const FIRST_BACKUP_DELAY: Duration = Duration::from_mins(1);
 /// Backups that one master runs at once, and the share of one namespace, whose hooks may hang.
 const RUNNING_MAX: usize = 12;
@@ -21,7 +21,7 @@ const RUNNING_IN_NAMESPACE_MAX: usize = 4;
 /// The time that a scheduled snapshot has to ask for a version, before `status` would miss it.
 const TURN_MISSED_AFTER: Duration = Duration::from_secs(30);
 const RETRY_MIN: Duration = Duration::from_secs(5);
-/// Each attempt may freeze the volume's pods.
+/// The longest pause between retries. It is long because each attempt may freeze the volume's pods.
 const RETRY_MAX: Duration = Duration::from_mins(10);
 
 /// A backup to start.
@@ -30,7 +30,8 @@ pub(crate) struct Job {
     /// The name of a PersistentVolume, or [`IMAGES`].
     pub(crate) name: String,
     pub(crate) origin: Origin,
-    /// The sequence number of its newest version. If that changes, another master has done the job.
+    /// The sequence number of the volume's newest version. If that changes, another master has done
+    /// the job.
     pub(crate) after: Option<u64>,
 }
 
@@ -47,11 +48,11 @@ pub(crate) enum Outcome {
 #[derive(Debug, Default)]
 struct Tracked {
     namespace: Option<String>,
-    /// The sequence number of its newest version.
+    /// The sequence number of the volume's newest version.
     newest: Option<u64>,
     /// When that version was made or, without one, the volume. It is never in the future.
     since: Timestamp,
-    /// Its newest version does not stand for its present files in this timeline.
+    /// Whether the newest version fails to stand for the volume's present files in this timeline.
     is_outdated: bool,
     is_wanted_for_snapshot: bool,
     is_running: bool,
@@ -60,6 +61,7 @@ struct Tracked {
     retry: Option<(Timestamp, Duration)>,
 }
 
+/// Tracks each volume's backups, and decides which are due.
 #[derive(Debug, Default)]
 pub(crate) struct Planner {
     tracked: BTreeMap<String, Tracked>,
@@ -75,6 +77,7 @@ impl Planner {
             let sequence = version.map(|(entry, _)| entry.sequence);
             // `status` judges by this time too, so whatever it calls overdue is due here.
             let since = version.map_or(created, |(entry, _)| entry.time);
+
             let mut tracked = before.remove(name).unwrap_or_else(|| Tracked {
                 newest: sequence,
                 since,
@@ -83,6 +86,7 @@ impl Planner {
             if sequence > tracked.newest {
                 tracked = Tracked { since, is_running: tracked.is_running, ..Tracked::default() };
             }
+
             tracked.newest = sequence;
             tracked.since = tracked.since.min(now);
             tracked.is_outdated = version
@@ -97,6 +101,7 @@ impl Planner {
             tracked.is_outdated |= volume.failure.is_some() || lost.contains(&*volume.name);
             self.tracked.insert(volume.name.clone(), tracked);
         }
+
         if !facts.blobs.is_empty() {
             let tracked = track(IMAGES, &facts.blobs.digest(), Timestamp::UNIX_EPOCH);
             self.tracked.insert(IMAGES.to_owned(), tracked);
@@ -149,6 +154,7 @@ impl Planner {
         jobs
     }
 
+    /// Records the end of a job, and the pause before the volume's next one.
     pub(crate) fn finish(&mut self, name: &str, outcome: &Outcome, now: Timestamp) {
         let Some(tracked) = self.tracked.get_mut(name) else { return };
         tracked.is_running = false;
@@ -164,6 +170,7 @@ impl Planner {
 }
 
 impl Tracked {
+    /// Why a backup is due now; `None` if none is.
     fn due(&self, schedule: Option<&Schedule>, now: Timestamp) -> Option<Origin> {
         // A clock that was set back must not lengthen a pause.
         let has_passed = |(then, pause)| now.duration_since(then).unsigned_abs() >= pause;

@@ -19,8 +19,9 @@ use crate::backup::save::timeline_tag;
 use crate::backup::{Backups, Facts};
 use crate::restic::Locked;
 
-/// The time between two looks at the catalog in the store, or so many times that of reading it.
+/// The shortest time between two reads of the catalog in the store.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+/// The pause after such a read, as a multiple of its duration.
 const PAUSE_PER_LOOK: u32 = 50;
 /// The longest time between two passes, each of which notices a deleted snapshot.
 const PASS_INTERVAL: Duration = Duration::from_secs(30);
@@ -69,6 +70,8 @@ impl Backups {
         self.pass_if_due(catalog, Vec::new(), &mut passes).await
     }
 
+    /// Audits and prunes, if the interval has passed or more has expired. It does nothing while
+    /// another process holds the maintenance lock.
     async fn pass_if_due(
         &self,
         catalog: &Catalog,
@@ -82,6 +85,7 @@ impl Backups {
         {
             return Ok(());
         }
+
         let store = self.registry.store();
         let lock = Lock::try_acquire(store, &catalog.stored.place_id, Subject::Maintenance).await?;
         let Some(lock) = lock else { return Ok(()) };
@@ -89,12 +93,14 @@ impl Backups {
         let work = async {
             // A snapshot that somebody has deleted must not count among those that are kept.
             self.audit_snapshots(catalog).await?;
+
             let mut audited = Ok(());
             if is_due(passes.last_audit, AUDIT_INTERVAL) {
                 audited =
                     self.audit_versions(catalog).await.and(self.audit_encryption(catalog).await);
                 passes.last_audit = audited.is_ok().then(Instant::now);
             }
+
             if self.prune_locked(catalog).await? {
                 passes.expired = expired;
             }
@@ -102,11 +108,14 @@ impl Backups {
         };
         let passed = work.await;
         lock.release().await;
+
+        // After a failure the next pass is due at once.
         passes.last = passed.is_ok().then(Instant::now);
         passed
     }
 
-    /// What has expired as far as the store knows, which costs no request to the place.
+    /// The sequence numbers of the entries that have expired as far as the store knows. This costs
+    /// no request to the place.
     async fn expired_sequences(&self, catalog: &Catalog) -> anyhow::Result<Vec<u64>> {
         let stored = &catalog.stored;
         let facts = Facts::read(&self.registry, Some(&stored.place_id)).await?;
@@ -116,7 +125,8 @@ impl Backups {
         Ok(expired.iter().map(|entry| entry.sequence).collect())
     }
 
-    /// Returns false if other work has made it leave something for later.
+    /// Deletes expired snapshots, then expired versions. Returns false if other work has made it
+    /// leave something for later.
     async fn prune_locked(&self, catalog: &Catalog) -> anyhow::Result<bool> {
         // A snapshot that is under way, or is listed after the facts were read, may name a version
         // that seems expired. One that begins later names only the newest, which stay.
@@ -167,7 +177,8 @@ impl Backups {
         Ok(is_complete)
     }
 
-    /// Returns false if a backup into the repository is under way.
+    /// Removes the `expired` versions of one repository. Returns false, and does nothing, if a
+    /// backup into it is under way.
     async fn prune_repository(
         &self,
         catalog: &Catalog,
@@ -180,7 +191,9 @@ impl Backups {
         let place_id = &catalog.stored.place_id;
         let lock = Lock::try_acquire(self.registry.store(), place_id, Subject::Volume(volume));
         let Some(lock) = lock.await? else { return Ok(false) };
+
         let work = async {
+            // Only our own timeline's data is deleted. Inherited versions just leave the catalog.
             if expired.iter().all(|entry| entry.timeline == catalog.timeline) {
                 // The volume may have got a version since `all` was read.
                 let latest = catalog.stored.entries_of(volume).await?;
@@ -198,6 +211,7 @@ impl Backups {
                 catalog.stored.put_entries(&Vec::from_iter(marked)).await?;
                 self.delete_versions(catalog, folder, expired, &is_kept).await?;
             }
+
             for entry in expired {
                 catalog.remove(entry).await?;
             }
@@ -208,7 +222,8 @@ impl Backups {
         is_done
     }
 
-    /// Also deletes the versions that this timeline has written and never listed, as in a crash.
+    /// Deletes the `expired` versions from their repository, and also those that this timeline
+    /// wrote but never listed, as after a crash. A repository that would be left empty is removed.
     async fn delete_versions(
         &self,
         catalog: &Catalog,
@@ -245,6 +260,7 @@ impl Backups {
             BTreeSet::from_iter(entries.iter().filter_map(|it| Some(it.snapshot()?.name.clone())));
         let folder = self.snapshot_folder.clone();
         let passphrase = self.place.reading_passphrase()?;
+
         let read = move || {
             let mut files = backup_state::folder::list(&folder, passphrase.as_ref())?;
             files.retain(|file| !listed.contains(&file.name));
@@ -263,7 +279,11 @@ fn usage(facts: &Facts, deletions: &BTreeMap<String, u64>) -> Usage {
     let mut gone =
         BTreeSet::from_iter(catalog::versions(&facts.entries).map(|(_, it)| &*it.volume));
     gone.remove(IMAGES);
-    let mut protected = BTreeSet::from_iter((!facts.are_images_saved()).then(|| IMAGES.to_owned()));
+
+    let mut protected = BTreeSet::new();
+    if !facts.are_images_saved() {
+        protected.insert(IMAGES.to_owned());
+    }
     for volume in &facts.volumes {
         gone.remove(&*volume.name);
         if volume.has_request || volume.failure.is_some() {

@@ -18,11 +18,12 @@ use crate::backup::lock::{Lock, Subject};
 use crate::backup::place::{VOLUMES, volume_of};
 use crate::backup::volume::{self, Volume};
 use crate::backup::{Backups, facts};
+use crate::restic::{Backup, Locked, Repository, Version};
 
 const COMPONENT: &str = "volume-backup";
 /// Room in a folder, besides the store's size, for the snapshot that follows the volumes.
 const SNAPSHOT_BYTES_MIN: u64 = 64 << 20;
-/// Copies of a volume that keeps getting new directories.
+/// How often a volume is copied if it keeps being moved or restored during the copy.
 const ATTEMPTS_MAX: usize = 3;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 /// The time for a prune that is still alive to finish its step, and find its lock broken.
@@ -66,6 +67,7 @@ impl Backups {
             .await
     }
 
+    /// As [`Self::save`], for a caller that holds the volume's lock.
     #[tasks::boxed]
     pub(crate) async fn save_locked(
         &self,
@@ -76,11 +78,13 @@ impl Backups {
         if name == IMAGES {
             return self.save_images(catalog, origin).await;
         }
+
         let read = async || {
             anyhow::Ok(facts::volume(&self.registry, name).await?.filter(|it| !it.is_excluded))
         };
         for _ in 0..ATTEMPTS_MAX {
             let Some(volume) = read().await? else { return Ok(None) };
+
             ensure!(
                 !volume.is_in_transfer,
                 "it is being moved or restored; see `orchestrator volume ls -A`"
@@ -90,7 +94,7 @@ impl Backups {
             // A copy of files that were replaced meanwhile must not become the newest version.
             let is_current = |now: Volume| now.directory == volume.directory && !now.is_in_transfer;
             if read().await?.is_some_and(is_current) {
-                let saved = async { list(catalog, copied?, origin).await }.await;
+                let saved = async { add_to_catalog(catalog, copied?, origin).await }.await;
                 self.record(&volume, &saved).await;
                 return saved.map(Some);
             }
@@ -133,7 +137,7 @@ impl Backups {
         if !present.is_empty() && (lacking.is_empty() || is_new) {
             let mut source = DirectorySource::open(&blobs_in(&self.images_folder)).await?;
             let copied = self.copy(catalog, &mut source, files, origin).await?;
-            saved = Some(list(catalog, copied, origin).await?);
+            saved = Some(add_to_catalog(catalog, copied, origin).await?);
         }
         ensure!(
             lacking.is_empty(),
@@ -144,17 +148,19 @@ impl Backups {
         Ok(saved)
     }
 
+    /// Begins a version, and breaks the lock of a dead prune if that stands in the way.
+    ///
     /// The caller holds the volume's lock in the store, which a prune needs too. So a prune that has
     /// locked the repository has died, or lost its lease. Version 0.2.0 prunes without that lock, but
     /// not in the folder of a timeline.
     async fn begin_backup(
         &self,
-        repository: &crate::restic::Repository,
+        repository: &Repository,
         folder: &str,
         tags: Vec<String>,
-    ) -> anyhow::Result<crate::restic::Backup> {
+    ) -> anyhow::Result<Backup> {
         match repository.back_up(&self.master, tags.clone()).await {
-            Err(error) if error.is::<crate::restic::Locked>() && folder.starts_with(TIMELINES) => {
+            Err(error) if error.is::<Locked>() && folder.starts_with(TIMELINES) => {
                 repository.break_prune_locks().await?;
                 tokio::time::sleep(PRUNE_STEP).await;
                 repository.back_up(&self.master, tags).await
@@ -174,6 +180,7 @@ impl Backups {
         let store = self.registry.store();
         let mut tags = Vec::from_iter(files.claim.iter().map(|claim| format!("claim={claim}")));
         tags.extend([format!("origin={}", origin.name()), timeline_tag(&catalog.timeline)]);
+
         let open = async {
             catalog.ensure_owned().await?;
             let for_snapshot = SNAPSHOT_BYTES_MIN + store.status().await?.db_size.unsigned_abs();
@@ -188,6 +195,7 @@ impl Backups {
 
         let copied = volume_files::copy(source, &mut backup, &|_| ()).await;
         let version = backup.close().await;
+
         // In a bucket the next attempt goes on from what was sent. On a disk it would take the room
         // of other volumes.
         if copied.is_err() && matches!(self.place.location, Location::Folder(_)) {
@@ -195,7 +203,7 @@ impl Backups {
         }
 
         let pause = copied?.state.pause;
-        let crate::restic::Version { id, time, bytes, bytes_added, .. } =
+        let Version { id, time, bytes, bytes_added, .. } =
             version.context("the copy has ended without a version")?;
         Ok(Saved {
             files: Files { repository: folder, id, bytes, bytes_added, ..files },
@@ -243,7 +251,7 @@ impl Backups {
     }
 }
 
-async fn list(catalog: &Catalog, saved: Saved, origin: Origin) -> anyhow::Result<Saved> {
+async fn add_to_catalog(catalog: &Catalog, saved: Saved, origin: Origin) -> anyhow::Result<Saved> {
     let content = Content::Files(saved.files.clone());
     catalog.add(Entry::new(&catalog.timeline, origin, saved.time, content)).await?;
     Ok(saved)
@@ -261,7 +269,7 @@ async fn repository_folder(catalog: &Catalog, volume: &str) -> anyhow::Result<St
     })
 }
 
-/// Awaits `work`, for which a node would not wait in silence.
+/// Awaits `work`, and meanwhile sends keep-alives so that the node does not close `source`.
 async fn keeping_alive<T>(
     source: &mut dyn Source,
     work: impl Future<Output = anyhow::Result<T>>,

@@ -76,6 +76,7 @@ impl Scheduler {
         images.failure.clone().or_else(|| is_overdue.then(|| "their backup is overdue".to_owned()))
     }
 
+    /// Sends the due jobs to `jobs`, pass after pass.
     async fn plan(
         &self,
         backups: &Backups,
@@ -103,6 +104,8 @@ impl Scheduler {
                 // `status` names a store that is away, and the backups that become overdue.
                 Err(error) => logging::debug!("cannot plan the backups of volumes: {error:#}"),
             }
+
+            // Dropping the sender lets `refresh` return.
             if !self.planner.lock().is_snapshot_waiting() {
                 waiting_snapshot = None;
             }
@@ -120,11 +123,13 @@ impl Scheduler {
         }
     }
 
+    /// Updates the planner and the state of the images from the store.
     async fn observe(&self, backups: &Backups, catalog: &Catalog) -> anyhow::Result<()> {
         // Until the mover has made its requests, a volume without files looks like any other.
         if Restored::read(backups.registry.store()).await?.is_some() {
             return Ok(());
         }
+
         let facts = Facts::read(&backups.registry, Some(&catalog.stored.place_id)).await?;
         for volume in facts.volumes.iter().filter(|it| it.is_excluded && it.failure.is_some()) {
             backups.annotate(volume, &volume::clear_failure).await;
@@ -140,6 +145,7 @@ impl Scheduler {
         Ok(())
     }
 
+    /// Runs one job, and tells the planner its outcome.
     async fn work(&self, backups: &Backups, catalog: &Catalog, job: Job) {
         let outcome = attempt(backups, catalog, &job).await;
         let outcome = outcome.unwrap_or_else(|error| Outcome::Failed(format!("{error:#}")));
@@ -156,11 +162,13 @@ impl Scheduler {
     }
 }
 
+/// Saves the job's volume, unless another master is saving it or has done so since the plan.
 #[tasks::boxed]
 async fn attempt(backups: &Backups, catalog: &Catalog, job: &Job) -> anyhow::Result<Outcome> {
     let place_id = &catalog.stored.place_id;
     let lock = Lock::try_acquire(backups.registry.store(), place_id, Subject::Volume(&job.name));
     let Some(lock) = lock.await? else { return Ok(Outcome::Busy) };
+
     let save = async {
         let entries = catalog.stored.entries_of(&job.name).await?;
         let newest = entries.iter().rfind(|entry| entry.missing_since.is_none());

@@ -14,11 +14,11 @@ use crate::backup::volume::Volume;
 use crate::backup::{Backups, Facts, KnownPlace, Place, Repositories};
 use crate::restic::{Repository, Restore};
 
-/// The places that one master reads. An error tells why it has no way to one.
+/// The places that one master can restore from. An `Err` says why it cannot use a place.
 #[derive(Clone)]
 pub struct Sources {
     pub store: Store,
-    /// `None` if backups are off.
+    /// The master's own backups; `None` if they are off.
     pub backups: Option<Result<Backups, String>>,
     /// The source of the last restore, with its [id](catalog::RestoredFrom::place_id).
     pub restored_from: Option<(Result<Place, String>, Option<String>)>,
@@ -52,6 +52,7 @@ impl Sources {
                 }
             }
         };
+
         let own_ids = BTreeSet::from_iter(own.iter().map(Entry::data_id));
         entries.retain(|entry| !own_ids.contains(&entry.data_id()));
         entries.extend(own);
@@ -61,7 +62,7 @@ impl Sources {
 
     /// The name of the directory that a volume had last, by the catalog of the restore's source.
     #[tasks::boxed]
-    pub async fn last_directory(&self, volume: &str) -> anyhow::Result<Option<String>> {
+    pub(crate) async fn last_directory(&self, volume: &str) -> anyhow::Result<Option<String>> {
         let Some((_, Some(place_id))) = &self.restored_from else { return Ok(None) };
         let entries = Stored::new(&self.store, place_id).entries_of(volume).await?;
         Ok(catalog::versions(&entries).next_back().map(|(_, files)| files.source.clone()))
@@ -73,6 +74,7 @@ impl Sources {
     pub async fn superseded_repositories(&self) -> anyhow::Result<BTreeSet<String>> {
         let Some(Ok(backups)) = &self.backups else { return Ok(BTreeSet::new()) };
         let Some(own) = self.own_catalog(backups).await? else { return Ok(BTreeSet::new()) };
+
         let facts = Facts::read(&backups.registry, Some(&own.place_id)).await?;
         let newest = facts.newest();
         let is_saved = |volume: &Volume| volume.is_excluded || newest.contains_key(&*volume.name);
@@ -88,7 +90,7 @@ impl Sources {
 
     /// A version as a source of files.
     #[tasks::boxed]
-    pub async fn read(&self, folder: &str, id: &str) -> anyhow::Result<Restore> {
+    pub(crate) async fn read(&self, folder: &str, id: &str) -> anyhow::Result<Restore> {
         self.find(folder, id).await?.1.restore(id).await
     }
 
@@ -97,6 +99,8 @@ impl Sources {
     pub async fn find(&self, folder: &str, id: &str) -> anyhow::Result<(Repositories, Repository)> {
         // A request of version 0.2.0 names only the volume.
         let folder = if folder.contains('/') { folder } else { &format!("{VOLUMES}/{folder}") };
+
+        // Try the likelier place first: its error is the one that is reported.
         let own = self.backups.iter().map(|backups| Ok(&usable(backups)?.place));
         let restored_from = self.restored_from.iter().map(|(place, _)| usable(place));
         let is_own = self.is_own(folder);
@@ -131,7 +135,7 @@ impl Sources {
     /// the next backup then does not undo the restore. `restored` has the version's id, and the
     /// volume with its claim and its new directory.
     #[tasks::boxed]
-    pub async fn record_restore(&self, restored: Files) -> anyhow::Result<()> {
+    pub(crate) async fn record_restore(&self, restored: Files) -> anyhow::Result<()> {
         let Some(backups) = &self.backups else { return Ok(()) };
         let backups = usable(backups)?;
         let catalog = backups.open().await?;
@@ -147,7 +151,7 @@ impl Sources {
         Ok(())
     }
 
-    /// A place that is away still has its catalog in the store.
+    /// The store's catalog of the backup place, which is found even while the place is unreachable.
     async fn own_catalog(&self, backups: &Backups) -> anyhow::Result<Option<Stored>> {
         let known = KnownPlace::at(&backups.data_dir, &backups.place.url());
         let place_id = match (backups.place.mirror()?.place_id().await, known) {

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use backup_state::archive::EXTENSION;
+use backup_state::archive::{EXTENSION, time_in_name};
 use backup_state::catalog::{Content, Entry, Files, Origin, Snapshot};
 use registry::key::VOLUME_BACKUPS_IN_USE;
 use store_client::Store;
@@ -65,13 +65,15 @@ impl Place {
         Ok(entries)
     }
 
-    /// They count as manual snapshots until a master's schedule lists them as its own.
+    /// The entries of the snapshots that pins name. They count as manual snapshots until a master's
+    /// schedule lists them as its own.
     async fn pinned_snapshots(&self, store: &Store) -> anyhow::Result<Vec<Entry>> {
         let in_place = self.location.list().await?;
         let pins = self.cluster_folder(store).await?.below("pins");
         let mut entries = Vec::new();
         for file in pins.list().await? {
             let text = pins.get(&file.name).await?.unwrap_or_default();
+
             let Ok(Pin { master, path, versions }) = serde_json::from_slice(&text) else {
                 logging::warn!("{} is damaged", file.location);
                 continue;
@@ -79,8 +81,9 @@ impl Place {
 
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let name = format!("{}{EXTENSION}", name.trim_end_matches(EXTENSION));
-            let time = backup_state::archive::time_in_name(&name).unwrap_or(file.created);
-            let path = in_place.iter().all(|it| it.name != name).then_some(path);
+            let time = time_in_name(&name).unwrap_or(file.created);
+            let is_in_place = in_place.iter().any(|file| file.name == name);
+            let path = if is_in_place { None } else { Some(path) };
             let snapshot = Snapshot { name, master, path, volumes: versions, keys: String::new() };
             entries.push(Entry::new("", Origin::Snapshot, time, Content::Snapshot(snapshot)));
         }

@@ -4,36 +4,37 @@ use std::time::Duration;
 
 use api::object::escape;
 pub use api::volume_requests::{BACKUP_ENABLED as ENABLED, LAST_BACKUP};
-use api::{Key, Object};
+use api::{Key, Object, volume_requests};
 use controller_runtime::local_path;
 use controller_runtime::view::{ObjectRef, PersistentVolume, PersistentVolumeClaim};
 use jiff::Timestamp;
 use volume_files::limits::{PAUSE_DEFAULT, PAUSE_MAX};
 
-/// On a claim: the longest pause of its pods.
-pub const PAUSE: &str = "orchestrator.local/backup-pause";
-/// On a volume whose last backup has failed: the time, a space, and the cause.
-pub const FAILURE: &str = "orchestrator.local/backup-failure";
+/// The annotation of a claim that limits how long a backup freezes its pods.
+const PAUSE: &str = "orchestrator.local/backup-pause";
+/// The annotation of a volume whose last backup has failed: the time, a space, and the cause.
+pub(crate) const FAILURE: &str = "orchestrator.local/backup-failure";
 
 const CAUSE_CHARS_MAX: usize = 1000;
 
-/// A volume of our provisioner.
+/// A volume of the built-in provisioner.
 #[derive(Debug, Clone)]
 pub struct Volume {
     /// The name of the PersistentVolume.
     pub name: String,
-    /// The claim that it has, or had last.
+    /// The claim that the volume has, or had last.
     pub claim: Option<Key>,
-    /// That claim exists.
+    /// Whether that claim exists.
     pub is_bound: bool,
-    /// Its claim leaves it out, or its files are about to be deleted.
+    /// Whether backups skip the volume: its claim opts out, or its files are about to be deleted.
     pub is_excluded: bool,
     /// When and why its last backup has failed.
     pub(crate) failure: Option<(Timestamp, String)>,
     pub(crate) created: Timestamp,
-    /// A restore or move of it is under way.
+    /// Whether a restore or move of the volume is under way.
     pub(crate) has_request: bool,
-    /// Its files are lost or about to be replaced, so a copy must not become its newest version.
+    /// Whether the files are lost or about to be replaced. A copy of them must not become the
+    /// newest version.
     pub is_in_transfer: bool,
     pub(crate) node: String,
     pub(crate) directory: String,
@@ -44,7 +45,8 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// `None` for a volume of another kind. `claim` has the name that the volume refers to.
+    /// Describes a volume; `None` for one of another provisioner. `claim` is the claim with the
+    /// name that the volume refers to, and is ignored if it is a namesake.
     pub(crate) fn new(
         volume: &PersistentVolume,
         claim: Option<&PersistentVolumeClaim>,
@@ -53,6 +55,7 @@ impl Volume {
         let claim = claim.filter(|claim| volume.is_for(claim));
         let annotation = |name| claim.and_then(|claim| claim.meta.annotation(name));
         let is_doomed = claim.is_none() && volume.spec.persistent_volume_reclaim_policy == "Delete";
+
         let pause = match (annotation(ENABLED), annotation(PAUSE)) {
             (Some(other), _) if !matches!(other, "true" | "false") => {
                 Err(format!("the annotation {ENABLED} is {other:?}; write \"true\" or \"false\""))
@@ -62,10 +65,11 @@ impl Volume {
         };
 
         let of_volume = |key: &str| volume.meta.annotation(key);
-        let moving = api::volume_requests::Volume::parse(&volume.meta.name, "", &of_volume);
+        let moving = volume_requests::Volume::parse(&volume.meta.name, "", &of_volume);
         let moving = moving.unwrap_or_default();
         let has_request = moving.open_request().is_some();
         let failure = of_volume(FAILURE).and_then(parse_failure);
+
         Some(Self {
             name: volume.meta.name.clone(),
             claim: volume.claim(),
@@ -82,7 +86,7 @@ impl Volume {
         })
     }
 
-    /// Its claim as `NAMESPACE/NAME`, or else its own name.
+    /// The volume's name in messages: its claim as `NAMESPACE/NAME`, or else its own name.
     pub fn title(&self) -> String {
         self.claim.as_ref().map_or_else(|| self.name.clone(), Key::to_string)
     }

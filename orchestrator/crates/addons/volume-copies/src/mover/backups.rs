@@ -13,18 +13,19 @@ use crate::backup::Sources;
 use crate::mover::Mover;
 use crate::mover::copy::{backup_failure, name_of};
 use crate::mover::plan::Outcome;
-use crate::mover::prepare::Attempt;
+use crate::mover::prepare::TaskResult;
 
-/// Masters with folders of their own take turns, so each has a backup of a slightly other time.
+/// How much older than the volume's annotation its newest backup may be. Masters with folders of
+/// their own take turns, so their backups differ slightly in time.
 const SLACK_SECONDS: i64 = 120;
-/// The pods are down while a restore is recorded.
+/// The time limit for recording a restore in the catalog, during which the pods are down.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Version<'a> = (&'a Entry, &'a Files);
 
 impl Mover {
     /// Waits until this master has read the cluster's backup settings.
-    pub(crate) async fn sources(&self) -> Attempt<Sources> {
+    pub(crate) async fn sources(&self) -> TaskResult<Sources> {
         let mut sources = self.backups.clone();
         let sources = sources.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
         sources.ok_or_else(|| Outcome::Interrupted("the master is stopping".to_owned()))
@@ -35,25 +36,25 @@ impl Mover {
         &self,
         group: &[Volume],
         request: &Request,
-    ) -> Attempt<Vec<Option<Backup>>> {
+    ) -> TaskResult<Vec<Option<Backup>>> {
         // After a restore of the cluster, the operator may yet bring a place or a passphrase.
-        let is_patient = request.action == Action::RecoverIfLost;
+        let is_cluster_restore = request.action == Action::RecoverIfLost;
         let sources = self.sources().await?;
         let entries = match sources.entries().await {
-            Err(error) if is_patient => return Err(Outcome::Waiting(format!("{error:#}"))),
+            Err(error) if is_cluster_restore => return Err(Outcome::Waiting(format!("{error:#}"))),
             entries => entries.map_err(|error| backup_failure(&error))?,
         };
 
         let mut backups = Vec::new();
         for member in group {
-            // There each volume also has a request, and so a version, of its own.
+            // After a cluster restore each volume has a request, and so a version, of its own.
             let own =
-                member.request.as_ref().filter(|own| is_patient && own.action == request.action);
+                member.request.as_ref().filter(|own| is_cluster_restore && own.action == request.action);
             let backup = match self.find_backup(&entries, member, own.unwrap_or(request)) {
                 Err(_) if entries.is_empty() && sources.backups.is_none() => {
                     let why =
                         "volume backups are off; `up --backup-url` names their place".to_owned();
-                    return Err(if is_patient {
+                    return Err(if is_cluster_restore {
                         Outcome::Waiting(why)
                     } else {
                         Outcome::Failed(why)
@@ -61,11 +62,12 @@ impl Mover {
                 }
                 backup => backup.map_err(Outcome::Failed)?,
             };
+
             if let Some(Backup { volume, version, .. }) = &backup
                 && let Err(error) = sources.find(volume, version).await
             {
                 let why = format!("{error:#}");
-                return Err(if is_patient {
+                return Err(if is_cluster_restore {
                     Outcome::Waiting(why)
                 } else {
                     backup_failure(&error)
@@ -96,6 +98,8 @@ impl Mover {
         }
     }
 
+    /// The backup that `request` means for one volume. `None` if the volume is to start empty,
+    /// because it is recovered and its claim has opted out of backups.
     fn find_backup(
         &self,
         entries: &[Entry],
@@ -118,6 +122,7 @@ impl Mover {
             Vec::from_iter(catalog::versions(entries).filter(|(_, files)| {
                 files.volume == present || (is_restore && files.claim == title)
             }));
+
         let is_excluded = self
             .claims
             .get(&claim)

@@ -16,11 +16,12 @@ use volume_files::{Entry, ErrorKind, Kind, Listing, Progress, State, Time};
 use crate::client::Target;
 use crate::mover::Mover;
 use crate::mover::plan::{self, Facts, Outcome, Task};
-use crate::mover::prepare::Attempt;
+use crate::mover::prepare::TaskResult;
+use crate::restic::Damaged;
 
-/// Between two checks that a copy is still wanted, each with a report of its progress.
+/// The interval at which a copy checks that it is still wanted, and reports its progress.
 const TICK: Duration = Duration::from_secs(2);
-/// Copies beside the pods. Each takes what has changed during the one before.
+/// The most rounds of copying while the pods still run. Each copies what changed during the last.
 const EARLY_ROUNDS_MAX: usize = 3;
 /// After a round of so few bytes, another would not shorten the downtime.
 const SMALL_BYTES: u64 = 32 << 20;
@@ -31,6 +32,7 @@ impl Mover {
         let name = &facts.volume.name;
         // Until the copy has come to its end, the attempt counts as interrupted.
         let attempt = self.attempts.lock().remove(name);
+
         let progress = Mutex::new(Progress::default());
         let copied = async {
             match task {
@@ -42,6 +44,7 @@ impl Mover {
             copied = Box::pin(copied) => copied.unwrap_or_else(|outcome| outcome),
             outcome = Box::pin(self.supervise(name, &progress, api)) => return outcome,
         };
+
         if matches!(outcome, Outcome::Done | Outcome::Waiting(_)) {
             self.attempts.lock().extend(attempt.map(|generation| (name.clone(), generation)));
         }
@@ -61,6 +64,7 @@ impl Mover {
                 let outcome = if phase.is_final() { Outcome::Failed } else { Outcome::Interrupted };
                 return outcome(message);
             }
+
             let Progress { bytes_done, bytes_total, .. } = *progress.lock();
             let text = format!("{bytes_done}/{bytes_total}");
             let set = |stored: &mut Object| {
@@ -73,8 +77,10 @@ impl Mover {
         }
     }
 
-    async fn copy_first(&self, facts: &Facts, progress: &Mutex<Progress>) -> Attempt<Outcome> {
-        let (request, status) = parts(&facts.volume);
+    /// Fills the new directories while the pods still run: from a backup, with nothing, or from the
+    /// present directory.
+    async fn copy_first(&self, facts: &Facts, progress: &Mutex<Progress>) -> TaskResult<Outcome> {
+        let (request, status) = request_and_status(&facts.volume);
         let _permit = self.copying.acquire().await;
         for (member, transfer) in facts.group.iter().zip(&status.transfers) {
             let target = self.target(transfer);
@@ -92,6 +98,7 @@ impl Mover {
                 }
             }
         }
+
         match request.action {
             Action::Move | Action::Restore => return Ok(self.check_budgets(facts).await),
             // Someone may have put the directory back meanwhile.
@@ -107,8 +114,9 @@ impl Mover {
         Ok(Outcome::Done)
     }
 
-    async fn copy_last(&self, facts: &Facts, progress: &Mutex<Progress>) -> Attempt<Outcome> {
-        let (_, status) = parts(&facts.volume);
+    /// Copies the last changes, once the node confirms that no pod uses the volumes.
+    async fn copy_last(&self, facts: &Facts, progress: &Mutex<Progress>) -> TaskResult<Outcome> {
+        let (_, status) = request_and_status(&facts.volume);
         // A pod that was deleted by force runs on for a moment without its object.
         for directory in Vec::from_iter(facts.group.iter().filter_map(|it| it.directory.as_ref())) {
             let found = self.directories.status(&directory.node, name_of(&directory.path)).await;
@@ -116,6 +124,7 @@ impl Mover {
                 return Ok(Outcome::Waiting(format!("pod {pod} is still stopping")));
             }
         }
+
         for (member, transfer) in facts.group.iter().zip(&status.transfers) {
             if transfer.backup.is_none() {
                 let target = self.target(transfer);
@@ -123,11 +132,12 @@ impl Mover {
                 copied.map_err(|error| failure(&error))?;
             }
         }
+
         self.record_restores(&status).await;
         Ok(Outcome::Done)
     }
 
-    /// Makes the directory as a new volume has it.
+    /// Creates an empty directory with the owner and mode of a new volume.
     async fn make_empty(&self, node: &str, target: &Target) -> volume_files::Result<()> {
         let now = Time { seconds: Timestamp::now().as_second(), nanoseconds: 0 };
         let root = Entry {
@@ -140,6 +150,7 @@ impl Mover {
             accessed: now,
             attributes: BTreeMap::new(),
         };
+
         let mut sink = self.directories.sink(node, target).await?;
         sink.begin(Listing::new(vec![root], Some(State::default()))?.into()).await?;
         sink.commit().await
@@ -161,14 +172,16 @@ impl Mover {
         let present = volume.directory.clone().unwrap_or_default();
         let pause = volume_files::limits::PAUSE_DEFAULT;
         let report = |now| *progress.lock() = now;
+
         for _ in 0..EARLY_ROUNDS_MAX {
-            // A source would freeze the pods in its second round.
+            // Open a new source each time, since a source freezes the pods in its second round.
             let source = self.directories.source(&present.node, name_of(&present.path), pause);
             let mut source = source.await?;
             let mut sink = self.directories.sink(node, target).await?;
             if is_last {
                 return volume_files::copy(&mut *source, &mut *sink, &report).await.map(drop);
             }
+
             volume_files::precopy(&mut *source, &mut *sink, &report).await?;
             if progress.lock().bytes_total <= SMALL_BYTES {
                 break;
@@ -183,11 +196,12 @@ impl Mover {
         node: &str,
         target: &Target,
         progress: &Mutex<Progress>,
-    ) -> Attempt<()> {
+    ) -> TaskResult<()> {
         let sources = self.sources().await?;
         let what = format!("backup {:.8} of {}", backup.version, backup.time);
         let source = sources.read(&backup.volume, &backup.version).await;
         let mut source = source.map_err(|error| backup_failure(&error.context(what.clone())))?;
+
         let copied = async {
             let mut sink = self.directories.sink(node, target).await?;
             volume_files::copy(&mut source, &mut *sink, &|now| *progress.lock() = now).await
@@ -203,15 +217,17 @@ pub(crate) fn name_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
+/// The outcome of an error in reading a backup. Only damage is final.
 pub(crate) fn backup_failure(error: &anyhow::Error) -> Outcome {
     let why = format!("{error:#}");
-    if error.is::<crate::backup::Damaged>() {
+    if error.is::<Damaged>() {
         Outcome::Failed(why)
     } else {
         Outcome::Interrupted(why)
     }
 }
 
+/// The outcome of a failed copy: final if another attempt would fail too.
 fn failure(error: &volume_files::Error) -> Outcome {
     use ErrorKind::{Invalid, NoSpace, NotFound, TooLarge, Unsupported};
     match error.kind {
@@ -220,7 +236,8 @@ fn failure(error: &volume_files::Error) -> Outcome {
     }
 }
 
-/// The plan runs a copy only for a volume that has both, and whose transfers are those of its group.
-fn parts(volume: &Volume) -> (Request, Status) {
+/// The volume's request and status. The plan runs a copy only for a volume that has both, and whose
+/// transfers are those of its group.
+fn request_and_status(volume: &Volume) -> (Request, Status) {
     (volume.request.clone().unwrap_or_default(), volume.status.clone().unwrap_or_default())
 }

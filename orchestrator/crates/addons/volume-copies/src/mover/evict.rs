@@ -21,11 +21,13 @@ const DISRUPTION: Condition<'static> = Condition {
 };
 
 impl Mover {
-    /// Whether all pods could be evicted now. One that went alone could not be replaced.
+    /// Checks that the disruption budgets allow evicting all the pods at once. A pod that was
+    /// evicted alone could not be replaced while its volume is held.
     pub(crate) async fn check_budgets(&self, facts: &Facts) -> Outcome {
         if facts.volume.request.as_ref().is_some_and(|request| request.disable_eviction) {
             return Outcome::Done;
         }
+
         let check = async {
             let mut pods = Vec::new();
             for pod in self.pods_of(&facts.group) {
@@ -33,9 +35,13 @@ impl Mover {
             }
             self.budgets.check(&pods).await
         };
-        check.await.map_or_else(|status| blocked(&status), |()| Outcome::Done)
+        match check.await {
+            Ok(()) => Outcome::Done,
+            Err(status) => blocked(&status),
+        }
     }
 
+    /// Evicts the pods with these UIDs, and stops at the first that a disruption budget protects.
     pub(crate) async fn evict(
         &self,
         facts: &Facts,
@@ -48,6 +54,7 @@ impl Mover {
             let Some(stored) = stored.filter(|stored| stored.uid() == pod.meta.uid) else {
                 continue;
             };
+
             if !request.disable_eviction
                 && let Err(status) = self.budgets.charge(&stored, false).await
             {
@@ -58,7 +65,7 @@ impl Mover {
         Ok(Outcome::Done)
     }
 
-    /// Does not wait for their node: it is lost, or has never started them.
+    /// Deletes pods without a grace period: their node is lost, or has never started them.
     pub(crate) async fn remove_pods(&self, uids: &[String], api: &Api) -> Result<Outcome, Error> {
         for pod in self.with_uids(uids) {
             let mut options = uid_precondition(&pod.meta.uid);

@@ -7,33 +7,44 @@ use tokio::time::Instant;
 
 use api::Key;
 use api::kinds::storage::generation;
-use api::volume_requests::{Action, Phase, Status, Volume};
+use api::volume_requests::{self, Action, Phase, Status, Volume};
 use controller_runtime::local_path::trash;
 use controller_runtime::view::{Index, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 
 use crate::mover::plan::{self, Facts};
 use crate::mover::{ACTIVE_MAX, Mover, is_concerned};
 
-/// What volumes are looked up by.
+/// The keys of the mover's index of volumes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Watched {
-    /// Its request has an attempt.
+    /// The volume's request has an attempt under way.
     Active,
+    /// The volume has an old copy on this node.
     OldCopyOn(String),
 }
 
 impl Watched {
     pub(crate) fn by(volume: &PersistentVolume) -> Vec<Self> {
-        let Some(volume) = is_concerned(volume).then(|| parse(volume)).flatten() else {
+        if !is_concerned(volume) {
             return Vec::new();
-        };
+        }
+        let Some(volume) = parse(volume) else { return Vec::new() };
+
         let nodes = volume.old_copies.iter().map(|old| Self::OldCopyOn(old.directory.node.clone()));
-        nodes.chain(volume.active_status().map(|_| Self::Active)).collect()
+        let mut keys = Vec::from_iter(nodes);
+        if volume.active_status().is_some() {
+            keys.push(Self::Active);
+        }
+        keys
     }
 }
 
+/// Reads the mover's annotations; `None` for a malformed, ephemeral or foreign volume.
 pub(crate) fn parse(volume: &PersistentVolume) -> Option<Volume> {
-    let path = volume.spec.local["path"].as_str().filter(|_| volume.meta.malformed.is_none())?;
+    if volume.meta.malformed.is_some() {
+        return None;
+    }
+    let path = volume.spec.local["path"].as_str()?;
     Volume::parse(&volume.meta.name, path, &|key| volume.meta.annotation(key))
 }
 
@@ -47,8 +58,8 @@ pub(crate) fn generation_of(status: &Status) -> Option<u64> {
 }
 
 impl Mover {
-    /// With pods, claims and nodes that are at least as recent as the volumes. `None` if the volume
-    /// is gone, or another provisioner's.
+    /// Gathers a volume's facts, once the caches of pods, claims and nodes are at least as recent
+    /// as the volumes of its group. `None` if the volume is gone, or another provisioner's.
     pub(crate) async fn facts(&self, key: &Key) -> Option<Facts> {
         loop {
             let seen = self.pods.revision().min(self.claims.revision()).min(self.nodes.revision());
@@ -58,6 +69,7 @@ impl Mover {
             if newest <= seen {
                 return Some(facts);
             }
+
             let pods = &self.pods;
             let claims = &self.claims;
             let nodes = &self.nodes;
@@ -78,6 +90,7 @@ impl Mover {
             is_deleting: pod.meta.is_deleting(),
         });
         let attempt = volume.active_status().and_then(generation_of);
+
         Some(Facts {
             revision: self.volumes.revision().max(view.meta.revision).unsigned_abs(),
             is_deleting: view.meta.is_deleting(),
@@ -114,13 +127,13 @@ impl Mover {
         pods
     }
 
-    /// In the order of their names.
+    /// The pods that use any volume of `group`, sorted by name.
     pub(crate) fn pods_of(&self, group: &[Volume]) -> Vec<Arc<Pod>> {
         let pods = group.iter().flat_map(|member| self.users(&member.name));
         BTreeMap::from_iter(pods.map(|pod| (pod.meta.key(), pod))).into_values().collect()
     }
 
-    /// Those of a pod's volumes that are ours.
+    /// A pod's volumes of the built-in provisioner.
     pub(crate) fn volumes_of(&self, pod: &Pod) -> Vec<Volume> {
         let claims = pod.claims.iter().map(|used| Key::namespaced(&pod.meta.namespace, &used.name));
         claims.filter_map(|key| self.volume(&self.claims.get(&key)?.spec.volume_name)).collect()
@@ -136,6 +149,8 @@ impl Mover {
         let is_beside = |other: &Volume| other.node() == volume.node();
         let is_switching = status.is_some_and(|status| status.phase == Phase::Switching);
         members.retain(|member| is_switching || is_beside(member));
+
+        // Other volumes have to follow only if this one changes its node.
         let changes_node = volume.open_request().is_some_and(|request| match request.action {
             Action::Move | Action::Recover => true,
             Action::Restore => false,
@@ -144,23 +159,27 @@ impl Mover {
         if !changes_node && volume.active_status().is_none() {
             members.clear();
         }
+
+        // Add, transitively, the volumes on the same node that share a pod with a member.
         let beside = |name: &str| {
             let pods = if changes_node && !is_switching { self.users(name) } else { Vec::new() };
             let volumes = pods.iter().flat_map(|pod| self.volumes_of(pod));
             volumes.filter(is_beside).map(|other| other.name).collect()
         };
         let first = members.into_iter().map(|member| member.name).chain([volume.name.clone()]);
-        let names = api::volume_requests::group(first, &beside);
+        let names = volume_requests::group(first, &beside);
         let member = |name: String| {
             if name == volume.name { Some(volume.clone()) } else { self.volume(&name) }
         };
         names.into_iter().filter_map(member).collect()
     }
 
+    /// Computes [`Facts::nodes`].
     fn nodes_of(&self, volume: &Volume) -> BTreeMap<String, plan::Node> {
         let old = || volume.old_copies.iter().map(|copy| &copy.directory);
         let target = volume.active_status().map(|status| status.node.as_str());
         let names = old().map(|directory| directory.node.as_str()).chain([volume.node()]);
+
         let node = |name: &str| {
             let node = self.nodes.get(&Key::cluster(name))?;
             let paths = old().map(|directory| directory.path.clone());
@@ -180,7 +199,10 @@ impl Mover {
 
     /// Why no attempt may begin for a volume now.
     fn queued(&self, volume: &Volume, group: &[Volume]) -> Option<String> {
-        volume.open_request().filter(|_| volume.active_status().is_none())?;
+        if volume.open_request().is_none() || volume.active_status().is_some() {
+            return None;
+        }
+
         let active = self.active();
         let mut taken = active.iter().flat_map(|status| &status.transfers);
         let pause = self.pauses.lock().get(&volume.name).copied();
@@ -188,8 +210,10 @@ impl Mover {
             Some(format!("another request is working on {}", it.volume))
         } else if active.iter().filter(|it| it.phase != Phase::Blocked).count() >= ACTIVE_MAX {
             Some(format!("{ACTIVE_MAX} other requests are being carried out"))
+        } else if pause.is_some_and(|end| end > Instant::now()) {
+            Some("an attempt has failed".to_owned())
         } else {
-            pause.filter(|end| *end > Instant::now()).map(|_| "an attempt has failed".to_owned())
+            None
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Moves the volumes of the default class between nodes, and restores them from backups.
 //!
-//! Users ask by [annotations](volume_requests). For each volume with one, the elected master gathers
-//! `facts`, takes the step of the pure `plan`, and `write`s what it has come to. A step that needs
-//! more than a write is a task: `prepare` begins an attempt and finds its `backups`, `copy` fills its
-//! directories, and `evict` stops its pods. After a restore of the cluster, `restored` makes the
-//! requests.
+//! Users ask by [annotations](api::volume_requests). For each volume with one, the elected master
+//! gathers `facts`, takes the step of the pure `plan`, and `write`s the result. A step that needs
+//! more than a write is a task: `prepare` begins an attempt and finds its `backups`, `copy` fills
+//! its directories, and `evict` stops its pods. After a restore of the cluster, `restored` makes
+//! the requests.
 
 mod plan;
 mod facts;
@@ -44,13 +44,14 @@ use scheduler::relocate::Relocator;
 use self::facts::{Watched, parse};
 use self::plan::{Facts, Outcome, Step, Task};
 use crate::backup::Sources;
+use crate::client::Nodes;
 
 const COMPONENT: &str = "volume-mover";
-/// Requests that copy at the same time.
+/// The most requests that copy at the same time.
 const ACTIVE_MAX: usize = 4;
-/// Between two looks at a request that waits for its turn or for its pods.
+/// The requeue delay of a request that waits for its turn or for its pods.
 const POLL: Duration = Duration::from_secs(1);
-/// Between two runs of a task that could not be done.
+/// The requeue delay after a task that could not be done yet.
 const RECHECK: Duration = Duration::from_secs(3);
 
 /// Runs until the context's token ends. It stands for election only once there is work.
@@ -63,6 +64,7 @@ pub async fn run(
     if context.token().run_until_cancelled(first_work(&context)).await.is_none() {
         return Ok(());
     }
+
     let lead = |term: CancellationToken| {
         let (mover, work) = Mover::new(&context, backups.clone());
         Box::pin(async move {
@@ -85,6 +87,7 @@ async fn first_work(context: &Context) {
     if restored::record(context).await.is_some() {
         return;
     }
+
     let found = Arc::new(Notify::new());
     let notify = Arc::clone(&found);
     context.caches.get::<PersistentVolume>().subscribe(move |change| {
@@ -95,11 +98,12 @@ async fn first_work(context: &Context) {
     found.notified().await;
 }
 
+/// Whether a volume has any of the mover's annotations.
 fn is_concerned(volume: &PersistentVolume) -> bool {
     [REQUEST, STATUS, HELD, OLD_COPIES].iter().any(|key| volume.meta.annotation(key).is_some())
 }
 
-/// The state of one term.
+/// The controller's state for one term of leadership.
 struct Mover {
     context: Context,
     backups: watch::Receiver<Option<Sources>>,
@@ -111,14 +115,15 @@ struct Mover {
     index: KeyIndex<Watched>,
     budgets: Budgets,
     relocator: Relocator,
-    directories: crate::client::Nodes,
+    directories: Nodes,
     /// By volume, the generation of the attempt that this term has begun.
     attempts: Mutex<BTreeMap<String, u64>>,
     /// By volume, the end of the pause after a failed attempt.
     pauses: Mutex<BTreeMap<String, Instant>>,
     /// Held from the choice of a node until the cache shows the attempt.
     choosing: tokio::sync::Mutex<()>,
-    /// For copies beside running pods. Requests that were blocked return without being admitted again.
+    /// Limits the copies that run beside pods. The plan's own limit is not enough, since a request
+    /// that was blocked resumes without being admitted again.
     copying: Semaphore,
 }
 
@@ -136,12 +141,14 @@ impl Mover {
             index: KeyIndex::of(&caches.get(), Watched::by),
             budgets: Budgets::new(context),
             relocator: Relocator::new(context),
-            directories: crate::client::Nodes::new(context.registry.clone()),
+            directories: Nodes::new(context.registry.clone()),
             attempts: Mutex::default(),
             pauses: Mutex::default(),
             choosing: tokio::sync::Mutex::default(),
             copying: Semaphore::new(ACTIVE_MAX),
         };
+
+        // A change of a volume wakes it, and the volumes that move with it.
         let work = WorkQueue::default();
         let queue = work.clone();
         this.volumes.subscribe(move |change| {
@@ -152,6 +159,8 @@ impl Mover {
                 members.for_each(|member| queue.add(Key::cluster(member.volume)));
             }
         });
+
+        // A change of a pod wakes the requests that hold its volumes.
         let queue = work.clone();
         let volumes = this.volumes.clone();
         this.pods.subscribe(move |change| {
@@ -163,6 +172,8 @@ impl Mover {
                 holds.for_each(|hold| queue.add(Key::cluster(plan::holder(hold))));
             }
         });
+
+        // A change of a node wakes the volumes that have an old copy there.
         let queue = work.clone();
         let index = this.index.clone();
         this.nodes.subscribe(move |change| {
@@ -192,6 +203,7 @@ impl Mover {
         self.conclude(facts, task, outcome, api).await
     }
 
+    /// Writes the outcome of a task to the volume, and returns when to reconcile it again.
     async fn conclude(
         &self,
         facts: &Facts,
@@ -223,6 +235,7 @@ impl Controller<Api> for Mover {
             self.pauses.lock().remove(&key.name);
             return Ok(Next::Await);
         };
+
         match plan::plan(&facts) {
             Step::Idle => {
                 self.report_malformed(key, api);

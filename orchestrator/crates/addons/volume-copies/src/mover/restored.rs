@@ -14,7 +14,7 @@ use crate::mover::plan;
 const RETRY_FIRST: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Waits until the store answers.
+/// Reads the record of a cluster restore, if there is one. It retries until the store answers.
 pub(crate) async fn record(context: &Context) -> Option<Restored> {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
@@ -27,7 +27,8 @@ pub(crate) async fn record(context: &Context) -> Option<Restored> {
 }
 
 impl Mover {
-    /// Comes before any other step of a term, since the restored requests are out of date.
+    /// After a cluster restore, gives each volume a `RecoverIfLost` request. This comes before any
+    /// other step of a term, since the restored requests are out of date.
     pub(crate) async fn request_restored_volumes(&self, api: &Api) {
         let Some(record) = record(&self.context).await else { return };
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
@@ -38,6 +39,7 @@ impl Mover {
     }
 
     async fn write_requests(&self, record: &Restored, api: &Api) -> anyhow::Result<()> {
+        // A switch that had begun at the restored moment is decided, so finish it first.
         let mut switching = self.active();
         switching.retain(|status| status.phase == Phase::Switching);
         for status in &switching {
@@ -48,6 +50,7 @@ impl Mover {
                 }
             }
         }
+
         let id = format!("restored-{}", self.volumes.revision());
         let volumes = self.volumes.list().into_iter().filter_map(|volume| parse(&volume));
         for volume in Vec::from_iter(volumes.filter(|volume| volume.directory.is_some())) {
@@ -64,6 +67,7 @@ impl Mover {
                 Volume { request: Some(request), status: None, hold: None, ..volume.clone() };
             self.write(&volume, &after, api).await?;
         }
+
         Restored::remove(self.context.registry.store()).await
     }
 }

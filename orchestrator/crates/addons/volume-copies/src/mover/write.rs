@@ -25,7 +25,8 @@ const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 impl Mover {
-    /// Fails with a conflict unless the volume is as `before`. Returns once the cache shows it.
+    /// Changes a volume from `before` to `after`, and waits until the cache shows it. Fails with a
+    /// conflict if the stored volume differs from `before`.
     pub(crate) async fn write(
         &self,
         before: &Volume,
@@ -45,6 +46,7 @@ impl Mover {
         };
         let key = Key::cluster(&before.name);
         let written = api.modify(&PERSISTENT_VOLUME, &key, Subresource::Main, change).await?;
+
         self.remember(before, after);
         self.report(before, after, api);
         self.volumes.wait_for(written.resource_version().unwrap_or(0)).await;
@@ -61,10 +63,12 @@ impl Mover {
         local_path::enforced_size_for(&*self.claim_of(name)?, &class)
     }
 
+    /// Forgets an attempt that has ended, and sets the backoff after one that has failed.
     fn remember(&self, before: &Volume, after: &Volume) {
         if after.active_status().is_none() {
             self.attempts.lock().remove(&after.name);
         }
+
         let failures = |volume: &Volume| volume.answer().map_or(0, |status| status.failures);
         if after.open_request().is_none() {
             self.pauses.lock().remove(&after.name);
@@ -96,6 +100,7 @@ impl Mover {
     }
 }
 
+/// Writes `after` into the annotations, spec and finalizers of the stored PersistentVolume.
 fn apply(stored: &mut Object, before: &Volume, after: &Volume) {
     let mut set = |key: &str, text: Option<String>| match text {
         Some(text) => stored.set_annotation(key, &text),
@@ -108,8 +113,9 @@ fn apply(stored: &mut Object, before: &Volume, after: &Volume) {
     set(HELD, after.hold.clone());
     set(OLD_COPIES, (!after.old_copies.is_empty()).then(|| to_json(&after.old_copies)));
     set(COPIED_BYTES, None);
-    if let Some(directory) =
-        after.directory.as_ref().filter(|_| after.directory != before.directory)
+
+    if let Some(directory) = &after.directory
+        && after.directory != before.directory
     {
         stored.set_annotation(LOCAL_PATH_NODE, &directory.node);
         stored.set("/spec/local/path", directory.path.as_str());
@@ -118,6 +124,7 @@ fn apply(stored: &mut Object, before: &Volume, after: &Volume) {
             stored.add_finalizer(local_path::FINALIZER);
         }
     }
+
     if after.old_copies.is_empty() && after.active_status().is_none() {
         stored.remove_finalizer(FINALIZER);
     } else if !stored.is_deleting() {
@@ -125,11 +132,13 @@ fn apply(stored: &mut Object, before: &Volume, after: &Volume) {
     }
 }
 
+/// The severity, reason and message of the Event for a change, if it deserves one.
 fn event(before: &Volume, after: &Volume) -> Option<(Severity, &'static str, String)> {
     if after.directory != before.directory {
         let message = format!("The volume has a new directory on node {}", after.node());
         return Some((Severity::Normal, "VolumeSwitched", message));
     }
+
     let Status { id, phase, message, node, transfers, .. } = after.status.as_ref()?;
     let former = before.status.as_ref().filter(|status| status.id == *id);
     let former = former.map_or(Phase::Pending, |status| status.phase);

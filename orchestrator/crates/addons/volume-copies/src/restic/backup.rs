@@ -25,7 +25,7 @@ pub struct Backup {
     writer: Writer,
     host: String,
     tags: Vec<String>,
-    /// That of the current round, and when it came.
+    /// The listing of the current round, and when it arrived.
     listing: Option<(Arc<Listing>, Timestamp)>,
     saved: Option<Version>,
 }
@@ -42,9 +42,11 @@ impl Repository {
                 return Err(error);
             }
         };
+
         for damaged in index.damaged.iter().chain(index.lost.first().map(|(_, damaged)| damaged)) {
             logging::warn!("{damaged}; what the volume still has of it is saved again");
         }
+
         let repository = self.clone();
         let writer = Writer::new(self.clone());
         let host = host.to_owned();
@@ -70,8 +72,9 @@ impl Backup {
         self.index.has(handle) || self.writer.added.contains(&handle)
     }
 
-    /// An early round asks for equal chunks at each of their places. One of the files may change
-    /// before it is read, and the others cannot be read after the pause.
+    /// The chunks that the repository lacks. An early round asks for equal chunks at each of their
+    /// places: one of the files may change before it is read, and the others cannot be read after
+    /// the pause.
     fn missing(&self, listing: &Listing) -> Vec<ChunkId> {
         let mut asked = HashSet::new();
         let missing = listing.chunks().filter(|(_, digest)| {
@@ -80,12 +83,13 @@ impl Backup {
         missing.map(|(id, _)| id).collect()
     }
 
-    /// Holes are not sent.
+    /// Adds the chunk of zeros if the listing needs it, since a source does not send holes.
     async fn add_zeros(&mut self, listing: &Listing) -> anyhow::Result<()> {
         let zeros = Digest::zeros();
         if self.has(zeros) || !listing.chunks().any(|(_, digest)| digest == zeros) {
             return Ok(());
         }
+
         let key = &self.repository.key;
         let id = Id(zeros.0);
         let sealed = Blob::seal(key, BlobType::Data, id, &vec![0; CHUNK_BYTES])?;
@@ -103,6 +107,7 @@ impl Backup {
         for sealed in tokio::task::spawn_blocking(seal_all).await?? {
             self.writer.add(sealed).await?;
         }
+
         self.lock.ensure_valid()?;
         self.repository.save_index(self.writer.take_many()).await
     }
@@ -122,18 +127,23 @@ impl Backup {
             anyhow::Ok((top, new))
         };
         let (top, new) = tokio::task::spawn_blocking(build).await??;
+
         for sealed in new {
             self.writer.add(sealed).await?;
         }
         Ok(top)
     }
 
+    /// Writes the remaining packs, the index and last the snapshot file, which makes the version
+    /// exist.
     async fn save(&mut self) -> anyhow::Result<()> {
         let (listing, time) = self.listing.clone().context("no round has begun")?;
         ensure!(self.missing(&listing).is_empty(), "a chunk of the last round was not sent");
+
         let tree = self.add_trees(Arc::clone(&listing)).await?;
         let packs = self.writer.finish().await?;
         self.repository.save_index(packs).await?;
+
         let file = SnapshotFile {
             time: Time(time),
             tree,
@@ -148,6 +158,7 @@ impl Backup {
 
         self.lock.confirm().await?;
         let id = self.repository.save_json(FileType::Snapshot, &serde_json::to_vec(&file)?).await?;
+
         // A prune that breaks the lock from here on sees the version, and keeps its packs.
         if let Err(error) = self.lock.confirm().await {
             let _ = self.repository.files.delete(&FileType::Snapshot.path(id)).await;

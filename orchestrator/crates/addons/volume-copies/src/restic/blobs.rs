@@ -26,9 +26,9 @@ pub(crate) struct Writer {
     repository: Repository,
     packers: BTreeMap<BlobType, Packer>,
     upload: JoinSet<anyhow::Result<Pack>>,
-    /// Durable, and in no index file yet.
+    /// The packs that are uploaded, and in no index file yet.
     unindexed: Vec<Pack>,
-    /// All that it has been given.
+    /// Every blob that this writer has been given.
     pub(crate) added: HashSet<Handle>,
     pub(crate) bytes_added: u64,
 }
@@ -51,6 +51,7 @@ impl Writer {
             return Ok(());
         }
         self.bytes_added += u64::from(length);
+
         let packer = self.packers.entry(kind).or_default();
         packer.add(sealed)?;
         if packer.is_full() {
@@ -109,6 +110,7 @@ impl Repository {
         index: &Index,
         ids: &[Id],
     ) -> anyhow::Result<Vec<Bytes>> {
+        // Group the blobs into runs of neighbours in one pack.
         let mut runs: Vec<(Id, Vec<Blob>)> = Vec::new();
         for id in ids {
             let handle = (BlobType::Data, *id);
@@ -122,6 +124,7 @@ impl Repository {
                 _ => runs.push((pack, vec![blob])),
             }
         }
+
         let reads = runs.into_iter().map(|(pack, run)| self.clone().load_run(pack, run));
         let reads = Vec::from_iter(reads);
         futures_util::stream::iter(reads).buffered(READS_AT_ONCE).try_concat().await
@@ -132,6 +135,7 @@ impl Repository {
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(Vec::new()) };
         let start = first.offset;
         let bytes = self.files.get_range(pack, first.range().start..last.range().end).await?;
+
         let open = move || {
             let opened = run.iter().map(|blob| {
                 let sealed = Blob { offset: blob.offset - start, ..*blob }.slice(&bytes)?;
@@ -161,6 +165,7 @@ impl<'a> Trees<'a> {
         let repository = self.repository.clone();
         let found = self.index.find(handle);
         let (pack, blob) = found.ok_or_else(|| self.index.missing(&repository, handle))?;
+
         let path = FileType::Pack.path(pack);
         let bytes = match self.packs.get(&pack) {
             Some(cached) => Some(cached.clone()),
@@ -170,6 +175,7 @@ impl<'a> Trees<'a> {
             self.packs.clear();
         }
         self.packs.extend(bytes.clone().map(|bytes| (pack, bytes)));
+
         let open = move || {
             let parse = || {
                 let json =

@@ -55,12 +55,14 @@ impl Repository {
     }
 
     async fn check_once(&self) -> anyhow::Result<Report> {
-        // Before the index, so that a version which is saved meanwhile does not seem to lack it.
+        // Read the versions before the index, so that one which is saved meanwhile does not seem to
+        // lack its blobs.
         let (files, damaged) = self.snapshot_files().await?;
         let index = self.load_index().await?;
         let mut report = Report { damaged, ..Report::default() };
         report.damaged.extend(index.damaged.iter().cloned());
         report.damaged.extend(index.lost.iter().map(|(_, damaged)| damaged.clone()));
+
         let mut spoiled = HashMap::new();
         for pack in &index.packs {
             report.bytes += pack.size();
@@ -69,6 +71,7 @@ impl Repository {
                 report.damaged.push(damaged);
             }
         }
+
         for (id, file) in files {
             let fault = self.check_version(&index, file.tree, &spoiled).await?;
             if let Some(fault) = &fault
@@ -86,6 +89,7 @@ impl Repository {
         let this = self.clone();
         let path = FileType::Pack.path(pack.id);
         let bytes = self.files.get(&path).await?.unwrap_or_default();
+
         let check = move || {
             let unreadable = pack.blobs.iter().filter(|blob| {
                 blob.slice(&bytes).and_then(|sealed| blob.open(&this.key, sealed)).is_err()
@@ -101,6 +105,7 @@ impl Repository {
         Ok(tokio::task::spawn_blocking(check).await?)
     }
 
+    /// A damaged file that keeps the version with the tree `top` from being restored, if any.
     async fn check_version(
         &self,
         index: &Index,

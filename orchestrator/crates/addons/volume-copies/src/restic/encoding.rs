@@ -47,7 +47,7 @@ impl TryFrom<String> for Id {
     type Error = anyhow::Error;
 
     fn try_from(text: String) -> anyhow::Result<Self> {
-        Self::parse(&text).with_context(|| format!("{text:?} is no SHA-256"))
+        Self::parse(&text).with_context(|| format!("{text:?} is not a SHA-256 hash"))
     }
 }
 
@@ -96,6 +96,7 @@ pub(crate) fn quote(name: &[u8]) -> String {
         quoted.push_str("\\x");
         quoted.push_str(&hex::encode([byte]));
     };
+
     for part in name.utf8_chunks() {
         for char in part.valid().chars() {
             match char {
@@ -116,6 +117,7 @@ pub(crate) fn unquote(quoted: &str) -> Option<Vec<u8>> {
     while let Some((plain, escaped)) = rest.split_once('\\') {
         name.extend(plain.bytes());
         let (letter, after) = escaped.split_at_checked(1)?;
+
         let count = match letter {
             "x" => 2,
             "u" => 4,
@@ -124,6 +126,7 @@ pub(crate) fn unquote(quoted: &str) -> Option<Vec<u8>> {
         };
         let digits;
         (digits, rest) = after.split_at_checked(count)?;
+
         match count {
             0 => name.push(b"\x07\x08\x0c\n\r\t\x0b\\\""["abfnrtv\\\"".find(letter)?]),
             2 => name.push(u8::from_str_radix(digits, 16).ok()?),

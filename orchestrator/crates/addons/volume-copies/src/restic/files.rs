@@ -11,7 +11,7 @@ use bucket::Location;
 use crate::restic::encoding::Id;
 
 pub(crate) const CONFIG: &str = "config";
-/// Packs are spread over 256 folders.
+/// The folders that are listed concurrently. Packs are spread over 256 of them.
 const LISTINGS_AT_ONCE: usize = 8;
 
 /// The kinds of files, each in a folder of its own.
@@ -48,7 +48,7 @@ impl FileType {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file} is damaged: {cause}")]
 pub struct Damaged {
-    /// Its path or URL.
+    /// The file's path or URL.
     pub file: String,
     /// What is wrong with it.
     pub cause: String,
@@ -135,6 +135,7 @@ impl Files {
             FileType::Pack => top.folders().await?.iter().map(|name| top.below(name)).collect(),
             _ => vec![top],
         };
+
         let listings = futures_util::stream::iter(folders)
             .map(|folder: Location| async move { folder.list().await })
             .buffer_unordered(LISTINGS_AT_ONCE);

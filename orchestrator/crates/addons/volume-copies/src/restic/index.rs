@@ -27,7 +27,7 @@ pub(crate) type Handle = (BlobType, Id);
 pub(crate) struct Index {
     /// The index files that were read.
     pub(crate) files: Vec<Id>,
-    /// Those that could not be.
+    /// The index files that could not be read.
     pub(crate) damaged: Vec<Damaged>,
     pub(crate) packs: Vec<Pack>,
     /// Packs that are missing or have another size.
@@ -82,7 +82,8 @@ impl Repository {
                 Err(error) => index.damaged.push(error.downcast()?),
             }
         }
-        // After the index, since a pack is written before it.
+
+        // List the packs after the index, since a pack is written before the index that names it.
         let mut sizes = self.files.list(FileType::Pack).await?;
         for (id, pack) in packs {
             let cause = match sizes.remove(&id) {

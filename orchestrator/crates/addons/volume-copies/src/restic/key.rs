@@ -15,13 +15,13 @@ use crate::restic::encoding::{Base64, Time};
 
 const NONCE_BYTES: usize = 16;
 const TAG_BYTES: usize = 16;
-/// Our passwords are 256 random bits, which need no stretching.
+/// scrypt's parameter N for key files. It is low, since our passwords are 256 random bits.
 const COST: u32 = 1 << 10;
 /// Bounds the memory and time that a key file can demand.
 const SCRYPT_BYTES_MAX: u64 = 512 << 20;
 
 /// `N` bytes from the kernel's generator.
-pub fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
+pub(crate) fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
     let mut bytes = [0; N];
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| anyhow!("the system gives no random numbers"))?;
@@ -29,7 +29,7 @@ pub fn random<const N: usize>() -> anyhow::Result<[u8; N]> {
 }
 
 /// Derives 64 bytes from a password by scrypt, with blocks of 1 KiB. `cost` is a power of two.
-pub fn stretch(password: &[u8], salt: &[u8], cost: u32) -> anyhow::Result<[u8; 64]> {
+pub(crate) fn stretch(password: &[u8], salt: &[u8], cost: u32) -> anyhow::Result<[u8; 64]> {
     scrypt(password, salt, cost, 8, 1)
 }
 
@@ -37,6 +37,7 @@ fn scrypt(password: &[u8], salt: &[u8], n: u32, r: u32, p: u32) -> anyhow::Resul
     let is_sane = n > 1 && n.is_power_of_two() && (2..=64).contains(&r) && (1..=64).contains(&p);
     let fits = || 128 * u64::from(n) * u64::from(r) <= SCRYPT_BYTES_MAX;
     ensure!(is_sane && fits(), "scrypt with N={n}, r={r} and p={p} is not supported");
+
     let mut derived = [0; 64];
     let parameters = ScryptParams::new(u8::try_from(n.ilog2())?, r, p);
     cryptoxide::scrypt::scrypt(password, salt, &parameters, &mut derived);
@@ -83,7 +84,8 @@ impl Key {
         let part = |from: usize, to: usize| Base64(key[from..to].to_vec());
         let master =
             MasterKey { encrypt: part(0, 32), mac: MacKey { k: part(32, 48), r: part(48, 64) } };
-        let outer = Self(stretch(password.as_bytes(), &salt, COST)?);
+
+        let password_key = Self(stretch(password.as_bytes(), &salt, COST)?);
         let file = KeyFile {
             created: Time(now),
             // These two fields are not encrypted.
@@ -94,7 +96,7 @@ impl Key {
             r: 8,
             p: 1,
             salt: Base64(salt.to_vec()),
-            data: Base64(outer.encrypt(&serde_json::to_vec(&master)?)?),
+            data: Base64(password_key.encrypt(&serde_json::to_vec(&master)?)?),
         };
         Ok((Self(key), serde_json::to_vec(&file)?))
     }
@@ -103,8 +105,9 @@ impl Key {
     pub(crate) fn from_file(file: &[u8], password: &str) -> anyhow::Result<Option<Self>> {
         let KeyFile { kdf, n, r, p, salt, data, .. } = serde_json::from_slice(file)?;
         ensure!(kdf == "scrypt", "its key derivation {kdf:?} is not supported");
-        let outer = Self(scrypt(password.as_bytes(), &salt.0, n, r, p)?);
-        let Ok(plain) = outer.decrypt(&data.0) else { return Ok(None) };
+        let password_key = Self(scrypt(password.as_bytes(), &salt.0, n, r, p)?);
+        let Ok(plain) = password_key.decrypt(&data.0) else { return Ok(None) };
+
         let MasterKey { mac, encrypt } = serde_json::from_slice(&plain)?;
         let key = [encrypt.0, mac.k.0, mac.r.0].concat().try_into().ok();
         Ok(Some(Self(key.context("its master key has the wrong length")?)))
@@ -119,6 +122,7 @@ impl Key {
         let mut sealed = Vec::with_capacity(NONCE_BYTES + plain.len() + TAG_BYTES);
         sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(plain);
+
         let text = &mut sealed[NONCE_BYTES..];
         let tag = self.cipher().encrypt_in_place_detached(Nonce::from_slice(&nonce), &[], text);
         sealed.extend_from_slice(&tag.map_err(|_| anyhow!("cannot encrypt"))?);
@@ -131,6 +135,7 @@ impl Key {
         let (text, tag) = rest.split_at(rest.len() - TAG_BYTES);
         let nonce = Nonce::from_slice(nonce);
         let tag = Tag::from_slice(tag);
+
         let mut plain = text.to_vec();
         let opened = self.cipher().decrypt_in_place_detached(nonce, &[], &mut plain, tag);
         opened.map_err(|_| anyhow!("its authentication code does not match"))?;

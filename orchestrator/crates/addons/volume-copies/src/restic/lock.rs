@@ -31,8 +31,9 @@ use crate::restic::files::{Damaged, FileType};
 
 const USERNAME: &str = "orchestrator";
 const RENEWAL: Duration = Duration::from_mins(5);
-/// A holder stops at the first age, and others ignore its lock from the second, as restic does.
+/// The age of its lock at which a holder stops working.
 const VALID_FOR: Duration = Duration::from_mins(20);
+/// The age from which others ignore a lock, as in restic.
 const STALE_AFTER: Duration = Duration::from_mins(30);
 
 /// The tokens of the locks that this process holds. Its other locks are left from work that was
@@ -49,6 +50,7 @@ const FIRST_SEEN_MAX: usize = 4096;
     "{repository} is locked by process {pid} on {host} since {since:.0}; if that has ended, the \
      lock expires within 30 minutes"
 )]
+/// The error when another holder's lock conflicts with the one that is asked for.
 pub struct Locked {
     repository: String,
     host: String,
@@ -64,7 +66,7 @@ struct LockFile {
     hostname: String,
     username: String,
     pid: i32,
-    /// Ours; restic ignores it.
+    /// A random id of the holder, which stays the same across renewals. restic ignores this field.
     token: u64,
 }
 
@@ -83,6 +85,7 @@ impl LockFile {
         })
     }
 
+    /// Whether the lock is too old, or its process on this machine has ended.
     fn is_stale(&self, own: &Self, age: Duration) -> bool {
         if HELD.lock().contains(&self.token) {
             return false;
@@ -99,7 +102,7 @@ impl LockFile {
 pub(crate) struct Lock {
     repository: Repository,
     token: u64,
-    /// Its newest file, and when that was written.
+    /// The lock's newest file, and when that was written.
     current: Arc<Mutex<Option<(Id, Instant)>>>,
     renewal: JoinSet<()>,
 }
@@ -120,6 +123,7 @@ impl Lock {
         Ok(Self::write(repository, false).await?.0)
     }
 
+    /// Writes a lock file and starts its renewal, without looking for other locks.
     async fn write(repository: &Repository, exclusive: bool) -> anyhow::Result<(Self, LockFile)> {
         let own = LockFile {
             time: Time(Timestamp::now()),
@@ -136,6 +140,7 @@ impl Lock {
             current: Arc::default(),
             renewal: JoinSet::new(),
         };
+
         let written = Instant::now();
         let id = repository.save_json(FileType::Lock, &serde_json::to_vec(&own)?).await?;
         *lock.current.lock() = Some((id, written));
@@ -210,6 +215,7 @@ async fn exists(repository: &Repository, id: Id) -> anyhow::Result<bool> {
     Ok(repository.files.get(&FileType::Lock.path(id)).await?.is_some())
 }
 
+/// Replaces the lock's file with a newer one at each interval, until the lock has expired.
 async fn renew(
     repository: Repository,
     mut own: LockFile,
@@ -234,7 +240,7 @@ async fn renew(
     }
 }
 
-/// Also removes the stale locks.
+/// Fails with [`Locked`] if a live lock conflicts with `own`. Removes the stale locks.
 async fn ensure_no_conflict(repository: &Repository, own: &LockFile) -> anyhow::Result<()> {
     // A lock that vanishes after the listing may have been renewed under another name.
     for _ in 0..5 {

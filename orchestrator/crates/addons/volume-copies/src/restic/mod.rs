@@ -41,18 +41,18 @@ use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-pub use self::backup::Backup;
-pub use self::check::Report;
+use bucket::Location;
+use volume_files::ErrorKind;
+
+pub(crate) use self::backup::Backup;
 use self::encoding::Id;
 pub use self::files::Damaged;
 use self::files::{CONFIG, FileType, Files};
 use self::key::Key;
-pub use self::key::{random, stretch};
+pub(crate) use self::key::{random, stretch};
 pub use self::lock::Locked;
-pub use self::restore::Restore;
-pub use self::version::Version;
-use bucket::Location;
-use volume_files::ErrorKind;
+pub(crate) use self::restore::Restore;
+pub(crate) use self::version::Version;
 
 const FORMAT: u64 = 2;
 /// The first byte of a file whose JSON is compressed.
@@ -63,7 +63,7 @@ const POLYNOMIAL: &str = "25b468838dcb75";
 /// No key of a repository opens with the password.
 #[derive(Debug, thiserror::Error)]
 #[error("the password opens no key of {0}")]
-pub struct WrongPassword(String);
+pub(crate) struct WrongPassword(String);
 
 /// An open repository. Cheap to clone.
 #[derive(Clone)]
@@ -75,13 +75,13 @@ pub struct Repository {
 impl Repository {
     /// Opens a repository; `None` if there is none.
     #[tasks::boxed]
-    pub async fn open(location: Location, password: &str) -> anyhow::Result<Option<Self>> {
+    pub(crate) async fn open(location: Location, password: &str) -> anyhow::Result<Option<Self>> {
         Ok(Self::open_files(Files::new(location), password).await?.map(|(opened, _)| opened))
     }
 
     /// Opens a repository, and makes it if there is none.
     #[tasks::boxed]
-    pub async fn open_or_create(location: Location, password: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn open_or_create(location: Location, password: &str) -> anyhow::Result<Self> {
         Self::create_files(Files::new(location), password).await
     }
 
@@ -95,6 +95,7 @@ impl Repository {
                 Self { files, key: Arc::new(key) }
             }
         };
+
         let config =
             json!({"version": FORMAT, "id": Id(random()?), "chunker_polynomial": POLYNOMIAL});
         let sealed = repository.key.encrypt(config.to_string().as_bytes())?;
@@ -102,7 +103,8 @@ impl Repository {
         Ok(repository)
     }
 
-    /// Also returns whether it has its `config`, which a killed creation or removal leaves out.
+    /// Opens a repository, and also returns whether it has its `config`. A killed creation or
+    /// removal leaves a repository without one.
     async fn open_files(files: Files, password: &str) -> anyhow::Result<Option<(Self, bool)>> {
         let config = files.get(CONFIG).await?;
         let Some(key) = find_key(&files, password).await? else {
@@ -111,6 +113,7 @@ impl Repository {
             }
             return Ok(None);
         };
+
         if let Some(config) = &config {
             let plain = key.decrypt(config).map_err(|cause| files.damaged(CONFIG, cause))?;
             let format = &serde_json::from_slice::<serde_json::Value>(&plain)?["version"];
@@ -127,7 +130,7 @@ impl Repository {
         self
     }
 
-    /// Its path or URL.
+    /// The repository's path or URL.
     pub fn url(&self) -> String {
         self.files.url("").trim_end_matches('/').to_owned()
     }
@@ -138,7 +141,7 @@ impl Repository {
         self.files.save(kind, self.key.encrypt(&plain)?).await
     }
 
-    /// Reads such a file, if it is there.
+    /// Reads an index, a snapshot or a lock; `None` if the file is missing.
     async fn load_json<T: DeserializeOwned>(
         &self,
         kind: FileType,
@@ -158,8 +161,9 @@ impl Repository {
 
 /// The master key; `None` if there is no key file.
 async fn find_key(files: &Files, password: &str) -> anyhow::Result<Option<Key>> {
-    /// As many as restic tries.
+    /// The most key files that are tried, as in restic.
     const KEYS_MAX: usize = 20;
+
     let mut failure = None;
     for id in files.list(FileType::Key).await?.into_keys().take(KEYS_MAX) {
         let open = async {
@@ -178,7 +182,7 @@ async fn find_key(files: &Files, password: &str) -> anyhow::Result<Option<Key>> 
     failure.map_or(Ok(None), Err)
 }
 
-/// An error as the end of a copy reports it. Damage is [`ErrorKind::Invalid`].
+/// Converts an error for a source or sink of a copy. Damage becomes [`ErrorKind::Invalid`].
 fn copy_error(error: anyhow::Error) -> volume_files::Error {
     let cause = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
     let kind = match error.downcast_ref::<volume_files::Error>() {

@@ -30,13 +30,13 @@ pub(crate) enum BlobType {
 /// A blob's place in its pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Blob {
-    /// The hash of its plain content.
+    /// The hash of the blob's plain content.
     pub(crate) id: Id,
     #[serde(rename = "type")]
     pub(crate) kind: BlobType,
     pub(crate) offset: u32,
     pub(crate) length: u32,
-    /// Only if it is compressed.
+    /// The length of the plain content; `None` if the blob is not compressed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) uncompressed_length: Option<u32>,
 }
@@ -66,7 +66,7 @@ impl Blob {
         u64::from(self.offset)..u64::from(self.offset) + u64::from(self.length)
     }
 
-    /// Its bytes in the whole pack.
+    /// The blob's bytes within the whole `pack`.
     pub(crate) fn slice<'a>(&self, pack: &'a [u8]) -> anyhow::Result<&'a [u8]> {
         let rest = pack.get(self.offset as usize..);
         rest.and_then(|rest| rest.get(..self.length as usize)).context("it is cut short")
@@ -96,8 +96,9 @@ pub(crate) struct Pack {
 }
 
 impl Pack {
-    /// The size that its file must have.
+    /// The size that the pack's file must have.
     pub(crate) fn size(&self) -> u64 {
+        // A header entry has a type (1 byte), one or two lengths (4 each) and an id (32).
         let with_entry = |blob: &Blob| {
             u64::from(blob.length) + if blob.uncompressed_length.is_some() { 41 } else { 37 }
         };

@@ -21,13 +21,13 @@ const UNUSED_PART: u64 = 10;
 /// A step copies this part of the used bytes, which is the room that it needs, or `STEP_BYTES_MIN`.
 const STEP_PART: u64 = 16;
 const STEP_BYTES_MIN: u64 = 32 << 20;
-/// One that deletes, those that copy, and one that finds nothing left.
+/// The most steps of a prune: one that deletes, those that copy, and one that finds nothing left.
 const STEPS_MAX: u64 = STEP_PART + 2;
 
 impl Repository {
     /// Deletes these versions, and all data that the others do not need. It fails with
-    /// [`Locked`](crate::restic::Locked) while anything else uses the repository. In a damaged repository it
-    /// deletes no data.
+    /// [`Locked`](super::Locked) while anything else uses the repository. In a damaged repository
+    /// it deletes no data.
     #[tasks::boxed]
     pub async fn prune(&self, forget: &[String]) -> anyhow::Result<()> {
         let lock = Lock::acquire(self, true).await?;
@@ -50,6 +50,7 @@ impl Repository {
         let emptied = emptied.await;
         lock.release().await;
         emptied?;
+
         // The keys go last, so that a removal that was killed can be finished.
         for kind in [FileType::Lock, FileType::Key] {
             for id in self.files.list(kind).await?.into_keys() {
@@ -70,6 +71,7 @@ impl Repository {
     async fn prune_locked(&self, lock: &Lock, forget: &[String]) -> anyhow::Result<()> {
         let ids = forget.iter().map(|id| Id::try_from(id.clone())).collect::<Result<_, _>>()?;
         self.delete_all(lock, FileType::Snapshot, ids).await?;
+
         let mut index = self.load_index().await?;
         let used = self.used_blobs(&index).await?;
         for _ in 0..STEPS_MAX {
@@ -80,6 +82,7 @@ impl Repository {
             if let Some(handle) = used.iter().find(|handle| !index.has(**handle)) {
                 return Err(index.missing(self, *handle).into());
             }
+
             self.delete_all(lock, FileType::Pack, index.unindexed.clone()).await?;
             let doomed = choose(&index, &used);
             if doomed.is_empty() && index.lost.is_empty() {
@@ -97,6 +100,7 @@ impl Repository {
         if let Some(damaged) = damaged.pop() {
             return Err(damaged.into());
         }
+
         let mut used = HashSet::new();
         let mut trees = Trees::new(self, index);
         for (_, file) in files {
@@ -128,6 +132,8 @@ impl Repository {
                 return Err(error);
             }
         };
+
+        // In this order no index file ever names a pack that we have deleted.
         doomed.extend(index.lost.iter().map(|(pack, _)| pack.id));
         packs.extend(index.packs.into_iter().filter(|pack| !doomed.contains(&pack.id)));
         self.save_index(packs).await?;
@@ -145,17 +151,20 @@ impl Repository {
         if blobs.is_empty() {
             return Ok(());
         }
+
         let this = self.clone();
         let path = FileType::Pack.path(pack);
         let bytes = self.files.get(&path).await?;
         let verify = move || {
             let verified = blobs.into_iter().map(|blob| {
                 let sealed = blob.slice(bytes.as_deref().context("it is missing")?)?;
-                blob.open(&this.key, sealed).map(|_| Sealed { blob, bytes: sealed.to_vec() })
+                blob.open(&this.key, sealed)?;
+                anyhow::Ok(Sealed { blob, bytes: sealed.to_vec() })
             });
             let verified: anyhow::Result<Vec<_>> = verified.collect();
             verified.map_err(|cause| this.files.damaged(&path, cause))
         };
+
         for sealed in tokio::task::spawn_blocking(verify).await?? {
             writer.add(sealed).await?;
         }
@@ -177,11 +186,13 @@ fn choose(index: &Index, used: &HashSet<Handle>) -> BTreeSet<Id> {
     let bytes = |blobs: &[Blob]| blobs.iter().map(|blob| u64::from(blob.length)).sum::<u64>();
     let measure = |pack: &Pack| (pack.id, bytes(&needed(index, used, pack)), bytes(&pack.blobs));
     let mut packs = Vec::from_iter(index.packs.iter().map(measure));
+
     let unused = packs.iter().filter(|(_, needed, _)| *needed == 0);
     let mut chosen = BTreeSet::from_iter(unused.map(|(id, ..)| *id));
     if !chosen.is_empty() {
         return chosen;
     }
+
     let needed_total: u64 = packs.iter().map(|(_, needed, _)| needed).sum();
     let mut waste = packs.iter().map(|(.., size)| size).sum::<u64>() - needed_total;
     let mut room = STEP_BYTES_MIN.max(needed_total / STEP_PART);

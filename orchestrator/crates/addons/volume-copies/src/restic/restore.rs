@@ -1,4 +1,4 @@
-//! A version as a source.
+//! Reads a version as the source of a copy.
 //!
 //! A restore waits for no lock: after a disaster that may be a dead master's, and the credentials
 //! may allow only reading. A prune that has begun before it may therefore move blobs, so after a
@@ -22,7 +22,7 @@ const ATTEMPTS: usize = 3;
 
 /// A version that is being read. End it with [`Self::close`].
 pub struct Restore {
-    /// Which one it is.
+    /// The version that is read.
     pub version: Version,
     repository: Repository,
     lock: Option<Lock>,
@@ -42,6 +42,7 @@ impl Repository {
                 opened = self.open_version(prefix).await;
             }
         }
+
         match (opened, lock) {
             (Ok(restore), lock) => Ok(Restore { lock, ..restore }),
             (Err(error), Some(lock)) => {
@@ -61,16 +62,18 @@ impl Repository {
                 return Err(index.missing(self, handle).into());
             }
         }
+
         let version = Version::new(id, file);
         Ok(Restore { version, repository: self.clone(), lock: None, index, listing })
     }
 
-    /// Walks the trees below that of a snapshot.
+    /// Lists a version's files by walking its trees depth first, from the snapshot's tree `top`.
     async fn load_listing(&self, index: &Index, top: Id, time: Time) -> anyhow::Result<Listing> {
         let mut trees = Trees::new(self, index);
         let nodes = trees.load(top).await?.nodes;
         let is_ours = matches!(&nodes[..], [root] if root.name()? == tree::ROOT.as_bytes());
         ensure!(is_ours, "the version was made by another program; restore it with that");
+
         let mut entries: Vec<Entry> = Vec::new();
         let mut first_names = BTreeMap::new();
         // The open directories, each with its path and the children that are still to come.
@@ -86,6 +89,8 @@ impl Repository {
                 (false, false) => [&parent[..], b"/", &node.name()?].concat(),
             };
             ensure!(entries.len() < limits::ENTRIES_MAX, "the version has too many files");
+
+            // The first name of an inode is the file, and later names are hard links to it.
             let position = u32::try_from(entries.len())?;
             let first =
                 node.shared_inode().map(|inode| *first_names.entry(inode).or_insert(position));
@@ -98,6 +103,7 @@ impl Repository {
             }
             entries.push(entry);
         }
+
         let state = State { time: tree::file_time(time), ..State::default() };
         Ok(Listing::new(entries, Some(state))?)
     }
@@ -115,6 +121,7 @@ impl Restore {
     async fn load(&mut self, chunks: &[ChunkId]) -> anyhow::Result<Vec<Chunk>> {
         let ids = chunks.iter().map(|chunk| Ok(Id(self.listing.chunk(*chunk)?.0.0)));
         let ids = ids.collect::<anyhow::Result<Vec<_>>>()?;
+
         let mut loaded = self.repository.load_chunks(&self.index, &ids).await;
         for _ in 1..ATTEMPTS {
             if loaded.is_err() {
@@ -122,6 +129,7 @@ impl Restore {
                 loaded = self.repository.load_chunks(&self.index, &ids).await;
             }
         }
+
         let loaded = loaded.with_context(|| format!("version {}", self.version.short_id()))?;
         Ok(chunks.iter().zip(loaded).map(|(id, data)| Chunk::new(*id, data)).collect())
     }

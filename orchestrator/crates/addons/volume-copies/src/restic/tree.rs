@@ -25,7 +25,8 @@ pub(crate) struct Tree {
     pub(crate) nodes: Vec<Node>,
 }
 
-/// Restic's node. It ignores the fields that end in `_exact`, and `name_raw`.
+/// A directory entry in restic's JSON. The fields that end in `_exact`, and `name_raw`, are our
+/// additions, which restic ignores.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Node {
@@ -96,8 +97,9 @@ pub(crate) fn file_time(Time(time): Time) -> volume_files::Time {
 }
 
 impl Node {
-    /// `entry` is no hard link, but the entry that it names.
+    /// The node for `entry` under `name`. For a hard link, pass the entry that it links to.
     fn new(name: &[u8], entry: &Entry) -> anyhow::Result<Self> {
+        // The type bits are those of Go's `fs.FileMode`.
         let (kind, type_bits) = match entry.kind {
             Kind::Directory => ("dir", 1 << 31),
             Kind::File { .. } => ("file", 0),
@@ -107,6 +109,7 @@ impl Node {
             Kind::BlockDevice(_) => ("dev", 1 << 26),
             Kind::HardLink { .. } => bail!("a hard link names another"),
         };
+
         let special = SPECIAL_BITS.iter().filter(|(linux, _)| entry.mode & linux != 0);
         let (mtime, mtime_exact) = split_time(entry.modified);
         let (atime, atime_exact) = split_time(entry.accessed);
@@ -114,6 +117,7 @@ impl Node {
             let (name, name_raw) = split_text(name);
             Attribute { name, name_raw, value: Base64(value.clone()) }
         });
+
         let mut node = Self {
             name: quote(name),
             kind: kind.into(),
@@ -128,6 +132,7 @@ impl Node {
             atime_exact,
             ..Self::default()
         };
+
         match &entry.kind {
             Kind::File { size, chunks } => {
                 node.size = Some(*size);
@@ -135,7 +140,8 @@ impl Node {
             }
             Kind::Symlink { target } => {
                 let (text, raw) = split_text(target);
-                (node.linktarget, node.linktarget_raw) = (Some(text), raw);
+                node.linktarget = Some(text);
+                node.linktarget_raw = raw;
             }
             Kind::CharDevice(device) | Kind::BlockDevice(device) => node.device = Some(*device),
             Kind::Directory | Kind::Fifo | Kind::HardLink { .. } => {}
@@ -147,9 +153,10 @@ impl Node {
         unquote(&self.name).with_context(|| format!("the name {:?} is malformed", self.name))
     }
 
-    /// The number that it shares with its hard links, if it has any.
+    /// The inode number that the node shares with its hard links, if it has any.
     pub(crate) fn shared_inode(&self) -> Option<u64> {
-        self.inode.filter(|_| self.subtree.is_none() && self.links.is_some_and(|links| links > 1))
+        let has_hard_links = self.subtree.is_none() && self.links.is_some_and(|links| links > 1);
+        if has_hard_links { self.inode } else { None }
     }
 
     pub(crate) fn into_entry(self, path: Vec<u8>) -> anyhow::Result<Entry> {
@@ -167,6 +174,7 @@ impl Node {
             "dev" => Kind::BlockDevice(self.device.unwrap_or(0)),
             other => bail!("{:?} has the unknown type {other:?}", self.name),
         };
+
         let special = SPECIAL_BITS.iter().filter(|(_, go)| self.mode & go != 0);
         let attributes = self.extended_attributes.into_iter();
         Ok(Entry {
@@ -184,7 +192,7 @@ impl Node {
     }
 }
 
-/// Takes a finished tree.
+/// A callback that takes the id and the JSON of each finished tree.
 type Store<'a> = &'a mut dyn FnMut(Id, &[u8]) -> anyhow::Result<()>;
 
 /// The trees whose directories have not ended yet, outermost first, each with its own node.
@@ -216,7 +224,7 @@ impl OpenTrees<'_> {
     }
 }
 
-/// Gives the trees of a listing to `store`, children first, and returns that of the snapshot.
+/// Gives the trees of a listing to `store`, children first, and returns the id of the top one.
 pub(crate) fn build(listing: &Listing, store: Store<'_>) -> anyhow::Result<Id> {
     let entries = listing.entries();
     let mut links = BTreeMap::new();
@@ -225,6 +233,7 @@ pub(crate) fn build(listing: &Listing, store: Store<'_>) -> anyhow::Result<Id> {
             *links.entry(first as usize).or_insert(1) += 1;
         }
     }
+
     let mut trees = OpenTrees { stack: Vec::new(), store };
     trees.open(Node::default());
     for (position, entry) in entries.iter().enumerate() {
@@ -232,14 +241,18 @@ pub(crate) fn build(listing: &Listing, store: Store<'_>) -> anyhow::Result<Id> {
         while trees.stack.len() > depth + 1 {
             trees.close()?;
         }
+
         let first =
             if let Kind::HardLink { first } = entry.kind { first as usize } else { position };
         let name = if position == 0 { ROOT.as_bytes() } else { entry.name() };
         let mut node = Node::new(name, &entries[first])?;
-        node.links = links.get(&first).copied();
-        node.inode = node.links.map(|_| first as u64);
+        if let Some(count) = links.get(&first) {
+            node.links = Some(*count);
+            node.inode = Some(first as u64);
+        }
         if entry.kind == Kind::Directory { trees.open(node) } else { trees.append(&node)? }
     }
+
     while trees.stack.len() > 1 {
         trees.close()?;
     }

@@ -32,17 +32,17 @@ pub(crate) struct Summary {
 /// One saved state of the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
-    /// 64 hexadecimal digits.
+    /// The hash of the snapshot file, in 64 hexadecimal digits.
     pub id: String,
     /// When the state existed, by the clock of the machine that saved it.
     pub time: Timestamp,
-    /// That machine.
+    /// The name of the machine that saved the version.
     pub host: String,
-    /// As given to the backup.
+    /// The tags that were given to the backup.
     pub tags: Vec<String>,
     /// The sum of the files' sizes.
     pub bytes: u64,
-    /// What it added to the repository.
+    /// The bytes that the version added to the repository.
     pub bytes_added: u64,
 }
 
@@ -58,7 +58,7 @@ impl Version {
         }
     }
 
-    /// The beginning of its id, as restic shows it.
+    /// The first eight digits of the id, as restic shows it.
     pub fn short_id(&self) -> &str {
         self.id.get(..8).unwrap_or(&self.id)
     }
@@ -69,7 +69,10 @@ impl Repository {
     #[tasks::boxed]
     pub async fn versions(&self) -> anyhow::Result<Vec<Version>> {
         let (versions, damaged) = self.readable_versions().await?;
-        damaged.into_iter().next().map_or(Ok(versions), |damaged| Err(damaged.into()))
+        match damaged.into_iter().next() {
+            Some(damaged) => Err(damaged.into()),
+            None => Ok(versions),
+        }
     }
 
     /// The ids of all versions, damaged ones included, sorted by id. It takes one listing and reads
@@ -108,6 +111,7 @@ impl Repository {
             let text = format!("{} has no version {prefix:?}", self.url());
             volume_files::Error::new(volume_files::ErrorKind::NotFound, text)
         };
+
         let all = self.files.list(FileType::Snapshot).await?;
         let mut found = all.into_keys().filter(|id| id.to_string().starts_with(prefix));
         let id = found.next().ok_or_else(absent)?;

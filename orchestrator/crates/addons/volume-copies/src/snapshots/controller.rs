@@ -20,7 +20,7 @@ use volume_files::limits::PAUSE_DEFAULT;
 use crate::client::{Nodes, Target};
 use crate::snapshots::plan::{Action, Caches, Cluster, Edit, Item, Job, Outcome};
 
-/// Copies at the same time, in the cluster and for one namespace.
+/// The most copies that run at the same time, in the cluster and for one namespace.
 const COPIES_MAX: usize = 6;
 const COPIES_OF_NAMESPACE_MAX: usize = 2;
 /// How often a running copy checks that it is still wanted.
@@ -49,15 +49,18 @@ struct Copies {
 }
 
 /// The right to run a copy.
-struct Permit<'a>(&'a SnapshotController, &'a str);
+struct Permit<'a> {
+    controller: &'a SnapshotController,
+    namespace: &'a str,
+}
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        let mut copies = self.0.copies.lock();
-        if let Some(at) = copies.running.iter().position(|namespace| namespace == self.1) {
+        let mut copies = self.controller.copies.lock();
+        if let Some(at) = copies.running.iter().position(|namespace| namespace == self.namespace) {
             copies.running.swap_remove(at);
         }
-        copies.waiting.drain(..).for_each(|item| self.0.work.add(item));
+        copies.waiting.drain(..).for_each(|item| self.controller.work.add(item));
     }
 }
 
@@ -74,16 +77,18 @@ impl SnapshotController {
             storage_classes: caches.get(),
             nodes: caches.get(),
         }));
+
         let work = WorkQueue::default();
         let queue = work.clone();
         cluster.subscribe(&(Arc::new(move |item| queue.add(item)) as _));
+
         let nodes = Nodes::new(context.registry.clone());
         let this = Self { cluster, nodes, work, copies: Mutex::default() };
         caches.synced().await;
         controller::run(&this, &this.work, &context.api(Self::NAME), term).await;
     }
 
-    /// The plan, from caches that are all as new as the newest was. Otherwise an object that is
+    /// Plans once all caches have caught up with the newest of them. Otherwise an object that is
     /// merely late would look deleted.
     async fn plan(&self, item: &Item, copied: Option<&Outcome>, api: &Api) -> Vec<Action> {
         let Caches { snapshots, contents, classes, claims, volumes, storage_classes, nodes } =
@@ -99,11 +104,13 @@ impl SnapshotController {
 
     /// A permit, or when to ask again.
     fn admit<'a>(&'a self, item: &Item, job: &'a Job) -> Result<Permit<'a>, Next> {
-        let (mut copies, now) = (self.copies.lock(), Instant::now());
+        let mut copies = self.copies.lock();
+        let now = Instant::now();
         copies.failed.retain(|(_, retry)| *retry > now);
         if let Some((_, retry)) = copies.failed.iter().find(|(failed, _)| failed == job) {
             return Err(Next::After(*retry - now));
         }
+
         let of_namespace = copies.running.iter().filter(|it| **it == job.namespace).count();
         if copies.running.len() >= COPIES_MAX || of_namespace >= COPIES_OF_NAMESPACE_MAX {
             if !copies.waiting.contains(item) {
@@ -111,15 +118,18 @@ impl SnapshotController {
             }
             return Err(Next::Await);
         }
+
         copies.running.push(job.namespace.clone());
-        Ok(Permit(self, &job.namespace))
+        Ok(Permit { controller: self, namespace: &job.namespace })
     }
 
+    /// Runs a copy for as long as the plan wants it, then carries out the plan for its outcome.
     async fn fill(&self, item: &Item, job: &Job, api: &Api) -> Result<Next, Error> {
         let permit = match self.admit(item, job) {
             Ok(permit) => permit,
             Err(next) => return Ok(next),
         };
+
         let is_wanted = || {
             let plan = self.cluster.plan(item, None, api.now());
             matches!(&plan[..], [Action::Copy(wanted)] if wanted == job)
@@ -135,28 +145,32 @@ impl SnapshotController {
             () = unwanted => return Ok(Next::After(Duration::ZERO)),
         };
         drop(permit);
+
         let mut next = Next::Await;
         if result.is_err() {
             let pause = (began.elapsed() * RETRY_FACTOR).clamp(RETRY_MIN, RETRY_MAX);
             self.copies.lock().failed.push((job.clone(), Instant::now() + pause));
             next = Next::After(pause);
         }
+
         let outcome = Outcome { job: job.clone(), result };
         let actions = self.plan(item, Some(&outcome), api).await;
         Ok(execute(actions, &self.nodes, api).await?.sooner(next))
     }
 
-    /// Returns the time at which the copied state existed.
+    /// Copies the job's directory, and returns the time at which the copied state existed.
     async fn copy(&self, job: &Job) -> volume_files::Result<Timestamp> {
         let Job { source, target, size, .. } = job;
         let directory = Target { directory: target.name.clone(), size: *size };
         let from = (&*source.node, &*source.name);
         let to = (&*target.node, &directory);
         let summary = self.nodes.copy(from, to, PAUSE_DEFAULT, &drop).await?;
+
         let from = source.handle();
         let to = target.handle();
         let bytes = summary.bytes;
         logging::info!(from, to, bytes, pause = ?summary.state.pause, "copied a volume's files");
+
         let Time { seconds, nanoseconds } = summary.state.time;
         Timestamp::new(seconds, nanoseconds.cast_signed()).map_err(volume_files::Error::invalid)
     }
@@ -164,16 +178,18 @@ impl SnapshotController {
 
 impl Controller<Api> for SnapshotController {
     type Key = Item;
-    const NAME: &'static str = crate::snapshots::NAME;
+    const NAME: &'static str = super::NAME;
 
     fn keys(&self) -> Vec<Item> {
         self.cluster.items()
     }
 
     async fn reconcile(&self, item: &Item, api: &Api) -> Result<Next, Error> {
+        // Most items need nothing, which is not worth a wait for the caches.
         if self.cluster.plan(item, None, api.now()).is_empty() {
             return Ok(Next::Await);
         }
+
         let actions = self.plan(item, None, api).await;
         if let [Action::Copy(job)] = &actions[..] {
             return Box::pin(self.fill(item, job, api)).await;
@@ -208,6 +224,7 @@ async fn execute(actions: Vec<Action>, nodes: &Nodes, api: &Api) -> Result<Next,
     Ok(next)
 }
 
+/// Applies `edits` to an object. Fails with a conflict if it has changed since it was `seen`.
 async fn update(seen: &ObjectRef, edits: &[Edit], api: &Api) -> Result<(), Error> {
     let kind = served(&seen.kind, api)?;
     let change = |stored: &mut Object| {
@@ -220,7 +237,7 @@ async fn update(seen: &ObjectRef, edits: &[Edit], api: &Api) -> Result<(), Error
     api.modify(&kind, &seen.key, Edit::subresource(edits), change).await.map(drop)
 }
 
-/// The kind to write with.
+/// The kind as the API serves it now. For the snapshot kinds, that depends on their CRDs.
 pub(crate) fn served(kind: &Kind, api: &Api) -> Result<Kind, Status> {
     if kind.group != VOLUME_SNAPSHOTS.group {
         return Ok(kind.clone());

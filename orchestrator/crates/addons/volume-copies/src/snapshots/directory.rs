@@ -22,7 +22,7 @@ pub(crate) enum Owner {
 }
 
 impl Owner {
-    /// The beginning of its directory's name. For a claim, that is the name of its volume.
+    /// The beginning of the name of the owner's directory. For a claim, that is its volume's name.
     pub(crate) fn id(&self) -> String {
         match self {
             Self::Snapshot(uid) => format!("{SNAPSHOT_PREFIX}{uid}"),
@@ -35,19 +35,19 @@ impl Owner {
         snapshot.or_else(|| Some(Self::Claim(id.strip_prefix(VOLUME_PREFIX)?.to_owned())))
     }
 
-    /// Those that have an unfinished directory on a node.
+    /// The owners that have an unfinished directory on a node.
     pub(crate) fn all_on(node: &Node) -> Vec<Self> {
         let ids =
             node.meta.annotations.keys().filter_map(|key| key.strip_prefix(UNFINISHED_PREFIX));
         ids.filter_map(Self::parse).collect()
     }
 
-    /// Its unfinished directory on a node.
+    /// The owner's unfinished directory on a node.
     pub(crate) fn unfinished_on(&self, node: &Node) -> Option<Directory> {
         Directory::at(&node.meta.name, Path::new(node.meta.annotation(&self.annotation())?))
     }
 
-    /// Records its unfinished directory in a Node; `None` removes the record.
+    /// Records the owner's unfinished directory in a Node; `None` removes the record.
     pub(crate) fn set_unfinished(&self, node: &mut Object, name: Option<&str>) {
         let key = self.annotation();
         match name {
@@ -73,19 +73,19 @@ impl Directory {
         Some(Self { node: node.to_owned(), name: path.file_name()?.to_str()?.to_owned() })
     }
 
-    /// That of a new snapshot. A file's name has 255 bytes.
+    /// The directory of a new snapshot. The snapshot's name is cut, to fit a file name's 255 bytes.
     pub(crate) fn of_snapshot(node: &str, Meta { uid, namespace, name, .. }: &Meta) -> Self {
         let name = format!("{SNAPSHOT_PREFIX}{uid}_{namespace}_{name:.128}");
         Self { node: node.to_owned(), name }
     }
 
-    /// That of a claim's new volume.
+    /// The directory of a claim's new volume.
     pub(crate) fn of_claim(node: &str, claim: &PersistentVolumeClaim) -> Self {
         let name = local_path::path("", &local_path::volume_name(claim), claim);
         Self { node: node.to_owned(), name: name.to_string_lossy().into_owned() }
     }
 
-    /// Reads a `snapshotHandle`. No text leads to a volume, or out of the storage folder.
+    /// Parses a `snapshotHandle`. It refuses any that names a volume, or leaves the storage folder.
     pub(crate) fn of_handle(handle: &str) -> Result<Self, String> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         match handle.split_once('/') {
@@ -106,7 +106,7 @@ impl Directory {
         format!("{}/{}", self.node, self.name)
     }
 
-    /// Its path, if its node has a storage folder.
+    /// The directory's path, if its node has a storage folder.
     pub(crate) fn path(&self, node: &Node) -> Option<PathBuf> {
         Some(Path::new(node.meta.annotation(ROOT_ANNOTATION)?).join(&self.name))
     }

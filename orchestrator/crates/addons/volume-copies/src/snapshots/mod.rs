@@ -56,21 +56,27 @@ pub async fn run(context: Context) -> Result<(), Infallible> {
 /// Returns once an object needs the controller. It reads only caches that a master has anyway.
 async fn first_use(context: &Context) {
     let used = CancellationToken::new();
-    let [by_claim, by_node, by_snapshot] = [(); 3].map(|()| used.clone());
+
+    let by_claim = used.clone();
     context.caches.get::<PersistentVolumeClaim>().subscribe(move |change| {
         if Source::of_unbound(change.latest()).is_some() || plan::is_held(change.latest()) {
             by_claim.cancel();
         }
     });
+
+    let by_node = used.clone();
     context.caches.get::<Node>().subscribe(move |change| {
         if !Owner::all_on(change.latest()).is_empty() {
             by_node.cancel();
         }
     });
+
+    let by_snapshot = used.clone();
     let is_snapshot =
         |kind: &Kind| kind.group == VOLUME_SNAPSHOTS.group && kind.plural != Class::kind().plural;
     let _informers =
         MetadataInformers::follow(context, is_snapshot, move |_, _, _, _| by_snapshot.cancel());
+
     used.cancelled().await;
 }
 
@@ -97,6 +103,7 @@ async fn create_class(kind: &Kind, api: &Api) -> Result<(), Error> {
     if present.iter().any(|class| class.name() == CLASS) {
         return Ok(());
     }
+
     let has_default = present.iter().any(|class| {
         class.text("/driver") == Some(PROVISIONER)
             && class.annotation(DEFAULT_CLASS) == Some("true")

@@ -14,21 +14,21 @@ use registry::builtin_crds::VOLUME_SNAPSHOTS;
 pub(crate) const API_VERSION: &str = "snapshot.storage.k8s.io/v1";
 pub(crate) const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
-/// Holds a snapshot until the claims that ask for it are filled.
+/// The finalizer that holds a snapshot until the claims that ask for it are filled.
 pub(crate) const SNAPSHOT_AS_SOURCE: &str =
     "snapshot.storage.kubernetes.io/volumesnapshot-as-source-protection";
-/// Holds a snapshot until its content is deleted too.
+/// The finalizer that holds a snapshot until its content is deleted too.
 pub(crate) const SNAPSHOT_BOUND: &str =
     "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
-/// Holds a content until its snapshot is gone and its directory is reclaimed.
+/// The finalizer that holds a content until its snapshot is gone and its directory is reclaimed.
 pub(crate) const CONTENT_BOUND: &str =
     "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
-/// Holds a claim until its snapshots are taken.
+/// The finalizer that holds a claim until its snapshots are taken.
 pub(crate) const CLAIM_AS_SOURCE: &str = "snapshot.storage.kubernetes.io/pvc-as-source-protection";
-/// Holds a claim until its clones are filled.
+/// The finalizer that holds a claim until its clones are filled.
 pub(crate) const CLONING: &str = "provisioner.storage.kubernetes.io/cloning-protection";
 
-/// A user's request for a snapshot.
+/// A VolumeSnapshot: a user's request for a snapshot.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Snapshot {
@@ -45,7 +45,7 @@ pub(crate) struct SnapshotSpec {
     pub(crate) volume_snapshot_class_name: Option<String>,
 }
 
-/// The cluster's record of a snapshot's files. Only administrators may write it.
+/// A VolumeSnapshotContent: the record of a snapshot's files. Only administrators may write it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Content {
@@ -55,6 +55,7 @@ pub(crate) struct Content {
     pub(crate) status: Value,
 }
 
+/// A VolumeSnapshotClass.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Class {
@@ -66,13 +67,14 @@ pub(crate) struct Class {
 }
 
 impl Snapshot {
-    /// The claim to take it from; `None` if it is pre-provisioned.
+    /// The claim to take the snapshot from; `None` if the snapshot is pre-provisioned.
     pub(crate) fn claim(&self) -> Option<Key> {
         let name = self.spec.source["persistentVolumeClaimName"].as_str()?;
         Some(Key::namespaced(&self.meta.namespace, name))
     }
 
-    /// Its content, whether or not that exists. The status is not asked: it may be hand-written.
+    /// The key of the snapshot's content, whether or not that exists. The status is ignored, since
+    /// a user may have written it.
     pub(crate) fn content(&self) -> Key {
         match self.spec.source["volumeSnapshotContentName"].as_str() {
             Some(name) => Key::cluster(name),
@@ -84,7 +86,7 @@ impl Snapshot {
         self.status["boundVolumeSnapshotContentName"].is_string()
     }
 
-    /// Whether its copy was completed. Its node may have left since.
+    /// Whether the snapshot's copy was completed. Its node may have left since.
     pub(crate) fn was_taken(&self) -> bool {
         self.is_ready() || self.status["creationTime"].is_string()
     }
@@ -104,12 +106,12 @@ impl Content {
         self.spec["driver"] == PROVISIONER && self.meta.malformed.is_none()
     }
 
-    /// The snapshot that it is bound to or reserved for.
+    /// The snapshot that the content is bound to or reserved for.
     pub(crate) fn snapshot(&self) -> Key {
         Key::namespaced(self.reference("namespace"), self.reference("name"))
     }
 
-    /// Empty while it is only reserved.
+    /// The UID of that snapshot; empty while the content is only reserved.
     pub(crate) fn snapshot_uid(&self) -> &str {
         self.reference("uid")
     }
@@ -122,12 +124,12 @@ impl Content {
         self.snapshot() == snapshot.meta.key() && self.snapshot_uid() == snapshot.meta.uid
     }
 
-    /// The PersistentVolume to take it from; `None` if it is pre-provisioned.
+    /// The PersistentVolume to copy; `None` if the content is pre-provisioned.
     pub(crate) fn volume(&self) -> Option<&str> {
         self.spec["source"]["volumeHandle"].as_str()
     }
 
-    /// Where its files are, once they are complete.
+    /// The `snapshotHandle`, which says where the files are. `None` until they are complete.
     pub(crate) fn handle(&self) -> Option<&str> {
         let given = self.spec["source"]["snapshotHandle"].as_str();
         given.or_else(|| self.status["snapshotHandle"].as_str())

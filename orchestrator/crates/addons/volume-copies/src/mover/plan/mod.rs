@@ -35,20 +35,20 @@ const OLD_COPIES_MAX: usize = 64;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Facts {
     pub(crate) volume: Volume,
-    /// Higher than any number that an earlier step for this volume has seen here.
+    /// The cache's revision, which makes hold ids and directory names unique.
     pub(crate) revision: u64,
     pub(crate) is_deleting: bool,
-    /// Its claim is gone.
+    /// Whether the volume's claim is gone.
     pub(crate) is_released: bool,
-    /// The volumes that have to go with it now, itself among them.
+    /// The volumes that have to move together, this one among them.
     pub(crate) group: Vec<Volume>,
     /// The status of the volume whose request holds this one.
     pub(crate) holder: Option<Status>,
     /// The pods of the group that have not ended, as of the group's last change or later.
     pub(crate) pods: Vec<Pod>,
-    /// Those that the volume names and that exist.
+    /// The source, target and old-copy nodes that still exist, by name.
     pub(crate) nodes: BTreeMap<String, Node>,
-    /// This leader has begun the present attempt, and no copy of it was interrupted.
+    /// Whether this leader began the present attempt, and no copy of it was interrupted.
     pub(crate) is_own_attempt: bool,
     /// Why no attempt may begin now.
     pub(crate) queued: Option<String>,
@@ -57,9 +57,9 @@ pub(crate) struct Facts {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Pod {
     pub(crate) uid: String,
-    /// With its namespace.
+    /// The pod's `NAMESPACE/NAME`.
     pub(crate) name: String,
-    /// Empty while it is not bound.
+    /// The pod's node; empty until it is scheduled.
     pub(crate) node: String,
     pub(crate) has_controller: bool,
     pub(crate) is_deleting: bool,
@@ -69,24 +69,26 @@ pub(crate) struct Pod {
 pub(crate) struct Node {
     pub(crate) uid: String,
     pub(crate) is_ready: bool,
-    /// The paths that it has an open order to put into its trash.
+    /// The paths that the node was ordered to move to its trash, and has not yet.
     pub(crate) retiring: BTreeSet<String>,
 }
 
+/// What the controller does next for a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Nothing until something changes.
     Idle,
     /// Look again soon.
     Wait,
-    /// Replace the first by the second, if it is unchanged.
+    /// Replace the first state of a volume by the second, unless it has changed meanwhile.
     Write(Box<(Volume, Volume)>),
     /// Delete a volume that was never filled.
     Delete,
-    /// The following have an [`Outcome`].
+    /// Run a task, and pass its [`Outcome`] to [`conclude`].
     Run(Task),
 }
 
+/// A step that needs more than a write to the volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Task {
     /// Order a node to put the old copy at this index into its trash.
@@ -104,6 +106,7 @@ pub(crate) enum Task {
     RemovePods(Vec<String>),
 }
 
+/// How a [`Task`] has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
@@ -122,8 +125,11 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
+/// Decides the next step for a volume.
 pub(crate) fn plan(facts: &Facts) -> Step {
     let volume = &facts.volume;
+
+    // A hold that has outlived its attempt would keep pods from starting for ever.
     let is_held_rightly = |status: &Status| {
         Some(&status.hold) == volume.hold.as_ref()
             && matches!(status.phase, Phase::Holding | Phase::Stopping | Phase::Switching)
@@ -131,6 +137,7 @@ pub(crate) fn plan(facts: &Facts) -> Step {
     if volume.hold.is_some() && !facts.holder.as_ref().is_some_and(is_held_rightly) {
         return write(volume, Volume { hold: None, ..volume.clone() });
     }
+
     match (volume.active_status(), volume.open_request()) {
         (Some(status), _) if status.phase == Phase::Switching => switch(facts, status),
         (Some(status), _) => match obstacle(facts) {
@@ -144,12 +151,13 @@ pub(crate) fn plan(facts: &Facts) -> Step {
     }
 }
 
-/// The volume after a task of [`plan`].
+/// The state to write to the volume after a task has ended with `outcome`.
 pub(crate) fn conclude(facts: &Facts, task: &Task, outcome: Outcome) -> Volume {
     let mut volume = facts.volume.clone();
     let status = status_of(&volume);
     let next = |phase| Status { phase, message: String::new(), ..status.clone() };
     let is_recovery = matches!(action(&volume), Some(Action::Recover | Action::RecoverIfLost));
+
     volume.status = Some(match (task, outcome) {
         (Task::Retire(index), outcome) => {
             let copy = &mut volume.old_copies[*index];
@@ -186,7 +194,8 @@ pub(crate) fn conclude(facts: &Facts, task: &Task, outcome: Outcome) -> Volume {
     volume
 }
 
-/// The volume after its attempt, if that cannot go on. A copy is stopped for this too.
+/// If the present attempt cannot go on, the state of the volume that ends it. A running copy checks
+/// this too.
 pub(crate) fn obstacle(facts: &Facts) -> Option<Volume> {
     let volume = &facts.volume;
     let status = volume.active_status()?;
@@ -196,6 +205,8 @@ pub(crate) fn obstacle(facts: &Facts) -> Option<Volume> {
     if let Some(why) = refusal(facts, request) {
         return Some(end(volume, Phase::Failed, why));
     }
+
+    // Another attempt may overcome the remaining obstacles.
     let listed = BTreeSet::from_iter(status.transfers.iter().map(|it| &it.volume));
     let why = if !facts.is_own_attempt {
         "the master that carried it out was interrupted".to_owned()
@@ -223,12 +234,14 @@ pub(crate) fn next_generation(facts: &Facts) -> u64 {
     paths.map(|path| generation(path).saturating_add(1)).fold(facts.revision, u64::max)
 }
 
-/// A volume of a request that is `Switching`, at its new directory.
+/// The state of `member` once it points to its new directory. `None` if it has switched already, or
+/// is not part of the attempt.
 pub(crate) fn switched(member: &Volume, status: &Status) -> Option<Volume> {
     let path = &status.transfers.iter().find(|it| it.volume == member.name)?.path;
     if member.directory.as_ref().is_some_and(|now| generation(&now.path) >= generation(path)) {
         return None;
     }
+
     let mut after = Volume { hold: None, ..member.clone() };
     let former =
         after.directory.replace(Directory { node: status.node.clone(), path: path.clone() });
@@ -236,6 +249,7 @@ pub(crate) fn switched(member: &Volume, status: &Status) -> Option<Volume> {
     Some(after)
 }
 
+/// The step for an open request that has no attempt under way.
 fn begin(facts: &Facts, request: &Request) -> Step {
     let volume = &facts.volume;
     let node = volume.node();
@@ -251,6 +265,7 @@ fn begin(facts: &Facts, request: &Request) -> Step {
     if let Some(why) = refusal(facts, request) {
         return write(volume, end(volume, Phase::Failed, why));
     }
+
     let Some(why) = &facts.queued else { return Step::Run(Task::Prepare) };
     let status = status_of(volume);
     // The cause of a failed attempt is worth more to a reader.
@@ -268,7 +283,9 @@ fn refusal(facts: &Facts, request: &Request) -> Option<String> {
     let is_stopping = facts.volume.active_status().is_some_and(|it| it.phase == Phase::Stopping);
     let is_checked = !request.force && !is_stopping && request.action != Action::RecoverIfLost;
     let is_bare = |pod: &&Pod| !pod.has_controller && !pod.node.is_empty() && !pod.is_deleting;
-    Some(match (request.action, facts.pods.iter().find(is_bare).filter(|_| is_checked)) {
+    let bare_pod = if is_checked { facts.pods.iter().find(is_bare) } else { None };
+
+    Some(match (request.action, bare_pod) {
         _ if facts.is_deleting => "the volume is being deleted".to_owned(),
         (Action::Restore, _) if node.is_empty() && facts.is_released => {
             "its claim was deleted".to_owned()
@@ -295,10 +312,11 @@ fn refusal(facts: &Facts, request: &Request) -> Option<String> {
     })
 }
 
+/// The step for an attempt that has no obstacle, and is not `Switching` yet.
 fn proceed(facts: &Facts, status: &Status) -> Step {
     let bound = facts.pods.iter().filter(|pod| !pod.node.is_empty());
-    let is_free = |member: &&Volume| member.hold.as_ref() != Some(&status.hold);
-    match (status.phase, facts.group.iter().find(is_free)) {
+    let lacks_hold = |member: &&Volume| member.hold.as_ref() != Some(&status.hold);
+    match (status.phase, facts.group.iter().find(lacks_hold)) {
         (Phase::Copying, _) => retire(facts).unwrap_or(Step::Run(Task::Copy)),
         (Phase::Blocked, _) => Step::Run(Task::CheckBudgets),
         (Phase::Holding, Some(member)) => {
@@ -309,6 +327,7 @@ fn proceed(facts: &Facts, status: &Status) -> Step {
             let status = Some(Status { phase: Phase::Stopping, pods, ..status.clone() });
             write(&facts.volume, Volume { status, ..facts.volume.clone() })
         }
+        // The remaining phase is `Stopping`.
         (_, Some(member)) => {
             let why = format!("the hold on {} was removed", member.name);
             write(&facts.volume, retry(&facts.volume, why))
@@ -325,12 +344,14 @@ fn proceed(facts: &Facts, status: &Status) -> Step {
     }
 }
 
+/// Points each volume of the group to its new directory, then removes the pods on other nodes.
 fn switch(facts: &Facts, status: &Status) -> Step {
     for member in &facts.group {
         if let Some(after) = switched(member, status) {
             return write(member, after);
         }
     }
+
     let elsewhere = facts.pods.iter().filter(|pod| !pod.node.is_empty() && pod.node != status.node);
     Step::Run(Task::RemovePods(elsewhere.map(|pod| pod.uid.clone()).collect()))
 }
@@ -344,6 +365,8 @@ fn retire(facts: &Facts) -> Option<Step> {
         if node.uid != copy.node_uid && !is_present {
             return Some(Step::Run(Task::Retire(index)));
         }
+
+        // The node has no open order for the copy, so the volume may forget it.
         if !node.retiring.contains(&copy.directory.path) {
             let mut after = volume.clone();
             after.old_copies.remove(index);
@@ -399,7 +422,7 @@ fn add_old_copies(volume: &mut Volume, directories: impl IntoIterator<Item = Dir
     copies.extend(directories.into_iter().map(copy));
 }
 
-/// The status to go on from: that of an attempt, or else that of the present request.
+/// The status that the next one is derived from: the attempt's, or else the present request's.
 fn status_of(volume: &Volume) -> Status {
     match (volume.active_status().or_else(|| volume.answer()), &volume.request) {
         (Some(status), _) => status.clone(),

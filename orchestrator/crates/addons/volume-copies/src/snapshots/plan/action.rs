@@ -21,36 +21,37 @@ const ERROR_HOLD: SignedDuration = SignedDuration::from_secs(60);
 #[derive(Debug)]
 pub(crate) enum Action {
     Create(&'static Kind, Value),
-    /// Fails if the object has changed since it was read.
+    /// Edits an object, and fails if it has changed since it was read.
     Update(ObjectRef, Vec<Edit>),
-    /// Fails likewise.
+    /// Deletes an object, and fails if it has changed since it was read.
     Delete(ObjectRef),
     Event(ObjectRef, Severity, &'static str, String),
     /// Asks for another plan after some time.
     Recheck,
     /// Ends the plan like [`Self::Recheck`], unless the node answers that it has the directory.
     Require(Directory),
-    /// Stands alone in its plan. Its outcome is an input of the next.
+    /// Copies a directory. It is the only action of its plan, and its outcome is an input of the
+    /// next.
     Copy(Job),
 }
 
-/// A change of an object. Those of one update are all of its status, or none is.
+/// A change of an object. One update never mixes edits of the status with others.
 #[derive(Debug)]
 pub(crate) enum Edit {
     Status(Value),
     Set(&'static str, String),
     AddFinalizer(&'static str),
     RemoveFinalizer(&'static str),
-    /// Of a Node: the name of an unfinished directory, or none.
+    /// Records the name of an unfinished directory in a Node; `None` removes the record.
     Unfinished(Owner, Option<String>),
-    /// Of a Node: puts a directory into its trash.
+    /// Orders a Node to move a directory to its trash.
     Retire(PathBuf),
 }
 
 /// A copy of one directory into another.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Job {
-    /// The namespace that has asked for it.
+    /// The namespace that has asked for the copy.
     pub(crate) namespace: String,
     pub(crate) source: Directory,
     pub(crate) target: Directory,
@@ -106,6 +107,7 @@ pub(super) fn report<T: Typed>(
     if shown["message"] == message {
         return Vec::new();
     }
+
     let since = shown["time"].as_str().and_then(api::time::parse);
     let write = if since.is_some_and(|since| now.duration_since(since).abs() < ERROR_HOLD) {
         Action::Recheck

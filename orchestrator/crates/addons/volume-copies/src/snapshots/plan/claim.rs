@@ -24,8 +24,11 @@ pub(crate) enum Source {
 impl Source {
     /// The source of a claim that still waits for a volume, if it is of one of these kinds.
     pub(crate) fn of_unbound(claim: &PersistentVolumeClaim) -> Option<Self> {
-        let waits = claim.spec.volume_name.is_empty() && !claim.meta.is_deleting();
-        let source = claim.spec.data_source_ref.as_ref().filter(|_| waits)?;
+        if !claim.spec.volume_name.is_empty() || claim.meta.is_deleting() {
+            return None;
+        }
+
+        let source = claim.spec.data_source_ref.as_ref()?;
         let text = |field: &str| source[field].as_str().unwrap_or_default();
         let key = Key::namespaced(&claim.meta.namespace, text("name"));
         match (text("apiGroup"), text("kind")) {
@@ -58,7 +61,8 @@ impl Bound {
 }
 
 impl Cluster {
-    /// The files of a claim. The volume must name the claim too: a user can write any `volumeName`.
+    /// Finds a claim's volume and directory. The volume must name the claim too, since a user can
+    /// write any `volumeName`.
     pub(super) fn bound(&self, key: &Key) -> Result<Bound, String> {
         let name = &key.name;
         let claim = self.caches.claims.get_well_formed(key);
@@ -66,9 +70,11 @@ impl Cluster {
         if claim.status.phase != "Bound" {
             return Err(format!("the PVC {name} is not yet bound to a PV"));
         }
+
         let volume = self.caches.volumes.get_well_formed(&Key::cluster(&claim.spec.volume_name));
         let volume = volume.filter(|volume| volume.is_for(&claim));
         let volume = volume.ok_or("claim in dataSource not bound or invalid")?;
+
         let directory = place(&volume).and_then(|(node, path)| Directory::at(node, path));
         let directory = directory
             .ok_or_else(|| format!("the volume of the PVC {name} was not made by {PROVISIONER}"))?;
@@ -96,7 +102,7 @@ impl Cluster {
         meta: &Meta,
     ) -> Vec<Arc<PersistentVolumeClaim>> {
         let mut claims = self.unbound_claims_of(source);
-        claims.retain(|claim| asks_in_time(claim, meta) && self.our_class(claim).is_some());
+        claims.retain(|claim| predates_deletion(claim, meta) && self.our_class(claim).is_some());
         claims
     }
 
@@ -127,19 +133,21 @@ impl Cluster {
         let snapshot = snapshot.ok_or_else(|| format!("volumesnapshot {name:?} not found"))?;
         let meta = &snapshot.meta;
         if meta.is_deleting()
-            && !(asks_in_time(claim, meta) && meta.has_finalizer(SNAPSHOT_AS_SOURCE))
+            && !(predates_deletion(claim, meta) && meta.has_finalizer(SNAPSHOT_AS_SOURCE))
         {
             return Err(format!("snapshot {name} is currently being deleted"));
         }
         if !snapshot.is_ready() {
             return Err(format!("snapshot {name} is not Ready"));
         }
+
         let content = self.caches.contents.get(&snapshot.content());
         let content = content.filter(|content| content.is_bound_to(&snapshot));
         let content = content.ok_or("snapshot in dataSource not bound or invalid")?;
         if !content.is_ours() {
             return Err(format!("snapshot {name} was not taken by the driver {PROVISIONER}"));
         }
+
         let size = claim.size();
         let needed = content.status["restoreSize"].as_i64().unwrap_or(0);
         if size < Quantity::from_units(needed) {
@@ -149,6 +157,7 @@ impl Cluster {
                 size.units()
             ));
         }
+
         Directory::of_handle(
             content.handle().ok_or_else(|| format!("snapshot {name} is not Ready"))?,
         )
@@ -160,7 +169,7 @@ impl Cluster {
         key: &Key,
     ) -> Result<(Directory, Option<Action>), String> {
         let source = self.bound(key)?;
-        if !asks_in_time(claim, &source.claim.meta) {
+        if !predates_deletion(claim, &source.claim.meta) {
             return Err(format!("the PVC {} is currently being deleted", key.name));
         }
         if claim.size() < source.claim.size() {
@@ -170,13 +179,14 @@ impl Cluster {
                  source, requested {size} but source is {needed}"
             ));
         }
+
         let protect = source.protect(CLONING)?;
         Ok((source.directory, protect))
     }
 }
 
 /// Whether a claim was created before the deletion of its source was asked for.
-fn asks_in_time(claim: &PersistentVolumeClaim, source: &Meta) -> bool {
+fn predates_deletion(claim: &PersistentVolumeClaim, source: &Meta) -> bool {
     source.deleted.is_none_or(|deleted| claim.meta.created <= Some(deleted))
 }
 
@@ -190,6 +200,7 @@ pub(super) fn release(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Vec<A
         (CLAIM_AS_SOURCE, snapshots.iter().any(|it| !it.was_taken() && !it.meta.is_deleting())),
         (CLONING, clones.iter().any(|clone| clone.selected_node().is_some())),
     ];
+
     let unneeded = needs.iter().filter(|(name, is_needed)| !is_needed && meta.has_finalizer(name));
     let edits = Vec::from_iter(unneeded.map(|(name, _)| Edit::RemoveFinalizer(name)));
     if edits.is_empty() || !cluster.is_ours(claim) {

@@ -14,6 +14,7 @@ pub(super) fn plan(cluster: &Cluster, content: &Content, now: Timestamp) -> Vec<
     if !content.is_ours() {
         return Vec::new();
     }
+
     let meta = &content.meta;
     let snapshot = cluster.caches.snapshots.get(&content.snapshot());
     let has_snapshot = snapshot.is_some_and(|it| content.is_bound_to(&it));
@@ -21,13 +22,16 @@ pub(super) fn plan(cluster: &Cluster, content: &Content, now: Timestamp) -> Vec<
         let is_due = !has_snapshot && meta.has_finalizer(CONTENT_BOUND);
         return if is_due { reclaim(cluster, content) } else { Vec::new() };
     }
+
     if !meta.has_finalizer(CONTENT_BOUND) {
         return vec![Action::update(content, Edit::AddFinalizer(CONTENT_BOUND))];
     }
-    // A user can remove the finalizers of a snapshot, and must not leave its files behind so.
+
+    // A user who removes a snapshot's finalizers must not leave its files behind that way.
     if content.volume().is_some() && !has_snapshot && content.deletes_files() {
         return vec![Action::Delete(ObjectRef::to(content))];
     }
+
     match content.handle() {
         // Its directory is still being filled.
         None if content.volume().is_some() => Vec::new(),
@@ -35,12 +39,13 @@ pub(super) fn plan(cluster: &Cluster, content: &Content, now: Timestamp) -> Vec<
     }
 }
 
-/// A complete snapshot is ready while its node is in the cluster.
+/// Updates `readyToUse`: a complete snapshot is ready while its node is in the cluster.
 fn readiness(cluster: &Cluster, content: &Content, handle: &str, now: Timestamp) -> Vec<Action> {
     let fail = |why: String| {
         let message = format!("Failed to check and update snapshot content: {why}");
         report(content, &content.status, ("SnapshotContentCheckandUpdateFailed", message), now)
     };
+
     let directory = match Directory::of_handle(handle) {
         Ok(directory) => directory,
         Err(why) => return fail(why),
@@ -56,16 +61,24 @@ fn readiness(cluster: &Cluster, content: &Content, handle: &str, now: Timestamp)
     let was_lost = status.remove("error").is_some();
     status.insert("snapshotHandle".to_owned(), handle.into());
     status.insert("readyToUse".to_owned(), true.into());
-    // The machine that has joined under the node's name may have another disk.
-    let check = was_lost.then_some(Action::Require(directory));
-    check.into_iter().chain([Action::update(content, Edit::Status(status.into()))]).collect()
+
+    let mut actions = Vec::new();
+    if was_lost {
+        // The machine that has joined under the node's name may have another disk.
+        actions.push(Action::Require(directory));
+    }
+    actions.push(Action::update(content, Edit::Status(status.into())));
+    actions
 }
 
+/// Removes the finalizer of a deleted content. Under the policy `Delete` its directory first goes
+/// to the trash, unless another content still names it.
 fn reclaim(cluster: &Cluster, content: &Content) -> Vec<Action> {
     // Without its content, a complete directory that is still recorded would count as abandoned.
     if !cluster.unfinished(&Owner::Snapshot(content.snapshot_uid().to_owned())).is_empty() {
         return Vec::new();
     }
+
     let is_shared = |handle: &str| {
         let keys = cluster.contents_by_handle.get(&handle.to_owned());
         let others = keys.iter().filter(|key| key.name != content.meta.name);
@@ -83,6 +96,7 @@ fn reclaim(cluster: &Cluster, content: &Content) -> Vec<Action> {
             Action::warning(content, "SnapshotDeleteError", message)
         }
     });
+
     let release = Action::update(content, Edit::RemoveFinalizer(CONTENT_BOUND));
     retire.into_iter().chain([release]).collect()
 }

@@ -51,7 +51,7 @@ struct Wanted {
 /// Why a request cannot be served.
 struct Obstacle {
     why: String,
-    /// No change of the request's objects shows when it is over.
+    /// Whether to poll, because no change of the request's objects shows when the obstacle is gone.
     needs_recheck: bool,
 }
 
@@ -61,6 +61,7 @@ impl From<String> for Obstacle {
     }
 }
 
+/// The next steps for the directory of `owner`. `copied` is the copy that has just ended, if any.
 pub(super) fn plan(
     cluster: &Cluster,
     owner: &Owner,
@@ -70,6 +71,8 @@ pub(super) fn plan(
     let request = Request::of(cluster, owner);
     let wanted = request.as_ref().map_or(Ok(None), |request| request.check(cluster));
     let target = wanted.as_ref().ok().and_then(Option::as_ref).map(|it| &it.job.target);
+
+    // First clear any record of a directory other than the target: it is complete, or abandoned.
     let unfinished = cluster.unfinished(owner);
     if let Some((node, directory)) = unfinished.iter().find(|(_, it)| Some(it) != target) {
         let mut edits = vec![Edit::Unfinished(owner.clone(), None)];
@@ -78,6 +81,7 @@ pub(super) fn plan(
         }
         return vec![Action::Update(ObjectRef::to(&**node), edits)];
     }
+
     let (request, mut wanted) = match (request, wanted) {
         (Some(request), Ok(Some(wanted))) => (request, wanted),
         (Some(request), Err(obstacle)) => return request.fail(obstacle, now),
@@ -89,11 +93,13 @@ pub(super) fn plan(
     if trash::is_retiring(&wanted.node.meta, &wanted.path) {
         return vec![Action::Recheck];
     }
+
     if unfinished.is_empty() {
         let record = Edit::Unfinished(owner.clone(), Some(wanted.job.target.name.clone()));
         let record = Action::update(&*wanted.node, record);
         return [record].into_iter().chain(request.begin()).collect();
     }
+
     // A source that has moved or gone meanwhile may have lost files while it was read.
     match copied.filter(|copied| copied.job == wanted.job).map(|copied| &copied.result) {
         None => vec![Action::Copy(wanted.job)],
@@ -115,6 +121,7 @@ fn is_named(cluster: &Cluster, owner: &Owner, directory: &Directory) -> bool {
 }
 
 impl Request {
+    /// The request of `owner`, if that still waits for its directory.
     fn of(cluster: &Cluster, owner: &Owner) -> Option<Self> {
         let caches = &cluster.caches;
         match owner {
@@ -134,7 +141,7 @@ impl Request {
         }
     }
 
-    /// `None` if there is nothing to do yet, or any more.
+    /// Finds how to serve the request; `None` if there is nothing to do yet, or any more.
     fn check(&self, cluster: &Cluster) -> Result<Option<Wanted>, Obstacle> {
         match self {
             Self::Snapshot(content) => {
@@ -143,11 +150,13 @@ impl Request {
                     snapshot.filter(|it| content.is_bound_to(it) && !it.meta.is_deleting());
                 let Some(snapshot) = snapshot else { return Ok(None) };
                 let Some(claim) = snapshot.claim() else { return Ok(None) };
+
                 let source = cluster.bound(&claim)?;
                 if content.volume() != Some(&source.volume.meta.name) {
                     return Err(format!("the PVC {} has another volume now", claim.name).into());
                 }
                 let protect = source.protect(CLAIM_AS_SOURCE)?;
+
                 let size = source.volume.size();
                 let target = Directory::of_snapshot(&source.directory.node, &snapshot.meta);
                 let wanted =
@@ -159,6 +168,7 @@ impl Request {
                     return Err(why.to_owned().into());
                 }
                 let Some(node) = claim.selected_node() else { return Ok(None) };
+
                 let (source, protect) = cluster.resolve(claim, source)?;
                 let target = Directory::of_claim(node, claim);
                 let mut wanted = Wanted::new(cluster, &claim.meta.namespace, source, target)?;
@@ -168,6 +178,7 @@ impl Request {
         }
     }
 
+    /// The Event that announces the copy for a claim.
     fn begin(&self) -> Option<Action> {
         let Self::Claim(claim, _, Source::Snapshot(source) | Source::Claim(source)) = self else {
             return None;
@@ -176,6 +187,7 @@ impl Request {
         Some(Action::normal(&**claim, "Provisioning", message))
     }
 
+    /// Names the complete directory in the content's status, or in a new PersistentVolume.
     fn finish(&self, owner: &Owner, wanted: &Wanted, time: Timestamp) -> Vec<Action> {
         let target = &wanted.job.target;
         match self {
@@ -214,7 +226,9 @@ impl Request {
                 vec![Action::warning(&**claim, "ProvisioningFailed", message)]
             }
         };
-        actions.extend(needs_recheck.then_some(Action::Recheck));
+        if needs_recheck {
+            actions.push(Action::Recheck);
+        }
         actions
     }
 }

@@ -26,7 +26,7 @@ pub(crate) use fill::Outcome;
 use crate::snapshots::directory::{Directory, Owner};
 use crate::snapshots::objects::{CLAIM_AS_SOURCE, CLONING, Class, Content, Snapshot};
 
-/// What a plan is made for.
+/// A key of the work queue: the object or directory that a plan is made for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Item {
     Snapshot(Key),
@@ -94,7 +94,7 @@ impl Cluster {
         actions.unwrap_or_default()
     }
 
-    /// All items.
+    /// The items of all objects in the caches.
     pub(crate) fn items(&self) -> Vec<Item> {
         let Caches { snapshots, contents, claims, nodes, .. } = &self.caches;
         let mut items = Vec::new();
@@ -121,21 +121,28 @@ impl Cluster {
             let claims = change.sides().filter_map(|it| this.caches.claims.get(&it.claim()?));
             claims.flat_map(|it| this.concerned_by_claim(&it)).collect()
         });
+
         self.follow(&caches.nodes, add, |_, change| {
             let [old, new] = [change.old, change.new].map(|it| it.map(|it| Owner::all_on(it)));
-            let owners = change.sides().filter(|_| old != new).flat_map(|it| Owner::all_on(it));
+            if old == new {
+                return Vec::new();
+            }
+            let owners = change.sides().flat_map(|it| Owner::all_on(it));
             owners.flat_map(Self::concerned_by_owner).collect()
         });
+        // A node that joins or leaves changes the readiness of the snapshots on it.
         self.follow(&caches.nodes, add, |this, change| match (change.old, change.new) {
             (Some(node), None) | (None, Some(node)) => {
                 this.contents_by_node.get(&node.meta.name).into_iter().map(Item::Content).collect()
             }
             _ => Vec::new(),
         });
+
         self.follow(&caches.classes, add, |this, _| this.items());
         self.follow(&caches.storage_classes, add, |this, _| this.items());
     }
 
+    /// Calls `add` with the items that are `concerned` by each change in `cache`.
     fn follow<T: View>(
         self: &Arc<Self>,
         cache: &Cache<T>,
@@ -181,7 +188,9 @@ impl Cluster {
                 Source::Claim(key) => Item::Source(key),
             });
         }
-        items.extend(is_held(claim).then_some(Item::Source(key)));
+        if is_held(claim) {
+            items.push(Item::Source(key));
+        }
         items
     }
 

@@ -27,6 +27,7 @@ pub(super) fn plan(cluster: &Cluster, snapshot: &Snapshot, now: Timestamp) -> Ve
     if snapshot.meta.is_deleting() {
         return delete(cluster, snapshot, content.filter(|it| it.is_bound_to(snapshot)));
     }
+
     let planned = match (content, snapshot.claim()) {
         (Some(content), _) => bind(snapshot, content),
         // Another copy would have later files under the old name.
@@ -36,8 +37,8 @@ pub(super) fn plan(cluster: &Cluster, snapshot: &Snapshot, now: Timestamp) -> Ve
     planned.unwrap_or_else(|failure| report(snapshot, &snapshot.status, failure, now))
 }
 
-/// For a snapshot without a content, its class decides, or else its claim. One that has neither is
-/// ours unless the cluster has another driver.
+/// Whether a snapshot without a content is for our driver. Its class decides, or else its claim.
+/// One that has neither is ours unless the cluster has another driver.
 fn is_ours(cluster: &Cluster, snapshot: &Snapshot) -> bool {
     let caches = &cluster.caches;
     let class = snapshot.spec.volume_snapshot_class_name.as_ref();
@@ -49,11 +50,13 @@ fn is_ours(cluster: &Cluster, snapshot: &Snapshot) -> bool {
     }
 }
 
+/// The next steps towards a snapshot's content: its class, the finalizers, then the content itself.
 fn create(cluster: &Cluster, snapshot: &Snapshot, claim: &Key) -> Result<Vec<Action>, Failure> {
     let failed = |why: String| {
         let message = format!("Failed to create snapshot content with error {why}");
         ("SnapshotContentCreationFailed", message)
     };
+
     let Some(class) = &snapshot.spec.volume_snapshot_class_name else {
         // Until the claim has our volume, the default class of another driver may be the right one.
         cluster.bound(claim).map_err(failed)?;
@@ -73,11 +76,13 @@ fn create(cluster: &Cluster, snapshot: &Snapshot, claim: &Key) -> Result<Vec<Act
             class.meta.name
         )));
     }
+
     let source = cluster.bound(claim).map_err(failed)?;
     let protect = source.protect(CLAIM_AS_SOURCE).map_err(failed)?;
     if !snapshot.meta.has_finalizer(SNAPSHOT_AS_SOURCE) {
         return Ok(vec![Action::update(snapshot, Edit::AddFinalizer(SNAPSHOT_AS_SOURCE))]);
     }
+
     let meta = &snapshot.meta;
     let content = json!({
         "apiVersion": API_VERSION, "kind": "VolumeSnapshotContent",
@@ -111,7 +116,8 @@ fn default_class(cluster: &Cluster) -> Result<Arc<Class>, Failure> {
     Err(("SetDefaultSnapshotClassFailed", message))
 }
 
-/// The content decides whom it serves: a user can name any in a snapshot.
+/// Binds a snapshot to its content, and mirrors the content's status. The content decides which
+/// snapshot it serves, since a user can name any content in a snapshot.
 fn bind(snapshot: &Snapshot, content: &Content) -> Result<Vec<Action>, Failure> {
     let meta = &snapshot.meta;
     let name = &content.meta.name;
@@ -123,6 +129,7 @@ fn bind(snapshot: &Snapshot, content: &Content) -> Result<Vec<Action>, Failure> 
     if let Some(mismatch) = mismatch {
         return Err(("SnapshotContentMismatch", format!("VolumeSnapshotContent is {mismatch}")));
     }
+
     let is_reserved = content.snapshot() == meta.key() && content.snapshot_uid().is_empty();
     if is_reserved && content.volume().is_none() {
         let edit = Edit::Set("/spec/volumeSnapshotRef/uid", meta.uid.clone());
@@ -132,12 +139,17 @@ fn bind(snapshot: &Snapshot, content: &Content) -> Result<Vec<Action>, Failure> 
         let message = format!("VolumeSnapshotContent [{name}] is bound to a different snapshot");
         return Err(("SnapshotContentMisbound", message));
     }
-    let finalizers = [Some(SNAPSHOT_AS_SOURCE), content.deletes_files().then_some(SNAPSHOT_BOUND)];
-    let missing = finalizers.into_iter().flatten().filter(|name| !meta.has_finalizer(name));
+
+    let mut finalizers = vec![SNAPSHOT_AS_SOURCE];
+    if content.deletes_files() {
+        finalizers.push(SNAPSHOT_BOUND);
+    }
+    let missing = finalizers.into_iter().filter(|name| !meta.has_finalizer(name));
     let edits = Vec::from_iter(missing.map(Edit::AddFinalizer));
     if !edits.is_empty() {
         return Ok(vec![Action::Update(ObjectRef::to(snapshot), edits)]);
     }
+
     Ok(show_status(snapshot, content))
 }
 
@@ -148,6 +160,7 @@ fn show_status(snapshot: &Snapshot, content: &Content) -> Vec<Action> {
     if fields.all(|(field, value)| snapshot.status[field] == *value) {
         return Vec::new();
     }
+
     let becomes_ready = status["readyToUse"] == true && !snapshot.is_ready();
     let mut actions = vec![Action::update(snapshot, Edit::Status(status))];
     if becomes_ready {
@@ -160,25 +173,29 @@ fn show_status(snapshot: &Snapshot, content: &Content) -> Vec<Action> {
     actions
 }
 
+/// The status of a snapshot that is bound to `content`.
 fn status_of(content: &Content) -> Value {
-    let of = &content.status;
+    let source = &content.status;
     let mut status = json!({
         "boundVolumeSnapshotContentName": content.meta.name,
-        "readyToUse": of["readyToUse"] == true,
+        "readyToUse": source["readyToUse"] == true,
     });
-    let nanoseconds = of["creationTime"].as_i64().map(i128::from);
+
+    let nanoseconds = source["creationTime"].as_i64().map(i128::from);
     if let Some(time) = nanoseconds.and_then(|it| Timestamp::from_nanosecond(it).ok()) {
         status["creationTime"] = api::time::seconds(time).into();
     }
-    if let Some(bytes) = of["restoreSize"].as_i64() {
+    if let Some(bytes) = source["restoreSize"].as_i64() {
         status["restoreSize"] = Quantity::from_units(bytes).to_text(Format::Binary).into();
     }
-    if of["error"].is_object() {
-        status["error"] = of["error"].clone();
+    if source["error"].is_object() {
+        status["error"] = source["error"].clone();
     }
     status
 }
 
+/// Releases a deleted snapshot once no claim waits to be filled from it. Under the policy `Delete`
+/// its content is deleted first.
 fn delete(cluster: &Cluster, snapshot: &Snapshot, content: Option<&Content>) -> Vec<Action> {
     let meta = &snapshot.meta;
     let held = [SNAPSHOT_AS_SOURCE, SNAPSHOT_BOUND].into_iter().filter(|it| meta.has_finalizer(it));
@@ -186,11 +203,16 @@ fn delete(cluster: &Cluster, snapshot: &Snapshot, content: Option<&Content>) -> 
     if edits.is_empty() {
         return Vec::new();
     }
+
     let dependents = cluster.dependents(&Source::Snapshot(meta.key()), meta);
-    if let Some(claim) = dependents.first().filter(|_| content.is_some() && snapshot.is_ready()) {
+    if let Some(claim) = dependents.first()
+        && content.is_some()
+        && snapshot.is_ready()
+    {
         let message = format!("Snapshot is being used to restore a PVC: {}", claim.meta.name);
         return vec![Action::warning(snapshot, "SnapshotDeletePending", message)];
     }
+
     let content = content.filter(|it| it.deletes_files() && !it.meta.is_deleting());
     let delete = content.map(|it| Action::Delete(ObjectRef::to(it)));
     delete.into_iter().chain([Action::Update(ObjectRef::to(snapshot), edits)]).collect()
