@@ -20,7 +20,7 @@ pub(crate) const HOW_TO_CHOOSE: &str =
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Wanted {
     pub(crate) target: Target,
-    /// Needed only if several clusters have written to the folder.
+    /// The timeline to read, which is needed only if several clusters have written to the folder.
     pub(crate) timeline: Option<String>,
 }
 
@@ -41,18 +41,20 @@ pub(crate) fn ends(timelines: &[Timeline], only: Option<&String>) -> Vec<Point> 
     chosen.flat_map(|timeline| &timeline.windows).map(|window| window.last).collect()
 }
 
-/// Makes a store in `dir` with the cluster id of `token` and the revision `raised`. Returns the
-/// point that it holds.
+/// Builds a store in `dir` from the changes, and returns the point that it holds. Its cluster id is
+/// derived from `token`, and its revision is raised to at least `revision_min`.
 pub(crate) async fn restore(
     place: &Place,
     wanted: &Wanted,
     dir: &Path,
-    (token, raised): (&str, i64),
+    token: &str,
+    revision_min: i64,
 ) -> anyhow::Result<Point> {
     let mut request = Restore::default();
     request.target = wanted.target;
     request.timeline.clone_from(&wanted.timeline);
-    request.bump = Bump::AtLeast(raised);
+    request.bump = Bump::AtLeast(revision_min);
+
     let location = location(place)?;
     let progress = &mut print_progress;
     let restored = store::offline::restore_backup(&location, &request, dir, token, progress).await;

@@ -12,6 +12,7 @@ use volume_copies::backup::{Locked, Repository};
 const PRUNE_WAIT_MAX: Duration = Duration::from_mins(2);
 const POLL: Duration = Duration::from_millis(500);
 
+/// The result of checking one repository.
 pub(crate) struct Checked {
     /// The ids of the versions that can be restored.
     pub(crate) sound: BTreeSet<String>,
@@ -20,6 +21,7 @@ pub(crate) struct Checked {
     pub(crate) bytes: u64,
 }
 
+/// Checks a repository, after waiting a while for a prune that has locked it.
 pub(crate) async fn repository(repository: &Repository) -> anyhow::Result<Checked> {
     let began = Instant::now();
     let report = loop {

@@ -27,12 +27,12 @@ pub(crate) const USER_FOLDERS: [&str; 2] = [MANIFESTS, POD_MANIFESTS];
 pub(crate) const NODE_NAME: &str = "node-name";
 const MACHINE: &str = "machine";
 const MEMBERSHIP: &str = "membership.json";
-/// What tells one master of a cluster from another.
+/// The entries of a data directory that tell one master of a cluster from another.
 pub(crate) const IDENTITY: [&str; 3] = [NODE_NAME, MACHINE, MEMBERSHIP];
-/// What is included of the data directory, if it is there.
+/// The entries of the data directory that a snapshot includes, if they exist.
 pub(crate) const OF_DATA_DIR: [&str; 8] =
     [PKI, "cluster.json", HUB_FILE, NODE_NAME, MACHINE, MEMBERSHIP, MANIFESTS, POD_MANIFESTS];
-/// Ends a loop of symbolic links.
+/// The deepest nesting of folders, which ends a loop of symbolic links.
 const DEPTH_MAX: usize = 32;
 
 /// The configuration file and its folder of drop-ins, whether they exist or not.
@@ -56,6 +56,7 @@ pub(crate) fn files(data_dir: &Path, settings: &Settings) -> anyhow::Result<Vec<
     {
         collect(name, path, &mut files)?;
     }
+
     // `base::file::write_atomic` may be about to rename these.
     let is_temporary = |name: &Path| {
         let extension = name.extension().unwrap_or_default().to_string_lossy();
@@ -65,7 +66,8 @@ pub(crate) fn files(data_dir: &Path, settings: &Settings) -> anyhow::Result<Vec<
     Ok(files)
 }
 
-/// Follows symbolic links, since their targets may not exist on the next machine.
+/// Adds the file at `path`, or all files below it, to `files` under `name`. It follows symbolic
+/// links, since their targets may not exist on the next machine.
 pub(crate) fn collect(
     name: PathBuf,
     path: PathBuf,
@@ -76,6 +78,7 @@ pub(crate) fn collect(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         metadata => metadata.with_context(unreadable)?,
     };
+
     if metadata.is_dir() {
         ensure!(name.iter().count() < DEPTH_MAX, "{}: it is nested too deeply", unreadable());
         for entry in fs::read_dir(&path).with_context(unreadable)? {

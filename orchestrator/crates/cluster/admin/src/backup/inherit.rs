@@ -8,14 +8,14 @@ use jiff::Timestamp;
 use backup_state::catalog::{self, Entry, Heartbeat, RestoredFrom, Stored};
 use backup_state::settings::{self, Values};
 use store_client::Store;
-use volume_copies::backup::Report;
+use volume_copies::backup::{Report, release_locks};
 
 use crate::backup::source::Source;
 use crate::datastore::continuous;
 
 /// The moment whose versions of the volumes come back.
 pub(crate) enum Cutoff {
-    /// The newest of each, which `status` has shown as saved.
+    /// The newest version of each volume, which `status` has shown as saved.
     Newest,
     /// The newest version of each volume at that moment. A snapshot names its own, which come first.
     At { revision: i64, time: Timestamp, named: BTreeMap<String, String> },
@@ -55,6 +55,7 @@ pub(crate) async fn inherit(
 
     // The catalogs of other places are forked too: the cluster may write there again.
     Stored::fork_all(store).await?;
+
     let supersedes = source.timelines.positions();
     let mut record = RestoredFrom { url: place.url(), place_id: None, supersedes };
     let mut newest_settings = Values::new();
@@ -75,13 +76,15 @@ pub(crate) async fn inherit(
 
     newest_settings.extend(new_settings.clone());
     settings::update(store, &|values| values.extend(newest_settings.clone())).await?;
+
+    // The reports and locks in the store are those of the former cluster's masters.
     for master in Report::read_all(store).await?.keys() {
         Report::default().publish(store, master).await?;
     }
     for master in continuous::Report::read_all(store).await?.keys() {
         continuous::Report::withdraw(store, master).await?;
     }
-    volume_copies::backup::release_locks(store).await?;
+    release_locks(store).await?;
     Ok(entries)
 }
 
@@ -102,6 +105,7 @@ async fn parent(
         (None, Some(own)) => own.timeline,
         (None, None) => return Ok(None),
     };
+
     let mut parent = mirror.heartbeat(&timeline).await?;
     let mut entries = mirror.entries(&timeline).await?;
 
@@ -116,6 +120,7 @@ async fn parent(
         later.retain(|entry| {
             entry.files().is_some() && entry.revision > newest && !known.contains(&entry.data_id())
         });
+
         let next = entries.last().map_or(0, |last| last.sequence) + 1;
         entries.extend((next..).zip(later).map(|(sequence, entry)| Entry { sequence, ..entry }));
         parent.age = parent.age.max(successor.age);

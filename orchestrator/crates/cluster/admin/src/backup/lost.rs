@@ -32,17 +32,20 @@ pub(crate) async fn give_up_machines(
     let servers = Vec::from_iter(servers);
     ensure_no_master_serves(new, &servers).await?;
 
-    // No webhook runs.
+    // `admitted` skips the admission webhooks, none of which is running.
     let registry = Registry::new(store.clone(), registry::Config::default()).admitted();
     let mut lost = BTreeSet::from_iter(join::bindings(store).await?.into_keys());
     let mut nodes = registry.listing(&NODE, None, &ListOptions::default()).await?;
     while let Some(node) = nodes.next().await? {
         lost.insert(node.name().to_owned());
     }
+
     // Among several, the name of the master that saved the snapshot may be another new machine's.
-    let inherited = node_name::recorded(new).filter(|_| lost.len() == 1);
+    let saved_name = node_name::recorded(new);
+    let inherited = if lost.len() == 1 { saved_name } else { None };
     let name = node_name::choose(named.or(inherited.as_deref()), &host::name()?)?;
-    take_over(new, &name, servers.first().filter(|_| lost.len() > 1))?;
+    let former_master = if lost.len() > 1 { servers.first() } else { None };
+    take_over(new, &name, former_master)?;
 
     let actor = Actor::system("system:apiserver");
     for machine in &lost {
@@ -51,6 +54,7 @@ pub(crate) async fn give_up_machines(
             delete_node(&registry, &actor, machine).await?;
         }
     }
+
     lost.remove(&name);
     Ok(match lost.len() {
         0 => format!("This machine takes the place of {name}."),
@@ -61,9 +65,11 @@ pub(crate) async fn give_up_machines(
     })
 }
 
-/// A machine that has lost only its own disk starts with the same flags. Restored, it would split
-/// the cluster, and end the other masters once they reach it.
+/// Fails if one of `servers` still serves the cluster. A machine that has lost only its own disk
+/// starts with the same flags. Restored, it would split the cluster, and stop the other masters
+/// once they reach it.
 async fn ensure_no_master_serves(new: &Path, servers: &[String]) -> anyhow::Result<()> {
+    // `Masters` takes its addresses from the member file, so they go there for the probe.
     let file = MemberFile::read(new)?;
     MemberFile { api_servers: servers.to_vec(), ..file.clone() }.write(new)?;
     if let Some(server) = Masters::of(new).any_ready().await {
@@ -82,6 +88,7 @@ fn take_over(new: &Path, name: &str, former_master: Option<&String>) -> anyhow::
     if new.join(MACHINE_FOLDER).exists() {
         fs::remove_dir_all(new.join(MACHINE_FOLDER))?;
     }
+
     if let Some(saved) = Membership::read(new)? {
         // A master that has joined keeps the settings that the flags of others have made.
         let joined_at = saved.joined_at.or_else(|| former_master.cloned());
@@ -98,6 +105,7 @@ async fn delete_node(registry: &Registry, actor: &Actor, name: &str) -> anyhow::
     for (_, pod) in pods.iter().filter_map(|entry| key::parse_pod_by_node(&entry.key)) {
         registry.delete(actor, &POD, &pod, &at_once).await?;
     }
+
     let node = Key::cluster(name);
     if registry.find(&NODE, &node).await?.is_some_and(|node| node.finalizers().next().is_some()) {
         let release = |node: &mut Object| {
@@ -106,6 +114,7 @@ async fn delete_node(registry: &Registry, actor: &Actor, name: &str) -> anyhow::
         };
         registry.modify(actor, &NODE, &node, Subresource::Main, release).await?;
     }
+
     match registry.delete(actor, &NODE, &node, &DeleteOptions::default()).await {
         Err(status) if !status.is_not_found() => Err(status.into()),
         _ => Ok(()),

@@ -1,4 +1,4 @@
-//! Where the backup settings meet this machine: its folders, its disk, and the way to its nodes.
+//! Applies the backup settings to this master: its folders, its disk, and its client of the nodes.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,9 +22,10 @@ use volume_copies::backup::{Backups, KnownPlace, Place, Sources};
 use volume_copies::client::Nodes;
 use base::disk::Disk;
 
-use crate::backup::contents;
+use crate::backup::{contents, print};
 use crate::datastore::maintenance::Target;
 use crate::datastore::reserve;
+use crate::members::admin_client;
 
 /// The time that a command gets to send its last Events.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,21 +60,22 @@ impl Master {
         matches!(DataDir::open(&self.data_dir), Err(data_dir::Error::InUse { .. }))
     }
 
-    /// Its own folder of snapshots, which needs no credentials.
+    /// The master's own folder of snapshots, which needs no credentials.
     pub(crate) fn folder(&self) -> anyhow::Result<PathBuf> {
         self.flags.places.folder(&self.data_dir)
     }
 
-    /// That folder with the cluster's passphrase.
+    /// The master's own folder as a backup place, with the cluster's passphrase.
     pub(crate) fn local_place(&self) -> anyhow::Result<Place> {
         self.flags.places.place_in(Location::folder(self.folder()?), &self.data_dir)
     }
 
-    /// Its backups, without a way to the nodes; `None` if they are off.
+    /// The master's backups, without a client of the nodes; `None` if they are off.
     pub(crate) fn backups(&self, store: &Store) -> anyhow::Result<Option<Backups>> {
         if !self.flags.has_place() {
             return Ok(None);
         }
+
         let snapshot_folder = self.folder()?;
         // The folder may not exist yet.
         let device = |path: &Path| path.ancestors().find_map(|it| Some(it.metadata().ok()?.dev()));
@@ -102,14 +104,14 @@ impl Master {
         if let Some(backups) = backups.as_mut().filter(|it| it.policy.has_volumes) {
             let server =
                 data_dir::api_address(&self.data_dir).context("the API server has not started")?;
-            let client = crate::members::admin_client(&self.data_dir, server.to_string(), tasks)?;
+            let client = admin_client(&self.data_dir, server.to_string(), tasks)?;
             let context = controller_runtime::Context::over_api(client.clone(), tasks, tasks);
             backups.running = Some((context, Nodes::through(client)));
         }
         Ok(backups)
     }
 
-    /// Where it finds versions to restore.
+    /// The places in which the master finds versions to restore.
     pub(crate) async fn sources(
         &self,
         store: &Store,
@@ -151,13 +153,14 @@ impl Master {
         let this = self.clone();
         let settings = settings.clone();
         let path = path.to_owned();
-        let look = move || {
+        let gather = move || {
             let spare_bytes = if leaves_room { this.spare_bytes(&path) } else { 0 };
             let passphrase = this.local_place()?.writing_passphrase()?;
             let files = contents::files(&this.data_dir, &settings)?;
             anyhow::Ok((files, Output { path, spare_bytes, passphrase }))
         };
-        let (files, output) = tokio::task::spawn_blocking(look).await??;
+        let (files, output) = tokio::task::spawn_blocking(gather).await??;
+
         backup_state::folder::save(store, manifest.clone(), files, output).await
     }
 
@@ -167,10 +170,12 @@ impl Master {
             let disk = path.ancestors().find_map(|path| Disk::of(path).ok())?;
             Some(disk.size_bytes)
         };
-        // By size, since the subvolumes of one btrfs have different device numbers.
+
+        // Disks are compared by size, since the subvolumes of one btrfs differ in device number.
         let Some(size) = size(&self.data_dir).filter(|own| size(folder) == Some(*own)) else {
             return 0;
         };
+
         let threshold = self.thresholds.iter().map(|amount| amount.of(size.cast_signed())).max();
         threshold.map_or(0, i64::unsigned_abs) + reserve::bytes_wanted(&self.data_dir)
     }
@@ -195,6 +200,7 @@ pub(crate) async fn list_snapshot(
         Snapshot { master: manifest.node.clone(), volumes: manifest.volumes.clone(), ..file };
     let entry = Entry::new(&catalog.timeline, origin, manifest.created(), Content::Snapshot(file));
     let entry = catalog.add(Entry { revision: manifest.revision, ..entry }).await?;
+
     for earlier in catalog.stored.snapshot_entries().await? {
         if earlier.sequence < entry.sequence && earlier.data_id() == entry.data_id() {
             catalog.remove(&earlier).await?;
@@ -211,7 +217,7 @@ pub(crate) async fn prune_unless_up_does(
     if KnownPlace::at(&backups.data_dir, &backups.place.url()).is_none()
         && let Err(error) = backups.prune(catalog).await
     {
-        crate::backup::print(&format!("warning: cannot delete old versions: {error:#}"))?;
+        print(&format!("warning: cannot delete old versions: {error:#}"))?;
     }
     Ok(())
 }

@@ -46,10 +46,12 @@ impl Reset {
             "this master has not finished joining and may lack data; reset another one, or give \
              --force if this is the last"
         );
+
         let staging = Staging::new(&dir)?;
         let staged = host::runtime()?.block_on(Box::pin(self.stage(&dir, &staging)));
         staged.context("cannot reset the cluster, and nothing was changed")?;
         let aside = staging.commit()?.unwrap_or_default();
+
         Ok(writeln!(
             std::io::stdout(),
             "This is now the only master, with all data that had reached it; its former store is \
@@ -59,6 +61,7 @@ impl Reset {
         )?)
     }
 
+    /// Stages a new store of one member, with the data of this master's.
     async fn stage(&self, dir: &Path, staging: &Staging) -> anyhow::Result<()> {
         if !self.force
             && let Some(server) = Masters::of(dir).any_ready().await
@@ -69,22 +72,29 @@ impl Reset {
             );
         }
         swap::ensure_replaceable(dir, &[STORE])?;
+
+        // The other members are dropped from a copy, so that a failure leaves the store as it was.
         let copy = staging.scratch().join(STORE);
         let image = staging.scratch().join("store.db");
         let mut files = Vec::new();
         contents::collect(copy.clone(), dir.join(STORE), &mut files)?;
         for (to, from) in files {
-            to.parent().map_or(Ok(()), fs::create_dir_all)?;
+            if let Some(parent) = to.parent() {
+                fs::create_dir_all(parent)?;
+            }
             fs::copy(&from, to).with_context(|| format!("cannot copy {}", from.display()))?;
         }
+
         maintenance::with_store_alone(copy, async |store| save(store, &image).await).await?;
         stage::import(&image, &staging.dir(), dir, 0)
     }
 }
 
+/// Writes a snapshot of the store to `path`.
 async fn save(store: &Store, path: &Path) -> anyhow::Result<()> {
     // A linearizable read returns once the whole log is applied.
     store.member_list(true).await?;
+
     let mut stream = store.snapshot().await?;
     let mut file = File::create(path)?;
     while let Some(chunk) = stream.recv().await? {

@@ -20,10 +20,10 @@ use host::data_dir::{PKI, STORE};
 use host::swap::{self, Staging};
 use join::disk::Disk;
 
-use crate::backup::Restore;
 use crate::backup::changes::{Target, Wanted};
 use crate::backup::source::{Folder, Source};
 use crate::backup::stage::{Destination, Machines, Staged};
+use crate::backup::{Restore, print};
 use crate::datastore::maintenance::{self, take};
 
 /// Marks a data directory that `--restore-from` has filled.
@@ -33,7 +33,7 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     let dir = absolute(&args.data.data_dir)?;
     let is_ours = dir.join("format").try_exists();
     let is_ours = is_ours.map_err(|error| maintenance::unreadable(&dir, error))?;
-    let held = is_ours.then(|| take(&dir)).transpose()?;
+    let held = if is_ours { Some(take(&dir)?) } else { None };
     maintenance::ensure_owner(&dir)?;
     let is_occupied = is_ours && has_master(&dir);
     let was_remote = is_occupied && !maintenance::uses_embedded_store(&dir);
@@ -41,11 +41,12 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
     let nothing_changed = || nothing_changed(&args.snapshot);
     let target = target(args.revision, args.time)?;
     let wanted = Wanted { target, timeline: args.timeline.clone() };
-    // On the disk of the data directory, for /tmp may be memory.
+    // Downloads go to the disk of the data directory, since /tmp may be in memory.
     let disk = dir.ancestors().find(|path| path.is_dir()).unwrap_or(&dir);
     let flags = SnapshotFlags::of_command(&args.places, &dir)?;
     let found = Box::pin(Source::find(&args.snapshot, wanted, &flags, &dir, disk)).await;
     let mut source = found.with_context(nothing_changed)?;
+
     let manifest = &source.snapshot.manifest;
     let is_remote = was_remote || manifest.as_ref().is_some_and(|manifest| manifest.remote_store);
     ensure!(
@@ -73,10 +74,12 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
         allow_unreadable_secrets: args.allow_unreadable_secrets,
         machines: Machines::MayReturn,
     };
+
     let staging = Staging::new(&dir)?;
     let staged = Box::pin(destination.stage(&mut source, &staging)).await;
     let Staged { moment, mut notes, settings, backup_settings, .. } =
         staged.with_context(nothing_changed)?;
+
     let local =
         Local { cluster: backup_settings, access: own.access(&before)?, given: before.given };
     local.write(&staging.dir())?;
@@ -90,6 +93,7 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
 
     let aside = staging.commit()?;
     maintenance::record_store(&dir, false)?;
+
     // The user may now copy volumes into `storage/`. Without a marker in that folder, `up` would
     // take it for an older disk.
     if let Err(error) = Disk::of(&dir).initialize(&catalog::token()?, Ipv4Addr::UNSPECIFIED.into())
@@ -105,7 +109,7 @@ pub(crate) async fn run(args: &Restore) -> anyhow::Result<()> {
         notes.push(note.to_owned());
     }
     notes.push("Start the cluster with `orchestrator up`, or with its service.".to_owned());
-    print(&moment, &dir, &notes)
+    print_summary(&moment, &dir, &notes)
 }
 
 /// Carries out `--restore-from`, if it is given and the data directory holds no cluster. Returns
@@ -118,10 +122,11 @@ pub fn restore_from(config: &Config) -> anyhow::Result<bool> {
         Some(text) if let Ok(revision) = text.parse() => Target::Revision(revision),
         Some(text) => {
             let moment = Moment::parse(text).map_err(anyhow::Error::msg);
-            target(None, Some(moment.context("--restore-to is no revision")?))?
+            target(None, Some(moment.context("--restore-to is neither a revision nor a time")?))?
         }
     };
     let wanted = Wanted { target, timeline: flags.continuous.restore_timeline.clone() };
+
     let dir = &config.data_dir;
     let is_in_use = || has_master(dir) || maintenance::is_node(dir) || swap::is_unfinished(dir);
     if is_in_use() {
@@ -131,11 +136,13 @@ pub fn restore_from(config: &Config) -> anyhow::Result<bool> {
         config.flags.join.join.is_none(),
         "--restore-from makes this machine the only master; leave it out on machines that --join"
     );
+
     let _held = take(dir)?;
     // Another process may have been first.
     if is_in_use() {
         return Ok(false);
     }
+
     host::runtime()?.block_on(Box::pin(replace_lost_machines(config, place, wanted)))?;
     Ok(true)
 }
@@ -149,12 +156,16 @@ pub fn was_restored(data_dir: &Path) -> bool {
 /// empty one which a package starts.
 pub fn unused_restore_flag(config: &Config) -> Option<&'static str> {
     let is_given = config.flags.snapshots.continuous.restore_from.is_some();
-    (is_given && !was_restored(&config.data_dir)).then_some(
+    if !is_given || was_restored(&config.data_dir) {
+        return None;
+    }
+    Some(
         "--restore-from has restored nothing, since the data directory holds a cluster; to replace \
          that, run `orchestrator down`, move the directory aside, and start again",
     )
 }
 
+/// Restores the cluster from `place`, with this machine as its only one.
 async fn replace_lost_machines(
     config: &Config,
     place: &Path,
@@ -162,7 +173,8 @@ async fn replace_lost_machines(
 ) -> anyhow::Result<()> {
     let dir = &config.data_dir;
     let flags = &config.flags.snapshots;
-    crate::backup::print(&format!("Restoring from {}.", place.display()))?;
+    print(&format!("Restoring from {}.", place.display()))?;
+
     let private_registry = config.images.registries.clone();
     let settings = Settings { private_registry, config: flags.config.clone() };
     let staging = Staging::new(dir)?;
@@ -181,15 +193,16 @@ async fn replace_lost_machines(
     };
     let Staged { moment, mut notes, settings, backup_settings, .. } =
         Box::pin(staged).await.with_context(|| nothing_changed(place))?;
+
     base::file::write_atomic(&staging.dir().join(RESTORED), moment.as_bytes(), 0o600)?;
     let access = flags.access(&Local::default())?;
     Local { cluster: backup_settings, access, given: None }.write(&staging.dir())?;
 
-    // Before the swap, after which no start would come back to them.
+    // The settings are placed before the swap, since no later start repeats the restore.
     let settings = settings.into_iter().filter_map(|setting| setting.for_another_machine(flags));
     notes.extend(settings.map(|setting| setting.place(dir)));
     staging.commit()?;
-    print(&moment, dir, &notes)
+    print_summary(&moment, dir, &notes)
 }
 
 fn has_master(dir: &Path) -> bool {
@@ -203,11 +216,15 @@ fn nothing_changed(source: &Path) -> String {
 fn target(revision: Option<i64>, time: Option<Moment>) -> anyhow::Result<Target> {
     let time = time.map(|time| time.seen_from(Timestamp::now(), TimeZone::system()));
     let time = time.transpose().context("that time is out of range")?;
-    Ok(revision.map(Target::Revision).or_else(|| time.map(Target::Time)).unwrap_or(Target::Newest))
+    Ok(match (revision, time) {
+        (Some(revision), _) => Target::Revision(revision),
+        (None, Some(time)) => Target::Time(time),
+        (None, None) => Target::Newest,
+    })
 }
 
-fn print(moment: &str, dir: &Path, notes: &[String]) -> anyhow::Result<()> {
-    crate::backup::print(&format!(
+fn print_summary(moment: &str, dir: &Path, notes: &[String]) -> anyhow::Result<()> {
+    print(&format!(
         "Restored {moment} into {}.\n{}",
         dir.display(),
         notes.join("\n")

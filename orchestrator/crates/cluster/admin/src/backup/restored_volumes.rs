@@ -9,10 +9,11 @@ use jiff::Timestamp;
 use api::kinds::PERSISTENT_VOLUME;
 use backup_state::catalog::{self, Entry, IMAGES};
 use backup_state::restored::Restored;
+use pod_volumes::local_path::{self, trash};
 use registry::{Registry, codec, key};
 use store_client::{Range, Store};
 use volume_copies::backup::images::Blobs;
-use volume_copies::backup::{Facts, Place, Repositories};
+use volume_copies::backup::{Facts, Place, Repositories, volumes};
 
 use crate::backup::check::{self, Checked};
 
@@ -34,7 +35,7 @@ pub(crate) struct Volumes {
 /// A PersistentVolume that is a directory of some node.
 struct Volume {
     name: String,
-    /// Its claim as `NAMESPACE/NAME`, or without one its own name.
+    /// The volume's claim as `NAMESPACE/NAME`, or without one its own name.
     title: String,
     /// Whether it is of our provisioner, whose volumes are backed up.
     is_ours: bool,
@@ -60,8 +61,9 @@ impl Volumes {
         dir: &Path,
     ) -> anyhow::Result<Self> {
         record.write(store).await?;
+
         let registry = Registry::new(store.clone(), registry::Config::default());
-        let ours = volume_copies::backup::volumes(&registry).await?;
+        let ours = volumes(&registry).await?;
         let ours = BTreeMap::from_iter(ours.iter().map(|volume| (&volume.name, volume)));
 
         let all = store.range(&Range::prefix(key::prefix(&PERSISTENT_VOLUME, None))).await?;
@@ -70,20 +72,21 @@ impl Volumes {
             let name = volume.name().to_owned();
             let recorded = Path::new(volume.text("/spec/local/path")?);
             let path =
-                kubelet::locate_volume(dir, &name, recorded).unwrap_or_else(|| recorded.into());
+                local_path::locate(dir, &name, recorded).unwrap_or_else(|| recorded.into());
             let claim =
                 volume.text("/spec/claimRef/namespace").zip(volume.text("/spec/claimRef/name"));
             let is_in_trash = volume
                 .text("/spec/claimRef/uid")
-                .is_some_and(|uid| kubelet::bin_has_claim(dir, uid));
+                .is_some_and(|uid| trash::has_claim(dir, uid));
             Some(Volume {
                 title: claim.map_or_else(|| name.clone(), |(of, claim)| format!("{of}/{claim}")),
                 is_ours: ours.contains_key(&name),
                 is_excluded: ours.get(&name).is_some_and(|volume| volume.is_excluded),
-                missing: Some(path).filter(|path| !path.exists() && !is_in_trash),
+                missing: if path.exists() || is_in_trash { None } else { Some(path) },
                 name,
             })
         });
+
         Ok(Self {
             local: local.collect(),
             versions: record.versions,
@@ -94,7 +97,8 @@ impl Volumes {
         })
     }
 
-    /// For the user. With `is_starting` the cluster starts before anybody could copy a directory.
+    /// The notes that tell the user which volumes and images come back. With `is_starting` the
+    /// cluster starts before anybody could copy a directory.
     pub(crate) async fn notes(&self, is_starting: bool) -> Vec<String> {
         let (entries, repositories) = match &self.saved {
             Ok(saved) => saved,
@@ -143,6 +147,7 @@ impl Volumes {
         let dated = volumes
             .iter()
             .filter_map(|it| Some((*times.get(self.versions.get(&it.name)?)?, &it.title)));
+
         let line = |(time, title): (Timestamp, &String)| {
             let mut line = format!("  {title}: its backup is of {time:.0}");
             if self.moment.duration_since(time).as_secs() > 0 {
@@ -193,6 +198,7 @@ impl Volumes {
         Ok(verdicts)
     }
 
+    /// Whether a volume would come back, given the ids of the `sound` versions.
     fn judge(&self, volume: &Volume, entries: &[Entry], sound: &BTreeSet<String>) -> Verdict {
         let title = &volume.title;
         let Some(id) = self.versions.get(&volume.name) else {
@@ -206,6 +212,7 @@ impl Volumes {
                 Verdict::Warning(format!("{title} is of another class, and has no backup here"))
             };
         };
+
         match catalog::versions(entries).find(|(_, files)| files.id == *id) {
             Some((entry, _)) if sound.contains(id) => {
                 Verdict::Ok(format!("{title} as of {:.0}", entry.time))
@@ -240,13 +247,18 @@ impl Volumes {
     }
 }
 
+/// The notes on the volumes that have no backup.
 fn notes_on_unsaved(volumes: Vec<&Volume>, is_starting: bool) -> Vec<String> {
     let titles =
         |volumes: &[&Volume]| Vec::from_iter(volumes.iter().map(|it| it.title.as_str())).join(", ");
     let (excluded, lost): (Vec<_>, Vec<_>) = volumes.into_iter().partition(|it| it.is_excluded);
     let mut notes = Vec::new();
     if !excluded.is_empty() {
-        notes.push(format!("These volumes are left out of the backups, and start empty if their files are missing: {}", titles(&excluded)));
+        notes.push(format!(
+            "These volumes are left out of the backups, and start empty if their files are \
+             missing: {}",
+            titles(&excluded)
+        ));
     }
 
     let missing = lost.iter().filter_map(|volume| volume.missing.as_ref());
@@ -266,7 +278,7 @@ fn notes_on_unsaved(volumes: Vec<&Volume>, is_starting: bool) -> Vec<String> {
         ));
         notes.extend(missing);
         notes.push(
-            "Leave out one that is still in another node's trash: it is put back by itself."
+            "Skip a directory that is still in another node's trash: it is put back by itself."
                 .to_owned(),
         );
     }

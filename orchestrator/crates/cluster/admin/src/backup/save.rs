@@ -36,12 +36,9 @@ struct Saving<'a> {
 pub(crate) async fn run(args: &Save) -> anyhow::Result<()> {
     let master = &Master::of_command(&args.target, &args.places)?;
     let in_effect = &master.flags.places;
-    for warning in args
-        .places
-        .unused_bucket(in_effect)
-        .into_iter()
-        .chain(args.places.unused_retention(&master.flags))
-    {
+    let unused_bucket = args.places.unused_bucket(in_effect);
+    let unused_retention = args.places.unused_retention(&master.flags);
+    for warning in unused_bucket.into_iter().chain(unused_retention) {
         print(&format!("warning: {warning}"))?;
     }
 
@@ -52,6 +49,7 @@ pub(crate) async fn run(args: &Save) -> anyhow::Result<()> {
         });
         return Box::pin(saved).await;
     }
+
     let tasks = Tasks::new();
     let store = &args.target.connect().await?;
     let backups = master.backups_beside_up(store, &tasks);
@@ -85,6 +83,7 @@ impl Saving<'_> {
             Err(error) if error.is::<Refused>() && self.goes_to_place(&path)? => return Err(error),
             catalog => catalog,
         };
+
         let mut failures = Vec::new();
         if backups.policy.has_volumes {
             failures = self.save_volumes(backups, &catalog).await?;
@@ -104,12 +103,13 @@ impl Saving<'_> {
                 print(&format!("warning: the catalog does not list this snapshot: {error:#}"))?;
             }
         }
+
         self.print_caution(backups.policy.has_volumes)?;
         ensure!(failures.is_empty(), "the snapshot is saved, but {}", failures.join("; "));
         Ok(())
     }
 
-    /// Returns a phrase for each volume that has failed.
+    /// Saves the volumes and the images, and returns a phrase for each that has failed.
     async fn save_volumes(
         &self,
         backups: &Backups,
@@ -118,17 +118,19 @@ impl Saving<'_> {
         let place_id = catalog.as_ref().ok().map(|catalog| catalog.stored.place_id.as_str());
         let facts = Facts::read(&backups.registry, place_id).await?;
         let newest = facts.newest();
+
         let mut included =
             Vec::from_iter(facts.volumes.iter().filter(|volume| !volume.is_excluded));
         for volume in
             included.extract_if(.., |it| it.is_in_transfer && newest.contains_key(&*it.name))
         {
             print(&format!(
-                "{}: not saved anew, as it waits for a move or restore; its last version is in timeline {}",
+                "{}: skipped, as it waits for a move or restore; its last version is in timeline {}",
                 volume.title(),
                 newest[&*volume.name].0.timeline
             ))?;
         }
+
         let mut items =
             Vec::from_iter(included.iter().map(|volume| (volume.name.as_str(), volume.title())));
         if !self.is_beside_up && !items.is_empty() {
@@ -137,7 +139,9 @@ impl Saving<'_> {
             )?;
             items.clear();
         }
-        items.extend((!facts.blobs.is_empty()).then(|| (IMAGES, IMAGES.to_owned())));
+        if !facts.blobs.is_empty() {
+            items.push((IMAGES, IMAGES.to_owned()));
+        }
 
         let saves = stream::iter(&items).map(async |(name, title)| {
             let saved = match catalog {
@@ -191,11 +195,14 @@ impl Saving<'_> {
 
         self.write(&manifest, path).await?;
         let uploaded = upload(backups, path, name_in_bucket(path, &suffix)).await?;
-        let local = (name, (!is_in_place).then(|| path.to_owned()));
-        for (name, path) in uploaded.map(|name| (name, None)).into_iter().chain([local]) {
-            let file = Snapshot { name, path, ..Snapshot::default() };
-            list_snapshot(catalog, Origin::Snapshot, &manifest, file).await?;
+
+        if let Some(name) = uploaded {
+            let in_bucket = Snapshot { name, path: None, ..Snapshot::default() };
+            list_snapshot(catalog, Origin::Snapshot, &manifest, in_bucket).await?;
         }
+        let path = if is_in_place { None } else { Some(path.to_owned()) };
+        let local = Snapshot { name, path, ..Snapshot::default() };
+        list_snapshot(catalog, Origin::Snapshot, &manifest, local).await?;
         Ok(())
     }
 
@@ -219,6 +226,7 @@ impl Saving<'_> {
         print(&format!("{caution}{}", if has_volumes { "" } else { " Volumes are not included." }))
     }
 
+    /// The path of the file to write. An existing file must be empty, or a snapshot.
     fn destination(&self, manifest: &Manifest) -> anyhow::Result<PathBuf> {
         let is_folder =
             |path: &Path| path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
@@ -251,7 +259,7 @@ impl Saving<'_> {
     }
 }
 
-/// A listing knows snapshots in S3 by their extension.
+/// The snapshot's name in S3. It always has the extension, by which a listing recognises snapshots.
 fn name_in_bucket(path: &Path, suffix: &str) -> String {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     format!("{}{suffix}{EXTENSION}", name.trim_end_matches(EXTENSION))

@@ -22,8 +22,9 @@ const OF_ONE_MACHINE: [&str; 7] =
 pub(crate) struct Setting {
     text: Vec<u8>,
     mode: u32,
-    /// Its place on this machine.
+    /// The file's path on this machine.
     path: PathBuf,
+    /// Whether this machine's file stays, and the snapshot's is written beside it.
     goes_beside: bool,
 }
 
@@ -34,15 +35,18 @@ pub(crate) fn read(unpacked: &Path, settings: &Settings) -> anyhow::Result<Vec<S
     Ok(all)
 }
 
+/// Reads the files of `group` that differ from this machine's. All go beside theirs, or none does.
 fn read_group(unpacked: &Path, group: &[Included]) -> anyhow::Result<Vec<Setting>> {
     // `--config /dev/null` asks for no settings.
     if group.iter().any(|(_, place)| place.exists() && !place.is_file() && !place.is_dir()) {
         return Ok(Vec::new());
     }
+
     let mut files = Vec::new();
     for (name, place) in group {
         contents::collect(absolute(place)?, unpacked.join(name), &mut files)?;
     }
+
     let mut changed = Vec::new();
     for (path, source) in files {
         let text = fs::read(&source)?;
@@ -51,6 +55,7 @@ fn read_group(unpacked: &Path, group: &[Included]) -> anyhow::Result<Vec<Setting
             changed.push(Setting { text, mode, path, goes_beside: false });
         }
     }
+
     let goes_beside = changed.iter().any(|setting| is_in_use(&setting.path));
     Ok(changed.into_iter().map(|setting| Setting { goes_beside, ..setting }).collect())
 }
@@ -96,18 +101,22 @@ impl Setting {
 
     fn without(mut self, is_void: &dyn Fn(&str, &str) -> bool) -> Option<Self> {
         self.text = commented_out(&base::text::decode_lossy(&self.text), is_void).into_bytes();
-        Some(self).filter(|own| !fs::read(&own.path).is_ok_and(|here| here == own.text))
+        let is_in_place = fs::read(&self.path).is_ok_and(|here| here == self.text);
+        if is_in_place { None } else { Some(self) }
     }
 
     /// Writes the file, into the data directory if its place is not writable. Returns what it did.
     pub(crate) fn place(&self, data_dir: &Path) -> String {
         let write = |path: &Path| {
-            path.parent().map_or(Ok(()), fs::create_dir_all)?;
+            if let Some(parent) = path.parent() {
+                fs::create_dir_all(parent)?;
+            }
             if path.exists() {
                 fs::copy(path, swap::unused_name(&path.with_added_extension("before-restore")))?;
             }
             base::file::write_atomic(path, &self.text, self.mode & 0o770)
         };
+
         let shown = self.path.display();
         let beside = swap::unused_name(&self.path.with_added_extension("restored"));
         let (target, note) = if self.goes_beside {
@@ -117,6 +126,7 @@ impl Setting {
             (&self.path, format!("Restored {shown}; check that its addresses and paths fit here."))
         };
         let Err(error) = write(target) else { return note };
+
         let instead = data_dir.join(beside.file_name().unwrap_or_default());
         let place = write(&instead)
             .map_or_else(|_| "the snapshot".to_owned(), |()| instead.display().to_string());

@@ -45,9 +45,9 @@ pub(crate) struct Source {
 pub(crate) struct Snapshot {
     file: File,
     passphrase: Option<Passphrase>,
-    /// Its path or URL.
+    /// The file's path or URL.
     pub(crate) location: String,
-    /// A file of `etcdctl` has none.
+    /// The snapshot's manifest; `None` for a file of `etcdctl`.
     pub(crate) manifest: Option<Manifest>,
 }
 
@@ -74,6 +74,7 @@ impl Source {
         let read_folder = async || {
             Folder::read(places.place_in(places.location_at(given)?, data_dir)?, disk).await
         };
+
         let text = given.to_string_lossy();
         let (location, name) = if let Some(url) = text.strip_prefix("s3://") {
             let object = url.rsplit_once('/').filter(|(_, name)| !name.is_empty());
@@ -105,7 +106,8 @@ impl Source {
         let volumes = configured.unwrap_or_else(|| place.clone());
         let folder = Folder { place, snapshots: Vec::new(), disk: disk.to_owned() };
         let snapshot = folder.open(&name).await?;
-        // One file can do without them, and the user may not be allowed to list.
+
+        // A single file can do without the timelines, which the user may not be allowed to list.
         let timelines = Timelines::read(&volumes).await.unwrap_or_default();
         Ok(Self {
             snapshot,
@@ -118,13 +120,14 @@ impl Source {
         })
     }
 
-    /// Chooses what holds the moment.
+    /// Chooses the timeline, snapshot and changes in `folder` that hold the `wanted` moment.
     pub(crate) async fn in_folder(mut folder: Folder, wanted: Wanted) -> anyhow::Result<Self> {
         let url = folder.place.url();
         ensure!(!folder.snapshots.is_empty(), "there is no snapshot in {url}");
         let timelines = Timelines::read(&folder.place).await?;
         let Choice { catalog, changes } = timelines.choose(&wanted)?;
 
+        // Narrow the folder's snapshots down to those of the chosen cluster.
         let mut unlisted = timelines.unlisted.clone();
         if let Some(catalog) = catalog {
             // What the cluster has saved before it had a catalog comes first.
@@ -157,11 +160,12 @@ impl Source {
             }
             _ => bail!("{url} has no continuous backup; name a snapshot or a time"),
         };
+
         let snapshot = match folder.open(&listed.name).await {
             Err(error) if encryption::is_passphrase_error(&error) => return Err(error),
             opened => opened.with_context(|| {
                 format!(
-                    "cannot use {}; move it away to have the one before it taken",
+                    "cannot use {}; move it away to restore from the previous snapshot",
                     listed.location
                 )
             })?,
@@ -204,6 +208,7 @@ fn locate_file(
 }
 
 impl Snapshot {
+    /// Verifies the checksums of an archive, or of a file of `etcdctl snapshot save`.
     fn check(
         mut file: File,
         location: String,
@@ -215,6 +220,7 @@ impl Snapshot {
                 Some(archive::verify(&mut encryption::decrypt(passphrase.as_ref(), &file)?)?);
             return Ok(Self { file, passphrase, location, manifest });
         }
+
         let image = match Image::open(file.try_clone()?) {
             Err(image::ReadError::NoMeta) => bail!("it is no snapshot of orchestrator or of etcd"),
             image => image?,
@@ -227,7 +233,7 @@ impl Snapshot {
         Ok(Self { file, passphrase, location, manifest: None })
     }
 
-    /// Writes its store and its other files into `dir`, which must not exist.
+    /// Writes the snapshot's store and other files into `dir`, which must not exist.
     pub(crate) fn unpack(&mut self, dir: &Path) -> anyhow::Result<()> {
         self.file.rewind()?;
         if self.manifest.is_some() {
@@ -241,12 +247,12 @@ impl Snapshot {
 }
 
 impl Folder {
-    /// Lists it. Its snapshots will be downloaded to the file system of `disk`.
+    /// Lists the snapshots in `place`. They will be downloaded to the file system of `disk`.
     pub(crate) async fn read(place: Place, disk: &Path) -> anyhow::Result<Self> {
         Ok(Self { snapshots: snapshots(&place.location).await?, place, disk: disk.to_owned() })
     }
 
-    /// Gets one of its snapshots, and checks it.
+    /// Opens or downloads one of the folder's snapshots, and checks it.
     pub(crate) async fn open(&self, name: &str) -> anyhow::Result<Snapshot> {
         let url = self.place.location.url(name);
         let file = match &self.place.location {
@@ -280,6 +286,7 @@ impl Folder {
 pub(crate) async fn snapshots(location: &Location) -> anyhow::Result<Vec<Listed>> {
     let mut files = location.list().await?;
     files.retain(|file| file.name.ends_with(archive::EXTENSION));
+
     // The file's own time decides within a second. It changes when the folder is copied.
     files.sort_by_key(|file| (time_in_name(&file.name).unwrap_or(file.created), file.created));
     for file in &mut files {

@@ -40,7 +40,7 @@ use crate::datastore::maintenance;
 use crate::datastore::member_file::{MemberFile, MemberState};
 use crate::datastore::secrets_encrypt::{self, key_file};
 
-/// A week of writes at 1500 a second.
+/// The least that a restore raises the revision by: a week of writes at 1500 a second.
 const BUMP_MIN: i64 = 1_000_000_000;
 
 pub(crate) const OTHER_MASTERS: &str = "Do not repeat this on the other masters: there, stop `up`, \
@@ -68,7 +68,7 @@ pub(crate) struct Destination<'a> {
 #[derive(Clone, Copy)]
 pub(crate) enum Machines<'a> {
     MayReturn,
-    /// This one, with this `--node-name`, replaces them all.
+    /// This machine, with this `--node-name`, replaces them all.
     Lost {
         node_name: Option<&'a str>,
     },
@@ -76,7 +76,7 @@ pub(crate) enum Machines<'a> {
 
 /// What is staged, and what is left to do after the swap.
 pub(crate) struct Staged {
-    /// As in "Restored the cluster of n1 as of …".
+    /// The restored moment in words, such as "the cluster of n1 as of …".
     pub(crate) moment: String,
     pub(crate) notes: Vec<String>,
     pub(crate) settings: Vec<Setting>,
@@ -88,7 +88,7 @@ pub(crate) struct Staged {
 /// The moment that the new store holds.
 struct Built {
     revision: i64,
-    /// A file of `etcdctl` has none.
+    /// The time of that revision; `None` for a file of `etcdctl`.
     time: Option<Timestamp>,
     is_from_changes: bool,
 }
@@ -108,7 +108,7 @@ struct Stage<'a> {
 }
 
 impl Destination<'_> {
-    /// Fills `staging`.
+    /// Builds the restored store and files in `staging`. The data directory stays as it is.
     pub(crate) async fn stage(
         &self,
         source: &mut Source,
@@ -116,6 +116,7 @@ impl Destination<'_> {
     ) -> anyhow::Result<Staged> {
         let is_archive = source.snapshot.manifest.is_some();
         ensure_replaceable(self.dir, if is_archive { &[STORE, PKI] } else { &[STORE] })?;
+
         let Built { revision, time, is_from_changes } = self.build_store(source, staging).await?;
         let moment = time.unwrap_or_else(Timestamp::now);
         let cutoff = match &source.snapshot.manifest {
@@ -136,6 +137,7 @@ impl Destination<'_> {
                 time,
             };
             let notes = Box::pin(stage.complete(store)).await?;
+
             let entries = Box::pin(inherit(store, source, &self.backup_settings)).await?;
             let versions = cutoff.versions(entries.as_deref().unwrap_or_default());
             let volumes = Volumes::record(
@@ -148,6 +150,7 @@ impl Destination<'_> {
             Ok((notes, Box::pin(volumes).await?, backup_state::settings::read(store).await?.0))
         });
         let (mut notes, volumes, backup_settings) = Box::pin(inspected).await?;
+
         if source.timelines.catalogs.len() > 1 {
             notes.extend(
                 source.catalog.iter().map(|name| format!("Its source is timeline {name}.")),
@@ -196,9 +199,10 @@ impl Destination<'_> {
         };
 
         fs::remove_file(&image)?;
-        let identity = (&*cluster_token(), raised(seen, Timestamp::now()));
-        let point =
-            changes::restore(&source.folder.place, wanted, &new.join(STORE), identity).await?;
+        let token = cluster_token();
+        let revision_min = raised(seen, Timestamp::now());
+        let place = &source.folder.place;
+        let point = changes::restore(place, wanted, &new.join(STORE), &token, revision_min).await?;
         make_only_master(&new, self.dir)?;
         Ok(Built { revision: point.revision, time: Some(point.time), is_from_changes: true })
     }
@@ -218,6 +222,7 @@ impl Stage<'_> {
         if let Some(folder) = self.with_changes {
             self.find_own_snapshot(store, folder).await?;
         }
+
         let new = self.new.as_path();
         let dir = self.to.dir;
         let mut notes = Vec::new();
@@ -231,6 +236,7 @@ impl Stage<'_> {
             keys_in = new;
         }
         self.ensure_secrets_readable(store, keys_in).await?;
+
         notes.extend(match self.to.machines {
             Machines::MayReturn => Box::pin(machines(store, new, dir)).await?,
             Machines::Lost { node_name } => {
@@ -253,6 +259,7 @@ impl Stage<'_> {
             if authorities.is_empty() || authorities.iter().any(is_own) {
                 return Ok(());
             }
+
             let Some(listed) = older.next() else {
                 let url = folder.place.url();
                 bail!("no snapshot in {url} has the keys of the cluster whose changes are there");
@@ -264,6 +271,8 @@ impl Stage<'_> {
         }
     }
 
+    /// Fails if the keys in `keys_in` do not decrypt every Secret, unless the user allows that.
+    ///
     /// The newest key file lacks the keys that were retired since the moment. Those are added from
     /// the snapshots nearest to it, and from the cluster that is replaced.
     async fn ensure_secrets_readable(&self, store: &Store, keys_in: &Path) -> anyhow::Result<()> {
@@ -275,6 +284,7 @@ impl Stage<'_> {
             if let Ok(present) = key_file(self.to.dir).load() {
                 key_file(keys_in).add_missing(&present)?;
             }
+
             let mut nearest = Vec::from_iter(&folder.snapshots);
             nearest.sort_by_key(|snapshot| snapshot.created.duration_since(time).abs());
             for listed in nearest {
@@ -287,7 +297,11 @@ impl Stage<'_> {
             }
             error = unreadable().await?;
         }
-        match (error.filter(|_| !self.to.allow_unreadable_secrets), self.to.machines) {
+
+        if self.to.allow_unreadable_secrets {
+            return Ok(());
+        }
+        match (error, self.to.machines) {
             (None, _) => Ok(()),
             (Some(error), Machines::MayReturn) => {
                 bail!("{error:#}; --allow-unreadable-secrets restores the rest")
@@ -312,6 +326,7 @@ async fn authorities(store: &Store) -> anyhow::Result<Vec<Fingerprint>> {
     let published = Key::namespaced("kube-system", "kube-root-ca.crt");
     let entry = store.get(registry::key::object(&CONFIG_MAP, &published)).await?;
     let Some(entry) = entry else { return Ok(Vec::new()) };
+
     let bundle = registry::codec::decode(&entry)?;
     let blocks = x509::blocks(bundle.text("/data/ca.crt").unwrap_or_default().as_bytes());
     let certificates = blocks.unwrap_or_default().into_iter();
@@ -325,11 +340,13 @@ fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Re
     for name in contents::OF_DATA_DIR.into_iter().filter(|name| unpacked.join(name).exists()) {
         fs::rename(unpacked.join(name), new.join(name))?;
     }
+
     if let Some(saved) = Record::read(new)? {
         // Earlier releases have no such file.
         if saved.node.is_some() && !new.join(NODE_NAME).exists() {
             node_name::record(new, node)?;
         }
+
         let ranges = saved.ranges();
         // `down` finds what an earlier cluster left on this machine by the rest of its record.
         let here = Record::read(dir).ok().flatten().unwrap_or_default();
@@ -338,6 +355,7 @@ fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Re
             !has_pods || here.ranges() == ranges,
             "pods of a cluster with other address ranges are here; run `orchestrator down` first"
         );
+
         let node = here.node.map(|node| NodeTrace {
             cluster_cidr: ranges.cluster,
             service_cidr: ranges.service,
@@ -367,6 +385,7 @@ fn spare_user_folders(new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
 async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<String>> {
     let all = join::bindings(store).await?;
     let masters = join::masters(store).await?;
+
     let read = |path: &Path| fs::read_to_string(path).ok();
     let ca_key = |dir: &Path| read(&dir.join(PKI).join("ca.key"));
     let name = read(&dir.join(NODE_NAME)).unwrap_or_default();
@@ -384,8 +403,15 @@ async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<S
         Membership { role: Role::Master, joined_at: None, masters: Vec::new(), ..here }
             .write(new)?;
     }
-    let notes = [(masters.len() > 1, OTHER_MASTERS), (all.len() > 1, OTHER_MACHINES)];
-    Ok(notes.into_iter().filter(|(applies, _)| *applies).map(|(_, note)| note.to_owned()).collect())
+
+    let mut notes = Vec::new();
+    if masters.len() > 1 {
+        notes.push(OTHER_MASTERS.to_owned());
+    }
+    if all.len() > 1 {
+        notes.push(OTHER_MACHINES.to_owned());
+    }
+    Ok(notes)
 }
 
 fn revision_of(image: &Path) -> anyhow::Result<i64> {
@@ -403,18 +429,20 @@ pub(crate) fn import(image: &Path, new: &Path, dir: &Path, seen: i64) -> anyhow:
     let words = ["store", "snapshot", "restore", "--mark-compacted", &bump, &token, "--data-dir"];
     let words = words.map(OsString::from).into_iter();
     let words = words.chain([new.join(STORE).into(), image.into()]);
-    // It prints its own progress and errors.
+
+    // The store's command prints its own progress and errors.
     let outcome = store::offline::dispatch(words);
     ensure!(outcome == Some(ExitCode::SUCCESS), "its store cannot be loaded");
     make_only_master(new, dir)
 }
 
-/// From which the new cluster id is derived.
+/// A random token, from which the store derives its new cluster id.
 fn cluster_token() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// The former masters may be restored too, as is the custom with etcd. Only one may go on.
+/// Marks the staged master as alone, but keeps the addresses of the former ones. They may be
+/// restored too, as is the custom with etcd, and only one may go on.
 fn make_only_master(new: &Path, dir: &Path) -> anyhow::Result<()> {
     let former = MemberFile::read(dir).unwrap_or_default();
     MemberFile { state: MemberState::Alone, ..former }.write(new)

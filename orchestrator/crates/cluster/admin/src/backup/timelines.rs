@@ -39,9 +39,10 @@ pub(crate) struct Timelines {
 /// What a restore reads.
 #[derive(Debug)]
 pub(crate) struct Choice<'a> {
-    /// `None` for a backup of version 0.2.0.
+    /// The chosen cluster's catalog; `None` for a backup of version 0.2.0.
     pub(crate) catalog: Option<&'a Heartbeat>,
-    /// `None` if there are only snapshots. Without a timeline, the store chooses among its own.
+    /// The changes to replay; `None` if there are only snapshots. If they name no timeline, the
+    /// store chooses among its own.
     pub(crate) changes: Option<Wanted>,
 }
 
@@ -51,6 +52,7 @@ impl Timelines {
         let mut all = Self { changes: changes::timelines(place).await?, ..Self::default() };
         // A first upload that was cut short holds nothing. Damage is for the restore to name.
         all.changes.retain(|it| !it.windows.is_empty() || !it.problems.is_empty());
+
         for name in mirror.timelines().await? {
             let Some(position) = mirror.heartbeat_sequences(&name).await?.pop() else { continue };
             all.listed.extend(mirror.data_ids(&name).await?);
@@ -65,6 +67,7 @@ impl Timelines {
         Ok(all)
     }
 
+    /// How far each timeline has got. A restore records this, to tell later which have stood still.
     pub(crate) fn positions(&self) -> Positions {
         let catalogs = self.catalogs.iter().map(|it| (it.timeline.clone(), it.sequence));
         let unreadable =
@@ -96,6 +99,7 @@ impl Timelines {
         let has_objects = |it: &&Heartbeat| self.has_objects(it);
         let mut positions = self.positions();
         positions.retain(|name, _| self.catalog(name).is_none_or(|it| has_objects(&it)));
+
         self.catalogs.iter().filter(has_objects).find(|candidate| {
             positions.iter().all(|(name, at)| {
                 candidate.covers(name, *at)
@@ -105,12 +109,14 @@ impl Timelines {
         })
     }
 
+    /// Chooses the timeline for the `wanted` moment, and fails if several clusters could be meant.
     pub(crate) fn choose(&self, wanted: &Wanted) -> anyhow::Result<Choice<'_>> {
         let target = wanted.target;
         if let Some(name) = &wanted.timeline {
             return self.named(name, target);
         }
-        let by_the_store = (!self.changes.is_empty()).then(|| wanted.clone());
+
+        let by_the_store = if self.changes.is_empty() { None } else { Some(wanted.clone()) };
         if target != Target::Newest && by_the_store.is_some() {
             return match Vec::from_iter(self.changes.iter().filter(|it| holds(it, target)))[..] {
                 [only] if self.owner_of(&only.name).is_none_or(|it| !self.has_rival(it)) => {
@@ -118,7 +124,7 @@ impl Timelines {
                 }
                 // The store's refusal names the moments that it has.
                 [] => Ok(Choice { catalog: self.newest(), changes: by_the_store }),
-                _ => Err(self.ask()),
+                _ => Err(self.ambiguity_error()),
             };
         }
 
@@ -134,7 +140,7 @@ impl Timelines {
                 Ok(Choice { catalog: None, changes: by_the_store })
             }
             (_, [(.., cause), ..]) if self.catalogs.is_empty() => bail!("{cause}"),
-            _ => Err(self.ask()),
+            _ => Err(self.ambiguity_error()),
         }
     }
 
@@ -152,9 +158,11 @@ impl Timelines {
             text += &format!("\n  {timeline}: last heartbeat at {time:.0}; {origin}");
             text.extend(changes.iter().map(|name| format!("; changes in store/{name}")));
         }
+
         for (name, _, cause) in &self.unreadable {
             text += &format!("\n  {name}: cannot be read: {cause}");
         }
+
         for changes in self.changes.iter().filter(|it| self.owner_of(&it.name).is_none()) {
             let end =
                 changes.windows.last().map(|window| format!(" up to {:.0}", window.last.time));
@@ -163,7 +171,7 @@ impl Timelines {
         text
     }
 
-    /// `name` is that of a catalog, or of a timeline of changes.
+    /// Chooses by `name`, which is that of a catalog or of a timeline of changes.
     fn named(&self, name: &str, target: Target) -> anyhow::Result<Choice<'_>> {
         let of = |changes: &Timeline| Wanted { target, timeline: Some(changes.name.clone()) };
         if let Some(catalog) = self.catalog(name) {
@@ -178,7 +186,7 @@ impl Timelines {
         }
     }
 
-    /// A cluster that was lost before it had saved any object has replaced nothing.
+    /// Whether a cluster has saved any objects. One that was lost before that has replaced nothing.
     fn has_objects(&self, catalog: &Heartbeat) -> bool {
         catalog.has_snapshot || self.changes_of(catalog).next().is_some()
     }
@@ -218,7 +226,7 @@ impl Timelines {
         }
     }
 
-    fn ask(&self) -> anyhow::Error {
+    fn ambiguity_error(&self) -> anyhow::Error {
         let unlisted = self.unlisted.last().map(|last| {
             format!("\n  {UNLISTED}: snapshots without a catalog, up to {:.0}", last.created)
         });
@@ -235,6 +243,7 @@ fn last_entry(changes: &Timeline) -> u64 {
     changes.windows.last().map_or(0, |window| window.last.entry)
 }
 
+/// Whether the changes include this revision or time; false for [`Target::Newest`].
 fn holds(changes: &Timeline, target: Target) -> bool {
     changes.windows.iter().any(|Window { first, last }| match target {
         Target::Revision(revision) => (first.revision..=last.revision).contains(&revision),

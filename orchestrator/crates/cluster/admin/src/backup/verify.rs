@@ -23,9 +23,9 @@ use crate::backup::stage::{Destination, Machines};
 use crate::backup::timelines::Timelines;
 use crate::backup::{Verify, print};
 
-/// Trials, each after the cluster has pruned what the one before was reading.
+/// The most trial restores. One is repeated if the cluster has pruned what it was reading.
 const ATTEMPTS_MAX: usize = 3;
-/// A backup is also verified when the cluster has lost its quorum.
+/// The wait for the running cluster. A backup is also verified when that has lost its quorum.
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
@@ -45,12 +45,12 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
     let timeline = args.timeline.clone().or_else(|| Some(known?.timeline));
     let wanted = Wanted { timeline, ..Wanted::default() };
 
-    // Before the backup is read, which may then be newer, but must not be older.
+    // Read the cluster before the backup, which may then be newer, but must not be older.
     let running =
         match timeout(CLUSTER_TIMEOUT, Box::pin(running_cluster(args, is_own_newest))).await {
             Ok(Ok(running)) => running,
             _ => {
-                line("warning", "cluster", "its store does not answer, so it is not compared")?;
+                line("warning", "cluster", "no answer, so the backup is not compared with it")?;
                 Facts::default()
             }
         };
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: &Verify) -> anyhow::Result<()> {
         {
             return verified;
         }
-        print("The cluster has pruned meanwhile, so the trial begins again.")?;
+        print("The cluster pruned old backups meanwhile, so the trial restore begins again.")?;
     }
 }
 

@@ -11,8 +11,8 @@ use flags::snapshots::Places;
 use host::root::quote;
 use store_client::Store;
 use tasks::Tasks;
-use volume_copies::backup::Sources;
 use volume_copies::backup::volume::ENABLED;
+use volume_copies::backup::{Sources, volumes};
 
 use crate::backup::check::{self, Checked};
 use crate::backup::master::{self, Master};
@@ -76,6 +76,7 @@ impl VolumeCommand {
             Self::Password(One { claim, cluster }) => (Some(claim), cluster),
             Self::Backups(any) | Self::Verify(any) => (any.claim.as_ref(), &any.cluster),
         };
+
         let master = Master::of_command(&cluster.target, &cluster.places)?;
         let read = async |store: &Store| {
             let sources = master.sources(store, Ok(master.backups(store)?)).await?;
@@ -111,7 +112,7 @@ impl Cluster {
     ) -> anyhow::Result<Vec<Entry>> {
         match (claim, &self.namespace) {
             (None, None) => {}
-            (None, Some(_)) => bail!("-n needs a claim; without both, all backups are taken"),
+            (None, Some(_)) => bail!("-n needs a claim; leave out both to select all backups"),
             (Some(claim), _) => {
                 let title = self.title(claim);
                 let is_meant =
@@ -134,8 +135,9 @@ impl Cluster {
         let tasks = Tasks::new();
         let backups =
             master.backups_beside_up(&self.target.connect().await?, &tasks)?.context(OFF)?;
+
         let title = self.title(claim);
-        let volumes = volume_copies::backup::volumes(&backups.registry).await?;
+        let volumes = volumes(&backups.registry).await?;
         let volume =
             volumes.iter().find(|it| it.name == claim || (it.is_bound && it.title() == title));
         let volume =
@@ -173,6 +175,7 @@ fn list(entries: &[Entry]) -> anyhow::Result<()> {
             files.volume.clone(),
         ]
     });
+
     let header =
         ["CLAIM", "VERSION", "TIME", "SIZE", "ADDED", "ORIGIN", "VOLUME"].map(str::to_owned);
     print(base::table::render([header].into_iter().chain(rows)).trim_end())
@@ -204,10 +207,14 @@ async fn verify(sources: &Sources, entries: &[Entry]) -> anyhow::Result<()> {
                 ))?;
                 true
             }
-            Err(error) => print(&format!("{title} FAILED: {error:#}")).map(|()| false)?,
+            Err(error) => {
+                print(&format!("{title} FAILED: {error:#}"))?;
+                false
+            }
         };
         unsound += usize::from(!is_sound);
     }
+
     ensure!(
         unsound == 0,
         "{unsound} of {} repositories are damaged or unreadable",
@@ -241,6 +248,7 @@ async fn verify_repository(
         listed.retain(|entry| !entry.is_being_pruned);
         spoiled.retain(|(_, files)| listed.iter().any(|entry| entry.data_id() == files.id));
     }
+
     for (entry, files) in &spoiled {
         print(&format!(
             "{title}: version {:.8} of {:.0} cannot be restored",

@@ -3,7 +3,7 @@
 //! Only this file and the commands of maintenance know our `store` as a crate. Everything else speaks
 //! etcd's API through [`Store`], so it cannot tell the two apart.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -17,16 +17,18 @@ use store::fault::StopReason;
 use store_client::{Range, Store, Tls, WatchFrom};
 
 use crate::datastore::continuous::Backup;
+use crate::datastore::remedies::REMEDIES;
 
 /// How long a remote store may take to answer for the first time.
 const REACH_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a watch has broken off.
+/// The pause after a watch has broken off.
 const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The embedded store's page cache. History fills any size in time, and the kernel caches the file too.
 const CACHE_BYTES: usize = 4 << 20;
 /// Log entries kept for a master that lags; as in etcd. The store's default is for far higher rates.
 const CATCH_UP_ENTRIES: u64 = 5_000;
-/// The most that etcd recommends. Its default of 2 GiB holds no 150,000 pods while they change.
+/// The store's quota: the most that etcd recommends. etcd's default of 2 GiB is too small for
+/// 150,000 pods that change.
 const QUOTA_BYTES: u64 = 8 << 30;
 
 /// How the embedded store meets the other masters' members.
@@ -34,7 +36,7 @@ const QUOTA_BYTES: u64 = 8 << 30;
 pub struct Peering {
     /// The member's name.
     pub name: String,
-    /// The URL on which it listens for them.
+    /// The URL on which the member listens for its peers.
     pub listen: Option<String>,
     /// For a member that joins now, the names and peer URLs of all; else empty.
     pub initial_cluster: Vec<(String, String)>,
@@ -45,7 +47,7 @@ pub struct Peering {
 #[error("{0}")]
 pub struct Waiting(pub String);
 
-/// The context of an error by which a new master has got no place in the store.
+/// The context of any error that has kept a new master from becoming a member of the store.
 #[derive(Debug, thiserror::Error)]
 #[error("this master cannot join yet")]
 pub struct NotAdmitted;
@@ -54,7 +56,7 @@ pub struct NotAdmitted;
 pub struct Backend {
     /// The client everybody shares.
     pub store: Store,
-    /// How others reach it.
+    /// The endpoints and certificates with which other processes reach the store.
     pub access: StoreAccess,
     embedded: Option<store::Node>,
 }
@@ -72,6 +74,7 @@ impl Backend {
         let server = pki.identity(Role::StoreServer)?;
         let [cacert, cert, key] = pki.store_client_files();
         let urls = |url: &str| Url::parse(url).map(|url| vec![url]).map_err(anyhow::Error::msg);
+
         let mut config = store::config::Config::new(&peering.name, data_dir.join("store"));
         config.member.advertise_client_urls = urls(&listen.url)?;
         config.listen.client_urls = urls(&listen.url)?;
@@ -82,6 +85,7 @@ impl Backend {
             peering.listen.as_deref().map(urls).transpose()?.unwrap_or_default();
         config.listen.metrics_urls =
             metrics.store_url().as_deref().map(urls).transpose()?.unwrap_or_default();
+
         // A peer's address is not checked: it may just have changed, and the relay hides it.
         let shown = Some((cert.clone(), key.clone()));
         let rules = PeerRules::default();
@@ -90,10 +94,12 @@ impl Backend {
             config.member.existing = true;
             config.member.initial_cluster.insert(name.clone(), urls(url)?);
         }
-        store::remedy::install(&crate::datastore::remedies::REMEDIES);
+
+        store::remedy::install(&REMEDIES);
         config.disk.cache_bytes = CACHE_BYTES;
         config.disk.quota_bytes = Some(QUOTA_BYTES);
         config.cluster.catch_up_entries = CATCH_UP_ENTRIES;
+
         let node = store::Node::start(config).await.map_err(|error| match error {
             // The other members cannot be reached, or have changed meanwhile.
             store::StartError::Cluster(why) if !peering.initial_cluster.is_empty() => {
@@ -114,6 +120,7 @@ impl Backend {
                     .context(format!("store: cannot start on {}", folder.display()))
             }
         })?;
+
         let files = |path| listen.tls.then_some(path);
         let access = StoreAccess {
             endpoints: vec![listen.url.clone()],
@@ -146,19 +153,19 @@ impl Backend {
 
     /// Starts, replaces or stops the embedded store's continuous backup.
     #[tasks::boxed]
-    pub async fn set_backup(&self, backup: Option<&Backup>) {
+    pub(crate) async fn set_backup(&self, backup: Option<&Backup>) {
         if let Some(node) = &self.embedded {
             node.set_backup(backup.map(Backup::config)).await;
         }
     }
 
     /// How far the embedded store's continuous backup goes, if it has one.
-    pub fn backup_status(&self) -> Option<store::backup::Status> {
+    pub(crate) fn backup_status(&self) -> Option<store::backup::Status> {
         self.embedded.as_ref()?.backup_status()
     }
 
     /// Has the embedded store look for members that have moved, also at these peer URLs.
-    pub async fn locate_peers(&self, own_url: &str, candidates: Vec<String>) {
+    pub(crate) async fn locate_peers(&self, own_url: &str, candidates: Vec<String>) {
         if let Some(node) = &self.embedded {
             node.locate_peers(own_url, candidates).await;
         }
@@ -210,7 +217,7 @@ pub fn is_failure_to_start(error: &anyhow::Error) -> bool {
 pub async fn connect(remote: &flags::Store) -> anyhow::Result<(Store, StoreAccess)> {
     let endpoints = remote.store_endpoints.clone();
     let named = endpoints.join(",");
-    let read = |flag: &str, path: &Option<std::path::PathBuf>| match path {
+    let read = |flag: &str, path: &Option<PathBuf>| match path {
         Some(path) => {
             std::fs::read(path).map(Some).with_context(|| format!("{flag} {}", path.display()))
         }
@@ -220,19 +227,22 @@ pub async fn connect(remote: &flags::Store) -> anyhow::Result<(Store, StoreAcces
     let cert = read("--store-cert", &remote.store_cert)?;
     let key = read("--store-key", &remote.store_key)?;
     let tls = ca.map(|ca| Tls { ca, identity: cert.zip(key) });
+
     let secure = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"));
     anyhow::ensure!(
         tls.is_some() || !secure,
         "--store-endpoints {named}: an https:// store needs --store-cacert"
     );
+
     let store = Store::connect(&endpoints, tls.as_ref())
         .with_context(|| format!("cannot use --store-endpoints {named}"))?;
     match tokio::time::timeout(REACH_TIMEOUT, store.status()).await {
         Ok(status) => status.with_context(|| format!("cannot reach the store at {named}"))?,
         Err(_) => anyhow::bail!("the store at {named} does not answer"),
     };
+
     let absolute =
-        |path: &Option<std::path::PathBuf>| path.as_deref().map(host::absolute).transpose();
+        |path: &Option<PathBuf>| path.as_deref().map(host::absolute).transpose();
     let access = StoreAccess {
         endpoints,
         cacert: absolute(&remote.store_cacert)?,
@@ -248,6 +258,7 @@ pub async fn changed(store: &Store, range: &Range, revision: i64) {
     let key = range.key.clone();
     let range_end = range.range_end.clone();
     let from = WatchFrom { key, range_end, start_revision: revision + 1, ..WatchFrom::default() };
+
     if let Ok(mut watch) = store.watch(from).await {
         while let Some(Ok(batch)) = watch.recv().await {
             if !batch.events.is_empty() {

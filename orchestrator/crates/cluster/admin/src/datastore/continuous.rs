@@ -13,19 +13,19 @@ use store::config::BackupConfig;
 use store_client::{Range, Store, Txn};
 
 /// The changes are in this folder below that of the snapshots.
-pub const FOLDER: &str = "store";
+pub(crate) const FOLDER: &str = "store";
 /// A backup that is no further behind is not reported as behind.
-pub const LAG_NORMAL: Duration = Duration::from_secs(5);
+pub(crate) const LAG_NORMAL: Duration = Duration::from_secs(5);
 /// A backup that is slow, and does not fail, may be so far behind before that is a problem.
-pub const LAG_MAX: Duration = Duration::from_secs(30);
+pub(crate) const LAG_MAX: Duration = Duration::from_secs(30);
 const REPORTS: &str = "/orchestrator/continuous-backup/";
 
 /// What the cluster's settings ask for.
 #[derive(Debug, Clone)]
-pub struct Backup {
+pub(crate) struct Backup {
     /// The folder or bucket of the snapshots.
-    pub place: Location,
-    pub retention: Duration,
+    pub(crate) place: Location,
+    pub(crate) retention: Duration,
 }
 
 impl Backup {
@@ -39,31 +39,31 @@ impl Backup {
 /// How the backup goes on one master.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Report {
+pub(crate) struct Report {
     /// The path or URL of [`Backup::place`].
-    pub place: String,
-    /// Whether its member leads, and so saves the changes.
-    pub is_writer: bool,
+    pub(crate) place: String,
+    /// Whether the master's member leads the store, and so saves the changes.
+    pub(crate) is_writer: bool,
     /// The time of the oldest change that cannot be restored, in seconds since 1970.
-    pub behind_since: Option<i64>,
+    pub(crate) behind_since: Option<i64>,
     /// Why the last attempt has failed.
-    pub error: Option<String>,
+    pub(crate) error: Option<String>,
     /// Whether a snapshot in the place has this master's present keys.
-    pub has_keys: bool,
-    /// Why none can be saved.
-    pub keys_error: Option<String>,
+    pub(crate) has_keys: bool,
+    /// Why such a snapshot cannot be saved.
+    pub(crate) keys_error: Option<String>,
 }
 
 impl Report {
     #[tasks::boxed]
-    pub async fn publish(&self, store: &Store, master: &str) -> anyhow::Result<()> {
+    pub(crate) async fn publish(&self, store: &Store, master: &str) -> anyhow::Result<()> {
         store.txn(Txn::new().put(format!("{REPORTS}{master}"), serde_json::to_vec(self)?)).await?;
         Ok(())
     }
 
     /// Deletes the report of a master, if there is one.
     #[tasks::boxed]
-    pub async fn withdraw(store: &Store, master: &str) -> anyhow::Result<()> {
+    pub(crate) async fn withdraw(store: &Store, master: &str) -> anyhow::Result<()> {
         let key = format!("{REPORTS}{master}");
         if store.get(key.clone()).await?.is_some() {
             store.txn(Txn::new().delete(key)).await?;
@@ -73,7 +73,7 @@ impl Report {
 
     /// All reports by the names of their masters, also of those that have left.
     #[tasks::boxed]
-    pub async fn read_all(store: &Store) -> anyhow::Result<BTreeMap<String, Self>> {
+    pub(crate) async fn read_all(store: &Store) -> anyhow::Result<BTreeMap<String, Self>> {
         let mut reports = BTreeMap::new();
         for entry in store.range(&Range::prefix(REPORTS)).await?.entries {
             let master = String::from_utf8_lossy(&entry.key[REPORTS.len()..]).into_owned();

@@ -14,12 +14,14 @@ pub fn run(target: &Target) -> anyhow::Result<()> {
     host::runtime()?.block_on(Box::pin(target.with_store(defragment)))
 }
 
-/// If a member is still too full, its next write raises the alarm again.
+/// Removes the store's history, and clears the NOSPACE alarms. If a member is still too full, its
+/// next write raises the alarm again.
 async fn defragment(store: &Store) -> anyhow::Result<()> {
     let before = store.status().await?;
     let revision = before.header.unwrap_or_default().revision;
     store.purge_history(revision).await.context("cannot remove the store's history")?;
     store.disarm_space_alarms().await.context("cannot clear the store's alarm")?;
+
     let sizes = [before.db_size, store.status().await?.db_size];
     let [before, after] = sizes.map(|bytes| size::binary(bytes.unsigned_abs()));
     Ok(writeln!(

@@ -20,6 +20,7 @@ use store_client::Store;
 
 use crate::datastore::backend;
 use crate::datastore::member_file::{MemberFile, MemberState};
+use crate::datastore::remedies::REMEDIES;
 
 /// Marks an embedded store that is left from before the cluster moved to a remote one.
 const STORE_UNUSED: &str = "store.unused";
@@ -45,7 +46,7 @@ pub async fn lock(data_dir: &Path) -> anyhow::Result<File> {
 }
 
 /// Records which store `up` uses, so that no snapshot is taken of the other.
-pub fn record_store(data_dir: &Path, is_remote: bool) -> anyhow::Result<()> {
+pub(crate) fn record_store(data_dir: &Path, is_remote: bool) -> anyhow::Result<()> {
     let marker = data_dir.join(STORE_UNUSED);
     let unused = is_remote && data_dir.join(STORE).exists();
     let changed = match (unused, marker.exists()) {
@@ -57,12 +58,12 @@ pub fn record_store(data_dir: &Path, is_remote: bool) -> anyhow::Result<()> {
 }
 
 /// Whether the cluster's data are in the embedded store.
-pub fn uses_embedded_store(data_dir: &Path) -> bool {
+pub(crate) fn uses_embedded_store(data_dir: &Path) -> bool {
     data_dir.join(STORE).exists() && !data_dir.join(STORE_UNUSED).exists()
 }
 
 /// Runs `work` on the embedded store in `dir`, which nobody else may be using.
-pub async fn with_stopped_store<T>(
+pub(crate) async fn with_stopped_store<T>(
     dir: PathBuf,
     work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
@@ -70,7 +71,7 @@ pub async fn with_stopped_store<T>(
 }
 
 /// [`with_stopped_store`], after the store has dropped its other members for good.
-pub async fn with_store_alone<T>(
+pub(crate) async fn with_store_alone<T>(
     dir: PathBuf,
     work: impl AsyncFnOnce(&Store) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
@@ -89,10 +90,10 @@ async fn run_store<T>(
     result
 }
 
-// Boxed, or each crate that calls the generic functions above would compile the store's start and end.
+// Boxed, so that the futures of the generic functions above do not contain the store's start.
 #[tasks::boxed]
 async fn start_store(mut config: store::config::Config) -> anyhow::Result<store::Node> {
-    store::remedy::install(&crate::datastore::remedies::REMEDIES);
+    store::remedy::install(&REMEDIES);
     config.disk.cache_bytes = CACHE_BYTES;
     Box::pin(store::Node::start(config)).await.context("store")
 }
@@ -127,6 +128,7 @@ impl Target {
             "a restore into {} is unfinished; `orchestrator up` finishes it",
             dir.display()
         );
+
         match dir.join(PKI).try_exists() {
             Ok(true) => DataDir::prepare(&dir)?,
             Ok(false) if is_node(&dir) => {
@@ -153,6 +155,9 @@ impl Target {
     ) -> anyhow::Result<T> {
         let dir = self.data_dir()?;
         let _lock = lock(&dir).await?;
+
+        // If the data directory can be locked, `up` is stopped and the command runs the store
+        // itself.
         if !self.is_remote() {
             match DataDir::open(&dir) {
                 Ok(_held) => {
@@ -182,12 +187,14 @@ impl Target {
             config::check_endpoints(&self.store)?;
             return Ok(self.store.clone());
         }
+
         let record = Record::read(dir).map_err(|error| unreadable(dir, error))?;
         let access =
             record.map(|record| record.store).filter(|access| !access.endpoints.is_empty());
         let access = access.with_context(|| {
             format!("`up` has not run in {}; name the store with --store-endpoints", dir.display())
         })?;
+
         // The store's certificate does not name the wildcard address.
         let dialable = |url: &String| {
             url.replace("://0.0.0.0:", "://127.0.0.1:").replace("://[::]:", "://127.0.0.1:")
@@ -202,12 +209,12 @@ impl Target {
 }
 
 /// Whether the data directory is that of a node that has joined by a token.
-pub fn is_node(dir: &Path) -> bool {
+pub(crate) fn is_node(dir: &Path) -> bool {
     matches!(join::Membership::read(dir), Ok(Some(membership)) if membership.role == join::Role::Node)
 }
 
 /// Refuses the cluster of another user, whose `up` could not read the files that we would make.
-pub fn ensure_owner(dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn ensure_owner(dir: &Path) -> anyhow::Result<()> {
     let owner = fs::metadata(dir.join(PKI)).ok().map(|metadata| metadata.uid());
     match owner.filter(|owner| *owner != nix::unistd::geteuid().as_raw()) {
         Some(uid) => bail!(
@@ -219,23 +226,25 @@ pub fn ensure_owner(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// The error for a data directory that cannot be read; it names `sudo` where that would help.
-pub fn unreadable(dir: &Path, error: io::Error) -> anyhow::Error {
+pub(crate) fn unreadable(dir: &Path, error: io::Error) -> anyhow::Error {
     let what = format!("data directory {}", dir.display());
     let denied = error.kind() == io::ErrorKind::PermissionDenied;
-    let needs_root = root::require(&what).err().filter(|_| denied);
-    needs_root.unwrap_or_else(|| anyhow::Error::new(error).context(format!("cannot read {what}")))
+    match root::require(&what) {
+        Err(needs_root) if denied => needs_root,
+        _ => anyhow::Error::new(error).context(format!("cannot read {what}")),
+    }
 }
 
-/// Takes the data directory of a master that is stopped.
-pub fn take_master(dir: &Path) -> anyhow::Result<DataDir> {
+/// Locks the data directory of a master that is stopped.
+pub(crate) fn take_master(dir: &Path) -> anyhow::Result<DataDir> {
     let has_keys = dir.join(PKI).try_exists().map_err(|error| unreadable(dir, error))?;
     ensure!(has_keys, "{} is not the data directory of a master", dir.display());
     ensure_owner(dir)?;
     take(dir)
 }
 
-/// Takes the data directory of a cluster that is stopped.
-pub fn take(dir: &Path) -> anyhow::Result<DataDir> {
+/// Locks the data directory of a cluster that is stopped, and finishes an interrupted restore.
+pub(crate) fn take(dir: &Path) -> anyhow::Result<DataDir> {
     let held = match DataDir::open(dir) {
         Err(data_dir::Error::InUse { holder, .. }) => bail!(
             "the cluster in {} runs (process {holder}); stop `up` or its service first",

@@ -16,16 +16,17 @@ const FILE: &str = "member.json";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum MemberState {
-    /// It is the only member. Without data it founds a new cluster.
+    /// The master is the only member. Without data it founds a new cluster.
     #[default]
     Alone,
-    /// It has no member yet. Whatever an interrupted start has left of a store is of no use.
+    /// The master has no member yet. Whatever an interrupted start has left of a store is of no
+    /// use.
     Joining,
-    /// Its member has started, and may have been given its vote since.
+    /// The member has started as a learner, and may have been promoted since.
     Learner,
-    /// It is one of several.
+    /// The master is one of several.
     Joined,
-    /// It must not start, for this reason, until `orchestrator node rejoin`.
+    /// The master must not start, for this reason, until `orchestrator node rejoin`.
     Removed(String),
 }
 
@@ -41,6 +42,7 @@ pub struct MemberFile {
 }
 
 impl MemberFile {
+    /// Reads the file. Without one, the state follows from the rest of the data directory.
     pub fn read(data_dir: &Path) -> anyhow::Result<Self> {
         let path = data_dir.join(FILE);
         let unreadable = || format!("cannot read {}", path.display());
@@ -51,6 +53,7 @@ impl MemberFile {
                 return serde_json::from_slice(&text).with_context(unreadable);
             }
         }
+
         let has_joined = Membership::read(data_dir)?.is_some_and(|own| own.joined_at.is_some());
         let is_new = has_joined && !has_data(data_dir);
         let state = if is_new { MemberState::Joining } else { MemberState::Alone };
@@ -66,7 +69,7 @@ impl MemberFile {
 }
 
 impl MemberState {
-    /// Whether it has never had a vote, as far as it knows.
+    /// Whether the member has never had a vote, as far as it knows.
     pub fn is_joining(&self) -> bool {
         matches!(self, Self::Joining | Self::Learner)
     }
@@ -82,6 +85,6 @@ impl MemberState {
 }
 
 /// Whether the embedded store has ever started here, and so has an identity.
-pub fn has_data(data_dir: &Path) -> bool {
+pub(crate) fn has_data(data_dir: &Path) -> bool {
     data_dir.join(STORE).join("member/db").exists()
 }

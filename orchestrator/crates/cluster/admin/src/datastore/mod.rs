@@ -6,6 +6,7 @@
 //! | `maintenance` | the same for a command, whether `up` runs or not |
 //! | `continuous` | the embedded store's continuous backup, and the masters' reports on it |
 //! | `member_file` | whether this master's store is alone, or one of several |
+//! | `peer_probe` | asks the member at a peer port who it is |
 //! | `secrets_encrypt`, `shared_keys` | the encryption of Secrets at rest |
 //! | `reserve` | room on the disk that is held back for the store |
 //! | `defrag` | `orchestrator defrag` |
@@ -13,9 +14,9 @@
 
 pub mod backend;
 pub mod maintenance;
-pub mod continuous;
+pub(crate) mod continuous;
 pub mod member_file;
-pub mod peer_probe;
+pub(crate) mod peer_probe;
 pub mod secrets_encrypt;
 pub mod shared_keys;
 pub mod reserve;

@@ -12,28 +12,30 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 
 use host::data_dir::PKI;
 
-/// All that a start loses to a machine that is off.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
-pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for connecting. It is short, since a start waits so long for a machine that is
+/// off.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What one member knows.
 #[derive(Debug)]
-pub struct PeerView {
-    pub cluster_id: u64,
-    /// A member of an earlier release does not say.
-    pub own_id: Option<u64>,
+pub(crate) struct PeerView {
+    pub(crate) cluster_id: u64,
+    /// The id of the member that answers; `None` if it runs an earlier release.
+    pub(crate) own_id: Option<u64>,
     /// The peer addresses of all members, by id.
-    pub members: BTreeMap<u64, SocketAddr>,
+    pub(crate) members: BTreeMap<u64, SocketAddr>,
 }
 
 /// The address in a peer URL, which is `https://IP:PORT`.
-pub fn peer_address(url: &str) -> Option<SocketAddr> {
+pub(crate) fn peer_address(url: &str) -> Option<SocketAddr> {
     url.strip_prefix("https://")?.parse().ok()
 }
 
-/// `None` unless a member answers that has a certificate of the store's CA for `address`.
+/// Asks the member at `address`; `None` unless one answers with a certificate of the store's CA for
+/// that address.
 #[tasks::boxed]
-pub async fn ask(data_dir: &Path, address: SocketAddr) -> Option<PeerView> {
+pub(crate) async fn ask(data_dir: &Path, address: SocketAddr) -> Option<PeerView> {
     let files = pki::store_client_files(&data_dir.join(PKI)).ok()?;
     let [ca, certificate, key] = files.map(|path| std::fs::read(path).ok());
     let tls = ClientTlsConfig::new()
@@ -41,6 +43,7 @@ pub async fn ask(data_dir: &Path, address: SocketAddr) -> Option<PeerView> {
         .identity(Identity::from_pem(certificate?, key?));
     let endpoint =
         Endpoint::from_shared(format!("https://{address}")).ok()?.tls_config(tls).ok()?;
+
     let mut request = tonic::Request::new(MembersRequest {});
     // Every version of the protocol has this call.
     request.metadata_mut().insert("store-peer-protocol", 1_u32.into());
@@ -48,6 +51,7 @@ pub async fn ask(data_dir: &Path, address: SocketAddr) -> Option<PeerView> {
     let mut client = PeerClient::new(endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy());
     let response =
         tokio::time::timeout(ANSWER_TIMEOUT, client.members(request)).await.ok()?.ok()?;
+
     let own_id = response.metadata().get("store-member-from");
     let own_id = own_id.and_then(|id| u64::from_str_radix(id.to_str().ok()?, 16).ok());
     let members = response

@@ -29,13 +29,13 @@ pub struct Reserve {
 #[derive(Debug, Clone, Copy)]
 pub struct Room {
     pub piece_bytes: u64,
-    /// For this process: root may also write the blocks that a file system keeps for root.
+    /// The free pieces for this process. Root may also use the blocks that are reserved for root.
     pub own: u64,
-    /// For any user.
+    /// The free pieces for any user.
     pub anyones: u64,
 }
 
-/// A power cut may leave a new piece empty.
+/// Whether a piece exists and is not empty, as a power cut may leave a new one.
 fn holds_room(piece: &Path) -> bool {
     piece.metadata().is_ok_and(|metadata| metadata.len() > 0)
 }
@@ -49,15 +49,17 @@ impl Reserve {
         &self.data_dir
     }
 
-    /// A disk that does not report its size counts as having room.
+    /// Measures the free space. A disk that does not report its size counts as having room.
     pub fn room(&self) -> Room {
         let Some(disk) = Disk::of(&self.data_dir).ok().filter(Disk::has_size) else {
             return Room { piece_bytes: PIECE_BYTES_MAX, own: u64::MAX, anyones: 0 };
         };
+
         let size = disk.size_bytes;
         let anyones = disk.available_bytes;
         let roots = disk.free_bytes.saturating_sub(UNWRITABLE_BYTES_MAX.min(size / 50));
         let own = if nix::unistd::geteuid().is_root() { roots.max(anyones) } else { anyones };
+
         let piece_bytes = (size / DISK_SHARE / WHOLE).clamp(1, PIECE_BYTES_MAX);
         let inodes = disk.room_inodes();
         let pieces = |bytes: u64| (bytes / piece_bytes).min(inodes);

@@ -40,7 +40,7 @@ pub enum Command {
     },
 }
 
-pub fn key_file(data_dir: &Path) -> KeyFile {
+pub(crate) fn key_file(data_dir: &Path) -> KeyFile {
     KeyFile::in_dir(&data_dir.join(PKI))
 }
 
@@ -77,7 +77,7 @@ pub fn with_keys(store: &Store, data_dir: &Path) -> Store {
 
 /// How the Secrets of a store are stored, by the keys in `data_dir`.
 #[tasks::boxed]
-pub async fn census(store: &Store, data_dir: &Path) -> anyhow::Result<Census> {
+pub(crate) async fn census(store: &Store, data_dir: &Path) -> anyhow::Result<Census> {
     secrets(store, &key_file(data_dir)).census().await
 }
 
@@ -110,6 +110,7 @@ pub async fn start(
     let values = secrets(store, &file);
     let keys = file.load()?;
     let census = values.census().await?;
+
     ensure_readable(&census)?;
     if let Some((first, _)) = census.unreadable.first() {
         let text = format!(
@@ -122,6 +123,7 @@ pub async fn start(
         logging::warn!("{text}");
         progress.warn(&text);
     }
+
     let must_enable = |keys: &Keys| flags.secrets_encryption && keys.form() == Form::Plain;
     if must_enable(&keys) || is_unfinished(&file, &keys, &census) {
         registry::claim(store).await?;
@@ -137,17 +139,19 @@ pub async fn start(
                 anyhow::ensure!(!must_enable(&keys), "cannot enable the encryption of Secrets");
             }
         }
+
         // Every Secret stays readable, so a failure, as on a full disk, need not stop the start.
         match values.change(keys.clone()).await {
             Err(error) if must_enable(&*file.load()?) => return Err(error),
             Ok(count) => progress.done("secrets", &format!("{}; {count} rewritten", state(&keys))),
             Err(error) => {
-                let text = format!("old forms of Secrets remain until the next start: {error:#}");
+                let text = format!("rewriting the Secrets resumes at the next start: {error:#}");
                 logging::warn!("{text}");
                 progress.warn(&text);
             }
         }
     }
+
     // `file` has its keys loaded, so they outlive a file that is removed by mistake.
     Ok(encrypting(store, file))
 }
@@ -168,6 +172,7 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
     | Command::DeleteUnreadable { target, .. }) = command;
     let data_dir = target.data_dir()?;
     let file = key_file(&data_dir);
+
     let work = target.with_store(async |store| {
         let shared = Change::begin(store, &file, &data_dir).await?;
         let keys = file.load()?;
@@ -186,6 +191,7 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
     host::runtime()?.block_on(Box::pin(work))
 }
 
+/// Runs `enable`, `rotate-keys` or `disable`: publishes the active key, then rewrites the Secrets.
 async fn change(
     command: &Command,
     store: &Store,
@@ -194,6 +200,7 @@ async fn change(
     census: &Census,
 ) -> anyhow::Result<()> {
     ensure_readable(census)?;
+
     let mut keys = Keys::clone(&*file.load()?);
     let mut out = std::io::stdout();
     match (command, keys.form() != Form::Plain) {
@@ -207,10 +214,12 @@ async fn change(
         _ if is_unfinished(file, &keys, census) => {}
         _ => return Ok(writeln!(out, "Secrets are stored {} already.", state(&keys))?),
     }
+
     registry::claim(store).await?;
     shared.publish(&keys).await?;
     let count = secrets(store, file).change(keys.clone()).await;
     let count = count.context("unfinished, but every Secret is readable; run the command again")?;
+
     writeln!(out, "Secrets are stored {}; {count} rewritten.", state(&keys))?;
     let note = match command {
         Command::Disable(_) => {
@@ -232,6 +241,7 @@ fn status(file: &KeyFile, keys: &Keys, census: &Census) -> String {
         let command = if keys.form() == Form::Plain { "disable" } else { "enable" };
         lines.push(format!("A change is unfinished: run `secrets-encrypt {command}`, or restart."));
     }
+
     let mut rows = vec![["ACTIVE", "SECRETS", "KEY"].map(str::to_owned)];
     let named = keys.names().map(|name| (Form::AesGcm(name.to_owned()), name));
     for (form, name) in named.chain([(Form::Plain, "none (plain text)")]) {
@@ -257,6 +267,7 @@ async fn delete_unreadable(store: &Store, census: Census, force: bool) -> anyhow
         census.unreadable.iter().try_for_each(|(key, _)| writeln!(out, "{}", name_of(key)))?;
         anyhow::bail!("nothing was deleted; --force deletes these Secrets for good");
     }
+
     // A kube-apiserver that still runs on this store can read them.
     registry::claim(store).await?;
     for (key, revision) in census.unreadable {

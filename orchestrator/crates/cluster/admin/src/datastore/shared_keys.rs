@@ -39,7 +39,10 @@ impl<'a> Change<'a> {
         data_dir: &Path,
     ) -> anyhow::Result<Self> {
         let before = store.get(ACTIVE_ENCRYPTION_KEY).await?;
-        before.as_ref().map_or(Ok(()), |entry| adopt(file, entry))?;
+        if let Some(published) = &before {
+            adopt(file, published)?;
+        }
+
         // A master that rejoins is a member before its name is bound again.
         let is_embedded = maintenance::uses_embedded_store(data_dir);
         let is_shared = before.is_some()
@@ -64,6 +67,7 @@ impl<'a> Change<'a> {
             // A key created while the cluster had one master. The others got it when they joined.
             _ => return Ok(()),
         };
+
         let unchanged = match &self.before {
             Some(entry) => Txn::new().when_modified_at(ACTIVE_ENCRYPTION_KEY, entry.mod_revision),
             None => Txn::new().when_absent(ACTIVE_ENCRYPTION_KEY),
@@ -74,6 +78,7 @@ impl<'a> Change<'a> {
     }
 }
 
+/// Activates the published key in the key file. An empty name means plain text.
 fn adopt(file: &KeyFile, published: &Entry) -> anyhow::Result<()> {
     let name = String::from_utf8_lossy(&published.value);
     file.activate(Some(&*name).filter(|name| !name.is_empty()))

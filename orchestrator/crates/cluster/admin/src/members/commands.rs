@@ -24,6 +24,7 @@ use user_client::drain::{Drain, Filter};
 use crate::datastore::maintenance::{self, Target};
 use crate::datastore::member_file::{MemberFile, MemberState};
 use crate::members::masters::admin_credentials;
+use crate::members::monitor::TWO_MASTERS;
 use crate::members::retire::{self, is_ready, node_path};
 use crate::members::roster::{Member, Roster};
 use crate::members::{read_roster, unreachable};
@@ -80,8 +81,9 @@ pub fn run(command: &Command) -> anyhow::Result<()> {
 struct Cluster {
     store: Store,
     api: Client,
-    /// `None` with a store that runs elsewhere.
+    /// The store's members; `None` with a store that runs elsewhere.
     roster: Option<Roster>,
+    /// The ids of the members that this master does not reach.
     unreachable: Vec<u64>,
 }
 
@@ -93,6 +95,7 @@ impl Cluster {
         let [ca, certificate, key] = admin_credentials(&data_dir)?;
         let api = Client::with_certificate(server, &ca, &certificate, &key)?
             .with_timeout(REQUEST_TIMEOUT);
+
         if target.is_remote() {
             return Ok(Self { store, api, roster: None, unreachable: Vec::new() });
         }
@@ -144,6 +147,7 @@ async fn list(target: &Target) -> anyhow::Result<()> {
                 });
         }
     }
+
     // The members are shown also when the rest cannot be read.
     let rest = add_machines(&cluster, &mut rows).await;
     std::io::stdout().write_all(table(rows).as_bytes())?;
@@ -152,6 +156,7 @@ async fn list(target: &Target) -> anyhow::Result<()> {
 
 async fn add_machines(cluster: &Cluster, rows: &mut BTreeMap<String, Row>) -> anyhow::Result<()> {
     cluster.ensure_quorum()?;
+
     for (name, binding) in join::bindings(&cluster.store).await? {
         let row = rows.entry(name).or_default();
         row.is_master = binding.role == Role::Master;
@@ -160,6 +165,7 @@ async fn add_machines(cluster: &Cluster, rows: &mut BTreeMap<String, Row>) -> an
     for (name, version) in join::version::of_masters(&cluster.store).await? {
         rows.entry(name).and_modify(|row| row.version = Some(version.release));
     }
+
     let nodes = cluster.api.json(Method::GET, "/api/v1/nodes", None).await?;
     let text = |value: &Value| value.as_str().map(str::to_owned);
     for node in nodes["items"].as_array().into_iter().flatten() {
@@ -170,10 +176,12 @@ async fn add_machines(cluster: &Cluster, rows: &mut BTreeMap<String, Row>) -> an
             (false, false) => "NotReady",
             (false, true) => "NotReady,SchedulingDisabled",
         });
+
         let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
         let internal = addresses.find(|address| address["type"] == "InternalIP");
         row.address = row.address.take().or_else(|| text(&internal?["address"]));
         row.pod_range = row.pod_range.take().or_else(|| text(&node["spec"]["podCIDR"]));
+
         // The kubelet's version is that of Kubernetes; the runtime's names our release.
         let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str();
         let release = runtime.and_then(|runtime| runtime.strip_prefix("orchestrator://"));
@@ -182,7 +190,7 @@ async fn add_machines(cluster: &Cluster, rows: &mut BTreeMap<String, Row>) -> an
     Ok(())
 }
 
-/// Masters first, in columns as kubectl prints them.
+/// Renders the rows in columns as kubectl does, masters first.
 fn table(rows: BTreeMap<String, Row>) -> String {
     let mut rows = Vec::from_iter(rows);
     rows.sort_by_key(|(_, row)| !row.is_master);
@@ -197,12 +205,14 @@ fn table(rows: BTreeMap<String, Row>) -> String {
     base::table::render(std::iter::once(HEADER).chain(cells))
 }
 
-/// Each step can be repeated, and the Node goes last: a master that still runs would make it again.
+/// Runs `node remove`. Each step can be repeated. The Node is deleted last, since a master that
+/// still runs would create it again.
 async fn remove(args: &Remove) -> anyhow::Result<()> {
     let name = &args.name;
     let mut out = std::io::stdout();
     let unknown = || format!("there is no machine {name:?}; see `orchestrator node ls`");
     ensure!(node_name::is_valid(name), unknown());
+
     let own_name = node_name::resolve(None, &args.target.data_dir()?, &host::name()?).ok();
     let cluster = Cluster::connect(&args.target).await?;
     cluster.ensure_quorum()?;
@@ -212,7 +222,9 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
         None => own_name.as_ref() == Some(name),
     };
     ensure!(!is_own, "{name} is this machine; run the command on another master");
-    member.map_or(Ok(()), |member| ensure_quorum_without(&cluster, member))?;
+    if let Some(member) = member {
+        ensure_quorum_without(&cluster, member)?;
+    }
 
     let node = match cluster.api.json(Method::GET, &node_path(name), None).await {
         Err(error) if error.code() == Some(404) => None,
@@ -247,10 +259,11 @@ async fn remove(args: &Remove) -> anyhow::Result<()> {
             "It still has the cluster's keys; `orchestrator certificate rotate-ca` replaces them."
         )?;
     }
-    if let Some(roster) = cluster.roster.as_ref().filter(|_| member.is_some())
+    if let Some(roster) = &cluster.roster
+        && member.is_some()
         && roster.voters().filter(|voter| voter.name != *name).count() == 2
     {
-        writeln!(out, "warning: {}", crate::members::monitor::TWO_MASTERS)?;
+        writeln!(out, "warning: {TWO_MASTERS}")?;
     }
     Ok(())
 }
@@ -291,6 +304,7 @@ fn rejoin(data_dir: &Path) -> anyhow::Result<()> {
         file.state != MemberState::Alone,
         "this is the only master of its cluster, so there is none to rejoin"
     );
+
     let mut out = std::io::stdout();
     if data_dir.join(STORE).exists() {
         swap::ensure_replaceable(data_dir, &[STORE])?;
@@ -303,6 +317,7 @@ fn rejoin(data_dir: &Path) -> anyhow::Result<()> {
             aside.display()
         )?;
     }
+
     MemberFile { state: MemberState::Joining, ..file }.write(data_dir)?;
     let how = "if no master is at its former address, add `--join https://HOST:6443`";
     Ok(writeln!(out, "Start it with `orchestrator up`, or with its service; {how}.")?)

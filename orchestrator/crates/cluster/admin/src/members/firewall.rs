@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use host::footprint::Footprint;
 
-/// The firewall of a master that is a node. One that is none changes nothing on its machine.
+/// The firewall of a master that is also a node. Other masters change nothing on their machines.
 #[derive(Debug)]
 pub(crate) struct StoreFirewall {
     bridge: String,
@@ -30,6 +30,7 @@ impl StoreFirewall {
         };
         let bridge = self.bridge.clone();
         let masters = masters.iter().filter_map(address).collect();
+
         let admitted =
             pod_network::admit_masters(bridge, self.port, masters, self.no_firewall_rules);
         for problem in admitted.await.unwrap_or_else(|error| vec![error.to_string()]) {

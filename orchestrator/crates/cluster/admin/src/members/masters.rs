@@ -28,7 +28,7 @@ const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// A master that is ready and has a quorum.
 pub(crate) struct Answer {
-    /// Its `HOST:PORT`.
+    /// The `HOST:PORT` of the master's API server.
     pub(crate) server: String,
     pub(crate) client: component_client::Client,
     pub(crate) roster: Roster,
@@ -36,7 +36,7 @@ pub(crate) struct Answer {
 
 /// The masters that a data directory knows of. Connections end when this is dropped.
 #[derive(Debug)]
-pub struct Masters {
+pub(crate) struct Masters {
     data_dir: PathBuf,
     /// The `HOST:PORT` of `--join`.
     hint: Option<String>,
@@ -47,7 +47,7 @@ pub struct Masters {
 }
 
 impl Masters {
-    pub fn of(data_dir: &Path) -> Self {
+    pub(crate) fn of(data_dir: &Path) -> Self {
         Self {
             data_dir: data_dir.to_owned(),
             hint: None,
@@ -68,7 +68,7 @@ impl Masters {
 
     /// The address of a master that is ready and has a quorum, if there is one.
     #[tasks::boxed]
-    pub async fn any_ready(&self) -> Option<String> {
+    pub(crate) async fn any_ready(&self) -> Option<String> {
         self.newest().await.ok().map(|answer| answer.server)
     }
 
@@ -78,6 +78,7 @@ impl Masters {
         for (server, client) in self.clients()? {
             asked.push(ask(server, client));
         }
+
         let mut answers = Vec::new();
         let mut failure = None;
         let mut deadline = Instant::now() + ANSWER_TIMEOUT;
@@ -90,22 +91,27 @@ impl Masters {
                 Err(error) => failure = Some(error),
             }
         }
+
         let newest = answers.into_iter().max_by_key(|answer| answer.roster.revision);
         newest.ok_or_else(|| failure.unwrap_or_else(|| anyhow::anyhow!("no other master answers")))
     }
 
+    /// A client for each known master. Clients are reused until the credentials change.
     fn clients(&self) -> anyhow::Result<BTreeMap<String, component_client::Client>> {
         let mut servers = BTreeSet::from_iter(MemberFile::read(&self.data_dir)?.api_servers);
         if let Some(Membership { joined_at, masters, .. }) = Membership::read(&self.data_dir)? {
             servers.extend(masters.iter().map(ToString::to_string).chain(joined_at));
         }
         servers.extend(self.hint.clone());
+
         let mut clients = self.clients.lock();
         let files = ["ca.crt", "admin.crt"]
             .map(|name| std::fs::read(self.data_dir.join(PKI).join(name)).ok());
         if std::mem::replace(&mut *self.credentials.lock(), files.clone()) != files {
             clients.clear();
         }
+
+        // This drops the clients of former masters, and leaves in `servers` those without a client.
         clients.retain(|server, _| servers.remove(server));
         for server in servers {
             clients.insert(server.clone(), admin_client(&self.data_dir, server, &self.tasks)?);
@@ -126,7 +132,7 @@ async fn ask(server: String, client: component_client::Client) -> anyhow::Result
 }
 
 /// A client of one API server, with the administrator's certificate in `data_dir`.
-pub fn admin_client(
+pub(crate) fn admin_client(
     data_dir: &Path,
     server: String,
     tasks: &Tasks,

@@ -57,7 +57,7 @@ use host::footprint::Footprint;
 use store_client::{Store, StoreError};
 
 pub use self::commands::{Command, Remove, run};
-pub use self::masters::{Masters, admin_client};
+pub(crate) use self::masters::{Masters, admin_client};
 pub use self::service::Service;
 pub use self::startup::Rejoin;
 
@@ -70,7 +70,7 @@ pub struct LocalMember {
     name: String,
     /// Whether the store runs in this process.
     is_embedded: bool,
-    /// Whether it began this run without a vote.
+    /// Whether the member began this run without a vote.
     is_new: AtomicBool,
     peer_port: Arc<PeerPort>,
     data_dir: PathBuf,
@@ -87,7 +87,7 @@ impl LocalMember {
     pub fn new(config: &Config, footprint: &Footprint, node_ip: Option<IpAddr>) -> Self {
         let flags = &config.flags.store.member;
         let listen = SocketAddr::new(config.api.ip(), flags.store_peer_port);
-        let advertise = Some(listen.ip()).filter(|ip| !ip.is_unspecified()).or(node_ip);
+        let advertise = if listen.ip().is_unspecified() { node_ip } else { Some(listen.ip()) };
         Self {
             name: config.node_name.clone(),
             is_embedded: config.has_embedded_store(),
@@ -140,7 +140,7 @@ async fn is_reachable(member: &Member) -> bool {
     matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
-/// The ids of the other members whose peer ports take no connections.
+/// The ids of the other members whose peer ports take no connections, or are now another member's.
 async fn unreachable(roster: &Roster) -> Vec<u64> {
     let probes = Vec::from_iter(roster.others().map(is_reachable));
     let answers = join_all(probes).await.into_iter().zip(roster.others());

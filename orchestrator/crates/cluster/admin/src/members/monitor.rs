@@ -19,11 +19,11 @@ use crate::members::{LocalMember, is_reachable, read_roster, unreachable};
 pub(crate) const TWO_MASTERS: &str =
     "two masters tolerate no failure: the cluster stops when either does; join a third";
 const POLL: Duration = Duration::from_secs(1);
-/// Between two questions to the other masters.
+/// The interval at which the other masters are asked whether the cluster was restored.
 const ASK_INTERVAL: Duration = Duration::from_secs(10);
 /// A learner that can be reached may take this many join timeouts to get a large store's data.
 const TIMEOUTS_TO_CATCH_UP: u32 = 20;
-/// So many polls without a leader are more than an election.
+/// The polls without a leader after which a warning is printed. An election takes fewer.
 const LEADERLESS_POLLS: u32 = 5;
 
 /// The learner that the leader is waiting for.
@@ -54,6 +54,7 @@ impl LocalMember {
         MemberFile::read(&self.data_dir).is_ok_and(|file| !file.api_servers.is_empty())
     }
 
+    /// Keeps the member file and the firewall up to date, and warns of a fragile or lost quorum.
     async fn follow_members(&self, store: &Store) -> Infallible {
         self.peer_port.opened().await;
         let mut learner = None;
@@ -70,17 +71,20 @@ impl LocalMember {
                         Err(error) => logging::debug!("{error:#}"),
                     }
                 }
+
                 let has_two_voters = roster.voters().count() == 2;
                 if has_two_voters && !had_two_voters {
                     logging::warn!("{TWO_MASTERS}");
                     Progress::new().warn_transient(TWO_MASTERS);
                 }
                 had_two_voters = has_two_voters;
+
                 leaderless = if roster.leader_id == 0 { leaderless + 1 } else { 0_u32 };
                 if leaderless == LEADERLESS_POLLS {
                     let lack = roster.describe_quorum(&unreachable(&roster).await);
                     warn(&format!("waiting for a quorum of the store: {lack}"));
                 }
+
                 if roster.leader_id != 0 {
                     self.shorten_url(store, &roster).await;
                 }
@@ -117,7 +121,11 @@ impl LocalMember {
         roster: &Roster,
         known: Option<Learner>,
     ) -> Option<Learner> {
-        let member = roster.learner().filter(|_| roster.leader_id == roster.own_id)?;
+        if roster.leader_id != roster.own_id {
+            return None;
+        }
+
+        let member = roster.learner()?;
         let id = member.id;
         let now = Instant::now();
         let known = known.filter(|known| known.id == id);
@@ -125,21 +133,23 @@ impl LocalMember {
         if is_reachable(member).await {
             learner.last_reached = now;
         }
+
         let is_stale = now - learner.last_reached > self.join_timeout
             || now - learner.first_seen > self.join_timeout * TIMEOUTS_TO_CATCH_UP;
         // It may have got its vote during the probe.
         let is_learner = |roster: Roster| roster.get(id).is_some_and(|member| member.is_learner);
         if is_stale && read_roster(store, true).await.is_ok_and(is_learner) {
             match store.member_remove(id).await {
-                Ok(()) => warn(&format!("{member} did not finish joining, and has lost its place")),
+                Ok(()) => warn(&format!("{member} did not finish joining, and was removed")),
                 Err(error) => logging::warn!(%error, "cannot remove the learner, {member}"),
             }
         }
         Some(learner)
     }
 
-    /// Masters that a restore has left behind may still be a quorum, and must not serve old data. Of
-    /// several masters that were each restored, the last one goes on.
+    /// Returns when the cluster turns out to have been restored without this master. Masters that a
+    /// restore has left behind may still be a quorum, and must not serve old data. Of several
+    /// masters that were each restored, the last one goes on.
     async fn watch_for_restore(&self, store: &Store) -> anyhow::Error {
         loop {
             if let Ok(own) = read_roster(store, false).await

@@ -55,7 +55,7 @@ impl PeerPort {
 
     /// The URL for a store that is to listen on the port itself.
     pub(crate) async fn direct(&self) -> anyhow::Result<String> {
-        // Only a check, whose error names the flag.
+        // The port is bound here only as a check, whose error names the flag.
         let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::AddrNotAvailable;
         match bind("--store-peer-port", self.listen).await {
             Err(error) if error.downcast_ref().is_some_and(is_gone) => {
@@ -66,6 +66,7 @@ impl PeerPort {
             }
             bound => drop(bound?),
         }
+
         let _ = self.opened.set(());
         Ok(format!("https://{}", self.listen))
     }
@@ -75,7 +76,8 @@ impl PeerPort {
         let dir = File::open(data_dir).ok()?;
         let path = PathBuf::from(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()));
         let _ = std::fs::remove_file(&path);
-        // The store replaces this file. It would not start if it could make none.
+
+        // Try to create the socket first, since the store would not start if it could not.
         std::os::unix::net::UnixListener::bind(&path).ok()?;
         std::fs::remove_file(&path).ok()?;
         Some(format!("unixs://{}", self.socket.get_or_init(|| (dir, path)).1.display()))
@@ -87,6 +89,7 @@ impl PeerPort {
         if self.is_open() {
             return Ok(());
         }
+
         let (_, socket) = self.socket.get().with_context(|| {
             format!("{SOCKET} could not be made in the data directory; mend that and restart `up`")
         })?;
@@ -117,7 +120,7 @@ impl Drop for PeerPort {
     }
 }
 
-/// Copies the bytes of each connection to and from the store, which ends the TLS.
+/// Copies the bytes of each connection to and from the store, which terminates TLS.
 async fn relay(listener: TcpListener, socket: PathBuf) {
     let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |mut peer, _| {
         let store = UnixStream::connect(socket.clone());

@@ -34,9 +34,11 @@ impl LocalMember {
             }
             sleep(RETRY).await;
         }
+
         if MemberFile::read(&self.data_dir)?.state != MemberState::Joined {
             return Ok(());
         }
+
         // A master with a new name is still bound under the old one, with its pod range.
         let pod_cidr = Membership::read(&self.data_dir)?.map(|own| own.pod_cidr);
         let mut masters = join::bindings(store).await?;
@@ -55,6 +57,8 @@ impl LocalMember {
                 sleep(RETRY).await;
                 continue;
             };
+
+            // Only a master that has others can be removed.
             if bound.entries.iter().any(|entry| entry.key != own) {
                 if let Err(error) = MemberState::Joined.record(&self.data_dir) {
                     logging::warn!("{error:#}");

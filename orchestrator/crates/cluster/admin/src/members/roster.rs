@@ -10,12 +10,12 @@ use crate::datastore::peer_probe::peer_address;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Roster {
-    /// A restore or a reset makes a new one.
+    /// The store's cluster id. A restore or a reset makes a new one.
     pub(crate) cluster_id: u64,
     pub(crate) revision: i64,
     /// The member whose view this is.
     pub(crate) own_id: u64,
-    /// 0 while there is none.
+    /// The id of the Raft leader; 0 while there is none.
     pub(crate) leader_id: u64,
     pub(crate) members: Vec<Member>,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Roster {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Member {
     pub(crate) id: u64,
-    /// That of its master; empty until it has started.
+    /// The name of the member's master; empty until the member has started.
     pub(crate) name: String,
     pub(crate) peer_url: String,
     pub(crate) is_learner: bool,
@@ -46,8 +46,9 @@ impl std::fmt::Display for Member {
 /// The next step for a master that has no data and asks to become a member.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Admission<'a> {
+    /// Add the master as a learner.
     Add,
-    /// It is a learner already, and has never started.
+    /// The master is a learner already, and has never started.
     Admitted,
     /// This member was the same master, whose data are gone. It has forgotten its votes.
     Replace(&'a Member),
@@ -108,6 +109,7 @@ impl Roster {
         others.filter(move |other| address.is_some() && other.address() == address)
     }
 
+    /// Decides what to do with a master that asks to join under this name and peer URL.
     pub(crate) fn admission(&self, name: &str, peer_url: &str) -> Admission<'_> {
         let is_alike = |member: &&Member| member.name == name || member.peer_url == peer_url;
         let is_same = |member: &Member| member.name == name && member.peer_url == peer_url;

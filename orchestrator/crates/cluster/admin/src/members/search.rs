@@ -20,7 +20,7 @@ use crate::members::{LocalMember, read_roster};
 
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// Rounds with known addresses only. An election is over by then, and asks no name server.
+/// The rounds that try only known addresses, so that an ordinary election causes no DNS queries.
 const QUIET_ROUNDS: u32 = 2;
 
 impl LocalMember {
@@ -34,6 +34,7 @@ impl LocalMember {
                 Err(_) => sleep(PAUSE).await,
             }
         };
+
         let api = SocketAddr::new(self.api_ip, self.api_port);
         tokio::select! {
             never = discovery::respond(store_id, api) => never,
@@ -44,6 +45,7 @@ impl LocalMember {
     async fn search(&self, backend: &Backend, is_starting: bool) -> Infallible {
         self.peer_port.opened().await;
         let Some(own_url) = self.peer_port.url() else { return std::future::pending().await };
+
         let mut has_admitted = false;
         let mut backoff = Backoff::new(PAUSE, PAUSE_MAX);
         loop {
@@ -57,6 +59,7 @@ impl LocalMember {
                     }
                     backend.locate_peers(&own_url, candidates).await;
                 }
+                // The search is over, so close the firewall to all but the members.
                 Ok(roster) if std::mem::take(&mut has_admitted) => {
                     self.admit(&self.member_file(&roster).api_servers).await;
                 }
@@ -72,10 +75,12 @@ impl LocalMember {
             discovery::by_name(&membership, self.masters.hint(), self.api_port),
             discovery::on_links(roster.cluster_id, self.api_port),
         );
+
         // This master's former address may be another's now. A broadcast opens no firewall.
         let listed = Vec::from_iter(roster.members.iter().filter_map(Member::address));
         let admitted = Vec::from_iter(listed.iter().chain(&named).map(SocketAddr::to_string));
         self.admit(&admitted).await;
+
         let ports = BTreeSet::from_iter(listed.iter().map(SocketAddr::port));
         let mut urls = Vec::new();
         for server in named.iter().chain(&neighbours) {

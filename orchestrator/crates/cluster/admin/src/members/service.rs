@@ -1,7 +1,7 @@
 //! `/orchestrator/v1/members`: the changes that a master asks of the others while its own member
 //! cannot make them. GET answers with the [`Roster`], POST admits a learner, PUT updates a member.
 //!
-//! 429 means "ask again"; 409, that only a person can help; 410, that the member is none any more.
+//! 429 means "ask again"; 409, that only a person can help; 410, that the member has been removed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::datastore::{maintenance, secrets_encrypt};
 use crate::members::duplicate::ensure_vacated;
 use crate::members::peer_port::PeerPort;
 use crate::members::roster::{Admission, Member, Roster};
-use crate::members::{LocalMember, read_roster};
+use crate::members::{LocalMember, read_roster, unreachable};
 
 pub(crate) const PATH: &str = "/orchestrator/v1/members";
 
@@ -37,7 +37,7 @@ pub(crate) struct AdmissionRequest {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Admitted {
-    /// With the new learner.
+    /// All members, with the new learner.
     pub(crate) members: Vec<Member>,
     /// The key file of Secrets, which may have changed since the master first got it.
     pub(crate) encryption_config: Option<String>,
@@ -58,7 +58,7 @@ pub struct Service {
     store: Store,
     data_dir: PathBuf,
     api_port: u16,
-    /// `None` with a store that runs elsewhere.
+    /// This master's peer port; `None` with a store that runs elsewhere.
     peer_port: Option<Arc<PeerPort>>,
 }
 
@@ -101,12 +101,14 @@ impl Service {
         read_roster(&self.store, true).await.map_err(|why| Status::unavailable(why.to_string()))
     }
 
+    /// Handles a POST: adds the master as a learner, unless it is one already.
     async fn admit(&self, port: &PeerPort, request: &AdmissionRequest) -> Result<Admitted, Status> {
         let AdmissionRequest { name, peer_url } = request;
         check_url(peer_url)?;
         if name.is_empty() {
             return Err(Status::bad_request("name must not be empty"));
         }
+
         let roster = self.roster().await?;
         let admission = roster.admission(name, peer_url);
         match admission {
@@ -116,7 +118,7 @@ impl Service {
                     return Err(self.blocked(&roster, name, &error).await);
                 }
             }
-            Admission::Queue(learner) => return Err(later(format!("{learner} joins first"))),
+            Admission::Queue(learner) => return Err(retry_later(format!("{learner} joins first"))),
             Admission::Conflict(voter) => {
                 return Err(conflict(&format!(
                     "{voter} is a master already; give this one its own --node-name or --node-ip, \
@@ -125,6 +127,7 @@ impl Service {
                 )));
             }
         }
+
         if admission != Admission::Admitted {
             self.become_reachable(port, &roster).await?;
             if let Err(error) = self.store.member_add_learner(peer_url).await {
@@ -132,8 +135,9 @@ impl Service {
             }
             logging::info!(name, peer_url, "a master joins the store as a learner");
         }
-        // From now on new keys are such that every master has them.
-        let failed = |error: anyhow::Error| later(format!("{error:#}"));
+
+        // The keys are exported after the admission, since every master can derive any later key.
+        let failed = |error: anyhow::Error| retry_later(format!("{error:#}"));
         let _lock = maintenance::lock(&self.data_dir).await.map_err(failed)?;
         let encryption_config =
             secrets_encrypt::key_file(&self.data_dir).export().map_err(failed)?;
@@ -143,7 +147,7 @@ impl Service {
     /// Why the store has refused to change its members for the master `joiner`. It does not say
     /// which voter it misses. One that hangs takes connections, but has lost its API server's key.
     async fn blocked(&self, roster: &Roster, joiner: &str, error: &StoreError) -> Status {
-        let unreachable = crate::members::unreachable(roster).await;
+        let unreachable = unreachable(roster).await;
         let mut obstacles = Vec::new();
         for voter in roster.others().filter(|other| !other.is_learner && other.name != joiner) {
             let server = Range::prefix(registry::key::api_server(&format!("{}:", voter.name)));
@@ -157,26 +161,29 @@ impl Service {
                 ));
             }
         }
-        later(if obstacles.is_empty() {
+
+        retry_later(if obstacles.is_empty() {
             format!("{error}; if that lasts, run `orchestrator status` on a master")
         } else {
             format!("{}. This one then joins by itself", obstacles.join(". "))
         })
     }
 
-    /// A member that was alone has its port closed, and a URL that leads nowhere.
+    /// Opens this master's peer port and publishes its URL, which a member that was alone has not.
     async fn become_reachable(&self, port: &PeerPort, roster: &Roster) -> Result<(), Status> {
-        let own = roster.get(roster.own_id).ok_or_else(|| later("this master was removed"))?;
+        let own = roster.get(roster.own_id).ok_or_else(|| retry_later("this master was removed"))?;
         let failed = |why: &str| conflict(&format!("the master {}: {why}", own.name));
         let url = port.url().ok_or_else(|| failed("it has no address; give it --node-ip"))?;
         port.open().await.map_err(|error| failed(&format!("{error:#}")))?;
+
         let url = roster.free_url(own.id, &url);
         if own.peer_url != url {
-            self.store.member_update(own.id, &url).await.map_err(later)?;
+            self.store.member_update(own.id, &url).await.map_err(retry_later)?;
         }
         Ok(())
     }
 
+    /// Handles a PUT: records a member's new URL, and promotes it if it is a learner.
     async fn update(&self, request: &UpdateRequest) -> Result<(), Status> {
         let UpdateRequest { cluster_id, id, peer_url } = request;
         check_url(peer_url)?;
@@ -185,21 +192,23 @@ impl Service {
             return Err(conflict("the member belongs to another incarnation of the cluster"));
         }
         let member = roster.get(*id).ok_or_else(|| Status::expired("there is no such member"))?;
+
         if member.address() != peer_address(peer_url) {
             let vacated = ensure_vacated(&self.data_dir, self.api_port, *cluster_id, member).await;
             vacated.map_err(|duplicate| conflict(&duplicate.to_string()))?;
         }
         if member.peer_url != *peer_url {
-            self.store.member_update(*id, peer_url).await.map_err(later)?;
+            self.store.member_update(*id, peer_url).await.map_err(retry_later)?;
             logging::info!(name = member.name, peer_url, "a master has a new address");
         }
+
         if member.is_learner {
             self.store.member_promote(*id).await.map_err(|error| match error {
-                StoreError::Refused(_) => later(format!(
+                StoreError::Refused(_) => retry_later(format!(
                     "the data have not arrived yet; the other masters must be able to reach TCP {}",
                     peer_url.trim_start_matches("https://")
                 )),
-                error => later(error),
+                error => retry_later(error),
             })?;
             logging::info!(peer_url, "a new master has caught up and has a vote");
         }
@@ -218,8 +227,8 @@ fn check_url(peer_url: &str) -> Result<(), Status> {
     }
 }
 
-/// Without `Retry-After`, on which the client would repeat the request for long, and not say why.
-fn later(why: impl std::fmt::Display) -> Status {
+/// A 429 without `Retry-After`. With that header the client would retry for long, and not say why.
+fn retry_later(why: impl std::fmt::Display) -> Status {
     Status::new(429, "TooManyRequests", why.to_string())
 }
 

@@ -27,9 +27,9 @@ use crate::members::{LocalMember, read_roster, unreachable};
 
 const POLL: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_secs(2);
-/// A read that began before there was a leader may hang for longer than the election takes.
+/// The time limit of a read. One that began without a leader may hang for longer than the election.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// A wait is not worth a line before this: an election takes a second or two.
+/// The time after which a wait is explained to the user. An election takes a second or two.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
 
 /// The error of a learner that was removed before it had a vote. It may begin again.
@@ -53,6 +53,7 @@ impl LocalMember {
         if !api_servers.is_empty() {
             self.admit(&api_servers).await;
         }
+
         let listen = match &state {
             MemberState::Removed(why) => return Err(with_remedy(why)),
             MemberState::Alone => self.peer_port.standby(&self.data_dir),
@@ -63,6 +64,7 @@ impl LocalMember {
                 Some(self.peer_port.direct().await?)
             }
         };
+
         let mut initial_cluster = Vec::new();
         if state == MemberState::Joining {
             initial_cluster = self.ask_for_admission().await?;
@@ -70,7 +72,8 @@ impl LocalMember {
         Ok(Peering { name: self.name.clone(), listen, initial_cluster })
     }
 
-    /// Returns the names and peer URLs of all members, this one among them.
+    /// Asks a master to add this one as a learner. Returns the names and peer URLs of all members,
+    /// this one among them.
     async fn ask_for_admission(&self) -> anyhow::Result<Vec<(String, String)>> {
         let peer_url = self.peer_port.url();
         let peer_url = peer_url.ok_or_else(|| Waiting("this machine has no address".into()))?;
@@ -85,15 +88,20 @@ impl LocalMember {
             _ => Waiting(format!("{error:#}")).into(),
         });
         let admitted: Admitted = serde_json::from_value(answer.context(NotAdmitted)?)?;
+
         secrets_encrypt::key_file(&self.data_dir).import(admitted.encryption_config.as_deref())?;
         MemberState::Joining.record(&self.data_dir)?;
+
+        // A new learner must start empty, whatever an interrupted join has left.
         let store = self.data_dir.join(STORE);
         if store.exists() {
             let removed = std::fs::remove_dir_all(&store);
             removed.with_context(|| format!("cannot remove {}", store.display()))?;
         }
+
         let addresses = admitted.members.iter().filter_map(|member| member.address());
         self.admit(&Vec::from_iter(addresses.map(|address| address.to_string()))).await;
+
         // The store finds members by their URLs; the names need only differ.
         let named = admitted.members.into_iter().map(|member| match member.peer_url == peer_url {
             true => (self.name.clone(), member.peer_url),
@@ -108,6 +116,7 @@ impl LocalMember {
         if !self.is_embedded {
             return self.settle_remote(store).await;
         }
+
         let is_joining = MemberFile::read(&self.data_dir)?.state.is_joining();
         if is_joining {
             MemberState::Learner.record(&self.data_dir)?;
@@ -118,12 +127,14 @@ impl LocalMember {
             }
             self.peer_port.open().await?;
         }
+
         tokio::select! {
             () = self.await_quorum(store) => MemberState::Joined.record(&self.data_dir),
             failure = self.ask_others(store, is_joining) => failure.map(|never| match never {}),
         }
     }
 
+    /// Returns once this member is a voter in a quorum, and is listed with its present URL.
     async fn await_quorum(&self, store: &Store) {
         let mut backoff = Backoff::new(POLL, POLL_MAX);
         loop {
@@ -150,16 +161,19 @@ impl LocalMember {
             backoff.wait().await;
             let mut refusal = match self.masters.newest().await {
                 Ok(master) => self.announce(store, master).await?,
-                Err(error) => is_joining.then(|| format!("{error:#}")),
+                Err(error) if is_joining => Some(format!("{error:#}")),
+                Err(_) => None,
             };
             if began.elapsed() < PATIENCE {
                 continue;
             }
+
             if refusal.is_none()
                 && let Ok(roster) = read_roster(store, false).await
             {
                 refusal = Some(roster.describe_quorum(&unreachable(&roster).await));
             }
+
             let what = if is_joining { "a vote in the store" } else { "a quorum of the store" };
             let Some(why) = refusal else { continue };
             let line = format!("waiting for {what}: {why}");
@@ -177,6 +191,7 @@ impl LocalMember {
     async fn announce(&self, store: &Store, master: Answer) -> anyhow::Result<Option<String>> {
         let own = store.status().await?.header.unwrap_or_default();
         self.ensure_not_superseded(own.cluster_id, own.revision, &master)?;
+
         let Some(peer_url) = self.peer_port.url() else { return Ok(None) };
         let peer_url = master.roster.free_url(own.member_id, &peer_url);
         let request = UpdateRequest { cluster_id: own.cluster_id, id: own.member_id, peer_url };
@@ -197,6 +212,7 @@ impl LocalMember {
         if !master.roster.supersedes(cluster_id, revision) {
             return Ok(());
         }
+
         let why = format!("the cluster was restored or reset without it, at {}", master.server);
         let state = MemberState::Removed(why.clone());
         let api_servers = vec![master.server.clone()];
@@ -218,6 +234,7 @@ impl LocalMember {
             }
             anyhow::Ok(())
         };
+
         if let Err(error) = withdrawn.await {
             let line = format!("this master may still be a member, and count as failed: {error:#}");
             logging::warn!("{line}");

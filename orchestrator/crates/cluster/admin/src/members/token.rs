@@ -93,6 +93,7 @@ async fn create(
     let pin = join::authority(dir)?.context("the cluster has no CA yet")?;
     let ranges = Record::read(dir)?.map(|record| record.ranges()).unwrap_or_default();
     let server = own_address(dir, ranges)?;
+
     let token = Token { role, pin, bootstrap: BootstrapToken::generate() };
     // Expiry is stored in whole seconds.
     let expires = (!ttl.is_zero()).then(|| Timestamp::now() + ttl + Duration::from_millis(999));
@@ -110,6 +111,7 @@ async fn create(
     if role == Role::Master {
         writeln!(hints, "Whoever has this token can get all keys of the cluster.")?;
     }
+
     if server.ip() == ranges.bridge() {
         writeln!(hints, "warning: this machine has no address that other machines reach")?;
     } else if TcpStream::connect_timeout(&server, PROBE_TIMEOUT).is_err() {
@@ -150,7 +152,7 @@ async fn list(registry: &Registry) -> anyhow::Result<()> {
     Ok(std::io::stdout().write_all(base::table::render(rows).as_bytes())?)
 }
 
-/// Revokes all that exist, so that one mistake leaves no other token valid.
+/// Revokes all of `tokens` that exist before it fails, so that one typo leaves no other valid.
 async fn revoke(registry: &Registry, tokens: &[String]) -> anyhow::Result<()> {
     let mut unknown = Vec::new();
     for text in tokens {

@@ -10,7 +10,7 @@ use flags::SnapshotFlags;
 use registry::Registry;
 use store_client::Store;
 use volume_copies::backup::coverage::{self, Coverage, Finding, Subject};
-use volume_copies::backup::{Facts, KnownPlace, Report as MasterReport};
+use volume_copies::backup::{Facts, KnownPlace, Report as MasterReport, volumes};
 
 use crate::datastore::continuous::{LAG_MAX, LAG_NORMAL, Report};
 use crate::datastore::maintenance::uses_embedded_store;
@@ -36,7 +36,7 @@ pub(crate) async fn all(
     let mut lines = Vec::from_iter(overruled.map(|text| Health::Warning.line(SUBJECT, text)));
     if !flags.has_place() {
         // A cluster that was just started to try things needs no warning.
-        if !local.cluster.is_empty() || !volume_copies::backup::volumes(registry).await?.is_empty()
+        if !local.cluster.is_empty() || !volumes(registry).await?.is_empty()
         {
             let text = "backups are off, so all is lost with the machines; `up --backup-url` turns them on";
             lines.push(Health::Warning.line(SUBJECT, text));
@@ -62,6 +62,7 @@ pub(crate) async fn all(
         Coverage { place, policy: &policy, facts, reports: &reports, now: Timestamp::now() };
     lines.extend(coverage.findings().into_iter().map(line_of));
     lines.extend(shared_fate(place, data_dir, &reports));
+
     lines.sort_by_key(|line| {
         (line.subject, line.health != Health::Problem, line.health == Health::Ok)
     });
@@ -117,7 +118,8 @@ async fn changes(
     Ok(judge(&reports, &masters, leader, clocks.time_on(leader, Timestamp::now())))
 }
 
-/// `now` is by the clock of `leader`.
+/// The lines about the continuous backup, from the masters' reports. `now` is by the leader's
+/// clock.
 fn judge(
     reports: &BTreeMap<String, Report>,
     masters: &[&str],
@@ -151,6 +153,7 @@ fn judge(
     lines
 }
 
+/// The line that says how far the continuous backup is behind the store.
 fn progress(report: &Report, leader: &str, now: Timestamp) -> Line {
     let Report { place, is_writer, behind_since, error, .. } = report;
     let since = behind_since.and_then(|second| Timestamp::from_second(second).ok());

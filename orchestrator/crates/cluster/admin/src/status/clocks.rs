@@ -6,7 +6,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::status::{Health, Line};
 
-/// As etcd warns.
+/// The least skew that is reported. etcd warns from the same.
 const SKEW_NAMED: SignedDuration = SignedDuration::from_secs(1);
 /// Two machines that are this far off, in opposite directions, refuse each other's new tokens.
 const SKEW_HARMFUL: SignedDuration = SignedDuration::from_secs(30);
@@ -24,18 +24,18 @@ impl Skew {
         Self { least: theirs.duration_since(after), most: theirs.duration_since(before) }
     }
 
-    /// The part that no delay explains.
+    /// The part of the skew that no network delay explains.
     fn certain(self) -> SignedDuration {
         SignedDuration::ZERO.max(self.least).min(self.most)
     }
 }
 
-/// By the name or the address of the machine.
+/// The measured skews, by the name or the address of the machine.
 #[derive(Debug, Default)]
 pub(crate) struct Clocks(BTreeMap<String, Skew>);
 
 impl Clocks {
-    /// The first measurement of a machine counts.
+    /// Records a machine's skew, unless it has been measured before.
     pub(crate) fn note(&mut self, machine: &str, skew: Skew) {
         self.0.entry(machine.to_owned()).or_insert(skew);
     }
@@ -53,6 +53,7 @@ impl Clocks {
         let mut skews = Vec::from_iter(self.0.iter().map(|(name, skew)| (name, skew.certain())));
         skews.retain(|(_, skew)| skew.abs() >= SKEW_NAMED);
         skews.sort_by_key(|(_, skew)| skew.abs() < SKEW_HARMFUL);
+
         let line = |(name, skew): (&String, SignedDuration)| {
             let amount = api::time::human(skew.abs().as_secs());
             let direction = if skew.is_positive() { "ahead of" } else { "behind" };

@@ -18,7 +18,7 @@ use crate::status::{Health, Line};
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAKE_ROOM: &str = "delete files, or run `orchestrator image prune`";
 
-/// Starts the checks of disk and host. The result waits for their lines.
+/// Starts the checks of disk and host, and returns a function that waits for their lines.
 pub(crate) fn start_checks(data_dir: &Path, record: Option<Record>) -> impl FnOnce() -> Vec<Line> {
     let began = Instant::now();
     let (sender, receiver) = sync_channel(1);
@@ -46,6 +46,7 @@ fn checks(data_dir: &Path, record: Option<&Record>) -> Vec<Line> {
         let text = format!("it is full, so this master refuses new objects; {MAKE_ROOM}");
         lines.push(Health::Problem.line("disk", text));
     }
+
     let trace = record.and_then(|record| record.node.as_ref());
     let node = trace.map(|trace| Footprint::of(data_dir, Some(trace)));
     lines.extend(check::findings(data_dir, node.as_ref()).into_iter().map(|finding| {
@@ -55,8 +56,13 @@ fn checks(data_dir: &Path, record: Option<&Record>) -> Vec<Line> {
     lines
 }
 
+/// A problem if `folder` exists and a test write to it fails.
 fn refusal(folder: &Path) -> Option<Line> {
-    let error = folder.exists().then(|| write(folder))?.err()?;
+    if !folder.exists() {
+        return None;
+    }
+
+    let error = write(folder).err()?;
     let remedy = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => MAKE_ROOM,
         ErrorKind::PermissionDenied => "use sudo",

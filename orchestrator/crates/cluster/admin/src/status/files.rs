@@ -48,6 +48,7 @@ pub(crate) fn certificates(data_dir: &Path, now: Timestamp) -> Vec<Line> {
         let text = format!("cannot read {}: {error}; {remedy}", path.display());
         lines.push(Health::Problem.line("certificates", text));
     };
+
     let mut all = Vec::new();
     for folder in ["pki", join::MACHINE_FOLDER].map(|folder| data_dir.join(folder)) {
         let entries = fs::read_dir(&folder).and_then(Iterator::collect::<io::Result<Vec<_>>>);
@@ -58,6 +59,7 @@ pub(crate) fn certificates(data_dir: &Path, now: Timestamp) -> Vec<Line> {
             }
         }
     }
+
     lines.extend(most_urgent(&all, now));
     lines
 }
@@ -84,6 +86,7 @@ pub(crate) fn validity_period(pem: &[u8]) -> io::Result<[Timestamp; 2]> {
 fn most_urgent(all: &[Validity], now: Timestamp) -> Option<Line> {
     let (end, start, name) =
         all.iter().find(|(_, start, _)| *start > now).or_else(|| all.iter().min())?;
+
     let from = start.strftime("%F %R UTC");
     let until = end.strftime("%F");
     let (health, text) = if *start > now {
@@ -98,7 +101,7 @@ fn most_urgent(all: &[Validity], now: Timestamp) -> Option<Line> {
     Some(health.line("certificates", text))
 }
 
-/// Nothing where the folder is not used.
+/// The lines about the folder of manifests; none if it is not used.
 pub(crate) fn manifests(data_dir: &Path) -> Vec<Line> {
     const SUBJECT: &str = "manifests";
     match manifests::Summary::read(data_dir) {

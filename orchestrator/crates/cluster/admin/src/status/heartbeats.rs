@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Heartbeat {
     Alive,
-    /// Since this time, by the node's clock.
+    /// The node has not renewed its Lease since this time, by its own clock.
     Silent(Timestamp),
 }
 
@@ -46,6 +46,7 @@ pub(crate) async fn observe(
                 found.insert(name.to_owned(), heartbeat);
             }
         }
+
         if began.elapsed() >= WAIT || found.values().all(|heartbeat| *heartbeat == Heartbeat::Alive)
         {
             return Ok(found);
@@ -55,7 +56,8 @@ pub(crate) async fn observe(
     }
 }
 
-/// `span` reaches from the read that led to `so_far` until now.
+/// Updates a node's state from its Lease. A renewal between two reads proves it alive, and measures
+/// its clock. `span` reaches from the read that led to `so_far` until now.
 fn judge(
     node: &str,
     so_far: Option<Heartbeat>,

@@ -26,20 +26,21 @@ const SUBJECT: &str = "masters";
 
 #[derive(Debug, Default)]
 struct Master {
-    /// Of its API server.
+    /// The address of the master's API server.
     address: Option<SocketAddr>,
     version: Option<Version>,
-    /// It has a vote in the embedded store.
+    /// Whether the master has a vote in the embedded store.
     is_voter: bool,
+    /// Whether its API server has its key in the store.
     is_registered: bool,
-    /// `None` without an address.
+    /// The answer of its API server; `None` without an address.
     readiness: Option<Readiness>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Masters {
     by_name: BTreeMap<String, Master>,
-    /// The one that runs the controllers.
+    /// The master that runs the controllers.
     leader: Option<String>,
     /// Whether the keys were read. Without a quorum only the members are known.
     is_complete: bool,
@@ -65,6 +66,7 @@ impl Masters {
                     .insert(member.name, Master { address, is_voter: true, ..Master::default() });
             }
         }
+
         if has_quorum { self.read_keys(store).await } else { Ok(()) }
     }
 
@@ -72,6 +74,7 @@ impl Masters {
         for (name, version) in version::of_masters(store).await? {
             self.by_name.entry(name).or_default().version = Some(version);
         }
+
         for server in store.range(&Range::prefix(key::API_SERVERS)).await?.entries {
             let path = String::from_utf8_lossy(&server.key);
             let name = path.strip_prefix(key::API_SERVERS).and_then(|rest| rest.rsplit_once(':'));
@@ -80,6 +83,7 @@ impl Masters {
                 master.address = String::from_utf8_lossy(&server.value).parse().ok();
             }
         }
+
         let candidates = store.range(&Range::prefix(key::election("controllers"))).await?.entries;
         let leader = candidates.iter().min_by_key(|candidate| candidate.create_revision);
         self.leader = leader.map(|leader| String::from_utf8_lossy(&leader.value).into_owned());
@@ -87,11 +91,12 @@ impl Masters {
         Ok(())
     }
 
-    /// Asks each master itself.
+    /// Asks each master's API server for its readiness, and notes the skew of its clock.
     pub(crate) async fn ask(&mut self, tls: &Arc<TlsConfig>, clocks: &mut Clocks) {
         if self.by_name.len() < 2 {
             return;
         }
+
         let asked = self.by_name.iter_mut().map(|(name, master)| async move {
             let (readiness, skew) = readiness::ask(&master.address?.to_string(), tls).await;
             master.readiness = Some(readiness);
@@ -102,7 +107,8 @@ impl Masters {
         }
     }
 
-    /// Why this member has no leader. A reset splits a cluster whose majority lives.
+    /// The line for a member without a leader. It suggests a reset only if no majority answers,
+    /// since a reset splits a cluster whose majority lives.
     pub(crate) fn no_quorum(&self, clocks: &Clocks) -> Line {
         let answers = self.by_name.values().filter_map(|master| master.readiness.as_ref());
         let running =
@@ -120,12 +126,13 @@ impl Masters {
         Health::Problem.line("store", format!("{cause}. Pods keep running. {remedy}"))
     }
 
-    /// Nothing for a single master.
+    /// The lines about the masters and their quorum; none for a single master.
     pub(crate) fn judge(&self) -> Vec<Line> {
         let mut lines = Vec::new();
         if self.by_name.len() < 2 {
             return lines;
         }
+
         let mut up = Vec::new();
         for (name, master) in &self.by_name {
             match self.fault(name, master) {
@@ -133,6 +140,7 @@ impl Masters {
                 None => up.push(name.as_str()),
             }
         }
+
         if self.is_complete {
             let serve = format!("{} of {} serve ({})", up.len(), self.by_name.len(), up.join(", "));
             let leads = self.leader.as_ref().map(|leader| format!("; {leader} leads"));
@@ -143,6 +151,7 @@ impl Masters {
         lines
     }
 
+    /// Why a master does not serve, with the remedy; `None` if it serves.
     fn fault(&self, name: &str, master: &Master) -> Option<String> {
         const ASK_THERE: &str = "run `orchestrator status` there";
         let has_left = self.is_complete && !master.is_registered;
@@ -162,22 +171,30 @@ impl Masters {
         })
     }
 
+    /// A warning if the masters run different versions.
     fn upgrade(&self) -> Option<Line> {
         let versions =
             self.by_name.iter().filter_map(|(name, master)| Some((name, master.version.as_ref()?)));
         let (_, first) = versions.clone().next()?;
-        versions.clone().find(|(_, version)| *version != first)?;
+        if versions.clone().all(|(_, version)| version == first) {
+            return None;
+        }
+
         let all = Vec::from_iter(versions.map(|(name, version)| format!("{name} {version}")));
         Some(Health::Warning.line(SUBJECT, format!("an upgrade is unfinished: {}", all.join(", "))))
     }
 
-    /// `None` if the store runs apart from the masters.
+    /// The line that says how many more voters may fail; `None` if the store runs elsewhere.
     fn margin(&self, up: &[&str]) -> Option<Line> {
         let voters = Vec::from_iter(self.by_name.iter().filter(|(_, master)| master.is_voter));
+        if voters.is_empty() {
+            return None;
+        }
+
         let serving = voters.iter().filter(|(name, _)| up.contains(&name.as_str())).count();
         let majority = voters.len() / 2 + 1;
         let needed = format!("{majority} of {} members are needed", voters.len());
-        (!voters.is_empty()).then(|| match serving.saturating_sub(majority) {
+        Some(match serving.saturating_sub(majority) {
             0 => Health::Warning.line("quorum", format!("{needed}; none may fail")),
             spare => Health::Ok.line("quorum", format!("{needed}; {spare} may fail")),
         })

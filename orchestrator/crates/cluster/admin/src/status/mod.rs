@@ -78,6 +78,7 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
     }
     let record =
         record.with_context(|| format!("cannot read data directory {}", data_dir.display()))?;
+
     let holder = check::lock_holder(&data_dir);
     let membership = Membership::read(&data_dir).context("cannot read the membership")?;
     let as_node = membership.filter(|membership| membership.role == Role::Node);
@@ -86,6 +87,7 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
         print(&format!("{} {text}\n", data_dir.display()))?;
         return Ok(ExitCode::from(NOT_RUNNING));
     }
+
     let disk_and_host = disk::start_checks(&data_dir, record.clone());
     let mut lines = match (holder, &record) {
         (None, _) => vec![files::not_running(&data_dir)],
@@ -129,7 +131,8 @@ fn headline(data_dir: &Path, role: Role, verdict: &str) -> String {
     }
 }
 
-/// All output goes through here, since it quotes pods, users and other servers.
+/// Prints text with its control characters made harmless. All output goes through here, since it
+/// quotes pods, users and other servers.
 fn print(text: &str) -> std::io::Result<()> {
     std::io::stdout().write_all(base::text::printable_lines(text).as_bytes())
 }

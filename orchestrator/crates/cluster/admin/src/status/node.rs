@@ -28,11 +28,13 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
     let own = Credentials::read(data_dir).context("cannot read its certificates")?;
     let name = own.node_name().context("its certificate names no node")?;
     let tls = component_client::tls(&own.ca, &own.client_certificate, &own.key)?;
+
     let mut servers = Vec::from_iter(membership.masters.iter().map(ToString::to_string));
-    // It may be a load balancer, and the only way to the masters.
+    // The address at which the node joined may be a load balancer, and the only way in.
     servers.extend(membership.joined_at.clone().filter(|server| !servers.contains(server)));
     let shared = Arc::new(tls.clone());
     let answers = join_all(servers.iter().map(|server| readiness::ask(server, &shared))).await;
+
     let mut lines = Vec::new();
     let mut reached = Vec::new();
     let mut clocks = Clocks::default();
@@ -53,6 +55,7 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
             }
         }
     }
+
     if reached.is_empty() {
         let text = "none serves this node; its pods keep running. Run `orchestrator status` on a \
             master, and check firewall and MTU on the way there";
@@ -68,6 +71,7 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
     Ok(lines)
 }
 
+/// The lines about this machine's Node and its pods.
 async fn own_objects(client: &Client, name: &str) -> anyhow::Result<Vec<Line>> {
     let node = within(PROBE_TIMEOUT, get(client, &format!("/api/v1/nodes/{name}"))).await;
     let node = node.context("cannot read its Node")?;
@@ -76,6 +80,7 @@ async fn own_objects(client: &Client, name: &str) -> anyhow::Result<Vec<Line>> {
     let lease = async || Ok(Vec::from_iter(within(PROBE_TIMEOUT, get(client, &path)).await.ok()));
     let heartbeats = heartbeats::observe(lease, &mut Clocks::default()).await?;
     let mut lines = objects::node(&node, heartbeats.get(name).copied());
+
     let path = format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{name}");
     let pods = within(LIST_TIMEOUT, get(client, &path)).await?;
     let mut tally = PodTally::default();

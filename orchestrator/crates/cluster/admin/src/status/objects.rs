@@ -20,7 +20,7 @@ const QUOTA_PERCENT_HIGH: u64 = 80;
 const FAULT_WORDS: &str = "Pressure Unavailable Unreachable Unhealthy NotReady Problem Error Fail \
     Deadlock Readonly ReadOnly Corrupt Frequent Shutdown";
 
-/// `errors` are the store's alarms, and its lack of a leader.
+/// The lines about the store's size and its `errors`, which are alarms or the lack of a leader.
 pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
     const DEFRAGMENT: &str = "delete objects, then run `orchestrator defrag` on each master";
     let usage = match quota {
@@ -39,6 +39,7 @@ pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
         };
         Health::Problem.line("store", text)
     };
+
     if !errors.is_empty() {
         errors.iter().map(problem).collect()
     } else if quota > 0 && used > quota / 100 * QUOTA_PERCENT_HIGH {
@@ -53,7 +54,8 @@ pub(crate) fn is_silent(node: &Object) -> bool {
     node.condition("Ready").is_some_and(|ready| ready["status"] == "Unknown")
 }
 
-/// Anybody may add conditions. One whose type does not tell good from bad gives only a warning.
+/// The line for a Node's condition, unless that is healthy. Anybody may add conditions, so one
+/// whose type does not tell good from bad gives only a warning.
 fn fault(node: &str, condition: &Value) -> Option<Line> {
     let kind = condition["type"].as_str()?;
     let ends_well =
@@ -65,11 +67,13 @@ fn fault(node: &str, condition: &Value) -> Option<Line> {
         (_, true) => "is not",
         (_, false) => "may have",
     };
+
     let is_bad = FAULT_WORDS.split(' ').any(|word| kind.contains(word));
     let health = if is_good || is_bad { Health::Problem } else { Health::Warning };
     Some(health.line("node", format!("{node} {predicate} {kind}: {}", reason(condition))))
 }
 
+/// The lines about one Node: its heartbeat, its conditions, and whether it is cordoned.
 pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
     let name = node.name();
     let remedy = format!(
@@ -85,12 +89,14 @@ pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
         }
         _ => Some(format!("{name} has not reported yet")),
     };
+
     let mut lines = Vec::from_iter(silence.map(|text| Health::Problem.line("node", text)));
     if !is_silent(node) {
         lines.extend(
             node.items("/status/conditions").iter().filter_map(|condition| fault(name, condition)),
         );
     }
+
     if node.flag("/spec/unschedulable") {
         let text = format!("{name} takes no new pods; run: orchestrator uncordon {name}");
         lines.push(Health::Warning.line("node", text));
@@ -115,14 +121,14 @@ pub(crate) fn nodes_in_short(lines: Vec<Line>) -> Vec<Line> {
 /// Counts the pods that are fine, and has a line for each other one.
 #[derive(Default)]
 pub(crate) struct PodTally {
-    /// By the uid of their pod.
+    /// The warning Events, by the UID of their pod.
     warnings: BTreeMap<String, Warnings>,
     counts: BTreeMap<&'static str, usize>,
     lines: Vec<Line>,
 }
 
 impl PodTally {
-    /// All events must come before the first pod.
+    /// Remembers a warning about a pod. Call it for all Events before the first [`Self::add`].
     pub(crate) fn note_event(&mut self, event: &Object) {
         let text = |pointer| event.text(pointer).unwrap_or_default();
         if text("/type") == "Warning" && text("/involvedObject/kind") == "Pod" {
@@ -161,11 +167,13 @@ pub(crate) fn served_service(object: &Object) -> Option<Key> {
     if object.text("/spec/type") == Some("ExternalName") {
         return Some(object.key());
     }
+
     let service = object.label("kubernetes.io/service-name")?;
     let is_ready = |endpoint: &Value| endpoint["conditions"]["ready"] != false;
-    let namespace =
-        object.namespace().filter(|_| object.items("/endpoints").iter().any(is_ready))?;
-    Some(Key::namespaced(namespace, service))
+    if !object.items("/endpoints").iter().any(is_ready) {
+        return None;
+    }
+    Some(Key::namespaced(object.namespace()?, service))
 }
 
 /// One line for each Service of a configuration's webhooks that is not among `served`.
@@ -173,9 +181,13 @@ pub(crate) fn webhooks(kind: &Kind, configuration: &Object, served: &BTreeSet<Ke
     let line = |webhook: &Value| {
         let service = &webhook["clientConfig"]["service"];
         let service = Key::namespaced(service["namespace"].as_str()?, service["name"].as_str()?);
+        if served.contains(&service) {
+            return None;
+        }
+
         let text = format!("Service {service} has no ready endpoint");
         let remove = format!("orchestrator delete {} {}", kind.singular, configuration.name());
-        (!served.contains(&service)).then(|| match webhook["failurePolicy"].as_str() {
+        Some(match webhook["failurePolicy"].as_str() {
             Some("Ignore") => {
                 Health::Warning.line("webhooks", format!("{text}, so its webhook is skipped"))
             }
@@ -185,6 +197,7 @@ pub(crate) fn webhooks(kind: &Kind, configuration: &Object, served: &BTreeSet<Ke
             ),
         })
     };
+
     let mut lines = Vec::from_iter(configuration.items("/webhooks").iter().filter_map(line));
     lines.sort_by(|line, other| line.text.cmp(&other.text));
     lines.dedup();

@@ -22,7 +22,7 @@ use crate::status::masters::Masters;
 use crate::status::objects::{self, PodTally};
 use crate::status::readiness::{self, Readiness};
 use crate::status::volumes::VolumeTally;
-use crate::status::{Health, Line, heartbeats};
+use crate::status::{Health, Line, backup, heartbeats, security, sites};
 
 pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,6 +37,7 @@ struct Member {
     lines: Vec<Line>,
 }
 
+/// The lines about a running master and its cluster.
 pub(crate) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
     let tls = match client_tls(data_dir) {
         Ok(tls) => tls,
@@ -51,6 +52,7 @@ pub(crate) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
             return vec![problem("store", error.context(record.store.endpoints.join(","))), api];
         }
     };
+
     let mut clocks = Clocks::default();
     let mut masters = Masters::default();
     let (written, read) = tokio::join!(
@@ -58,6 +60,7 @@ pub(crate) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
         within(PROBE_TIMEOUT, masters.read(&store, data_dir, has_leader))
     );
     masters.ask(&tls, &mut clocks).await;
+
     if !has_leader {
         lines.push(masters.no_quorum(&clocks));
     }
@@ -67,6 +70,7 @@ pub(crate) async fn all(data_dir: &Path, record: &Record) -> Vec<Line> {
     lines
         .extend(read.err().map(|error| problem("masters", error.context("cannot read the store"))));
     lines.extend(masters.judge());
+
     if can_read {
         let left = async { Ok(join::rotation::warnings(&store, data_dir).await?) };
         match within(PROBE_TIMEOUT, left).await {
@@ -89,16 +93,17 @@ async fn stored(
 ) -> Vec<Line> {
     let (settings, security, leaders, nodes, webhooks, volumes) = tokio::join!(
         within(LIST_TIMEOUT, settings(registry.store())),
-        within(LIST_TIMEOUT, crate::status::security::all(registry, data_dir)),
+        within(LIST_TIMEOUT, security::all(registry, data_dir)),
         within(LIST_TIMEOUT, leaders(registry, data_dir.join(HUB_FILE).exists())),
         within(LIST_TIMEOUT + heartbeats::WAIT, nodes(registry, record.node.is_some(), clocks)),
         within(LIST_TIMEOUT, webhooks(registry)),
         within(LIST_TIMEOUT, volumes(registry))
     );
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
-    let sites = within(LIST_TIMEOUT, crate::status::sites::all(registry, data_dir)).await;
+    let sites = within(LIST_TIMEOUT, sites::all(registry, data_dir)).await;
     let backups =
-        within(LIST_TIMEOUT, crate::status::backup::all(registry, data_dir, clocks)).await;
+        within(LIST_TIMEOUT, backup::all(registry, data_dir, clocks)).await;
+
     [
         ("settings", settings),
         ("security", security),
@@ -106,7 +111,7 @@ async fn stored(
         ("node", nodes),
         ("pods", pods),
         ("webhooks", webhooks),
-        (crate::status::sites::SUBJECT, sites),
+        (sites::SUBJECT, sites),
         ("volumes", volumes),
         ("backup", backups),
     ]
@@ -119,6 +124,7 @@ pub(crate) fn problem(subject: &'static str, error: anyhow::Error) -> Line {
     Health::Problem.line(subject, format!("{error:#}"))
 }
 
+/// Gives a request a time limit.
 pub(crate) fn within<T>(
     limit: Duration,
     request: impl Future<Output = anyhow::Result<T>>,
@@ -143,6 +149,7 @@ async fn member(access: &StoreAccess) -> anyhow::Result<Member> {
         .map(|path| path.as_deref().map(read).transpose());
     let identity = cert?.zip(key?);
     let store = Store::connect(&access.endpoints, ca?.map(|ca| Tls { ca, identity }).as_ref())?;
+
     let status = store.status().await?;
     let [used, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
     let lines = objects::store(used, quota, &status.errors);
@@ -184,10 +191,12 @@ pub(crate) fn unprobed_network(settings: &join::Settings) -> Option<Line> {
     (settings.transport == join::Transport::Cni).then(|| Health::Warning.line("pod network", text))
 }
 
+/// A problem for each component without a leader. A federation's hub runs no scheduler.
 async fn leaders(registry: &Registry, is_hub: bool) -> anyhow::Result<Vec<Line>> {
     let mut lines = Vec::new();
     let began = Instant::now();
-    for name in std::iter::once("controllers").chain((!is_hub).then_some("scheduler")) {
+    let components: &[&str] = if is_hub { &["controllers"] } else { &["controllers", "scheduler"] };
+    for &name in components {
         while !registry.is_running(name).await? {
             if began.elapsed() >= ELECTION_WAIT {
                 let text = format!("no master runs the {name}; if that lasts, their logs say why");
@@ -221,13 +230,16 @@ async fn nodes(
     let mut reporting = BTreeSet::new();
     let mut nodes = Vec::new();
     let keep = |mut node: Object| {
-        reporting.extend((!objects::is_silent(&node)).then(|| node.name().to_owned()));
-        // Most of a Node's size.
+        if !objects::is_silent(&node) {
+            reporting.insert(node.name().to_owned());
+        }
+        // These fields are most of a Node's size, and are not needed.
         node.remove("/metadata/managedFields");
         node.remove("/status/images");
         nodes.push(node);
     };
     each(registry, &kinds::NODE, keep).await?;
+
     let leases = async || {
         let all = ListOptions::default();
         let mut leases =
@@ -236,6 +248,7 @@ async fn nodes(
         Ok(leases)
     };
     let heartbeats = heartbeats::observe(leases, clocks).await?;
+
     let judge = |node: &Object| objects::node(node, heartbeats.get(node.name()).copied());
     let mut lines = objects::nodes_in_short(nodes.iter().flat_map(judge).collect());
     if lines.is_empty() && is_expected {
@@ -248,6 +261,7 @@ async fn pods(registry: &Registry, clocks: &Clocks) -> anyhow::Result<Vec<Line>>
     // Only an event says why a pod is not starting.
     let mut tally = PodTally::default();
     each(registry, &kinds::EVENT, |event| tally.note_event(&event)).await?;
+
     let now = Timestamp::now();
     // The times in a pod's status are by its node's clock.
     let time_of =
@@ -259,10 +273,13 @@ async fn pods(registry: &Registry, clocks: &Clocks) -> anyhow::Result<Vec<Line>>
 async fn volumes(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     let mut tally = VolumeTally::default();
     each(registry, &kinds::PERSISTENT_VOLUME, |volume| tally.add(&volume)).await?;
+
     let mut reporting = BTreeSet::new();
     if tally.has_bound() {
         let note = |node: Object| {
-            reporting.extend((!objects::is_silent(&node)).then(|| node.name().to_owned()));
+            if !objects::is_silent(&node) {
+                reporting.insert(node.name().to_owned());
+            }
         };
         each(registry, &kinds::NODE, note).await?;
     }
@@ -275,6 +292,7 @@ async fn webhooks(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     let mut note = |object: Object| served.extend(objects::served_service(&object));
     each(registry, &kinds::ENDPOINT_SLICE, &mut note).await?;
     each(registry, &kinds::SERVICE, &mut note).await?;
+
     for kind in [&kinds::MUTATING_WEBHOOK_CONFIGURATION, &kinds::VALIDATING_WEBHOOK_CONFIGURATION] {
         each(registry, kind, |object| lines.extend(objects::webhooks(kind, &object, &served)))
             .await?;

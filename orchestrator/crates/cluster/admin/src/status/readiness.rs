@@ -19,9 +19,9 @@ const DATE_PRECISION: SignedDuration = SignedDuration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Readiness {
     Ready,
-    /// With the checks that fail.
+    /// The server answers, but is not ready for this reason.
     Unready(String),
-    /// With the error.
+    /// The request has failed with this error.
     Unreachable(String),
 }
 
@@ -35,7 +35,9 @@ pub(crate) async fn ask(server: &str, tls: &Arc<TlsConfig>) -> (Readiness, Optio
     {
         return (Readiness::Unreachable(format!("{error:#}")), None);
     }
-    // No credential is sent, and only the time is taken from the answer.
+
+    // A wrong clock may be why the certificate is invalid, so ask again without verifying it. No
+    // credential is sent, and only the time is taken from the answer.
     let unverified = within(PROBE_TIMEOUT, get(server, base::tls::unverified::client())).await;
     let why = "its certificate is not valid by this machine's clock".to_owned();
     (Readiness::Unready(why), unverified.ok().and_then(|(_, skew)| skew))
@@ -46,6 +48,7 @@ async fn get(server: &str, tls: Arc<TlsConfig>) -> anyhow::Result<(Readiness, Op
     let direct = Direct::connect(server, tls).await?;
     let before = Timestamp::now() - DATE_PRECISION;
     let response = direct.send(request, RESPONSE_BYTES_MAX).await.context("/readyz")?;
+
     let date = response.headers().get(header::DATE);
     let date = date.and_then(|date| DateTimeParser::new().parse_timestamp(date.as_bytes()).ok());
     let text = String::from_utf8_lossy(response.body());

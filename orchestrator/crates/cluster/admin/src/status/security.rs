@@ -21,6 +21,7 @@ pub(crate) async fn all(registry: &Registry, data_dir: &Path) -> anyhow::Result<
     let mut lines = Vec::from_iter(security.summary().map(|text| Health::Ok.line(SUBJECT, text)));
     let unaware = security.unaware_masters(registry.store()).await?;
     lines.extend(unaware.iter().map(|text| Health::Problem.line(SUBJECT, text)));
+
     if security.is_hardened {
         lines.push(encryption(data_dir)?);
         lines.push(seccomp(registry).await?);
@@ -28,6 +29,7 @@ pub(crate) async fn all(registry: &Registry, data_dir: &Path) -> anyhow::Result<
     if let Some(log) = host::data_dir::audit_log(data_dir) {
         lines.push(Health::Ok.line(SUBJECT, format!("this master's audit log goes to {log}")));
     }
+
     let pods = registry.pods_below_default(&security.admission.pod_security).await?;
     lines.extend(pods.iter().map(|text| Health::Warning.line(SUBJECT, text)));
     Ok(lines)
@@ -48,14 +50,19 @@ async fn seccomp(registry: &Registry) -> anyhow::Result<Line> {
     each(registry, &NODE, |node| {
         if node.label(SECCOMP_LABEL).is_none() {
             count += 1;
-            names.extend((count <= NAMES_MAX).then(|| node.name().to_owned()));
+            if count <= NAMES_MAX {
+                names.push(node.name().to_owned());
+            }
         }
     })
     .await?;
     if count == 0 {
         return Ok(Health::Ok.line(SUBJECT, "all nodes use default seccomp"));
     }
-    names.extend((count > NAMES_MAX).then(|| format!("and {} more", count - NAMES_MAX)));
+
+    if count > NAMES_MAX {
+        names.push(format!("and {} more", count - NAMES_MAX));
+    }
     let text = format!(
         "these nodes do not report default seccomp: {}. They have --seccomp-default=false or an \
          earlier release, or have not followed the cluster yet",

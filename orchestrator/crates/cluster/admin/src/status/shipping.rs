@@ -12,7 +12,7 @@ const SUBJECT: &str = "log sinks";
 /// A sink may restart for this long before that is a problem.
 const PATIENCE: SignedDuration = SignedDuration::from_secs(30);
 
-/// Nothing without `--log-sink`.
+/// The lines about each log sink; none without `--log-sink`.
 pub(crate) fn all(data_dir: &Path, now: Timestamp) -> Vec<Line> {
     match Report::read_all(data_dir) {
         Ok(reports) => reports.iter().flat_map(|report| judge(report, now)).collect(),
@@ -34,6 +34,7 @@ fn judge(report: &Report, now: Timestamp) -> Vec<Line> {
             (Health::Problem, format!("shipping to {sink} has stood still for {age}: {why}"))
         }
     };
+
     let mut lines = vec![health.line(SUBJECT, text)];
     if *dropped > 0 {
         let text = format!("lines rejected by {sink}: {dropped}, last of {last_dropped}");

@@ -29,13 +29,14 @@ impl VolumeTally {
         !self.by_node.is_empty()
     }
 
-    /// `reporting` are the nodes that exist and are not silent.
+    /// A warning for each node that has bound volumes and is not `reporting`: it is gone or silent.
     pub(crate) fn lines(self, reporting: &BTreeSet<String>) -> Vec<Line> {
         let mut lines = Vec::new();
         for (node, count) in self.by_node.iter().filter(|(node, _)| !reporting.contains(*node)) {
+            let volumes = if *count == 1 { "volume" } else { "volumes" };
             let text = format!(
-                "node {node} is unreachable and holds {count} of the volumes; if it is gone for good, run: \
-                 orchestrator volume recover --node {node}"
+                "node {node} is unreachable and holds {count} {volumes}; if it is gone for good, \
+                 run: orchestrator volume recover --node {node}"
             );
             lines.push(Health::Warning.line(SUBJECT, text));
         }

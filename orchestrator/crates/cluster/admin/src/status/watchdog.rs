@@ -17,10 +17,10 @@ use crate::status::{disk, print, table};
 
 /// The child's program name. Its arguments are `status --data-dir DIR`.
 pub const CHILD: &str = "orchestrator-status";
-/// More than the deadlines of all requests together.
+/// The child's time limit, which exceeds the deadlines of all its requests together.
 const TIMEOUT: Duration = Duration::from_secs(75);
 
-/// The parent's side.
+/// The parent's side: starts the child, and relays its report and exit code.
 pub fn run(data_dir: &Path) -> anyhow::Result<ExitCode> {
     let (output, input) = io::pipe()?;
     let mut child = Command::new("/proc/self/exe")
@@ -32,6 +32,7 @@ pub fn run(data_dir: &Path) -> anyhow::Result<ExitCode> {
         .stderr(input)
         .spawn()
         .context("cannot start the checks")?;
+
     let (sender, receiver) = sync_channel(1);
     std::thread::spawn(move || sender.send(relay(output)));
     receiver.recv_timeout(TIMEOUT).unwrap_or_else(|_| {
@@ -46,6 +47,7 @@ fn relay(output: impl Read) -> anyhow::Result<ExitCode> {
     let mut output = BufReader::new(output);
     let report = output.by_ref().split(0).next().transpose()?.unwrap_or_default();
     io::stdout().write_all(&report)?;
+
     let mut code = [0];
     output.read_exact(&mut code).context("the checks have ended without a result")?;
     match output.split(0).next().transpose()?.filter(|error| !error.is_empty()) {

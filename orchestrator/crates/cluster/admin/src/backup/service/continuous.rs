@@ -79,6 +79,7 @@ impl Service {
         loop {
             let now = wanted.borrow_and_update().clone();
             backend.set_backup(now.as_ref().map(|(backup, _)| backup)).await;
+
             let report = async {
                 if let Some((backup, catalog)) = &now {
                     return self.report_changes(backend, backup, catalog).await;
@@ -109,7 +110,7 @@ impl Service {
             // A restore finds the changes by the catalog, so they count as saved once it names them.
             let status = backend.backup_status().unwrap_or_default();
             if status.timeline != listed_timeline
-                && list(catalog, status.timeline.as_ref()).await.is_ok()
+                && record_in_catalog(catalog, status.timeline.as_ref()).await.is_ok()
             {
                 listed_timeline.clone_from(&status.timeline);
             }
@@ -120,6 +121,7 @@ impl Service {
             let since = Timestamp::now().checked_sub(status.lag).unwrap_or_default().as_second();
             let known = published.as_ref().and_then(|last| last.behind_since);
             let since = known.filter(|known| known.abs_diff(since) <= 1).unwrap_or(since);
+
             let keys = self.continuous.keys.lock().clone();
             let now = Report {
                 place: backup.place.url(""),
@@ -144,7 +146,7 @@ impl Service {
 }
 
 /// Records in the catalog which of the store's timelines gets the changes now.
-async fn list(catalog: &Catalog, changes: Option<&String>) -> anyhow::Result<()> {
+async fn record_in_catalog(catalog: &Catalog, changes: Option<&String>) -> anyhow::Result<()> {
     let Some(changes) = changes else { return Ok(()) };
     let make_last = |next: &mut Heartbeat| {
         next.changes.retain(|earlier| earlier != changes);

@@ -30,10 +30,10 @@ use crate::backup::master::list_snapshot;
 use crate::datastore::maintenance;
 
 const DIGEST_CHARS: usize = 8;
-/// Between two looks at the sizes and times of the files.
+/// The interval at which the sizes and times of the files are checked.
 const POLL: Duration = Duration::from_secs(1);
-/// Between two looks at the catalog, and so between two snapshots with the same keys: manifests may
-/// change often.
+/// The interval at which the catalog is checked. It is also the least time between two snapshots
+/// with the same keys, since manifests may change often.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
@@ -89,6 +89,7 @@ impl KeySnapshots<'_> {
         }
     }
 
+    /// Saves a snapshot if the files differ from those in this master's last one.
     async fn turn(
         &self,
         checked: &mut Option<Checked>,
@@ -99,6 +100,8 @@ impl KeySnapshots<'_> {
         if recent.is_some_and(|last| last.stamps == stamps) {
             return Ok(());
         }
+
+        // New keys are saved at once. Other changes wait for the end of the interval.
         let mut digests = self.with_files(|files| Ok(Digests::of(&files))).await?;
         if recent.is_some_and(|last| last.digests.keys == digests.keys) {
             return Ok(());
@@ -130,11 +133,13 @@ impl KeySnapshots<'_> {
         tokio::task::spawn_blocking(move || work(contents::files(&data_dir, &settings)?)).await?
     }
 
-    /// Returns the digests of the files that it has saved.
+    /// Saves and lists a snapshot, and returns the digests of its files.
     async fn save(&self) -> anyhow::Result<Digests> {
         let Run { service, master, .. } = self.run;
         self.catalog.ensure_owned().await?;
         let manifest = master.manifest(&service.store).await?;
+
+        // The lock keeps the keys from changing between the digests and the snapshot.
         let lock = maintenance::lock(&master.data_dir).await?;
         let digests = self.with_files(|files| Ok(Digests::of(&files))).await?;
         let name = manifest.file_name(&digests.base_name())?;
@@ -171,7 +176,9 @@ impl Digests {
     fn of(files: &[Included]) -> Self {
         let mut files = Vec::from_iter(files);
         files.sort();
-        let [mut keys, mut others] = [Sha256::new(), Sha256::new()];
+
+        let mut keys = Sha256::new();
+        let mut others = Sha256::new();
         let pki = std::path::Path::new(contents::DATA).join(PKI);
         for (name, path) in files {
             let digest = if name.starts_with(&pki) { &mut keys } else { &mut others };
@@ -179,6 +186,7 @@ impl Digests {
             // The save names a file that cannot be read.
             digest.update(Sha256::digest(std::fs::read(path).unwrap_or_default()));
         }
+
         let [keys, others] =
             [keys, others].map(|digest| hex::encode(&digest.finalize()[..DIGEST_CHARS / 2]));
         Self { keys, others }

@@ -89,7 +89,10 @@ impl Service {
         let defaults = flags.destination_after_restore()?;
         // The only master has not joined anybody, so at its first start all its flags count.
         let is_alone = join::masters(&self.store).await?.len() <= 1;
-        let last = before.given.clone().or_else(|| is_alone.then(Values::new));
+        let last = match before.given.clone() {
+            None if is_alone => Some(Values::new()),
+            last => last,
+        };
         let apply = |values: &mut Values| {
             settings::apply(values, &given, last.as_ref());
             for (flag, value) in &defaults {
@@ -105,7 +108,7 @@ impl Service {
             self.settle_passphrase(&self.master(&local)?).await;
         }
         local.cluster = settings::update(&self.store, &apply).await?;
-        self.keep(&local);
+        self.write_local(&local);
 
         // What the last run has reported must not stand for this one. A full store takes no report,
         // and must start all the same.
@@ -132,15 +135,15 @@ impl Service {
                 };
                 logging::info!("another master has changed the backup settings");
                 self.continuous.stop();
-                self.keep(&local);
+                self.write_local(&local);
             }
         };
         let _: Option<Infallible> = context.token().run_until_cancelled(follow).await;
         Ok(())
     }
 
-    /// Comes before the other masters learn of a new place, since they may have a former passphrase.
-    /// The heartbeat reports a failure.
+    /// Fixes the passphrase of a new place before the other masters learn of that place, since they
+    /// may still have a former one. A failure is left for the heartbeat to report.
     async fn settle_passphrase(&self, master: &Master) {
         if let Ok(place) = master.flags.places.place(&master.data_dir)
             && master.flags.has_place()
@@ -150,6 +153,7 @@ impl Service {
         }
     }
 
+    /// Waits until the cluster's backup settings differ from `known`, and returns them.
     async fn changed_settings(&self, known: &Values) -> Values {
         let key = Range::key(settings::KEY);
         loop {
@@ -181,6 +185,7 @@ impl Service {
     async fn prepare<'a>(&'a self, local: &Local, context: &'a Context) -> anyhow::Result<Run<'a>> {
         let master = self.master(local)?;
         self.reset_report(&master, local);
+
         let mut backups = self.backups_of(&master).await;
         if let Ok(Some(backups)) = &mut backups {
             self.report.lock().is_on_own_disk = backups.is_on_own_disk;
@@ -188,13 +193,14 @@ impl Service {
             backups.running =
                 Some((context.plain.separate(), Nodes::new(context.registry.clone())));
         }
+
         let sources = master.sources(&self.store, backups).await?;
         self.sources.send_replace(Some(sources.clone()));
         let timeline = watch::Sender::new(None);
         Ok(Run { service: self, context, master, sources, timeline, volumes: Scheduler::default() })
     }
 
-    /// Off the runtime, since it measures a folder that may be on a network that hangs.
+    /// Calls [`Master::backups`] on a blocking thread: the folder may be on a network that hangs.
     async fn backups_of(&self, master: &Master) -> anyhow::Result<Option<Backups>> {
         let master = master.clone();
         let store = self.store.clone();
@@ -221,8 +227,9 @@ impl Service {
         Settings { private_registry, config: config.flags.snapshots.config.clone() }
     }
 
-    /// A master must be able to start on a full disk.
-    fn keep(&self, local: &Local) {
+    /// Writes the settings to the data directory. A failure is only logged, since a master must be
+    /// able to start on a full disk.
+    fn write_local(&self, local: &Local) {
         if let Err(error) = local.write(&self.config.data_dir) {
             logging::warn!("{error:#}");
         }
@@ -256,7 +263,8 @@ impl Service {
 }
 
 impl Run<'_> {
-    /// Returns once a master that had no way to the place has one.
+    /// Runs all backup work. It returns only when a place that could not be configured becomes
+    /// usable, so that the caller prepares a new run.
     async fn run(&self) {
         let in_place = async {
             match &self.sources.backups {
@@ -270,6 +278,7 @@ impl Run<'_> {
                 }
             }
         };
+
         tokio::select! {
             biased;
             () = in_place => {}
@@ -284,6 +293,7 @@ impl Run<'_> {
         self.sources.backups.as_ref()?.as_ref().ok()
     }
 
+    /// Writes the heartbeats, and restarts the work on the timeline whenever that changes.
     #[tasks::boxed]
     async fn write_place(&self, backups: &Backups) -> Infallible {
         let mut timeline = self.timeline.subscribe();
@@ -300,16 +310,17 @@ impl Run<'_> {
                 }
             }
         };
-        let observe = |beaten| self.observe_heartbeat(beaten);
+
+        let observe = |result| self.observe_heartbeat(result);
         tokio::select! {
             never = backups.beat(&observe) => never,
             never = write => never,
         }
     }
 
-    fn observe_heartbeat(&self, beaten: anyhow::Result<Catalog>) {
-        self.service.note_result(BACKING_UP, &beaten);
-        let catalog = match beaten {
+    fn observe_heartbeat(&self, result: anyhow::Result<Catalog>) {
+        self.service.note_result(BACKING_UP, &result);
+        let catalog = match result {
             Ok(catalog) => Some(catalog),
             Err(error) if error.is::<Refused>() => None,
             // All other work goes on through an outage, and retries by itself.
@@ -340,6 +351,7 @@ impl Run<'_> {
         if self.sources.restored_from.is_none() {
             return pending().await;
         }
+
         let folder = self.master.data_dir.join(PUSHED_IMAGES);
         let spare_bytes = self.master.spare_bytes(&folder);
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use backup_state::settings::Local;
 use flags::snapshots::SnapshotFlags;
 use volume_copies::backup::coverage::{Coverage, Finding, Health, Subject};
-use volume_copies::backup::{Facts, Report};
+use volume_copies::backup::{Facts, Report, export_metrics};
 
 use super::{Run, Service};
 use crate::backup::master::Master;
@@ -22,7 +22,10 @@ impl Service {
     /// Records why an activity fails, or with `None` that it works. A new failure is logged.
     pub(super) fn note(&self, activity: &str, failure: Option<String>) {
         let failures = &mut self.report.lock().failures;
-        let Some(cause) = failure else { return drop(failures.remove(activity)) };
+        let Some(cause) = failure else {
+            failures.remove(activity);
+            return;
+        };
         if !failures.contains_key(activity) {
             logging::warn!("cannot {activity}: {cause}");
         }
@@ -73,8 +76,10 @@ impl Run<'_> {
         }
     }
 
+    /// Writes the report to the store, and updates the metrics.
     async fn publish(&self, report: &Report) -> anyhow::Result<()> {
         report.publish(&self.service.store, &self.master.name).await?;
+
         let mut findings = Vec::new();
         if self.master.flags.has_place() {
             let coverage = Coverage {
@@ -90,7 +95,7 @@ impl Run<'_> {
             let text = "the continuous backup fails".to_owned();
             findings.push(Finding { subject: Subject::Objects, health: Health::Problem, text });
         }
-        volume_copies::backup::export_metrics(self.context, findings);
+        export_metrics(self.context, findings);
         Ok(())
     }
 }

@@ -35,9 +35,10 @@ const LEDGER: &str = "snapshot-schedule.json";
 /// A sleep does not notice a suspend or a change of the clock, so none is longer than this.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 const RETRY_MIN: Duration = Duration::from_secs(5);
-/// Shorter than the life of an Event, so that a lasting failure stays visible.
+/// The longest retry pause. It is shorter than an Event's life, so a lasting failure stays visible.
 const RETRY_MAX: Duration = Duration::from_mins(10);
-/// A bucket that hangs must not keep a snapshot from the master's own folder.
+/// The time limit for opening the place. After it the snapshot still goes to the master's own
+/// folder.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest that a snapshot waits for volumes, and the age up to which it reuses their versions.
 const PATIENCE_MAX: Duration = Duration::from_mins(5);
@@ -105,6 +106,7 @@ impl Snapshotter<'_> {
         self.ledger.until_due(&self.schedule, Timestamp::now())
     }
 
+    /// Saves, uploads and lists, as far as each is due.
     async fn turn(&mut self) -> anyhow::Result<()> {
         let is_scheduled = self.until_due().is_zero();
         let is_due = is_scheduled || self.timeline_lacks_snapshot().await?;
@@ -116,6 +118,7 @@ impl Snapshotter<'_> {
             Err(error) if error.is::<Refused>() => return Err(error),
             catalog => catalog,
         };
+
         let mut no_pruning = None;
         if let (Some(backups), Ok(Some(catalog))) = (self.run.backups(), &catalog) {
             if is_scheduled && backups.policy.has_volumes {
@@ -167,6 +170,7 @@ impl Snapshotter<'_> {
         opened.with_context(|| format!("{} does not answer", backups.place.url()))?.map(Some)
     }
 
+    /// Asks for new versions of the volumes, and waits for them for a limited time.
     async fn await_volumes(&self) {
         let now = Timestamp::now();
         let half_a_turn = now.duration_since(self.ledger.reuse_since(&self.schedule, now));
@@ -221,7 +225,8 @@ impl Snapshotter<'_> {
         Ok(())
     }
 
-    /// A snapshot from before the passphrase was set must not reach the bucket.
+    /// Whether a snapshot still exists, and is encrypted exactly if the cluster has a passphrase.
+    /// One from before the passphrase was set must not reach the bucket.
     async fn is_uploadable(&self, name: &str) -> anyhow::Result<bool> {
         if !self.is_in_folder(name).await {
             return Ok(false);
@@ -235,7 +240,10 @@ impl Snapshotter<'_> {
     fn unlisted(&mut self) -> Option<&mut Vec<String>> {
         let flags = &self.run.master.flags;
         let Ledger { local, s3, .. } = &mut self.ledger;
-        flags.has_place().then_some(if flags.places.has_s3() { s3 } else { local })
+        if !flags.has_place() {
+            return None;
+        }
+        Some(if flags.places.has_s3() { s3 } else { local })
     }
 
     /// Hands the snapshots in the place over to the catalog, whose retention then applies.
@@ -244,12 +252,15 @@ impl Snapshotter<'_> {
         let in_place = backups.place.location.list().await?;
         let entries = catalog.stored.snapshot_entries().await?;
         let of_others = catalog.listed_by_others().await?;
+
         while let Some(name) = self.unlisted().and_then(|names| names.first().cloned()) {
             // The ledger may be from before a change of place, a restore or a clone.
             let id = Snapshot::data_id(&name);
             let listed = entries.iter().find(|entry| entry.data_id() == id);
-            let is_ours = listed
-                .map_or_else(|| !of_others.contains(&id), |it| it.timeline == catalog.timeline);
+            let is_ours = match listed {
+                Some(entry) => entry.timeline == catalog.timeline,
+                None => !of_others.contains(&id),
+            };
             if is_ours && in_place.iter().any(|file| file.name == name) {
                 let manifest = self.manifest_of(&name, listed.and_then(|it| it.snapshot()))?;
                 let path = self.folder.join(&name);
@@ -262,7 +273,10 @@ impl Snapshotter<'_> {
                     list_snapshot(catalog, Origin::ScheduledSnapshot, &manifest, copy).await?;
                 }
             }
-            self.unlisted().map(|names| names.remove(0));
+
+            if let Some(names) = self.unlisted() {
+                names.remove(0);
+            }
         }
         Ok(())
     }
@@ -279,7 +293,7 @@ impl Snapshotter<'_> {
         }))
     }
 
-    /// True also when the folder cannot be read.
+    /// Whether the master's own folder has the snapshot. It is assumed to if it cannot be read.
     async fn is_in_folder(&self, name: &str) -> bool {
         tokio::fs::try_exists(self.folder.join(name)).await.unwrap_or(true)
     }

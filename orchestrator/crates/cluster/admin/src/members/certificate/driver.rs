@@ -19,12 +19,12 @@ const POLL: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The least time that one attempt at a step gets.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
-/// For extension API servers to see the new CAs in their ConfigMap.
+/// The time for extension API servers to see the new CAs in their ConfigMap.
 const PUBLISH: Duration = Duration::from_secs(2);
-/// client-go reads its token again within a minute.
+/// The default grace period if pods get new tokens. client-go rereads its token within a minute.
 const GRACE_FOR_PODS: Duration = Duration::from_secs(60);
 const GRACE: Duration = Duration::from_secs(5);
-/// API servers and stores have closed the connections of old credentials by then.
+/// The time in which API servers and stores close the connections of old credentials.
 const DRAIN: Duration = Duration::from_secs(4);
 /// How many machines a message names.
 const NAMED_MAX: usize = 20;
@@ -36,6 +36,7 @@ pub(super) async fn run(scope: Scope, flags: &Flags) -> anyhow::Result<()> {
         progress.print("There is no former CA to retire.");
         return Ok(());
     };
+
     let renews_pods = scope.includes(Scope::TokenKey) && cluster.has_pods().await?;
     let grace = flags.grace_period.unwrap_or(if renews_pods { GRACE_FOR_PODS } else { GRACE });
     let mut driver = Driver { flags, rotation, grace };
@@ -46,6 +47,7 @@ pub(super) async fn run(scope: Scope, flags: &Flags) -> anyhow::Result<()> {
         }
         bail!("{error:#}\nThe cluster works, but {}.", driver.rotation.unfinished());
     }
+
     progress.print(summary(scope));
     let data_dir = flags.target.data_dir()?;
     if scope == Scope::Ca && key_file(&data_dir).path().exists() {
@@ -100,6 +102,7 @@ impl Driver<'_> {
         if scope == Scope::Ca {
             self.wait(Step::Members).await?;
         }
+
         match phase {
             Phase::Share => {
                 let masters = Vec::from_iter(self.rotation.masters.keys().map(String::as_str));
@@ -144,20 +147,26 @@ impl Driver<'_> {
                 Err(error) if error.is::<Superseded>() => return Err(error),
                 Err(error) => vec![format!("the store: {error:#}")],
             };
+
             let more = waiting.split_off(waiting.len().min(NAMED_MAX)).len();
-            waiting.extend((more > 0).then(|| format!("and {more} more")));
+            if more > 0 {
+                waiting.push(format!("and {more} more"));
+            }
             let lines = waiting.join("\n  ");
+
             if began.elapsed() >= self.flags.timeout {
                 bail!("gave up waiting for\n  {lines}");
             }
-            if began.elapsed() >= PATIENCE && !std::mem::replace(&mut has_explained, true) {
+            if began.elapsed() >= PATIENCE && !has_explained {
+                has_explained = true;
                 Progress::new().print(&format!("Waiting for\n  {lines}"));
             }
             sleep(POLL).await;
         }
     }
 
-    /// Connects anew, because the command's own certificate is among those that change.
+    /// Runs a step once, and returns what it still waits for. It connects anew, because the
+    /// command's own certificate is among those that change.
     async fn attempt(&self, step: Step) -> anyhow::Result<Vec<String>> {
         let attempt = async { Cluster::connect(self.flags).await?.run(step, &self.rotation).await };
         timeout(self.flags.timeout.max(ATTEMPT_TIMEOUT_MIN), Box::pin(attempt)).await?

@@ -26,7 +26,7 @@ use crate::datastore::{maintenance, secrets_encrypt};
 pub(super) enum Step {
     /// The masters have confirmed the phase.
     Masters,
-    /// So have the nodes.
+    /// The nodes have confirmed the phase.
     Nodes,
     /// The members of a hub have certificates from the CA that signs now.
     Members,
@@ -34,7 +34,9 @@ pub(super) enum Step {
     TokenSecrets,
     /// No bootstrap token is left.
     JoinTokens,
+    /// The stored rotation is in this phase.
     Enter(Phase),
+    /// The stored rotation and its reports are deleted.
     End,
 }
 
@@ -83,6 +85,7 @@ impl<'a> Cluster<'a> {
                 "--skip {name}: a master cannot catch up later; start it, or run `orchestrator node remove {name}`"
             );
         }
+
         let (unfinished, _) = Rotation::read(&self.store).await?;
         if let Some(old) = &unfinished {
             ensure!(scope.includes(old.scope), old.unfinished());
@@ -95,6 +98,7 @@ impl<'a> Cluster<'a> {
         } else if scope == Scope::FormerCa && !pki::rotation::has_former_ca(&dir) {
             return Ok(None);
         }
+
         let keys =
             NewKeys::generate(&dir, scope, masters.clone(), time::OffsetDateTime::now_utc())?;
         let phase = Phase::Share;
@@ -115,6 +119,7 @@ impl<'a> Cluster<'a> {
             let (stored, _) = Rotation::read(&self.store).await?;
             ensure!(stored.as_ref() == Some(rotation), Superseded::ByCommand);
         }
+
         match step {
             Step::Masters => return Box::pin(self.masters(rotation)).await,
             Step::Nodes => return Box::pin(self.nodes(rotation)).await,
@@ -145,6 +150,7 @@ impl<'a> Cluster<'a> {
                     .fold(txn.delete(key::ROTATION), |txn, report| txn.delete(report.key))
             }
         };
+
         let is_done = self.store.txn(txn).await?.succeeded
             || Rotation::read(&self.store).await?.0.as_ref() == new;
         ensure!(is_done, Superseded::ByCommand);
@@ -159,11 +165,13 @@ impl<'a> Cluster<'a> {
             .collect())
     }
 
+    /// A line for each master that has not confirmed the phase.
     async fn masters(&self, rotation: &Rotation) -> anyhow::Result<Vec<String>> {
         let masters = self.machines(Role::Master).await?;
         if let Some(name) = removed(rotation, &masters) {
             return Err(Superseded::ByRemoval(name.clone()).into());
         }
+
         let reports = join::rotation::reports(&self.store).await?;
         let waiting = masters.keys().filter_map(|name| {
             let why = match reports.get(name).filter(|report| report.step == rotation.step()) {
@@ -175,6 +183,7 @@ impl<'a> Cluster<'a> {
         Ok(waiting.collect())
     }
 
+    /// Asks the nodes to enter the phase, and returns a line for each that has not confirmed it.
     async fn nodes(&self, rotation: &Rotation) -> anyhow::Result<Vec<String>> {
         let joined = self.machines(Role::Node).await?;
         let step = rotation.step();
@@ -185,6 +194,7 @@ impl<'a> Cluster<'a> {
                 node.set_annotation(TOKEN_KEY, keys.signing_id());
             }
         };
+
         let mut nodes = self.registry.listing(&NODE, None, &ListOptions::default()).await?;
         let mut waiting = Vec::new();
         while let Some(node) = nodes.next().await? {
@@ -200,10 +210,12 @@ impl<'a> Cluster<'a> {
         Ok(waiting)
     }
 
+    /// On a federation's hub, a line for each member cluster whose certificate is of another CA.
     async fn members(&self) -> anyhow::Result<Vec<String>> {
         if !self.data_dir.join(HUB_FILE).exists() {
             return Ok(Vec::new());
         }
+
         let ca = pki::rotation::server_ca(&self.data_dir.join(PKI))?;
         let pin = Fingerprint::of_pem(&ca).context("ca.crt is damaged")?.to_string();
         let keep_id = |map: &mut Object| {
@@ -213,6 +225,7 @@ impl<'a> Cluster<'a> {
         };
         self.modify(&CONFIG_MAP, &Key::namespaced("kube-public", "kube-root-ca.crt"), &keep_id)
             .await?;
+
         let issuer = pki::rotation::issuer(&ca);
         let leases = self.registry.list(&LEASE, None, &ListOptions::default()).await?.items;
         let behind = leases.iter().filter(|lease| {
@@ -223,22 +236,31 @@ impl<'a> Cluster<'a> {
         Ok(names.filter_map(|name| self.absent("member", name)).collect())
     }
 
+    /// The line for a node or member that is waited for; `None` if `--skip` names it.
     fn absent(&self, what: &str, name: &str) -> Option<String> {
-        self.skipped.iter().all(|skipped| skipped != name).then(|| {
-            format!("the {what} {name}: if it is down or runs an older release, start or upgrade it, or add --skip {name}")
-        })
+        if self.skipped.iter().any(|skipped| skipped == name) {
+            return None;
+        }
+        Some(format!(
+            "the {what} {name}: if it is down or runs an older release, start or upgrade it, or \
+             add --skip {name}"
+        ))
     }
 
     async fn renew_token_secrets(&self) -> anyhow::Result<()> {
         let keys = pki::token_keys(&self.data_dir.join(PKI))?;
         let mut secrets = self.registry.listing(&SECRET, None, &ListOptions::default()).await?;
         while let Some(secret) = secrets.next().await? {
-            let held =
-                secret.text("/data/token").filter(|_| secret.text("/type") == Some(ACCOUNT_TOKEN));
+            if secret.text("/type") != Some(ACCOUNT_TOKEN) {
+                continue;
+            }
+            let held = secret.text("/data/token");
             let old = held.and_then(|held| String::from_utf8(bytes::decode(held).ok()?).ok());
             let Some(old) = old.filter(|old| keys.signer_of(old) != Some(keys.signing_id())) else {
                 continue;
             };
+
+            // A Secret of a deleted account must not get a token of its namesake.
             let key = secret.key();
             let name = secret.annotation(ACCOUNT_NAME).unwrap_or_default().to_owned();
             let account =
@@ -248,6 +270,7 @@ impl<'a> Cluster<'a> {
             else {
                 continue;
             };
+
             let new = token::legacy(&keys, &account, &key.name);
             let renew = |current: &mut Object| {
                 if current.uid() == secret.uid() {
@@ -256,7 +279,7 @@ impl<'a> Cluster<'a> {
                 }
             };
             match self.modify(&SECRET, &key, &renew).await {
-                // It is immutable.
+                // The Secret is immutable.
                 Err(status) if status.code == 422 => Progress::new()
                     .warn(&format!("the Secret {key} gets no new token; make it anew: {status}")),
                 renewed => renewed?,

@@ -39,7 +39,7 @@ use crate::members::roster::{Member, Roster};
 use crate::members::service::PATH;
 use crate::members::{LocalMember, read_roster};
 
-/// Holds [`Known`]. Without it the first look is taken once the store runs.
+/// The file with [`Known`]. Without it, the first check is made once the store runs.
 const FILE: &str = "member-ids.json";
 const NO_ADDRESS: &str = "this machine has no address at which the other masters could reach it";
 const POLL: Duration = Duration::from_secs(1);
@@ -59,7 +59,10 @@ struct Known {
 
 impl Known {
     fn of(roster: &Roster) -> Option<Self> {
-        let own = roster.get(roster.own_id).filter(|_| !roster.is_alone())?;
+        if roster.is_alone() {
+            return None;
+        }
+        let own = roster.get(roster.own_id)?;
         Some(Self {
             cluster_id: roster.cluster_id,
             id: own.id,
@@ -83,12 +86,17 @@ impl LocalMember {
             return Ok(());
         }
         let Some(known) = Known::read(&self.data_dir) else { return Ok(()) };
+
         // A store that waited for DHCP would reach the other members before this check does.
         if self.peer_port.url().is_none() {
             notify::ready(NO_ADDRESS);
             return Err(Waiting(NO_ADDRESS.into()).into());
         }
-        self.find_holder(&known).await.map_or(Ok(()), |duplicate| Err(duplicate.into()))
+
+        match self.find_holder(&known).await {
+            Some(duplicate) => Err(duplicate.into()),
+            None => Ok(()),
+        }
     }
 
     /// Returns when this master's member turns out to run on another machine.
@@ -100,6 +108,7 @@ impl LocalMember {
                 return Duplicate::of(Role::Master, &self.name, server.ip());
             }
         }
+
         let mut saved = Known::read(&self.data_dir);
         loop {
             if let Ok(roster) = read_roster(store, false).await
@@ -110,6 +119,7 @@ impl LocalMember {
                 {
                     return duplicate;
                 }
+
                 // Without a leader the list may be an old one, from the replay of the log.
                 if roster.leader_id != 0 && saved.as_ref() != Some(&known) {
                     let path = self.data_dir.join(FILE);
@@ -135,6 +145,7 @@ impl LocalMember {
         let first = known.others.iter().copied().chain([known.address]);
         let first = Vec::from_iter(first.filter(|address| !self.is_own_peer_port(*address)));
         let mut answers = FuturesUnordered::from_iter(first.into_iter().map(ask));
+
         while let Some((address, view)) = answers.next().await {
             let Some(view) = view.filter(|view| view.cluster_id == known.cluster_id) else {
                 continue;
@@ -142,6 +153,8 @@ impl LocalMember {
             if listed.contains(&address) && self.is_member(known, address, &view).await {
                 return Some(Duplicate::of(Role::Master, &known.name, address.ip()));
             }
+
+            // This peer may list our member at an address that has not been asked yet.
             let Some(&at) = view.members.get(&known.id) else { continue };
             if listed.insert(at) && !self.is_own_peer_port(at) {
                 answers.push(ask(at));
@@ -154,6 +167,7 @@ impl LocalMember {
         None
     }
 
+    /// Whether the member that has answered at `peer` is the `known` one.
     async fn is_member(&self, known: &Known, peer: SocketAddr, view: &PeerView) -> bool {
         let api = SocketAddr::new(peer.ip(), self.api_port);
         match view.own_id {
@@ -173,14 +187,19 @@ impl LocalMember {
             return Ok(());
         }
         let Some(name) = join::bound_name(store, &self.data_dir).await? else { return Ok(()) };
+
         let holder = match self.is_embedded {
             true => only_master::find(store, &self.data_dir).await?,
             false => self.find_api_server(store, &name).await?,
         };
-        holder.map_or(Ok(()), |at| Err(Duplicate::of(Role::Master, &name, at.ip()).into()))
+        match holder {
+            Some(server) => Err(Duplicate::of(Role::Master, &name, server.ip()).into()),
+            None => Ok(()),
+        }
     }
 
-    /// The server that answers may be another master's, so its key must also outlast its lease.
+    /// Finds a live API server that another machine has registered under `name`. The server that
+    /// answers may be another master's, so its key must also outlast its lease.
     async fn find_api_server(
         &self,
         store: &Store,
@@ -193,6 +212,7 @@ impl LocalMember {
                 str::from_utf8(&entry.value).ok()?.parse().ok().filter(|server| !is_local(*server))
             });
             let Some(server) = elsewhere else { return Ok(None) };
+
             if get(&self.data_dir, server, "/version").await.is_none() {
                 return Ok(None);
             }

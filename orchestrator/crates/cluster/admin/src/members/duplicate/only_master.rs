@@ -32,10 +32,12 @@ pub(super) async fn find(store: &Store, data_dir: &Path) -> anyhow::Result<Optio
         candidates = published(store).await?;
         candidates.extend(former(data_dir));
     }
+
     let Some(server) = candidates.into_iter().find(|server| !is_local(*server)) else {
         let _ = std::fs::remove_file(path);
         return Ok(None);
     };
+
     if let Err(error) = base::file::write_atomic(&path, server.to_string().as_bytes(), 0o600) {
         logging::debug!(%error, "cannot write {FILE}");
     }
@@ -51,6 +53,7 @@ pub(super) async fn watch(store: &Store, data_dir: &Path) -> Option<SocketAddr> 
             Err(_) => sleep(POLL).await,
         }
     };
+
     loop {
         sleep(POLL).await;
         let Ok(has_nodes) = has_heartbeat_after(store, started).await else { continue };
@@ -58,6 +61,7 @@ pub(super) async fn watch(store: &Store, data_dir: &Path) -> Option<SocketAddr> 
             let _ = std::fs::remove_file(data_dir.join(FILE));
             return None;
         }
+
         // The former address may now lead to this machine, whose server names another one.
         if published(store).await.is_ok_and(|own| !own.contains(&server))
             && let Some(slice) = get(data_dir, server, ENDPOINTS).await
@@ -73,6 +77,7 @@ fn former(data_dir: &Path) -> Option<SocketAddr> {
     std::fs::read_to_string(data_dir.join(FILE)).ok()?.parse().ok()
 }
 
+/// The addresses of the API servers that the cluster has published.
 async fn published(store: &Store) -> anyhow::Result<Vec<SocketAddr>> {
     let Some(settings) = Settings::read(store).await? else { return Ok(Vec::new()) };
     let registry = Registry::new(store.clone(), registry::Config::default());
@@ -84,7 +89,7 @@ async fn is_same_master(store: &Store, data_dir: &Path, server: SocketAddr) -> b
     serves(data_dir, server, own.cluster_id, own.own_id).await
 }
 
-/// Whether a joined node has renewed its Lease.
+/// Whether a joined node has renewed its Lease after `revision`.
 async fn has_heartbeat_after(store: &Store, revision: i64) -> anyhow::Result<bool> {
     for (name, binding) in join::bindings(store).await? {
         let lease = key::object(&LEASE, &Key::namespaced(api::NODE_LEASE_NAMESPACE, &name));

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use self::system::System;
+use container_runtime::device_filter::DeviceFilter;
 use flags::config::Config;
 use host::footprint::Footprint;
 use host::record::Record;
@@ -60,6 +61,7 @@ pub fn run(flags: flags::Up) -> anyhow::Result<ExitCode> {
     let record = Record::read(&config.data_dir).ok().flatten();
     let trace = record.as_ref().and_then(|record| record.node.as_ref());
     let node = config.has_node().then(|| Footprint::of(&config.data_dir, trace));
+
     let mut findings = all(&config.data_dir, node.as_ref());
     if let Some(footprint) = &node {
         findings.extend(range_findings(&config, record.as_ref(), footprint));
@@ -72,6 +74,7 @@ pub fn run(flags: flags::Up) -> anyhow::Result<ExitCode> {
     if let Some(Err(error)) = config.flags.node.node_ip.map(addresses::check_node_ip) {
         findings.push(Severity::Fatal.finding(error));
     }
+
     findings.sort();
     let mut out = std::io::stdout().lock();
     findings.iter().try_for_each(|finding| writeln!(out, "{finding}"))?;
@@ -82,7 +85,8 @@ pub fn run(flags: flags::Up) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What `up` and `status` print, the worst first. `node` is `None` for a control plane alone.
+/// The findings that `up` and `status` print, the worst first. `node` is `None` for a control plane
+/// alone.
 pub fn findings(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
     let mut findings = all(data_dir, node);
     findings.retain(|finding| finding.severity != Severity::Note);
@@ -94,6 +98,7 @@ fn all(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
     let system = System::at("/");
     let mut findings = system.control_plane_findings(data_dir);
     let Some(footprint) = node else { return findings };
+
     findings.extend(system.node_findings());
     if nix::unistd::geteuid().is_root() {
         findings.extend(component_findings(data_dir, footprint));
@@ -124,13 +129,13 @@ fn component_findings(data_dir: &Path, footprint: &Footprint) -> Vec<Finding> {
     let network = pod_network::preflight(&footprint.bridge).into_iter();
     let mut findings: Vec<Finding> =
         network.map(|problem| Severity::Warning.finding(problem)).collect();
-    findings.extend(kubelet::host::preflight(data_dir).into_iter().map(|problem| {
+    findings.extend(container_runtime::preflight::preflight(data_dir).into_iter().map(|problem| {
         if problem.fatal { Severity::Fatal } else { Severity::Warning }.finding(problem)
     }));
     if let Err(error) = proxy::preflight() {
         findings.push(Severity::Fatal.finding(format!("{:#}", anyhow::Error::from(error))));
     }
-    if let Some(error) = kubelet::DeviceFilter::load().and_then(|filter| filter.error()) {
+    if let Some(error) = DeviceFilter::load().and_then(|filter| filter.error()) {
         let text = format!("only privileged containers can start: {error}");
         findings.push(Severity::Warning.finding(text));
     }

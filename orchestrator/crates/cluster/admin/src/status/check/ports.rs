@@ -14,6 +14,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     if !config.has_node() {
         return findings;
     }
+
     findings.extend(required("--kubelet-port", config.flags.node.kubelet_address()));
     if !config.flags.exposure.no_ingress {
         let ports = config.flags.exposure.ingress;
@@ -23,6 +24,7 @@ pub(super) fn findings(config: &Config) -> Vec<Finding> {
     findings
 }
 
+/// A fatal finding if `address` cannot be bound.
 fn required(flag: &str, address: SocketAddr) -> Option<Finding> {
     let error = TcpListener::bind(address).err()?;
     let port = address.port();
@@ -33,26 +35,28 @@ fn required(flag: &str, address: SocketAddr) -> Option<Finding> {
     }))
 }
 
-/// A port of `--expose-metrics`, for which there is no other.
+/// A fatal finding if a port of `--expose-metrics` is in use. No flag chooses another.
 pub(super) fn for_metrics(port: u16) -> Option<Finding> {
-    (!procfs::listeners(port).is_empty()).then(|| {
-        let user = user(port);
-        Severity::Fatal.finding(format!(
-            "port {port} is in use by {user}; stop it, or leave out --expose-metrics"
-        ))
-    })
+    if procfs::listeners(port).is_empty() {
+        return None;
+    }
+    let user = user(port);
+    let text = format!("port {port} is in use by {user}; stop it, or leave out --expose-metrics");
+    Some(Severity::Fatal.finding(text))
 }
 
-/// These ports are needed only once there is an Ingress.
+/// A note if a port of the ingress is in use. It is needed only once there is an Ingress.
 fn for_ingress(flag: &str, port: u16) -> Option<Finding> {
-    (!procfs::listeners(port).is_empty()).then(|| {
-        Severity::Note.finding(format!(
-            "port {port} is in use by {}, so no Ingress is served there; choose another with {flag}",
-            user(port)
-        ))
-    })
+    if procfs::listeners(port).is_empty() {
+        return None;
+    }
+    Some(Severity::Note.finding(format!(
+        "port {port} is in use by {}, so no Ingress is served there; choose another with {flag}",
+        user(port)
+    )))
 }
 
+/// Names the process that listens on a port.
 fn user(port: u16) -> String {
     match procfs::owner(&procfs::listeners(port)) {
         Some(process) => format!("{} (process {})", process.name, process.pid),

@@ -31,12 +31,12 @@ pub(super) fn processes(proc: &Path) -> Vec<Process> {
 pub(crate) fn lock_holder(data_dir: &Path) -> Option<u32> {
     let inode = format!(":{}", fs::metadata(data_dir.join("lock")).ok()?.ino());
     let pid = fs::read_to_string(data_dir.join("lock")).ok()?;
-    let is_it = |line: &str| {
+    let is_our_lock = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         matches!(fields[..], [_, "FLOCK", _, _, holder, file, ..] if holder == pid && file.ends_with(&inode))
     };
-    let is_held = fs::read_to_string("/proc/locks").ok()?.lines().any(is_it);
-    pid.parse().ok().filter(|_| is_held)
+    let is_held = fs::read_to_string("/proc/locks").ok()?.lines().any(is_our_lock);
+    if is_held { pid.parse().ok() } else { None }
 }
 
 /// The sockets that listen on a TCP port, as links in `/proc/PID/fd` name them.

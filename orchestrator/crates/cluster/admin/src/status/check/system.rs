@@ -17,10 +17,11 @@ use base::disk::Disk;
 const EARLIEST_BUILD: Timestamp = Timestamp::constant(1_767_225_600, 0);
 /// With less free space the store cannot start.
 const DISK_BYTES_MIN: u64 = 16 << 20;
-/// A usual image no longer fits.
+/// With less free space a usual image no longer fits.
 const DISK_BYTES_LOW: u64 = 1 << 30;
 const FREE_PERCENT_LOW: u64 = 5;
-/// Each connection, watch and container takes some.
+/// The lowest limit of open files without a warning. Each connection, watch and container takes
+/// some.
 const OPEN_FILES_MIN: u64 = 16_384;
 /// A setting, the kernel's default for it, and a value that suits many pods.
 const INOTIFY: [(&str, u64, u64); 2] =
@@ -64,11 +65,12 @@ impl System {
         Self { processes: procfs::processes(&root.join("proc")), root }
     }
 
-    /// What matters with or without a node.
+    /// The findings that matter with or without a node.
     pub(super) fn control_plane_findings(&self, data_dir: &Path) -> Vec<Finding> {
         let file_date = std::env::current_exe().and_then(|file| file.metadata()?.modified());
         let file_date = file_date.ok().and_then(|date| Timestamp::try_from(date).ok());
         let built = file_date.unwrap_or(EARLIEST_BUILD).max(EARLIEST_BUILD);
+
         let open_files = getrlimit(Resource::RLIMIT_NOFILE).ok();
         let open_files = open_files.and_then(|(_, hard)| open_files_finding(hard));
         [self.clock(Timestamp::now(), built), disk(data_dir), open_files]
@@ -77,13 +79,13 @@ impl System {
             .collect()
     }
 
-    /// What matters to pods.
+    /// The findings that matter to pods.
     pub(super) fn node_findings(&self) -> Vec<Finding> {
         let single = [self.swap(), self.selinux(), self.cloud_setup(), self.other_cluster()];
         single.into_iter().flatten().chain(self.inotify()).collect()
     }
 
-    /// Empty if the file is absent.
+    /// The trimmed text of a file; empty if it cannot be read.
     fn read(&self, path: &str) -> String {
         fs::read_to_string(self.root.join(path)).unwrap_or_default().trim().to_owned()
     }
@@ -101,14 +103,15 @@ impl System {
     }
 
     fn clock(&self, now: Timestamp, built: Timestamp) -> Option<Finding> {
-        let is_kept = self.processes.iter().any(|process| TIME_DAEMONS.contains(&&*process.name));
+        let has_time_daemon = self.processes.iter().any(|process| TIME_DAEMONS.contains(&&*process.name));
         let has_timesyncd = self.has("usr/lib/systemd/systemd-timesyncd");
         let remedy = match INSTALL_CHRONY.iter().find(|(id, _)| self.is_like(id)) {
-            _ if is_kept => "let it reach its time server, or set it with `date -s`".to_owned(),
+            _ if has_time_daemon => "let it reach its time server, or set it with `date -s`".to_owned(),
             _ if has_timesyncd => "run: timedatectl set-ntp true".to_owned(),
             Some((_, command)) => format!("run: {command}"),
             None => "install an NTP client, such as chrony".to_owned(),
         };
+
         // A day allows for a hardware clock in local time.
         if built.duration_since(now) > SignedDuration::from_hours(24) {
             return Some(Warning.finding(format!(
@@ -117,12 +120,13 @@ impl System {
                 now.strftime("%F")
             )));
         }
+
         let is_waiting =
             self.has("run/systemd/timesync") && !self.has("run/systemd/timesync/synchronized");
         // A container has the clock of its host, and cannot see who keeps that.
         let is_machine = self.has("run/systemd/system") && !self.has("run/systemd/container");
         let text = format!("the clock is not synchronised; {remedy}");
-        (is_machine && (is_waiting || !is_kept)).then(|| Note.finding(text))
+        (is_machine && (is_waiting || !has_time_daemon)).then(|| Note.finding(text))
     }
 
     fn swap(&self) -> Option<Finding> {
@@ -137,8 +141,8 @@ impl System {
         (self.read("sys/fs/selinux/enforce") == "1").then(|| Warning.finding(text))
     }
 
-    /// NetworkManager itself leaves a bridge alone that it did not make. Its helper for clouds adds
-    /// routing rules that take precedence over the routes to pods.
+    /// Warns of NetworkManager's helper for clouds, whose routing rules take precedence over the
+    /// routes to pods. NetworkManager itself leaves a bridge alone that it did not make.
     fn cloud_setup(&self) -> Option<Finding> {
         let links = [
             "etc/systemd/system/NetworkManager.service.wants/nm-cloud-setup.service",
@@ -149,7 +153,8 @@ impl System {
         links.iter().any(|link| self.has(link)).then(|| Warning.finding(text))
     }
 
-    /// One in another network namespace, such as a node of kind, is not in the way.
+    /// Warns of another Kubernetes on this machine. One in another network namespace, such as a
+    /// node of kind, is not in the way.
     fn other_cluster(&self) -> Option<Finding> {
         let network = |dir: &Path| fs::read_link(dir.join("ns/net")).ok();
         let own = network(&self.root.join("proc/self"))?;
@@ -192,6 +197,7 @@ fn disk(data_dir: &Path) -> Option<Finding> {
         let text = format!("{path} is on a read-only file system; choose another with --data-dir");
         return Some(Fatal.finding(text));
     }
+
     let bytes = Room { free: found.available_bytes, total: found.size_bytes };
     room_finding(&path, bytes, Room { free: found.free_inodes, total: found.inodes })
 }
@@ -206,6 +212,7 @@ fn room_finding(path: &str, bytes: Room, inodes: Room) -> Option<Finding> {
         let total = size::binary(bytes.total);
         return Some(severity.finding(format!("{path} has {free} of {total} free; {remedy}")));
     }
+
     let severity = if inodes.free == 0 { Fatal } else { Warning };
     let text = format!("{path} has {} of {} inodes free; {remedy}", inodes.free, inodes.total);
     is_low(inodes).then(|| severity.finding(text))
