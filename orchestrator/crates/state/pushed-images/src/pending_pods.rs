@@ -1,4 +1,4 @@
-//! Gives a tag that was just pushed to the pods that were created before it, and wait for it.
+//! Passes a newly pushed tag on to the pods that were created earlier and are waiting for it.
 
 use api::kinds::{POD, mirror_pod};
 use api::{FieldSelector, Object, Selector, Status};

@@ -2,7 +2,7 @@
 //!
 //! The bytes go through the master, which reaches every kubelet, also behind NAT. The master only
 //! checks that the node has a pod with an image of that repository. The layer's name proves the rest:
-//! it is derived from the credential that the layer was pulled with (`images/src/shared.rs`).
+//! it is derived from the credential that the layer was pulled with (`images::shared`).
 //!
 //! Every refusal is quick, since the node then downloads from the registry.
 

@@ -1,4 +1,4 @@
-//! What a namespace's images take, for its limits.
+//! The storage that a namespace's images use, which its limits are checked against.
 //!
 //! Each request of a push needs the sums, and reading all records for each would make a push slower
 //! with every image. So a master keeps the sums and adds its own writes to them. The store counts the

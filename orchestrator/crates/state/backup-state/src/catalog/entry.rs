@@ -1,4 +1,4 @@
-//! One version in the catalog. Pure.
+//! An entry of the catalog: one snapshot, or one version of a volume or of the images. Pure.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! The catalogs in a backup place.
+//! The copies of the catalogs in a backup place, which a restore reads when the store is lost.
 
 use std::collections::BTreeSet;
 use std::io;

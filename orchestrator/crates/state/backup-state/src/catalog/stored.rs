@@ -1,7 +1,7 @@
 //! The catalogs in the cluster's store.
 //!
 //! There is one for each place that the cluster has written to, under the place's id. Masters that
-//! share a bucket so share a catalog, and masters with folders of their own do not.
+//! share a bucket therefore share a catalog, and masters with folders of their own do not.
 
 use std::collections::BTreeMap;
 
