@@ -23,8 +23,8 @@ Examples:
 
 It shows the difference and asks before it writes. Claims, Secrets and custom resources are never
 deleted, and a deleted Job is not run again. A deleted claim comes back with its last files, if its
-node's trash or a retained volume still has them, and a deleted namespace with its pushed images. The
-files of other volumes do not go back.";
+node's trash or a retained volume still has them, and a deleted namespace with its pushed images.
+The files of other volumes do not go back.";
 
 /// Put the objects of a namespace back as they were
 #[derive(Debug, clap::Args)]

@@ -17,7 +17,7 @@ use crate::rewind::confirm;
 
 const EXAMPLES: &str = "\
 All that was written after the last backup is lost. Make sure that the machine is off: one that is
-only cut off keeps running its pods until it reaches a master. Then its old copies go into its trash.
+only cut off keeps running its pods until it reaches a master. Then its old copies go to its trash.
 
 Examples:
   orchestrator volume recover data-db-0 -n shop
