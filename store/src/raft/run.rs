@@ -74,11 +74,11 @@ pub enum StartError {
     #[error("the stored state cannot be used")]
     State(#[source] io::Error),
     #[error(
-        "the log ends at entry {last}, but the data are of entry {applied}: log files are missing"
+        "the log ends at entry {last}, but the database is at entry {applied}: log files are missing"
     )]
     LogBehind { last: u64, applied: u64 },
     #[error(
-        "the log begins after entry {purged}, but the data are of entry {applied}: data files are missing"
+        "the log begins after entry {purged}, but the database is at entry {applied}: data files are missing"
     )]
     DataBehind { purged: u64, applied: u64 },
     #[error("member {id:x} is not part of the cluster it should form")]

@@ -372,7 +372,7 @@ fn read_entry(location: &Location, index: u64) -> Result<Entry, Fault> {
     }
 
     if !header.verifies(&bytes, location.seed) {
-        return Err(damaged("the checksum of an entry does not hold"));
+        return Err(damaged("the checksum of an entry does not match"));
     }
     match header.decode(&bytes) {
         Some(Record::Entry(entry)) if entry.id.index == index => Ok(entry),
