@@ -39,7 +39,7 @@ pub(super) struct Change<'a> {
 /// How a change ended.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// The change is committed, at this revision.
+    /// The change is committed, at this revision. A deletion whose response was lost may be older.
     Done(i64),
     /// Not written: the object has changed since it was read. This is its current entry.
     Changed(Option<Entry>),
@@ -226,11 +226,13 @@ impl Registry {
         why: &str,
     ) -> Result<Outcome, Status> {
         let lost = || codec::store_error(&StoreError::Unknown(why.to_owned()));
-        let found = self.store().get(path).await.map_err(|_| lost())?;
-        let found_value = found.as_ref().map(|entry| &entry.value);
-        let revision = found.as_ref().map_or(0, |entry| entry.mod_revision);
+        let read = self.store().range(&Range::key(path)).await.map_err(|_| lost())?;
+        let found = read.entries.first();
+        let found_value = found.map(|entry| &entry.value);
+        let revision = found.map_or(0, |entry| entry.mod_revision);
         if revision != change.revision() && found_value == value.as_ref() {
-            return Ok(Outcome::Done(revision));
+            // A deletion leaves no revision to read. A cache that has reached this read shows it.
+            return Ok(Outcome::Done(if found.is_some() { revision } else { read.revision }));
         }
 
         // If the object is unchanged, the write may still be in flight; otherwise it may have been
