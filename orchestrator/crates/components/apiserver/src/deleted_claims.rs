@@ -1,6 +1,6 @@
 //! `/orchestrator/v1/bin/namespaces/NS/persistentvolumeclaims`: the deleted claims whose files are in
-//! a node's trash ([`controller_runtime::local_path::trash`]), for users who may list claims and not Nodes.
-//! Beside them are the volumes that outlast their claims, by the reclaim policy `Retain`.
+//! a node's trash ([`controller_runtime::local_path::trash`]), for users who may list claims and not
+//! Nodes. Beside them are the volumes that outlast their claims, by the reclaim policy `Retain`.
 //!
 //! As with history, a right in one namespace does not reach into an earlier one of the same name.
 

@@ -112,7 +112,7 @@ pub struct Config {
     pub rotated: Option<tokio::sync::watch::Receiver<Authority>>,
     /// How long the controllers wait for a silent or missing node.
     pub grace_periods: GracePeriods,
-    /// How long history lasts. So long the files of a deleted claim wait in their node's trash.
+    /// How long history lasts. The files of a deleted claim wait as long in their node's trash.
     pub history_retention: Duration,
     /// The cluster is a federation's hub, whose objects are templates: no controller makes a pod,
     /// binds a volume or writes the status of a workload.

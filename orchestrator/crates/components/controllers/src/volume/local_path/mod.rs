@@ -85,7 +85,7 @@ pub(crate) struct LocalPathProvisioner {
     volumes: Cache<PersistentVolume>,
     classes: Cache<StorageClass>,
     nodes: Cache<Node>,
-    /// That of history; with zero there is no trash.
+    /// How long files wait in the trash, which is as long as history lasts. Zero means no trash.
     retention: Duration,
     work: WorkQueue<Item>,
 }
@@ -194,7 +194,8 @@ impl LocalPathProvisioner {
         api.create(&STORAGE_CLASS, class).await.map(drop)
     }
 
-    /// Reports a claim that cannot be served, leads one to the trash that it asks for, and lets one grow.
+    /// Reports a claim that cannot be served, finds the node for one that asks for files from the
+    /// trash, and lets one grow.
     async fn sync_claim(&self, key: &Key, api: &Api) -> Result<Next, Error> {
         let Some(claim) = self.claims.get(key) else { return Ok(Next::Await) };
         let Some(class) = self.class_of(&claim) else { return Ok(Next::Await) };
