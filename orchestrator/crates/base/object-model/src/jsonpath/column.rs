@@ -53,7 +53,7 @@ mod tests {
     fn paths_lead_to_values() {
         let object = json!({
             "metadata": {"annotations": {"a.b/c": "d"}},
-            "spec": {"replicas": 3, "hosts": ["x", "y"]},
+            "spec": {"replicas": 3, "hosts": ["x", "y"], "ports": []},
             "status": {"conditions": [
                 {"type": "Synced", "status": "False"}, {"type": "Ready", "status": "True", "n": 1},
             ]},
@@ -73,6 +73,7 @@ mod tests {
             (".spec.*[1]", Some(json!("y"))),
             (".status..n", Some(json!(1))),
             (".spec.hosts[2]", None),
+            (".spec.ports[:-9223372036854775808]", None),
             (".spec.missing.field", None),
         ] {
             let parsed = ColumnPath::parse(path).expect(path);

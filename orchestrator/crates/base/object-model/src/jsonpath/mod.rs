@@ -211,7 +211,7 @@ fn slice(items: &[Value], from: i64, to: Option<i64>) -> Result<&[Value]> {
     if from == to {
         return Ok(&[]);
     }
-    for index in [from, (to - 1).max(0).min(to)] {
+    for index in [from, to.saturating_sub(1).max(0).min(to)] {
         let within = (0..length).contains(&index);
         ensure!(within, "array index out of bounds: index {index}, length {length}");
     }
