@@ -34,7 +34,7 @@ pub(super) enum Head {
 }
 
 impl Heads {
-    /// Creates a table that this many keys fill at most by half, so most are in their first slot.
+    /// Creates a table with at least two slots for each key, so most keys are in their first slot.
     pub(super) fn for_keys(keys: usize) -> Self {
         let slots = keys.saturating_mul(2).max(8).next_power_of_two();
         let slots = (0..slots).map(|_| AtomicU64::new(0)).collect();

@@ -128,7 +128,7 @@ impl Log {
         }
     }
 
-    /// Takes a record; false if its checksum does not hold.
+    /// Takes a record; false if its checksum does not match.
     fn record(&mut self, record: &[u8]) -> Result<bool, Malformed> {
         let wire::Record { kind, crc, data } = wire::decode(record)?;
         let crc = u32::try_from(crc).map_err(|_| Malformed)?;
