@@ -3,6 +3,7 @@
 //! Each test starts an embedded store in a directory of its own that listens nowhere, and a
 //! registry over it. Tests wait for what must come, with a deadline, and never sleep.
 
+mod admission;
 mod apply;
 mod cache;
 mod deletion;

@@ -227,6 +227,13 @@ fn ports_are_taken_on_demand_and_left_to_others() {
     first.kubectl("create service loadbalancer other --tcp=80");
     shows(first, "events --for service/other", "Address already in use");
     apply(first, "IngressClass", json!({"name": "other"}), json!({"controller": "a.test/other"}));
+    let spec = json!({"externalIPs": [NODE], "ports": [{"port": 80}]});
+    apply(first, "Service", json!({"name": "external"}), spec);
+    shows(first, "events --for service/external", "belongs to the ingress controller");
+    answers(first, "first.test", &["503 Service Unavailable"]);
+    first.kubectl("delete service external");
+
+    first.kubectl("annotate ingressclass other orchestrator.local/share-ports-with=default");
     has_address(first, "service/other", NODE);
     has_address(first, "ingress/first", "");
     shows(first, "get ingressclass -o yaml", "is-default-class: \"false\"");

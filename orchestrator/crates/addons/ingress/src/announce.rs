@@ -4,11 +4,13 @@
 use serde_json::json;
 
 use super::Config;
+use super::classes::Classified;
+use super::port_users::{self, EARLIER_USERS, Namespaces, SHARE_PORTS};
 use api::kinds::ENDPOINT_SLICE;
 use api::{Key, Object};
-use controller_runtime::exposure::IngressServer;
-use controller_runtime::view::Node;
+use controller_runtime::exposure::{INGRESS_SERVICE, IngressServer};
 use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Index, Node};
 use controller_runtime::{Cache, Error};
 use master_runtime::Api;
 use registry::{DeleteOptions, Subresource};
@@ -18,6 +20,8 @@ pub(super) struct Announcer {
     key: Key,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
+    objects: Classified,
+    configured_ports: [u16; 2],
     /// This proxy, without ports.
     pub(super) server: IngressServer,
 }
@@ -35,6 +39,8 @@ impl Announcer {
             ),
             slices: api.context().caches.get(),
             nodes: api.context().caches.get(),
+            objects: Classified::new(api.context()),
+            configured_ports: [config.http_port, config.https_port],
             api,
         }
     }
@@ -42,24 +48,40 @@ impl Announcer {
     /// Writes the slice, or deletes it if the proxy has no port. Returns once the cache shows it.
     pub(super) async fn announce(&self, server: &IngressServer) -> Result<(), Error> {
         let stored = self.slices.get(&self.key);
-        let wanted = Some(server).filter(|server| !server.ports.is_empty());
-        // The slice of a master that is removed goes with its Node, which may come after the slice.
-        let node = self.nodes.get(&Key::cluster(&server.node));
-        let lacks_owner =
-            wanted.and(node.as_ref()).zip(stored.as_ref()).is_some_and(|(node, slice)| {
-                slice.meta.owners.iter().all(|owner| owner.uid != node.meta.uid)
-            });
-        if stored.as_deref().and_then(IngressServer::of).as_ref() == wanted && !lacks_owner {
+        if server.ports.is_empty() {
+            if stored.is_some() {
+                self.api.delete(&ENDPOINT_SLICE, &self.key, &DeleteOptions::default()).await?;
+            }
             return Ok(());
         }
-        if wanted.is_none() {
-            return self.api.delete(&ENDPOINT_SLICE, &self.key, &DeleteOptions::default()).await;
+
+        let earlier = self.earlier_port_users().await?;
+        let all = &earlier | &port_users::chosen(&self.objects);
+        let annotations =
+            [(EARLIER_USERS, port_users::join(&earlier)), (SHARE_PORTS, port_users::join(&all))];
+
+        // The slice of a master that is removed goes with its Node, which may come after the slice.
+        let node = self.nodes.get(&Key::cluster(&server.node));
+        let is_current = |slice: &EndpointSlice| {
+            let is_owner = |node: &Node| slice.meta.owners.iter().any(|it| it.uid == node.meta.uid);
+            IngressServer::of(slice).as_ref() == Some(server)
+                && node.as_deref().is_none_or(is_owner)
+                && annotations
+                    .iter()
+                    .all(|(name, value)| slice.meta.annotation(name) == Some(value))
+        };
+        if stored.as_deref().is_some_and(is_current) {
+            return Ok(());
         }
+
         let owner = node.map(|node| {
             json!([{"apiVersion": "v1", "kind": "Node", "name": node.meta.name, "uid": node.meta.uid}])
         });
         let write = |slice: &mut Object| {
             server.write(slice);
+            for (name, value) in &annotations {
+                slice.set_annotation(name, value);
+            }
             if let Some(owner) = &owner {
                 slice.set("/metadata/ownerReferences", owner.clone());
             }
@@ -74,6 +96,26 @@ impl Announcer {
         };
         self.slices.wait_for(written.resource_version().unwrap_or(0)).await;
         Ok(())
+    }
+
+    /// Only the first proxy looks for them. A later search would also find the pods and Services
+    /// from which the ports have been withheld since.
+    async fn earlier_port_users(&self) -> Result<Namespaces, Error> {
+        let slices = self.slices.by(Index::Service, &format!("kube-system/{INGRESS_SERVICE}"));
+        let lists =
+            Vec::from_iter(slices.iter().filter_map(|it| it.meta.annotation(EARLIER_USERS)));
+        if lists.is_empty() {
+            return Ok(
+                port_users::current(&self.api.context().registry, self.configured_ports).await?
+            );
+        }
+        Ok(port_users::parse(&lists.join(",")))
+    }
+
+    /// Whether any proxy of the cluster has this port, also while it restarts.
+    pub(super) fn is_announced(&self, port: u16) -> bool {
+        let servers = IngressServer::all(&self.slices, &self.nodes);
+        servers.iter().any(|server| server.ports.values().any(|own| *own == port))
     }
 
     /// The proxy stops. A master's ports stay its own, since it may only restart.

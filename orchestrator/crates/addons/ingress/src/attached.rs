@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use super::matching::Handler;
-use super::model::{ListenerId, Match, Origin, Route};
+use super::model::{ListenerId, Match, Origin, Pattern, Route};
 use crate::host_owners::{Access, covering_keys, host_key};
 
 /// A route counts its matches times its hosts.
@@ -40,14 +40,19 @@ struct Host {
 pub(super) struct Ranked {
     hosts: Vec<(ListenerId, String)>,
     handlers: Vec<(Arc<Rank>, Arc<Handler>)>,
+    /// What it counts against the limits.
+    entries: usize,
 }
 
 impl Ranked {
     pub(super) fn new(origin: &Origin, Route { created, mut hosts, rules }: Route) -> Self {
-        let (origin, mut handlers) = (Arc::new(origin.clone()), Vec::new());
+        let origin = Arc::new(origin.clone());
+        let mut handlers = Vec::new();
         for mut rule in rules {
             let action = Arc::new(rule.action);
-            rule.matches.extend(rule.matches.is_empty().then(Match::default));
+            if rule.matches.is_empty() {
+                rule.matches.push(Match::default());
+            }
             for condition in rule.matches {
                 let Match { path, method, headers, query } = &condition;
                 let specificity =
@@ -58,15 +63,32 @@ impl Ranked {
                 handlers.push((Arc::new(rank), Arc::new(handler)));
             }
         }
+
         hosts.sort();
         hosts.dedup();
-        hosts.retain(|_| !handlers.is_empty());
-        Self { hosts, handlers }
+        Self { entries: hosts.len() * handlers.len(), hosts, handlers }
     }
 
-    fn entries(&self) -> usize {
-        self.hosts.len() * self.handlers.len()
+    /// Replaces all matches by one without backends, which covers their paths and has their best
+    /// rank. Were the route dropped, a wider one would take its requests past their guard.
+    fn close(&mut self) {
+        let Some(rank) = self.handlers.iter().map(|(rank, _)| rank).min().cloned() else { return };
+        let path = common_prefix(self.handlers.iter().map(|(_, it)| &it.condition.path));
+        let condition = Match { path, ..Match::default() };
+        let handler = Handler::new(Arc::clone(&rank.origin), condition, Arc::default());
+        self.handlers = vec![(rank, Arc::new(handler))];
+        self.entries = 0;
     }
+}
+
+/// The whole segments with which every path begins that one of the patterns matches.
+fn common_prefix<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> Pattern {
+    let paths = patterns.map(|it| Vec::from_iter(it.leading_segments().split('/')));
+    let common = paths.reduce(|mut common, path| {
+        common.truncate(common.iter().zip(&path).take_while(|(one, other)| one == other).count());
+        common
+    });
+    Pattern::new(&common.unwrap_or_default().join("/"), "Prefix")
 }
 
 #[derive(Default)]
@@ -78,23 +100,15 @@ pub(super) struct Attached {
 }
 
 impl Attached {
-    /// Adds, replaces or removes a route. One that exceeds a limit is removed.
+    /// Adds, replaces or removes a route. One that exceeds a limit answers 500.
     pub(super) fn set(&mut self, origin: &Origin, route: Option<Ranked>) -> Result<(), String> {
         self.remove(origin);
-        let Some(route) = route.filter(|route| route.entries() > 0) else { return Ok(()) };
-        let namespace = &origin.key.namespace;
-        let own = self.entries_by_namespace.get(namespace).unwrap_or(&0) + route.entries();
-        let exceeded = |scope, max| {
-            Err(format!("the routes of {scope} exceed {max} matches, counted once for each host"))
-        };
-        if own > NAMESPACE_ENTRIES_MAX {
-            return exceeded("this namespace", NAMESPACE_ENTRIES_MAX);
+        let Some(mut route) = route.filter(|route| route.entries > 0) else { return Ok(()) };
+        let charged = self.charge(origin, route.entries);
+        if charged.is_err() {
+            route.close();
         }
-        if own > NAMESPACE_ENTRIES_MIN && self.entries + route.entries() > ENTRIES_MAX {
-            return exceeded("all namespaces", ENTRIES_MAX);
-        }
-        self.entries += route.entries();
-        self.entries_by_namespace.insert(namespace.clone(), own);
+
         for (listener, name) in &route.hosts {
             let hosts = self.listeners.entry(Arc::clone(listener)).or_default();
             let host = hosts.entry(host_key(name).to_owned()).or_default();
@@ -102,15 +116,37 @@ impl Attached {
             host.list.take();
         }
         self.routes.insert(origin.clone(), route);
+        charged
+    }
+
+    /// Counts a route's entries, unless they exceed a limit.
+    fn charge(&mut self, origin: &Origin, entries: usize) -> Result<(), String> {
+        let namespace = &origin.key.namespace;
+        let own = self.entries_by_namespace.get(namespace).unwrap_or(&0) + entries;
+        let exceeded = |scope, max| {
+            Err(format!("the routes of {scope} exceed {max} matches, counted once for each host"))
+        };
+        if own > NAMESPACE_ENTRIES_MAX {
+            return exceeded("this namespace", NAMESPACE_ENTRIES_MAX);
+        }
+        if own > NAMESPACE_ENTRIES_MIN && self.entries + entries > ENTRIES_MAX {
+            return exceeded("all namespaces", ENTRIES_MAX);
+        }
+
+        self.entries += entries;
+        self.entries_by_namespace.insert(namespace.clone(), own);
         Ok(())
     }
 
     fn remove(&mut self, origin: &Origin) {
         let Some(route) = self.routes.remove(origin) else { return };
         let namespace = &origin.key.namespace;
-        let left = self.entries_by_namespace.remove(namespace).unwrap_or(0) - route.entries();
-        self.entries_by_namespace.extend((left > 0).then(|| (namespace.clone(), left)));
-        self.entries -= route.entries();
+        let left = self.entries_by_namespace.remove(namespace).unwrap_or(0) - route.entries;
+        if left > 0 {
+            self.entries_by_namespace.insert(namespace.clone(), left);
+        }
+        self.entries -= route.entries;
+
         for (listener, name) in &route.hosts {
             let hosts = self.listeners.get_mut(listener).expect("it was added");
             let host = hosts.get_mut(host_key(name)).expect("it was added");
@@ -125,7 +161,7 @@ impl Attached {
         }
     }
 
-    /// The first of the `keys` that has handlers, and those. It takes the keys up to that one.
+    /// Advances `keys` to the first key that has handlers, and returns it with its handlers.
     pub(super) fn next<'a>(
         &self,
         listener: &str,
@@ -150,5 +186,39 @@ impl Attached {
 
 /// Whether a handler that is attached under `key` may answer.
 pub(super) fn is_allowed(handler: &Handler, key: &str, access: &Access) -> bool {
-    access.allows(handler.origin.key.namespace.as_deref().unwrap_or_default(), key)
+    access.allows_route(handler.origin.key.namespace.as_deref().unwrap_or_default(), key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Action, Backend, RouteKind, Rule};
+
+    #[test]
+    fn a_route_over_the_limit_keeps_its_paths_from_wider_routes() {
+        let origin =
+            |name: &str| Origin { key: api::Key::namespaced("a", name), kind: RouteKind::Http };
+        let mut attached = Attached::default();
+        for (name, paths, hosts) in
+            [("wide", vec!["/"], 1), ("guard", ["/admin/a", "/admin/b"].repeat(50), 500)]
+        {
+            let matches =
+                paths.iter().map(|it| Match { path: Pattern::prefix(it), ..Match::default() });
+            let action =
+                Action { backends: vec![Backend::new(1, None, Vec::new())], ..Action::default() };
+            let rules = vec![Rule { matches: matches.collect(), action }];
+            let hosts = (0..hosts).map(|nth| ("http".into(), format!("h{nth}"))).collect();
+            let route = Ranked::new(&origin(name), Route { created: 0, hosts, rules });
+            assert_eq!(attached.set(&origin(name), Some(route)).is_ok(), name == "wide");
+        }
+
+        let backends = |attached: &Attached, path: &str| {
+            let (_, handlers) = attached.next("http", &mut covering_keys("h0"))?;
+            let handler = handlers.iter().find(|it| it.condition.path.matches(path.as_bytes()))?;
+            Some(handler.action.backends.len())
+        };
+        assert_eq!(["/admin/b", "/shop"].map(|it| backends(&attached, it)), [Some(0), Some(1)]);
+        attached.remove(&origin("guard"));
+        assert_eq!((backends(&attached, "/admin/b"), attached.entries), (Some(1), 1));
+    }
 }

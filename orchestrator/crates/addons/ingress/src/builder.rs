@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
 use api::kinds::ingress::DEFAULT_ANNOTATION;
@@ -18,7 +19,7 @@ use super::classes::{Classified, class_of};
 use super::compiled::Compiled;
 use super::secrets::Secrets;
 use super::table::{Entry, Route, Table};
-use super::tls;
+use super::{claims, tls};
 use crate::host_owners::{Owners, Source};
 
 pub(super) struct Builder {
@@ -66,6 +67,7 @@ impl Builder {
         let [ingresses, classes, services, slices, secrets] = [(); 5].map(|()| changes.clone());
         let hosts = changes.clone();
         self.owners.subscribe(move |key| hosts.add(Changed::Host(key.to_owned())));
+
         self.objects.ingresses.subscribe(move |change| {
             if change.old.zip(change.new).is_none_or(|(old, new)| !routes_alike(old, new)) {
                 ingresses.add(Changed::Ingress(change.key.clone()));
@@ -78,6 +80,7 @@ impl Builder {
                 classes.add(Changed::Class(None));
             }
         });
+
         self.backends
             .services
             .subscribe(move |change| services.add(Changed::Service(change.key.clone())));
@@ -110,15 +113,20 @@ impl Builder {
     /// It changes all or none: while one is missing, a less guarded rule would take its requests.
     pub(super) async fn update(&mut self) -> Result<BTreeSet<Key>, Status> {
         let compiled = self.compile_dirty();
-        for secret in
-            Vec::from_iter(compiled.values().flatten().flat_map(|ingress| secrets_of(ingress)))
-        {
+        let secrets = Vec::from_iter(compiled.values().flatten().flat_map(|it| secrets_of(it)));
+        for secret in secrets {
             self.secrets.refresh(&secret).await?;
             self.maybe_unused.insert(Changed::Secret(secret));
         }
+
+        // Nothing below can fail.
         self.dirty.clear();
-        let (mut entries, mut affected) = (Vec::new(), BTreeSet::new());
+        let mut entries = Vec::new();
+        let mut affected = BTreeSet::new();
         for (key, ingress) in compiled {
+            let unserved = if ingress.is_none() { self.objects.ingresses.get(&key) } else { None };
+            claims::set_detached(&self.owners, &key, unserved.as_deref());
+
             let old = references(self.table.borrow().get(&key).map(|old| &*old.ingress));
             self.maybe_unused.extend(old.iter().cloned());
             self.by_reference.replace(&key, old, references(ingress.as_deref()));
@@ -175,21 +183,26 @@ impl Builder {
     fn entry(&mut self, ingress: Arc<Compiled>) -> Entry {
         let mut entry = Entry::new(ingress);
         self.add_routes(&mut entry);
-        self.add_certificates(&mut entry);
+        add_certificates(&mut entry, &|namespace, name| {
+            self.secrets.get(namespace, name).and_then(|secret| secret.certificate())
+        });
         entry
     }
 
     fn add_routes(&mut self, Entry { ingress, routes, warnings, .. }: &mut Entry) {
         let namespace = &ingress.source.meta.namespace;
-        let (mut users, mut error) = (None, ingress.error.clone());
+        let mut users = None;
+        let mut error = ingress.error.clone();
         if let Some((auth, name)) = ingress.options.auth.as_ref().zip(auth_secret(ingress)) {
             match self.secrets.get(namespace, name).and_then(|secret| secret.users(auth)) {
                 Ok(found) => users = Some(found),
                 Err(why) => error = Some(format!("Secret {name:?}: {why}")),
             }
         }
+
         let ignored = |name| ("AnnotationIgnored", format!("annotation {name} has no effect"));
         warnings.extend(ingress.options.ignored.iter().map(ignored));
+
         let unavailable = |why| ("Unavailable", format!("Requests are answered with 503: {why}"));
         for rule in &ingress.rules {
             let backend = match &error {
@@ -199,49 +212,55 @@ impl Builder {
                     Arc::default()
                 }),
             };
-            let (ingress, rule) = (Arc::clone(ingress), Arc::clone(rule));
+            let ingress = Arc::clone(ingress);
+            let rule = Arc::clone(rule);
             routes.push(Route { ingress, rule, backend, users: users.clone(), canary: None });
         }
+
         if ingress.rules.is_empty() {
             warnings.extend(error.map(|why| ("RuleIgnored", why)));
         } else {
             warnings.extend(error.map(unavailable));
         }
     }
+}
 
-    fn add_certificates(&self, Entry { ingress, listed, implied, warnings, .. }: &mut Entry) {
-        let (Ingress { meta, spec, .. }, mut certificates) = (&*ingress.source, Vec::new());
-        let mut of_rules = BTreeSet::from_iter(ingress.rules.iter().map(|rule| &rule.host));
-        // An entry without hosts stands for all. Only the first with a certificate and the first
-        // without one have an effect.
-        let mut for_all = BTreeSet::new();
-        for tls in spec.tls.as_deref().unwrap_or_default() {
-            let mut certificate = None;
-            if let Some(name) = &tls.secret_name {
-                match self
-                    .secrets
-                    .get(&meta.namespace, name)
-                    .and_then(|secret| secret.certificate())
-                {
-                    Ok(found) => certificate = Some(found),
-                    Err(why) => {
-                        warnings.push(("DefaultCertificate", format!("Secret {name:?}: {why}")));
-                    }
+/// Finds the certificate in the Secret with this namespace and name.
+type ReadCertificate<'a> = &'a dyn Fn(&str, &str) -> Result<Arc<CertifiedKey>, String>;
+
+pub(super) fn add_certificates(entry: &mut Entry, read: ReadCertificate<'_>) {
+    let Entry { ingress, listed, implied, warnings, .. } = entry;
+    let Ingress { meta, spec, .. } = &*ingress.source;
+    let mut certificates = Vec::new();
+    let mut rule_hosts = BTreeSet::from_iter(ingress.rules.iter().map(|rule| &rule.host));
+
+    // An entry without hosts stands for all. Only the first with a certificate and the first
+    // without one have an effect.
+    let mut for_all = BTreeSet::new();
+    for tls in spec.tls.as_deref().unwrap_or_default() {
+        let mut certificate = None;
+        if let Some(name) = &tls.secret_name {
+            match read(&meta.namespace, name) {
+                Ok(found) => certificate = Some(found),
+                Err(why) => {
+                    warnings.push(("DefaultCertificate", format!("Secret {name:?}: {why}")));
                 }
             }
-            let mut hosts: Vec<_> = tls.hosts.iter().flatten().collect();
-            if hosts.is_empty() && for_all.insert(certificate.is_some()) {
-                hosts.extend(&of_rules);
-            }
-            listed.extend(hosts.into_iter().map(|host| (host.clone(), certificate.clone())));
-            certificates.extend(certificate);
         }
-        listed.iter().for_each(|(host, _)| _ = of_rules.remove(host));
-        for host in of_rules {
-            let valid =
-                certificates.iter().find(|certificate| tls::is_valid_for(certificate, host));
-            implied.extend(valid.map(|valid| (host.clone(), Arc::clone(valid))));
+
+        let mut hosts: Vec<_> = tls.hosts.iter().flatten().collect();
+        if hosts.is_empty() && for_all.insert(certificate.is_some()) {
+            hosts.extend(&rule_hosts);
         }
+        listed.extend(hosts.into_iter().map(|host| (host.clone(), certificate.clone())));
+        certificates.extend(certificate);
+    }
+
+    // A host that no entry lists gets the first certificate that is valid for it.
+    listed.iter().for_each(|(host, _)| _ = rule_hosts.remove(host));
+    for host in rule_hosts {
+        let valid = certificates.iter().find(|certificate| tls::is_valid_for(certificate, host));
+        implied.extend(valid.map(|valid| (host.clone(), Arc::clone(valid))));
     }
 }
 

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::Key;
 use controller_runtime::view::Ingress;
 
 use super::filters::ACME;
-use super::table::names;
+use super::table::{Entry, names};
+use super::tls;
 use crate::host_owners::{Claim, Claimant, Owners, Sharing, Usage, host_key};
 
 /// The most refused hosts of one Ingress that are reported.
@@ -18,7 +20,7 @@ pub fn is_challenge_path(path: &str) -> bool {
     path.starts_with(ACME) || path == ACME.trim_end_matches('/')
 }
 
-/// The hosts whose requests it routes; the empty one stands for any.
+/// The hosts whose requests an Ingress routes; the empty one stands for any.
 pub fn routed_hosts(ingress: &Ingress) -> BTreeSet<String> {
     let spec = &ingress.spec;
     let rules = spec.rules.as_deref().unwrap_or_default();
@@ -51,12 +53,15 @@ fn named_hosts(ingress: &Ingress) -> BTreeSet<String> {
     of_rules.chain(exact_tls_hosts(ingress)).collect()
 }
 
-/// A name that no request has. Its owner supplies the wildcard's certificate to other namespaces.
-pub(super) fn certificate_key(wildcard: &str) -> String {
-    format!("{}/tls", host_key(wildcard))
+/// A name that no request has. Its owner supplies other namespaces with the certificate for the
+/// domain of this host or wildcard.
+pub(super) fn certificate_key(host: &str) -> Option<String> {
+    let (_, domain) = host.split_once('.')?;
+    Some(format!(".{domain}/tls"))
 }
 
-fn certificate_keys(ingress: &Ingress) -> BTreeSet<String> {
+/// The domains for which an Ingress lists a wildcard with a Secret, whether that exists or not.
+fn listed_certificate_keys(ingress: &Ingress) -> BTreeSet<String> {
     let entries = ingress.spec.tls.iter().flatten().filter(|tls| tls.secret_name.is_some());
     let mut lists = entries.map(|tls| tls.hosts.as_deref().unwrap_or_default());
     let mut hosts = BTreeSet::from_iter(lists.clone().flatten().cloned());
@@ -65,28 +70,52 @@ fn certificate_keys(ingress: &Ingress) -> BTreeSet<String> {
     if lists.any(<[String]>::is_empty) {
         hosts.extend(routed_hosts(ingress));
     }
-    let wide = hosts.iter().filter(|host| host.is_empty() || host.starts_with('*'));
-    wide.map(|host| certificate_key(host)).collect()
+    let wildcards = hosts.iter().filter(|host| host.starts_with('*'));
+    wildcards.filter_map(|host| certificate_key(host)).collect()
 }
 
-pub(super) fn claims(ingress: &Ingress) -> Vec<Claim> {
-    let meta = &ingress.meta;
-    let claimant = Arc::new(Claimant {
+fn claimant(Ingress { meta, .. }: &Ingress) -> Arc<Claimant> {
+    Arc::new(Claimant {
         created: meta.created.map_or(0, |time| time.as_second()),
         namespace: meta.namespace.clone(),
         kind: "Ingress",
         name: meta.name.clone(),
         sharing: Sharing::from_annotations(|name| meta.annotation(name)),
-    });
+    })
+}
 
+/// The claims of an Ingress in the routing table.
+pub(super) fn claims(entry: &Entry) -> Vec<Claim> {
+    let ingress = &*entry.ingress.source;
     let routed = routed_hosts(ingress);
     let mut named = named_hosts(ingress);
-    named.extend(certificate_keys(ingress));
+    named.extend(listed_certificate_keys(ingress));
+
+    // A certificate for a rule without a host is offered for the domains of its own names.
+    if let Some((_, certificate)) = entry.certificates().find(|(host, _)| host.is_empty()) {
+        named.extend(tls::dns_names(certificate).iter().filter_map(|name| certificate_key(name)));
+    }
+
+    let claimant = claimant(ingress);
+    let certified = BTreeSet::from_iter(entry.certificates().map(|(host, _)| host_key(host)));
     let claims = routed.union(&named).map(|host| {
-        let usage = if routed.contains(host) { Usage::Routed } else { Usage::Named };
-        Claim::new(host, &claimant).with_usage(usage)
+        let mut claim = Claim::new(host, &claimant);
+        claim.has_certificate = names(host).any(|it| certified.contains(it));
+        claim.with_usage(if routed.contains(host) { Usage::Routed } else { Usage::Named })
     });
     claims.collect()
+}
+
+/// Lets an Ingress that exists but is not of our classes keep the hosts of its namespace.
+pub(super) fn set_detached(owners: &Owners, key: &Key, unserved: Option<&Ingress>) {
+    let mut claims = Vec::new();
+    if let Some(ingress) = unserved {
+        let claimant = claimant(ingress);
+        for host in named_hosts(ingress).union(&listed_certificate_keys(ingress)) {
+            claims.push(Claim::new(host, &claimant).with_usage(Usage::Detached));
+        }
+    }
+    owners.set_claims("detached Ingress", key, claims);
 }
 
 /// One message for each host that belongs to another namespace.

@@ -42,6 +42,7 @@ mod filters;
 mod matching;
 mod mirror;
 mod port;
+mod port_users;
 mod router;
 mod targets;
 mod udp;
@@ -321,7 +322,7 @@ impl Proxy<'_> {
         let Config { http_port, https_port, .. } = self.config;
         for (scheme, port) in [(Scheme::Http, http_port), (Scheme::Https, https_port)] {
             let is_needed = self.is_needed(scheme);
-            let conflicting = self.balancers.conflicting(port, self.objects.has_other());
+            let conflicting = self.conflicting_service(port);
             let failure = if !is_needed || conflicting.is_some() {
                 self.sockets.remove(&scheme);
                 conflicting.map(|service| format!("it is left to Service {service}"))
@@ -336,6 +337,16 @@ impl Proxy<'_> {
             }
         }
         (announced, failures)
+    }
+
+    /// The load balancer to which a port is left. Once the port serves hosts, it is given up only
+    /// for another controller in a namespace that an administrator has chosen.
+    fn conflicting_service(&self, port: u16) -> Option<Key> {
+        let has_other = self.objects.has_other();
+        let is_free = !self.announcer.is_announced(port);
+        let chosen = port_users::chosen(&self.objects);
+        let yields_to = |namespace: &str| has_other && (is_free || chosen.contains(namespace));
+        self.balancers.conflicting(port, yields_to).cloned()
     }
 
     fn is_needed(&self, scheme: Scheme) -> bool {
@@ -387,7 +398,9 @@ impl Proxy<'_> {
         warnings.extend(self.port_failures.iter().cloned());
         for (reason, message) in warnings.difference(&reported) {
             let (events, about) = (&self.context.events, ObjectRef::to(&*entry.ingress.source));
-            events.report(Publisher::NAME, &about, Severity::Warning, reason, message.clone());
+            let severity =
+                if *reason == table::HOST_SHARED { Severity::Normal } else { Severity::Warning };
+            events.report(Publisher::NAME, &about, severity, reason, message.clone());
         }
         self.reported.insert(key, warnings);
     }

@@ -23,7 +23,7 @@ pub(super) struct LoadBalancers {
 enum Claim {
     /// It has the address of a node, and not one of its own.
     Holds,
-    /// It has no address yet.
+    /// It has no address for this port yet.
     Waits,
 }
 
@@ -50,11 +50,14 @@ impl LoadBalancers {
         }
     }
 
-    /// The Service that holds the port or, if the proxy `yields`, waits for it.
-    pub(super) fn conflicting(&self, port: u16, yields: bool) -> Option<&Key> {
-        let mut claims = self.claims.range((port, Claim::Holds, Key::cluster(""))..);
-        let (found, claim, key) = claims.next()?;
-        (*found == port && (yields || *claim == Claim::Holds)).then_some(key)
+    /// The Service that holds the port, or one that waits in a namespace that the proxy `yields_to`.
+    pub(super) fn conflicting(&self, port: u16, yields_to: impl Fn(&str) -> bool) -> Option<&Key> {
+        let claims = self.claims.range((port, Claim::Holds, Key::cluster(""))..);
+        let (.., key) =
+            claims.take_while(|(found, ..)| *found == port).find(|(_, claim, key)| {
+                *claim == Claim::Holds || key.namespace.as_deref().is_some_and(&yields_to)
+            })?;
+        Some(key)
     }
 
     fn update(&mut self, key: &Key) {
@@ -77,7 +80,15 @@ impl LoadBalancers {
         let Some(address) = service.status.address() else { return Some(Claim::Waits) };
         let address: IpAddr = address.parse().ok()?;
         let is_at_node = !self.nodes_by_address.first(&address, 1).is_empty();
-        (is_at_node || address == self.config.advertise).then_some(Claim::Holds)
+        if !is_at_node && address != self.config.advertise {
+            return None;
+        }
+
+        // A port that was added to the spec is not the Service's until its status lists it.
+        let granted = service.status.load_balancer["ingress"][0]["ports"].as_array();
+        let is_granted = granted
+            .is_none_or(|all| all.iter().any(|it| it["port"] == port && it["protocol"] == "TCP"));
+        Some(if is_granted { Claim::Holds } else { Claim::Waits })
     }
 }
 

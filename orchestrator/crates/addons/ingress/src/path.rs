@@ -163,6 +163,11 @@ impl Pattern {
         (matches!(self.kind, Kind::Exact), self.text.len(), self.text.clone())
     }
 
+    /// Whole segments with which every matching path begins.
+    pub(super) fn leading_segments(&self) -> &str {
+        if matches!(self.kind, Kind::Exact | Kind::Prefix) { &self.text } else { "/" }
+    }
+
     /// The order of the Gateway API. Higher values are tried first.
     pub(super) fn specificity(&self) -> (u8, usize) {
         let kind = match self.kind {

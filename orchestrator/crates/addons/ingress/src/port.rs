@@ -51,9 +51,9 @@ impl Port {
         let Some(ingresses) = &self.ingresses else {
             return self.listeners.select(host).map(Owner::Listener);
         };
-        let of_ingresses = || ingresses.table.borrow().routes(host).specificity();
+        let ingress_specificity = || ingresses.table.borrow().routes(host).specificity();
         Some(match self.shared_listener(host) {
-            Some((specificity, listener)) if Some(specificity) > of_ingresses() => {
+            Some((specificity, listener)) if Some(specificity) > ingress_specificity() => {
                 Owner::Listener(listener)
             }
             _ => Owner::Ingresses(ingresses),
@@ -88,7 +88,8 @@ impl Port {
             covering.filter(|it| access.allows(&it.namespace, &it.listener.hostname))
         };
 
-        let of_routes = |it: &Prepared| attached.specificity(&it.listener.id, host, &access);
+        let route_specificity =
+            |it: &Prepared| attached.specificity(&it.listener.id, host, &access);
 
         // Within a Gateway, a listener hides the routes of the less specific ones. To hide another
         // namespace's listener, it needs a route.
@@ -96,11 +97,12 @@ impl Port {
             let mut narrower = allowed().take_while(|it| it.specificity() > listener.specificity());
             !narrower.any(|other| {
                 other.gateway == listener.gateway
-                    && (other.namespace == listener.namespace || of_routes(other).is_some())
+                    && (other.namespace == listener.namespace || route_specificity(other).is_some())
             })
         });
-        let scored =
-            visible.map(|it| (of_routes(it).map(|length| length.max(it.specificity())), it));
+
+        let scored = visible
+            .map(|it| (route_specificity(it).map(|length| length.max(it.specificity())), it));
         let (routed, best) = scored.max_by_key(|(routed, it)| {
             (routed.is_some(), routed.unwrap_or_else(|| it.specificity()), Reverse(it.nth))
         })?;
@@ -201,18 +203,23 @@ impl Listeners {
                 old.namespace == namespace
                     && both.is_some_and(|(old, new)| terminate_alike(old, new))
             });
-            let acceptor = match (kept.and_then(|old| old.acceptor.clone()), termination(&listener))
+            let mut acceptor = kept.and_then(|old| old.acceptor.clone());
+            if acceptor.is_none()
+                && let Some(termination) = termination(&listener)
             {
-                (None, Some(termination)) => tls::terminating(termination)
-                    .map_err(|why| io::Error::other(format!("listener {}: {why}", listener.id)))
-                    .map_err(|error| result = Err(error))
-                    .ok(),
-                (kept, _) => kept,
-            };
+                match tls::terminating(termination) {
+                    Ok(new) => acceptor = Some(new),
+                    Err(why) => {
+                        result = Err(io::Error::other(format!("listener {}: {why}", listener.id)));
+                    }
+                }
+            }
+
             let port_header = listener.port.into();
             let prepared = Prepared { listener, port_header, acceptor, namespace, gateway, nth };
             new.entry(key).or_default().push(Arc::new(prepared));
         }
+
         *self.0.write() = new;
         result
     }

@@ -67,6 +67,7 @@ impl Publisher {
             addresses: Addresses::new(context.caches.get(), context.caches.get()),
             published: Mutex::default(),
         };
+
         let [classes, statuses, routes] = [(); 3].map(|()| this.work.clone());
         this.objects.classes.subscribe(move |_| classes.add(Item::Class));
         this.objects
@@ -79,6 +80,7 @@ impl Publisher {
         });
         let work = this.work.clone();
         this.addresses.subscribe(move |wait| work.add_after(Item::Addresses, wait));
+
         if term.run_until_cancelled(context.caches.synced()).await.is_some() {
             controller::run(&this, &this.work, &context.api(Self::NAME), term).await;
         }
@@ -87,7 +89,8 @@ impl Publisher {
     /// Chooses the addresses anew, and queues the Ingresses for which they have changed.
     fn update_addresses(&self) {
         for scheme in [Scheme::Http, Scheme::Https] {
-            let (mut published, now) = (self.published.lock(), self.addresses.of(scheme));
+            let mut published = self.published.lock();
+            let now = self.addresses.of(scheme);
             if published.insert(scheme, now.clone()) != Some(now) {
                 for (key, _) in
                     self.served.lock().iter().filter(|(_, served)| **served == Some(scheme))
@@ -99,17 +102,24 @@ impl Publisher {
     }
 
     async fn publish(&self, key: &Key, api: &Api) -> Result<(), Error> {
-        let (ingress, served) =
-            (self.objects.ingresses.get(key), self.served.lock().get(key).copied());
+        let ingress = self.objects.ingresses.get(key);
+        let served = self.served.lock().get(key).copied();
         if let Some(ingress) = &ingress {
             self.report_missing_class(ingress, api);
         }
+
         if let Some((ingress, scheme)) = ingress.zip(served) {
-            let wanted = scheme.map(|scheme| self.addresses_of(scheme)).unwrap_or_default();
-            write_status(&ingress, &wanted, api).await?;
-            let refusals = scheme.map(|_| claims::refusals(&ingress, &self.owners));
-            write_refusals(&ingress, &refusals.unwrap_or_default().join("\n"), api).await?;
+            let mut addresses = Vec::new();
+            let mut refusals = Vec::new();
+            if let Some(scheme) = scheme {
+                addresses = self.addresses_of(scheme);
+                refusals = claims::refusals(&ingress, &self.owners);
+            }
+            write_status(&ingress, &addresses, api).await?;
+            write_refusals(&ingress, &refusals.join("\n"), api).await?;
         }
+
+        // Forget an Ingress that has left the table, unless it came back during the writes.
         let mut all = self.served.lock();
         if served == Some(None) && all.get(key) == Some(&None) {
             all.remove(key);
@@ -117,7 +127,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// The first proxy does not wait for a batch of changes.
+    /// The addresses to publish. The first address does not wait for a batch of changes.
     fn addresses_of(&self, scheme: Scheme) -> Vec<IpAddr> {
         if self.published.lock().get(&scheme).is_none_or(Vec::is_empty) {
             self.update_addresses();
@@ -135,6 +145,7 @@ impl Publisher {
         if !dns_subdomain(name).is_empty() {
             return;
         }
+
         let class = json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
             "metadata": {"name": name}, "spec": {"controller": CONTROLLER},
@@ -146,9 +157,10 @@ impl Publisher {
         api.report(&ObjectRef::to(ingress), Severity::Warning, "IngressClassNotFound", message);
     }
 
-    /// Ours is the default class while no other controller has a class.
+    /// Creates our class, and keeps it the default while no other controller has a class.
     async fn write_class(&self, api: &Api) -> Result<(), Error> {
-        let (key, default) = (Key::cluster(CLASS), (!self.objects.has_other()).to_string());
+        let key = Key::cluster(CLASS);
+        let default = (!self.objects.has_other()).to_string();
         let mark = |class: &mut Object| {
             class.set_annotation(DEFAULT_ANNOTATION, &default);
             class.set_annotation(LAST_DEFAULT, &default);
@@ -159,6 +171,7 @@ impl Publisher {
             mark(&mut class);
             return api.create(&INGRESS_CLASS, class.into_value()).await.map(drop);
         };
+
         let last = class.meta.annotation(LAST_DEFAULT);
         let untouched = last == class.meta.annotation(DEFAULT_ANNOTATION);
         if untouched && last.is_some_and(|last| last != default) {
@@ -180,6 +193,7 @@ pub(super) async fn withdraw(
             write_status(&ingress, &[], api).await?;
         }
     }
+
     let key = Key::cluster(CLASS);
     match objects.classes.get(&key).filter(|class| is_ours(class)) {
         Some(class) => api.delete(&INGRESS_CLASS, &key, &uid_precondition(&class.meta.uid)).await,

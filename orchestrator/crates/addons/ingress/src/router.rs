@@ -32,7 +32,7 @@ use super::targets::Targets;
 use super::traffic::{Series, Traffic};
 use crate::host_owners::Owners;
 
-/// The sockets of Gateways.
+/// The most sockets that all Gateways have together.
 const SOCKETS_MAX: usize = 1024;
 /// How long the Ingresses wait for a [`Hold`].
 const HOLD_MAX: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ pub struct Settings {
     pub owners: Owners,
     /// The proxies that may say who their client is.
     pub trusted_proxies: Vec<Cidr>,
-    /// Their connections to the host's ports begin with a header of the PROXY protocol.
+    /// The trusted proxies begin connections to the host's ports with a PROXY protocol header.
     pub proxy_protocol: bool,
     /// The other nodes relay connections with the client's address, in place of translating them.
     pub accepts_relays: bool,
@@ -55,7 +55,7 @@ pub struct Settings {
     pub access_log_dir: Option<PathBuf>,
     /// Requests are logged unless their Ingress says otherwise.
     pub logs_by_default: bool,
-    /// Such as `cluster.local`.
+    /// The DNS domain of Services, such as `cluster.local`.
     pub cluster_domain: String,
     pub traffic: Arc<Traffic>,
 }
@@ -163,7 +163,7 @@ impl Router {
         }))
     }
 
-    /// Adds, replaces or removes a route. One that exceeds a limit is removed, and the error says so.
+    /// Adds, replaces or removes a route. One over a limit answers 500, and the error names the limit.
     pub fn set_route(&self, origin: &Origin, route: Option<Route>) -> Result<(), String> {
         for rule in route.iter().flat_map(|route| &route.rules) {
             self.0.shared.targets.lock().resolve_all(&rule.action, origin.kind);
@@ -190,10 +190,12 @@ impl Router {
         {
             return current.replace(listeners).map(|()| socket.address.port());
         }
+
         sockets.remove(name);
         if sockets.len() >= SOCKETS_MAX {
             return Err(io::Error::other(format!("Gateways have {SOCKETS_MAX} ports already")));
         }
+
         let current = Listeners::default();
         current.replace(listeners)?;
         let served = Port { shared: self.shared(), ingresses: None, listeners: current.clone() };
@@ -204,6 +206,7 @@ impl Router {
                 server.listen_tcp(address, served)
             }
         })?;
+
         let port = socket.address.port();
         sockets.insert(name.to_owned(), (socket, current));
         Ok(port)
@@ -233,11 +236,12 @@ impl Router {
         &self.0.shared.settings.owners
     }
 
-    /// Is cancelled when the proxy begins to stop. It accepts connections for another moment.
+    /// A token that is cancelled when the proxy begins to stop, a moment before its ports close.
     pub fn draining(&self) -> CancellationToken {
         self.0.draining.child_token()
     }
 
+    /// Waits until every [`Hold`] is dropped, for at most [`HOLD_MAX`].
     pub(super) async fn released(&self) {
         self.0.holds.close();
         let _ = tokio::time::timeout(HOLD_MAX, self.0.holds.wait()).await;
@@ -268,7 +272,8 @@ impl Router {
     ) -> io::Result<T> {
         let mut state = self.0.server.lock();
         if matches!(*state, State::Unused) {
-            let (server, shared) = (Server::start()?, self.shared());
+            let server = Server::start()?;
+            let shared = self.shared();
             server.sweep(move || shared.targets.lock().in_use());
             *state = State::Running(server);
         }

@@ -16,10 +16,10 @@ use super::port::{Ingresses, Owner, Port};
 use super::server::Scheme;
 use super::table::{Entry, Route, Table};
 use super::targets::Targets;
-use super::{Router, Settings, tls};
+use super::{Router, Settings, builder, claims, tls};
 use crate::host_owners::Owners;
 
-/// A proxy whose Ingresses have neither backends nor Secrets.
+/// A proxy whose Ingresses have no backends. A Secret's name is the host name in its certificate.
 pub struct Simulation {
     pub router: Router,
     table: watch::Sender<Table>,
@@ -48,8 +48,11 @@ impl Simulation {
         Ok(Self { router, table, ports })
     }
 
-    /// Adds, replaces or removes an Ingress.
-    pub fn set_ingress(&self, key: &Key, ingress: Option<Ingress>) {
+    /// Adds, replaces or removes an Ingress. One that names a class is another controller's.
+    pub fn set_ingress(&self, key: &Key, mut ingress: Option<Ingress>) {
+        let unserved = ingress.take_if(|it| it.spec.ingress_class_name.is_some());
+        claims::set_detached(self.router.owners(), key, unserved.as_ref());
+
         let entry = ingress.map(|ingress| {
             let ingress = Arc::new(Compiled::new(ingress.into(), Budget::default().allowance(key)));
             let mut entry = Entry::new(Arc::clone(&ingress));
@@ -60,12 +63,28 @@ impl Simulation {
                 users: None,
                 canary: None,
             }));
-            let tls = ingress.source.spec.tls.iter().flatten();
-            let listed = tls.flat_map(|tls| tls.hosts.iter().flatten());
-            entry.listed.extend(listed.map(|host| (host.clone(), None)));
+            builder::add_certificates(&mut entry, &|_, name| {
+                let made = rcgen::generate_simple_self_signed([name.to_owned()]);
+                let made = made.map_err(|error| error.to_string())?;
+                tls::certificate(&made.cert.pem(), &made.signing_key.serialize_pem())
+            });
             entry
         });
         self.table.send_modify(|table| _ = table.update(vec![(key.clone(), entry)]));
+    }
+
+    /// Names the Ingress or the listener whose certificate a client gets; `None` for the default.
+    pub fn certificate(&self, host: &str) -> Option<String> {
+        let [_, https] = &self.ports;
+        if let Owner::Listener(prepared) = https.owner_of_handshake(host)? {
+            return Some(prepared.listener.id.to_string());
+        }
+
+        let table = self.table.borrow();
+        let served = table.certificate(host)?;
+        let has_it = |entry: &Entry| entry.certificates().any(|(_, it)| Arc::ptr_eq(it, &served));
+        let key = table.keys().find(|key| table.get(key).is_some_and(has_it))?;
+        Some(format!("Ingress {key}"))
     }
 
     /// Names the Ingress, or the listener and the route, that a request reaches.

@@ -23,10 +23,13 @@ use super::path::Precedence;
 use super::scheme_of;
 use super::server::Scheme;
 use super::upstream::SharedBackend;
-use crate::host_owners::{Access, Owners, host_key};
+use crate::host_owners::{Access, Owners, SHARE, host_key};
 
 /// The warning about a shared host names so many other namespaces.
 const NAMED_MAX: usize = 3;
+
+/// The reason of the only event that reports no fault.
+pub(super) const HOST_SHARED: &str = "HostShared";
 
 /// The reason and the message of an event.
 pub(super) type Warning = (&'static str, String);
@@ -71,7 +74,7 @@ impl Deref for Chosen {
 /// The routes for a host. They are matched without the table's lock: an expression may take long.
 #[derive(Default)]
 pub(super) struct Routes {
-    /// Of the host itself, its wildcard, and any host.
+    /// The routes of the host itself, its wildcard, and any host.
     lists: [Option<Arc<[Arc<Chosen>]>>; 3],
     access: Access,
     /// The length of the host, if an allowed Ingress lists it for TLS.
@@ -112,7 +115,7 @@ pub(super) struct Entry {
     pub(super) listed: Vec<(String, Option<Arc<CertifiedKey>>)>,
     /// The hosts of its rules for which one of its certificates is valid.
     pub(super) implied: Vec<(String, Arc<CertifiedKey>)>,
-    /// Those that do not depend on other Ingresses.
+    /// The warnings that do not depend on other Ingresses.
     pub(super) warnings: Vec<Warning>,
     rank: Arc<Rank>,
 }
@@ -133,18 +136,32 @@ impl Rank {
 
 impl Entry {
     pub(super) fn new(ingress: Arc<Compiled>) -> Self {
-        let (meta, is_canary) = (&ingress.source.meta, ingress.options.canary.is_some());
+        let meta = &ingress.source.meta;
+        let is_canary = ingress.options.canary.is_some();
         let created = meta.created.map(|time| time.as_second());
         let rank = Arc::new(Rank { is_canary, created, key: meta.key() });
-        let (routes, listed, implied, warnings) = Default::default();
-        Self { ingress, routes, listed, implied, warnings, rank }
+        Self {
+            ingress,
+            rank,
+            routes: Vec::new(),
+            listed: Vec::new(),
+            implied: Vec::new(),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// The certificates from its Secrets, each after a host that it is for.
+    pub(super) fn certificates(&self) -> impl Iterator<Item = (&str, &Arc<CertifiedKey>)> {
+        let listed =
+            self.listed.iter().filter_map(|(host, it)| Some((host.as_str(), it.as_ref()?)));
+        listed.chain(self.implied.iter().map(|(host, it)| (host.as_str(), it)))
     }
 
     fn namespace(&self) -> &str {
         &self.ingress.source.meta.namespace
     }
 
-    fn claims(&self) -> impl Iterator<Item = (Claim, &Route)> {
+    fn candidates(&self) -> impl Iterator<Item = (Candidate, &Route)> {
         self.routes.iter().enumerate().map(|(nth, route)| ((Arc::clone(&self.rank), nth), route))
     }
 
@@ -154,15 +171,15 @@ impl Entry {
     }
 }
 
-/// An Ingress, and the number of one of its routes.
-type Claim = (Arc<Rank>, usize);
+/// A rule that competes for a path: its Ingress, and its index among the routes of that.
+type Candidate = (Arc<Rank>, usize);
 
 /// All rules with one host and path.
 #[derive(Default)]
 struct Path {
-    claims: BTreeSet<Claim>,
+    candidates: BTreeSet<Candidate>,
     /// The winner within each namespace and its canary, by rank.
-    chosen: Vec<(Claim, Option<Claim>)>,
+    chosen: Vec<(Candidate, Option<Candidate>)>,
     routes: Vec<Arc<Chosen>>,
 }
 
@@ -170,17 +187,17 @@ impl Path {
     /// Returns whether other rules than before are chosen.
     fn choose(&mut self, entries: &BTreeMap<Key, Entry>) -> bool {
         let mut by_namespace = BTreeMap::new();
-        for claim @ (rank, _) in &self.claims {
+        for candidate @ (rank, _) in &self.candidates {
             if !rank.is_canary {
-                by_namespace.entry(rank.namespace()).or_insert_with(|| (claim.clone(), None));
+                by_namespace.entry(rank.namespace()).or_insert_with(|| (candidate.clone(), None));
             } else if let Some((_, canary @ None)) = by_namespace.get_mut(rank.namespace()) {
-                *canary = Some(claim.clone());
+                *canary = Some(candidate.clone());
             }
         }
         let mut chosen = Vec::from_iter(by_namespace.into_values());
         chosen.sort();
 
-        let route = |(rank, nth): &Claim| entries[&rank.key].routes[*nth].clone();
+        let route = |(rank, nth): &Candidate| entries[&rank.key].routes[*nth].clone();
         let routes = chosen.iter().map(|(winner, canary)| {
             let route = Route { canary: canary.as_ref().map(route).map(Box::new), ..route(winner) };
             Arc::new(Chosen { route, handler: OnceLock::new() })
@@ -197,9 +214,9 @@ struct Host {
     routes: OnceLock<Arc<[Arc<Chosen>]>>,
     /// The Ingresses that list it for TLS.
     listed: BTreeSet<Arc<Rank>>,
-    /// Of those that list it.
+    /// The certificates of the Ingresses that list it.
     certificates: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
-    /// Of those that only have a rule for it.
+    /// The certificates of the Ingresses that only have a rule for it.
     implied: BTreeMap<Arc<Rank>, Arc<CertifiedKey>>,
     /// The Ingresses that name it, by namespace. Rules without a host name none.
     namespaces: BTreeMap<String, BTreeSet<Key>>,
@@ -236,8 +253,9 @@ impl Table {
         let mut left = Vec::new();
         let mut sharers = BTreeMap::new();
         for (key, new) in changes {
-            let claimed = new.as_ref().map(|new| claims::claims(&new.ingress.source));
+            let claimed = new.as_ref().map(claims::claims);
             self.owners.set_claims("Ingress", &key, claimed.unwrap_or_default());
+
             let old = self.entries.remove(&key);
             for host in old.iter().chain(&new).flat_map(Entry::hosts) {
                 sharers.entry(host.clone()).or_insert_with(|| self.sharers(host));
@@ -253,21 +271,26 @@ impl Table {
             self.entries.extend(new.map(|new| (key.clone(), new)));
             affected.insert(key);
         }
+
+        // Choose the winners of the paths that have gained or lost a rule.
         for (host, precedence) in paths {
             let host = self.hosts.get_mut(&host).expect("it was linked");
             let path = host.paths.get_mut(&precedence).expect("it was linked");
             host.routes.take();
-            if path.claims.is_empty() {
+            if path.candidates.is_empty() {
                 host.paths.remove(&precedence);
             } else if path.choose(&self.entries) {
-                affected.extend(path.claims.iter().map(|(rank, _)| rank.key.clone()));
+                affected.extend(path.candidates.iter().map(|(rank, _)| rank.key.clone()));
             }
         }
+
         for (host, before) in sharers {
             if self.sharers(&host) != before {
                 affected.extend(self.hosts[host_key(&host)].namespaces.values().flatten().cloned());
             }
         }
+
+        // Forget the hosts that no Ingress names any more.
         for name in left.iter().flat_map(Entry::hosts).map(|host| host_key(host)) {
             if self
                 .hosts
@@ -298,9 +321,10 @@ impl Table {
 
     fn link(&mut self, entry: &Entry) {
         let rank = || Arc::clone(&entry.rank);
-        for (claim, route) in entry.claims() {
-            self.path(&route.rule).claims.insert(claim);
+        for (candidate, route) in entry.candidates() {
+            self.path(&route.rule).candidates.insert(candidate);
         }
+
         // Backwards, so that the first certificate for a host stays.
         for (name, certificate) in entry.listed.iter().rev() {
             let host = self.host(name);
@@ -310,6 +334,7 @@ impl Table {
         for (name, certificate) in &entry.implied {
             self.host(name).implied.insert(rank(), Arc::clone(certificate));
         }
+
         for name in entry.hosts().filter(|name| !name.is_empty()) {
             let keys = self.host(name).namespaces.entry(entry.namespace().to_owned()).or_default();
             keys.insert(entry.rank.key.clone());
@@ -317,8 +342,8 @@ impl Table {
     }
 
     fn unlink(&mut self, entry: &Entry) {
-        for (claim, route) in entry.claims() {
-            self.path(&route.rule).claims.remove(&claim);
+        for (candidate, route) in entry.candidates() {
+            self.path(&route.rule).candidates.remove(&candidate);
         }
         for name in entry.hosts() {
             let host = self.host(name);
@@ -345,7 +370,7 @@ impl Table {
         self.hosts.get(key).into_iter().flat_map(|host| host.namespaces.values().flatten())
     }
 
-    /// Each backend once.
+    /// The backends of all routes, without duplicates.
     pub(super) fn backends(&self) -> Vec<Arc<SharedBackend>> {
         let routes = self.entries.values().flat_map(|entry| &entry.routes);
         let mut all = Vec::from_iter(routes.map(|route| Arc::clone(&route.backend)));
@@ -357,14 +382,29 @@ impl Table {
     /// The warnings of one of the table's entries, with the conflicts that it has lost and the hosts
     /// that it shares or is refused.
     pub(super) fn warnings(&self, entry: &Entry) -> BTreeSet<Warning> {
-        let conflicts = entry.claims().filter_map(|(claim, route)| self.conflict(&claim, route));
+        let conflicts =
+            entry.candidates().filter_map(|(candidate, route)| self.conflict(&candidate, route));
         let refusals = claims::refusals(&entry.ingress.source, &self.owners);
 
         let mut warnings = BTreeSet::from_iter(entry.warnings.iter().cloned());
         warnings.extend(conflicts.map(|why| ("RuleIgnored", why)));
         warnings.extend(refusals.into_iter().map(|why| ("HostInUse", why)));
         warnings.extend(entry.hosts().filter_map(|host| self.shared_host(entry, host)));
+        warnings.extend(self.ignored_sharing(entry));
         warnings
+    }
+
+    /// Warns of an Ingress that tries to share, or to close, another namespace's host.
+    fn ignored_sharing(&self, entry: &Entry) -> Option<Warning> {
+        entry.ingress.source.meta.annotation(SHARE)?;
+        entry.routes.iter().find_map(|Route { rule, .. }| {
+            let host = &rule.host;
+            let owner = self.owners.owner(host).filter(|owner| owner != entry.namespace())?;
+            let why = format!(
+                "annotation {SHARE} has no effect on host {host:?}, which namespace {owner} owns"
+            );
+            Some(("AnnotationIgnored", why))
+        })
     }
 
     fn is_admitted(&self, host: &str, namespace: &str) -> bool {
@@ -372,15 +412,17 @@ impl Table {
     }
 
     /// Why a rule for an admitted host gets no requests.
-    fn conflict(&self, claim: &Claim, Route { rule, .. }: &Route) -> Option<String> {
-        let is_admitted = |(rank, _): &Claim| self.is_admitted(&rule.host, rank.namespace());
-        if !is_admitted(claim) {
+    fn conflict(&self, candidate: &Candidate, Route { rule, .. }: &Route) -> Option<String> {
+        let is_admitted = |(rank, _): &Candidate| self.is_admitted(&rule.host, rank.namespace());
+        if !is_admitted(candidate) {
             return None;
         }
         let chosen = &self.hosts[host_key(&rule.host)].paths[&rule.path.precedence()].chosen;
         let name = format!("host {:?} and path {:?}", rule.host, rule.path.text);
         match chosen.iter().find(|(winner, _)| is_admitted(winner)) {
-            Some((winner, canary)) if winner == claim || canary.as_ref() == Some(claim) => None,
+            Some((winner, canary)) if winner == candidate || canary.as_ref() == Some(candidate) => {
+                None
+            }
             Some(((rank, _), _)) => {
                 Some(format!("{name} is already defined in ingress {}", rank.key))
             }
@@ -395,12 +437,18 @@ impl Table {
         }
         let mut others = self.sharers(host);
         others.retain(|other| other != entry.namespace() && self.is_admitted(host, other));
+        if others.is_empty() {
+            return None;
+        }
+
         let more = if others.len() > NAMED_MAX { " and more" } else { "" };
         others.truncate(NAMED_MAX);
-        (!others.is_empty()).then(|| {
-            let names = others.join(", ");
-            ("HostShared", format!("host {host:?} is also used by other namespaces: {names}{more}"))
-        })
+        let names = others.join(", ");
+        let subject = match self.owners.owner(host) {
+            Some(owner) => format!("host {host:?}, which namespace {owner} owns,"),
+            None => format!("host {host:?}"),
+        };
+        Some((HOST_SHARED, format!("{subject} is also used by other namespaces: {names}{more}")))
     }
 
     pub(super) fn routes(&self, host: &str) -> Routes {
@@ -430,17 +478,19 @@ impl Table {
         let access = self.owners.access(host);
         let allowed = || names(host).find_map(|name| listed(name, &|it| access.allows(it, name)));
 
-        // Another namespace's wildcard certificate only replaces the self-signed one. It changes
-        // no route, and lets a cluster keep one such certificate for all teams.
+        // A cluster may keep one certificate for all teams, in place of the self-signed one. Each
+        // domain has one supplier, so that no later Ingress replaces that certificate.
         let foreign = || {
-            names(host).skip(1).find_map(|name| {
-                listed(name, &|it| self.is_admitted(&claims::certificate_key(name), it))
-            })
+            let domain = claims::certificate_key(host);
+            let is_supplier =
+                |it: &str| domain.as_ref().is_none_or(|key| self.is_admitted(key, it));
+            names(host).skip(1).find_map(|name| listed(name, &is_supplier))
         };
         self.implied_certificate(host, &access).or_else(allowed).or_else(foreign).cloned()
     }
 
-    /// It counts only if neither its Ingress nor an older one lists the host or its wildcard.
+    /// A certificate that is valid for a host but not listed for it. It counts only if neither its
+    /// Ingress nor an older one lists the host or its wildcard.
     fn implied_certificate(&self, host: &str, access: &Access) -> Option<&Arc<CertifiedKey>> {
         let mut implied = self.hosts.get(host)?.implied.iter();
         let (rank, certificate) =

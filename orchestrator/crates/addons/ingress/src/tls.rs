@@ -13,9 +13,29 @@ use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiC
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::sync::watch;
+use x509_parser::extensions::GeneralName;
 
 use super::model::Termination;
 use super::table::Table;
+
+/// The most names that are read from a certificate, and the longest name in the DNS.
+const NAMES_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 253;
+
+/// The host names and wildcards among a certificate's subject alternative names.
+pub(super) fn dns_names(certificate: &CertifiedKey) -> Vec<String> {
+    let Ok(leaf) = certificate.end_entity_cert() else { return Vec::new() };
+    let Ok((_, leaf)) = x509_parser::parse_x509_certificate(leaf) else { return Vec::new() };
+    let Ok(Some(extension)) = leaf.subject_alternative_name() else { return Vec::new() };
+
+    let names = extension.value.general_names.iter().filter_map(|name| match name {
+        GeneralName::DNSName(host) if host.len() <= NAME_BYTES_MAX => {
+            Some(host.to_ascii_lowercase())
+        }
+        _ => None,
+    });
+    names.take(NAMES_MAX).collect()
+}
 
 pub(super) fn is_valid_for(certificate: &CertifiedKey, host: &str) -> bool {
     let leaf = certificate.end_entity_cert().and_then(ParsedCertificate::try_from);
@@ -33,6 +53,7 @@ pub fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> 
     pair.map(Arc::new).map_err(|error| error.to_string())
 }
 
+/// The acceptor for Ingresses. A host without a certificate gets a self-signed one.
 pub(super) fn acceptor(table: watch::Receiver<Table>) -> io::Result<Acceptor> {
     let made = rcgen::generate_simple_self_signed(["ingress.local".to_owned()]);
     let made = made.map_err(io::Error::other)?;
@@ -41,6 +62,7 @@ pub(super) fn acceptor(table: watch::Receiver<Table>) -> io::Result<Acceptor> {
     with_resolver(Arc::new(resolver), WebPkiClientVerifier::no_client_auth())
 }
 
+/// The acceptor for one listener of a Gateway.
 pub(super) fn terminating(termination: &Termination) -> io::Result<Acceptor> {
     let mut clients = WebPkiClientVerifier::no_client_auth();
     if let Some(validation) = termination.clients.as_ref() {
@@ -54,7 +76,7 @@ pub(super) fn terminating(termination: &Termination) -> io::Result<Acceptor> {
             clients = base::tls::unverified::any_client(clients);
         }
     }
-    with_resolver(Arc::new(OfListener(termination.certificates.clone())), clients)
+    with_resolver(Arc::new(ListenerCertificates(termination.certificates.clone())), clients)
 }
 
 fn with_resolver(
@@ -92,15 +114,19 @@ impl ResolvesServerCert for Resolver {
 }
 
 #[derive(Debug)]
-struct OfListener(Vec<Arc<CertifiedKey>>);
+struct ListenerCertificates(Vec<Arc<CertifiedKey>>);
 
-impl ResolvesServerCert for OfListener {
+impl ResolvesServerCert for ListenerCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let name = hello.server_name().filter(|_| self.0.len() > 1);
-        let valid = name.and_then(|name| {
+        if self.0.len() > 1
+            && let Some(name) = hello.server_name()
+        {
             let mut valid = self.0.iter().filter(|certificate| is_valid_for(certificate, name));
-            valid.find(|it| it.key.choose_scheme(hello.signature_schemes()).is_some())
-        });
-        valid.or_else(|| self.0.first()).cloned()
+            let usable = valid.find(|it| it.key.choose_scheme(hello.signature_schemes()).is_some());
+            if usable.is_some() {
+                return usable.cloned();
+            }
+        }
+        self.0.first().cloned()
     }
 }

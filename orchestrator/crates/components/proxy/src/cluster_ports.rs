@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 
+use super::ingress_ports::ServedPorts;
 use super::plan::{Frontend, Protocol, Service};
 use super::reservations::Port;
 use api::{Cidr, Key};
@@ -71,6 +72,7 @@ pub(super) enum Owner {
     Kubelet,
     PodNetwork,
     Gateway,
+    Ingress,
 }
 
 impl Owner {
@@ -82,11 +84,12 @@ impl Owner {
             Self::Kubelet => "the kubelet",
             Self::PodNetwork => "the pod network",
             Self::Gateway => "a Gateway",
+            Self::Ingress => "the ingress controller",
         }
     }
 
     fn is_on_all_nodes(self) -> bool {
-        matches!(self, Self::Kubelet | Self::PodNetwork)
+        matches!(self, Self::Kubelet | Self::PodNetwork | Self::Ingress)
     }
 }
 
@@ -99,6 +102,7 @@ pub(super) struct Conflicts {
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
     gateway_slices: KeyIndex<Port>,
+    pub(super) ingress: ServedPorts,
     /// The Services that use the number of such a port, whose plans depend on the machines'
     /// addresses.
     pub(super) dependents: BTreeSet<String>,
@@ -122,6 +126,7 @@ impl Conflicts {
             slices,
             nodes,
             gateway_slices,
+            ingress: ServedPorts::default(),
             dependents: BTreeSet::new(),
         }
     }
@@ -144,6 +149,10 @@ impl Conflicts {
                 Owner::ApiServer
             } else if !self.gateway_slices.first(&port, 1).is_empty() {
                 Owner::Gateway
+            } else if frontend.protocol == Protocol::Tcp
+                && self.ingress.withholds(frontend.port, name)
+            {
+                Owner::Ingress
             } else {
                 self.ports.owner_of(port)?
             };
@@ -322,6 +331,30 @@ mod tests {
             });
             assert_eq!(is_withheld, [on_master, on_node], "{protocol:?} {number} at {host_ip:?}");
         }
+    }
+
+    #[test]
+    fn a_port_of_the_ingress_proxy_is_only_for_the_namespaces_that_it_lists() {
+        use controller_runtime::exposure::IngressServer;
+
+        let mut server = IngressServer::new("", [192, 0, 2, 1].into(), true);
+        server.ports.insert("http".to_owned(), 80);
+        let mut slice = api::Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key("one"));
+        server.write(&mut slice);
+        slice.set_annotation(crate::ingress_ports::SHARE_PORTS, "kube-system,traefik");
+        let mut conflicts = conflicts();
+        conflicts.slices.put(serde_json::from_value(slice.into_value()).expect("a slice"));
+        conflicts.ingress = ServedPorts::of_cluster(&conflicts.slices);
+
+        let external = Vec::from([1, 2, 5].map(|last| Ipv4Addr::new(192, 0, 2, last)));
+        let service =
+            Service { ports: vec![port(Protocol::Tcp, 80)], external, ..Service::default() };
+        assert_eq!(["a/web", "traefik/web"].map(|it| conflicts.of(it, &service).len()), [2, 0]);
+
+        let ports = vec![ServicePort { node_port: Some(80), ..port(Protocol::Tcp, 8080) }];
+        let pod = Service { ports, ..Service::default() };
+        let names = ["pod:a/web", "pod:traefik/web", crate::desired::PORTS];
+        assert_eq!(names.map(|it| conflicts.of(it, &pod).len()), [1, 0, 0]);
     }
 
     #[test]

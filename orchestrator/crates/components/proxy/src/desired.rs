@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::cluster_ports::{self, Conflicts};
+use super::cluster_ports::{self, Conflicts, Owner};
 use super::health::HealthChecks;
 use super::host_ports::HostPorts;
+use super::ingress_ports::{SHARE_PORTS, ServedPorts};
 use super::neighbours::Neighbours;
 use super::plan::{self, Changes, Endpoint, Frontend, Plan, Protocol, ServicePort};
 use super::relay::{Masters, Relays};
@@ -137,14 +138,22 @@ impl DesiredState {
             if change.sides().any(|slice| !cluster_ports::gateway_ports(slice).is_empty()) {
                 marks.add(ADDRESSES.to_owned());
             }
+            let mark_all = || {
+                services.keys().iter().for_each(|key| marks.add(key.to_string()));
+                host_ports.mark_all(&marks);
+            };
+            let [old, new] = [change.old, change.new].map(|slice| ServedPorts::of(slice?));
+            if old != new {
+                mark_all();
+            }
+
             if *change.key != api {
                 return;
             }
             marks.add(ADDRESSES.to_owned());
             let [old, new] = [change.old, change.new].map(|slice| cluster_ports::port_of(slice?));
             if old != new {
-                services.keys().iter().for_each(|key| marks.add(key.to_string()));
-                host_ports.mark_all(&marks);
+                mark_all();
             }
         });
 
@@ -163,6 +172,7 @@ impl DesiredState {
     /// others.
     pub(super) fn update(&mut self, mut dirty: BTreeSet<String>) -> Changes {
         let node = self.own_node.get(&Key::cluster(&self.config.node_name));
+        self.conflicts.ingress = ServedPorts::of_cluster(&self.slices);
         if dirty.remove(ADDRESSES) {
             dirty.append(&mut self.conflicts.dependents);
         }
@@ -230,7 +240,7 @@ impl DesiredState {
         let forwards = !self.config.is_master && address.is_some() && !servers.iter().any(is_here);
         servers.retain(|server| forwards && server.is_shared);
         let mut forwarded = ports(&servers);
-        forwarded.retain(|port| !self.host_ports.has(*port));
+        forwarded.retain(|port| !self.host_ports.has(*port, &self.conflicts.ingress));
 
         // Other cloud controllers use the same finalizer, and need none of the node's ports.
         let has_balancers = |node: &Node| {
@@ -315,6 +325,11 @@ impl DesiredState {
         };
         let Some(about) = self.host_ports.reference(name).or_else(service) else { return };
 
+        let mut remedy = "choose another port or address".to_owned();
+        if *owner == Owner::Ingress {
+            remedy += ", or have this namespace listed in an IngressClass's annotation ";
+            remedy += SHARE_PORTS;
+        }
         let protocol = protocol.name();
         let owner = owner.name();
         let kind = &about.kind.kind;
@@ -325,7 +340,7 @@ impl DesiredState {
         };
         let text = format!(
             "{protocol} port {port} of {place} belongs to {owner}, and does not lead to this {kind}; \
-             choose another port or address"
+             {remedy}"
         );
         self.context.events.report(COMPONENT, &about, Severity::Warning, "PortInUse", text);
     }

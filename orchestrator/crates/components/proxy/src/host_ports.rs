@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::DirtySet;
 use super::desired::PORTS;
+use super::ingress_ports::ServedPorts;
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::kinds::POD;
 use api::{Key, Object};
@@ -18,7 +19,7 @@ use controller_runtime::{Context, node_pods};
 /// The capacity of the channel of pod changes.
 const CHANGES: usize = 64;
 /// Distinguishes pods in the dirty set: no Service name has this prefix.
-const PREFIX: &str = "pod:";
+pub(super) const PREFIX: &str = "pod:";
 
 /// This node's pods that have host ports, by their names in the dirty set.
 #[derive(Debug, Clone, Default)]
@@ -53,8 +54,10 @@ impl HostPorts {
     }
 
     /// Whether a pod has this TCP port on all addresses of the node.
-    pub(super) fn has(&self, port: u16) -> bool {
-        self.ports.lock().values().flat_map(|pod| &pod.planned.0.ports).any(|known| {
+    pub(super) fn has(&self, port: u16, served: &ServedPorts) -> bool {
+        let pods = self.ports.lock();
+        let allowed = pods.iter().filter(|(name, _)| !served.withholds(port, name));
+        allowed.flat_map(|(_, pod)| &pod.planned.0.ports).any(|known| {
             (known.protocol, known.node_port, known.node_address)
                 == (Protocol::Tcp, Some(port), None)
         })

@@ -25,6 +25,7 @@ mod desired;
 mod guard;
 mod health;
 mod host_ports;
+mod ingress_ports;
 mod instruments;
 mod neighbours;
 mod plan;

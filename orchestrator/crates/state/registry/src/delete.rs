@@ -7,6 +7,7 @@ use super::options::{Actor, Deleted, ListEnd, ListOptions};
 use super::write::{ATTEMPTS_MAX, Write};
 use super::written::Guess;
 use super::{Attempt, Registry, Subresource, WriteOptions, allocate, codec};
+use api::kinds::ADMISSION_GROUP;
 use api::lifecycle::{self, DeleteOptions, Deletion};
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
@@ -48,9 +49,11 @@ impl Registry {
         let requested_kind = kind;
         let kind = kind.stored();
 
+        // An unreadable policy or webhook stops all other writes, so a plain delete removes it.
+        let ignores_read_error = options.ignore_read_error || kind.group == ADMISSION_GROUP;
         for _ in 0..ATTEMPTS_MAX {
             let current = match guess.decode(kind, &entry) {
-                Err(_) if options.ignore_read_error => placeholder(kind, key, &entry),
+                Err(_) if ignores_read_error => placeholder(kind, key, &entry),
                 read => read?,
             };
             self.admit_deletion(actor, requested_kind, key, &current, options).await?;

@@ -22,14 +22,16 @@ pub(crate) struct AccountStore<'a> {
     config: &'a Config,
     pub(crate) transport: Result<Transport, Error>,
     key: Key,
-    /// With the revision of its Secret. The lock keeps two namespaces from making two accounts.
+    /// The account, after the revision of its Secret.
+    /// The lock keeps two namespaces from making two accounts.
     opened: Mutex<Option<(Option<i64>, Account)>>,
 }
 
 impl<'a> AccountStore<'a> {
     pub(crate) fn new(config: &'a Config) -> Self {
         let name = format!("acme-account-{}", &crate::acme::digest(&config.directory)[..8]);
-        let (transport, key) = (Transport::new(config), Key::namespaced(SYSTEM, name));
+        let transport = Transport::new(config);
+        let key = Key::namespaced(SYSTEM, name);
         Self { config, transport, key, opened: Mutex::default() }
     }
 
@@ -76,10 +78,12 @@ impl<'a> AccountStore<'a> {
                 "the Secret {key} is damaged; restore or delete it"
             )));
         };
+
         let account = self.builder()?.from_credentials(parsed).await?;
         if secrets::text(&secret, "email") == self.config.email {
             return Ok((secret, account));
         }
+
         // Certificates do not depend on the contact, so the next leader may try again.
         if let Err(error) = account.update_contacts(&[&self.contact()]).await {
             logging::warn!(%error, "cannot change the e-mail address of the ACME account");
@@ -91,6 +95,7 @@ impl<'a> AccountStore<'a> {
     async fn register(&self, api: &Api) -> Result<(Object, Account), Error> {
         let external = api.get(&SECRET, &Key::namespaced(SYSTEM, EXTERNAL_ACCOUNT)).await?;
         let external = external.as_ref().map(external_key).transpose()?;
+
         let contact = self.contact();
         let contact = &[contact.as_str()];
         let new =

@@ -9,7 +9,7 @@ use x509_parser::extensions::GeneralName;
 
 use crate::acme::source::Hosts;
 
-/// Times are seconds since 1970.
+/// What a renewal needs to know of a certificate. Times are seconds since 1970.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Certificate {
     pub(crate) hosts: Hosts,
@@ -27,6 +27,7 @@ impl Certificate {
         let key =
             PrivateKeyDer::from_pem_slice(key.as_bytes()).ok().context("its key is not PEM")?;
         CertifiedKey::from_der(vec![der.clone()], key, &base::tls::provider())?;
+
         let (_, parsed) = x509_parser::parse_x509_certificate(&der)?;
         let names = parsed.subject_alternative_name()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
@@ -49,6 +50,7 @@ impl Certificate {
         let Some((start, end)) = window.filter(|(start, end)| start < end) else {
             return self.not_after - lifetime / 3;
         };
+
         let id = self.id.as_ref().map(ToString::to_string).unwrap_or_default();
         let spread = i64::from_str_radix(&crate::acme::digest(&id)[..15], 16).unwrap_or_default();
         (start + spread % (end - start)).min(self.not_after - lifetime / 10)

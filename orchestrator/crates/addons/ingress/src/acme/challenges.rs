@@ -16,7 +16,8 @@ pub type Answers = BTreeMap<(String, String), String>;
 pub fn follow_challenges(context: &Context) -> watch::Receiver<Answers> {
     let (sender, receiver) = watch::channel(Answers::new());
     context.caches.any(&SECRET).subscribe_meta(Box::new(move |old, new| {
-        let (old, mut new) = (answers(old), answers(new));
+        let old = answers(old);
+        let mut new = answers(new);
         if old != new {
             sender.send_modify(|all| {
                 all.retain(|challenge, _| !old.contains_key(challenge));
@@ -28,8 +29,10 @@ pub fn follow_challenges(context: &Context) -> watch::Receiver<Answers> {
 }
 
 fn answers(secret: Option<&Meta>) -> Answers {
-    let text = secret
-        .and_then(|meta| meta.annotation(CHALLENGES).filter(|_| ledger_of(&meta.key()).is_some()));
+    // Any team can put the annotation on a Secret of its own.
+    let annotated = secret.filter(|meta| meta.annotation(CHALLENGES).is_some());
+    let ledger = annotated.filter(|meta| ledger_of(&meta.key()).is_some());
+    let text = ledger.and_then(|meta| meta.annotation(CHALLENGES));
     let parsed = text.and_then(|text| serde_json::from_str::<BTreeMap<String, String>>(text).ok());
     let answers = parsed.into_iter().flatten().filter_map(|(challenge, answer)| {
         let (host, token) = challenge.split_once('/')?;

@@ -29,12 +29,15 @@ pub(crate) async fn run(
     owners: &Owners,
     term: CancellationToken,
 ) {
-    let (context, work) = (context.separate(), WorkQueue::default());
-    let (secrets, queue) = (context.caches.any(&SECRET), work.clone());
+    let context = context.separate();
+    let work = WorkQueue::default();
+    let secrets = context.caches.any(&SECRET);
+    let queue = work.clone();
     secrets.subscribe_meta(Box::new(move |old, new| {
         let Some(meta) = new.or(old) else { return };
         queue.add(secrets::ledger_of(&meta.key()).unwrap_or(&meta.namespace).to_owned());
     }));
+
     let ready = async {
         sources::wait_for_kinds(&context).await;
         context.caches.synced().await;
@@ -43,6 +46,7 @@ pub(crate) async fn run(
     if term.run_until_cancelled(ready).await.is_none() {
         return;
     }
+
     let controller = Certificates {
         config,
         owners,
@@ -139,7 +143,8 @@ impl Certificates<'_> {
         let stored = if is_read { secrets::read_ledger(api, namespace).await? } else { None };
         let mut ledger = stored.clone().unwrap_or_default();
         ledger.prune(&self.config.directory, &requests, api.now().as_second());
-        let plan = self.plan(namespace, requests, &ledger, memory, api.now().as_second());
+        let plan = self.plan(namespace, requests.clone(), &ledger, memory, api.now().as_second());
+        ledger.note_owed(requests.iter().filter(|request| plan.is_orderable(request)));
 
         let none = BTreeMap::new();
         for source in sources.iter().filter(|source| source.role.terminates_tls()) {
@@ -148,11 +153,13 @@ impl Certificates<'_> {
                 status::publish(source, &about, statuses, api).await;
             }
         }
+
         let Self { config, accounts, .. } = self;
         let step = Step { config, accounts, api, namespace, ledger: &mut ledger };
         if let Some(action) = &plan.action {
             Box::pin(self.act(action, step, &sources, memory)).await?;
         }
+
         if ledger.is_empty() && plan.statuses.is_empty() {
             if stored.is_some() {
                 api.delete(&SECRET, &secrets::ledger_key(namespace), &Default::default()).await?;
@@ -198,7 +205,9 @@ impl Certificates<'_> {
             };
             let is_ours = known.as_ref().is_none_or(|known| known.is_ours);
             memory.secrets.extend(known.map(|known| (request.secret.clone(), known)));
-            ours.extend(is_ours.then_some(request));
+            if is_ours {
+                ours.push(request);
+            }
         }
         Ok(ours)
     }
@@ -214,7 +223,10 @@ impl Certificates<'_> {
         let mut all = Vec::from_iter(all);
         if let Some((id, window, ask_at)) = all.iter_mut().find(|(.., ask_at)| **ask_at <= now) {
             match Box::pin(issuer::renewal_info(transport, &self.config.directory, id, now)).await {
-                Ok(info) => (**window, **ask_at) = (info.window, info.next_request),
+                Ok(info) => {
+                    **window = info.window;
+                    **ask_at = info.next_request;
+                }
                 Err(error) => {
                     logging::warn!(%error, "cannot ask the issuer when to renew a certificate");
                     **ask_at = now + HOUR;

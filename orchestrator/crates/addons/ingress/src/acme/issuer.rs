@@ -40,6 +40,7 @@ pub(crate) async fn place(
         Some(order) => order,
         None => account.new_order(&NewOrder::new(&identifiers)).await?,
     };
+
     let mut challenges = BTreeMap::new();
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -136,6 +137,7 @@ pub(crate) async fn renewal_info(
     let Some(url) = directory.body()["renewalInfo"].as_str() else {
         return Ok(RenewalInfo { window: None, next_request: now + 24 * HOUR });
     };
+
     let answer = get(transport, &format!("{}/{id}", url.trim_end_matches('/'))).await?;
     let time = |field: &str| {
         Some(api::time::parse(answer.body()["suggestedWindow"][field].as_str()?)?.as_second())

@@ -40,6 +40,9 @@ pub(crate) struct Ledger {
     certificates: Vec<Entry>,
     failures: BTreeMap<String, Failure>,
     pub(crate) pending: Option<Pending>,
+    /// When the certificates expire whose renewal depends on the cluster alone, by their Secrets.
+    /// `orchestrator status` reads it.
+    pub(crate) owed: BTreeMap<String, i64>,
 }
 
 /// An order or a certificate.
@@ -127,11 +130,14 @@ impl Ledger {
     pub(crate) fn prune(&mut self, directory: &str, requests: &[Request], now: i64) {
         if self.directory != directory {
             let certificates = self.certificates.drain(..).map(|entry| Entry { at: 0, ..entry });
-            let (directory, certificates) = (directory.to_owned(), certificates.collect());
+            let directory = directory.to_owned();
+            let certificates = certificates.collect();
             *self = Self { directory, certificates, ..Self::default() };
         }
+
         self.orders.retain(|order| is_within(order.at, ORDERS_WINDOW, now));
         self.certificates.retain(|entry| is_within(entry.at, WEEK, now) || entry.expires > now);
+
         let requested = Vec::from_iter(requests.iter().map(|request| id(&request.hosts)));
         self.failures.retain(|hosts, failure| {
             // A renewal for a part of the hosts is not among the requests, and must back off too.
@@ -172,9 +178,34 @@ impl Ledger {
         self.protected(request, now).map(|entry| entry.expires)
     }
 
-    /// For a protected renewal: for how long an order that does not end may hold it up.
+    /// For a protected renewal: for how long the pending order, also its own, may hold it up.
     pub(crate) fn patience(&self, request: &Request, now: i64) -> Option<i64> {
-        self.protected(request, now).map(|entry| (2 * entry.pause()).max(MINUTE))
+        let old = self.protected(request, now)?;
+        let pending = self.pending.as_ref()?;
+        let first = (2 * old.pause()).max(MINUTE);
+
+        // The issuer may just be slow, so each failure in a row doubles the time.
+        let failures = self.failures.get(&id(&pending.hosts)).map_or(0, |failure| failure.count);
+        let doubled = first.saturating_mul(2_i64.saturating_pow(failures));
+
+        // While the old certificate is valid, half of its time is kept for another attempt.
+        let left = old.expires - pending.started;
+        Some(if left > 0 { doubled.min(left / 2).max(first) } else { doubled })
+    }
+
+    /// Sets [`Self::owed`] from the requests whose hosts may be ordered. It leaves out those whose
+    /// order has failed at the issuer, as when a team's name no longer leads to the cluster.
+    pub(crate) fn note_owed<'a>(&mut self, orderable: impl Iterator<Item = &'a Request>) {
+        let before = std::mem::take(&mut self.owed);
+        for request in orderable {
+            let has_failed = self.failures.get(&id(&request.hosts)).is_some_and(|it| it.count > 0);
+            // The entry of an expired certificate is pruned.
+            let expires = self.predecessor(request).map(|entry| entry.expires);
+            let expires = expires.or_else(|| before.get(&request.secret).copied());
+            if !has_failed && let Some(expires) = expires {
+                self.owed.insert(request.secret.clone(), expires);
+            }
+        }
     }
 
     /// From when a renewal may be attempted whatever the limits say.
@@ -216,6 +247,7 @@ impl Ledger {
             (&self.certificates, new, new_max, WEEK, "new certificates in a week", flag),
             (&self.orders, &|_| true, 2 * new_max, ORDERS_WINDOW, "orders in 3 hours", flag),
         ];
+
         let reached =
             limits.into_iter().filter_map(|(entries, counts, max, window, what, flag)| {
                 let recent =

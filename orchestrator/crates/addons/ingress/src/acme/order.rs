@@ -32,6 +32,7 @@ impl Step<'_> {
     ) -> Result<(), StoreError> {
         self.ledger.add_order(request, self.now());
         secrets::write_ledger(self.api, self.namespace, self.ledger).await?;
+
         let account = match self.accounts.get(self.api).await {
             Ok(account) => account,
             Err(error) => {
@@ -40,6 +41,7 @@ impl Step<'_> {
                 return Ok(());
             }
         };
+
         let placed = async {
             let key =
                 rcgen::KeyPair::generate().map_err(|error| Error::Refused(error.to_string()))?;
@@ -66,6 +68,7 @@ impl Step<'_> {
             Ok(account) => Box::pin(self.advance(account, &pending)).await,
             Err(error) => Err(Error::Unavailable(error.to_string())),
         };
+
         match (advanced, account) {
             (Ok(Some(certificate)), _) => {
                 self.ledger.add_certificate(certificate.not_after, self.now());
@@ -118,8 +121,8 @@ impl Step<'_> {
                 if !pending.hosts.is_subset(&certificate.hosts) {
                     return Err(unusable(anyhow::anyhow!("it lacks a host")));
                 }
-                let (key, directory) =
-                    (Key::namespaced(self.namespace, &pending.secret), &self.config.directory);
+                let key = Key::namespaced(self.namespace, &pending.secret);
+                let directory = &self.config.directory;
                 secrets::write_certificate(self.api, &key, [&chain, &pending.key], directory)
                     .await?;
                 Ok(Some(certificate))

@@ -27,7 +27,10 @@ pub(crate) fn ledger_key(namespace: &str) -> Key {
 
 /// The namespace that a Secret is the ledger of.
 pub(crate) fn ledger_of(secret: &Key) -> Option<&str> {
-    secret.name.strip_prefix(LEDGER_PREFIX).filter(|_| secret.namespace.as_deref() == Some(SYSTEM))
+    if secret.namespace.as_deref() != Some(SYSTEM) {
+        return None;
+    }
+    secret.name.strip_prefix(LEDGER_PREFIX)
 }
 
 pub(crate) async fn read_ledger(api: &Api, namespace: &str) -> Result<Option<Ledger>, Error> {
@@ -41,7 +44,8 @@ pub(crate) async fn read_ledger(api: &Api, namespace: &str) -> Result<Option<Led
 
 pub(crate) async fn write_ledger(api: &Api, namespace: &str, ledger: &Ledger) -> Result<(), Error> {
     let challenges = ledger.pending.as_ref().map(|pending| json!(pending.challenges).to_string());
-    let (key, text) = (ledger_key(namespace), json!(ledger).to_string());
+    let key = ledger_key(namespace);
+    let text = json!(ledger).to_string();
     put(api, &key, &[(LEDGER_FILE, &text)], challenges.as_deref()).await.map(drop)
 }
 
@@ -110,11 +114,13 @@ pub(crate) fn is_ours(secret: &Object) -> bool {
 
 /// The certificate in one of our Secrets, if it is usable and of this issuer.
 pub(crate) fn certificate(secret: &Object, directory: &str) -> Option<Certificate> {
-    let parsed = Certificate::parse(&text(secret, "tls.crt"), &text(secret, "tls.key"));
-    parsed.ok().filter(|_| secret.annotation(DIRECTORY) == Some(directory))
+    if secret.annotation(DIRECTORY) != Some(directory) {
+        return None;
+    }
+    Certificate::parse(&text(secret, "tls.crt"), &text(secret, "tls.key")).ok()
 }
 
-/// Empty if the key is missing.
+/// The decoded value of a Secret's key; empty if the key is missing.
 pub(crate) fn text(secret: &Object, key: &str) -> String {
     let decoded = bytes::decode(secret.text(&format!("/data/{key}")).unwrap_or_default());
     String::from_utf8(decoded.unwrap_or_default()).unwrap_or_default()

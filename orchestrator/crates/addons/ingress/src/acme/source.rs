@@ -144,6 +144,7 @@ pub(crate) fn requests(
     let delegating = sources.iter();
     let delegating = delegating.filter(|it| it.is_delegated || it.has_tls_acme && has_cert_manager);
     let delegated = BTreeSet::from_iter(delegating.flat_map(|source| source.secrets.keys()));
+
     let mut requests = BTreeMap::<&String, Request>::new();
     for source in sources.iter().filter(|source| source.is_ours(classes)) {
         for (secret, hosts) in source.secrets.iter().filter(|(name, _)| !delegated.contains(name)) {
@@ -165,6 +166,7 @@ fn secrets(role: Role, object: &Object) -> BTreeMap<String, Hosts> {
             secrets.entry(name.to_owned()).or_default().extend(hosts);
         }
     };
+
     match role {
         Role::Ingress => {
             for tls in object.items("/spec/tls") {

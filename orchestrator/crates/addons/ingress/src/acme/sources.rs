@@ -17,7 +17,7 @@ use crate::acme::source::{CERT_MANAGER, GATEWAY_API, Role, Source};
 /// A definition that the API server refuses never becomes a kind.
 const KINDS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// By the name of the kind and the key.
+/// The objects that have been read, by the name of the kind and the key.
 type Memo = Mutex<BTreeMap<(String, Key), Arc<Source>>>;
 
 pub(crate) struct Sources {
@@ -39,6 +39,7 @@ pub(crate) async fn wait_for_kinds(context: &Context) {
         let served = Vec::from_iter(kinds.iter().map(|it| format!("{}.{}", it.plural, it.group)));
         names.iter().all(|key| served.contains(&key.name))
     };
+
     let mut catalog = context.registry.catalog().follow();
     let _ = tokio::time::timeout(KINDS_TIMEOUT, catalog.wait_for(has_all)).await;
 }
@@ -63,7 +64,7 @@ impl Sources {
         Self { informers, memo }
     }
 
-    /// Those with an object that can ask for a certificate.
+    /// The namespaces with an object that can ask for a certificate.
     pub(crate) fn namespaces(&self) -> Vec<String> {
         namespaces(&self.informers)
     }

@@ -16,7 +16,7 @@ use crate::acme::secrets::{self, SYSTEM};
 use crate::acme::source::{Role, STATUS, Source};
 use crate::acme::{COMPONENT, sources};
 
-/// By the name of the Secret.
+/// The status of each Secret, by its name.
 type Statuses = BTreeMap<String, Status>;
 
 /// Gives an object those of the namespace's `statuses` that are about its Secrets.
@@ -28,14 +28,16 @@ pub(crate) async fn publish(source: &Source, about: &ObjectRef, statuses: &Statu
     if text == source.status {
         return;
     }
+
+    // Only a new message is worth an event.
     let before: Statuses =
         serde_json::from_str(source.status.as_deref().unwrap_or("")).unwrap_or_default();
     for (secret, Status { reason, message, .. }) in &own {
         if before.get(secret).is_none_or(|before| before.message != *message) {
             let severity =
                 if *reason == Reason::Ordering { Severity::Normal } else { Severity::Warning };
-            let (reason, message) =
-                (format!("Certificate{reason:?}"), format!("Secret {secret}: {message}"));
+            let reason = format!("Certificate{reason:?}");
+            let message = format!("Secret {secret}: {message}");
             api.report(about, severity, &reason, message);
         }
     }
@@ -59,7 +61,8 @@ async fn annotate(kind: &Kind, key: &Key, text: Option<&str>, api: &Api) {
 /// ledger can have any.
 #[tasks::boxed]
 pub async fn withdraw(context: &Context) -> Result<(), Error> {
-    let (cache, api) = (context.caches.any(&SECRET), context.api(COMPONENT));
+    let cache = context.caches.any(&SECRET);
+    let api = context.api(COMPONENT);
     cache.synced().await;
     for namespace in cache.keys_in(SYSTEM).iter().filter_map(secrets::ledger_of) {
         for kind in context.registry.catalog().now().iter().filter(|kind| kind.stored() == *kind) {

@@ -92,11 +92,13 @@ impl HttpClient for Transport {
 }
 
 fn overload(response: &Response<Bytes>, now: i64) -> Option<Error> {
-    let (status, until) = (response.status(), retry_after(response.headers(), now));
+    let status = response.status();
+    let until = retry_after(response.headers(), now);
     let is_limit = status == StatusCode::TOO_MANY_REQUESTS;
     if !is_limit && !status.is_server_error() {
         return None;
     }
+
     let problem = serde_json::from_slice(response.body());
     let message =
         problem.map_or_else(|_| format!("the issuer answers {status}"), |it| describe(&it));

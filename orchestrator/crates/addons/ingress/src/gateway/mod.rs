@@ -54,13 +54,15 @@ pub async fn run(
     router: Router,
     hold: Hold,
 ) -> Result<(), Infallible> {
-    let (slices, stop) = (Slices::new(&context, &config), context.token());
+    let slices = Slices::new(&context, &config);
+    let stop = context.token();
     let mut server = Server::new(&context, &config, router, &slices);
     if stop.run_until_cancelled(Box::pin(server.start())).await.is_none() {
         return Ok(());
     }
     drop(hold);
-    let (shared, api) = (server.shared(), context.api(Slices::NAME));
+    let shared = server.shared();
+    let api = context.api(Slices::NAME);
     let publishing = context
         .lead(Publisher::NAME, |term| Box::pin(Publisher::run(&context, &shared, &slices, term)));
     let announcing = async {
@@ -75,7 +77,8 @@ pub async fn run(
 /// Takes a master that no longer runs the controller out of the Services of Gateways.
 #[tasks::boxed]
 pub async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
-    let (slices, api) = (Slices::new(context, config), context.api(Slices::NAME));
+    let slices = Slices::new(context, config);
+    let api = context.api(Slices::NAME);
     context.caches.synced().await;
     for service in slices.keys() {
         slices.reconcile(&service, &api).await?;

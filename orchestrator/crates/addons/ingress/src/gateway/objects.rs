@@ -176,7 +176,7 @@ impl Stored {
         })
     }
 
-    /// The claims by which a route or a ListenerSet keeps its hosts while its Gateway is away.
+    /// The claims by which an object keeps the hosts that it names, while it does not serve them.
     pub(crate) fn detached_claims(&self, id: &Id) -> Vec<Claim> {
         let spec = self.spec();
         let claimant = self.claimant(id);

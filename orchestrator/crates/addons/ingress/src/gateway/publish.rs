@@ -80,6 +80,7 @@ impl<'a> Publisher<'a> {
             incomplete_since: Mutex::default(),
         };
         this.subscribe(&context.caches.get());
+
         let mut kinds = context.registry.catalog().follow();
         let following_kinds = async {
             while kinds.changed().await.is_ok() {
@@ -134,11 +135,14 @@ impl<'a> Publisher<'a> {
             self.incomplete_since.lock().remove(&id.key);
             return Ok(Next::Await);
         };
+
         let exposure = self.write_services(&id.key, &uid, &desired, api).await?;
         let mut next =
             if exposure.errors.is_empty() { Next::Await } else { Next::After(SERVICE_RETRY) };
+
         let statuses = {
-            let (plan, mut incomplete) = (self.shared.plan.lock(), self.incomplete_since.lock());
+            let plan = self.shared.plan.lock();
+            let mut incomplete = self.incomplete_since.lock();
             let gateway = plan.gateway(&id.key);
             if gateway.is_none_or(|gateway| exposure.is_complete(gateway)) {
                 incomplete.remove(&id.key);
@@ -150,6 +154,7 @@ impl<'a> Publisher<'a> {
             }
             gateway.map(|gateway| plan.gateway_statuses(gateway, &exposure)).unwrap_or_default()
         };
+
         // A ListenerSet whose status is refused must not keep the others from getting theirs.
         let mut result = Ok(());
         for status in &statuses {
@@ -178,6 +183,7 @@ impl<'a> Publisher<'a> {
                 api.delete(&SERVICE, &key, &uid_precondition(&service.meta.uid)).await?;
             }
         }
+
         let shared =
             [Scheme::Http, Scheme::Https].map(|scheme| (scheme, self.addresses.of(scheme)));
         let mut exposure = Exposure { shared: shared.into(), ..Exposure::default() };
@@ -205,12 +211,12 @@ impl<'a> Publisher<'a> {
                     api.create(&SERVICE, service.into_value()).await.map(drop)
                 }
             };
+
             match written {
                 Err(error) if error.is_routine() => return Err(error),
                 Err(error) => {
-                    _ = exposure
-                        .errors
-                        .insert(desired.balanced, format!("Service {key} was refused: {error}"))
+                    let why = format!("Service {key} was refused: {error}");
+                    exposure.errors.insert(desired.balanced, why);
                 }
                 Ok(()) => {}
             }
@@ -242,20 +248,25 @@ impl<'a> Publisher<'a> {
 
     /// Writes only if the status differs, and only to the spec that it describes.
     async fn write_status(&self, desired: &DesiredStatus, api: &Api) -> Result<Next, Error> {
-        let (id, now) = (&desired.id, api::time::seconds(api.now()));
+        let id = &desired.id;
+        let now = api::time::seconds(api.now());
         let cached = self.shared.plan.lock().object(id).map(|stored| stored.status());
         if cached.and_then(|cached| desired.merged(&cached, &now)).is_none() {
             return Ok(Next::Await);
         }
+
         let Some(kind) = served(id, api) else { return Ok(Next::After(KIND_RETRY)) };
         let change = |object: &mut Object| {
             let merged = desired.merged(&object["status"], &now);
-            if let Some(status) = merged.filter(|_| Version::of(object) == desired.version) {
+            if let Some(status) = merged
+                && Version::of(object) == desired.version
+            {
                 object.set("/status", status);
             }
             Ok(())
         };
-        api.modify(&kind, &id.key, Subresource::Status, change).await.map(|_| Next::Await)
+        api.modify(&kind, &id.key, Subresource::Status, change).await?;
+        Ok(Next::Await)
     }
 }
 
@@ -292,6 +303,7 @@ impl Controller<Api> for Publisher<'_> {
                 return Ok(Next::Await);
             }
         };
+
         if *item == Item::default_class() {
             self.create_class(id, api).await?;
         }

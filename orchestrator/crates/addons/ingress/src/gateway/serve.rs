@@ -108,6 +108,7 @@ impl<'a> Server<'a> {
     pub(crate) async fn start(&mut self) {
         self.context.caches.synced().await;
         self.router.owners().loaded().await;
+
         let mut unlisted = BTreeSet::from(ObjectKind::ALL);
         while !unlisted.is_empty() {
             for update in self.updates.next().await.unwrap_or_default() {
@@ -115,6 +116,7 @@ impl<'a> Server<'a> {
                 self.apply(update);
             }
         }
+
         while !self.update().await {
             sleep(RETRY).await;
         }
@@ -162,6 +164,7 @@ impl<'a> Server<'a> {
                 return false;
             }
         };
+
         let mut set_route = |origin: &_, route| self.router.set_route(origin, route);
         while self.shared.plan.lock().compile_routes(BATCH, &mut set_route) {
             tokio::task::yield_now().await;
@@ -186,6 +189,7 @@ impl<'a> Server<'a> {
                 plan.note(input);
             }
         }
+
         let outdated = plan.take_outdated();
         if let Some(work) = &*self.shared.publisher.lock() {
             for id in outdated {
@@ -257,6 +261,7 @@ fn subscribe(context: &Context, cluster: &Cluster) -> Arc<Changes> {
         let hosts = change.sides().flat_map(|ingress| routed_hosts(ingress));
         hosts.for_each(|host| ingresses.add(Input::IngressHost(host)));
     });
+
     for (kind, input) in
         [(&*SECRET, Input::Secret as fn(Key) -> Input), (&*CONFIG_MAP, Input::ConfigMap)]
     {

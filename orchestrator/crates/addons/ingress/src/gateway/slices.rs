@@ -31,7 +31,7 @@ pub(crate) struct Slices {
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
-    /// The Services of Gateways, by those.
+    /// The Services of Gateways, by the key of their Gateway.
     by_gateway: KeyIndex<Key>,
     /// For each Gateway, the port of this master's socket for each of its ports.
     bound: Mutex<BTreeMap<Key, BTreeMap<Port, u16>>>,
@@ -79,9 +79,14 @@ impl Slices {
                 services.add(change.key.clone());
             }
         });
-        let (work, index) = (self.work.clone(), self.by_gateway.clone());
+
+        // A change in whether this master is up concerns all its slices.
+        let work = self.work.clone();
+        let index = self.by_gateway.clone();
         let add_all = move || all_keys(&index).into_iter().for_each(|key| work.add(key));
-        let (of_nodes, own, api_slice) = (add_all.clone(), self.node.clone(), api_slice());
+        let of_nodes = add_all.clone();
+        let own = self.node.clone();
+        let api_slice = api_slice();
         self.slices.subscribe(move |change| {
             let ours = change.sides().filter(|slice| is_ours(slice));
             ours.filter_map(|slice| slice.service()).for_each(|service| slices.add(service));
@@ -95,6 +100,7 @@ impl Slices {
                 of_nodes();
             }
         });
+
         controller::run(self, &self.work, api, stop).await;
     }
 
@@ -154,7 +160,8 @@ impl Slices {
     /// `None` for a master without a Node. A dead one leaves the API's endpoints within seconds,
     /// long before its Node is not ready. That tells nothing if API servers have other addresses.
     fn is_up(&self, node: &str, address: &str, peers: &[Arc<EndpointSlice>]) -> Option<bool> {
-        let (node, api) = (self.nodes.get(&Key::cluster(node))?, self.slices.get(&api_slice()));
+        let node = self.nodes.get(&Key::cluster(node))?;
+        let api = self.slices.get(&api_slice());
         let serves_api = |address: &str| {
             api.iter()
                 .flat_map(|slice| slice.endpoints.iter())
@@ -165,7 +172,7 @@ impl Slices {
         Some(serves_api(address) || !api_tells && exposure::is_ready(&node))
     }
 
-    /// Those of all masters.
+    /// The slices that the masters have written for a Service.
     fn of(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
         let mut slices = self.slices.by(Index::Service, &service.to_string());
         slices.retain(|slice| is_ours(slice));
@@ -198,6 +205,7 @@ impl Controller<Api> for Slices {
         // The garbage collector deletes the slices of a Service that is gone.
         let Some(service) = self.services.get(key) else { return Ok(Next::Await) };
         let Some((gateway, _)) = gateway_of(&service) else { return Ok(Next::Await) };
+
         let mut bound = self.bound(&gateway);
         bound.retain(|port, _| service.spec.ports.iter().any(|named| named.name == port.name()));
         let port = |(port, socket): (Port, u16)| {
@@ -205,8 +213,10 @@ impl Controller<Api> for Slices {
                 "name": port.name(), "port": socket, "protocol": port.protocol(),
             })
         };
-        let (ports, name) = (Vec::from_iter(bound.into_iter().map(port)), self.key(key));
+        let ports = Vec::from_iter(bound.into_iter().map(port));
+        let name = self.key(key);
         let stored = self.slices.get(&name);
+
         let write = |slice: &mut Object| {
             slice.set_label(SERVICE_NAME_LABEL, &key.name);
             slice.set_label(MANAGED_BY.0, MANAGED_BY.1);
@@ -222,6 +232,7 @@ impl Controller<Api> for Slices {
             slice.set("/endpoints", vec![endpoint]);
             slice.set("/ports", ports.clone());
         };
+
         match stored {
             Some(slice) if ports.is_empty() => delete(&slice, api).await?,
             _ if ports.is_empty()

@@ -76,8 +76,10 @@ impl<'a> Sockets<'a> {
         {
             return;
         }
+
         let failed_before = std::mem::take(&mut self.failed);
-        let (mut wanted, mut bound) = (Vec::new(), BTreeMap::new());
+        let mut wanted = Vec::new();
+        let mut bound = BTreeMap::new();
         for key in changed.union(&failed_before) {
             let sockets = plan.gateway(key).map(Gateway::sockets).unwrap_or_default();
             let open = self.slices.bound(key);
@@ -90,6 +92,7 @@ impl<'a> Sockets<'a> {
             }));
             bound.insert(key, BTreeMap::new());
         }
+
         // After a restart, a new socket must not take the port to which another's Service leads.
         wanted.sort_by_key(|(last, ..)| last.is_none());
         for (last, key, port, listeners) in wanted {

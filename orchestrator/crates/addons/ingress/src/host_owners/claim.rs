@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Lists the other namespaces that may use the object's hosts, or is `*`.
-pub(crate) const SHARE: &str = "orchestrator.local/share-hosts-with";
+pub const SHARE: &str = "orchestrator.local/share-hosts-with";
 /// Admits namespaces like [`SHARE`], but does not end inherited use.
 const ACME_SHARE: &str = "orchestrator.local/acme-share-with";
 /// These two bound what an annotation adds to a record.
@@ -20,7 +20,7 @@ pub(crate) type Namespaces = BTreeSet<String>;
 pub struct Claim {
     pub(crate) key: String,
     /// For a route: the namespace of its listener, if that has the same name. The listener's
-    /// `allowedRoutes` then says who shares the host.
+    /// `allowedRoutes` then says whose routes share the host.
     pub invited_by: Option<String>,
     pub(crate) claimant: Arc<Claimant>,
     /// The namespaces of the Gateway and the ListenerSet through which the host is served.
@@ -28,6 +28,8 @@ pub struct Claim {
     /// The ID of the listener that makes the claim, or that the route is attached to.
     pub listener: Option<Arc<str>>,
     pub usage: Usage,
+    /// For an Ingress: one of its Secrets has a certificate for the host.
+    pub has_certificate: bool,
 }
 
 /// What an object does with a host.
@@ -38,8 +40,20 @@ pub enum Usage {
     Routed,
     /// It needs only the name: for a listener, a certificate or another port.
     Named,
-    /// It may have lost its Gateway. It keeps a name of its namespace, but acquires none.
+    /// It names the host without being served, as after a mistake in its class or its Gateway.
+    /// It keeps a name of its namespace, but acquires no free one.
     Detached,
+}
+
+/// What a namespace asks to do with a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Right {
+    /// To serve it by a route on the listener of an admitted namespace.
+    Attach,
+    /// To serve it by any object, and to renew a certificate for it.
+    Serve,
+    /// To get a first certificate for it.
+    Certify,
 }
 
 /// An Ingress, a Gateway, a ListenerSet or a route.
@@ -63,15 +77,7 @@ pub struct Sharing {
 impl Claim {
     /// The empty host stands for all. It never has an owner.
     pub fn new(host: &str, claimant: &Arc<Claimant>) -> Self {
-        let key = host_key(host).to_owned();
-        Self {
-            key,
-            invited_by: None,
-            claimant: Arc::clone(claimant),
-            parents: Vec::new(),
-            listener: None,
-            usage: Usage::Routed,
-        }
+        Self { key: host_key(host).to_owned(), claimant: Arc::clone(claimant), ..Self::default() }
     }
 
     #[must_use]
@@ -79,8 +85,21 @@ impl Claim {
         Self { usage, ..self }
     }
 
+    /// The [`host_key`] of the claimed host.
+    pub fn key(&self) -> &str {
+        &self.key
+    }
+
     pub(crate) fn namespace(&self) -> &str {
         &self.claimant.namespace
+    }
+
+    pub(crate) fn is_of_ingress(&self) -> bool {
+        self.claimant.kind == "Ingress"
+    }
+
+    pub(crate) fn is_of_route(&self) -> bool {
+        self.claimant.kind.ends_with("Route")
     }
 }
 

@@ -21,9 +21,9 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-pub use self::claim::{Claim, Claimant, Sharing, Usage, covering_keys, host_key};
+pub use self::claim::{Claim, Claimant, Right, SHARE, Sharing, Usage, covering_keys, host_key};
 use self::plan::Plan;
-pub use self::plan::{RELEASE_SECONDS, Source};
+pub use self::plan::{CONTESTED_RELEASE_SECONDS, RELEASE_SECONDS, Source};
 pub use self::record::Access;
 pub use self::store::run;
 
@@ -46,9 +46,19 @@ impl Owners {
         self.0.plan.read().access(host)
     }
 
-    /// Why a namespace may not use a name or a wildcard, with the remedy.
+    /// Why a namespace may not serve a name or a wildcard, with the remedy.
     pub fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
-        self.0.plan.read().refusal(host, namespace)
+        self.refusal_of(Right::Serve, host, namespace)
+    }
+
+    /// Why a namespace lacks a right to a name or a wildcard, with the remedy.
+    pub fn refusal_of(&self, right: Right, host: &str, namespace: &str) -> Option<String> {
+        self.0.plan.read().refusal(right, host, namespace)
+    }
+
+    /// The namespace that owns this very name or wildcard.
+    pub fn owner(&self, host: &str) -> Option<String> {
+        self.0.plan.read().owner(host).map(str::to_owned)
     }
 
     /// Replaces the claims of an object. They take effect with [`Self::settle`].

@@ -6,26 +6,28 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host_owners::claim::{Claim, Namespaces, SHARED_MAX, Usage};
+use crate::host_owners::claim::{Claim, Namespaces, Right, SHARED_MAX, Usage};
 
-/// Stored as JSON.
+/// The owner of a name and the namespaces that it admits, as the store has them in JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Record {
     pub(crate) owner: String,
     /// The list in the owner's annotations.
     pub(crate) shared_with: Option<Namespaces>,
-    /// Admitted through a Gateway, or by the annotation for certificates.
+    /// The namespaces of the Gateways that carry the host, and those in `acme-share-with`.
     pub(crate) guests: Namespaces,
-    /// They used the name before it had this owner, and may until the owner writes a list.
+    /// The namespaces with a route on a listener of this very name, unless the owner has a list.
+    pub(crate) invited: Namespaces,
+    /// The namespaces that served the name before it had this owner, unless the owner has a list.
     pub(crate) inherited: Namespaces,
     /// Like `inherited`, but only for their wildcards and their rules without a host.
     pub(crate) fallbacks: Namespaces,
     /// The name is served through the Gateway API, where a wildcard stands for several labels.
     pub(crate) has_gateway: bool,
     pub(crate) protection: Protection,
-    /// The key lengths of the wildcards above that were reserved before the owner had any name
-    /// below them. This name does not exempt its owner from those reservations.
+    /// The key lengths of the wildcards that were reserved before the owner had any name in their
+    /// domains. This name does not exempt its owner from those reservations.
     pub(crate) earlier_reservations: Vec<usize>,
 }
 
@@ -42,9 +44,25 @@ pub(crate) enum Protection {
 }
 
 impl Record {
+    pub(crate) fn grants(&self, right: Right, namespace: &str) -> bool {
+        let mut lists = self.shared_with.iter().chain([&self.guests]);
+        if self.owner == namespace || lists.any(|list| includes(list, namespace)) {
+            return true;
+        }
+        match right {
+            Right::Attach => self.inherited.contains(namespace) || self.invited.contains(namespace),
+            Right::Serve => self.inherited.contains(namespace),
+            Right::Certify => false,
+        }
+    }
+
     pub(crate) fn admits(&self, namespace: &str) -> bool {
-        let mut lists = self.shared_with.iter().chain([&self.guests, &self.inherited]);
-        self.owner == namespace || lists.any(|list| includes(list, namespace))
+        self.grants(Right::Serve, namespace)
+    }
+
+    pub(crate) fn accepts(&self, claim: &Claim) -> bool {
+        let right = if claim.is_of_route() { Right::Attach } else { Right::Serve };
+        self.grants(right, claim.namespace())
     }
 
     /// Whether this wildcard keeps a namespace from getting a free name below it.
@@ -52,20 +70,28 @@ impl Record {
         self.protection == Protection::Reserved && !self.admits(namespace)
     }
 
-    /// The protection that the current claims justify.
+    /// The protection that the current claims justify. Detached rules keep the present one.
     pub(crate) fn earned_protection(&self, key: &str, claims: &[&Claim]) -> Protection {
-        let mut own = claims.iter().filter(|claim| claim.namespace() == self.owner);
-        if own.all(|claim| claim.usage == Usage::Detached) {
+        if self.is_owner_detached(claims) {
             return self.protection;
         }
 
         let can_reserve = key.strip_prefix('.').is_some_and(|domain| domain.contains('.'));
-        let routed = claims.iter().filter(|claim| claim.usage == Usage::Routed);
-        let levels = routed.filter(|claim| self.admits(claim.namespace())).map(|claim| {
+        let levels = claims.iter().filter(|claim| self.accepts(claim)).map(|claim| {
             let is_intended = claim.namespace() == self.owner || self.shared_with.is_some();
-            if can_reserve && is_intended { Protection::Reserved } else { Protection::Routed }
+            match claim.usage {
+                Usage::Routed if can_reserve && is_intended => Protection::Reserved,
+                Usage::Routed => Protection::Routed,
+                Usage::Detached if claim.is_of_route() || claim.is_of_ingress() => self.protection,
+                Usage::Detached | Usage::Named => Protection::Named,
+            }
         });
         levels.max().unwrap_or_default()
+    }
+
+    fn is_owner_detached(&self, claims: &[&Claim]) -> bool {
+        let mut own = claims.iter().filter(|claim| claim.namespace() == self.owner);
+        own.all(|claim| claim.usage == Usage::Detached)
     }
 
     /// Derives from the current claims whom the owner admits.
@@ -75,23 +101,30 @@ impl Record {
         let mut lists = sharing.clone().filter_map(|sharing| sharing.hosts.as_ref()).peekable();
         self.shared_with = lists.peek().is_some().then(|| bounded(lists.flatten()));
         self.guests = bounded(sharing.flat_map(|sharing| &sharing.acme));
+
+        // The owner's list replaces every admission that the owner has not written down.
         if self.shared_with.is_some() {
+            self.invited.clear();
             self.inherited.clear();
             self.fallbacks.clear();
+        } else if !self.is_owner_detached(claims) {
+            let inviting = BTreeSet::from_iter(own.flat_map(|it| &it.parents).chain([&self.owner]));
+            let invited = claims
+                .iter()
+                .filter(|it| it.invited_by.as_ref().is_some_and(|by| inviting.contains(by)));
+            self.invited = invited.map(|claim| claim.namespace().to_owned()).collect();
         }
-
-        let inviting = BTreeSet::from_iter(own.flat_map(|it| &it.parents).chain([&self.owner]));
-        let invited = claims
-            .iter()
-            .filter(|it| it.invited_by.as_ref().is_some_and(|by| inviting.contains(by)));
-        self.guests.extend(invited.map(|claim| claim.namespace().to_owned()));
 
         // Attaching to a Gateway lets that Gateway carry the host and terminate its TLS.
         let admitted = Vec::from_iter(claims.iter().filter(|claim| self.admits(claim.namespace())));
-        self.guests.extend(admitted.iter().flat_map(|claim| &claim.parents).cloned());
-        self.has_gateway = admitted.iter().any(|claim| claim.claimant.kind != "Ingress");
+        for claim in &admitted {
+            let others = claim.parents.iter().filter(|parent| *parent != claim.namespace());
+            self.guests.extend(others.cloned());
+        }
+        self.has_gateway = admitted.iter().any(|claim| !claim.is_of_ingress());
 
-        for list in [&mut self.guests, &mut self.inherited, &mut self.fallbacks] {
+        for list in [&mut self.guests, &mut self.invited, &mut self.inherited, &mut self.fallbacks]
+        {
             list.remove(&self.owner);
         }
         self
@@ -116,17 +149,28 @@ pub struct Access {
 }
 
 impl Access {
-    /// Whether a rule, listener or certificate of this namespace applies. `name` is its own host
-    /// name, wildcard or key.
+    /// Whether an Ingress, listener or certificate of this namespace applies. `name` is its own
+    /// host name, wildcard or key.
     pub fn allows(&self, namespace: &str, name: &str) -> bool {
+        self.grants(Right::Serve, namespace, name)
+    }
+
+    /// Like [`Self::allows`], for a route on a listener that is allowed.
+    pub fn allows_route(&self, namespace: &str, name: &str) -> bool {
+        self.grants(Right::Attach, namespace, name)
+    }
+
+    fn grants(&self, right: Right, namespace: &str, name: &str) -> bool {
         let specificity = crate::host_owners::host_key(name).len();
         if let Some((_, record)) = self.named.iter().find(|(length, _)| *length == specificity) {
-            return record.admits(namespace);
+            return record.grants(right, namespace);
         }
         self.routed.as_ref().is_none_or(|(length, record)| match specificity.cmp(length) {
             Ordering::Greater => !record.reserves_against(namespace),
-            Ordering::Equal => record.admits(namespace),
-            Ordering::Less => record.admits(namespace) || record.fallbacks.contains(namespace),
+            Ordering::Equal => record.grants(right, namespace),
+            Ordering::Less => {
+                record.grants(right, namespace) || record.fallbacks.contains(namespace)
+            }
         })
     }
 }

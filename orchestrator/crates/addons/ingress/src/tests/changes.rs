@@ -330,15 +330,61 @@ fn a_new_node_visits_as_much_among_ten_times_the_nodes_and_load_balancers() {
             services.put(service(nth));
             balancers.note(&Changed::Service(key(nth)));
         }
-        assert_eq!(balancers.conflicting(80, true), None, "they have addresses of their own");
+        assert_eq!(balancers.conflicting(80, |_| true), None, "they have addresses of their own");
 
         let (before, ip) = (visits::total(), [10, 1, 0, 7].into());
         nodes.put(node("10.1.0.7"));
         balancers.note(&Changed::NodeAddress(ip));
-        assert_eq!([80, 443].map(|it| balancers.conflicting(it, false)), [Some(&key(7)), None]);
+        assert_eq!([80, 443].map(|it| balancers.conflicting(it, |_| false)), [Some(&key(7)), None]);
         let published = addresses.of(Scheme::Http);
         assert_eq!((&published[..2], published.len()), (&[advertise, ip][..], ADDRESSES_MAX));
         visits::total() - before
     });
     assert_eq!(costs[0], costs[1]);
+}
+
+#[test]
+fn a_load_balancer_that_adds_a_port_does_not_hold_it() {
+    let advertise = [10, 1, 0, 0].into();
+    let config =
+        Config { listen: advertise, advertise, http_port: 80, https_port: 443, node_name: None };
+    let services = Cache::default();
+    let mut balancers = LoadBalancers::new(services.clone(), &Cache::default(), config);
+    for (granted, chosen, is_left) in [(81, "other", false), (81, "ns", true), (80, "other", true)]
+    {
+        let mut service = service(0);
+        service.status.load_balancer["ingress"][0]["ports"] =
+            json!([{"port": granted, "protocol": "TCP"}]);
+        services.put(service);
+        balancers.note(&Changed::Service(key(0)));
+        assert_eq!(balancers.conflicting(80, |it| it == chosen).is_some(), is_left);
+    }
+}
+
+#[tokio::test]
+async fn sharers_learn_the_owner_who_keeps_the_host_through_a_wrong_class() {
+    let objects = Classified::default();
+    let mut follower = Follower::new(&objects, &Cache::default());
+    let owners = follower.builder.table.borrow().owners.clone();
+    owners.mark_listed(crate::host_owners::Source::Store);
+    objects.classes.put(class());
+    let put = |namespace: &str, class: &str| {
+        let mut ingress = ingress(0, "a.test", 0);
+        ingress.meta.namespace = namespace.to_owned();
+        ingress.meta.annotations = [(crate::host_owners::SHARE.into(), "ns".into())].into();
+        ingress.spec.ingress_class_name = Some(class.to_owned());
+        objects.ingresses.put(ingress);
+    };
+    for namespace in ["shop", "ns"] {
+        put(namespace, "ours");
+        follower.update().await;
+    }
+    let naming =
+        follower.warnings[&key(0)].iter().filter(|it| it.1.contains("namespace shop owns"));
+    assert_eq!(Vec::from_iter(naming.map(|it| it.0)), ["AnnotationIgnored", "HostShared"]);
+
+    put("shop", "typo");
+    follower.update().await;
+    (0..crate::host_owners::CONTESTED_RELEASE_SECONDS).for_each(|_| owners.tick());
+    assert_eq!(owners.owner("a.test").as_deref(), Some("shop"));
 }

@@ -2,6 +2,9 @@
 //!
 //! Every write needs them, so they are cached until the watch cache of one of their kinds changes.
 //! A configuration that this process wrote itself applies from its next write on.
+//!
+//! A stored configuration that cannot be decoded might forbid any write. So all writes that hooks
+//! could see are refused until it is deleted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -10,9 +13,13 @@ use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 
 use crate::cache::Cache;
-use crate::{ListOptions, Registry};
+use crate::{Registry, codec, key};
 use api::admission::{self, Hook};
-use api::{Kind, Status, kinds};
+use api::{Kind, Object, Status, kinds};
+use store_client::Range;
+
+/// The configurations that are read from the store at a time.
+const PAGE: i64 = 500;
 
 /// The cached webhooks and policies, reloaded when they are out of date.
 #[derive(Debug, Default)]
@@ -27,9 +34,18 @@ pub(crate) struct HookCache {
 pub(super) struct Hooks {
     pub(super) mutating: Vec<Hook>,
     pub(super) validating: Vec<Hook>,
+    /// Why writes are refused, if a configuration cannot be decoded.
+    pub(super) refusal: Option<String>,
     /// Each cache, and its last change before these were read.
     sources: Vec<Option<(Arc<Cache>, i64)>>,
     writes: u64,
+}
+
+/// The stored objects of one kind.
+#[derive(Default)]
+struct Configurations {
+    items: Vec<Object>,
+    refusal: Option<String>,
 }
 
 impl HookCache {
@@ -71,14 +87,35 @@ impl Registry {
             &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
         ];
         let writes = latest.writes.load(SeqCst);
-        let everything = ListOptions::default();
         let sources = join_all(all.map(|kind| self.source(kind))).await;
-        let lists = try_join_all(all.map(|kind| self.list(kind, None, &everything))).await?;
+        let lists = try_join_all(all.map(|kind| self.configurations(kind))).await?;
         let [mutating, validating] = [&lists[..3], &lists[3..]]
             .map(|of| admission::hooks(&of[0].items, &of[1].items, &of[2].items));
-        let hooks = Arc::new(Hooks { mutating, validating, sources, writes });
+        let refusal = lists.iter().find_map(|list| list.refusal.clone());
+        let hooks = Arc::new(Hooks { mutating, validating, refusal, sources, writes });
         *latest.hooks.lock() = Some(Arc::clone(&hooks));
         Ok(hooks)
+    }
+
+    /// Reads the store itself, because a list leaves out the objects that it cannot decode.
+    async fn configurations(&self, kind: &Kind) -> Result<Configurations, Status> {
+        let mut range = Range { limit: PAGE, ..Range::prefix(key::prefix(kind, None)) };
+        let mut found = Configurations::default();
+        loop {
+            let page = self.store().page(&mut range).await;
+            let page = page.map_err(|error| codec::store_error(&error))?;
+            for entry in &page.entries {
+                match codec::decode_or_skip(kind, &entry.key, &entry.value, entry.mod_revision) {
+                    Some(object) => found.items.push(object),
+                    None => found.refusal = Some(undecodable(kind, &entry.key)),
+                }
+            }
+
+            match page.entries.last() {
+                Some(last) if page.more => range.key = [&last.key[..], &[0]].concat().into(),
+                _ => return Ok(found),
+            }
+        }
     }
 
     async fn source(&self, kind: &Kind) -> Option<(Arc<Cache>, i64)> {
@@ -87,4 +124,13 @@ impl Registry {
         let changed = cache.last_change();
         Some((cache, changed))
     }
+}
+
+fn undecodable(kind: &Kind, stored_key: &[u8]) -> String {
+    let name = key::parse(kind, stored_key).map(|key| key.name).unwrap_or_default();
+    format!(
+        "the stored {} {name:?} cannot be decoded, so no write is admitted; an administrator can \
+         run `orchestrator delete {} {name}` and then create it again",
+        kind.kind, kind.plural
+    )
 }

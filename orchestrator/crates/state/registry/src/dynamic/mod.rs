@@ -58,6 +58,13 @@ impl<'a> Write<'a> {
             return Ok(None);
         }
         let hooks = registry.hooks().await?;
+        // The API server must get through its start, or nobody could delete the damaged object.
+        if let Some(why) = &hooks.refusal
+            && actor.user != "system:apiserver"
+        {
+            return Err(Status::internal(why));
+        }
+
         let attributes = Attributes { kind, subresource, operation, name: &key.name };
         let mut all = hooks.mutating.iter().chain(&hooks.validating);
         Ok(all.any(|hook| hook.criteria[0].may_match(&attributes)).then(|| {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::acme::ledger::{HOUR, Ledger, Pending};
 use crate::acme::source::{Hosts, Request};
-use crate::host_owners::Owners;
+use crate::host_owners::{Owners, Right};
 
 /// The most hosts that Let's Encrypt puts into a certificate.
 const HOSTS_MAX: usize = 100;
@@ -34,7 +34,7 @@ pub(crate) struct Wanted {
     pub(crate) current: Option<(Hosts, i64)>,
 }
 
-/// Times are seconds since 1970.
+/// What the plan of one namespace depends on. Times are seconds since 1970.
 pub(crate) struct Input<'a> {
     pub(crate) namespace: &'a str,
     pub(crate) wanted: &'a [Wanted],
@@ -144,13 +144,16 @@ impl Input<'_> {
         if let Some(message) = unsupported(&request.hosts) {
             return Some((Status::new(Reason::UnsupportedHosts, message), None));
         }
-        if let Some((status, until)) =
-            self.delay(request).filter(|_| self.pending(request).is_none())
+        if self.pending(request).is_none()
+            && let Some((status, until)) = self.delay(request)
         {
             return Some((status, Some(until)));
         }
-        let refusal =
-            request.hosts.iter().find_map(|host| self.owners.refusal(host, self.namespace))?;
+
+        let is_renewal = self.ledger.is_renewal(request, self.now);
+        let right = if is_renewal { Right::Serve } else { Right::Certify };
+        let mut hosts = request.hosts.iter();
+        let refusal = hosts.find_map(|host| self.owners.refusal_of(right, host, self.namespace))?;
         Some((Status::new(Reason::HostInUse, refusal), Some(self.now + HOST_IN_USE_RECHECK)))
     }
 }
@@ -223,10 +226,17 @@ fn unsupported(hosts: &Hosts) -> Option<String> {
 }
 
 impl Plan {
+    /// Whether the namespace may order the hosts of a request, now or after a wait.
+    pub(crate) fn is_orderable(&self, request: &Request) -> bool {
+        let reason = self.statuses.get(&request.secret).map(|status| status.reason);
+        !matches!(reason, Some(Reason::HostInUse | Reason::UnsupportedHosts))
+    }
+
     fn wake_at(&mut self, time: Option<i64>) {
         self.wake = self.wake.into_iter().chain(time).min();
     }
 
+    /// The next step of the pending order, for which the `ready` requests wait.
     fn advance(
         &mut self,
         pending: &Pending,

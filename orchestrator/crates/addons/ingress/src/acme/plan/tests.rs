@@ -356,3 +356,54 @@ fn the_ledger_of_a_namespace_that_is_gone_ends_with_its_certificates() {
     shop.plan();
     assert!(shop.ledger.is_empty(), "{:?}", shop.ledger);
 }
+
+#[test]
+fn renewals_outlast_an_issuer_that_needs_three_minutes() {
+    let mut shop = Namespace { lifetime: HOUR, ..Namespace::wanting(&["a.test", "b.test"]) };
+    shop.issue();
+    shop.issue();
+    shop.now += shop.idle();
+    for _ in 0..2 {
+        let request = shop.order();
+        shop.now += 180;
+        assert_eq!(shop.plan().action, Some(Action::TimeOut));
+        shop.ledger.add_failure(&request, Cause::Order, "timed out", shop.now);
+    }
+    shop.order();
+    shop.now += 180;
+    assert_eq!(shop.plan().action, Some(Action::Poll));
+}
+
+#[test]
+fn a_host_that_was_shared_before_an_upgrade_is_renewed_but_gets_no_first_certificate() {
+    let mut shop = Namespace::wanting(&["a.test", "b.test"]);
+    shop.issue();
+    shop.owners = Owners::default().restarted();
+    shop.claim("bank", &["a.test", "b.test"]);
+    shop.claim("shop", &["a.test", "b.test"]);
+    shop.owners.mark_listed(Source::Ingresses);
+    shop.owners.settle();
+
+    shop.now += 8 * WEEK;
+    assert_eq!(shop.issue(), "a.test");
+    shop.assert_status("b.test", Reason::HostInUse, "belongs to namespace bank");
+}
+
+#[test]
+fn the_cluster_owes_a_renewal_until_the_issuer_refuses_it() {
+    let mut shop = Namespace::wanting(&["a.test"]);
+    let owed = |shop: &mut Namespace| {
+        shop.ledger.note_owed(shop.wanted.iter().map(|wanted| &wanted.request));
+        serde_json::json!(shop.ledger)["owed"]["a.test"].as_i64()
+    };
+    assert_eq!(owed(&mut shop), None);
+    shop.issue();
+    let expires = shop.now + LIFETIME;
+    assert_eq!(owed(&mut shop), Some(expires));
+
+    for (cause, expected) in [(Cause::Account, Some(expires)), (Cause::Order, None)] {
+        shop.now += LIFETIME;
+        shop.fail(cause);
+        assert_eq!(owed(&mut shop), expected);
+    }
+}

@@ -15,10 +15,10 @@ use super::placement::Placement;
 use super::reader::Reader;
 use crate::gateway::objects::{Id, ObjectKind, Stored, Version};
 use crate::gateway::{CLASS, CONTROLLER};
-use crate::host_owners::{Claim, Claimant, Usage};
+use crate::host_owners::{Claim, Claimant, Right, Usage};
 use crate::model;
 
-/// A change of one of them compiles all that have the same Gateway.
+/// The most ListenerSets of a Gateway. A change of one compiles them all.
 const LISTENER_SETS_MAX: usize = 1000;
 
 /// A Gateway of this controller.
@@ -66,12 +66,13 @@ pub(super) enum ClientCertificate {
 
 /// `None` for the class of another controller, and otherwise why it is not accepted, if so.
 pub(super) fn check_class(spec: &Value) -> Option<Option<Fault>> {
-    (spec["controllerName"] == CONTROLLER).then(|| parameters(spec, "the GatewayClass"))
+    (spec["controllerName"] == CONTROLLER).then(|| refuse_parameters(spec, "the GatewayClass"))
 }
 
-fn parameters(spec: &Value, of: &str) -> Option<Fault> {
-    let why = || format!("This controller takes no parameters. Remove parametersRef from {of}.");
-    spec.get("parametersRef").map(|_| Fault::new("InvalidParameters", why()))
+fn refuse_parameters(spec: &Value, of: &str) -> Option<Fault> {
+    spec.get("parametersRef")?;
+    let why = format!("This controller takes no parameters. Remove parametersRef from {of}.");
+    Some(Fault::new("InvalidParameters", why))
 }
 
 impl Gateway {
@@ -79,13 +80,16 @@ impl Gateway {
     pub(super) fn compile(reader: &mut Reader<'_>, id: &Id, stored: &Stored) -> Option<Self> {
         let spec = stored.spec();
         let class = Id::new(ObjectKind::Class, Key::cluster(text(&spec, "gatewayClassName")));
-        let of_class = match reader.object(&class) {
+        let class_fault = match reader.object(&class) {
             Some(class) => check_class(&class.spec())?,
             // The default class comes back at once.
-            None => (class.key.name == CLASS).then_some(None)?,
+            None if class.key.name == CLASS => None,
+            None => return None,
         };
-        let (requested, of_addresses) = requested_addresses(&spec);
-        let fault = of_class.or_else(|| parameters(&spec["infrastructure"], "the Gateway"));
+        let (requested, address_fault) = requested_addresses(&spec);
+        let fault =
+            class_fault.or_else(|| refuse_parameters(&spec["infrastructure"], "the Gateway"));
+
         let frontend = &spec["tls"]["frontend"];
         let owner = |reader: &mut Reader<'_>, own: &Id, stored: &Stored, fault: Option<Fault>| {
             let spec = if fault.is_none() { stored.spec() } else { Value::Null };
@@ -99,14 +103,16 @@ impl Gateway {
                 listeners,
             }
         };
-        let mut owners = vec![owner(reader, id, stored, fault.or(of_addresses))];
+
+        let mut owners = vec![owner(reader, id, stored, fault.or(address_fault))];
         let mut allowed = 0;
         for (set, stored) in reader.listener_sets(&id.key) {
             let fault = refuse_set(reader, &owners[0], &spec, set, allowed);
             allowed += usize::from(fault.is_none());
             owners.push(owner(reader, set, stored, fault));
         }
-        let of_ports = list(&frontend["perPort"]).iter().map(|entry| &entry["tls"]);
+
+        let tls_of_ports = list(&frontend["perPort"]).iter().map(|entry| &entry["tls"]);
         let in_range = |address: &IpAddr| match address {
             IpAddr::V4(address) => {
                 reader.cluster.service_cidr.contains(*address).then_some(*address)
@@ -117,12 +123,13 @@ impl Gateway {
             owners,
             cluster_ip: requested.iter().find_map(in_range),
             requested,
-            is_insecure: of_ports
+            is_insecure: tls_of_ports
                 .chain([&frontend["default"]])
                 .any(|tls| listener::is_insecure(&tls["validation"])),
             client_certificate: client_certificate(reader, id, &spec),
             infrastructure: spec["infrastructure"].clone(),
         };
+
         if !this.is_internal() {
             mark_foreign_hosts(reader, &mut this.owners);
         }
@@ -208,7 +215,8 @@ impl Gateway {
 fn requested_addresses(spec: &Value) -> (Vec<IpAddr>, Option<Fault>) {
     let mut requested = Vec::new();
     for address in list(&spec["addresses"]) {
-        let (kind, value) = (text(address, "type"), text(address, "value"));
+        let kind = text(address, "type");
+        let value = text(address, "value");
         match value.parse() {
             Ok(parsed) if kind == "IPAddress" => requested.push(parsed),
             _ if kind == "IPAddress" && value.is_empty() => {}
@@ -232,7 +240,8 @@ fn client_certificate(
         return Ok(None);
     };
     let secret = reader.follow(id, reference, "Secret", INVALID)?;
-    reader.certificate(&secret, INVALID).map(|_| Some(secret))
+    reader.certificate(&secret, INVALID)?;
+    Ok(Some(secret))
 }
 
 /// Why a ListenerSet cannot join a Gateway that has allowed so many `earlier` ones.
@@ -243,7 +252,8 @@ fn refuse_set(
     set: &Id,
     earlier: usize,
 ) -> Option<Fault> {
-    let (id, namespace) = (&gateway.id, set.namespace());
+    let id = &gateway.id;
+    let namespace = set.namespace();
     if !reader.includes(&spec["allowedListeners"]["namespaces"], id.namespace(), namespace) {
         let why = format!(
             "{id} takes no ListenerSets of namespace {namespace}. Set its allowedListeners."
@@ -251,10 +261,11 @@ fn refuse_set(
         Some(Fault::new("NotAllowed", why))
     } else if gateway.fault.is_some() {
         Some(Fault::new("ParentNotAccepted", format!("{id} is not accepted. Its status says why.")))
+    } else if earlier >= LISTENER_SETS_MAX {
+        let why = format!("{id} has {LISTENER_SETS_MAX} older ListenerSets. Use another Gateway.");
+        Some(Fault::new("NotAllowed", why))
     } else {
-        let why =
-            || format!("{id} has {LISTENER_SETS_MAX} older ListenerSets. Use another Gateway.");
-        (earlier >= LISTENER_SETS_MAX).then(|| Fault::new("NotAllowed", why()))
+        None
     }
 }
 
@@ -283,6 +294,7 @@ impl Taken {
             let why = format!("Another listener has port {number}. Choose another port.");
             return Some(Fault::new("ProtocolConflict", why));
         }
+
         let is_name_taken = self.hostnames.contains(&(*port, hostname.clone()))
             || siblings.any(|other| !clashes(other.wire) && other.section.hostname == *hostname);
         let why = format!("Another listener has {hostname:?} on port {number}. Use another name.");
@@ -293,7 +305,7 @@ impl Taken {
 fn mark_foreign_hosts(reader: &mut Reader<'_>, owners: &mut [Owner]) {
     for listener in owners.iter_mut().flat_map(|owner| &mut owner.listeners) {
         if let Section { shared_scheme: Some(_), hostname, namespace, .. } = &*listener.section {
-            listener.foreign_host = reader.host_refusal(hostname, namespace);
+            listener.foreign_host = reader.host_refusal(Right::Serve, hostname, namespace);
         }
     }
 }
@@ -308,6 +320,7 @@ fn mark_conflicts(owners: &mut [Owner], shared_ports: [u16; 2]) {
         listener.foreign_host.is_some()
             || blocks_port && gateway.namespace.as_ref() != Some(namespace)
     };
+
     let mut taken = Taken::default();
     for is_last_pass in [false, true] {
         for Owner { listeners, .. } in owners.iter_mut() {

@@ -106,6 +106,7 @@ impl Listener {
             _ => (Wire::Opaque, &[]),
         };
         let (kinds, unresolved) = allowed_kinds(spec, possible);
+
         let name = text(spec, "name");
         let number = super::port(spec).unwrap_or_default();
         let section = Arc::new(Section {
@@ -129,6 +130,7 @@ impl Listener {
             protocol: None,
             placement: None,
         };
+
         this.protocol = match text(spec, "protocol") {
             "HTTP" => Some(ListenerProtocol::Http),
             "HTTPS" => {
@@ -147,6 +149,7 @@ impl Listener {
                 None
             }
         };
+
         if let Some((option, _)) = spec["tls"]["options"].as_object().into_iter().flatten().next() {
             let why = format!("The TLS option {option} is not supported. Remove tls.options.");
             this.invalid = Some(Fault::new("UnsupportedValue", why));
@@ -154,7 +157,7 @@ impl Listener {
         this
     }
 
-    /// One valid certificate is enough.
+    /// Reads the listener's certificates. One valid certificate is enough.
     fn termination(
         &mut self,
         reader: &mut Reader<'_>,
@@ -171,6 +174,7 @@ impl Listener {
                 Err(fault) => self.unresolved = Some(fault),
             }
         }
+
         if certificates.is_empty() {
             let why = "It has no certificate. Name a Secret in tls.certificateRefs.";
             self.unresolved.get_or_insert_with(|| Fault::new(INVALID, why));
@@ -212,14 +216,23 @@ impl Listener {
     /// Why it gets no connections.
     pub(super) fn fault(&self) -> Option<&Fault> {
         let is_unusable = self.protocol.is_none() || self.section.kinds.is_empty();
-        self.refusal().or_else(|| self.unresolved.as_ref().filter(|_| is_unusable))
+        match self.refusal() {
+            None if is_unusable => self.unresolved.as_ref(),
+            refusal => refusal,
+        }
     }
 
     /// What the proxy is to do, unless it has a fault.
     pub(super) fn served(&self) -> Option<model::Listener> {
-        let protocol = self.protocol.clone().filter(|_| self.fault().is_none())?;
+        if self.fault().is_some() {
+            return None;
+        }
+
+        let protocol = self.protocol.clone()?;
         let Section { id, port, hostname, .. } = &*self.section;
-        let (id, port, hostname) = (Arc::clone(id), port.number, hostname.clone());
+        let id = Arc::clone(id);
+        let port = port.number;
+        let hostname = hostname.clone();
         Some(model::Listener { id, port, hostname, protocol })
     }
 }
@@ -235,9 +248,11 @@ fn allowed_kinds(spec: &Value, possible: &[ObjectKind]) -> (Vec<ObjectKind>, Opt
         |entry: &Value, kind: &ObjectKind| entry["group"] == GROUP && entry["kind"] == kind.name();
     let is_allowed =
         |kind: &ObjectKind| named.is_empty() || named.iter().any(|entry| is(entry, kind));
+
     let other = named.iter().find(|entry| !possible.iter().any(|kind| is(entry, kind)));
     let fault = other.map(|entry| {
-        let (protocol, kind) = (text(spec, "protocol"), text(entry, "kind"));
+        let protocol = text(spec, "protocol");
+        let kind = text(entry, "kind");
         let why = format!("{protocol} carries no {kind}. Remove it from allowedRoutes.kinds.");
         Fault::new("InvalidRouteKinds", why)
     });

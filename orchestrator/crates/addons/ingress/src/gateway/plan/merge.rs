@@ -48,6 +48,7 @@ impl DesiredStatus {
                 new
             }
         };
+
         // The definitions of an earlier release drop the fields that they lack.
         let is_dropped = |field: &String| {
             matches!(field.as_str(), "attachedListenerSets" | "supportedFeatures")
@@ -64,10 +65,12 @@ impl DesiredStatus {
         max: usize,
         now: &str,
     ) -> Option<Value> {
-        let (mut unwritten, old) = (Vec::from_iter(list(&self.value)), list(&old[field]));
+        let mut unwritten = Vec::from_iter(list(&self.value));
+        let old = list(&old[field]);
         if unwritten.is_empty() && old.is_empty() {
             return None;
         }
+
         let mut entries = Vec::new();
         for old in old {
             if old["controllerName"] != CONTROLLER {
@@ -83,7 +86,8 @@ impl DesiredStatus {
 
     /// `new` with its conditions completed.
     fn stamped(&self, new: &Value, old: &Value, now: &str) -> Value {
-        let (wanted, old) = (list(&new["conditions"]), list(&old["conditions"]));
+        let wanted = list(&new["conditions"]);
+        let old = list(&old["conditions"]);
         let mut conditions = wanted.to_vec();
         for condition in &mut conditions {
             let same = |old: &&Value| {
@@ -93,6 +97,7 @@ impl DesiredStatus {
             condition["lastTransitionTime"] = since.into();
             condition["observedGeneration"] = self.version.generation.into();
         }
+
         let is_anothers = |old: &&Value| {
             ![INSECURE, HOST_PORT, HOST_SHARED].contains(&text(old, "type"))
                 && wanted.iter().all(|new| new["type"] != old["type"])

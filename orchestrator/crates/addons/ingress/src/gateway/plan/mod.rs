@@ -44,6 +44,7 @@ pub(crate) use self::services::{DesiredService, digest, gateway_of, service_key}
 pub(crate) use self::status::Exposure;
 use crate::SharedListener;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
+use crate::host_owners::{Claim, Usage};
 use crate::model::{self, Budget, ListenerId, Origin, Scheme};
 
 /// The reason and the message of a condition that reports a problem.
@@ -64,7 +65,7 @@ fn port(owner: &Value) -> Option<u16> {
     u16::try_from(owner["port"].as_u64()?).ok()
 }
 
-/// Gives the proxy a route, or takes one away. An error says why it does not serve it.
+/// Gives the proxy a route, or takes one away. An error says why the route answers 500.
 pub(crate) type SetRoute<'a> =
     &'a mut dyn FnMut(&Origin, Option<model::Route>) -> Result<(), String>;
 
@@ -134,11 +135,13 @@ impl Plan {
         let sides = [old.as_ref(), new.as_ref()];
         let [before, after] = sides.map(|side| side.map(|it| (&it.version, &it.sharing)));
         let has_changed = before != after;
+        if matches!(id.kind, ObjectKind::Gateway | ObjectKind::ListenerSet) {
+            let claims = new.as_ref().map(|new| new.detached_claims(&id)).unwrap_or_default();
+            self.sources.cluster.owners.set_claims("detached", &id, claims);
+        }
+
         match id.kind {
             ObjectKind::ListenerSet => {
-                let claims = new.as_ref().map(|new| new.detached_claims(&id)).unwrap_or_default();
-                self.sources.cluster.owners.set_claims("detached ListenerSet", &id.key, claims);
-
                 let [old, new] = sides.map(|set| {
                     let parent = id.parent(&set?.spec()["parentRef"])?;
                     (parent.kind == ObjectKind::Gateway).then_some(parent.key)
@@ -156,6 +159,7 @@ impl Plan {
             ObjectKind::Class => self.note(&Input::Object(id.clone())),
             _ => _ = self.dirty.insert(id.clone()),
         }
+
         self.sources.objects.extend(new.map(|new| (id.clone(), new)));
         self.outdated.insert(id);
     }
@@ -178,9 +182,11 @@ impl Plan {
     /// Compiles the marked Gateways and policies, and returns the Gateways whose listeners may have
     /// changed. If some Secrets or ConfigMaps must be loaded first, it changes nothing.
     pub(crate) fn compile_gateways(&mut self) -> Result<BTreeSet<Key>, BTreeSet<Input>> {
-        let (mut compiled, mut unloaded) = (Vec::new(), BTreeSet::new());
+        let mut compiled = Vec::new();
+        let mut unloaded = BTreeSet::new();
         for id in self.dirty.iter().take_while(|id| id.kind.route().is_none()) {
-            let (mut reader, stored) = (Reader::new(&self.sources), self.object(id));
+            let mut reader = Reader::new(&self.sources);
+            let stored = self.object(id);
             let (gateway, policy) = match stored {
                 Some(stored) if id.kind == ObjectKind::Policy => {
                     (None, Some(Policy::compile(&mut reader, id, stored)))
@@ -193,7 +199,9 @@ impl Plan {
         if !unloaded.is_empty() {
             return Err(unloaded);
         }
-        let (mut changed, is_any) = (BTreeSet::new(), !compiled.is_empty());
+
+        let mut changed = BTreeSet::new();
+        let has_compiled = !compiled.is_empty();
         for (id, inputs, gateway, policy) in compiled {
             self.dirty.remove(&id);
             self.dependencies.replace(&id, inputs);
@@ -204,12 +212,15 @@ impl Plan {
                 changed.insert(id.key);
             }
         }
+
         if !changed.is_empty() {
             changed.extend(placement::place(&mut self.gateways, &self.sources.cluster.owners));
             self.outdated
                 .extend(changed.iter().map(|key| Id::new(ObjectKind::Gateway, key.clone())));
         }
-        if is_any {
+
+        // Drop the Secrets and ConfigMaps that nothing reads any more.
+        if has_compiled {
             let is_read = |input| self.dependencies.readers_of(&input).next().is_some();
             self.sources.certificates.retain(|key, _| is_read(Input::Secret(key.clone())));
             self.sources.authorities.retain(|key, _| is_read(Input::ConfigMap(key.clone())));
@@ -232,6 +243,8 @@ impl Plan {
             );
             self.gateways.insert(key.clone(), gateway);
         }
+
+        // Routes are compiled again only if their view of a parent has changed.
         for (id, new) in parents {
             let old = self.sources.parents.get(&id);
             // A ListenerSet may have moved to a Gateway that was compiled first.
@@ -274,46 +287,42 @@ impl Plan {
         let kind = id.kind.route().expect("all others are compiled first");
         let charged =
             Key::namespaced(id.namespace(), format!("{}/{}", id.kind.name(), id.key.name));
-        let (mut reader, mut allowance) =
-            (Reader::new(&self.sources), self.regex_budget.allowance(&charged));
+        let mut reader = Reader::new(&self.sources);
+        let mut allowance = self.regex_budget.allowance(&charged);
         let compiled = self
             .object(&id)
             .and_then(|stored| Route::compile(&mut reader, &id, stored, &mut allowance));
         self.dependencies.replace(&id, reader.inputs);
-        self.regex_budget.record(&charged, compiled.as_ref().map(|_| &allowance));
-        let (mut new, served) = compiled.unzip();
-        let claims = match &mut new {
-            Some(new) if !new.claims.is_empty() => std::mem::take(&mut new.claims),
-            _ => self.object(&id).map(|stored| stored.detached_claims(&id)).unwrap_or_default(),
-        };
-        self.sources.cluster.owners.set_claims(id.kind.name(), &id.key, claims);
+        let spent = if compiled.is_some() { Some(&allowance) } else { None };
+        self.regex_budget.record(&charged, spent);
 
-        let (old, served) =
-            (self.routes.remove(&id).unwrap_or_default(), served.unwrap_or_default());
+        let (mut new, served) = compiled.unzip();
+        let attached = new.as_mut().map(|new| std::mem::take(&mut new.claims));
+        self.set_route_claims(&id, attached.unwrap_or_default());
+
+        let old = self.routes.remove(&id).unwrap_or_default();
+        let served = served.unwrap_or_default();
         let origin = |nth| {
             let name =
                 if nth == 0 { id.key.name.clone() } else { format!("{}/{nth}", id.key.name) };
             Origin { key: Key::namespaced(id.namespace(), name), kind }
         };
-        let (offered, mut kept) = (served.len(), 0);
+        let variants = served.len();
         self.refused.remove(&id);
         if let Some(new) = &mut new {
-            match (0..)
-                .zip(served)
-                .try_for_each(|(nth, route)| set_route(&origin(nth), Some(route)))
-            {
-                Ok(()) => kept = offered,
-                Err(why) => {
-                    new.refuse(format!("It is not served: {why}. Delete other routes."));
+            new.variants = variants;
+            for (nth, route) in served.into_iter().enumerate() {
+                if let Err(why) = set_route(&origin(nth), Some(route)) {
+                    new.refuse(format!("Its requests get 500: {why}. Delete other routes."));
                     self.refused.insert(id.clone());
                 }
             }
-            new.variants = kept;
         }
-        for nth in kept..offered.max(old.variants) {
+        for nth in variants..old.variants {
             // A removal exceeds no limit.
             let _ = set_route(&origin(nth), None);
         }
+
         self.count(&old, -1);
         if let Some(new) = new {
             self.count(&new, 1);
@@ -322,12 +331,25 @@ impl Plan {
         self.outdated.insert(id);
     }
 
+    /// Sets a route's claims on its listeners, and a detached claim for each of its other hosts.
+    fn set_route_claims(&self, id: &Id, attached: Vec<Claim>) {
+        let mut claims = self.object(id).map(|it| it.detached_claims(id)).unwrap_or_default();
+        let routed = attached.iter().filter(|claim| claim.usage == Usage::Routed);
+        let routed = BTreeSet::from_iter(routed.map(Claim::key));
+        claims.retain(|claim| !routed.contains(claim.key()));
+
+        claims.extend(attached);
+        self.sources.cluster.owners.set_claims(id.kind.name(), &id.key, claims);
+    }
+
     /// Adds a route to the counts of its listeners and policies, or subtracts it.
     fn count(&mut self, route: &Route, step: isize) {
         fn add<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K, step: isize) {
             let sum = counts.remove(&key).unwrap_or(0).checked_add_signed(step);
             let sum = sum.expect("only a route that was added is subtracted");
-            counts.extend((sum > 0).then_some((key, sum)));
+            if sum > 0 {
+                counts.insert(key, sum);
+            }
         }
         for section in &route.sections {
             add(&mut self.attached, Arc::clone(&section.id), step);

@@ -37,14 +37,17 @@ pub(super) enum Placement {
 pub(super) fn place(gateways: &mut BTreeMap<Key, Gateway>, hosts: &Owners) -> BTreeSet<Key> {
     let mut owners = Vec::new();
     for (key, gateway) in gateways {
-        let (is_internal, created) = (gateway.is_internal(), gateway.version().created);
+        let is_internal = gateway.is_internal();
+        let created = gateway.version().created;
         for owner in &mut gateway.owners {
             // A ListenerSet does not come before its Gateway.
             owners.push((owner.version.created.max(created), key, is_internal, owner));
         }
     }
     owners.sort_by_key(|(created, ..)| *created);
-    let (mut claims, mut changed) = (Claims::default(), BTreeSet::new());
+
+    let mut claims = Claims::default();
+    let mut changed = BTreeSet::new();
     for (_, key, is_internal, owner) in owners {
         for listener in &mut owner.listeners {
             let is_valid = listener.invalid.is_none() && listener.conflict.is_none();
@@ -55,6 +58,7 @@ pub(super) fn place(gateways: &mut BTreeMap<Key, Gateway>, hosts: &Owners) -> BT
             }
         }
     }
+
     hosts.set_overlapping_listeners(claims.overlapping_listeners);
     changed
 }
@@ -130,13 +134,14 @@ impl Claims {
         }
 
         let oldest = self.hostnames.entry(name).or_insert_with(|| section.gateway.clone());
-        Ok((*oldest != section.gateway).then(|| {
-            let why = format!(
-                "On port {port} of the machines, the older Gateway {oldest} comes first for the \
+        if *oldest == section.gateway {
+            return Ok(None);
+        }
+        let why = format!(
+            "On port {port} of the machines, the older Gateway {oldest} comes first for the \
                  hosts that no route names. Give each route its hostnames."
-            );
-            Fault::new("OlderGateway", why)
-        }))
+        );
+        Ok(Some(Fault::new("OlderGateway", why)))
     }
 
     fn claim_port(&mut self, Section { gateway, port, .. }: &Section) -> Result<(), String> {

@@ -39,6 +39,7 @@ impl Policy {
                     || format!("Service {key} has no port named {name}. Correct sectionName.");
                 (!has_port).then(|| Fault::new("TargetNotFound", why()))
             });
+
         let (authorities, unresolved) = reader.authorities(id, &spec["validation"], "InvalidKind");
         let tls = match &unresolved {
             Some(fault) if authorities.is_empty() => {
@@ -60,6 +61,7 @@ fn backend_tls(spec: &Value, authorities: String) -> Result<Arc<BackendTls>, Fau
         let why = format!("The option {option} is not supported. Remove spec.options.");
         return Err(Fault::new("Invalid", why));
     }
+
     let name = |entry: &Value| match text(entry, "type") {
         "URI" => SubjectAltName::Uri(text(entry, "uri").to_owned()),
         _ => SubjectAltName::Hostname(text(entry, "hostname").to_owned()),
@@ -89,10 +91,13 @@ impl Policies {
             for (service, port) in old.targets {
                 let mut entries = self.by_service.remove(&service).unwrap_or_default();
                 entries.remove(&(port, old.version.created, key.clone()));
-                self.by_service.extend((!entries.is_empty()).then(|| (service.clone(), entries)));
+                if !entries.is_empty() {
+                    self.by_service.insert(service.clone(), entries);
+                }
                 services.insert(service);
             }
         }
+
         let Some(policy) = policy else { return services };
         for (service, port) in &policy.targets {
             let entry = (port.clone(), policy.version.created, key.clone());
@@ -107,12 +112,12 @@ impl Policies {
         self.all.get(key)
     }
 
-    /// All that name a Service, whether they have an effect or not.
+    /// The policies that name a Service, whether they have an effect or not.
     pub(super) fn naming(&self, service: &Key) -> impl Iterator<Item = &Key> + use<'_> {
         self.by_service.get(service).into_iter().flatten().map(|(_, _, key)| key)
     }
 
-    /// The one that has an effect on a port of a Service.
+    /// The policy that has an effect on a port of a Service.
     pub(super) fn of_port(&self, service: &Key, port: &str) -> Option<(&Key, &Policy)> {
         self.all.get_key_value(self.first(service, port).or_else(|| self.first(service, ""))?)
     }

@@ -22,7 +22,7 @@ use super::gateway::Parent;
 use super::policy::Policies;
 use crate::Classified;
 use crate::gateway::objects::{GROUP, Id, ObjectKind, Stored};
-use crate::host_owners::{Owners, host_key};
+use crate::host_owners::{Owners, Right, host_key};
 use crate::model::certificate;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,7 +69,9 @@ impl Dependencies {
             self.readers.remove(&(input, Some(Arc::clone(&id))));
         }
         self.readers.extend(inputs.iter().map(|input| (*input, Some(Arc::clone(&id)))));
-        self.inputs.extend((!inputs.is_empty()).then(|| (id, inputs.into_iter().collect())));
+        if !inputs.is_empty() {
+            self.inputs.insert(id, inputs.into_iter().collect());
+        }
     }
 
     pub(super) fn readers_of(&self, input: &Input) -> impl Iterator<Item = &Id> + use<'_> {
@@ -96,13 +98,13 @@ pub(crate) struct Cluster {
 pub(super) struct Sources {
     pub(super) cluster: Cluster,
     pub(super) objects: BTreeMap<Id, Stored>,
-    /// By their Gateways.
+    /// The ListenerSets, by their Gateways.
     pub(super) listener_sets: KeyIndex<Key>,
     pub(super) parents: BTreeMap<Id, Parent>,
     pub(super) policies: Policies,
-    /// Of the Secrets that are in use.
+    /// The certificates of the Secrets that are in use.
     pub(super) certificates: BTreeMap<Key, Result<Arc<CertifiedKey>, String>>,
-    /// Of the ConfigMaps that are in use, in PEM.
+    /// The CA certificates of the ConfigMaps that are in use, in PEM.
     pub(super) authorities: BTreeMap<Key, Result<String, String>>,
 }
 
@@ -165,7 +167,7 @@ impl<'a> Reader<'a> {
         self.sources.objects.get(id)
     }
 
-    /// In the order of their precedence.
+    /// A Gateway's ListenerSets, in the order of their precedence.
     pub(super) fn listener_sets(&mut self, gateway: &Key) -> Vec<(&'a Id, &'a Stored)> {
         self.record(&Input::ListenerSets(gateway.clone()));
         let find = |key| self.sources.objects.get_key_value(&Id::new(ObjectKind::ListenerSet, key));
@@ -194,15 +196,24 @@ impl<'a> Reader<'a> {
         self.record(&Input::IngressHost(host.to_owned()));
         let mut all = self.cluster.ingresses_by_host.get(&host.to_owned()).into_iter();
         all.find(|key| {
+            let namespace = key.namespace.as_deref().unwrap_or_default();
             self.cluster.ingresses.ours(key).is_some()
-                && self.host_refusal(host, key.namespace.as_deref().unwrap_or_default()).is_none()
+                && self.host_refusal(Right::Serve, host, namespace).is_none()
         })
     }
 
     /// Why a namespace may not use a host name on the ports that all Gateways share.
-    pub(super) fn host_refusal(&mut self, host: &str, namespace: &str) -> Option<Fault> {
+    pub(super) fn host_refusal(
+        &mut self,
+        right: Right,
+        host: &str,
+        namespace: &str,
+    ) -> Option<Fault> {
         self.record(&Input::HostOwner(host_key(host).to_owned()));
-        self.cluster.owners.refusal(host, namespace).map(|why| Fault::new("HostInUse", why))
+        self.cluster
+            .owners
+            .refusal_of(right, host, namespace)
+            .map(|why| Fault::new("HostInUse", why))
     }
 
     /// Whether `namespaces`, of `allowedRoutes` or `allowedListeners` in the namespace `own`,
@@ -231,7 +242,8 @@ impl<'a> Reader<'a> {
         invalid_kind: &'static str,
     ) -> Result<Key, Fault> {
         let key = from.resolve(reference);
-        let (group, named) = (text(reference, "group"), text(reference, "kind"));
+        let group = text(reference, "group");
+        let named = text(reference, "kind");
         if !group.is_empty() || named != kind {
             let named = [named, group].join(".");
             let named = named.trim_end_matches('.');
@@ -254,6 +266,7 @@ impl<'a> Reader<'a> {
         let namespace = to.namespace.clone().unwrap_or_default();
         let first = Id::new(ObjectKind::Grant, Key::namespaced(&namespace, ""));
         self.record(&Input::Grants(namespace));
+
         let is_from = |entry: &Value| {
             entry["group"] == GROUP
                 && entry["kind"] == from.kind.name()
@@ -264,6 +277,7 @@ impl<'a> Reader<'a> {
                 && entry["kind"] == kind
                 && entry["name"].as_str().is_none_or(|name| name == to.name)
         };
+
         let grants = self.sources.objects_from(first);
         grants.take_while(|(id, _)| id.key.namespace == to.namespace).any(|(_, grant)| {
             let spec = grant.spec();
@@ -292,7 +306,8 @@ impl<'a> Reader<'a> {
         validation: &Value,
         invalid_kind: &'static str,
     ) -> (String, Option<Fault>) {
-        let (mut all, mut first) = (String::new(), None);
+        let mut all = String::new();
+        let mut first = None;
         for reference in list(&validation["caCertificateRefs"]) {
             let found = self.follow(from, reference, "ConfigMap", invalid_kind).and_then(|key| {
                 let loaded = self.sources.authorities.get(&key);
@@ -316,7 +331,9 @@ impl<'a> Reader<'a> {
         loaded: Option<&'a Result<T, String>>,
     ) -> Result<&'a T, &'a str> {
         self.record(&input);
-        self.unloaded.extend(loaded.is_none().then_some(input));
+        if loaded.is_none() {
+            self.unloaded.push(input);
+        }
         loaded.ok_or("it is not loaded")?.as_ref().map_err(String::as_str)
     }
 }

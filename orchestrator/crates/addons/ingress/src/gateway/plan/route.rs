@@ -14,11 +14,11 @@ use super::listener::Section;
 use super::reader::Reader;
 use super::rules::Rules;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
-use crate::host_owners::{Claim, Claimant, Usage};
+use crate::host_owners::{Claim, Claimant, Right, Usage};
 use crate::is_challenge_path;
 use crate::model::{self, Allowance, ListenerId};
 
-/// Of one route, counting each on each of its listeners.
+/// The most host names of one route, counting each on each of its listeners.
 const HOSTNAMES_MAX: usize = 4096;
 
 /// What is kept of a route that has a parent of this controller.
@@ -59,11 +59,13 @@ impl Route {
         stored: &Stored,
         allowance: &mut Allowance,
     ) -> Option<(Self, Vec<model::Route>)> {
-        let (spec, mut this) = (stored.spec(), Self::default());
+        let spec = stored.spec();
+        let mut this = Self::default();
         let (variants, gateways) = this.attach(reader, id, &spec, &stored.claimant(id));
         if this.parents.is_empty() {
             return None;
         }
+
         let mut served = Vec::new();
         for (client_certificate, hosts) in variants {
             let mut rules = Rules::new(reader, id, allowance, client_certificate);
@@ -82,8 +84,12 @@ impl Route {
                 });
             }
         }
+
+        // Its matches stay, without backends, so that no wider route takes their requests.
         if this.invalid.is_some() {
-            served.clear();
+            for rule in served.iter_mut().flat_map(|route| &mut route.rules) {
+                rule.action = model::Action::default();
+            }
         }
         Some((this, served))
     }
@@ -104,7 +110,8 @@ impl Route {
         claimant: &Arc<Claimant>,
     ) -> (BTreeMap<ClientCertificate, Hosts>, BTreeSet<Key>) {
         let hostnames = Vec::from_iter(list(&spec["hostnames"]).iter().filter_map(Value::as_str));
-        let (mut variants, mut gateways) = (BTreeMap::<_, Hosts>::new(), BTreeSet::new());
+        let mut variants = BTreeMap::<_, Hosts>::new();
+        let mut gateways = BTreeSet::new();
         let usage = usage(id.kind, spec);
         for (index, reference) in list(&spec["parentRefs"]).iter().enumerate() {
             let Some(name) = id.parent(reference) else { continue };
@@ -116,6 +123,7 @@ impl Route {
                 foreign_host: None,
                 shared_host: None,
             };
+
             for section in found.unwrap_or_default() {
                 if variants.values().map(Hosts::len).sum::<usize>() > HOSTNAMES_MAX {
                     break;
@@ -140,6 +148,7 @@ impl Route {
                 "It has more than {HOSTNAMES_MAX} host names on all listeners. Split it."
             ));
         }
+
         if variants.is_empty() {
             variants.insert(ClientCertificate::None, Hosts::new());
         }
@@ -153,7 +162,7 @@ impl Attachment {
         if host.is_empty() || section.shared_scheme.is_none() {
             return;
         }
-        if let Some(refusal) = reader.host_refusal(host, route.namespace()) {
+        if let Some(refusal) = reader.host_refusal(Right::Attach, host, route.namespace()) {
             self.foreign_host.get_or_insert(refusal);
         } else if self.shared_host.is_none() {
             self.shared_host = shared_host(reader, section, host);
@@ -201,7 +210,9 @@ fn listeners<'a>(
     keep("NoMatchingParent", &mut |_| parent.is_accepted, &|| {
         format!("{name} is not accepted. Its status says why.")
     })?;
-    let (wanted, port) = (reference["sectionName"].as_str(), super::port(reference));
+
+    let wanted = reference["sectionName"].as_str();
+    let port = super::port(reference);
     let mut is_named = |section: &Section| {
         wanted.is_none_or(|name| name == section.name)
             && port.is_none_or(|port| port == section.port.number)
@@ -211,17 +222,21 @@ fn listeners<'a>(
         let all = Vec::from_iter(all).join(", ");
         format!("{name} has no listener of that sectionName and port. Choose from: {all}.")
     })?;
-    let (kind, namespace) = (route.kind.name(), route.namespace());
+
+    let kind = route.kind.name();
+    let namespace = route.namespace();
     keep("NotAllowedByListeners", &mut |section| section.kinds.contains(&route.kind), &|| {
         format!(
             "No such listener of {name} takes a {kind}. Check its protocol and allowedRoutes.kinds."
         )
     })?;
+
     let mut is_allowed =
         |section: &Section| reader.includes(&section.namespaces, name.namespace(), namespace);
     keep("NotAllowedByListeners", &mut is_allowed, &|| {
         format!("{name} takes no routes of namespace {namespace}. Set its allowedRoutes.")
     })?;
+
     let mut intersects = |section: &Section| !intersection(&section.hostname, hostnames).is_empty();
     keep("NoMatchingListenerHostname", &mut intersects, &|| {
         format!("No such listener of {name} has one of the route's host names. Change either.")
@@ -236,9 +251,14 @@ fn intersection<'a>(listener: &'a str, route: &[&'a str]) -> Vec<&'a str> {
             || wide == name
             || wide.strip_prefix('*').is_some_and(|end| name.ends_with(end))
     };
-    let narrower = |name: &&'a str| match () {
-        () if covers(listener, name) => Some(*name),
-        () => covers(name, listener).then_some(listener),
+    let narrower = |name: &&'a str| {
+        if covers(listener, name) {
+            Some(*name)
+        } else if covers(name, listener) {
+            Some(listener)
+        } else {
+            None
+        }
     };
     if route.is_empty() { vec![listener] } else { route.iter().filter_map(narrower).collect() }
 }

@@ -41,7 +41,8 @@ pub(crate) fn service_key(gateway: &Key, port: Option<Port>) -> Key {
 
 /// The key and the UID of the Gateway for which this controller has made a Service.
 pub(crate) fn gateway_of(service: &Service) -> Option<(Key, &str)> {
-    let (meta, owner) = (&service.meta, service.meta.controller()?);
+    let meta = &service.meta;
+    let owner = service.meta.controller()?;
     let is_ours = meta.labels.get(OWNER_LABEL) == Some(&owner.uid);
     is_ours.then(|| (Key::namespaced(&meta.namespace, &owner.name), owner.uid.as_str()))
 }
@@ -52,6 +53,7 @@ pub(crate) struct DesiredService {
     pub(crate) balanced: Option<Port>,
     cluster_ip: Option<Ipv4Addr>,
     ports: Vec<Port>,
+    /// The name and the UID of the Gateway.
     gateway: (String, String),
     infrastructure: Value,
 }
@@ -61,11 +63,12 @@ impl Gateway {
         let service = |balanced: Option<Port>, ports: Vec<Port>| DesiredService {
             key: service_key(self.key(), balanced),
             balanced,
-            cluster_ip: self.cluster_ip.filter(|_| balanced.is_none()),
+            cluster_ip: if balanced.is_none() { self.cluster_ip } else { None },
             ports,
             gateway: (self.key().name.clone(), self.version().uid.clone()),
             infrastructure: self.infrastructure.clone(),
         };
+
         let all = Vec::from_iter(self.ports(|_| true));
         let balanced = self.ports(|placement| *placement == Placement::LoadBalancer);
         let main = (!all.is_empty()).then(|| service(None, all));
@@ -101,6 +104,7 @@ impl DesiredService {
             }
         }
         service.set_annotation(INFRASTRUCTURE, &self.infrastructure.to_string());
+
         let (name, uid) = &self.gateway;
         service.set_label(OWNER_LABEL, uid);
         if name.len() <= LABEL_BYTES_MAX {
@@ -111,6 +115,7 @@ impl DesiredService {
             "controller": true,
         });
         service.set("/metadata/ownerReferences", vec![owner]);
+
         let port = |port: &Port| {
             json!({
                 "name": port.name(), "port": port.number, "protocol": port.protocol(),

@@ -32,7 +32,7 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
     HTTPRouteRequestMultipleMirrors HTTPRouteRequestPercentageMirror HTTPRouteRequestTimeout \
     HTTPRouteResponseHeaderModification HTTPRouteSchemeRedirect ListenerSet ReferenceGrant \
     TCPRoute TLSRoute TLSRouteModeMixed TLSRouteModeTerminate UDPRoute";
-/// The bound of the schema.
+/// The most addresses that the schema allows in a status.
 const ADDRESSES_MAX: usize = 16;
 
 /// Where the ports of a Gateway can be reached now.
@@ -67,7 +67,8 @@ impl Exposure {
 
     /// The addresses of machines at which a listener is reached; `None` if it is not served.
     fn on_machines(&self, listener: &Listener) -> Option<Result<&[IpAddr], Fault>> {
-        let (gateway, port) = (&listener.section.gateway, listener.section.port);
+        let gateway = &listener.section.gateway;
+        let port = listener.section.port;
         let (found, why) = match listener.placement.as_ref()? {
             Placement::Nowhere(_) => return None,
             Placement::Internal(fault) => return Some(Err(fault.clone())),
@@ -114,14 +115,16 @@ impl Exposure {
         let Some(first) = found.first() else {
             return Err(Fault::new("Invalid", "No listener is valid. Their conditions say why."));
         };
+
         let mut usable = first.clone().unwrap_or_default().to_vec();
         usable.retain(|address| {
             found.iter().all(|one| one.as_ref().is_ok_and(|all| all.contains(address)))
         });
         let is_listening = listeners.iter().all(|listener| self.is_listening(listener));
-        if usable.is_empty() || !gateway.requested.is_empty() {
-            usable.extend(self.cluster_ip.filter(|_| is_listening));
+        if is_listening && (usable.is_empty() || !gateway.requested.is_empty()) {
+            usable.extend(self.cluster_ip);
         }
+
         match gateway.requested.iter().find(|address| !usable.contains(address)) {
             _ if usable.is_empty() && gateway.requested.is_empty() => Err(self.without_address()),
             Some(address) if self.cluster_ip == Some(*address) => Err(self.without_address()),
@@ -171,9 +174,14 @@ fn listeners_not_valid(owner: &Owner, fault: fn(&Listener) -> Option<&Fault>) ->
 }
 
 impl Plan {
-    /// That of a class, a route or a policy. `None` if it is not compiled yet, or another's class.
+    /// The status of a class, a route or a policy. `None` if it is not compiled yet, or is the
+    /// class of another controller.
     pub(crate) fn status(&self, id: &Id) -> Option<DesiredStatus> {
-        let stored = self.object(id).filter(|_| !self.is_dirty(id))?;
+        if self.is_dirty(id) {
+            return None;
+        }
+
+        let stored = self.object(id)?;
         let value = match id.kind {
             ObjectKind::Class => {
                 let fault = gateway::check_class(&stored.spec())?;
@@ -185,7 +193,8 @@ impl Plan {
                 })
             }
             ObjectKind::Policy => self.policy_ancestors(&id.key)?,
-            kind => kind.route().map(|_| self.route_parents(id, &stored.spec()))?,
+            kind if kind.route().is_some() => self.route_parents(id, &stored.spec()),
+            _ => return None,
         };
         Some(DesiredStatus { id: id.clone(), version: stored.version.clone(), value })
     }
@@ -224,7 +233,7 @@ impl Plan {
         Some(entries.collect())
     }
 
-    /// Those of a Gateway's ListenerSets, and then its own.
+    /// The statuses of a Gateway's ListenerSets, and then its own.
     pub(crate) fn gateway_statuses(
         &self,
         gateway: &Gateway,
@@ -236,13 +245,15 @@ impl Plan {
             value["listeners"] = listeners.collect();
             DesiredStatus { id: owner.id.clone(), version: owner.version.clone(), value }
         };
-        let (mut statuses, mut attached) = (Vec::new(), 0);
+
+        let mut statuses = Vec::new();
+        let mut attached = 0;
         for set in &gateway.owners[1..] {
             let is_unusable = set.listeners.iter().all(|listener| listener.fault().is_some());
-            let refusal = set
-                .fault
-                .clone()
-                .or_else(|| listeners_not_valid(set, Listener::fault).filter(|_| is_unusable));
+            let refusal = match &set.fault {
+                None if is_unusable => listeners_not_valid(set, Listener::fault),
+                fault => fault.clone(),
+            };
             let is_reached = set.listeners.iter().any(|listener| exposure.reaches(listener));
             let waiting = refusal.clone().or_else(|| (!is_reached).then(not_listening));
             attached += usize::from(refusal.is_none());
@@ -252,6 +263,7 @@ impl Plan {
             ];
             statuses.push(status(set, json!({"conditions": conditions})));
         }
+
         let addresses = match &gateway.own().fault {
             Some(fault) => Err(Fault::new("Invalid", &fault.message)),
             None => exposure.addresses(gateway),
@@ -287,6 +299,7 @@ impl Plan {
         if let Some(Placement::Shared(_, Some(warning))) = &listener.placement {
             conditions.push(explained(HOST_SHARED, true, warning));
         }
+
         let section = &listener.section;
         let kinds = section.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()}));
         json!({
@@ -304,6 +317,7 @@ fn gateway_conditions(gateway: &Gateway, without_address: Option<&Fault>) -> Vec
         }
         None => condition("Accepted", own.fault.as_ref()),
     };
+
     let of_listeners = listeners_not_valid(own, |listener| listener.unresolved.as_ref());
     let of_listeners = of_listeners.map(|fault| Fault::new("ListenersNotResolved", fault.message));
     let unresolved = gateway.client_certificate.as_ref().err().or(of_listeners.as_ref());

@@ -3,22 +3,24 @@
 //! - A free name goes to the first namespace that claims it, unless a wildcard above is reserved.
 //! - The owner keeps it for as long as it has a claim, and for [`RELEASE_SECONDS`] after that.
 //! - Names that have claims but no record when a process starts come from a release without
-//!   records. All namespaces that served them go on doing so.
+//!   records. All namespaces that served them go on doing so: see [`upgrade`].
 
 #[cfg(test)]
 mod tests;
+mod upgrade;
 mod wildcards;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use self::wildcards::wider_keys;
-use crate::host_owners::claim::{Claim, Namespaces, SHARE, Usage, host_key};
+use crate::host_owners::claim::{Claim, Namespaces, Right, SHARE, Usage, host_key};
 use crate::host_owners::record::Record;
 
 /// An owner can delete and create its objects within this time without losing their hosts.
 pub const RELEASE_SECONDS: u32 = 30;
+/// The time instead if a refused object waits for the host, which the owner would lose for good.
+pub const CONTESTED_RELEASE_SECONDS: u32 = 3600;
 /// Bounds a namespace's records in the store. Its further names are served without an owner.
 const NAMESPACE_HOSTS_MAX: usize = 10_000;
 
@@ -74,6 +76,8 @@ pub(crate) struct Plan {
     unstored: BTreeSet<String>,
     /// The [`reversed`] keys that have claims but no record, because of a reservation or the limit.
     unowned: BTreeSet<String>,
+    /// The hosts for which a claim was refused at their last decision.
+    awaited: BTreeSet<String>,
     /// The seconds left for each host that its owner no longer claims, or no longer routes.
     releasing: BTreeMap<String, u32>,
 }
@@ -97,10 +101,14 @@ impl Plan {
         self.has_started
     }
 
-    pub(crate) fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
+    pub(crate) fn owner(&self, host: &str) -> Option<&str> {
+        Some(&self.records.get(host_key(host))?.owner)
+    }
+
+    pub(crate) fn refusal(&self, right: Right, host: &str, namespace: &str) -> Option<String> {
         let key = host_key(host);
         let (subject, owner) = match self.records.get(key) {
-            Some(record) if record.admits(namespace) => return None,
+            Some(record) if record.grants(right, namespace) => return None,
             Some(record) => (host.to_owned(), &record.owner),
             None => {
                 let (wildcard, record) = self.reservation(key, namespace)?;
@@ -109,8 +117,7 @@ impl Plan {
         };
         Some(format!(
             "The host {subject} belongs to namespace {owner}, which can share it with the \
-             annotation {SHARE}={namespace}. It is free {RELEASE_SECONDS} s after that namespace \
-             stops naming it."
+             annotation {SHARE}={namespace}."
         ))
     }
 
@@ -210,9 +217,9 @@ impl Plan {
     }
 
     fn settle_marked(&mut self, changed: &mut BTreeSet<String>) {
-        // A name that arrives together with a wildcard above it is not reserved yet.
+        // A name that arrives together with the wildcard of its domain is not reserved yet.
         let mut dirty = Vec::from_iter(std::mem::take(&mut self.dirty));
-        dirty.sort_by_key(|(key, _)| Reverse(key.len()));
+        dirty.sort_by_key(|(key, _)| (key.starts_with('.'), Reverse(key.len())));
         for (key, is_overruled) in dirty {
             let old = self.records.get(&key).cloned();
             let full_owner = old.as_ref().map(|old| &old.owner).filter(|it| !self.has_room(it));
@@ -228,7 +235,9 @@ impl Plan {
             }
 
             let is_replaced = is_overruled || is_different && old.is_some();
-            if is_replaced || had_refusal || self.has_refusal(&key) {
+            let has_refusal = self.has_refusal(&key);
+            set_member(&mut self.awaited, &key, has_refusal);
+            if is_replaced || had_refusal || has_refusal {
                 changed.insert(key);
             }
         }
@@ -244,7 +253,7 @@ impl Plan {
     /// Whether a claim to the host is left without admission.
     fn has_refusal(&self, key: &str) -> bool {
         let is_refused = |claim: &&Claim| match self.records.get(key) {
-            Some(record) => !record.admits(claim.namespace()),
+            Some(record) => !record.accepts(claim),
             None => self.reservation(key, claim.namespace()).is_some(),
         };
         self.unowned.contains(&reversed(key)) || self.claims.of(key).iter().any(is_refused)
@@ -272,8 +281,14 @@ impl Plan {
             !is_claimed(record, &claims)
                 || record.earned_protection(key, &claims) < record.protection
         };
-        if record.as_ref().is_some_and(|it| self.can_judge(it) && is_lapsing(it)) {
-            self.releasing.entry(key.to_owned()).or_insert(RELEASE_SECONDS);
+        if let Some(record) = record.filter(|it| self.can_judge(it) && is_lapsing(it)) {
+            // The time only ever gets shorter, so a claim that comes later does not prolong it.
+            let was_awaited = self.awaited.contains(key) || !self.has_started;
+            let has_heir = claims.iter().any(|claim| record.accepts(claim));
+            let is_contested = was_awaited && is_wanted && !has_heir;
+            let seconds = if is_contested { CONTESTED_RELEASE_SECONDS } else { RELEASE_SECONDS };
+            let left = self.releasing.entry(key.to_owned()).or_insert(seconds);
+            *left = seconds.min(*left);
         } else {
             self.releasing.remove(key);
         }
@@ -284,6 +299,7 @@ impl Plan {
         self.sees_gateways || !record.has_gateway
     }
 
+    /// The record that a host should have now; `None` if it is free.
     fn decide(&self, key: &str) -> Option<Record> {
         let stored = self.stored.get(key).and_then(|stored| stored.record.as_deref());
         if stored.is_some_and(|stored| !self.can_judge(stored)) {
@@ -306,51 +322,34 @@ impl Plan {
 
     /// Chooses an owner for a host that is free, or that the owner of `released` has given up.
     fn assign(&self, key: &str, released: Option<&Record>, claims: &[&Claim]) -> Option<Record> {
-        let active = claims.iter().filter(|claim| self.is_active(claim));
-        let owned_by = |owner: &str| Record {
+        // Namespaces that share the host already come before those that have waited.
+        if let Some(released) = released {
+            let mut heirs =
+                Vec::from_iter(claims.iter().copied().filter(|it| released.accepts(it)));
+            heirs.sort_by_key(|claim| claim.usage == Usage::Detached);
+            if let Some(record) = self.record_for_first(key, &heirs) {
+                let fallbacks = released.fallbacks.clone();
+                return Some(Record { inherited: namespaces_of(&heirs), fallbacks, ..record });
+            }
+        }
+
+        let mut eligible = claims.to_vec();
+        eligible.retain(|claim| claim.usage != Usage::Detached && self.may_acquire(claim));
+        if self.has_started {
+            self.record_for_first(key, &eligible)
+        } else {
+            self.record_after_upgrade(key, eligible)
+        }
+    }
+
+    /// A new record, owned by the first of the claimants that is below its limit.
+    fn record_for_first(&self, key: &str, claims: &[&Claim]) -> Option<Record> {
+        let owner = claims.iter().map(|claim| claim.namespace()).find(|it| self.has_room(it))?;
+        Some(Record {
             owner: owner.to_owned(),
             earlier_reservations: self.earlier_reservations(key, owner),
             ..Record::default()
-        };
-
-        // Namespaces that serve the host already come before those that have waited.
-        if let Some(released) = released {
-            let serving = active.clone().map(|it| it.namespace()).filter(|it| released.admits(it));
-            if let Some(owner) = serving.clone().find(|it| self.has_room(it)) {
-                let inherited = serving.map(str::to_owned).collect();
-                return Some(Record {
-                    inherited,
-                    fallbacks: released.fallbacks.clone(),
-                    ..owned_by(owner)
-                });
-            }
-        }
-
-        let eligible = active.filter(|claim| self.may_acquire(claim)).map(|it| it.namespace());
-        let mut record = owned_by(eligible.clone().find(|it| self.has_room(it))?);
-        if !self.has_started {
-            let wider = wider_keys(key).filter_map(|wider| self.wide_claimants.get(wider));
-            record.fallbacks = wider.flatten().cloned().collect();
-            record.inherited = eligible.map(str::to_owned).collect();
-        }
-        Some(record)
-    }
-
-    /// Whether a claim competes for a free name. Overlapping listeners miss the first decisions.
-    fn is_active(&self, claim: &Claim) -> bool {
-        let overlaps =
-            claim.listener.as_ref().is_some_and(|it| self.overlapping_listeners.contains(it));
-        claim.usage != Usage::Detached && (self.has_started || !overlaps)
-    }
-
-    fn find_wide_claimants(&self) -> BTreeMap<String, Namespaces> {
-        let mut found = BTreeMap::<_, Namespaces>::new();
-        for claim in &self.claims.sorted {
-            if (claim.key.is_empty() || claim.key.starts_with('.')) && self.is_active(claim) {
-                found.entry(claim.key.clone()).or_default().insert(claim.namespace().to_owned());
-            }
-        }
-        found
+        })
     }
 
     pub(crate) fn stored_revision(&self, key: &str) -> Option<i64> {
@@ -392,6 +391,10 @@ fn encode(record: &Record) -> Vec<u8> {
 /// In this form, the names below a wildcard begin with its key.
 fn reversed(key: &str) -> String {
     key.chars().rev().collect()
+}
+
+fn namespaces_of(claims: &[&Claim]) -> Namespaces {
+    claims.iter().map(|claim| claim.namespace().to_owned()).collect()
 }
 
 fn is_claimed(record: &Record, claims: &[&Claim]) -> bool {

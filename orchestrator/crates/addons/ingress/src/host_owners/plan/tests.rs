@@ -52,7 +52,7 @@ fn a_host_stays_with_its_first_namespace_until_that_has_let_go_for_a_while() {
     for _ in 0..2 {
         put(&mut plan, "b", &["x.test"], None);
         put(&mut plan, "b", &[], None);
-        wait(&mut plan, RELEASE_SECONDS - 1);
+        wait(&mut plan, CONTESTED_RELEASE_SECONDS - 1);
         assert_eq!(allowed(&plan, "x.test"), "b");
     }
     wait(&mut plan, 1);
@@ -86,7 +86,7 @@ fn a_routed_wildcard_reserves_its_names_against_those_who_came_later() {
     put(&mut plan, "c", &hosts, None);
     assert_eq!(allowed(&plan, "new.x.test"), "b");
     assert_eq!(hosts.map(|host| allowed(&plan, host)), ["c", "c", "a"]);
-    let why = plan.refusal("y.x.test", "c").expect("it is reserved");
+    let why = plan.refusal(Right::Serve, "y.x.test", "c").expect("it is reserved");
     assert!(why.contains("part of *.x.test") && why.contains("share-hosts-with=c"), "{why}");
 
     assert_eq!(put(&mut plan, "d", &["*.other.test"], None), [""; 0]);
@@ -167,5 +167,52 @@ fn a_namespace_at_its_limit_is_served_without_records() {
     let owned = (0..NAMESPACE_HOSTS_MAX).map(|nth| (nth.to_string(), Arc::default()));
     plan.records_by_owner.insert("a".to_owned(), owned.collect());
     put(&mut plan, "a", &["x.test"], None);
-    assert_eq!((plan.refusal("x.test", "a"), plan.writes().count()), (None, 0));
+    assert_eq!((plan.refusal(Right::Serve, "x.test", "a"), plan.writes().count()), (None, 0));
+}
+
+#[test]
+fn a_host_for_which_nobody_waited_is_free_soon() {
+    let mut plan = running();
+    put(&mut plan, "b", &["x.test"], None);
+    claim(&mut plan, "Ingress", "b", &[], None);
+    put(&mut plan, "a", &["x.test"], None);
+    wait(&mut plan, RELEASE_SECONDS);
+    assert_eq!(allowed(&plan, "x.test"), "a");
+}
+
+#[test]
+fn an_earlier_name_in_the_domain_exempts_from_a_wildcard_without_a_list() {
+    for name in ["x.test", "blog.x.test"] {
+        for (is_earlier, list, owner) in
+            [(true, None, "b"), (true, Some(""), "a"), (false, None, "a")]
+        {
+            let mut plan = running();
+            if is_earlier {
+                put(&mut plan, "b", &[name], None);
+            }
+            put(&mut plan, "a", &["*.x.test"], list);
+            put(&mut plan, "b", &[name], None);
+            put(&mut plan, "b", &[name, "www.x.test"], None);
+            assert_eq!(allowed(&plan, "www.x.test"), owner, "{name} {is_earlier} {list:?}");
+        }
+    }
+}
+
+/// Stores and snapshots have this text, so later releases must go on reading it.
+#[test]
+fn a_stored_record_keeps_its_format_and_its_meaning() {
+    let golden = include_str!("record.json").trim_end();
+    let mut plan = starting();
+    plan.set_stored(".x.test".to_owned(), Some(Stored::decode(1, golden.as_bytes())));
+    assert_eq!(encode(&plan.records[".x.test"]), golden.as_bytes());
+
+    let holders = [Right::Certify, Right::Serve, Right::Attach].map(|right| {
+        let all = ["a", "b", "c", "d", "e", "f"].into_iter();
+        String::from_iter(all.filter(|it| plan.refusal(right, "*.x.test", it).is_none()))
+    });
+    assert_eq!(holders, ["abc", "abce", "abcde"]);
+    assert_eq!(["f", "g"].map(|it| plan.access("deep.y.x.test").allows(it, "")), [true, false]);
+    for level in ["Named", "Routed"] {
+        assert!(Stored::decode(1, golden.replace("Reserved", level).as_bytes()).record.is_some());
+    }
 }

@@ -2,7 +2,8 @@
 //!
 //! A wildcard that its owner routes is *reserved*: its hosts are served, so other namespaces get no
 //! free names below it. So that one object cannot stop all teams, a top-level domain is never
-//! reserved, and a namespace that had a name below the wildcard first is exempt.
+//! reserved, and a namespace that had a name in the wildcard's domain first is exempt. The owner's
+//! `share-hosts-with` ends every exemption.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ impl Plan {
         access
     }
 
-    /// The owned wildcards that cover a key, nearest first. That of an Ingress covers one label.
+    /// The owned wildcards that cover a key, nearest first. An Ingress's covers one label.
     fn wildcards_above<'a>(
         &'a self,
         key: &'a str,
@@ -49,8 +50,10 @@ impl Plan {
         let (_, nearest) = self.wildcards_above(key).next()?;
         let mut own = self.wildcards_above(key).take_while(|(_, it)| it.owner == nearest.owner);
         let (wildcard, record) = own.find(|(_, it)| it.protection == Protection::Reserved)?;
-        let is_binding = !record.admits(namespace) && !self.was_first_below(wildcard, namespace);
-        is_binding.then_some((wildcard, record))
+
+        let is_exempt =
+            record.shared_with.is_none() && self.was_first_in_domain(wildcard, namespace);
+        if is_exempt || record.admits(namespace) { None } else { Some((wildcard, record)) }
     }
 
     /// Unless a wildcard's owner writes a list, it consents to all that its Gateways let attach.
@@ -60,19 +63,23 @@ impl Plan {
         })
     }
 
-    fn was_first_below(&self, wildcard: &str, namespace: &str) -> bool {
+    /// Whether a namespace had the wildcard's apex, or a name below it, before it was reserved.
+    fn was_first_in_domain(&self, wildcard: &str, namespace: &str) -> bool {
         let Some(names) = self.records_by_owner.get(namespace) else { return false };
         let prefix = reversed(wildcard);
         let below = names.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
-        below.take(EXAMINED_MAX).any(|(_, it)| !it.earlier_reservations.contains(&wildcard.len()))
+        let apex = names.get_key_value(prefix.trim_end_matches('.'));
+        let mut in_domain = below.take(EXAMINED_MAX).chain(apex);
+        in_domain.any(|(_, it)| !it.earlier_reservations.contains(&wildcard.len()))
     }
 
     /// The [`Record::earlier_reservations`] of a name that a namespace gets now.
     pub(super) fn earlier_reservations(&self, key: &str, namespace: &str) -> Vec<usize> {
-        let earlier = wider_keys(key).filter(|wider| {
+        let own_wildcard = format!(".{key}");
+        let earlier = wider_keys(key).chain([own_wildcard.as_str()]).filter(|wider| {
             let foreign = self.records.get(*wider).filter(|record| record.owner != namespace);
             foreign.is_some_and(|record| record.protection == Protection::Reserved)
-                && !self.was_first_below(wider, namespace)
+                && !self.was_first_in_domain(wider, namespace)
         });
         earlier.map(str::len).collect()
     }

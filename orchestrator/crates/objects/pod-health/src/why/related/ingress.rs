@@ -47,6 +47,9 @@ pub(super) fn explain(ingress: &Object, related: &Related) -> Explanation {
     }
     let headline = match addresses.as_str() {
         "" => format!("{} has no address", title(ingress)),
+        _ if ingress.annotation(REFUSED_HOSTS).is_some() => {
+            format!("{} has a host that is not served", title(ingress))
+        }
         addresses => format!("{} is served at {addresses}", title(ingress)),
     };
     Explanation { blockers, ..Explanation::new(&headline, findings, waits, &related.gaps) }

@@ -125,7 +125,10 @@ fn an_ingress_is_compared_with_its_class_and_services() {
         ..Related::default()
     };
     let served = "status: {loadBalancer: {ingress: [{ip: 10.0.0.1}]}}";
+    let refusal = "metadata: {annotations: {orchestrator.local/refused-hosts: why}}";
+    let refused = format!("{served}, {refusal}");
     for (backend, status, part, waits) in [
+        ("name: web, port: {name: h}", refused.as_str(), "has a host that is not served", true),
         ("name: web, port: {name: h}", served, "served at 10.0.0.1", false),
         ("name: web, port: {number: 80}", "status: {}", "The classes are ours.", true),
         ("name: web, port: {number: 8080}", served, "has no port 8080", true),

@@ -432,6 +432,16 @@ fn what_the_proxy_cannot_do_is_refused() {
 }
 
 #[test]
+fn a_route_with_too_many_host_names_keeps_its_matches_without_backends() {
+    let mut world = World::new();
+    world.gateway("a/edge", HTTP, "");
+    let hosts = Vec::from_iter((0..4097).map(|nth| format!("h{nth}"))).join(",");
+    let spec = format!("parentRefs: [{{name: edge}}], hostnames: [{hosts}], {TO_WEB}");
+    world.put("HTTPRoute a/r", &spec);
+    assert!(world.route("HTTPRoute a/r").rules[0].action.backends.is_empty());
+}
+
+#[test]
 fn a_change_compiles_only_the_routes_that_read_it() {
     let mut world = World::new();
     let https = "{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: tls}]}}";

@@ -5,13 +5,21 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::Simulation;
-use crate::host_owners::{Owners, RELEASE_SECONDS, Source};
+use crate::host_owners::{CONTESTED_RELEASE_SECONDS, Owners, Right, SHARE, Source};
 
-const SHARE: &str = "orchestrator.local/share-hosts-with";
-const SEEDS: u64 = 24;
+const SEEDS: u64 = 40;
 const SHOP: &str = "shop.bank.test";
-const NAMES: [&str; 8] =
-    [SHOP, SHOP, "a.b.bank.test", "*.b.bank.test", "*.bank.test", "*.test", "", "own.test"];
+const NAMES: [&str; 9] = [
+    SHOP,
+    SHOP,
+    "bank.test",
+    "a.b.bank.test",
+    "*.b.bank.test",
+    "*.bank.test",
+    "*.test",
+    "",
+    "own.test",
+];
 const PATHS: [&str; 4] = ["/", "/cart", "/cart/pay", "/.well-known/acme-challenge/token"];
 const KINDS_WITH_HOSTS: [&str; 4] = ["Ingress", "Gateway", "ListenerSet", "HTTPRoute"];
 
@@ -59,8 +67,30 @@ impl Master {
         *self = Self::start(self.owners().restarted(), self.objects.clone(), self.clock);
     }
 
+    /// Restarts without records.
+    fn upgrade(&mut self) {
+        *self = Self::start(Owners::default().restarted(), self.objects.clone(), self.clock);
+    }
+
+    /// Breaks an object that goes on naming its hosts, waits, and undoes that.
+    fn make_mistake(&mut self, name: &str) {
+        let Some(object) = self.objects.get(name).cloned() else { return };
+        let mut spec = object["spec"].clone();
+        match name.split(' ').next() {
+            Some("Ingress") => spec["ingressClassName"] = json!("typo"),
+            Some("Gateway") => spec["infrastructure"] = yaml("parametersRef: {name: none}"),
+            Some("ListenerSet") => spec["parentRef"]["name"] = json!("typo"),
+            _ => spec["parentRefs"][0]["name"] = json!("typo"),
+        }
+
+        let list = object["metadata"]["annotations"][SHARE].as_str();
+        self.put(name, spec, list);
+        self.wait_for_releases();
+        self.put(name, object["spec"].clone(), list);
+    }
+
     fn wait_for_releases(&mut self) {
-        (0..RELEASE_SECONDS).for_each(|_| self.owners().tick());
+        (0..CONTESTED_RELEASE_SECONDS).for_each(|_| self.owners().tick());
         self.settle();
     }
 
@@ -163,6 +193,23 @@ fn tls_only(host: &str) -> Value {
     spec
 }
 
+/// An Ingress for `host` with a certificate for `*.bank.test`. It lists `listed`, or else no host.
+fn with_certificate(host: &str, listed: &str) -> Value {
+    let mut spec = ingress(host, "/cart", false);
+    let hosts = if listed.is_empty() { Vec::new() } else { vec![listed] };
+    spec["tls"] = json!([{"hosts": hosts, "secretName": "*.bank.test"}]);
+    spec
+}
+
+/// A Gateway whose listeners take the routes of all namespaces.
+fn open_gateway(host: &str) -> Value {
+    let mut spec = gateway(host, "HTTPS");
+    for nth in 0..2 {
+        spec["listeners"][nth]["allowedRoutes"] = yaml("namespaces: {from: All}");
+    }
+    spec
+}
+
 fn on_another_port(host: &str) -> Value {
     let listener = json!({"name": "http", "port": 8080, "protocol": "HTTP", "hostname": host});
     json!({"gatewayClassName": "orchestrator", "listeners": [listener]})
@@ -201,6 +248,7 @@ fn write_as_rival(
         ["Gateway infra/edge", "Gateway rival/x", "ListenerSet rival/x", "Gateway bank/x"];
     let spec = match kind {
         "Ingress" if rng.random_range(0..4) == 0 => tls_only(host),
+        "Ingress" if rng.random() => with_certificate(pick(rng, &[host, "own.test"]), host),
         "Gateway" if rng.random_range(0..4) == 0 => on_another_port(host),
         "Ingress" => ingress(host, path, rng.random()),
         "Gateway" => gateway(host, protocol),
@@ -210,16 +258,20 @@ fn write_as_rival(
     master.put(&format!("{kind} rival/{}", pick(rng, &["x", "x", "y"])), spec, list);
 }
 
-/// The bank serves [`SHOP`] in one of the possible ways: by its name, or by a wildcard.
-fn open_shop(master: &mut Master, seed: u64) {
-    let host = if seed % 3 == 2 { "*.bank.test" } else { SHOP };
-    let list = (seed >= SEEDS / 2).then_some("");
-    let listener = ["", host, "*.test"][usize::try_from(seed / 8 % 3).expect("small")];
-    let parent = match seed % 4 {
-        0 => return master.put("Ingress bank/x", ingress(host, "/cart", seed % 8 == 4), list),
+/// The bank serves `host` in one of five ways.
+fn open_shop(master: &mut Master, rng: &mut StdRng, way: u64, host: &str, list: Option<&str>) {
+    let parent = match way {
+        0 if rng.random() => {
+            return master.put("Ingress bank/x", with_certificate(host, host), list);
+        }
+        0 => return master.put("Ingress bank/x", ingress(host, "/cart", rng.random()), list),
         1 => "Gateway infra/edge",
         2 => {
-            master.put("Gateway bank/x", gateway(listener, "HTTPS"), None);
+            master.put("Gateway bank/x", gateway(pick(rng, &["", host, "*.test"]), "HTTPS"), None);
+            "Gateway bank/x"
+        }
+        3 => {
+            master.put("Gateway bank/x", open_gateway(host), Some(""));
             "Gateway bank/x"
         }
         _ => {
@@ -230,19 +282,53 @@ fn open_shop(master: &mut Master, seed: u64) {
     master.put("HTTPRoute bank/x", route(parent, host, "/cart"), list);
 }
 
-/// The rival has the older objects, and then writes at random, through restarts. ACME orders for
-/// exactly the namespaces without a refusal, and reads nothing else of other namespaces.
+/// A cluster in which the rival has the older objects, and the bank serves [`SHOP`] by its name or
+/// by a wildcard. The seeds go through all combinations.
+fn cluster_with_shop(seed: u64, rng: &mut StdRng) -> Master {
+    let [is_wildcard, has_list, is_upgraded] = [1, 2, 4].map(|bit| seed & bit != 0);
+    let way = seed / 8 % 5;
+    let mut master = Master::new();
+    let mut shared_certificate = with_certificate("", "");
+    shared_certificate["rules"][0]["http"]["paths"][0]["path"] = json!("/infra");
+    master.put("Ingress infra/tls", shared_certificate, None);
+
+    // A wide rule from before an upgrade has served the host too, and would go on.
+    let earlier: &[&str] = if is_upgraded { &["own.test"] } else { &["own.test", "*.test", ""] };
+    for kind in KINDS_WITH_HOSTS {
+        let host = pick(rng, earlier);
+        write_as_rival(&mut master, rng, kind, host, None);
+    }
+    if has_list || !is_wildcard {
+        master.put("Ingress rival/sibling", ingress("blog.bank.test", "/", false), None);
+    }
+
+    let host = if is_wildcard { "*.bank.test" } else { SHOP };
+    if is_upgraded {
+        master.put("Gateway rival/named", on_another_port(host), None);
+        master.put("Gateway rival/nameless", on_another_port(""), None);
+        // A release without records did not serve a Gateway that overlaps an older one.
+        if matches!(way, 2 | 3) {
+            for name in ["Gateway infra/edge", "Gateway rival/x", "Gateway rival/y"] {
+                master.delete(name);
+            }
+        }
+    }
+    open_shop(&mut master, rng, way, host, has_list.then_some(""));
+    if is_upgraded {
+        master.upgrade();
+    }
+    master
+}
+
+/// The rival writes at random, through restarts and the mistakes of the others. ACME orders only
+/// for the namespaces without a refusal, and reads nothing else of other namespaces.
 #[test]
 fn no_writes_of_one_team_change_the_hosts_or_certificates_of_another() {
     for seed in 0..SEEDS {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let mut master = Master::new();
-        for kind in KINDS_WITH_HOSTS {
-            let host = pick(rng, &["own.test", "*.test", ""]);
-            write_as_rival(&mut master, rng, kind, host, None);
-        }
-        open_shop(&mut master, seed);
-        let before = master.destinations(SHOP);
+        let mut master = cluster_with_shop(seed, rng);
+        let observe = |it: &Master| (it.destinations(SHOP), it.proxy.certificate(SHOP));
+        let before = observe(&master);
         assert!(master.get(SHOP, "/cart").contains(" bank/x"), "seed {seed}: {before:?}");
         assert!(!format!("{before:?}").contains("rival"), "seed {seed}: {before:?}");
 
@@ -255,16 +341,62 @@ fn no_writes_of_one_team_change_the_hosts_or_certificates_of_another() {
                 2 => master.delete(&format!("{kind} rival/x")),
                 3 => write_as_rival(&mut master, rng, kind, host, Some("*")),
                 4 => write_as_rival(&mut master, rng, kind, host, Some("")),
+                5 => master.make_mistake("Gateway infra/edge"),
+                6 | 7 => master.make_mistake(&format!("{kind} bank/x")),
                 _ => write_as_rival(&mut master, rng, kind, host, None),
             }
-            assert_eq!(master.destinations(SHOP), before, "seed {seed}, step {step}");
-            let may_order = ["bank", "rival"].map(|it| master.owners().refusal(SHOP, it).is_none());
-            assert_eq!(may_order, [true, false], "seed {seed}, step {step}");
-            for free in ["new.bank.test", "new.test"] {
-                assert_eq!(master.owners().refusal(free, "bank"), None, "seed {seed}, step {step}");
-            }
+
+            let at = format!("seed {seed}, step {step}");
+            assert_eq!(observe(&master), before, "{at}");
+            assert_eq!(master.owners().refusal_of(Right::Certify, SHOP, "bank"), None, "{at}");
+            assert!(master.owners().refusal(SHOP, "rival").is_some(), "{at}");
+            assert_eq!(master.owners().refusal("new.test", "bank"), None, "{at}");
         }
     }
+}
+
+#[test]
+fn an_upgrade_prefers_the_ingress_with_the_certificate_to_an_older_one() {
+    let mut master = Master::new();
+    master.put("Ingress rival/x", ingress(SHOP, "/x", true), None);
+    master.put("Ingress bank/x", with_certificate(SHOP, SHOP), None);
+    master.upgrade();
+    assert_eq!(master.owners().owner(SHOP).as_deref(), Some("bank"));
+    assert!(master.get(SHOP, "/x").starts_with("Ingress rival/x"));
+    assert!(master.owners().refusal_of(Right::Certify, SHOP, "rival").is_some());
+}
+
+#[test]
+fn an_open_listener_admits_only_routes_and_leaves_them_its_name() {
+    let mut master = Master::new();
+    master.put("Gateway bank/x", open_gateway(SHOP), None);
+    master.put("HTTPRoute a/x", route("Gateway bank/x", SHOP, "/"), None);
+    master.put("HTTPRoute rival/x", route("Gateway bank/x", SHOP, "/"), None);
+    master.put("Ingress rival/x", ingress(SHOP, "/", true), None);
+    assert!(master.get(SHOP, "/").starts_with("HTTPRoute a/x"));
+    assert!(master.owners().refusal(SHOP, "rival").is_some());
+
+    master.delete("HTTPRoute rival/x");
+    master.delete("Gateway bank/x");
+    master.wait_for_releases();
+    assert_eq!(master.owners().owner(SHOP).as_deref(), Some("a"));
+}
+
+#[test]
+fn a_host_keeps_its_owner_while_its_listener_is_invalid_or_gone() {
+    let mut master = Master::new();
+    master.put("Gateway bank/x", gateway(SHOP, "HTTPS"), None);
+    master.put("HTTPRoute bank/x", route("Gateway bank/x", "", "/"), None);
+    master.put("Ingress rival/x", ingress(SHOP, "/", false), None);
+    master.make_mistake("Gateway bank/x");
+    assert!(master.get(SHOP, "/").starts_with("HTTPRoute bank/x"));
+
+    let mut spec = route("Gateway bank/x", "", "/");
+    spec["hostnames"] = json!([SHOP, "other.test"]);
+    master.put("HTTPRoute bank/x", spec, None);
+    master.put("Gateway bank/x", gateway("other.test", "HTTPS"), None);
+    master.wait_for_releases();
+    assert_eq!(master.owners().owner(SHOP).as_deref(), Some("bank"));
 }
 
 #[test]

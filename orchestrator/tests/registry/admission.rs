@@ -1,0 +1,26 @@
+//! Admission with a damaged configuration in the store.
+
+use api::Key;
+use api::kinds::{CONFIG_MAP, VALIDATING_ADMISSION_POLICY};
+use registry::{Config, DeleteOptions, Registry};
+use store_client::Txn;
+
+use crate::{World, config_map};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undecodable_policy_refuses_writes_until_it_is_deleted() {
+    let mut world = World::new().await;
+    let damage = Txn::new().put("/registry/validatingadmissionpolicies/guard", "no JSON");
+    world.registry.store().txn(damage).await.expect("written");
+    // A new registry need not wait for its watch to bring the change.
+    world.registry = Registry::new(world.registry.store().clone(), Config::default());
+
+    let refusal = world.try_create(&CONFIG_MAP, config_map("c")).await.expect_err("refused");
+    assert!(refusal.contains("delete validatingadmissionpolicies guard"), "{refusal}");
+
+    world
+        .delete(&VALIDATING_ADMISSION_POLICY, &Key::cluster("guard"), &DeleteOptions::default())
+        .await;
+    world.create(&CONFIG_MAP, config_map("c")).await;
+    world.end().await;
+}
