@@ -24,7 +24,7 @@ use super::write::Write;
 use super::{Actor, DeleteOptions, Registry, Subresource, Warnings, WriteOptions};
 use api::admission::{Action, Attributes, Hook};
 use api::cel::Authorizer;
-use api::kinds::{ADMISSION_GROUP, NAMESPACE};
+use api::kinds::{ADMISSION_GROUP, LEASE, NAMESPACE, NODE};
 use api::{Key, Kind, Object, Status};
 
 /// The admission of one request. Its objects are in the request's API version.
@@ -44,6 +44,13 @@ pub(super) struct Admission<'a> {
     failures: Mutex<Vec<Value>>,
 }
 
+/// Whether a write passes although a policy or webhook cannot be decoded. The API server must get
+/// through its start, or nobody could delete the damaged object, and nodes must not look dead.
+fn keeps_cluster_running(actor: &Actor, kind: &Kind) -> bool {
+    let is_heartbeat = actor.node().is_some() && (*kind == *NODE || *kind == *LEASE);
+    is_heartbeat || actor.user == "system:apiserver"
+}
+
 impl<'a> Write<'a> {
     /// Begins admission; `None` if no hook's rules can match, which is the cheap path of most
     /// writes.
@@ -58,9 +65,8 @@ impl<'a> Write<'a> {
             return Ok(None);
         }
         let hooks = registry.hooks().await?;
-        // The API server must get through its start, or nobody could delete the damaged object.
         if let Some(why) = &hooks.refusal
-            && actor.user != "system:apiserver"
+            && !keeps_cluster_running(actor, kind)
         {
             return Err(Status::internal(why));
         }
