@@ -101,3 +101,42 @@ async fn a_namespace_ends_in_steps_and_takes_nothing_new() {
     assert!(world.registry.get(&kinds::NAMESPACE, &key).await.is_err());
     world.end().await;
 }
+
+/// A client that gets a timeout instead of the response to the transaction that deletes `path`.
+fn client_that_loses_a_delete(world: &World, path: &'static str) -> Store {
+    let member = world.node.unary_handler();
+    let direct = world.registry.store().clone();
+    Store::from_handler(move |request| {
+        let is_txn = request.uri().path() == "/etcdserverpb.KV/Txn";
+        let pending = member(request);
+        let direct = direct.clone();
+        Box::pin(async move {
+            let response = pending.await;
+            if is_txn && direct.get(path).await.expect("read").is_none() {
+                return tonic::Status::unavailable("etcdserver: request timed out").into_http();
+            }
+            response
+        })
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_delete_whose_response_is_lost_has_a_revision_at_which_the_object_is_gone() {
+    const PATH: &str = "/registry/configmaps/a/c";
+    let world = World::new().await;
+    let created = world.create(&kinds::CONFIG_MAP, config_map("c")).await;
+    assert_eq!(world.keys(PATH).await, [PATH]);
+
+    let lossy = Registry::new(client_that_loses_a_delete(&world, PATH), Config::default());
+    let options = DeleteOptions::default();
+    let deleted = lossy.delete(&world.actor, &kinds::CONFIG_MAP, &in_a("c"), &options).await;
+    let revision = deleted.expect("deleted").into_object().resource_version();
+
+    let read = world.registry.store().range(&Range::key(PATH)).await.expect("read");
+    assert!(read.entries.is_empty());
+    assert!(revision > created.resource_version(), "{revision:?}");
+    assert_eq!(revision, Some(read.revision));
+
+    drop(lossy);
+    world.end().await;
+}
