@@ -181,7 +181,8 @@ ALL = (
         packages="postgresql",
         paths=(
             *VOLUMES,
-            *crates("components/kubelet/src/volume_copy/", "components/kubelet/src/local_path/"),
+            *crates("node/pod-volumes/src/copies/", "node/pod-volumes/src/local_path/"),
+            *crates("components/kubelet/src/local_volumes.rs"),
             "tests/cluster/machines/volumes/",
         ),
         minutes=8,
@@ -238,7 +239,7 @@ ALL = (
         tools="containerd-shim-runsc-v1",
         packages="containerd runc runsc",
         paths=(
-            *crates("components/kubelet/src/runtime/", "node/pod-network/src/plugin.rs"),
+            *crates("node/container-runtime/src/", "node/pod-network/src/plugin.rs"),
             "tests/suites/cri",
         ),
         minutes=3,
@@ -254,8 +255,9 @@ ALL = (
                 "node/shim/",
                 "node/linux/",
                 "components/kubelet/src/pod/",
-                "components/kubelet/src/runtime/",
-                "components/kubelet/src/volumes/",
+                "node/pod-spec/src/",
+                "node/container-runtime/src/",
+                "node/pod-volumes/src/",
             ),
             "tests/suites/runtimediff/",
         ),
@@ -308,9 +310,7 @@ ALL = (
         commands=('python3 -B tests/suites/device-plugin --binaries "$BINARIES"',),
         needs="root, Go and apt",
         paths=(
-            *crates(
-                "components/kubelet/src/devices/", "components/kubelet/src/runtime/builtin/devices"
-            ),
+            *crates("node/pod-devices/src/", "node/container-runtime/src/builtin/devices"),
             "tests/suites/device-plugin",
         ),
         minutes=6,

@@ -21,7 +21,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("cluster-status/src/check/system.rs", "--system"),
     ("ctl/src/apply/mod.rs", "--prune"),
     ("image-push/src/warnings.rs", "--platform"),
-    ("kubelet/src/host/preflight.rs", "--privileged, --volume"),
+    ("container-runtime/src/preflight.rs", "--privileged, --volume"),
     ("manifests/src/plan.rs", "--include-crds"),
     ("pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),
     ("pod-network/src/firewalld.rs", "--permanent, --reload, --zone"),

@@ -4,21 +4,16 @@ mod config;
 mod renamed;
 
 pub use ::base::resolv_conf::name_servers;
-pub use ::kubelet::{
-    CredentialStatus, DeviceFilter, Dns, KubeletError, NodeOptions, RunningPods, ServerTls,
-    ShutdownGracePeriods, ShutdownHandle, TeardownConfig, locate_volume, teardown,
-    teardown_keeping_history,
-};
+pub use ::kubelet::{CredentialStatus, Dns, KubeletError, NodeOptions, RunningPods, ServerTls, ShutdownGracePeriods, ShutdownHandle, TeardownConfig, teardown, teardown_keeping_history};
+pub use ::container_runtime::device_filter::DeviceFilter;
+pub use ::pod_volumes::local_path::locate as locate_volume;
 
 pub use self::config::{KubeletConfig, Options, run, run_with};
 pub use crate::released::kubelet::renamed::{AtEnd, Leftovers};
 
 pub mod cgroup {
     pub use crate::released::kubelet::renamed::{weigh_class, weigh_node};
-    pub use ::kubelet::cgroup::{
-        child_names, create, is_mounted, is_v2, keep_from_swap, kill_all, of_pod, oom_kills,
-        processes, remove, set_node_weight, update_qos_weight,
-    };
+    pub use ::node_host::cgroup::{child_names, create, is_mounted, is_v2, keep_from_swap, kill_all, of_pod, oom_kills, processes, remove, set_node_weight, update_qos_weight};
 }
 
 pub mod eviction {
@@ -26,9 +21,8 @@ pub mod eviction {
 }
 
 pub mod host {
-    pub use ::kubelet::host::{
-        Finding, capabilities, host, memory, preflight, processors, selinux, storage,
-    };
+    pub use ::container_runtime::preflight::{Finding, preflight};
+    pub use ::node_host::machine::{capabilities, host, memory, processors, selinux, storage};
 }
 
 pub mod images {
@@ -39,7 +33,18 @@ pub mod images {
     pub use linux::rootfs::{TESTBOX, follow_links};
 
     pub mod gc {
-        pub use ::images::gc::{remove_unused, run};
+        use std::sync::Arc;
+
+        use ::images::ImageStore;
+        use ::images::gc::Thresholds;
+        use tokio_util::sync::CancellationToken;
+
+        pub use ::images::gc::remove_unused;
+
+        /// Syncs and collects images periodically until `stop`, by the default thresholds.
+        pub async fn run(store: ImageStore, stop: CancellationToken) {
+            ::images::gc::run(store, Thresholds::default(), Arc::new(|| false), stop).await;
+        }
     }
 
     pub mod overlay {
@@ -63,49 +68,38 @@ pub mod pod {
     }
 
     pub mod desired {
-        pub use ::kubelet::pod::desired::{
-            DesiredContainer, DesiredPod, RestartAction, RestartPolicy, ephemeral, millis,
-        };
+        pub use ::kubelet::pod::desired::{DesiredContainer, DesiredPod, RestartAction, RestartPolicy, millis};
+        pub use ::pod_spec::container::ephemeral;
     }
 
     pub mod env {
         pub use crate::released::kubelet::renamed::Surroundings;
-        pub use ::kubelet::pod::env::{
-            ConfigError, PodContext, environment, expand, field_value, find, resource_value,
-            resource_value_of,
-        };
+        pub use ::pod_spec::env::{ConfigError, PodContext, environment, expand, field_value, find, resource_value, resource_value_of};
     }
 
     pub mod fields {
-        pub use ::kubelet::pod::fields::{field_value, resource_value, resource_value_of};
+        pub use ::pod_spec::fields::{field_value, resource_value, resource_value_of};
     }
 
     pub mod limits {
-        pub use ::kubelet::pod::limits::{
-            PodLimits, SHARES_MAX, SHARES_MIN, container_weight, containers, shares, weight,
-        };
+        pub use ::pod_spec::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, containers, shares, weight};
     }
 
     pub mod oci {
         pub use crate::released::kubelet::renamed::Ingredients;
-        pub use ::kubelet::pod::oci::{Bind, Host, Qos, SpecInput, amount, build, is_privileged};
+        pub use ::pod_spec::oci::{Bind, Host, Qos, SpecInput, amount, build, is_privileged};
     }
 
     pub mod plan {
         pub use crate::released::kubelet::renamed::{
             Crash, Failure, Memory, Seen, Wait, ended, newest, over, runs,
         };
-        pub use ::kubelet::pod::plan::{
-            Action, CrashBackoff, FAILED_MOUNT, Observed, Plan, PlanState, PodFailure, SANDBOX,
-            StartFailure, Unhealthy, any_running, exit_status, id, is_finished, latest_attempt,
-            plan,
-        };
+        pub use ::kubelet::pod::plan::{Action, CrashBackoff, FAILED_MOUNT, Observed, Plan, PlanState, PodFailure, SANDBOX, StartFailure, Unhealthy, any_running, is_finished, plan};
+        pub use ::pod_spec::container::{exit_status, id, latest_attempt};
     }
 
     pub mod references {
-        pub use ::kubelet::pod::references::{
-            Credential, Reference, Token, projections, references, tokens,
-        };
+        pub use ::pod_spec::references::{Credential, Reference, Token, projections, references, tokens};
     }
 
     pub mod resize {
@@ -115,36 +109,36 @@ pub mod pod {
     }
 
     pub mod services {
-        pub use ::kubelet::pod::services::variables;
+        pub use ::pod_spec::services::variables;
     }
 
     pub mod status {
         pub use crate::released::kubelet::renamed::Known;
-        pub use ::kubelet::pod::status::{StatusInput, container_id, refused, status};
+        pub use ::kubelet::pod::status::{StatusInput, refused, status};
+        pub use ::pod_spec::container::container_id;
     }
 
     pub mod stop {
-        pub use ::kubelet::pod::stop::signal_number;
+        pub use ::pod_spec::container::signal_number;
     }
 
     pub mod storage {
-        pub use ::kubelet::pod::storage::{Usage, exceeded, is_limited, volumes};
+        pub use ::pod_spec::storage::{Usage, exceeded, is_limited, volumes};
     }
 
     pub mod support {
-        pub use ::kubelet::pod::support::unsupported;
+        pub use ::pod_spec::support::unsupported;
     }
 
     pub mod user {
-        pub use ::kubelet::pod::user::{User, resolve};
+        pub use ::pod_spec::user::{User, resolve};
     }
 
     #[deprecated(note = "renamed to `desired`")]
     pub mod wish {
         pub use crate::released::kubelet::renamed::{Wanted, Wish};
-        pub use ::kubelet::pod::desired::{
-            DesiredContainer, DesiredPod, RestartAction, RestartPolicy, ephemeral, millis,
-        };
+        pub use ::kubelet::pod::desired::{DesiredContainer, DesiredPod, RestartAction, RestartPolicy, millis};
+        pub use ::pod_spec::container::ephemeral;
         pub use ::kubelet::released::Next;
     }
 }

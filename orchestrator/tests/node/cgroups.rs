@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use kubelet::pod::limits::PodLimits;
-use kubelet::pod::oci::Qos;
-use kubelet::{TeardownConfig, cgroup, teardown};
+use pod_spec::limits::PodLimits;
+use pod_spec::oci::Qos;
+use kubelet::{TeardownConfig, teardown};
+use node_host::cgroup;
 use serde_json::json;
 
 use crate::in_private_network;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubelet::cgroup;
+use node_host::cgroup;
 use serde_json::json;
 use shim::{ContainerPhase, ExecRequest, Pipe, ShimError, WindowSize};
 

@@ -20,7 +20,8 @@ use std::time::{Duration, Instant};
 use ::images::Sources;
 use api::kinds::{CONFIG_MAP, NAMESPACE, NODE, POD, SERVICE_ACCOUNT};
 use api::{Key, Object};
-use kubelet::{self, Dns, ServerTls, ShutdownHandle, TeardownConfig, cgroup, teardown};
+use kubelet::{Dns, ServerTls, ShutdownHandle, TeardownConfig, teardown};
+use node_host::cgroup;
 use master_runtime::Context;
 use pki::{Names, Pki, Role};
 use pod_network::NetworkConfig;
@@ -49,7 +50,7 @@ struct Node {
     kubelet: Option<(JoinHandle<()>, CancellationToken, ShutdownHandle)>,
     port: u16,
     /// For the next start of the kubelet.
-    settings: kubelet::Settings,
+    settings: kubelet::PodOptions,
 }
 
 impl Node {
@@ -100,7 +101,7 @@ impl Node {
             cgroup_root,
             kubelet: None,
             port: 0,
-            settings: kubelet::Settings::default(),
+            settings: kubelet::PodOptions::default(),
         };
         node.start_kubelet().await;
         node
@@ -125,6 +126,10 @@ impl Node {
             pod_manifest_path: None,
             shutdown: kubelet::ShutdownGracePeriods::default(),
             node: kubelet::NodeOptions::default(),
+            pods: self.settings.clone(),
+            masters: None,
+            routes: None,
+            store_reserve: None,
             log_retention: pod_logs::archive::Retention::default(),
             log_sinks: pod_logs::sink::Options::default(),
             credentials: kubelet::CredentialStatus::default(),
@@ -137,10 +142,9 @@ impl Node {
             },
         };
         let (stop, shutdown) = (CancellationToken::new(), ShutdownHandle::default());
-        let running = kubelet::run_configured(
+        let running = kubelet::run(
             self.context.clone().into(),
             config,
-            self.settings.clone(),
             listener,
             stop.clone(),
             shutdown.clone(),

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use images::{ImageStore, Reference};
 use k8s_openapi::api::core::v1::PodSpec;
-use kubelet::cgroup;
-use kubelet::pod::oci::{self, Host, Qos, SpecInput};
-use kubelet::pod::user;
+use node_host::cgroup;
+use pod_spec::oci::{self, Host, Qos, SpecInput};
+use pod_spec::user;
 use orchestrator::kubelet::network::{Network, NetworkConfig};
 use serde_json::{Value, json};
 use shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
@@ -154,7 +154,7 @@ impl Drop for Pod {
 }
 
 fn effective(status: &str) -> BTreeSet<String> {
-    kubelet::host::capabilities(status)
+    node_host::machine::capabilities(status)
 }
 
 #[test]

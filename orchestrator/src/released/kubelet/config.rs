@@ -79,6 +79,10 @@ pub async fn run_with(
         log_sinks: options.log_sinks,
         credentials: options.credentials,
         rotated: ::kubelet::Rotated::default(),
+        pods: ::kubelet::PodOptions::default(),
+        masters: None,
+        routes: None,
+        store_reserve: None,
     };
     ::kubelet::run(config.context.for_node(), merged, config.listener, stop, shutdown).await
 }

@@ -5,9 +5,10 @@ use std::io;
 use k8s_openapi::api::core::v1::Probe;
 use shim::{ContainerPhase, ContainerState, State};
 
-use ::kubelet::cgroup;
+use ::node_host::cgroup;
 use ::kubelet::pod::desired::{DesiredContainer, DesiredPod};
-use ::kubelet::pod::{conditions, env, oci, plan, status};
+use ::kubelet::pod::{conditions, plan, status};
+use ::pod_spec::{env, oci, container};
 use ::kubelet::probes::{self, ProbeResult, ScheduleUpdate, Target};
 
 #[deprecated(note = "renamed to `ShutdownHandle`")]
@@ -55,12 +56,12 @@ pub type Failure = plan::PodFailure;
 
 #[deprecated(note = "renamed to `latest_attempt`")]
 pub fn newest<'a>(state: &'a State, name: &str) -> Option<(&'a String, &'a ContainerState)> {
-    plan::latest_attempt(state, name)
+    container::latest_attempt(state, name)
 }
 
 #[deprecated(note = "renamed to `exit_status`")]
 pub fn ended(phase: &ContainerPhase) -> Option<(i32, i64)> {
-    plan::exit_status(phase)
+    container::exit_status(phase)
 }
 
 #[deprecated(note = "renamed to `any_running`")]

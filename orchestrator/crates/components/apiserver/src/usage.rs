@@ -12,7 +12,7 @@
 //! Claims need the permission to list claims; the range `1m` gives a table their present values.
 //!
 //! Every node is asked, since any may remember a pod that is gone; only the uid of a pod that
-//! exists leads to its node alone. A kubelet answers with one item a line (`kubelet/usage/report.rs`).
+//! exists leads to its node alone. A kubelet answers with one item a line (`pod_stats::usage`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

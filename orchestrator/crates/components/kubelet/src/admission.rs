@@ -11,10 +11,10 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::eviction::Pressure;
-use super::pod::huge_pages;
+use pod_spec::huge_pages;
 use super::pod::static_pod::is_critical;
-use super::pod::storage::EVICTED;
-use super::pod::sysctls::{self, SysctlPattern};
+use pod_spec::storage::EVICTED;
+use pod_spec::sysctls::{self, SysctlPattern};
 use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};
 use controller_runtime::view::{Pod, Taint, Toleration, View as _};

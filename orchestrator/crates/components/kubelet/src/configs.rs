@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::pod::env::PodContext;
-use super::pod::references::Reference;
+use pod_spec::env::PodContext;
+use pod_spec::references::Reference;
 use api::kinds::{CONFIG_MAP, SECRET};
 use api::{Key, Status};
 use controller_runtime::Backend;

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(super) use self::allocatable::{allocatable, capacity, huge_page_sizes};
+pub(super) use self::allocatable::{allocatable, capacity};
 pub(super) use self::configz::configz;
 pub use self::options::NodeOptions;
 use super::Shared;
@@ -57,7 +57,7 @@ pub(super) fn event(shared: &Shared, severity: Severity, reason: &str, message: 
     let about =
         ObjectRef { kind: NODE.clone(), key: Key::cluster(name), uid: name.clone(), revision: 0 };
     let source = Source { component: "kubelet", host: name, field: "" };
-    shared.context.events.report_from(source, &about, severity, reason, message);
+    shared.cluster.context.events.report_from(source, &about, severity, reason, message);
 }
 
 /// Reports a problem that has no pod in the API to show it: in the log, and as an event of the Node.
@@ -94,20 +94,20 @@ async fn retry<F: Future<Output = Result<(), Status>>>(failure: &str, write: imp
 /// Writes the Node again whenever it is out of date. `images` are those that it lists.
 async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
     let key = Key::cluster(&shared.config.node_name);
-    let mut nodes = shared.nodes.revisions();
-    let mut pressures = shared.evictions.pressures.subscribe();
+    let mut nodes = shared.cluster.nodes.revisions();
+    let mut pressures = shared.node.evictions.pressures.subscribe();
     let mut problem = shared.runtime.problem();
     let mut devices = shared.devices.changes();
     let mut ticks = tokio::time::interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    shared.nodes.synced().await;
+    shared.cluster.nodes.synced().await;
     loop {
         // The cache needs a moment to show the last write.
         tokio::time::sleep(RETRY).await;
         let due = Instant::now() + STATUS_EVERY;
         loop {
-            let shutting_down = shared.shutting_down.is_cancelled();
-            if !shared.nodes.get(&key).is_some_and(|node| is_current(shared, &node)) {
+            let shutting_down = shared.node.shutting_down.is_cancelled();
+            if !shared.cluster.nodes.get(&key).is_some_and(|node| is_current(shared, &node)) {
                 break;
             }
             tokio::select! {
@@ -115,8 +115,8 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = devices.changed() => {}
                 Ok(()) = problem.changed() => break,
-                () = shared.shutting_down.cancelled(), if !shutting_down => {}
-                () = shared.image_pulled.notified() => if list_images(shared).await != images {
+                () = shared.node.shutting_down.cancelled(), if !shutting_down => {}
+                () = shared.node.image_pulled.notified() => if list_images(shared).await != images {
                     break;
                 },
                 now = ticks.tick() => if now >= due || list_images(shared).await != images {
@@ -132,7 +132,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
 /// resource, which the kubelet makes allocatable, or set Ready to Unknown after missed heartbeats.
 /// A clone of this machine may have left its address there.
 fn is_current(shared: &Shared, node: &Node) -> bool {
-    let pressures = shared.evictions.pressures.borrow();
+    let pressures = shared.node.evictions.pressures.borrow();
     let shows = |pressure: &Pressure| {
         let condition = node.condition(pressure.condition());
         condition.is_some_and(|condition| condition.is_true()) == pressures.contains(pressure)
@@ -153,7 +153,7 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
 
 /// Why the node is not ready, if so.
 fn not_ready(shared: &Shared) -> Option<String> {
-    let shutdown = shared.shutting_down.is_cancelled().then(|| "node is shutting down".to_owned());
+    let shutdown = shared.node.shutting_down.is_cancelled().then(|| "node is shutting down".to_owned());
     shutdown.or_else(|| shared.runtime.problem().borrow().clone())
 }
 
@@ -188,7 +188,7 @@ async fn write_spec(shared: &Shared) -> Result<(), Status> {
 /// Creates the Node, or adopts the one that a master or an earlier kubelet has made.
 async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
     let backend = shared.backend();
-    let actor = &shared.actor;
+    let actor = &shared.cluster.actor;
     let name = &shared.config.node_name;
     let key = Key::cluster(name);
     let describe = |node: &mut Object| {
@@ -198,7 +198,7 @@ async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
             node.set_label(name, value);
         }
         marks::apply(node, &shared.config.node, marks);
-        super::local_path::announce(node, &shared.config.data_dir);
+        super::local_volumes::announce(node, &shared.config.data_dir);
         // The masters give the ranges; only a kubelet that was started by hand brings its own.
         if node.text("/spec/podCIDR").is_none() {
             let range = shared.config.network.pod_cidr.to_string();
@@ -221,7 +221,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
     Box::pin(write_spec(shared)).await?;
     let name = &shared.config.node_name;
     let update = |node: &mut Object| {
-        let pressures = shared.evictions.pressures.borrow().clone();
+        let pressures = shared.node.evictions.pressures.borrow().clone();
         let old = node.items("/status/conditions");
         let not_ready = not_ready(shared);
         let conditions = conditions(old, &pressures, not_ready.as_deref(), Timestamp::now());
@@ -244,10 +244,10 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         Ok(())
     };
     let key = Key::cluster(name);
-    shared.backend().modify(&shared.actor, &NODE, &key, Subresource::Status, update).await.map(drop)
+    shared.backend().modify(&shared.cluster.actor, &NODE, &key, Subresource::Status, update).await.map(drop)
 }
 
-fn report_features(node: &mut Object, features: &crate::runtime::Features) {
+fn report_features(node: &mut Object, features: &container_runtime::Features) {
     // Under a CRI runtime the kubelet makes mounts recursively read-only itself.
     let handlers = features.user_namespaces.iter().map(|(name, can_map)| {
         let features = json!({"recursiveReadOnlyMounts": true, "userNamespaces": can_map});
@@ -359,7 +359,7 @@ fn node_info(runtime: &str) -> Value {
 /// The uid of the Node, which owns the Lease. The cache does not show a new Node at once.
 async fn node_uid(shared: &Shared) -> Result<Option<String>, Status> {
     let key = Key::cluster(&shared.config.node_name);
-    if let Some(node) = shared.nodes.get(&key) {
+    if let Some(node) = shared.cluster.nodes.get(&key) {
         return Ok(Some(node.meta.uid.clone()));
     }
     Ok(shared.backend().find(&NODE, &key).await?.map(|node| node.uid().to_owned()))
@@ -368,7 +368,7 @@ async fn node_uid(shared: &Shared) -> Result<Option<String>, Status> {
 async fn renew(shared: &Shared, lease: &NodeLease) -> Result<(), Status> {
     // A fail-closed webhook that is down would make the node NotReady, and get its own pod evicted.
     let backend = shared.backend().without_webhooks();
-    lease.renew(&backend, &shared.actor, node_uid(shared).await?.as_deref()).await
+    lease.renew(&backend, &shared.cluster.actor, node_uid(shared).await?.as_deref()).await
 }
 
 #[cfg(test)]

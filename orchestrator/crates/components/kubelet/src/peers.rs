@@ -52,7 +52,7 @@ pub(super) async fn run(shared: &Shared) {
         cluster_cidr: shared.config.network.cluster_cidr,
         has_vxlan: options.vxlan.is_some(),
     };
-    let nodes = shared.context.caches.summaries::<Node>();
+    let nodes = shared.cluster.context.caches.summaries::<Node>();
     let peers = Peers::default();
     let handle = peers.clone();
     nodes.subscribe(move |change| {
@@ -150,12 +150,12 @@ async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peer
         return;
     }
     let key = Key::cluster(&shared.config.node_name);
-    let api = shared.context.separate().api("kubelet");
+    let api = shared.cluster.context.separate().api("kubelet");
     let mut prober = Prober::new(&key.name, options, peers.clone());
     let mut written: Option<Report> = None;
     loop {
         let report = prober.next().await;
-        let node = shared.nodes.get(&key);
+        let node = shared.cluster.nodes.get(&key);
         let is_shown = node
             .is_some_and(|node| node.condition(kind).is_some_and(|condition| condition.is_true()));
         if report == written && is_shown == report.is_some() {

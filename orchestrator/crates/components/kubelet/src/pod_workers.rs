@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 use crate::pod::static_pod::is_static;
 use crate::static_pods::StaticPods;
 use crate::worker::{self, PodUpdate, Worker, WorkerExit};
-use crate::{Shared, ShutdownHandle, admission, host};
+use crate::{Shared, ShutdownHandle, admission};
+use container_runtime::apparmor;
 use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
 use api::resources::{PodResources, ResourceList};
@@ -39,7 +40,7 @@ impl PodWorkers {
         stop: &CancellationToken,
         shutdown: &ShutdownHandle,
     ) {
-        let nodes = self.shared.nodes.clone();
+        let nodes = self.shared.cluster.nodes.clone();
         // Collect the initial list, so that pods already on this node are admitted before new ones.
         let mut first = Some(Vec::new());
         let mut static_pods_resumed = false;
@@ -97,12 +98,12 @@ impl PodWorkers {
         self.static_pods.set_mirrors(mirrors);
         // Before their workers run: a deferred resize would take the room of a pod not yet counted.
         pods.iter().for_each(|pod| self.restore_allocation(pod));
-        pods.iter().for_each(|pod| self.shared.exclusive_claims.restore(pod));
+        pods.iter().for_each(|pod| self.shared.volumes.exclusive_claims.restore(pod));
         self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans(|_| true);
         self.sync_static_pods();
-        self.shared.csi.release(|uid| !self.updates.contains_key(uid));
+        self.shared.volumes.csi.release(|uid| !self.updates.contains_key(uid));
     }
 
     /// Counts the resources that an earlier kubelet has allocated to a pod.
@@ -112,7 +113,7 @@ impl PodWorkers {
         {
             let requests = PodResources::of(&allocated).requests();
             // Without a capacity, nothing is rejected.
-            let _ = self.shared.allocations.admit(pod.uid(), requests, &ResourceList::new());
+            let _ = self.shared.node.allocations.admit(pod.uid(), requests, &ResourceList::new());
         }
     }
 
@@ -129,7 +130,7 @@ impl PodWorkers {
             .map(|(known, _)| known.clone())
             .collect();
         for known in replaced {
-            self.shared.allocations.release(&known);
+            self.shared.node.allocations.release(&known);
             self.updates[&known].send_modify(|update| update.gone = true);
         }
         if is_mirror(&object) {
@@ -137,7 +138,7 @@ impl PodWorkers {
         }
         // Free a terminal pod's resources before admitting the pods scheduled in its place.
         if POD.scheme().terminal_phase(&object).is_some() {
-            self.shared.allocations.release(&uid);
+            self.shared.node.allocations.release(&uid);
         }
         match self.updates.get(&uid) {
             Some(update) => update.send_modify(|update| {
@@ -164,8 +165,8 @@ impl PodWorkers {
             let others = self.updates.values().map(|other| other.borrow().clone());
             let others = others.filter(|other| !other.gone && other.rejection.is_none());
             let others = others.filter(|other| !is_mirror(&other.object));
-            let pressures = self.shared.evictions.pressures.borrow().clone();
-            let sysctls = &self.shared.settings.allowed_unsafe_sysctls;
+            let pressures = self.shared.node.evictions.pressures.borrow().clone();
+            let sysctls = &self.shared.config.pods.allowed_unsafe_sysctls;
             update.rejection = admission::check_spec(&update.object, sysctls)
                 .and_then(|()| admission::check_pressure(&update.object, &pressures))
                 .and_then(|()| {
@@ -174,7 +175,8 @@ impl PodWorkers {
                 .err();
         }
         if new && update.rejection.is_none() {
-            update.rejection = host::apparmor::admit(&update.object).err();
+            let reject = |message| admission::Rejection { reason: "AppArmor".to_owned(), message };
+            update.rejection = apparmor::admit(&update.object).err().map(reject);
         }
         if runs && !ended && update.rejection.is_none() {
             // A pod admitted by an earlier kubelet stays, whatever the capacity is now. A static
@@ -182,7 +184,7 @@ impl PodWorkers {
             let must_fit = new && !is_static(&update.object);
             let capacity = if must_fit { self.shared.allocatable() } else { ResourceList::new() };
             let requests = PodResources::of(&allocated).requests();
-            update.rejection = self.shared.allocations.admit(&uid, requests, &capacity).err();
+            update.rejection = self.shared.node.allocations.admit(&uid, requests, &capacity).err();
         }
         let (sender, receiver) = watch::channel(update);
         match Worker::new(Arc::clone(&self.shared), receiver, &allocated) {
@@ -198,7 +200,7 @@ impl PodWorkers {
         self.update_mirror(key, None);
         let is_it = |object: &Object| object.key() == *key && !is_static(object);
         for update in self.updates.values().filter(|update| is_it(&update.borrow().object)) {
-            self.shared.allocations.release(update.borrow().object.uid());
+            self.shared.node.allocations.release(update.borrow().object.uid());
             update.send_modify(|update| update.gone = true);
         }
     }
@@ -212,8 +214,8 @@ impl PodWorkers {
                 if let Some(update) = self.updates.remove(&uid) {
                     self.static_pods.worker_exited(&update.borrow().object);
                 }
-                self.shared.allocations.release(&uid);
-                self.shared.exclusive_claims.release(&uid);
+                self.shared.node.allocations.release(&uid);
+                self.shared.volumes.exclusive_claims.release(&uid);
             }
             Err(error) if error.is_panic() => {
                 // That pod is stuck until its next update; the others go on.

@@ -4,17 +4,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use super::pod::plan::{exit_status, latest_attempt};
+use pod_spec::container::{exit_status, latest_attempt};
 use super::probes::{ProbeResult, ProbeType};
-use super::runtime::PodRuntime;
+use container_runtime::PodRuntime;
 use api::kinds::POD;
 use api::{Key, Object};
-use shim::{ContainerPhase, State};
+use shim::{ContainerPhase, State, Output};
+use pod_stats::{PodSource, PodView};
+use pod_volumes::copies::NodePods;
+use async_trait::async_trait;
 
 /// All pods of the node.
 #[derive(Debug, Default)]
@@ -29,13 +33,6 @@ struct Entry {
     state: State,
     runtime: Arc<dyn PodRuntime>,
     probes: ProbeCounts,
-}
-
-/// A pod as its worker has last published it.
-pub(super) struct PodView {
-    pub(super) object: Arc<Object>,
-    pub(super) state: State,
-    pub(super) runtime: Arc<dyn PodRuntime>,
 }
 
 impl Entry {
@@ -91,11 +88,6 @@ impl Running {
                 Entry { object: Arc::clone(object), state: state.clone(), runtime, probes },
             );
         }
-    }
-
-    /// Waits until a container has started since the last call. For one caller.
-    pub(super) async fn container_started(&self) {
-        self.started.notified().await;
     }
 
     /// The uids of the pods that have neither succeeded nor failed.
@@ -233,6 +225,33 @@ impl Running {
     /// Every pod's object.
     pub(super) fn objects(&self) -> Vec<Value> {
         self.pods.lock().values().map(|entry| entry.object.as_value().clone()).collect()
+    }
+}
+
+#[async_trait]
+impl PodSource for Running {
+    fn states(&self) -> Vec<PodView> {
+        Self::states(self)
+    }
+
+    async fn container_started(&self) {
+        self.started.notified().await;
+    }
+}
+
+#[async_trait]
+impl NodePods for Running {
+    fn list(&self) -> Vec<Arc<Object>> {
+        self.pods.lock().values().map(|entry| Arc::clone(&entry.object)).collect()
+    }
+
+    fn live_uids(&self) -> BTreeSet<String> {
+        Self::live_uids(self)
+    }
+
+    async fn exec(&self, pod: &Key, container: &str, command: &[String], timeout: Duration) -> Option<Result<Output, String>> {
+        let (runtime, id) = self.container(pod, container)?;
+        Some(runtime.exec_sync(&id, command, timeout).await.map_err(|error| error.to_string()))
     }
 }
 

@@ -10,7 +10,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,11 +23,11 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use rustls::pki_types::pem::PemObject;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio_rustls::server::TlsStream;
@@ -42,12 +41,15 @@ use streams::connections::{Limiter, Slot};
 use streams::shares::{OWNER_HEADER, Owner, Pool};
 use streams::upgrade::{Upgrade, UpgradeSlot};
 
-use super::log_reader::{LogReader, LogReaders};
-use super::logs::Query;
-use super::port_forward::{self, Pod};
-use super::stats::{self, Stats};
-use super::streaming::{self, StreamOptions};
-use super::{Shared, kept_logs, node, volume_copy};
+use pod_logs::reader::{LogReader, LogReaders};
+use pod_logs::reader::entries::Query;
+use container_runtime::port_forward::{self, Pod};
+use super::{scrapers, own_metrics, Shared, kept_logs, node};
+use pod_stats::Stats;
+use pod_stats::usage::{self, Usage};
+use container_runtime::streaming::{self, StreamOptions};
+use super::scrapers::Scrapers;
+use pod_volumes::copies;
 
 /// A client that does not finish the handshake within this long is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -122,6 +124,8 @@ impl Security {
 pub(super) struct Server {
     shared: Arc<Shared>,
     stats: Stats,
+    usage: Arc<Usage>,
+    scrapers: Scrapers,
     /// By namespace.
     streams: Arc<Pool>,
     log_readers: Arc<LogReaders>,
@@ -131,7 +135,7 @@ pub(super) struct Server {
 
 impl Server {
     /// Checks the certificates.
-    pub(super) fn new(shared: Arc<Shared>) -> Result<Self, String> {
+    pub(super) fn new(shared: Arc<Shared>, stats: Stats, usage: Arc<Usage>) -> Result<Self, String> {
         let rotations = shared.config.rotated.tls.subscribe();
         let security = Mutex::new((Some(Security::new(&shared.config.current_tls())?), rotations));
         let what = format!(
@@ -139,7 +143,7 @@ impl Server {
             shared.config.node_name
         );
         let streams = Pool::new(STREAMS_MAX, what);
-        Ok(Self { shared, stats: Stats::default(), streams, log_readers: Arc::default(), security })
+        Ok(Self { shared, stats, usage, scrapers: Scrapers::default(), streams, log_readers: Arc::default(), security })
     }
 
     /// Made anew after a rotation, so no session is resumed with a certificate that was rotated out.
@@ -247,7 +251,7 @@ impl Server {
             return text(StatusCode::TOO_MANY_REQUESTS, refusal.to_string());
         }
         if request.method() == http::Method::POST && request.uri() == volume_files::remote::PATH {
-            return match volume_copy::accept(&self.shared, &mut request.into_parts().0) {
+            return match copies::accept(&self.shared.copies, &mut request.into_parts().0) {
                 Ok(response) => upgraded(Ok(response)),
                 Err((status, why)) => text(status, why),
             };
@@ -256,10 +260,10 @@ impl Server {
     }
 
     async fn handle_scraper(&self, request: Request<Incoming>, slot: &Slot) -> Response<Body> {
-        let Some(subresources) = stats::subresources(request.uri().path()) else {
+        let Some(subresources) = scrapers::subresources(request.uri().path()) else {
             return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
         };
-        match stats::authorize(&self.shared, request.headers(), subresources).await {
+        match scrapers::authorize(&self.scrapers, &self.shared, request.headers(), subresources).await {
             Ok(()) => {
                 slot.promote();
                 self.handle(request).await
@@ -291,33 +295,34 @@ impl Server {
                     .uri
                     .query()
                     .is_some_and(|query| query.contains("only_cpu_and_memory=true"));
-                document("application/json", self.stats.summary(&self.shared, !brief).await)
+                document("application/json", self.stats.summary(!brief).await)
             }
             ["stats", "usage"] => {
-                match super::usage::report(&self.shared, head.uri.query().unwrap_or("")).await {
+                let live = self.shared.node.running.live_uids();
+                match usage::report(&self.usage, head.uri.query().unwrap_or(""), live).await {
                     Ok(lines) => document("application/jsonl", lines),
                     Err(why) => text(StatusCode::BAD_REQUEST, why),
                 }
             }
             ["stats", "routes"] => {
-                let routes = &self.shared.settings.routes;
+                let routes = &self.shared.config.routes;
                 let query = head.uri.query().unwrap_or("");
                 document("application/jsonl", routes.iter().map(|it| it.report(query)).collect())
             }
             ["metrics"] => {
-                document(metrics::CONTENT_TYPE, Box::pin(stats::kubelet::page(&self.shared)).await)
+                document(metrics::CONTENT_TYPE, Box::pin(own_metrics::page(&self.shared)).await)
             }
             ["metrics", "slis"] => {
                 document(metrics::CONTENT_TYPE, self.shared.metrics.checks.page().into_text())
             }
             ["metrics", "probes"] => {
-                document(metrics::CONTENT_TYPE, stats::kubelet::probes(&self.shared))
+                document(metrics::CONTENT_TYPE, own_metrics::probes(&self.shared))
             }
             ["metrics", "cadvisor"] => {
-                document(metrics::CONTENT_TYPE, self.stats.cadvisor_metrics(&self.shared).await)
+                document(metrics::CONTENT_TYPE, self.stats.cadvisor_metrics().await)
             }
             ["metrics", "resource"] => {
-                document("text/plain; version=0.0.4", stats::resource_metrics(&self.shared).await)
+                document("text/plain; version=0.0.4", self.stats.resource_metrics().await)
             }
             ["imageLayers", name] => self.image_layer(name).await,
             ["containerLogs", namespace, pod, container] => {
@@ -353,11 +358,11 @@ impl Server {
         key: &Key,
         container: &str,
     ) -> Result<Response<()>, String> {
-        let Some((runtime, id)) = self.shared.running.container(key, container) else {
+        let Some((runtime, id)) = self.shared.node.running.container(key, container) else {
             return Err(format!("container {container:?} in pod {:?} is not running", key.name));
         };
         let mut options = StreamOptions::parse(head.uri.query().unwrap_or(""))?;
-        options.stdin_once = self.shared.running.has_stdin_once(key, container);
+        options.stdin_once = self.shared.node.running.has_stdin_once(key, container);
         if exec == options.command.is_empty() {
             return Err(
                 if exec { "you must specify a command" } else { "unknown parameter" }.into()
@@ -370,7 +375,7 @@ impl Server {
     /// Accepts a port-forward request.
     fn port_forward(&self, head: &mut Parts, key: Key) -> Result<Response<()>, String> {
         let not_running = || format!("pod {:?} is not running", key.name);
-        let pod = self.shared.running.with_running_container(&key).ok_or_else(not_running)?;
+        let pod = self.shared.node.running.with_running_container(&key).ok_or_else(not_running)?;
         let netns = pod.runtime.network_namespace(&pod.state).ok_or_else(not_running)?;
         let uid = pod.object.uid().to_owned();
         let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
@@ -379,7 +384,7 @@ impl Server {
 
     fn pods(&self) -> Response<Body> {
         let list = serde_json::json!({
-            "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": self.shared.running.objects(),
+            "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": self.shared.node.running.objects(),
         });
         document("application/json", list.to_string())
     }
@@ -396,7 +401,7 @@ impl Server {
             Err(message) => return text(StatusCode::BAD_REQUEST, message),
         };
         let key = Key::namespaced(namespace, pod);
-        let Some(attempt) = self.shared.running.attempt(&key, container) else {
+        let Some(attempt) = self.shared.node.running.attempt(&key, container) else {
             let message = format!("container \"{container}\" in pod \"{pod}\" is not on this node");
             return text(StatusCode::NOT_FOUND, message);
         };
@@ -414,13 +419,14 @@ impl Server {
         };
         let directory = self.shared.log_dir(&key, &attempt.uid);
         let path = directory.join(container).join(format!("{wanted}.log"));
+        let running = Arc::clone(&self.shared.node.running);
+        let container = container.to_owned();
         let reader = LogReader {
             path,
             query,
-            running: Arc::clone(&self.shared.running),
-            key,
-            container: container.to_owned(),
-            attempt: wanted,
+            namespace: key.namespace.clone().unwrap_or_default(),
+            container: container.clone(),
+            is_running: Arc::new(move || running.is_running(&key, &container, wanted)),
         };
         let (pieces, stream) = mpsc::channel(4);
         let all = Arc::clone(&self.log_readers);
@@ -466,11 +472,6 @@ fn streamed(
     let media = http::HeaderValue::from_static(media);
     response.headers_mut().insert(http::header::CONTENT_TYPE, media);
     response
-}
-
-/// Where a pod's logs are.
-pub(super) fn log_directory(root: &Path, namespace: &str, pod: &str, uid: &str) -> PathBuf {
-    root.join(format!("{namespace}_{pod}_{uid}"))
 }
 
 /// The response to an upgrade request.

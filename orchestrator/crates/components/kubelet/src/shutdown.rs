@@ -11,7 +11,8 @@ use tokio::time::timeout;
 
 use crate::pod::static_pod::is_critical;
 use crate::pod_workers::PodWorkers;
-use crate::teardown::{RunningPods, uids};
+use crate::teardown::RunningPods;
+use node_host::paths::uids;
 use crate::{Shared, ShutdownHandle};
 use api::Key;
 
@@ -51,7 +52,7 @@ impl Shared {
     /// Returns when a write that begins now has held up the node's shutdown for too long. The masters
     /// may be stopping too, and a store without a quorum answers late.
     pub(crate) async fn shutdown_write_timeout(&self) {
-        self.shutting_down.cancelled().await;
+        self.node.shutting_down.cancelled().await;
         tokio::time::sleep(STATUS_TIMEOUT).await;
     }
 }
@@ -68,12 +69,12 @@ impl PodWorkers {
             return;
         };
         let shared = Arc::clone(&self.shared);
-        shared.shutting_down.cancel();
+        shared.node.shutting_down.cancel();
         let not_ready = async {
             let key = Key::cluster(&shared.config.node_name);
-            let mut changes = shared.nodes.revisions();
+            let mut changes = shared.cluster.nodes.revisions();
             let is_ready = || {
-                let node = shared.nodes.get(&key);
+                let node = shared.cluster.nodes.get(&key);
                 node.is_some_and(|node| {
                     node.condition("Ready").is_some_and(|ready| ready.status == "True")
                 })

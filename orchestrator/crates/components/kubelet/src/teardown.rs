@@ -7,10 +7,12 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::devices::DEVICES_FILE;
-use super::runtime::{self, builtin::kill_shim};
+use pod_devices::DEVICES_FILE;
+use container_runtime::{cri, apparmor};
+use container_runtime::builtin::kill_shim;
 use super::worker::{HISTORY_FILES, RunningPod, links_dir, remove_links};
-use super::{cgroup, host, volumes};
+use node_host::{cgroup, shims};
+use node_host::paths::uids;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 
@@ -106,20 +108,13 @@ async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let uids = uids(&config.data_dir);
     let released = pod_network::release(&config.data_dir.join("kubelet")).await;
     let mut failures = Vec::from_iter(released.iter().map(ToString::to_string));
-    failures.extend(Box::pin(runtime::cri::teardown(&config.data_dir)).await);
+    failures.extend(cri::teardown(&config.data_dir).await);
     let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned, keep)).await;
     failures.extend(blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]));
     if let Err(error) = pod_network::remove(&config.bridge, &uids).await {
         failures.push(error.to_string());
     }
     failures
-}
-
-/// The uids of the pods that have a directory.
-pub(crate) fn uids(data_dir: &Path) -> Vec<String> {
-    let pods = std::fs::read_dir(data_dir.join("pods"));
-    let names = pods.into_iter().flatten().flatten().map(|entry| entry.file_name());
-    names.map(|name| name.to_string_lossy().into_owned()).collect()
 }
 
 fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
@@ -129,11 +124,11 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     // Kill the shims first, so that none starts a container meanwhile. Their mounts and network
     // namespaces go with them.
     for directory in uids.iter().map(|uid| pods.join(uid)) {
-        kill_shim(runtime::recorded_state(&directory).pid, &directory);
+        kill_shim(container_runtime::recorded_state(&directory).pid, &directory);
     }
-    remove_cgroup(&host::shims::cgroup(&config.cgroup_root), &mut failures);
+    remove_cgroup(&shims::cgroup(&config.cgroup_root), &mut failures);
     remove_cgroup(&config.cgroup_root, &mut failures);
-    failures.extend(host::apparmor::unload_default(&config.cgroup_root).err());
+    failures.extend(apparmor::unload_default(&config.cgroup_root).err());
     for uid in &uids {
         for shared in cgroup::below_shared_root(uid) {
             remove_cgroup(&shared, &mut failures);
@@ -141,7 +136,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     }
     remove_links(&config.log_dir, &uids);
     if let Err(error) =
-        volumes::unmount_below(&Vec::from_iter(uids.iter().map(|uid| pods.join(uid))))
+        pod_volumes::unmount_below(&Vec::from_iter(uids.iter().map(|uid| pods.join(uid))))
     {
         // Removing the pods' directories would delete the data of a volume.
         failures.push(error.to_string());
@@ -160,9 +155,9 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
         remove(&config.data_dir.join(super::kept_logs::DIRECTORY), &mut failures);
     }
     failures.extend(
-        super::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
+        pod_volumes::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
     );
-    failures.extend(super::local_path::unmount_all(&config.data_dir));
+    failures.extend(pod_volumes::local_path::unmount_all(&config.data_dir));
     remove_kubelet_files(&config.data_dir, keep, &mut failures);
     // Only if nobody else's logs are there.
     let _ = std::fs::remove_dir(&config.log_dir);
@@ -174,7 +169,7 @@ fn remove_kubelet_files(data_dir: &Path, keep: Keep, failures: &mut Vec<String>)
     let directory = data_dir.join("kubelet");
     match keep {
         Keep::History => remove_all_but(
-            &[super::usage::FILE, runtime::cri::PULLS_FILE, DEVICES_FILE],
+            &[pod_stats::usage::FILE, cri::PULLS_FILE, DEVICES_FILE],
             &directory,
             failures,
         ),

@@ -33,14 +33,9 @@ impl Default for Thresholds {
     }
 }
 
-/// Syncs and collects images periodically until `stop`.
-pub async fn run(store: ImageStore, stop: CancellationToken) {
-    maintain(store, Thresholds::default(), Arc::new(|| false), stop).await;
-}
-
-/// As [`run`], with other thresholds. Before an image goes, `free_other` may make room in its
-/// stead; it returns whether it has deleted something.
-pub async fn maintain(
+/// Syncs and collects images periodically until `stop`. Before an image goes, `free_other` may make
+/// room in its stead; it returns whether it has deleted something.
+pub async fn run(
     store: ImageStore,
     thresholds: Thresholds,
     free_other: Arc<dyn Fn() -> bool + Send + Sync>,

@@ -44,7 +44,7 @@ impl NodeFlags {
         self.network.resolver.checked_resolv_conf()?;
         self.pods.manifest_path()?;
         self.pods.shutdown_periods()?;
-        self.pods.settings()?;
+        self.pods.options()?;
         self.resources.build()?;
         self.logs.sinks.check()
     }

@@ -9,7 +9,7 @@ use crate::duration;
 use host::absolute;
 use images::gc::Thresholds;
 use images::registry::CredentialProviders;
-use kubelet::{LogRotation, Settings, ShutdownGracePeriods, SysctlPattern};
+use kubelet::{LogRotation, PodOptions, ShutdownGracePeriods, SysctlPattern};
 
 /// The highest limit that the kernel takes.
 const PIDS_MAX: i64 = 1 << 22;
@@ -83,7 +83,7 @@ pub struct PodFlags {
 
 impl PodFlags {
     /// How pods are run.
-    pub fn settings(&self) -> anyhow::Result<Settings> {
+    pub fn options(&self) -> anyhow::Result<PodOptions> {
         let usual = Thresholds::default();
         let high = self.image_gc_high_threshold.unwrap_or(usual.high);
         let low = self.image_gc_low_threshold.unwrap_or(usual.low);
@@ -92,7 +92,7 @@ impl PodFlags {
             "--image-gc-low-threshold ({low}) must be below --image-gc-high-threshold ({high})"
         );
         let logs = LogRotation::default();
-        Ok(Settings {
+        Ok(PodOptions {
             container_runtime_endpoint: self.container_runtime_endpoint.as_ref().map(PathBuf::from),
             pod_max_pids: self.pod_max_pids.filter(|limit| *limit > 0),
             disable_cpu_cfs_quota: self.cpu_cfs_quota == Some(false),
@@ -106,9 +106,6 @@ impl PodFlags {
             disable_cdi_resources: self.disable_cdi_resources,
             credential_providers: self.credential_providers()?.into(),
             image_gc: Thresholds { high, low },
-            masters: None,
-            routes: None,
-            store_reserve: None,
         })
     }
 
@@ -179,8 +176,8 @@ mod tests {
     #[test]
     fn zero_pids_are_no_limit_and_thresholds_are_in_order() {
         let flags = PodFlags { pod_max_pids: Some(0), ..PodFlags::default() };
-        assert_eq!(flags.settings().expect("is valid").pod_max_pids, None);
-        assert!(PodFlags { image_gc_high_threshold: Some(80), ..flags }.settings().is_err());
+        assert_eq!(flags.options().expect("is valid").pod_max_pids, None);
+        assert!(PodFlags { image_gc_high_threshold: Some(80), ..flags }.options().is_err());
     }
 
     #[test]

@@ -134,22 +134,16 @@ impl Kubelet<'_> {
             log_retention: flags.logs.retention(),
             log_sinks: flags.logs.sinks.clone(),
             credentials: self.keys.status.clone(),
+            pods: kubelet::PodOptions { seccomp_default, ..flags.pods.options()? },
+            masters: self.masters,
+            routes: self.routes,
+            store_reserve: self.is_master.then_some(admin::datastore::reserve::bytes_wanted as _),
         };
-        let masters = self.masters;
-        let routes = self.routes;
-        let store_reserve = self.is_master.then_some(admin::datastore::reserve::bytes_wanted as _);
-        let settings = kubelet::Settings {
-            masters,
-            routes,
-            store_reserve,
-            seccomp_default,
-            ..flags.pods.settings()?
-        };
-        if settings.container_runtime_endpoint.is_some() {
+        if config.pods.container_runtime_endpoint.is_some() {
             check_for_cri(&config)?;
         }
         let run =
-            kubelet::run_configured(context, config, settings, listener, stage.token(), shutdown);
+            kubelet::run(context, config, listener, stage.token(), shutdown);
         stage.spawn("kubelet", run);
         Ok(())
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! signals ─▶ tracker ─┬─▶ pressure conditions ─▶ the Node's status, admission
-//!                     └─▶ shortage ─▶ remove the bin, images, kept logs ─▶ rank ─▶ one pod's worker
+//!                     └─▶ shortage ─▶ remove trash, images, kept logs ─▶ rank ─▶ one pod's worker
 //! ```
 //!
 //! `policy`, `tracker` and `rank` are pure. Pods are evicted one at a time, and the signals are read
@@ -34,11 +34,12 @@ pub(crate) use self::writers::marked;
 use crate::kept_logs::DIRECTORY;
 use crate::pod::plan::PodFailure;
 use crate::pod::static_pod::is_critical;
-use crate::pod::storage::EVICTION_GRACE_MS;
-use crate::running::PodView;
-use crate::stats::counters;
-use crate::stats::files::{self, PodFiles};
-use crate::{Shared, cgroup, local_path, node};
+use pod_spec::storage::EVICTION_GRACE_MS;
+use pod_stats::PodView;
+use node_host::{counters, disk_usage, cgroup};
+use pod_stats::files::PodFiles;
+use crate::{Shared, node};
+use pod_volumes::local_path::trash;
 use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
@@ -122,7 +123,7 @@ impl Manager<'_> {
     /// Reads the signals and publishes the pressure conditions.
     fn assess(&mut self) -> Assessment {
         let assessment = self.tracker.update(signals::observe(self.shared), self.started.elapsed());
-        let pressures = &self.shared.evictions.pressures;
+        let pressures = &self.shared.node.evictions.pressures;
         let node = &self.shared.config.node_name;
         let before = pressures.borrow().clone();
         for changed in before.symmetric_difference(&assessment.pressures) {
@@ -142,7 +143,7 @@ impl Manager<'_> {
         assessment
     }
 
-    /// Removes a volume from the bin, images or kept logs, or evicts one pod.
+    /// Removes a volume from the trash, images or kept logs, or evicts one pod.
     /// Returns whether anything was freed.
     async fn relieve(&mut self, shortage: Shortage) -> bool {
         let signal = shortage.signal;
@@ -153,8 +154,8 @@ impl Manager<'_> {
         }
         let data_dir = self.shared.config.data_dir.clone();
         let disk = disk_of(self.shared, signal);
-        let empty_bin = move || local_path::free_oldest(&data_dir, &disk);
-        if signal.pressure() == Pressure::Disk && run_blocking(empty_bin).await {
+        let empty_trash = move || trash::free_oldest(&data_dir, &disk);
+        if signal.pressure() == Pressure::Disk && run_blocking(empty_trash).await {
             return true;
         }
         if signal.pressure() == Pressure::Disk && self.remove_images(signal).await {
@@ -163,7 +164,7 @@ impl Manager<'_> {
         if signal.pressure() == Pressure::Disk && self.shrink_logs(signal).await {
             return true;
         }
-        let mut pods = self.shared.running.states();
+        let mut pods = self.shared.node.running.states();
         pods.retain(|pod| {
             POD.scheme().terminal_phase(&pod.object).is_none() && !is_critical(&pod.object)
         });
@@ -187,7 +188,7 @@ impl Manager<'_> {
     /// Removes the unused images that can be pulled again, if they are on the disk that is short.
     async fn remove_images(&self, signal: Signal) -> bool {
         let images = self.shared.runtime.images();
-        if files::device(&disk_of(self.shared, signal)) != files::device(&images.folder()) {
+        if disk_usage::device(&disk_of(self.shared, signal)) != disk_usage::device(&images.folder()) {
             return false;
         }
         match images.remove_unused().await {
@@ -206,7 +207,7 @@ impl Manager<'_> {
     /// Removes half of the kept logs, if they are on the disk that is short.
     async fn shrink_logs(&self, signal: Signal) -> bool {
         let disks = [&disk_of(self.shared, signal), &self.shared.config.data_dir.join(DIRECTORY)];
-        files::device(disks[0]) == files::device(disks[1]) && self.shared.logs.shrink().await
+        disk_usage::device(disks[0]) == disk_usage::device(disks[1]) && self.shared.logs.shrink().await
     }
 
     /// Has the pod's worker fail it, and waits until its resources are free.
@@ -216,7 +217,7 @@ impl Manager<'_> {
             pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(30).saturating_mul(1000);
         let grace_ms = failure.grace_ms.map_or(own_ms, |grace_ms| grace_ms.min(own_ms));
         let patience = Duration::from_millis(grace_ms.unsigned_abs()) + CLEANUP_TIMEOUT;
-        let victim = &self.shared.evictions.victim;
+        let victim = &self.shared.node.evictions.victim;
         let began = Instant::now();
         self.evicted.insert(pod.uid().to_owned());
         victim.send_replace(Some((pod.uid().to_owned(), failure)));

@@ -9,7 +9,7 @@ use super::policy::{Policy, Resource};
 use super::tracker::Shortage;
 use crate::pod::desired::millis;
 use crate::pod::plan::PodFailure;
-use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS};
+use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS};
 use api::Object;
 use api::resources::{self, PodResources, scalar};
 

@@ -13,16 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::policy::{Amount, Policy, Pressure, Signal};
+use node_host::available::Observation;
 
 /// A signal that would reach its threshold within this time, at its present rate, is near it.
 const HORIZON: Duration = Duration::from_secs(20);
-
-/// One reading of a signal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Observation {
-    pub(crate) available: i64,
-    pub(crate) capacity: i64,
-}
 
 /// The signals that could be read.
 pub(crate) type Observations = BTreeMap<Signal, Observation>;

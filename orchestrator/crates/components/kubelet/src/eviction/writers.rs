@@ -12,12 +12,13 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::rank::LOW_ON_RESOURCE;
 use super::signals;
-use crate::pod::oci::Qos;
+use pod_spec::oci::Qos;
 use crate::pod::plan::PodFailure;
 use crate::pod::static_pod::is_critical;
-use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS};
-use crate::stats::files::{self, PodFiles};
-use crate::{TeardownConfig, cgroup, runtime, server, worker};
+use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS};
+use node_host::{disk_usage, cgroup, paths};
+use pod_stats::files::PodFiles;
+use crate::{TeardownConfig, worker};
 use api::Key;
 
 /// An empty file, which needs no block of the disk.
@@ -38,7 +39,7 @@ struct Writer {
 
 #[derive(Debug)]
 struct Written {
-    files: files::DiskUsage,
+    files: disk_usage::DiskUsage,
     /// By its processes to any disk, which covers persistent volumes and host paths.
     io_bytes: i64,
 }
@@ -81,8 +82,8 @@ impl Writer {
         let spec = pod.typed::<Pod>().ok()?.spec?;
         let namespace = pod.namespace().unwrap_or_default();
         let uid = pod.uid();
-        let logs = server::log_directory(&node.log_dir, namespace, pod.name(), uid);
-        let state = runtime::recorded_state(&dir);
+        let logs = paths::log_directory(&node.log_dir, namespace, pod.name(), uid);
+        let state = container_runtime::recorded_state(&dir);
         let paths = PodFiles::new(&dir, &logs, &spec, &state).on_disk_of(&dir).all();
         let cgroup = cgroup::of_pod(&node.cgroup_root, Qos::of(&spec), uid);
         Some(Self { key: pod.key(), dir, cgroup, paths })
@@ -94,7 +95,7 @@ impl Writer {
             text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<i64>().ok())
         };
         let io_bytes = cgroup::processes(&self.cgroup).into_iter().filter_map(of_process).sum();
-        Written { files: files::usage(&self.paths), io_bytes }
+        Written { files: disk_usage::usage(&self.paths), io_bytes }
     }
 
     fn evict(&self) -> io::Result<()> {

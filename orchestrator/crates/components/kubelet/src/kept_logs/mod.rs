@@ -186,7 +186,7 @@ async fn maintain(shared: &Shared) {
 async fn pass(shared: &Shared) -> Duration {
     let logs = &shared.logs;
     let archive = shared.logs.archive.clone();
-    let may_grow = !shared.evictions.pressures.borrow().contains(&Pressure::Disk);
+    let may_grow = !shared.node.evictions.pressures.borrow().contains(&Pressure::Disk);
     let is_polling = logs.inotify.has_failed();
     if is_polling {
         archive.touch_all();

@@ -11,7 +11,6 @@
 //! `memory`, but are not allocatable as such.
 
 use std::path::Path;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -21,55 +20,28 @@ use api::resources::{self, ResourceList};
 use api::{Object, Quantity};
 
 use super::NodeOptions;
-use crate::devices::Counts;
-use crate::eviction::{Signal, signals};
-use crate::pod::huge_pages::{PREFIX as HUGE_PAGES, page_size};
-use crate::stats::counters;
-use crate::{Shared, cgroup, host};
+use pod_devices::Counts;
+use crate::eviction::Signal;
+use node_host::{available, counters, cgroup, machine};
+use pod_spec::huge_pages::PREFIX as HUGE_PAGES;
+use crate::Shared;
 
 const ENFORCE_RETRY: Duration = Duration::from_secs(10);
-const HUGE_PAGE_POOLS: &str = "/sys/kernel/mm/hugepages";
 
 /// This machine's capacity for pods.
 pub(crate) fn capacity(options: &NodeOptions, data_dir: &Path) -> Value {
-    let memory = signals::memory().capacity;
+    let memory = available::memory().capacity;
     let mut all = json!({
-        "cpu": host::processors().to_string(),
+        "cpu": machine::processors().to_string(),
         "memory": format!("{}Ki", memory / 1024),
-        "ephemeral-storage": format!("{}Ki", host::storage(data_dir) / 1024),
+        "ephemeral-storage": format!("{}Ki", machine::storage(data_dir) / 1024),
         "pods": options.max_pods.to_string(),
     });
-    for (name, bytes) in huge_pages(Path::new(HUGE_PAGE_POOLS)) {
+    for (name, bytes) in machine::huge_pages() {
         // The machine's pools are no part of the memory limit of a container around the node.
-        all[name] = binary(if memory < host::memory() { 0 } else { bytes }).into();
+        all[name] = binary(if memory < machine::memory() { 0 } else { bytes }).into();
     }
     all
-}
-
-/// The sizes of huge pages that cgroups can limit on this node.
-pub(crate) fn huge_page_sizes() -> &'static [i64] {
-    static SIZES: LazyLock<Vec<i64>> = LazyLock::new(|| {
-        if !linux::cgroupfs::has_controller("hugetlb") {
-            return Vec::new();
-        }
-        huge_pages(Path::new(HUGE_PAGE_POOLS))
-            .iter()
-            .filter_map(|(name, _)| page_size(name))
-            .collect()
-    });
-    &SIZES
-}
-
-/// The resource and the bytes of each pool, from folders such as `hugepages-2048kB`.
-fn huge_pages(pools: &Path) -> Vec<(String, i64)> {
-    let read = |pool: std::fs::DirEntry| {
-        let name = pool.file_name().into_string().ok()?;
-        let kib: i64 = name.strip_prefix(HUGE_PAGES)?.strip_suffix("kB")?.parse().ok()?;
-        let pages = std::fs::read_to_string(pool.path().join("nr_hugepages")).ok()?;
-        let bytes = pages.trim().parse::<i64>().ok()? * kib * 1024;
-        Some((format!("{HUGE_PAGES}{}", binary(kib * 1024)), bytes))
-    };
-    std::fs::read_dir(pools).into_iter().flatten().flatten().filter_map(read).collect()
 }
 
 fn binary(bytes: i64) -> String {
@@ -125,9 +97,9 @@ pub(super) async fn enforce(shared: &Shared) {
         let reserved = options.reserved(name).units();
         (reserved > 0).then_some(capacity - reserved)
     };
-    let cpu = host::processors() * 1000 - options.reserved("cpu").milli();
-    let memory = limit("memory", signals::memory().capacity);
-    let pids = limit("pid", signals::pids().capacity);
+    let cpu = machine::processors() * 1000 - options.reserved("cpu").milli();
+    let memory = limit("memory", available::memory().capacity);
+    let pids = limit("pid", available::pids().capacity);
     let mut reported = false;
     loop {
         // Adopted pods may exceed a new limit. Eviction chooses among them better than the kernel.
@@ -151,11 +123,6 @@ mod tests {
 
     #[test]
     fn huge_pages_are_no_allocatable_memory() {
-        let pools = tempfile::tempdir().expect("a directory for the test");
-        let pool = pools.path().join("hugepages-2048kB");
-        std::fs::create_dir(&pool).expect("is new");
-        std::fs::write(pool.join("nr_hugepages"), "12\n").expect("is written");
-        assert_eq!(huge_pages(pools.path()), [("hugepages-2Mi".to_owned(), 24 << 20)]);
         let with =
             |memory: &str| resources::read(&json!({"memory": memory, "hugepages-2Mi": "24Mi"}));
         assert_eq!(allocatable(&NodeOptions::default(), with("1Gi")), with("900Mi"));

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::Shared;
 use crate::eviction::{Amount, Signal, signals};
-use crate::pod::limits::NO_PIDS_LIMIT;
+use pod_spec::limits::NO_PIDS_LIMIT;
 use api::quantity::Format;
 use api::resources::ResourceList;
 use base::duration;
@@ -27,7 +27,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
     let soft = eviction.soft.iter().map(|(signal, (amount, _))| (*signal, *amount)).collect();
     let grace =
         eviction.soft.iter().map(|(signal, (_, grace))| (signal.name(), duration::format(*grace)));
-    let settings = &shared.settings;
+    let settings = &shared.config.pods;
     let sysctls = Vec::from_iter(settings.allowed_unsafe_sysctls.iter().map(ToString::to_string));
     let endpoint = settings
         .container_runtime_endpoint

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::eviction::{Policy, Resource, signals};
-use crate::host;
+use crate::eviction::{Policy, Resource};
+use node_host::{available, machine};
 use api::Quantity;
 use api::resources::{ResourceList, scalar};
 use controller_runtime::view::Taint;
@@ -48,9 +48,9 @@ impl NodeOptions {
     /// Refuses reservations that leave nothing of this machine's CPU, memory or process ids.
     pub fn check_reservations(&self) -> Result<(), String> {
         let amounts = [
-            ("cpu", host::processors()),
-            ("memory", signals::memory().capacity),
-            ("pid", signals::pids().capacity),
+            ("cpu", machine::processors()),
+            ("memory", available::memory().capacity),
+            ("pid", available::pids().capacity),
         ];
         let capacity = amounts.map(|(name, units)| (name.to_owned(), Quantity::from_units(units)));
         let left = super::allocatable(self, capacity.into());

@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, Pod, PodSpec};
 
 use api::Object;
+use pod_spec::container::ephemeral;
 
 /// When an exited container is restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,11 +120,6 @@ fn rule(rule: &ContainerRestartRule) -> Option<Rule> {
 /// overflow.
 pub fn millis(seconds: i64) -> i64 {
     seconds.clamp(0, i64::from(i32::MAX)) * 1000
-}
-
-/// The ephemeral containers of a pod as ordinary ones, whose fields they have.
-pub fn ephemeral(spec: &PodSpec) -> Vec<Container> {
-    serde_json::from_value(serde_json::json!(spec.ephemeral_containers)).unwrap_or_default()
 }
 
 /// The desired state of a pod.

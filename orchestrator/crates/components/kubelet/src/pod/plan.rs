@@ -24,6 +24,7 @@ use std::time::Duration;
 pub use self::state::{CrashBackoff, FAILED_MOUNT, PlanState, PodFailure, StartFailure};
 use super::desired::{DesiredContainer, DesiredPod, RestartAction};
 use shim::{ContainerPhase, ContainerState, State};
+use pod_spec::container::{latest_attempt, exit_status};
 
 const BACKOFF_FIRST: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
@@ -120,33 +121,6 @@ impl Plan {
 
 /// The key in [`PlanState::waits`] for a failure to create the sandbox.
 pub const SANDBOX: &str = "";
-
-/// The id of a container's attempt.
-pub fn id(name: &str, attempt: u32) -> String {
-    format!("{name}-{attempt}")
-}
-
-/// The latest attempt of a container.
-pub fn latest_attempt<'a>(
-    state: &'a State,
-    name: &str,
-) -> Option<(&'a String, &'a ContainerState)> {
-    state
-        .containers
-        .iter()
-        .filter(|(_, container)| container.name == name)
-        .max_by_key(|(_, container)| container.attempt)
-}
-
-/// Exit code and finish time, if the container has terminated.
-pub fn exit_status(phase: &ContainerPhase) -> Option<(i32, i64)> {
-    match phase {
-        ContainerPhase::Starting | ContainerPhase::Running => None,
-        ContainerPhase::Failed { finished_ms, .. } => Some((128, *finished_ms)),
-        ContainerPhase::Exited { code, finished_ms, .. } => Some((*code, *finished_ms)),
-        ContainerPhase::Lost { finished_ms } => Some((137, *finished_ms)),
-    }
-}
 
 /// Whether any container still runs.
 pub fn any_running(state: &State) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::plan::{exit_status, id, latest_attempt};
+use pod_spec::container::{exit_status, id, latest_attempt};
 use api::validate::error::{list, text};
 use shim::{ContainerPhase, ContainerState, State};
 

@@ -4,8 +4,8 @@
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use serde_json::{Value, json};
 
-use super::limits::{containers, with_pod_limits};
-use super::oci::amount;
+use pod_spec::limits::{containers, with_pod_limits};
+use pod_spec::oci::amount;
 use api::resources::RESIZABLE;
 use api::validate::error::list;
 

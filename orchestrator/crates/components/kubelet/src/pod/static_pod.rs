@@ -6,8 +6,8 @@
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::status::sha256_hex;
-use super::storage::CRITICAL;
+use pod_spec::container::sha256_hex;
+use pod_spec::storage::CRITICAL;
 use api::decode::{self, Format};
 use api::kinds::POD;
 use api::kinds::mirror_pod::{ANNOTATION as MIRROR, api_reference};

@@ -11,18 +11,16 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 use serde_json::{Map, Value, json};
 
 use super::conditions::{ConditionInput, conditions};
-use super::desired::{DesiredContainer, DesiredPod, RestartAction, ephemeral};
-use super::oci::Qos;
-use super::plan::{
-    FAILED_MOUNT, PlanState, SANDBOX, any_running, exit_status, is_finished, latest_attempt,
-};
+use super::desired::{DesiredContainer, DesiredPod, RestartAction};
+use pod_spec::container::{ephemeral, exit_status, latest_attempt, container_id};
+use pod_spec::oci::Qos;
+use pod_spec::container::RUNTIME;
+use super::plan::{FAILED_MOUNT, PlanState, SANDBOX, any_running, is_finished};
 use api::quantity::Format;
 use api::resources::PodResources;
 use api::time;
 use api::validate::error::list;
 use shim::{ContainerPhase, ContainerState, State};
-
-const RUNTIME: &str = "orchestrator";
 
 /// The input from which a pod's status is built.
 #[derive(Clone, Copy)]
@@ -256,27 +254,12 @@ fn mount(mount: &VolumeMount) -> Value {
     value
 }
 
-/// The `containerID` in a status: the runtime's name and 64 hexadecimal digits.
-pub fn container_id(uid: &str, id: &str) -> String {
-    format!("{RUNTIME}://{}", container_digest(uid, id))
-}
-
-/// The digits of a `containerID`, from the pod's uid and the id of the attempt.
-pub(crate) fn container_digest(uid: &str, id: &str) -> String {
-    sha256_hex(&format!("{uid}/{id}"))
-}
-
 /// The `containerID` that older releases gave an attempt, if `status` has that.
 pub(crate) fn former_container_id(status: &Value, uid: &str, id: &str) -> Option<String> {
     let former = format!("{RUNTIME}://{uid}/{id}");
     let mut all =
         list(&status["containerStatuses"]).iter().chain(list(&status["initContainerStatuses"]));
     all.any(|container| container["containerID"] == former).then_some(former)
-}
-
-pub(super) fn sha256_hex(text: &str) -> String {
-    let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
-    hex::encode(digest)
 }
 
 fn states(
@@ -294,7 +277,7 @@ fn states(
         json!({"waiting": inner})
     };
     let previous = latest.and_then(|(_, latest)| {
-        let before = super::plan::id(name, latest.attempt.checked_sub(1)?);
+        let before = pod_spec::container::id(name, latest.attempt.checked_sub(1)?);
         let container = input.state.containers.get(&before)?;
         Some(terminated(input, ids, &before, container))
     });

@@ -9,10 +9,9 @@
 //! together; sidecars stop when all of them have ended, in the reverse of the order in which they
 //! started.
 
-use nix::sys::signal::Signal;
-
 use super::desired::{DesiredContainer, RestartPolicy};
-use super::plan::{Action, Planner, Unhealthy, any_running, exit_status};
+use super::plan::{Action, Planner, Unhealthy, any_running};
+use pod_spec::container::exit_status;
 
 /// A killed process that does not go (uninterruptible sleep) is killed again this often.
 const KILL_AGAIN_MS: i64 = 5_000;
@@ -21,25 +20,6 @@ const KILL_AGAIN_MS: i64 = 5_000;
 const DRAIN_MS: i64 = 500;
 /// The minimum time between the stop signal and SIGKILL, even after the grace period.
 const GRACE_MIN_MS: i64 = 2_000;
-
-/// The number of a signal by its name: `SIGQUIT`, `quit`, `3`, `SIGRTMIN+3`.
-pub fn signal_number(name: &str) -> Option<i32> {
-    const REALTIME: std::ops::RangeInclusive<i32> = 34..=64;
-    let name = name.trim().to_ascii_uppercase();
-    if let Ok(number) = name.parse() {
-        return (1..=*REALTIME.end()).contains(&number).then_some(number);
-    }
-    let name = name.strip_prefix("SIG").unwrap_or(&name);
-    let offset = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<i32>().ok() };
-    let number = if let Some(more) = name.strip_prefix("RTMIN") {
-        REALTIME.start() + offset(more)?
-    } else if let Some(less) = name.strip_prefix("RTMAX") {
-        REALTIME.end() + offset(less)?
-    } else {
-        return format!("SIG{name}").parse::<Signal>().ok().map(|signal| signal as i32);
-    };
-    REALTIME.contains(&number).then_some(number)
-}
 
 /// The progress of one container's termination.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -225,29 +205,6 @@ impl Planner<'_> {
                 plan.actions.push(Action::Kill { id });
             }
             plan.wake(stop.killed_ms.unwrap_or(now) + KILL_AGAIN_MS);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn signals_go_by_every_name_that_images_use() {
-        for (name, number) in [
-            ("SIGQUIT", Some(3)),
-            ("quit", Some(3)),
-            ("3", Some(3)),
-            ("SIGRTMIN+3", Some(37)),
-            ("RTMAX-1", Some(63)),
-            ("SIGRTMIN", Some(34)),
-            ("", None),
-            ("0", None),
-            ("SIGNOTHING", None),
-            ("SIGRTMIN+99", None),
-        ] {
-            assert_eq!(signal_number(name), number, "{name}");
         }
     }
 }

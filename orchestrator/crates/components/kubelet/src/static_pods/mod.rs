@@ -30,6 +30,7 @@ use api::kinds::mirror_pod::is_mirror;
 use api::{Key, Object};
 use tasks::run_blocking;
 use folder::Folder;
+use node_host::listing;
 
 /// The default folder of the manifests, in the data directory.
 const FOLDER: &str = "pod-manifests";
@@ -152,7 +153,7 @@ impl PodWorkers {
         let desired = self.static_pods.folder.pods();
         for (uid, update) in &self.updates {
             if is_static(&update.borrow().object) && desired.iter().all(|pod| pod.uid() != uid) {
-                self.shared.allocations.release(uid);
+                self.shared.node.allocations.release(uid);
                 update.send_modify(|update| update.gone = true);
             }
         }
@@ -203,7 +204,7 @@ async fn load(
         let node = &shared.config.node_name;
         let cluster = &shared.config.cgroup_root;
         let origin = Origin { file: &file, node, cluster, now: Timestamp::now() };
-        from_manifest(&folder::read(&path).map_err(|error| error.to_string())?, &origin)
+        from_manifest(&listing::read(&path).map_err(|error| error.to_string())?, &origin)
     })
     .await
 }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::ManagedPod;
 use super::clock::now_ms;
-use crate::pod::references::{Credential, projections};
+use pod_spec::references::{Credential, projections};
 use api::kinds::certificates::pod_request::{decision, status_time};
 use api::kinds::{NODE, POD_CERTIFICATE_REQUEST as REQUEST, SERVICE_ACCOUNT};
 use api::validate::error::text;
@@ -72,7 +72,7 @@ impl Certificates {
             // Subscribe before reading the request, so that no decision is missed.
             let config = &pod.shared().config;
             let request_changes =
-                pod.shared().context.caches.on_node(&REQUEST, &config.node_name).revisions();
+                pod.shared().cluster.context.caches.on_node(&REQUEST, &config.node_name).revisions();
             let due = match (Box::pin(advance(pod, credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
@@ -139,7 +139,7 @@ async fn request_certificate(
             "unverifiedUserAnnotations": source.user_annotations,
         },
     });
-    let request = pod.shared().context.api("kubelet").create(&REQUEST, request).await?.key();
+    let request = pod.shared().cluster.context.api("kubelet").create(&REQUEST, request).await?.key();
     Ok(State::Requested { request, private_key })
 }
 

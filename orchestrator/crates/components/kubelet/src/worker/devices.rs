@@ -4,8 +4,8 @@ use k8s_openapi::api::core::v1::Container;
 
 use super::ManagedPod;
 use super::start_error::{StartError, create_error};
-use crate::devices::{Grant, PLUGIN_FOLDER, POD_RESOURCES_FOLDER, nvidia};
-use crate::pod::oci::is_privileged;
+use pod_devices::{Grant, PLUGIN_FOLDER, POD_RESOURCES_FOLDER, nvidia};
+use pod_spec::oci::is_privileged;
 use controller_runtime::Severity;
 
 /// Completes what was allocated to a container. `environment` is the container's own.
@@ -53,7 +53,7 @@ async fn has_nvidia_class(pod: &ManagedPod) -> Result<bool, api::Status> {
 /// Whether it is privileged, or mounts the folder of a socket for plugins or exporters. Whoever
 /// may run such a container can reach every device.
 fn is_node_agent(pod: &ManagedPod, container: &Container) -> bool {
-    let root = &pod.shared().csi.root;
+    let root = &pod.shared().volumes.csi.root;
     let folders = [PLUGIN_FOLDER, POD_RESOURCES_FOLDER].map(|folder| root.on_node(folder));
     let mounted = pod.spec().volumes.iter().flatten().filter(|volume| {
         container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name)

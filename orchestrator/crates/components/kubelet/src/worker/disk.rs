@@ -12,9 +12,8 @@ use tasks::run_blocking;
 use super::{ManagedPod, kept_logs, links};
 use crate::pod::plan::{PlanState, PodFailure, any_running};
 use crate::pod::static_pod::is_critical;
-use crate::pod::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};
-use crate::stats::files::PodFiles;
-use crate::volumes;
+use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};
+use pod_stats::files::PodFiles;
 
 /// Between two measurements.
 const EVERY: Duration = Duration::from_secs(10);
@@ -78,14 +77,14 @@ pub(super) async fn reclaim(pod: &ManagedPod, state: &State, plan_state: &PlanSt
     if let Err(error) = run_blocking(move || remove_all(&paths)).await {
         logging::warn!(pod = %pod.key(), %error, "the pod's files are left");
     }
-    pod.shared().evictions.reclaimed(pod.uid());
+    pod.shared().node.evictions.reclaimed(pod.uid());
 }
 
 /// Removes the files of a container that is forgotten; the archive keeps the lines of its log.
 pub(super) async fn remove_container(pod: &ManagedPod, id: &str, container: &ContainerState) {
     let bundle = pod.dir().join("containers").join(id);
     let log = pod.log_file(&container.name, container.attempt);
-    let message = volumes::message_file(pod.dir(), id);
+    let message = pod_volumes::message_file(pod.dir(), id);
     pod.shared().logs.release(&log).await;
     run_blocking(move || {
         let _ = std::fs::remove_dir_all(bundle);
@@ -104,7 +103,7 @@ pub(super) async fn remove_pod(pod: &ManagedPod, state: &State) -> Result<(), St
 
 /// Removes those of the directories that exist, but nothing that is mounted in them.
 pub(crate) fn remove_all(paths: &[PathBuf]) -> Result<(), String> {
-    volumes::unmount_below(paths).map_err(|error| error.to_string())?;
+    pod_volumes::unmount_below(paths).map_err(|error| error.to_string())?;
     paths.iter().try_for_each(|path| match std::fs::remove_dir_all(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(format!("{}: {error}", path.display()))

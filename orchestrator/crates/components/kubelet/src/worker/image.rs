@@ -26,8 +26,9 @@ use super::clock::now_ms;
 use super::pull_secrets::{logins, may_use};
 use super::start_error::{CREATE_RETRY_MS, StartError, create_error};
 use crate::pod::desired::RestartPolicy;
-use crate::pod::plan::{PlanState, StartFailure, Unhealthy, latest_attempt, next_backoff_ms};
-use crate::runtime::ImageService;
+use crate::pod::plan::{PlanState, StartFailure, Unhealthy, next_backoff_ms};
+use pod_spec::container::latest_attempt;
+use container_runtime::ImageService;
 
 /// How long `ErrImagePull` is shown before `ImagePullBackOff`.
 const FAILURE_SHOWN_MS: i64 = 2_000;
@@ -261,7 +262,7 @@ impl ImagePuller {
         let shared = Arc::clone(pod.shared());
         self.pulls.spawn(async move {
             // Here, so that a slow provider does not hold up the pod's worker.
-            for credential in shared.settings.credential_providers.lookup(&reference).await {
+            for credential in shared.config.pods.credential_providers.lookup(&reference).await {
                 logins.push(Login { credential, private: false });
             }
             let outcome = images.pull(&reference, logins).await;
@@ -293,7 +294,7 @@ impl ImagePuller {
         match outcome {
             Ok(image) => {
                 self.backoffs.remove(&text);
-                pod.shared().image_pulled.notify_one();
+                pod.shared().node.image_pulled.notify_one();
                 let took = base::duration::format(took);
                 let size = image.size;
                 let event = format!(

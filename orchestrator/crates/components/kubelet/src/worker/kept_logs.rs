@@ -4,8 +4,8 @@ use pod_logs::archive::{Run, Source};
 use shim::State;
 
 use super::ManagedPod;
-use crate::pod::owners::owners;
-use crate::pod::plan::exit_status;
+use pod_spec::owners::owners;
+use pod_spec::container::exit_status;
 
 /// Tells the archive of each run of a container, with the pod's present labels.
 pub(super) fn announce(pod: &ManagedPod, state: &State) {

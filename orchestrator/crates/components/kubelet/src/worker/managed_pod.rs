@@ -9,17 +9,19 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::admission::Rejection;
-use crate::last_known::LastKnown;
-use crate::pod::desired::{DesiredPod, RestartPolicy, ephemeral};
-use crate::pod::hostname::Hostname;
-use crate::pod::limits::containers;
-use crate::pod::oci::Qos;
-use crate::pod::plan::{PodFailure, latest_attempt};
-use crate::pod::references::references;
-use crate::pod::status::former_container_id;
+use controller_runtime::last_known::LastKnown;
+use crate::pod::desired::{DesiredPod, RestartPolicy};
+use pod_spec::container::{ephemeral, latest_attempt};
+use pod_spec::hostname::Hostname;
+use pod_spec::limits::containers;
+use pod_spec::oci::Qos;
+use crate::pod::plan::PodFailure;
+use pod_spec::references::references;
 use crate::pod::{resize, static_pod};
-use crate::runtime::PodRuntime;
-use crate::{Shared, cgroup};
+use container_runtime::{PodRuntime, PodConfig, PodLauncher};
+use crate::Shared;
+use crate::pod::status::former_container_id;
+use node_host::{cgroup, paths};
 use api::kinds::mirror_pod::is_mirror;
 use api::kinds::{POD, RUNTIME_CLASS};
 use api::{Key, Object, Status, schema};
@@ -59,6 +61,7 @@ pub(super) struct SpecChange {
 /// One pod of this node.
 pub(crate) struct ManagedPod {
     runtime: Arc<dyn PodRuntime>,
+    launcher: Box<dyn PodLauncher>,
     shared: Arc<Shared>,
     updates: watch::Receiver<PodUpdate>,
     key: Key,
@@ -82,8 +85,10 @@ impl ManagedPod {
     ) -> Self {
         let PodUpdate { object, gone, stop, .. } = updates.borrow().clone();
         let qos = Qos::of(&allocated.spec.clone().unwrap_or_default());
+        let launcher = shared.runtime.pod(&shared.pod_dir(object.uid()));
         Self {
-            runtime: shared.runtime.pod(&shared.pod_dir(object.uid())),
+            runtime: launcher.runtime(),
+            launcher,
             key: object.key(),
             uid: object.uid().to_owned(),
             is_static: static_pod::is_static(&object),
@@ -106,6 +111,24 @@ impl ManagedPod {
 
     pub(super) fn runtime(&self) -> &Arc<dyn PodRuntime> {
         &self.runtime
+    }
+
+    pub(super) fn launcher(&self) -> &dyn PodLauncher {
+        &*self.launcher
+    }
+
+    /// The pod as the runtime is told it.
+    pub(super) fn runtime_config(&self) -> PodConfig<'_> {
+        PodConfig {
+            object: &self.object,
+            metadata: &self.allocated.metadata,
+            spec: self.spec(),
+            ephemeral: &self.ephemeral,
+            dir: &self.dir,
+            log_dir: self.log_dir(),
+            cgroup: &self.cgroup,
+            hostname: self.hostname(),
+        }
     }
 
     /// The handler of its RuntimeClass, if it has one and may still run.
@@ -159,7 +182,7 @@ impl ManagedPod {
     }
 
     pub(crate) fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
-        self.log_dir().join(container).join(format!("{attempt}.log"))
+        paths::log_file(&self.log_dir(), container, attempt)
     }
 
     pub(crate) fn cgroup(&self) -> &str {
@@ -269,7 +292,7 @@ impl ManagedPod {
             .ok()?;
         let old = std::mem::replace(&mut self.allocated, pod).spec?;
         let new = self.allocated.spec.as_mut()?;
-        self.shared.csi.root.redirect(new);
+        self.shared.volumes.csi.root.redirect(new);
         let desired = new.clone();
         resize::copy(new, &old);
         self.ephemeral = ephemeral(new);
@@ -321,7 +344,7 @@ impl ManagedPod {
 
     /// Shows the pod and its containers to the kubelet's server.
     pub(super) fn publish(&self, state: &State) {
-        self.shared.running.publish(&self.object, state, Arc::clone(&self.runtime));
+        self.shared.node.running.publish(&self.object, state, Arc::clone(&self.runtime));
     }
 
     /// An event about one container of the pod.
@@ -354,6 +377,6 @@ impl ManagedPod {
             revision: self.object.resource_version().unwrap_or(0),
         };
         let source = Source { component: "kubelet", host: &self.shared.config.node_name, field };
-        self.shared.context.events.report_from(source, &about, severity, reason, message);
+        self.shared.cluster.context.events.report_from(source, &about, severity, reason, message);
     }
 }

@@ -101,13 +101,13 @@ async fn write_status(pod: &ManagedPod, mut status: Value) -> Result<(), Status>
         Ok(())
     };
     let backend = pod.shared().backend();
-    let actor = &pod.shared().actor;
+    let actor = &pod.shared().cluster.actor;
     backend.modify(actor, &POD, pod.key(), Subresource::Status, change).await.map(drop)
 }
 
 async fn ensure_mirror(pod: &ManagedPod) -> Result<Object, Status> {
     let backend = pod.shared().backend();
-    let actor = &pod.shared().actor;
+    let actor = &pod.shared().cluster.actor;
     let node_name = pod.shared().config.node_name.as_str();
     let has_ended = |object: &Object| POD.scheme().terminal_phase(object).is_some();
     let is_ours =
@@ -141,7 +141,7 @@ async fn delete_mirror(
 ) -> Result<(), Status> {
     let grace_period_seconds = Some(grace_seconds);
     let options = DeleteOptions { grace_period_seconds, ..uid_precondition(mirror.uid()) };
-    match pod.shared().backend().delete(&pod.shared().actor, &POD, pod.key(), &options).await {
+    match pod.shared().backend().delete(&pod.shared().cluster.actor, &POD, pod.key(), &options).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }

@@ -46,10 +46,9 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::pod::plan::{
-    Action, Observed, PlanState, PodFailure, any_running, id, is_finished, plan,
-};
-use crate::pod::storage::EVICTED;
+use crate::pod::plan::{Action, Observed, PlanState, PodFailure, any_running, is_finished, plan};
+use pod_spec::container::id;
+use pod_spec::storage::EVICTED;
 use crate::{Shared, eviction};
 use api::kinds::POD;
 use api::{Object, schema};
@@ -131,7 +130,7 @@ impl Worker {
             status: StatusManager::new(&pod),
             disk: DiskMonitor::default(),
             log_links: LogLinks::default(),
-            clock: Clock::new(pod.shared().context.clock_jumps()),
+            clock: Clock::new(pod.shared().cluster.context.clock_jumps()),
             device_health: pod.shared().devices.changes(),
             pod,
         })
@@ -166,7 +165,7 @@ impl Worker {
             cause = if self.pod.generation() == generation { "sync" } else { "update" };
         }
         self.time_sync("terminated", began);
-        self.pod.shared().running.forget(self.pod.key(), self.pod.uid());
+        self.pod.shared().node.running.forget(self.pod.key(), self.pod.uid());
         WorkerExit::Removed
     }
 
@@ -426,7 +425,7 @@ impl Worker {
         }
         let pod = &self.pod;
         // The pod holds its claims until drivers have unmounted them.
-        if !pod.shared().csi.release(|uid| uid == pod.uid()) && !pod.is_gone() {
+        if !pod.shared().volumes.csi.release(|uid| uid == pod.uid()) && !pod.is_gone() {
             tokio::time::sleep(REMOVE_RETRY).await;
             return pod.node_is_stopping().then_some(WorkerExit::Stopped);
         }
@@ -510,9 +509,9 @@ impl Worker {
                     self.evict(failure);
                 }
             }
-            failure = shared.evictions.of(&uid), if self.plan_state.failed.is_none() => {
+            failure = shared.node.evictions.of(&uid), if self.plan_state.failed.is_none() => {
                 if self.is_finished() {
-                    shared.evictions.reclaimed(&uid);
+                    shared.node.evictions.reclaimed(&uid);
                 } else {
                     Box::pin(self.evict_for_node(failure)).await;
                 }

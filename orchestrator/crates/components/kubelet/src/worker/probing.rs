@@ -13,7 +13,8 @@ use super::clock::{now_ms, steady_ms};
 use super::{Hooks, ManagedPod, Sandbox};
 use crate::Shared;
 use crate::pod::desired::millis;
-use crate::pod::plan::{Unhealthy, latest_attempt};
+use crate::pod::plan::Unhealthy;
+use pod_spec::container::latest_attempt;
 use crate::probes::{ProbeResult, ProbeTarget, ProbeType, Schedule, of, probe_once};
 use api::Key;
 use controller_runtime::Severity;
@@ -309,7 +310,7 @@ async fn probe(
         tokio::time::sleep(Duration::from_millis(pause)).await;
         let run = || run_probe_with_retries(probe, &target);
         let result = shared.copies.frozen.outside_pauses(&uid, run).await;
-        shared.running.count_probe(&pod, &target.container.name, probe_type, &result);
+        shared.node.running.count_probe(&pod, &target.container.name, probe_type, &result);
         let recorded = match &result {
             ProbeResult::Success | ProbeResult::Warning(_) => schedule.record(true, steady_ms()),
             ProbeResult::Failure(_) => schedule.record(false, steady_ms()),

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::json;
 
 use super::ManagedPod;
-use crate::devices::DEVICES_FILE;
-use crate::runtime::cri::IDS_FILE;
+use pod_devices::DEVICES_FILE;
+use container_runtime::cri::IDS_FILE;
 use api::Object;
 use shim::{STATE_FILE, State};
 use tasks::run_blocking;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::ManagedPod;
 use crate::admission::Rejection;
 use crate::pod::status::refused;
-use crate::pod::support::unsupported;
+use pod_spec::support::unsupported;
 
 /// How a pod that cannot run is reported.
 pub(super) struct Refusal {
@@ -21,7 +21,7 @@ pub(super) struct Refusal {
 pub(super) async fn check(pod: &ManagedPod, written: &Value) -> Option<Refusal> {
     let rejection = pod.latest_update().rejection;
     let spec = pod.object().get("/spec").unwrap_or(&Value::Null);
-    let mut unknown = unsupported(spec, pod.shared().selinux);
+    let mut unknown = unsupported(spec, pod.shared().node.selinux);
     let handler = pod.runtime_handler().await;
     unknown.extend(match &handler {
         Ok(handler) => pod.shared().runtime.unsupported(pod.spec(), handler.as_deref()),

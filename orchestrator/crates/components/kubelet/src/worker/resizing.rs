@@ -15,9 +15,10 @@ use tokio::sync::watch;
 use super::clock::now_ms;
 use super::record::write_record;
 use super::{ManagedPod, Sandbox};
-use crate::cgroup;
-use crate::pod::limits::{PodLimits, containers, with_pod_limits};
-use crate::pod::plan::{Unhealthy, any_running, latest_attempt};
+use node_host::cgroup;
+use pod_spec::limits::{PodLimits, containers, with_pod_limits};
+use crate::pod::plan::{Unhealthy, any_running};
+use pod_spec::container::latest_attempt;
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
 use api::resources::{PodResources, ResourceList};
 use api::time;
@@ -110,10 +111,10 @@ impl Resizer {
         let generation = pod.generation();
         self.room = None;
         let Some(desired) = self.desired.clone() else { return false };
-        let room = pod.shared().allocations.changes();
+        let room = pod.shared().node.allocations.changes();
         let wanted = PodResources::from(&desired).requests();
         let admitted =
-            pod.shared().allocations.admit(pod.uid(), wanted, &pod.shared().allocatable());
+            pod.shared().node.allocations.admit(pod.uid(), wanted, &pod.shared().allocatable());
         if let Err(rejection) = admitted {
             let reason = "Deferred";
             let message = rejection.message;
@@ -227,7 +228,7 @@ impl Resizer {
             let limits = PodLimits::of_container(new);
             check_usage(&group, &format!("container {:?}", new.name), limits)?;
             let began = Instant::now();
-            let resized = pod.runtime().update_resources(pod, &id, new).await;
+            let resized = pod.launcher().update_resources(&pod.runtime_config(), &id, new).await;
             pod.shared().metrics.runtime_operation("update_container", began, resized.is_ok());
             resized.map_err(|error| error.to_string())?;
             self.actuated.remove(&id);
@@ -287,7 +288,7 @@ fn running_containers<'a>(
 async fn limit_pod(pod: &ManagedPod, limits: PodLimits) -> Result<(), String> {
     let group = pod.cgroup().to_owned();
     let shared = Arc::clone(pod.shared());
-    let limits = shared.settings.pod_limits(limits);
+    let limits = shared.config.pods.pod_limits(limits);
     run_blocking(move || {
         check_usage(&group, "pod", limits)?;
         let set = shared.metrics.cgroup_operation("update", || cgroup::create(&group, &limits));

@@ -14,16 +14,17 @@ use super::clock::now_ms;
 use super::exits::has_unreported_exit;
 use super::start_error::StartError;
 use super::{ManagedPod, disk, record};
-use crate::cgroup;
-use crate::node::huge_page_sizes;
-use crate::pod::huge_pages;
-use crate::pod::limits::PodLimits;
-use crate::pod::plan::{PlanState, SANDBOX, exit_status, is_finished};
-use crate::pod::{recovery, sysctls};
+use node_host::cgroup;
+use node_host::machine::huge_page_sizes;
+use pod_spec::{huge_pages, sysctls};
+use pod_spec::limits::PodLimits;
+use crate::pod::plan::{PlanState, SANDBOX, is_finished};
+use pod_spec::container::exit_status;
+use crate::pod::recovery;
 use crate::probes::ProbeTarget;
-use crate::runtime::{self, ContainerConfig, RuntimeError, StateWatch};
-use crate::volumes::nfs::{Mounter, Share};
-use crate::volumes::{self, MountNamespace, VolumeError};
+use container_runtime::{ContainerConfig, RuntimeError, StateWatch};
+use pod_volumes::nfs::{Mounter, Share};
+use pod_volumes::{pod_folder, MountNamespace, VolumeError};
 use controller_runtime::Severity;
 use shim::{ContainerPhase, SANDBOX_FILE, State};
 use tasks::run_blocking;
@@ -118,7 +119,12 @@ impl Sandbox {
         let Some((state, watch)) = pod.runtime().follow().await else { return false };
         logging::info!(pod = %pod.key(), "adopted");
         self.state = state;
-        self.address = pod.runtime().adopt(pod, &self.state).await;
+        let adopted = pod.launcher().adopt(&pod.runtime_config(), &self.state).await;
+        for (container, why) in adopted.unfiltered {
+            let text = format!("The container may have access to the node's devices: {why}");
+            pod.container_event(&container, Severity::Warning, "FailedDeviceFilter", text);
+        }
+        self.address = adopted.address;
         self.watch = Some(watch);
         self.up_since_ms = Some(created_ms(pod));
         plan_state.inherited = record::read_inherited(pod);
@@ -203,7 +209,7 @@ impl Sandbox {
         // First, so that a later kubelet finds the pod whose address it has to free.
         record::write_record(pod, spec).await?;
         // The pod may have been admitted under other settings.
-        sysctls::check(pod.object(), &pod.shared().settings.allowed_unsafe_sysctls)?;
+        sysctls::check(pod.object(), &pod.shared().config.pods.allowed_unsafe_sysctls)?;
         // A plugin names the address only when it connects the pod.
         let address = if host_network || pod.shared().network.has_plugin() {
             None
@@ -217,7 +223,8 @@ impl Sandbox {
         for warning in write_files(pod, address).await? {
             pod.event(Severity::Warning, warning.reason, warning.message);
         }
-        self.address = pod.runtime().run_sandbox(pod).await?;
+        let handler = Box::pin(pod.runtime_handler());
+        self.address = pod.launcher().run_sandbox(&pod.runtime_config(), handler).await?;
         if self.address != address {
             write_files(pod, self.address).await?;
         }
@@ -237,7 +244,7 @@ impl Sandbox {
         let inherited: BTreeSet<String> = self.state.containers.keys().cloned().collect();
         record::write_inherited(pod, &inherited).await?;
         plan_state.inherited = Some(inherited);
-        let recorded = runtime::recorded_state(pod.dir());
+        let recorded = container_runtime::recorded_state(pod.dir());
         let is_outdated = self.state.containers.iter().any(|(id, known)| {
             recorded.containers.get(id).is_none_or(|recorded| {
                 matches!(known.phase, ContainerPhase::Exited { .. })
@@ -267,7 +274,9 @@ impl Sandbox {
         plan_state: &PlanState,
         config: &ContainerConfig,
     ) -> Result<(), RuntimeError> {
-        let outcome = pod.runtime().start_container(pod, config, &self.state).await;
+        let metrics = &pod.shared().metrics;
+        let record = |name, began, succeeded| metrics.runtime_operation(name, began, succeeded);
+        let outcome = pod.launcher().start_container(&pod.runtime_config(), config, &self.state, &record).await;
         if outcome.is_err() && pod.spec().host_users == Some(false) {
             pod.shared().metrics.user_namespaced_error();
         }
@@ -414,9 +423,9 @@ impl Sandbox {
     }
 
     async fn free_address_and_volumes(&mut self, pod: &ManagedPod) {
-        pod.shared().csi.release(|uid| uid == pod.uid());
-        pod.shared().volumes.release(pod.uid());
-        pod.shared().exclusive_claims.release(pod.uid());
+        pod.shared().volumes.csi.release(|uid| uid == pod.uid());
+        pod.shared().volumes.metrics.release(pod.uid());
+        pod.shared().volumes.exclusive_claims.release(pod.uid());
         self.freed_address = self.address.take().or(self.freed_address);
         if !pod.host_network()
             && let Err(error) = pod.shared().network.detach(pod.uid()).await
@@ -493,12 +502,12 @@ fn lacks_network(pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
 async fn write_files(
     pod: &ManagedPod,
     address: Option<Ipv4Addr>,
-) -> Result<Vec<volumes::Warning>, String> {
+) -> Result<Vec<pod_volumes::Warning>, String> {
     let shared = Arc::clone(pod.shared());
     let dir = pod.dir().to_owned();
     let group = pod.cgroup().to_owned();
     let hostname = pod.hostname()?;
-    let limits = shared.settings.pod_limits(PodLimits::of(pod.spec()));
+    let limits = shared.config.pods.pod_limits(PodLimits::of(pod.spec()));
     let pages = huge_pages::of_pod(pod.spec(), huge_page_sizes());
     let pod = pod.allocated().clone();
     let address = address.map_or(shared.config.node_ip, IpAddr::from).to_string();
@@ -507,7 +516,7 @@ async fn write_files(
         let made = shared.metrics.cgroup_operation("create", || cgroup::create(&group, &limits));
         let made = made.and_then(|()| cgroup::limit_huge_pages(&group, &pages));
         made.map_err(|error| format!("cgroup {group}: {error}"))?;
-        volumes::write_etc(&pod, &dir, &hostname, &address, &shared.config.dns, resolv_conf)
+        pod_volumes::write_etc(&pod, &dir, &hostname, &address, &shared.config.dns, resolv_conf)
             .map_err(|error| error.to_string())
     })
     .await
@@ -515,8 +524,8 @@ async fn write_files(
 
 /// Unmounts the volumes that were shown to node agents, which would outlast the sandbox.
 async fn clear_folder(pod: &ManagedPod) {
-    let folder = pod.shared().csi.root.pod_folder(pod.uid());
-    if let Err(error) = run_blocking(move || volumes::pod_folder::clear(&folder)).await {
+    let folder = pod.shared().volumes.csi.root.pod_folder(pod.uid());
+    if let Err(error) = run_blocking(move || pod_folder::clear(&folder)).await {
         logging::warn!(pod = %pod.key(), %error, "the pod's folder is left");
     }
 }

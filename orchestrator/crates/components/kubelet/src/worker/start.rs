@@ -8,14 +8,14 @@ use super::start_error::{StartError, create_error};
 use super::{
     ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, volume_manager,
 };
-use crate::devices::Grant;
-use crate::pod::env::{ConfigError, PodContext, environment};
-use crate::pod::oci::unknown_capabilities;
-use crate::pod::plan::{FAILED_MOUNT, PlanState, id, latest_attempt};
-use crate::pod::support::unsupported;
-use crate::runtime::{ContainerConfig, RuntimeError};
-use crate::volume_copy;
-use crate::volumes::{self, VolumeError, env_files};
+use pod_devices::Grant;
+use pod_spec::env::{ConfigError, PodContext, environment};
+use pod_spec::oci::unknown_capabilities;
+use crate::pod::plan::{FAILED_MOUNT, PlanState};
+use pod_spec::container::{id, latest_attempt};
+use pod_spec::support::unsupported;
+use container_runtime::{ContainerConfig, RuntimeError};
+use pod_volumes::{copies, block, VolumeError, env_files};
 use controller_runtime::Severity;
 use images::{Image, Reference};
 use shim::ContainerPhase;
@@ -71,26 +71,26 @@ impl ContainerStart<'_> {
         let name = &self.container.name;
         self.check_ephemeral()?;
         let context = self.volumes.pod_context(self.pod, self.sandbox).await?;
-        self.pod.shared().csi.prepare_for(self.pod.spec()).map_err(create_error)?;
+        self.pod.shared().volumes.csi.prepare_for(self.pod.spec()).map_err(create_error)?;
         volume_manager::set_up(self.pod, self.sandbox, &context).await?;
         let spec = self.volumes.mount_claims(self.pod, self.sandbox).await?;
-        let spec = self.pod.shared().settings.with_seccomp_default(spec);
+        let spec = self.pod.shared().config.pods.with_seccomp_default(spec);
         let mut grant = self
             .pod
             .shared()
             .devices
-            .allocate(self.pod, self.container)
+            .allocate(self.pod.uid(), self.pod.spec(), self.container)
             .await
             .map_err(ConfigError)?;
-        grant.edits.device_nodes.extend(volumes::block::device_nodes(&spec, self.container)?);
+        grant.edits.device_nodes.extend(block::device_nodes(&spec, self.container)?);
         // After volumes and devices, or each of their retries would ask the registry again.
         let found = self
             .images
             .ensure(self.pod, self.sandbox.state(), self.plan_state, self.container)
             .await;
         let Some((reference, image)) = found else { return Ok(()) };
-        let _volumes = Box::pin(volume_copy::begin_start(self.pod, &spec)).await?;
-        let _folders = self.pod.shared().csi.lock_to_start(self.pod.spec()).await;
+        let _volumes = copies::begin_start(&self.pod.shared().copies, self.pod.dir(), &spec).await?;
+        let _folders = self.pod.shared().volumes.csi.lock_to_start(self.pod.spec()).await;
         let config = Box::pin(self.config(spec, &reference, image, &context, grant)).await?;
         let outcome = self.sandbox.start_container(self.pod, self.plan_state, &config).await;
         let phase = self.sandbox.state().containers.get(&config.id).map(|created| &created.phase);
@@ -120,7 +120,7 @@ impl ContainerStart<'_> {
         }
         let found = unsupported(
             &serde_json::json!({"containers": [self.container]}),
-            self.pod.shared().selinux,
+            self.pod.shared().node.selinux,
         );
         let fields = found.join(", ").replace("spec.containers[0].", "");
         if found.is_empty() {
@@ -160,7 +160,7 @@ impl ContainerStart<'_> {
             let dir = self.pod.dir().to_owned();
             let namespace = self.sandbox.mounts(self.pod);
             run_blocking(move || {
-                let mounted = volumes::mount_image(&layers_dir, &layers, &dir, &volume, namespace);
+                let mounted = pod_volumes::mount_image(&layers_dir, &layers, &dir, &volume, namespace);
                 mounted.map_err(|error| VolumeError::SetUp { volume, message: error.to_string() })
             })
             .await?;
@@ -195,7 +195,7 @@ impl ContainerStart<'_> {
         let environment = Box::pin(self.environment(context)).await?;
         Box::pin(devices::prepare(self.pod, container, &environment, &mut grant)).await?;
         let environment = grant.environment(environment);
-        let input = Box::new(volumes::MountInput {
+        let input = Box::new(pod_volumes::MountInput {
             spec: spec.clone(),
             container: container.clone(),
             environment: environment.clone(),
@@ -204,8 +204,8 @@ impl ContainerStart<'_> {
             namespace: self.sandbox.mounts(self.pod),
         });
         let mount = move || {
-            volumes::make_message_file(&input.pod_dir, &input.id)?;
-            volumes::container_mounts(&input).map_err(StartError::from)
+            pod_volumes::make_message_file(&input.pod_dir, &input.id)?;
+            pod_volumes::container_mounts(&input).map_err(StartError::from)
         };
         let mounts = run_blocking(mount).await?;
         Ok(ContainerConfig {

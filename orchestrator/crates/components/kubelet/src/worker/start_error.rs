@@ -1,9 +1,9 @@
 //! Why a container or a sandbox could not be started.
 
 use super::clock::now_ms;
-use crate::pod::env::ConfigError;
+use pod_spec::env::ConfigError;
 use crate::pod::plan::{FAILED_MOUNT, PlanState, StartFailure};
-use crate::volumes::VolumeError;
+use pod_volumes::VolumeError;
 use api::Status;
 
 /// The waiting reason of a container whose configuration is missing or wrong.

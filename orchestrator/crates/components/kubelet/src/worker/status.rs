@@ -14,7 +14,8 @@ use super::refusal::Refusal;
 use super::termination::termination_message;
 use super::{Hooks, ManagedPod, Probes, Sandbox, WorkerExit};
 use crate::pod::conditions::KUBELET_CONDITIONS;
-use crate::pod::plan::{PlanState, PodFailure, as_ms, exit_status};
+use crate::pod::plan::{PlanState, PodFailure, as_ms};
+use pod_spec::container::exit_status;
 use crate::pod::recovery;
 use crate::pod::resize::{IN_PROGRESS, PENDING};
 use crate::pod::status::{StatusInput, status_with_ids};
@@ -231,7 +232,7 @@ impl StatusManager {
         let shared = pod.shared();
         let backend = shared.backend();
         let written = tokio::select! {
-            written = backend.modify(&shared.actor, &POD, pod.key(), Subresource::Status, change) => written,
+            written = backend.modify(&shared.cluster.actor, &POD, pod.key(), Subresource::Status, change) => written,
             () = shared.shutdown_write_timeout() => Err(Status::timeout("the node is shutting down")),
         };
         match written {
@@ -263,7 +264,7 @@ impl StatusManager {
             },
             ..DeleteOptions::default()
         };
-        match pod.shared().backend().delete(&pod.shared().actor, &POD, pod.key(), &options).await {
+        match pod.shared().backend().delete(&pod.shared().cluster.actor, &POD, pod.key(), &options).await {
             Ok(_) => Some(WorkerExit::Removed),
             Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
             // A webhook may have stopped with the node. The next kubelet deletes the object.

@@ -8,7 +8,7 @@ use pod_logs::archive::LogFolder;
 use shim::ContainerState;
 
 use super::ManagedPod;
-use crate::{logs, volumes};
+use pod_logs::reader::entries;
 
 /// A longer message is cut to its last so many bytes.
 const MESSAGE_BYTES: u64 = 4096;
@@ -25,7 +25,7 @@ pub(super) fn termination_message(
     ended: &ContainerState,
     code: i32,
 ) -> String {
-    let file = volumes::message_file(pod.dir(), id);
+    let file = pod_volumes::message_file(pod.dir(), id);
     let text = File::open(file).and_then(|file| tail(file, MESSAGE_BYTES)).unwrap_or_default();
     let policy = pod
         .container(&ended.name)
@@ -52,7 +52,7 @@ fn log_tail(path: &Path) -> String {
     let bytes = file.and_then(|file| tail(file, LOG_READ_BYTES).ok()).unwrap_or_default();
     let mut text = String::new();
     for line in bytes.split(|byte| *byte == b'\n') {
-        if let Some(entry) = logs::entry(line) {
+        if let Some(entry) = entries::entry(line) {
             text.push_str(&String::from_utf8_lossy(entry.text));
             if entry.full {
                 text.push('\n');

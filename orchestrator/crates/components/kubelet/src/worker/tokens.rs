@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::ManagedPod;
 use super::clock::now_ms;
-use crate::pod::references::{Token, tokens};
+use pod_spec::references::{Token, tokens};
 use api::kinds::POD;
 use api::token::{BoundObject, Request};
 use api::{Key, Status};

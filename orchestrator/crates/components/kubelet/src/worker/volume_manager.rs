@@ -13,12 +13,12 @@ use super::start_error::CONFIG_ERROR;
 use super::tokens::Tokens;
 use super::{ManagedPod, Sandbox};
 use crate::configs::References;
-use crate::pod::env::PodContext;
+use pod_spec::env::PodContext;
 use crate::pod::plan::{FAILED_MOUNT, PlanState};
-use crate::pod::references::{projections, references};
-use crate::pod::services;
-use crate::volumes::persistent::{self, Claimed};
-use crate::volumes::{self, MountNamespace, VolumeError, pod_folder};
+use pod_spec::references::{projections, references};
+use pod_spec::services;
+use pod_volumes::persistent::{self, Claimed};
+use pod_volumes::{MountNamespace, VolumeError, pod_folder};
 use api::quantity::Quantity;
 use api::{Key, Status};
 use controller_runtime::Severity;
@@ -63,10 +63,10 @@ impl VolumeManager {
         pod: &ManagedPod,
         sandbox: &Sandbox,
     ) -> Result<PodContext, Status> {
-        self.folder_wanted.get_or_insert_with(|| pod.shared().csi.folders_wanted.subscribe());
+        self.folder_wanted.get_or_insert_with(|| pod.shared().volumes.csi.folders_wanted.subscribe());
         if self.references.is_none() {
             let all = references(pod.spec());
-            self.references = Some(pod.shared().configs.follow(pod.namespace(), all).await?);
+            self.references = Some(pod.shared().cluster.configs.follow(pod.namespace(), all).await?);
         }
         self.token_key.get_or_insert_with(|| pod.shared().config.rotated.token_key.subscribe());
         self.tokens.renew(pod).await;
@@ -103,7 +103,7 @@ impl VolumeManager {
         if projections(pod.spec()).all(|projection| projection.cluster_trust_bundle.is_none()) {
             return Ok(Vec::new());
         }
-        let cache = pod.shared().context.caches.get::<ClusterTrustBundle>();
+        let cache = pod.shared().cluster.context.caches.get::<ClusterTrustBundle>();
         self.trust_bundles = Some(cache.revisions());
         let bundles = as_of_pod(pod, None).await;
         bundles.ok_or_else(|| Status::unavailable("the ClusterTrustBundles have not been read yet"))
@@ -115,16 +115,16 @@ impl VolumeManager {
         pod: &ManagedPod,
         sandbox: &mut Sandbox,
     ) -> Result<PodSpec, VolumeError> {
-        self.published = Some(pod.shared().csi.changes());
+        self.published = Some(pod.shared().volumes.csi.changes());
         let claimed =
-            Box::pin(persistent::resolve(pod.shared(), pod.last_known(), pod.object())).await?;
+            persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object()).await?;
         self.published = None;
         sandbox.mount_shares(pod, persistent::shares(&claimed))?;
         self.has_folder = fill_folder(pod, sandbox.mounts(pod), &claimed).await;
         let spec = pod.spec().clone();
         let dir = pod.dir().to_owned();
         let uid = pod.uid().to_owned();
-        let metrics = pod.shared().volumes.clone();
+        let metrics = pod.shared().volumes.metrics.clone();
         let namespace = sandbox.mounts(pod);
         run_blocking(move || {
             let spec = persistent::substitute(spec, &claimed, &dir, &metrics)?;
@@ -141,19 +141,19 @@ impl VolumeManager {
         sandbox: &Sandbox,
         plan_state: &mut PlanState,
     ) {
-        if let Err(error) = pod.shared().csi.prepare_for(pod.spec()) {
+        if let Err(error) = pod.shared().volumes.csi.prepare_for(pod.spec()) {
             logging::warn!(pod = %pod.key(), %error, "the kubelet's directory cannot be prepared");
         }
         // Drivers go on expanding and republishing. A failure shows when a container starts.
-        let claimed = persistent::resolve(pod.shared(), pod.last_known(), pod.object());
-        let claimed = Box::pin(claimed).await.unwrap_or_default();
+        let claimed = persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object());
+        let claimed = claimed.await.unwrap_or_default();
         let namespace = sandbox.mounts(pod);
         persistent::report_mounted(
             &claimed,
             pod.uid(),
             pod.dir(),
             namespace,
-            &pod.shared().volumes,
+            &pod.shared().volumes.metrics,
         );
         // ConfigMaps and Secrets may have changed while no kubelet ran.
         self.refresh(pod, sandbox, plan_state).await;
@@ -253,7 +253,7 @@ impl VolumeManager {
         if self.has_folder || !is_folder_wanted(pod) {
             return;
         }
-        let claimed = persistent::resolve(pod.shared(), pod.last_known(), pod.object()).await;
+        let claimed = persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object()).await;
         let is_filled = fill_folder(pod, namespace, claimed.as_deref().unwrap_or_default()).await;
         self.has_folder = is_filled && claimed.is_ok();
         if claimed.is_err() {
@@ -285,15 +285,15 @@ pub(super) async fn set_up(
     context: &PodContext,
 ) -> Result<(), VolumeError> {
     let dir = pod.dir().to_owned();
-    let metrics = pod.shared().volumes.clone();
+    let metrics = pod.shared().volumes.metrics.clone();
     let namespace = sandbox.mounts(pod);
     let pod = pod.allocated().clone();
     let context = context.clone();
-    run_blocking(move || volumes::set_up(&pod, &dir, &context, namespace, &metrics)).await
+    run_blocking(move || pod_volumes::set_up(&pod, &dir, &context, namespace, &metrics)).await
 }
 
 fn is_folder_wanted(pod: &ManagedPod) -> bool {
-    *pod.shared().csi.folders_wanted.borrow()
+    *pod.shared().volumes.csi.folders_wanted.borrow()
 }
 
 /// Shows the pod's volumes to node agents, if there are any. Returns whether it has. The pod runs
@@ -304,9 +304,9 @@ async fn fill_folder(pod: &ManagedPod, namespace: MountNamespace, claimed: &[Cla
     }
     let mut entries = pod_folder::own_entries(pod.spec());
     entries.extend(persistent::entries(claimed));
-    let folder = pod.shared().csi.root.pod_folder(pod.uid());
+    let folder = pod.shared().volumes.csi.root.pod_folder(pod.uid());
     let dir = pod.dir().to_owned();
-    let _folders = pod.shared().csi.lock_to_fill().await;
+    let _folders = pod.shared().volumes.csi.lock_to_fill().await;
     let filled = run_blocking(move || pod_folder::fill(&folder, &entries, &dir, namespace)).await;
     if let Err(error) = &filled {
         let text = format!("A volume is missing in /var/lib/kubelet/pods: {error}");
@@ -318,7 +318,7 @@ async fn fill_folder(pod: &ManagedPod, namespace: MountNamespace, claimed: &[Cla
 /// The objects of a namespace, or all, at least as recent as the pod. Without a master, those
 /// that are known; `None` if they were never read.
 async fn as_of_pod<T: Typed>(pod: &ManagedPod, namespace: Option<&str>) -> Option<Vec<Arc<T>>> {
-    let caches = &pod.shared().context.caches;
+    let caches = &pod.shared().cluster.context.caches;
     let newest = Box::pin(caches.as_of(namespace, pod.first_revision()));
     match tokio::time::timeout(NEWEST_WAIT, newest).await {
         Ok(Ok(objects)) => Some(objects),
@@ -330,7 +330,7 @@ async fn as_of_pod<T: Typed>(pod: &ManagedPod, namespace: Option<&str>) -> Optio
 /// Variables of the Services that were made before the pod, and maybe of later ones.
 async fn service_variables(pod: &ManagedPod) -> Result<Vec<(String, String)>, Status> {
     let config = &pod.shared().config;
-    let cache = pod.shared().context.caches.get::<Service>();
+    let cache = pod.shared().cluster.context.caches.get::<Service>();
     let own = match pod.spec().enable_service_links {
         Some(false) => Some(Vec::new()),
         _ => as_of_pod::<Service>(pod, Some(pod.namespace())).await,

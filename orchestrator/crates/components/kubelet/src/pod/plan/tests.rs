@@ -2,6 +2,7 @@
 
 use super::*;
 use serde_json::{Value, json};
+use pod_spec::container::id;
 
 fn desired_of(spec: Value) -> DesiredPod {
     let object = json!({"metadata": {"name": "p"}, "spec": spec});

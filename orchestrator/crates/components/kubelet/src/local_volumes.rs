@@ -1,0 +1,243 @@
+//! Carries out the controller's orders ([`controller_runtime::local_path`]), empties the trash in
+//! time, and shows in the Node what the trash holds.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+
+use pod_volumes::local_path::trash::{self, Trash, FirstSeen};
+use pod_volumes::local_path::{name_of, carry_out};
+use crate::Shared;
+use crate::eviction::{Policy, Signal};
+use node_host::counters::Disk;
+use api::kinds::NODE;
+use api::lifecycle::Subresource;
+use api::{Key, Object, Status};
+use controller_runtime::local_path::trash::{DeletedClaim, retention, retiring, set_retired};
+use controller_runtime::local_path::{Order, ROOT, ROOT_ANNOTATION};
+use controller_runtime::view::Node;
+use controller_runtime::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
+use tasks::run_blocking;
+
+/// Between two looks at the disk, while the trash holds something.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Tells the controller where this node keeps volumes.
+pub(crate) fn announce(node: &mut Object, data_dir: &Path) {
+    node.set_annotation(ROOT_ANNOTATION, &data_dir.join(ROOT).to_string_lossy());
+}
+
+/// Carries out the orders in this node's Node until `stop`.
+pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
+    let config = &shared.config;
+    let directories = Directories {
+        node: Key::cluster(&config.node_name),
+        nodes: shared.cluster.nodes.clone(),
+        data_dir: config.data_dir.clone(),
+        trash_changed: Notify::new(),
+    };
+    let work = WorkQueue::default();
+    let queue = work.clone();
+    shared.cluster.nodes.subscribe(move |change| {
+        change.new.into_iter().flat_map(|node| Task::all(node)).for_each(|task| queue.add(task));
+    });
+    let api = shared.cluster.context.api(Directories::NAME);
+    tokio::join!(
+        controller::run(&directories, &work, &api, stop.clone()),
+        stop.run_until_cancelled(directories.expire(shared, &work)),
+    );
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Task {
+    /// The order for the volume of this name.
+    Order(String),
+    Retire(PathBuf),
+    /// Shows the trash's claims in the Node.
+    Publish,
+}
+
+impl Task {
+    fn all(node: &Node) -> impl Iterator<Item = Self> {
+        let orders = Order::volumes(&node.meta).map(|volume| Self::Order(volume.to_owned()));
+        orders.chain(retiring(&node.meta).map(Self::Retire)).chain([Self::Publish])
+    }
+}
+
+struct Directories {
+    node: Key,
+    nodes: Cache<Node>,
+    data_dir: PathBuf,
+    trash_changed: Notify,
+}
+
+impl Controller<Api> for Directories {
+    type Key = Task;
+    const NAME: &'static str = "kubelet";
+
+    fn keys(&self) -> Vec<Task> {
+        self.nodes.get(&self.node).iter().flat_map(|node| Task::all(node)).collect()
+    }
+
+    async fn reconcile(&self, task: &Task, api: &Api) -> Result<Next, Error> {
+        match task {
+            Task::Order(volume) => self.answer(volume, api).await?,
+            Task::Retire(path) => self.retire(path, api).await?,
+            Task::Publish => self.publish(api).await?,
+        }
+        Ok(Next::Await)
+    }
+}
+
+impl Directories {
+    async fn answer(&self, volume: &str, api: &Api) -> Result<(), Error> {
+        // Not from the cache, which may still show a removal that has been called off.
+        let node = api.get(&NODE, &self.node).await?;
+        let open = node.and_then(|node| Order::read(&node, volume)).filter(Order::is_open);
+        let Some(order) = open else { return Ok(()) };
+        let data_dir = self.data_dir.clone();
+        let name = volume.to_owned();
+        let mut answer = order.clone();
+        let (answer, in_trash) = run_blocking(move || {
+            let failure = carry_out(&data_dir, &name, &answer).err();
+            answer.error = failure.map(|error| format!("{}: {error}", answer.path.display()));
+            answer.done = answer.error.is_none();
+            (answer, Trash(&data_dir).claims())
+        })
+        .await;
+        self.trash_changed.notify_one();
+        let write = |node: &mut Object| {
+            if Order::read(node, volume).as_ref() == Some(&order) {
+                Order::write(Some(&answer), node, volume);
+                // In the same write, so that the files are never seen as gone in between.
+                DeletedClaim::add(&in_trash, node);
+            }
+            Ok(())
+        };
+        api.modify(&NODE, &self.node, Subresource::Main, write).await?;
+        answer.error.map_or(Ok(()), |why| Err(Status::internal(why).into()))
+    }
+
+    async fn retire(&self, path: &Path, api: &Api) -> Result<(), Error> {
+        // Not from the cache: once the request is answered, the directory may be filled again.
+        let Some(node) = api.get(&NODE, &self.node).await? else { return Ok(()) };
+        let node: Node = node.typed().map_err(Status::internal)?;
+        if retiring(&node.meta).all(|asked| asked != path) {
+            return Ok(());
+        }
+        let data_dir = self.data_dir.clone();
+        let name = name_of(path).unwrap_or_default().to_owned();
+        let put = run_blocking(move || Trash(&data_dir).put(&name, None, trash::now())).await;
+        put.map_err(|error| Status::internal(format!("{}: {error}", path.display())))?;
+        self.trash_changed.notify_one();
+        let write = |node: &mut Object| {
+            set_retired(node, path);
+            Ok(())
+        };
+        api.modify(&NODE, &self.node, Subresource::Main, write).await.map(drop)
+    }
+
+    async fn publish(&self, api: &Api) -> Result<(), Error> {
+        let Some(node) = self.nodes.get(&self.node) else { return Ok(()) };
+        let data_dir = self.data_dir.clone();
+        let claims = run_blocking(move || Trash(&data_dir).claims()).await;
+        let mut gone = BTreeSet::from_iter(DeletedClaim::uids(&node.meta));
+        let added = claims.iter().filter(|claim| !gone.remove(claim.uid.as_str())).count();
+        if added == 0 && gone.is_empty() {
+            return Ok(());
+        }
+        let write = |node: &mut Object| {
+            gone.iter().for_each(|uid| DeletedClaim::remove(uid, node));
+            DeletedClaim::add(&claims, node);
+            Ok(())
+        };
+        api.modify(&NODE, &self.node, Subresource::Main, write).await.map(drop)
+    }
+
+    /// Empties the trash as time passes and the disk fills. This needs no master.
+    async fn expire(&self, shared: &Arc<Shared>, work: &WorkQueue<Task>) {
+        let first_seen = Arc::new(Mutex::new(FirstSeen::new()));
+        let mut before = 0;
+        loop {
+            let kept = self.nodes.get(&self.node).and_then(|node| retention(&node.meta));
+            let own = Arc::clone(shared);
+            let first_seen = Arc::clone(&first_seen);
+            let left = run_blocking(move || {
+                let config = &own.config;
+                let is_short = || {
+                    let disk = Disk::of(&config.data_dir.join(ROOT));
+                    disk.is_some_and(|disk| is_near_eviction(&disk, &config.node.eviction))
+                };
+                Trash(&config.data_dir).expire(
+                    Instant::now(),
+                    &mut first_seen.lock(),
+                    kept,
+                    &is_short,
+                )
+            });
+            let left = left.await.unwrap_or_else(|error| {
+                if before != usize::MAX {
+                    logging::warn!(%error, "the trash of volumes cannot be emptied");
+                }
+                usize::MAX
+            });
+            work.add(Task::Publish);
+            before = left;
+            tokio::select! {
+                () = self.trash_changed.notified() => {}
+                () = tokio::time::sleep(INTERVAL), if left > 0 => {}
+            }
+        }
+    }
+}
+
+/// Whether a disk is near the point where pods are evicted. The distance is the default threshold,
+/// which also stands in for a lower one.
+fn is_near_eviction(disk: &Disk, eviction: &Policy) -> bool {
+    let is_low = |free: u64, all: u64, signals: [Signal; 2]| {
+        let threshold = |policy: &Policy| {
+            let hard = signals.iter().filter_map(|signal| policy.hard.get(signal));
+            let soft = signals.iter().filter_map(|signal| Some(&policy.soft.get(signal)?.0));
+            hard.chain(soft).map(|amount| amount.of(all.cast_signed())).max().unwrap_or(0)
+        };
+        let usual = threshold(&Policy::default());
+        all > 0 && free.cast_signed() < threshold(eviction).max(usual).saturating_add(usual)
+    };
+    is_low(disk.available_bytes, disk.capacity_bytes, [Signal::NodeFs, Signal::ImageFs])
+        || is_low(disk.inodes_free, disk.inodes, [Signal::NodeFsInodes, Signal::ImageFsInodes])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_trash_gives_way_before_pods_do() {
+        let disk = |gib: u64, inodes_free| Disk {
+            capacity_bytes: 100 << 30,
+            available_bytes: gib << 30,
+            inodes: 1_000_000,
+            inodes_free,
+            ..Disk::default()
+        };
+        let with = |amount: &str| {
+            let hard = [(Signal::NodeFs, amount.parse().expect("an amount"))].into();
+            Policy { hard, ..Policy::default() }
+        };
+        for (free, inodes, policy, expected) in [
+            (5, 110_000, Policy::default(), false),
+            (3, 110_000, Policy::default(), true),
+            (50, 90_000, Policy::default(), true),
+            (21, 110_000, with("20%"), true),
+            (3, 110_000, with("0%"), true),
+        ] {
+            let found = is_near_eviction(&disk(free, inodes), &policy);
+            assert_eq!(found, expected, "{free} GiB, {inodes} inodes");
+        }
+    }
+}

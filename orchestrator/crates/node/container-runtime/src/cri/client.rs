@@ -1,0 +1,136 @@
+//! Calls of the runtime, over one connection that is made again when it breaks.
+
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use http::uri::PathAndQuery;
+use prost::Message;
+use tonic::Code;
+use tonic::transport::{Channel, Endpoint};
+
+use super::messages::{
+    Container, ContainerFilter, Id, LabelFilter, ListContainersRequest, ListContainersResponse,
+    ListPodSandboxResponse, ListRequest, PodSandbox, Strings,
+};
+use node_host::grpc::Encoded;
+use crate::RuntimeError;
+
+/// Upstream's `--runtime-request-timeout`.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// containerd returns up to 16 MiB of each output of a probe.
+const MESSAGE_BYTES_MAX: usize = 33 << 20;
+
+#[derive(Debug, Clone)]
+pub(super) struct Client {
+    channel: Channel,
+    service: &'static str,
+    timeout: Duration,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("rpc error: code = {code:?} desc = {message}")]
+pub(super) struct CallError {
+    pub(super) code: Code,
+    message: String,
+}
+
+impl CallError {
+    fn new(code: Code, message: impl ToString) -> Self {
+        Self { code, message: message.to_string() }
+    }
+}
+
+impl From<CallError> for RuntimeError {
+    fn from(error: CallError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+impl From<CallError> for String {
+    fn from(error: CallError) -> Self {
+        error.to_string()
+    }
+}
+
+impl Client {
+    pub(super) fn new(socket: &Path) -> Self {
+        let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display()));
+        let channel = endpoint.expect("any text names a Unix socket").connect_lazy();
+        Self { channel, service: "RuntimeService", timeout: TIMEOUT }
+    }
+
+    pub(super) fn of_images(&self) -> Self {
+        Self { service: "ImageService", ..self.clone() }
+    }
+
+    pub(super) fn within(&self, timeout: Duration) -> Self {
+        Self { timeout, ..self.clone() }
+    }
+
+    pub(super) fn call<A: Message + Default + 'static>(
+        &self,
+        method: &'static str,
+        request: impl Message + 'static,
+    ) -> BoxFuture<'static, Result<A, CallError>> {
+        let decode = |answer: Result<Bytes, CallError>| {
+            A::decode(answer?).map_err(|error| CallError::new(Code::Internal, error))
+        };
+        self.clone().exchange(method, request.encode_to_vec()).map(decode).boxed()
+    }
+
+    /// Not generic, so that tonic's client is compiled once and not for each message.
+    async fn exchange(self, method: &'static str, request: Vec<u8>) -> Result<Bytes, CallError> {
+        let path = PathAndQuery::try_from(format!("/runtime.v1.{}/{method}", self.service))
+            .expect("names of methods fit a path");
+        let mut grpc =
+            tonic::client::Grpc::new(self.channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let call = Box::pin(async move {
+            grpc.ready().await.map_err(|error| CallError::new(Code::Unavailable, error))?;
+            match grpc.unary(tonic::Request::new(request), path, Encoded).await {
+                Ok(response) => Ok(response.into_inner()),
+                Err(status) => Err(CallError::new(status.code(), status.message())),
+            }
+        });
+        let answer = tokio::time::timeout(self.timeout, call).await;
+        answer.unwrap_or_else(|_| {
+            Err(CallError::new(Code::DeadlineExceeded, "context deadline exceeded"))
+        })
+    }
+
+    /// A call that takes an id and returns nothing.
+    pub(super) async fn act(&self, method: &'static str, id: &str) -> Result<(), CallError> {
+        self.call(method, Id { id: id.to_owned() }).await
+    }
+
+    pub(super) async fn sandboxes(
+        &self,
+        label_selector: Strings,
+    ) -> Result<Vec<PodSandbox>, CallError> {
+        let request = ListRequest { filter: LabelFilter { label_selector } };
+        Ok(self.call::<ListPodSandboxResponse>("ListPodSandbox", request).await?.items)
+    }
+
+    pub(super) async fn containers(
+        &self,
+        filter: ContainerFilter,
+    ) -> Result<Vec<Container>, CallError> {
+        let request = ListContainersRequest { filter };
+        Ok(self.call::<ListContainersResponse>("ListContainers", request).await?.containers)
+    }
+
+    /// Kills and removes a sandbox with its containers.
+    pub(super) async fn remove_sandbox(&self, id: &str) -> Result<(), CallError> {
+        if_found(self.act("StopPodSandbox", id).await)?;
+        if_found(self.act("RemovePodSandbox", id).await).map(drop)
+    }
+}
+
+pub(super) fn if_found<T>(answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
+    match answer {
+        Err(error) if error.code == Code::NotFound => Ok(None),
+        answer => answer.map(Some),
+    }
+}

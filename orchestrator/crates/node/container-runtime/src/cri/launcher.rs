@@ -1,0 +1,195 @@
+//! Starts the sandbox and the containers of one pod in a CRI runtime.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use k8s_openapi::api::core::v1::Container;
+use tonic::async_trait;
+
+use shim::State;
+use tasks::run_blocking;
+
+use super::config::{self, ContainerInput, PodInput};
+use super::known::{self, Sandbox};
+use super::messages::{CONTAINER_CREATED, CreateContainerRequest, Id, InspectRequest, PodSandboxStatusResponse, RunPodSandboxRequest, UpdateContainerResourcesRequest};
+use super::{devices, image_service};
+use super::pod::Pod;
+use pod_devices::nvidia;
+use crate::{seccomp, ContainerConfig, PodRuntime, RuntimeError, failed, id_ranges, recorded_state, Adopted, HandlerLookup, Node, PodConfig, PodLauncher, RecordOperation};
+use pod_spec::limits::PodLimits;
+use pod_spec::oci::seccomp_profile;
+
+pub(super) struct Launcher {
+    pub(super) pod: Arc<Pod>,
+    pub(super) node: Arc<Node>,
+    pub(super) has_nvidia_handler: bool,
+    /// Whether the runtime reads the CDI files without the kubelet.
+    pub(super) reads_cdi_files: bool,
+}
+
+impl Launcher {
+    fn input<'a>(
+        &'a self,
+        pod: &'a PodConfig<'_>,
+        root_id: Option<u32>,
+    ) -> Result<PodInput<'a>, String> {
+        Ok(PodInput {
+            metadata: pod.metadata,
+            spec: pod.spec,
+            owner: &self.pod.tracker.remote.record.owner,
+            hostname: pod.hostname.clone()?,
+            cgroup: pod.cgroup,
+            log_dir: pod.log_dir.clone(),
+            resolver: base::resolv_conf::read(&pod.dir.join("etc/resolv.conf")),
+            maps_ports: self.node.network.has_plugin(),
+            root_id,
+        })
+    }
+
+    async fn create_sandbox(&self, pod: &PodConfig<'_>, handler: HandlerLookup<'_>) -> Result<Sandbox, String> {
+        let handler = handler.await.map_err(|status| status.to_string())?;
+        let root_id = id_ranges::root_of(pod).await?;
+        let has_nvidia = self.has_nvidia_handler;
+        let handler = handler.filter(|handler| has_nvidia || handler != nvidia::HANDLER);
+        let network = &self.node.network;
+        let is_on_bridge = !pod.host_network() && !network.has_plugin();
+        let assigned =
+            is_on_bridge.then(|| pod_network::plugin::prepare(network, pod.object.uid(), pod.dir));
+        let assigned = assigned.transpose().map_err(|error| error.to_string())?;
+        let mut request = RunPodSandboxRequest {
+            config: config::sandbox(&self.input(pod, root_id)?),
+            runtime_handler: handler.unwrap_or_default(),
+        };
+        config::apply_cpu_quota(&mut request.config.linux.resources, &self.node.config);
+        let Id { id } = self.pod.client().call::<Id>("RunPodSandbox", request).await?;
+        let request = InspectRequest { id: id.clone(), verbose: true };
+        let made: PodSandboxStatusResponse =
+            self.pod.client().call("PodSandboxStatus", request).await?;
+        let given = &made.status.network.ip;
+        let address = given.parse::<Ipv4Addr>().ok().filter(|_| !pod.host_network());
+        if is_on_bridge && address != assigned {
+            return Err(format!(
+                "another CNI configuration of the runtime gave the pod the address {given:?}; \
+                 remove it, or use --no-network"
+            ));
+        }
+        if address.is_none() && !pod.host_network() {
+            return Err(format!("the pod's address {given:?} is not IPv4"));
+        }
+        Ok(Sandbox { id, pid: known::pid(&made.info), address, cgroup: pod.cgroup.to_owned() })
+    }
+
+    /// Returns the runtime's id.
+    async fn create_container(
+        &self,
+        pod: &PodConfig<'_>,
+        wanted: &ContainerConfig,
+    ) -> Result<String, RuntimeError> {
+        let sandbox = self.pod.tracker.sandbox().ok_or_else(|| failed("the pod has no sandbox"))?;
+        // A start that was interrupted holds the container's name.
+        for left in self.pod.tracker.list(&sandbox).await? {
+            if left.state == CONTAINER_CREATED {
+                self.pod.client().act("RemoveContainer", &left.id).await?;
+            }
+        }
+        let image = image_service::status(&self.pod.client().of_images(), &wanted.image.config).await?;
+        let resolved = if self.reads_cdi_files {
+            None
+        } else {
+            Some(self.node.devices.resolve(&wanted.devices.cdi_names).await.map_err(failed)?)
+        };
+        let root_id = id_ranges::root_of(pod).await.map_err(failed)?;
+        let profile = seccomp_profile(&wanted.spec, &wanted.container);
+        let profile = profile.and_then(|profile| profile.localhost_profile.as_deref());
+        let input = ContainerInput {
+            wanted,
+            image: image.ok_or_else(|| failed("the image was removed"))?,
+            target: wanted.target.as_deref().map(|target| self.pod.id(target)).transpose()?,
+            seccomp_file: profile.map(|name| seccomp::path(&self.node.config.data_dir, name)),
+            host: &self.node.host,
+            huge_page_sizes: node_host::machine::huge_page_sizes(),
+        };
+        let of_pod = self.input(pod, root_id).map_err(failed)?;
+        let mut request = CreateContainerRequest {
+            pod_sandbox_id: sandbox.id,
+            config: config::container(&of_pod, &input)?,
+            sandbox_config: config::sandbox(&of_pod),
+        };
+        config::apply_cpu_quota(&mut request.config.linux.resources, &self.node.config);
+        config::apply_cpu_quota(&mut request.sandbox_config.linux.resources, &self.node.config);
+        // Files of cgroup v2. The runtime would fail on one that this kernel lacks.
+        for (file, value) in [("memory.oom.group", "1"), ("memory.swap.max", "0")] {
+            if linux::cgroupfs::read(pod.cgroup, "memory", file).is_some() {
+                request.config.linux.resources.unified.insert(file.into(), value.into());
+            }
+        }
+        devices::add(&mut request.config, &wanted.devices, resolved.as_ref())?;
+        make_folder(&pod.log_dir.join(&wanted.container.name)).map_err(failed)?;
+        Ok(self.pod.client().call::<Id>("CreateContainer", request).await?.id)
+    }
+}
+
+#[async_trait]
+impl PodLauncher for Launcher {
+    async fn run_sandbox(&self, pod: &PodConfig<'_>, handler: HandlerLookup<'_>) -> Result<Option<Ipv4Addr>, String> {
+        self.pod.tracker.known.lock().state = recorded_state(pod.dir);
+        self.pod.clean_up().await.map_err(|error| error.to_string())?;
+        make_folder(&pod.log_dir)?;
+        let tmpfs = pod_volumes::tmpfs(pod.spec, pod.dir, self.node.host.memory);
+        let mounted = run_blocking(move || shim::mount_tmpfs(&tmpfs)).await;
+        mounted.map_err(|error| format!("a volume in memory: {error}"))?;
+        let sandbox = Box::pin(self.create_sandbox(pod, handler)).await?;
+        self.pod.tracker.known.lock().sandbox = Some(sandbox);
+        self.pod.tracker.try_save().map_err(|error| format!("{}: {error}", pod.dir.display()))?;
+        Ok(self.pod.recorded_address())
+    }
+
+    async fn adopt(&self, pod: &PodConfig<'_>, _state: &State) -> Adopted {
+        let use_files = Vec::from_iter(self.pod.tracker.known.lock().volume_use_files.clone());
+        if let Err(error) = self.pod.lock_images(&use_files) {
+            logging::warn!(pod = %pod.object.key(), "{error}");
+        }
+        self.pod.tracker.save();
+        Adopted { address: self.pod.recorded_address(), unfiltered: Vec::new() }
+    }
+
+    async fn start_container(
+        &self,
+        pod: &PodConfig<'_>,
+        config: &ContainerConfig,
+        _state: &State,
+        record: RecordOperation<'_>,
+    ) -> Result<(), RuntimeError> {
+        self.pod.lock_images(&config.volume_use_files)?;
+        let began = Instant::now();
+        let created = Box::pin(self.create_container(pod, config)).await;
+        record("create_container", began, created.is_ok());
+        let id = created?;
+        let began = Instant::now();
+        let started = self.pod.client().act("StartContainer", &id).await;
+        record("start_container", began, started.is_ok());
+        Ok(started?)
+    }
+
+    async fn update_resources(
+        &self,
+        _pod: &PodConfig<'_>,
+        id: &str,
+        spec: &Container,
+    ) -> Result<(), RuntimeError> {
+        let mut linux = config::resources(PodLimits::of_container(spec));
+        config::apply_cpu_quota(&mut linux, &self.node.config);
+        let request = UpdateContainerResourcesRequest { container_id: self.pod.id(id)?, linux };
+        Ok(self.pod.client().call::<()>("UpdateContainerResources", request).await?)
+    }
+
+    fn runtime(&self) -> Arc<dyn PodRuntime> {
+        self.pod.clone()
+    }
+}
+
+fn make_folder(path: &Path) -> Result<(), String> {
+    std::fs::create_dir_all(path).map_err(|error| format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,141 @@
+//! The node's loops over the runtime, which reports no event and cleans up nothing by itself.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::client::{CallError, Client};
+use super::messages::{
+    CONTAINER_RUNNING, Container, ContainerFilter, LabelFilter, ListContainerStatsResponse,
+    ListRequest, SANDBOX_READY, StatusResponse,
+};
+use super::{PATIENCE, Remote, config, info};
+use crate::{ReportedLayer, Config};
+use node_host::disk_usage::DiskUsage;
+use node_host::paths;
+use shim::LogRotation;
+
+/// Both are upstream's.
+const RELIST: Duration = Duration::from_secs(1);
+const HOUSEKEEPING: Duration = Duration::from_secs(10);
+
+/// Publishes what runs, and the runtime's health. Never returns.
+pub(super) async fn relist(remote: &Remote, problem: &watch::Sender<Option<String>>) {
+    let mut answered = Instant::now();
+    let publish = |now: Option<String>| {
+        if *problem.borrow() != now {
+            if let Some(why) = &now {
+                logging::warn!("{why}");
+            }
+            problem.send_replace(now);
+        }
+    };
+    loop {
+        match list(remote).await {
+            Ok(status) => {
+                answered = Instant::now();
+                publish(info::problem(&status));
+            }
+            Err(error) if answered.elapsed() > PATIENCE => {
+                publish(Some(format!("container runtime is down: {error}")))
+            }
+            // Containers outlive a restart of the runtime.
+            Err(_) => {}
+        }
+        sleep(RELIST).await;
+    }
+}
+
+async fn list(remote: &Remote) -> Result<StatusResponse, CallError> {
+    let status = remote.client.within(PATIENCE).call("Status", ()).await?;
+    let sandboxes = remote.client.sandboxes(remote.record.labels()).await?;
+    let containers = running_containers(remote).await?;
+    let mut alive = BTreeSet::from_iter(containers.into_iter().map(|container| container.id));
+    alive.extend(sandboxes.into_iter().filter(|one| one.state == SANDBOX_READY).map(|one| one.id));
+    remote.alive.send_replace(alive);
+    Ok(status)
+}
+
+async fn running_containers(remote: &Remote) -> Result<Vec<Container>, CallError> {
+    let filter = ContainerFilter { label_selector: remote.record.labels(), ..Default::default() };
+    let mut containers = remote.client.containers(filter).await?;
+    containers.retain(|container| container.state == CONTAINER_RUNNING);
+    Ok(containers)
+}
+
+/// Never returns.
+pub(super) async fn keep_house(remote: &Remote, config: &Config) {
+    let mut logged = Vec::<String>::new();
+    loop {
+        sleep(HOUSEKEEPING).await;
+        let outcomes = [
+            remote.record.install_plugin(&config.program),
+            rotate_logs(remote, config).await,
+            measure_layers(remote).await,
+            remove_orphans(remote, config).await,
+        ];
+        let mut errors = Vec::from_iter(outcomes.into_iter().filter_map(Result::err));
+        errors.dedup();
+        for error in errors.iter().filter(|error| !logged.contains(*error)) {
+            logging::warn!(%error, "the container runtime cannot be looked after");
+        }
+        logged = errors;
+    }
+}
+
+async fn rotate_logs(remote: &Remote, config: &Config) -> Result<(), String> {
+    let limits = config.log_rotation;
+    let mut outcome = Ok(());
+    for container in running_containers(remote).await? {
+        if let Some(log) = log_file(&config.log_dir, &container) {
+            outcome = outcome.and(rotate(&remote.client, &container.id, &log, limits).await);
+        }
+    }
+    outcome
+}
+
+fn log_file(log_dir: &Path, Container { labels, metadata, .. }: &Container) -> Option<PathBuf> {
+    let [namespace, name, uid] =
+        [config::POD_NAMESPACE, config::POD_NAME, config::POD_UID].map(|label| labels.get(label));
+    Some(paths::log_directory(log_dir, namespace?, name?, uid?).join(config::log_path(metadata)))
+}
+
+/// Rotates as a shim does. Until the runtime has reopened the log, it writes to the renamed file.
+async fn rotate(client: &Client, id: &str, log: &Path, limits: LogRotation) -> Result<(), String> {
+    if let Ok(file) = log.metadata() {
+        if file.len() < limits.max_size {
+            return Ok(());
+        }
+        shim::set_log_aside(log, limits.max_files)
+            .map_err(|error| format!("{}: {error}", log.display()))?;
+    }
+    Ok(client.act("ReopenContainerLog", id).await?)
+}
+
+async fn measure_layers(remote: &Remote) -> Result<(), String> {
+    // Without a filter, older versions of containerd list nothing.
+    let request = ListRequest { filter: LabelFilter { label_selector: remote.record.labels() } };
+    let all: ListContainerStatsResponse = remote.client.call("ListContainerStats", request).await?;
+    let layers = all.stats.into_iter().map(|stats| {
+        let layer = stats.writable_layer;
+        let usage = DiskUsage { bytes: layer.used_bytes.value, inodes: layer.inodes_used.value };
+        (stats.attributes.id, ReportedLayer { disk: layer.fs_id.mountpoint.into(), usage })
+    });
+    *remote.layers.lock() = layers.collect();
+    Ok(())
+}
+
+/// Removes the sandboxes of pods that went while the runtime was away. A pod has its directory
+/// before it has a sandbox.
+async fn remove_orphans(remote: &Remote, config: &Config) -> Result<(), String> {
+    let mut outcome: Result<(), CallError> = Ok(());
+    for sandbox in remote.client.sandboxes(remote.record.labels()).await? {
+        if matches!(paths::pod_dir(&config.data_dir, &sandbox.metadata.uid).try_exists(), Ok(false)) {
+            outcome = outcome.and(remote.client.remove_sandbox(&sandbox.id).await);
+        }
+    }
+    Ok(outcome?)
+}

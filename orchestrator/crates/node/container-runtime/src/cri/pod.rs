@@ -1,0 +1,225 @@
+//! One pod in a CRI runtime.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::net::Ipv4Addr;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Container;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tonic::{Code, async_trait};
+
+use shim::{CAPTURED_MAX, Output, State};
+use streams::channels::End;
+use tasks::run_blocking;
+
+use super::client::{Client, if_found};
+use super::{config, RETRY, Remote, session};
+use super::messages::{ExecSyncRequest, ExecSyncResponse};
+use super::tracker::{Tracker, Watch, stop};
+use pod_spec::container::container_digest;
+use crate::{PodRuntime, ReportedLayer, RuntimeError, StateWatch, failed, network_namespace_of, uid_of};
+use crate::streaming::StreamSession;
+use pod_volumes::MountNamespace;
+
+/// CRI cannot send a signal alone. The planner ends the grace period, so the runtime's never does.
+const ENDLESS: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The runtime's time to kill a program that has timed out, and to say so.
+const EXEC_MARGIN: Duration = Duration::from_secs(30);
+
+#[derive(Debug)]
+pub(super) struct Pod {
+    pub(super) tracker: Arc<Tracker>,
+    /// The calls that wait for containers to end.
+    stops: Mutex<JoinSet<()>>,
+    /// Keep the images of `image` volumes.
+    locks: Mutex<BTreeMap<PathBuf, File>>,
+}
+
+impl Pod {
+    pub(super) fn at(remote: Arc<Remote>, dir: &Path) -> Self {
+        Self {
+            tracker: Arc::new(Tracker::load(remote, dir)),
+            stops: Mutex::default(),
+            locks: Mutex::default(),
+        }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.tracker.remote.client
+    }
+
+    pub(super) fn id(&self, id: &str) -> Result<String, RuntimeError> {
+        self.tracker.id(id).ok_or_else(|| failed(format!("the runtime has no container {id}")))
+    }
+
+    pub(super) fn lock_images(&self, use_files: &[PathBuf]) -> Result<(), RuntimeError> {
+        for path in use_files {
+            let file = File::open(path).ok().filter(|file| file.try_lock_shared().is_ok());
+            let file = file.ok_or_else(|| failed("the image of a volume was removed"))?;
+            self.locks.lock().insert(path.clone(), file);
+            self.tracker.known.lock().volume_use_files.insert(path.clone());
+        }
+        Ok(())
+    }
+
+    /// By label, which also finds a sandbox whose creation was interrupted.
+    async fn remove_from_runtime(&self) -> Result<(), RuntimeError> {
+        let mut labels = self.tracker.remote.record.labels();
+        labels.insert(config::POD_UID.to_owned(), uid_of(&self.tracker.dir).to_owned());
+        for sandbox in self.client().sandboxes(labels).await? {
+            self.client().remove_sandbox(&sandbox.id).await?;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl PodRuntime for Pod {
+    /// Waits while the runtime is silent. It writes no file, because `down` calls it beside a kubelet.
+    async fn follow(&self) -> Option<(State, Box<dyn StateWatch>)> {
+        loop {
+            match self.tracker.refresh().await {
+                Ok(true) => break,
+                Ok(false) => return None,
+                Err(_) => tokio::time::sleep(RETRY).await,
+            }
+        }
+        let watch: Box<dyn StateWatch> = Box::new(Watch::new(Arc::clone(&self.tracker)));
+        Some((self.tracker.state(), watch))
+    }
+
+    async fn stop_sandbox(&self, _state: &State) -> Result<(), RuntimeError> {
+        self.clean_up().await
+    }
+
+    async fn clean_up(&self) -> Result<(), RuntimeError> {
+        self.stops.lock().abort_all();
+        self.tracker.known.lock().volume_use_files.clear();
+        let sandbox = self.tracker.known.lock().sandbox.take();
+        if sandbox.is_some() {
+            self.tracker.save();
+        }
+        let removed = self.remove_from_runtime().await;
+        let dir = self.tracker.dir.clone();
+        run_blocking(move || pod_volumes::unmount_below(&[dir])).await.map_err(failed)?;
+        self.locks.lock().clear();
+        removed
+    }
+
+    async fn containers(&self) -> Result<State, RuntimeError> {
+        self.tracker.refresh().await?;
+        self.tracker.save();
+        Ok(self.tracker.state())
+    }
+
+    fn last_state(&self) -> State {
+        self.tracker.state()
+    }
+
+    async fn terminate(&self, id: &str, _spec: Option<&Container>) -> Result<(), RuntimeError> {
+        let remote = Arc::clone(&self.tracker.remote);
+        let id = self.id(id)?;
+        let mut stops = self.stops.lock();
+        while stops.try_join_next().is_some() {}
+        stops.spawn(async move {
+            // The planner asks only once.
+            while stop(&remote, &id, ENDLESS).await.is_err() {
+                tokio::time::sleep(RETRY).await;
+            }
+            remote.report_end(&id);
+        });
+        Ok(())
+    }
+
+    async fn kill(&self, id: &str) -> Result<(), RuntimeError> {
+        let id = self.id(id)?;
+        stop(&self.tracker.remote, &id, Duration::ZERO).await?;
+        self.tracker.remote.report_end(&id);
+        Ok(())
+    }
+
+    /// One that the runtime keeps shows again in a later state.
+    async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
+        self.tracker.known.lock().state.containers.remove(id);
+        let known = self.tracker.known.lock().ids.remove(id);
+        self.tracker.save();
+        if let Some(id) = known {
+            if_found(self.client().act("RemoveContainer", &id).await)?;
+        }
+        Ok(())
+    }
+
+    async fn exec_sync(
+        &self,
+        id: &str,
+        command: &[String],
+        limit: Duration,
+    ) -> Result<Output, RuntimeError> {
+        let request = ExecSyncRequest {
+            container_id: self.id(id)?,
+            cmd: command.to_vec(),
+            timeout: limit.as_secs().cast_signed(),
+        };
+        match self
+            .client()
+            .within(limit + EXEC_MARGIN)
+            .call::<ExecSyncResponse>("ExecSync", request)
+            .await
+        {
+            Ok(ExecSyncResponse { stdout, stderr, exit_code }) => {
+                let text = stdout.into_iter().chain(stderr).take(CAPTURED_MAX).collect();
+                Ok(Output { code: exit_code, text })
+            }
+            Err(error) if error.code == Code::DeadlineExceeded => {
+                Err(RuntimeError::TimedOut(limit))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn stream(&self, id: &str, client: &mut StreamSession) -> Option<End> {
+        match self.id(id) {
+            Ok(id) => session::serve(self.client(), id, client).await,
+            Err(error) => Some(End::Failed(error.to_string())),
+        }
+    }
+
+    /// An attempt that only the pod's status remembers has no id in the runtime.
+    fn container_id(&self, id: &str) -> String {
+        let digits =
+            self.tracker.id(id).unwrap_or_else(|| container_digest(uid_of(&self.tracker.dir), id));
+        format!("{}://{digits}", self.tracker.remote.record.name)
+    }
+
+    fn container_cgroup(&self, pod_cgroup: &str, id: &str) -> String {
+        let prefix = if self.tracker.remote.record.name == "cri-o" { "crio-" } else { "" };
+        format!("{pod_cgroup}/{prefix}{}", self.container_digits(id))
+    }
+
+    fn reported_layer(&self, id: &str) -> Option<ReportedLayer> {
+        let id = self.tracker.id(id)?;
+        self.tracker.remote.layers.lock().get(&id).cloned()
+    }
+
+    fn mount_namespace(&self, _state: &State) -> MountNamespace {
+        MountNamespace::Node
+    }
+
+    fn network_namespace(&self, state: &State) -> Option<OwnedFd> {
+        let namespace = network_namespace_of(state.pid).ok()?;
+        // While the runtime is silent, the pid may go to a process outside the pod.
+        linux::cgroupfs::processes(&self.tracker.sandbox()?.cgroup)
+            .contains(&state.pid)
+            .then_some(namespace)
+    }
+
+    fn recorded_address(&self) -> Option<Ipv4Addr> {
+        self.tracker.sandbox()?.address
+    }
+}
+

@@ -1,0 +1,99 @@
+//! The node's ids for pods with `hostUsers: false`. A range is recorded in its pod's directory, and
+//! is free again when the pod has ended.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use parking_lot::Mutex;
+
+use shim::user_namespace::{ID_COUNT, RECORD_FILE, recorded_root};
+use tasks::run_blocking;
+use crate::PodConfig;
+
+/// In units of [`ID_COUNT`]. Above the subordinate ids that `useradd` gives to users.
+const DEFAULT_POOL: Range<u32> = 0x4000..0x6000;
+
+/// The id of the pod's root on the node, if it has a user namespace. The first call allocates it.
+pub(crate) async fn root_of(pod: &PodConfig<'_>) -> Result<Option<u32>, String> {
+    if pod.spec.host_users != Some(false) {
+        return Ok(None);
+    }
+    let dir = pod.dir.to_owned();
+    let work = move || -> io::Result<u32> {
+        if let Some(root) = recorded_root(&dir)? {
+            return Ok(root);
+        }
+        let [users, groups] = ["/etc/subuid", "/etc/subgid"]
+            .map(|file| pool(&std::fs::read_to_string(file).unwrap_or_default()));
+        match users {
+            Some(pool) if groups.as_ref() == Some(&pool) => allocate(&dir, pool),
+            _ => Err(io::Error::other(
+                "the user kubelet needs one range, the same in /etc/subuid and /etc/subgid, whose \
+                 start and length are positive multiples of 65536",
+            )),
+        }
+    };
+    run_blocking(work).await.map(Some).map_err(|error| format!("user namespace: {error}"))
+}
+
+/// The pool by the text of `/etc/subuid`; `None` if that is invalid.
+fn pool(text: &str) -> Option<Range<u32>> {
+    let mut lines = text.lines().filter_map(|line| line.trim().strip_prefix("kubelet:"));
+    let Some(line) = lines.next() else { return Some(DEFAULT_POOL) };
+    let units = |text: &str| {
+        let ids: u32 = text.parse().ok()?;
+        (ids > 0 && ids.is_multiple_of(ID_COUNT)).then_some(ids / ID_COUNT)
+    };
+    let (start, length) = line.split_once(':')?;
+    let start = units(start)?;
+    let length = units(length)?;
+    // The highest id is not valid.
+    lines.next().is_none().then(|| start..(start + length).min(u32::MAX / ID_COUNT))
+}
+
+fn allocate(pod_dir: &Path, pool: Range<u32>) -> io::Result<u32> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
+    let mut used = BTreeSet::new();
+    for other in std::fs::read_dir(pod_dir.join(".."))? {
+        let other = other?.path();
+        if other.is_dir() {
+            used.extend(recorded_root(&other)?);
+        }
+    }
+    let free = pool.map(|unit| unit * ID_COUNT).filter(|root| !used.contains(root));
+    // At random, because the nodes of one machine do not know each other's pods.
+    let root = free.min_by_key(|_| rand::random::<u32>()).ok_or_else(|| {
+        io::Error::other(
+            "all ids are in use; give the user kubelet more in /etc/subuid and /etc/subgid",
+        )
+    })?;
+    base::file::write_atomic(&pod_dir.join(RECORD_FILE), root.to_string().as_bytes(), 0o600)?;
+    Ok(root)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pool_never_holds_the_nodes_own_users() {
+        assert_eq!(pool("me:100000:65536"), Some(DEFAULT_POOL));
+        assert_eq!(pool("kubelet:65536:131072"), Some(1..3));
+        assert_eq!(["kubelet:0:65536", "kubelet:100000:65536"].map(pool), [None, None]);
+    }
+
+    #[test]
+    fn a_range_has_one_pod_at_a_time() {
+        let pods = tempfile::tempdir().expect("a directory");
+        let take = |name: &str| {
+            std::fs::create_dir(pods.path().join(name)).expect("is made");
+            allocate(&pods.path().join(name), 1..2).ok()
+        };
+        assert_eq!([take("a"), take("b")], [Some(ID_COUNT), None]);
+        std::fs::remove_dir_all(pods.path().join("a")).expect("is removed");
+        assert_eq!(take("c"), Some(ID_COUNT));
+    }
+}

@@ -1,0 +1,202 @@
+//! Kernel counters of a cgroup (v1 or v2), a disk and a network namespace.
+
+use std::path::Path;
+
+use serde::Serialize;
+
+use crate::{cgroup, machine};
+
+/// The memory of a cgroup, by the names of the Summary API.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Memory {
+    pub usage_bytes: i64,
+    /// The usage without the page cache that the kernel can take back at once.
+    pub working_set_bytes: i64,
+    pub rss_bytes: i64,
+    page_faults: i64,
+    major_page_faults: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    available_bytes: Option<i64>,
+}
+
+/// The machine's own cgroup.
+pub const ROOT: &str = "/";
+
+/// Nanoseconds of processor time since the cgroup was made.
+pub fn cpu(group: &str) -> Option<i64> {
+    if cgroup::is_v2() {
+        return Some(
+            field(&cgroup::read(group, "cpu", "cpu.stat")?, "usage_usec").saturating_mul(1000),
+        );
+    }
+    number(group, "cpuacct", "cpuacct.usage")
+}
+
+/// How a cgroup has fared under its CPU limit.
+pub struct Throttling {
+    pub periods: i64,
+    pub throttled_periods: i64,
+    pub throttled_ns: i64,
+}
+
+/// `None` without a CPU limit, under which alone periods are counted.
+pub fn throttling(group: &str) -> Option<Throttling> {
+    let stat = cgroup::read(group, "cpu", "cpu.stat")?;
+    let of = |name| field(&stat, name);
+    Some(Throttling {
+        periods: Some(of("nr_periods")).filter(|periods| *periods > 0)?,
+        throttled_periods: of("nr_throttled"),
+        // Each version has one of the two.
+        throttled_ns: of("throttled_time") + of("throttled_usec").saturating_mul(1000),
+    })
+}
+
+pub fn memory(group: &str) -> Option<Memory> {
+    let memory = memory_in_use(group)?;
+    let limit = memory_limit(group).or_else(|| (group == ROOT).then(machine::memory));
+    let available_bytes = limit.map(|limit| (limit - memory.working_set_bytes).max(0));
+    Some(Memory { available_bytes, ..memory })
+}
+
+pub fn working_set(group: &str) -> Option<i64> {
+    Some(memory_in_use(group)?.working_set_bytes)
+}
+
+fn memory_in_use(group: &str) -> Option<Memory> {
+    let stat = cgroup::read(group, "memory", "memory.stat")?;
+    let v2 = cgroup::is_v2();
+    let of = |old: &str, new: &str| field(&stat, if v2 { new } else { old });
+    let rss_bytes = of("total_rss", "anon");
+    // The root of v2 has no file for it.
+    let usage_bytes =
+        cgroup::memory_usage(group).unwrap_or_else(|| rss_bytes + of("total_cache", "file"));
+    Some(Memory {
+        usage_bytes,
+        working_set_bytes: (usage_bytes - of("total_inactive_file", "inactive_file")).max(0),
+        rss_bytes,
+        page_faults: of("total_pgfault", "pgfault"),
+        major_page_faults: of("total_pgmajfault", "pgmajfault"),
+        available_bytes: None,
+    })
+}
+
+/// The memory of a cgroup that the kernel cannot take back. Unlike the working set, this leaves out
+/// the active page cache, which grows to any limit under a program that reads files.
+pub fn unreclaimable_memory(group: &str) -> Option<i64> {
+    let stat = cgroup::read(group, "memory", "memory.stat")?;
+    Some((cgroup::memory_usage(group)? - reclaimable(&stat, cgroup::is_v2())).max(0))
+}
+
+/// The caches in a `memory.stat`. Files in a tmpfs are in none of these counters.
+fn reclaimable(stat: &str, v2: bool) -> i64 {
+    let names: &[&str] = if v2 {
+        &["active_file", "inactive_file", "slab_reclaimable"]
+    } else {
+        &["total_active_file", "total_inactive_file"]
+    };
+    names.iter().map(|name| field(stat, name)).sum()
+}
+
+pub fn memory_limit(group: &str) -> Option<i64> {
+    let file = if cgroup::is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
+    // v1 reports "no limit" as a number near `i64::MAX`.
+    number(group, "memory", file).filter(|bytes| *bytes < 1 << 62)
+}
+
+/// Processes and threads.
+pub fn tasks(group: &str) -> Option<i64> {
+    number(group, "pids", "pids.current")
+}
+
+pub fn number(group: &str, controller: &str, file: &str) -> Option<i64> {
+    cgroup::read(group, controller, file)?.trim().parse().ok()
+}
+
+pub fn field(text: &str, name: &str) -> i64 {
+    text.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+        .unwrap_or(0)
+}
+
+/// A file system, by the names of the Summary API.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Disk {
+    pub capacity_bytes: u64,
+    pub available_bytes: u64,
+    pub used_bytes: u64,
+    pub inodes: u64,
+    pub inodes_free: u64,
+    pub inodes_used: u64,
+}
+
+impl Disk {
+    /// The file system that holds `path`.
+    pub fn of(path: &Path) -> Option<Self> {
+        let disk = base::disk::Disk::of(path).ok()?;
+        Some(Self {
+            capacity_bytes: disk.size_bytes,
+            available_bytes: disk.available_bytes,
+            used_bytes: disk.size_bytes.saturating_sub(disk.free_bytes),
+            inodes: disk.inodes,
+            inodes_free: disk.free_inodes,
+            inodes_used: disk.inodes.saturating_sub(disk.free_inodes),
+        })
+    }
+}
+
+/// A network interface.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Interface {
+    pub name: String,
+    pub receive: Traffic,
+    pub transmit: Traffic,
+}
+
+/// What has passed an interface in one direction.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Traffic {
+    pub bytes: u64,
+    pub packets: u64,
+    pub errors: u64,
+    pub dropped: u64,
+}
+
+/// The interfaces but `lo` in the network namespace of a process, which is named as in `/proc`.
+pub fn interfaces(process: &str) -> Vec<Interface> {
+    let text = std::fs::read_to_string(format!("/proc/{process}/net/dev")).unwrap_or_default();
+    text.lines().filter_map(interface).filter(|interface| interface.name != "lo").collect()
+}
+
+fn interface(line: &str) -> Option<Interface> {
+    let (name, counts) = line.trim().split_once(':')?;
+    let counts: Vec<u64> =
+        counts.split_whitespace().map_while(|count| count.parse().ok()).collect();
+    let traffic = |column: usize| {
+        let &[bytes, packets, errors, dropped] = counts.get(column..)?.first_chunk()?;
+        Some(Traffic { bytes, packets, errors, dropped })
+    };
+    Some(Interface { name: name.to_owned(), receive: traffic(0)?, transmit: traffic(8)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_page_cache_is_reclaimable_and_shared_memory_is_not() {
+        let v2 =
+            "anon 1\nfile 70\nshmem 10\ninactive_file 20\nactive_file 40\nslab_reclaimable 5\n";
+        let v1 = "active_file 1\ntotal_shmem 10\ntotal_inactive_file 20\ntotal_active_file 40\n";
+        assert_eq!([reclaimable(v2, true), reclaimable(v1, false)], [65, 60]);
+    }
+
+    #[test]
+    fn a_line_of_proc_net_dev_has_both_directions() {
+        let found = interface("  eth0: 1 2 3 4 0 0 0 0 5 6 7 8 0 0 0 0").expect("an interface");
+        assert_eq!(found.receive, Traffic { bytes: 1, packets: 2, errors: 3, dropped: 4 });
+        assert_eq!(found.transmit, Traffic { bytes: 5, packets: 6, errors: 7, dropped: 8 });
+        assert_eq!(interface(" face |bytes    packets errs drop"), None);
+    }
+}

@@ -1,0 +1,108 @@
+//! Gives a container its devices: reserves them, asks their plugin, and records the answer.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, Error};
+use k8s_openapi::api::core::v1::{Container, PodSpec};
+
+use crate::inventory::{Assignment, Request, Source, away};
+use crate::plugin::Plugin;
+use crate::{Devices, Grant, checkpoint};
+use pod_spec::oci::amount;
+use api::Quantity;
+
+impl Devices {
+    /// What a container that is about to start gets for its limits. By then that is on disk.
+    #[tasks::boxed]
+    pub async fn allocate(
+        &self,
+        uid: &str,
+        spec: &PodSpec,
+        container: &Container,
+    ) -> Result<Grant, String> {
+        let is_init = container.restart_policy.as_deref() != Some("Always")
+            && spec.containers.iter().all(|main| main.name != container.name);
+        let resources = Vec::from_iter(self.inventory.lock().resources.keys().cloned());
+        let mut grant = Grant::default();
+        for resource in &resources {
+            let limit = amount(container, "limits", resource).map_or(0, Quantity::units);
+            let Ok(count @ 1..) = usize::try_from(limit) else { continue };
+            let request =
+                Request { uid, container: &container.name, is_init, resource, count };
+            let prepared = Box::pin(self.prepare(&request)).await;
+            grant.extend(prepared.map_err(|why| format!("cannot allocate {resource}: {why:#}"))?);
+        }
+        Ok(grant)
+    }
+
+    async fn prepare(&self, request: &Request<'_>) -> anyhow::Result<Grant> {
+        let known = self.inventory.lock().assignment(request).cloned();
+        let held = match known {
+            // What a plugin has set up does not outlast a reboot.
+            Some(held) if held.boot_id.as_ref() == Some(&self.boot_id) => held,
+            _ => self.assign(request).await?,
+        };
+        self.save_pod(request.uid).await.map_err(Error::msg)?;
+        if held.needs_pre_start {
+            // Without the plugin it cannot start, so it need not pull its image yet.
+            self.plugin(request.resource)?;
+        }
+        Ok(held.grant)
+    }
+
+    async fn assign(&self, request: &Request<'_>) -> anyhow::Result<Assignment> {
+        let mut held = match self.reserve_from_files(request)? {
+            Some(held) => held,
+            None => self.ask_plugin(request).await?,
+        };
+        held.boot_id = Some(self.boot_id.clone());
+        self.inventory.lock().put(request.uid, held.clone());
+        Ok(held)
+    }
+
+    /// None if the resource is a plugin's.
+    fn reserve_from_files(&self, request: &Request<'_>) -> anyhow::Result<Option<Assignment>> {
+        let (mut inventory, kind) = (self.inventory.lock(), request.resource);
+        if inventory.resources.get(kind).is_some_and(|found| found.source != Source::Files) {
+            return Ok(None);
+        }
+        let mut held = inventory.reserve(request, &[]).map_err(Error::msg)?;
+        held.grant.cdi_names = held.ids.iter().map(|id| format!("{kind}={id}")).collect();
+        Ok(Some(held))
+    }
+
+    async fn ask_plugin(&self, request: &Request<'_>) -> anyhow::Result<Assignment> {
+        let plugin = self.plugin(request.resource)?;
+        let candidates = self.inventory.lock().candidates(request).map_err(Error::msg)?;
+        let preferred = plugin.preferred(candidates, request.count).await?;
+        let mut held = self.inventory.lock().reserve(request, &preferred).map_err(Error::msg)?;
+        held.grant = plugin.allocate(&held.ids, &self.plugin_dir).await?;
+        held.needs_pre_start = plugin.needs_pre_start();
+        Ok(held)
+    }
+
+    /// Lets plugins prepare a container's devices, just before each of its starts.
+    #[tasks::boxed]
+    pub async fn pre_start(&self, uid: &str, container: &str) -> anyhow::Result<()> {
+        let assignments = self.inventory.lock().of_pod(uid).to_vec();
+        for held in assignments {
+            if held.container == container && held.needs_pre_start {
+                let plugin = self.plugin(&held.resource)?;
+                plugin.pre_start(&held.ids).await.with_context(|| held.resource.clone())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn plugin(&self, resource: &str) -> anyhow::Result<Arc<Plugin>> {
+        self.plugins.lock().get(resource).cloned().with_context(|| away(resource))
+    }
+
+    /// Frees the devices of a pod that will run no container again.
+    pub fn release(&self, uid: &str) {
+        if self.inventory.lock().pods.remove(uid).is_some() {
+            // If the file stays, the next kubelet releases the pod again.
+            let _ = std::fs::remove_file(checkpoint::of_pod(&self.data_dir, uid));
+        }
+    }
+}

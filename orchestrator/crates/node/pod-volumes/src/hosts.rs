@@ -1,0 +1,71 @@
+//! A pod's `/etc/hosts`.
+
+use k8s_openapi::api::core::v1::{HostAlias, PodSpec};
+
+use pod_spec::hostname::Hostname;
+
+const HEADER: &str = "# Kubernetes-managed hosts file.\n\
+                      127.0.0.1\tlocalhost\n\
+                      ::1\tlocalhost ip6-localhost ip6-loopback\n\
+                      fe00::0\tip6-localnet\n\
+                      fe00::0\tip6-mcastprefix\n\
+                      fe00::1\tip6-allnodes\n\
+                      fe00::2\tip6-allrouters\n";
+const HEADER_HOST_NETWORK: &str = "# Kubernetes-managed hosts file (host network).\n";
+
+/// The file of a pod with a network of its own. `domain` is the cluster's.
+pub(crate) fn own(
+    spec: &PodSpec,
+    namespace: &str,
+    pod: &str,
+    address: &str,
+    domain: &str,
+) -> String {
+    let Hostname { short, full } = Hostname::of(spec, namespace, pod, domain);
+    let full = full.map(|full| full + "\t").unwrap_or_default();
+    format!("{HEADER}{address}\t{full}{short}\n{}", aliases(spec.host_aliases.as_deref()))
+}
+
+/// The file of a pod in the node's network: the node's own, and the pod's aliases.
+pub(crate) fn of_node(spec: &PodSpec, node: &str) -> String {
+    format!("{HEADER_HOST_NETWORK}{node}{}", aliases(spec.host_aliases.as_deref()))
+}
+
+fn aliases(aliases: Option<&[HostAlias]>) -> String {
+    let Some(aliases) = aliases.filter(|aliases| !aliases.is_empty()) else {
+        return String::new();
+    };
+    let lines = aliases.iter().map(|alias| {
+        let names = alias.hostnames.as_deref().unwrap_or_default().join("\t");
+        format!("{}\t{names}\n", alias.ip)
+    });
+    format!("\n# Entries added by HostAliases.\n{}", lines.collect::<String>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn hosts_name_the_pod_and_its_aliases() {
+        let spec: PodSpec = serde_json::from_value(json!({
+            "containers": [], "subdomain": "db",
+            "hostAliases": [{"ip": "192.0.2.7", "hostnames": ["a", "b"]}],
+        }))
+        .expect("a spec");
+        let text = own(&spec, "n", "db-0", "10.0.0.2", "cluster.local");
+        let last = "10.0.0.2\tdb-0.db.n.svc.cluster.local\tdb-0\n\n\
+                    # Entries added by HostAliases.\n192.0.2.7\ta\tb\n";
+        assert!(text.ends_with(last), "{text}");
+        let node = of_node(&spec, "192.0.2.1\tnode\n");
+        assert_eq!(
+            node,
+            "# Kubernetes-managed hosts file (host network).\n192.0.2.1\tnode\n\n\
+             # Entries added by HostAliases.\n192.0.2.7\ta\tb\n"
+        );
+        assert!(!own(&PodSpec::default(), "n", "p", "10.0.0.2", "c").contains("HostAliases"));
+        let renamed = PodSpec { hostname_override: Some("a.b".into()), ..spec };
+        assert!(own(&renamed, "n", "a.b", "10.0.0.2", "c").contains("10.0.0.2\ta.b\n"));
+    }
+}

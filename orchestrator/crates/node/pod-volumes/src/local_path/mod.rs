@@ -1,0 +1,156 @@
+//! The node's half of the local-path provisioner: its volumes, each one entry of `storage/`.
+//!
+//! A volume is a directory, or an [`image`] if its size is enforced. [`carry_out`] makes and removes
+//! them for the controller, and a removed one waits in the [`trash`]. Everything here blocks.
+//!
+//! A PersistentVolume's path cannot be changed, but the data directory can be moved. So a volume is
+//! known by the last part of its path ([`locate`]).
+
+mod image;
+mod loop_device;
+#[cfg(test)]
+mod tests;
+pub mod trash;
+
+use std::fs::{self, File, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+
+pub(crate) use self::trash::{make_room, undelete};
+use self::image::Image;
+pub use self::image::unmount_all;
+pub(crate) use self::image::MOUNTS;
+use self::trash::Trash;
+use controller_runtime::local_path::{ROOT, directory_name, Action, Order};
+
+/// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.
+pub fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {
+    let present = data_dir.join(ROOT).join(directory_name(volume, recorded)?);
+    // What is only at the recorded place belongs to another cluster, or to another provisioner.
+    (present.exists() || !recorded.exists()).then_some(present)
+}
+
+/// Carries out the controller's order for the PersistentVolume `volume`.
+pub fn carry_out(data_dir: &Path, volume: &str, order: &Order) -> io::Result<()> {
+    let path = locate(data_dir, volume, &order.path)
+        .ok_or_else(|| io::Error::other("it is not in this node's data directory"))?;
+    let name = name_of(&path).unwrap_or_default();
+    let trash = Trash(data_dir);
+    match (order.action, &order.from_trash, &order.to_trash) {
+        (Action::Make, from_trash, _) => {
+            match from_trash {
+                Some(uid) => trash.take(uid, name, order.size.is_some())?,
+                None if order.exists => {}
+                None => drop(make(data_dir, name, order.size)?),
+            }
+            order.size.map_or(Ok(()), |bytes| Image::new(data_dir, name).grow(bytes))
+        }
+        (Action::Discard, Some(uid), _) => trash.put_back(uid, name, trash::now()),
+        (Action::Discard, None, _) => remove_if_empty(data_dir, name),
+        (Action::Remove, _, Some(claim)) => trash.put(name, Some(claim), trash::now()),
+        (Action::Remove, _, None) => remove(data_dir, name),
+    }
+}
+
+/// No pod writes meanwhile: the volume never had a PersistentVolume.
+fn remove_if_empty(data_dir: &Path, name: &str) -> io::Result<()> {
+    if exists(data_dir, name) && open(data_dir, name)?.read_dir()?.next().is_some() {
+        return Ok(());
+    }
+    remove(data_dir, name)
+}
+
+/// Makes a volume unless it exists, and returns the folder with its files. With a `size` it holds
+/// at most so many bytes.
+pub(crate) fn make(data_dir: &Path, name: &str, size: Option<u64>) -> io::Result<PathBuf> {
+    let path = place(data_dir, name)?;
+    base::file::create_dir_synced(&data_dir.join(ROOT), 0o755)?;
+    let Some(bytes) = size else { return make_directory(&path).map(|()| path) };
+    // An older kubelet makes an empty directory for any order.
+    let _ = fs::remove_dir(&path);
+    let image = Image::new(data_dir, name);
+    image.create(bytes)?;
+    image.mount()
+}
+
+/// The folder with the files of a volume, which is mounted if it is an image.
+pub(crate) fn open(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
+    let path = place(data_dir, name)?;
+    if path.metadata()?.is_file() { Image::new(data_dir, name).mount() } else { Ok(path) }
+}
+
+/// The folder that a pod gets for the volume at `present`. An image that could not grow to its
+/// `capacity` while it was in use may do so now.
+pub(crate) fn open_for_pod(
+    data_dir: &Path,
+    present: PathBuf,
+    capacity: u64,
+) -> io::Result<PathBuf> {
+    let Some(name) = name_of(&present).filter(|_| present.is_file()) else { return Ok(present) };
+    let image = Image::new(data_dir, name);
+    // The order for its growth reports a failure, and the pod can run without it.
+    let _ = image.grow(capacity);
+    image.mount().map_err(at(&present))
+}
+
+/// For a copy into the image of a claim of `size` bytes. Returns whether it has more room now.
+pub(crate) fn enlarge_if_full(data_dir: &Path, name: &str, size: u64) -> io::Result<bool> {
+    Image::new(data_dir, plain(name)?).enlarge_if_full(size)
+}
+
+/// Whether this node has the volume.
+pub(crate) fn exists(data_dir: &Path, name: &str) -> bool {
+    place(data_dir, name).is_ok_and(|path| path.exists())
+}
+
+/// Deletes a volume for good, if it exists.
+pub(crate) fn remove(data_dir: &Path, name: &str) -> io::Result<()> {
+    let path = place(data_dir, name)?;
+    if path.is_dir() {
+        return ignore_missing(fs::remove_dir_all(&path));
+    }
+    // A crash while an image was made leaves only its mount.
+    Image::new(data_dir, name).unmount_and(|| ignore_missing(fs::remove_file(&path)))
+}
+
+/// Moves a volume out of `storage/`.
+fn move_out(data_dir: &Path, name: &str, target: &Path) -> io::Result<()> {
+    let path = place(data_dir, name)?;
+    let rename = || fs::rename(&path, target);
+    if path.is_file() { Image::new(data_dir, name).unmount_and(rename) } else { rename() }?;
+    base::file::sync_parent(target)?;
+    base::file::sync_parent(&path)
+}
+
+fn place(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
+    Ok(data_dir.join(ROOT).join(plain(name)?))
+}
+
+/// Refuses a name that leads out of its folder. Those with a leading dot are the kubelet's own.
+fn plain(name: &str) -> io::Result<&str> {
+    if name.is_empty() || name.starts_with('.') || name.contains('/') {
+        return Err(io::Error::new(ErrorKind::InvalidInput, format!("{name:?} names no volume")));
+    }
+    Ok(name)
+}
+
+pub fn name_of(path: &Path) -> Option<&str> {
+    path.file_name()?.to_str()
+}
+
+/// Makes the top folder of a volume, in which a pod of any user can write.
+fn make_directory(path: &Path) -> io::Result<()> {
+    base::file::create_dir_synced(path, 0o755)?;
+    fs::set_permissions(path, Permissions::from_mode(0o777))?;
+    File::open(path)?.sync_all()?;
+    base::file::sync_parent(path)
+}
+
+fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
