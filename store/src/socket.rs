@@ -242,7 +242,10 @@ fn bind_address(address: SocketAddr, config: &ListenConfig) -> io::Result<TcpLis
 fn bind_unix(path: &Path) -> io::Result<Listener> {
     match std::fs::symlink_metadata(path) {
         Ok(meta) if !meta.file_type().is_socket() => {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "a file is in the way: the path exists and is not a socket"));
+            return Err(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                "a file is in the way: the path exists and is not a socket",
+            ));
         }
         Ok(_) if std::os::unix::net::UnixStream::connect(path).is_ok() => {
             return Err(io::Error::from(io::ErrorKind::AddrInUse));

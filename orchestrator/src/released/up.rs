@@ -90,7 +90,7 @@ pub mod local {
 /// `orchestrator node`.
 pub mod members {
     pub use flags::MemberFlags as MemberOptions;
-    pub use members::{Command, Remove, run};
+    pub use admin::members::{Command, Remove, run};
 }
 
 /// `--expose-metrics`.
@@ -142,7 +142,7 @@ pub mod secrets_encrypt {
 /// `orchestrator snapshot` and `cluster-reset`.
 pub mod snapshot {
     pub use flags::SnapshotFlags as SnapshotOptions;
-    pub use snapshot::{Command, Ls, Reset, Restore, Save, run};
+    pub use admin::backup::{Command, Ls, Reset, Restore, Save, run};
 }
 
 /// `orchestrator status`.
@@ -152,5 +152,5 @@ pub mod status {
 
 /// `orchestrator token`.
 pub mod token {
-    pub use members::token::{Command, run};
+    pub use admin::members::token::{Command, run};
 }

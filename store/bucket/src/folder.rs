@@ -12,8 +12,8 @@ use jiff::Timestamp;
 
 use crate::Listed;
 use crate::encryption::Passphrase;
-use base::file::Replacement;
 use base::disk::Disk;
+use base::file::Replacement;
 
 /// How the name of a file begins while it is written.
 pub const TEMPORARY_PREFIX: &str = ".orchestrator-snapshot-";

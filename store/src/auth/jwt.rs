@@ -87,14 +87,17 @@ impl Jwt {
         let method = options.get("sign-method").map_or("", String::as_str);
         let algorithm = match method {
             "ES512" => {
-                return Err(bad("sign-method ES512 is not supported; ES384 is the strongest".into()));
+                return Err(bad(
+                    "sign-method ES512 is not supported; ES384 is the strongest".into()
+                ));
             }
             method => Algorithm::from_str(method)
                 .map_err(|_| bad(format!("sign-method {method:?} is unknown")))?,
         };
         let ttl = match options.get("ttl") {
             None => TTL_DEFAULT,
-            Some(text) => duration::parse(text).ok_or_else(|| bad(format!("ttl {text:?} is not a duration")))?,
+            Some(text) => duration::parse(text)
+                .ok_or_else(|| bad(format!("ttl {text:?} is not a duration")))?,
         };
         let file = |name: &str| options.get(name).filter(|path| !path.is_empty()).map(read);
         let private = file("priv-key").transpose()?;

@@ -85,7 +85,10 @@ pub(super) async fn read(timeline: &Location, epoch: u64) -> Result<Option<Claim
     let Some(file) = super::get(timeline, &path).await? else { return Ok(None) };
     match serde_json::from_slice::<Claim>(&file) {
         Ok(claim) if claim.epoch == epoch => Ok(Some(claim)),
-        _ => Err(Error::damaged(&timeline.url(&path), "the writer's claim is malformed, or is for another epoch")),
+        _ => Err(Error::damaged(
+            &timeline.url(&path),
+            "the writer's claim is malformed, or is for another epoch",
+        )),
     }
 }
 

@@ -3,8 +3,8 @@
 //! The first record is the file's own path, so a file that was copied to another place or renamed
 //! is refused like a damaged one.
 
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 use bytes::{Buf as _, Bytes};
 use jiff::Timestamp;
 use zstd::zstd_safe::{CParameter, get_frame_content_size};
@@ -125,7 +125,10 @@ pub(super) async fn read_changes(
     let records = read(timeline, segment, file).await?;
     let changes: Option<Vec<Change>> = records.into_iter().map(change).collect();
     changes.filter(|changes| changes.last().is_some_and(|last| last.at == end)).ok_or_else(|| {
-        Error::damaged(&timeline.url(&segment.path(file)), "its changes are malformed, or do not end at the entry in its name")
+        Error::damaged(
+            &timeline.url(&segment.path(file)),
+            "its changes are malformed, or do not end at the entry in its name",
+        )
     })
 }
 

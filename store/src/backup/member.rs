@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::blocking::run_blocking;
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use base::blocking::run_blocking;
 
 use super::monitor::Activity;
 use super::records::{Record as _, Report, Settings, Tenure, Token};

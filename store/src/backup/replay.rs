@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
@@ -168,7 +168,8 @@ impl Replay<'_> {
         for (number, end) in wanted {
             let changes = files.next().await.expect("one file for each name")?;
             let url = timeline.url(&name.path(FileName::Changes { number, end }));
-            store = run_blocking(move || store.apply(&changes, target, &url).map(|()| store)).await?;
+            store =
+                run_blocking(move || store.apply(&changes, target, &url).map(|()| store)).await?;
             *good = store.at;
             self.report(|| format!("replayed up to {good}"));
         }
@@ -207,7 +208,8 @@ impl Rebuilt {
                 }
             }
             if !is_unknown && self.at != *at {
-                let reason = format!("replaying it ends at revision {} in place of {at}", self.at.revision);
+                let reason =
+                    format!("replaying it ends at revision {} in place of {at}", self.at.revision);
                 return Err(Error::damaged(url, reason));
             }
         }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 use tokio::time::Instant;
 
 use super::claim::Superseded;
@@ -127,7 +127,11 @@ impl Bump {
             Self::AtLeast(least) => least.max(highest.saturating_add(1)),
             Self::By(amount) => restored.saturating_add_unsigned(amount),
         };
-        let too_high = || Error::Target(format!("revision {restored} cannot be bumped beyond the largest possible revision"));
+        let too_high = || {
+            Error::Target(format!(
+                "revision {restored} cannot be bumped beyond the largest possible revision"
+            ))
+        };
         Some(revision).filter(|revision| *revision <= REVISION_MAX).ok_or_else(too_high)
     }
 }

@@ -6,8 +6,8 @@
 //! | is older | starts again from a snapshot, after a gap |
 //! | is not of its history, as after a data directory was rolled back | begins a new timeline |
 
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 
 use super::buffer::Relation;
 use super::catalog::{Catalog, Snapshot};
@@ -66,7 +66,8 @@ pub(super) async fn find(
     // The entries between the backup's end and the buffer may still be in the log.
     let log = member.monitor.log.clone();
     let base = member.monitor.buffer().base(now());
-    let mut logged = run_blocking(move || read_log(&log, end.entry, base)).await.unwrap_or_default();
+    let mut logged =
+        run_blocking(move || read_log(&log, end.entry, base)).await.unwrap_or_default();
     cursor.recovered = logged.split_off(logged.partition_point(|it| it.at.entry <= end.entry));
     if logged
         .pop()

@@ -9,16 +9,16 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use base::backoff::Backoff;
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 use tokio::time::timeout;
 
+use super::Error;
 use super::catalog::{Catalog, Snapshot};
 use super::listing::{self, Extent};
 use super::monitor::Activity;
 use super::names::{FileName, SegmentName};
 use super::writer::Writer;
-use super::Error;
 
 /// The longest time between two passes. Each lists the whole timeline.
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);

@@ -3,12 +3,12 @@
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
+use base::blocking::run_blocking;
 use futures_util::FutureExt as _;
 use jiff::SignedDuration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use base::blocking::run_blocking;
 
 use super::monitor::Activity;
 use super::{Error, Member, now, writer};

@@ -6,8 +6,8 @@
 
 use std::convert::Infallible;
 
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 
 use super::claim::{self, Claim, SUPERSEDED_MAX, Superseded};
 use super::fence::{self, Fence};

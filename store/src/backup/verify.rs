@@ -6,8 +6,8 @@
 
 use std::path::Path;
 
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use base::backoff::Backoff;
-use bucket::Location;
 use base::blocking::run_blocking;
+use bucket::Location;
 use bytes::Bytes;
 use jiff::Timestamp;
 use tokio::sync::oneshot::{self, error::TryRecvError};

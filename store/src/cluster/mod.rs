@@ -105,6 +105,8 @@ pub(crate) async fn step_down(raft: &raft::Handle) {
     }
     match tokio::time::timeout(STEP_DOWN_DEADLINE, raft.transfer_leadership(None)).await {
         Ok(Ok(())) => tracing::info!("transferred the leadership to another member"),
-        Ok(Err(_)) | Err(_) => tracing::warn!("cannot transfer the leadership; the other members will elect a leader"),
+        Ok(Err(_)) | Err(_) => {
+            tracing::warn!("cannot transfer the leadership; the other members will elect a leader")
+        }
     }
 }

@@ -118,7 +118,9 @@ fn outputs(options: &RawOptions) -> Result<Vec<LogOutput>, ConfigError> {
         return Err(invalid("multi logoutput for \"default\" is not supported yet"));
     }
     if names.len() > 1 && names.iter().any(|name| name == JOURNAL) {
-        return Err(invalid(format!("--log-outputs: {JOURNAL} cannot be combined with other outputs")));
+        return Err(invalid(format!(
+            "--log-outputs: {JOURNAL} cannot be combined with other outputs"
+        )));
     }
     let mut outputs = Vec::new();
     for name in names {

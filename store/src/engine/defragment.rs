@@ -234,9 +234,9 @@ impl Copy<'_> {
             let from = read.open_table(CUR)?;
             let mut to = write.open_table(CUR)?;
             for key in keys {
-                let row = from
-                    .get(&key[..])?
-                    .ok_or_else(|| Fault::Damaged("a key in the history has no current version".into()))?;
+                let row = from.get(&key[..])?.ok_or_else(|| {
+                    Fault::Damaged("a key in the history has no current version".into())
+                })?;
                 to.insert(&key[..], row.value())?;
                 self.step()?;
             }
@@ -331,7 +331,8 @@ impl Copy<'_> {
         let versions = (from.open_table(HIST)?.len()?, to.open_table(HIST)?.len()?);
         let keys = (from.open_table(CUR)?.len()?, to.open_table(CUR)?.len()?);
         if versions.0 != versions.1 || keys.0 != keys.1 {
-            let text = format!("row counts differ (original, copy): versions {versions:?}, keys {keys:?}");
+            let text =
+                format!("row counts differ (original, copy): versions {versions:?}, keys {keys:?}");
             return Err(Fault::Damaged(text));
         }
         Ok(())

@@ -74,7 +74,9 @@ fn read(storage: Storage) -> Result<Inspection, Fault> {
         })?;
         match same {
             Some(true) => {}
-            Some(false) => return Err(wrong("a key's newest version differs from its history", meta.at.main)),
+            Some(false) => {
+                return Err(wrong("a key's newest version differs from its history", meta.at.main));
+            }
             None => return Err(wrong("the history lacks a newest version", meta.at.main)),
         }
         if !meta.is_tombstone() {

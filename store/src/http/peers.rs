@@ -36,8 +36,7 @@ fn probing() -> String {
 }
 
 fn refuse_etcd(request: &Parts) -> Response<Body> {
-    const TEXT: &str =
-        "an etcd member was refused: etcd and this store cannot be in one cluster";
+    const TEXT: &str = "an etcd member was refused: etcd and this store cannot be in one cluster";
     let from = request.headers.get("X-Server-From").and_then(|from| from.to_str().ok());
     tracing::error!(from, "{TEXT}");
     refuse(412, format!("{TEXT}\n"))

@@ -195,10 +195,16 @@ impl<S: Source> Image<S> {
         let header = Header::decode(&bytes);
         let last = id.checked_add(u64::from(header.overflow));
         if header.id != id {
-            return Err(ReadError::Damaged { page: id, what: "its header has the id of another page" });
+            return Err(ReadError::Damaged {
+                page: id,
+                what: "its header has the id of another page",
+            });
         }
         if last.is_none_or(|last| last >= self.meta.high_water) {
-            return Err(ReadError::Damaged { page: id, what: "its overflow pages reach beyond the last page" });
+            return Err(ReadError::Damaged {
+                page: id,
+                what: "its overflow pages reach beyond the last page",
+            });
         }
         Ok(header)
     }
@@ -217,7 +223,10 @@ impl<S: Source> Image<S> {
         };
         let length = usize::try_from(size * pages).unwrap_or(usize::MAX);
         if length > max {
-            return Err(ReadError::Damaged { page: id, what: "it exceeds the size limit of a page" });
+            return Err(ReadError::Damaged {
+                page: id,
+                what: "it exceeds the size limit of a page",
+            });
         }
         let mut bytes = vec![0; length];
         self.source.fill(id * size, &mut bytes)?;
@@ -358,12 +367,16 @@ struct Elements<'a> {
 
 impl<'a> Elements<'a> {
     fn new(page: u64, bytes: &'a [u8]) -> Result<Self, ReadError> {
-        let header: &[u8; HEADER] =
-            bytes.first_chunk().ok_or(ReadError::Damaged { page, what: "it is shorter than a page header" })?;
+        let header: &[u8; HEADER] = bytes
+            .first_chunk()
+            .ok_or(ReadError::Damaged { page, what: "it is shorter than a page header" })?;
         let header = Header::decode(header);
         let count = usize::from(header.count);
         if HEADER + count * ELEMENT > bytes.len() {
-            return Err(ReadError::Damaged { page, what: "its element headers do not fit into the page" });
+            return Err(ReadError::Damaged {
+                page,
+                what: "its element headers do not fit into the page",
+            });
         }
         let elements = Self { page, bytes, is_leaf: header.flags == page::LEAF, count };
         // Elements that shared their bytes could make gigabytes of a small file.
@@ -371,7 +384,10 @@ impl<'a> Elements<'a> {
         let held: u64 =
             sizes.map(|element| u64::from(element.key) + u64::from(element.value)).sum();
         if held > (bytes.len() - HEADER - count * ELEMENT) as u64 {
-            return Err(ReadError::Damaged { page, what: "its keys and values do not fit into the page" });
+            return Err(ReadError::Damaged {
+                page,
+                what: "its keys and values do not fit into the page",
+            });
         }
         Ok(elements)
     }
@@ -434,7 +450,9 @@ impl<S: Source, E: From<ReadError>> Walk<'_, S, E> {
             return self.leaf(&elements, depth);
         }
         if elements.count == 0 {
-            return Err(ReadError::Damaged { page: id, what: "a branch page has no children" }.into());
+            return Err(
+                ReadError::Damaged { page: id, what: "a branch page has no children" }.into()
+            );
         }
         for nth in 0..elements.count {
             let (element, key, _) = elements.get(nth)?;
@@ -475,7 +493,9 @@ impl<S: Source, E: From<ReadError>> Walk<'_, S, E> {
         }
         let elements = Elements::new(page, inline)?;
         if !elements.is_leaf {
-            return Err(ReadError::Damaged { page, what: "an inline bucket is not a leaf page" }.into());
+            return Err(
+                ReadError::Damaged { page, what: "an inline bucket is not a leaf page" }.into()
+            );
         }
         elements.check_order(Bounds::default())?;
         self.leaf(&elements, depth)

@@ -23,9 +23,12 @@ pub(super) fn render(page: &mut Page, member: &Member) {
     by.numbers("active_peers", Kind::Gauge, "1 if the peer is reachable.", |stats| {
         stats.active.load(Relaxed).into()
     });
-    by.numbers("disconnected_peers_total", Kind::Counter, "Times the connection to the peer was lost.", |stats| {
-        stats.disconnects.load(Relaxed)
-    });
+    by.numbers(
+        "disconnected_peers_total",
+        Kind::Counter,
+        "Times the connection to the peer was lost.",
+        |stats| stats.disconnects.load(Relaxed),
+    );
 
     (by.local, by.label) = (None, "To");
     by.numbers("peer_sent_bytes_total", Kind::Counter, "Bytes sent to the peer.", |stats| {
@@ -34,13 +37,20 @@ pub(super) fn render(page: &mut Page, member: &Member) {
     by.numbers("peer_sent_failures_total", Kind::Counter, "Failed calls to the peer.", |stats| {
         stats.sent_failures.load(Relaxed)
     });
-    by.times("peer_round_trip_time_seconds", "Round-trip time of each probe of the peer.", |stats| &stats.round_trips);
+    by.times(
+        "peer_round_trip_time_seconds",
+        "Round-trip time of each probe of the peer.",
+        |stats| &stats.round_trips,
+    );
     by.snapshots("send", |stats| &stats.snapshots_sent);
 
     by.label = "From";
-    by.numbers("peer_received_bytes_total", Kind::Counter, "Bytes received from the peer.", |stats| {
-        stats.received_bytes.load(Relaxed)
-    });
+    by.numbers(
+        "peer_received_bytes_total",
+        Kind::Counter,
+        "Bytes received from the peer.",
+        |stats| stats.received_bytes.load(Relaxed),
+    );
     by.snapshots("receive", |stats| &stats.snapshots_received);
 }
 
@@ -76,12 +86,17 @@ impl ByPeer<'_> {
         self.numbers(&name("success"), Kind::Counter, "Snapshots installed.", |stats| {
             of(stats).durations.count()
         });
-        self.numbers(&name("failures"), Kind::Counter, "Snapshot transfers that failed.", |stats| {
-            of(stats).failures.load(Relaxed)
-        });
+        self.numbers(
+            &name("failures"),
+            Kind::Counter,
+            "Snapshot transfers that failed.",
+            |stats| of(stats).failures.load(Relaxed),
+        );
         self.numbers(&name("inflights_total"), Kind::Gauge, "Snapshots under way.", |stats| {
             of(stats).in_flight.load(Relaxed)
         });
-        self.times(&name("total_duration_seconds"), "Time of each snapshot transfer.", |stats| &of(stats).durations);
+        self.times(&name("total_duration_seconds"), "Time of each snapshot transfer.", |stats| {
+            &of(stats).durations
+        });
     }
 }

@@ -130,9 +130,17 @@ pub(super) fn raft(page: &mut Page, member: &Member) {
     let name = "etcd_server_proposals_failed_total";
     page.counter(name, "Proposals that failed.", counts.proposals_failed.load(Relaxed));
     let name = "etcd_server_read_indexes_failed_total";
-    page.counter(name, "ReadIndex requests of linearizable reads that failed.", counts.reads_failed.load(Relaxed));
+    page.counter(
+        name,
+        "ReadIndex requests of linearizable reads that failed.",
+        counts.reads_failed.load(Relaxed),
+    );
     let name = "etcd_server_slow_read_indexes_total";
-    page.counter(name, "ReadIndex requests that were not answered in time.", counts.reads_late.load(Relaxed));
+    page.counter(
+        name,
+        "ReadIndex requests that were not answered in time.",
+        counts.reads_late.load(Relaxed),
+    );
     let name = "etcd_network_known_peers";
     page.family(name, Kind::Gauge, "1 for each member that this one knows.");
     let id = format!("{me:x}");

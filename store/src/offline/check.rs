@@ -49,7 +49,9 @@ impl Verify {
         if checked.applied != checked.written {
             let versions = checked.in_runs;
             let last = entry(checked.applied);
-            print::line(&format!("not yet merged into the database: {versions} versions, log entry {last}"))?;
+            print::line(&format!(
+                "not yet merged into the database: {versions} versions, log entry {last}"
+            ))?;
         }
         raft::describe(checked.raft.clone())?;
         self.log(context, &checked, &mut problems)?;

@@ -73,8 +73,10 @@ impl Repair {
             )?;
         }
         if !self.cut {
-            return Err(Failure::new("nothing was changed; `--cut` truncates the log at the damage, with the loss \
-             shown above"));
+            return Err(Failure::new(
+                "nothing was changed; `--cut` truncates the log at the damage, with the loss \
+             shown above",
+            ));
         }
         let copy = keep_copy(&self.dir.wal())?;
         print::line(&format!("the log as it was is in {}", copy.display()))?;

@@ -42,8 +42,7 @@ impl DataDir {
         }
         let dir = self.data_dir.display();
         if self.data_dir.join("member/snap/db").exists() {
-            let text =
-                format!("{dir} is an etcd data directory: `store import {dir}` converts it");
+            let text = format!("{dir} is an etcd data directory: `store import {dir}` converts it");
             return Err(Failure::new(text));
         }
         Err(Failure::new(format!("{dir} holds no data of a store (no {})", self.db().display())))

@@ -288,7 +288,11 @@ impl<S: StateMachine, P: Peers> Forwarder<S, P> {
             if let Ok(Some(read)) = self.peers.read_index_in_term(&to, term).await {
                 let is_applied = super::reads::applied(&self.raft, read.index).await.is_ok();
                 let is_still_leader = is_applied && self.progress.leadership().term == term;
-                return if is_still_leader { ProposeResult::Abandoned } else { ProposeResult::MaybeAppended };
+                return if is_still_leader {
+                    ProposeResult::Abandoned
+                } else {
+                    ProposeResult::MaybeAppended
+                };
             }
         }
     }

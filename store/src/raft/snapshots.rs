@@ -189,7 +189,8 @@ impl<I: Incoming> SnapshotReceiver<I> {
             let mut state = self.lock();
             let is_last = state.number == number;
             let current = state.incoming.take_if(|_| is_last);
-            let (mut incoming, _) = current.ok_or("a newer snapshot transfer has replaced this one")?;
+            let (mut incoming, _) =
+                current.ok_or("a newer snapshot transfer has replaced this one")?;
             let taken = incoming.take(chunk);
             if taken.is_ok() && incoming.is_complete() {
                 drop(state);

@@ -266,7 +266,8 @@ fn is_serializable(txn: &Txn) -> bool {
 
 /// Whether a transaction is only a batch of gets, and so is sure to be short.
 fn reads_single_keys(txn: &Txn) -> bool {
-    let is_get = |step: &Op| matches!(step, Op::Range(get) if matches!(get.range, KeyRange::Key(_)));
+    let is_get =
+        |step: &Op| matches!(step, Op::Range(get) if matches!(get.range, KeyRange::Key(_)));
     let is_short = i64::try_from(txn.success.len()).is_ok_and(|rows| rows <= CHEAP_READ_ROWS_MAX);
     txn.compares.is_empty() && is_short && txn.success.iter().all(is_get)
 }

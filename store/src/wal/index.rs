@@ -106,9 +106,7 @@ impl Index {
     /// state so far.
     fn checkpoint(&mut self, state: &State) -> Result<(), String> {
         if self.segments.len() > 1 && self.state != *state {
-            return Err(
-                "the segment's initial state does not match the previous segment".into()
-            );
+            return Err("the segment's initial state does not match the previous segment".into());
         }
         self.state = *state;
         Ok(())

@@ -249,7 +249,9 @@ impl Log {
         for record in records {
             // Start a new segment if the record does not fit, unless this one is still empty.
             let mut offset = self.tip.position + self.buffer.len() as u64;
-            if offset + record.span() as u64 > self.config.segment_bytes && offset > empty_segment_end {
+            if offset + record.span() as u64 > self.config.segment_bytes
+                && offset > empty_segment_end
+            {
                 self.flush()?;
                 self.roll()?;
                 offset = self.tip.position;
@@ -527,7 +529,9 @@ pub(super) fn read_segment(
 
     let reason = match &end.tail {
         Tail::Damaged { reason } => Some(reason.clone()),
-        _ if !has_checkpoint => Some("the checkpoint that opens the segment is unreadable".to_owned()),
+        _ if !has_checkpoint => {
+            Some("the checkpoint that opens the segment is unreadable".to_owned())
+        }
         _ if next.is_some_and(|next| next.link != end.crc) => {
             Some("the next segment does not continue here".to_owned())
         }

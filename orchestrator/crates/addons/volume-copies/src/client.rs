@@ -113,7 +113,12 @@ impl Nodes {
     /// As [`Self::exists`], but the node first takes a missing directory of this claim back from
     /// its trash.
     #[tasks::boxed]
-    pub(crate) async fn undelete(&self, node: &str, directory: &str, claim_uid: &str) -> Result<bool> {
+    pub(crate) async fn undelete(
+        &self,
+        node: &str,
+        directory: &str,
+        claim_uid: &str,
+    ) -> Result<bool> {
         Ok(self.connect(node).await?.undelete(directory, claim_uid).await?.exists)
     }
 

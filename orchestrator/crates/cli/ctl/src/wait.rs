@@ -11,9 +11,9 @@ use user_client::{Client, Error, Options};
 
 use crate::change::{Printer, Selected, Selection, fetch, for_each};
 use crate::flags::{DryRun, WAIT_MAX, duration};
-use api::jsonpath::Path;
 use crate::print::{plain, text};
 use crate::watch::Watch;
+use api::jsonpath::Path;
 
 const TIMED_OUT: &str = "timed out waiting for the condition";
 /// Between two looks for objects that do not exist yet.

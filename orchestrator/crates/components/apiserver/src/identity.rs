@@ -11,11 +11,11 @@
 use std::sync::Arc;
 
 use base::signatures::x509_v1::Version1;
+use rustls::RootCertStore;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::RootCertStore;
 use sha2::{Digest as _, Sha256};
 use x509_parser::time::ASN1Time;
 
@@ -86,7 +86,11 @@ impl Authenticator {
         let is_trusted = match Version1::read(own) {
             Some(old) => ASN1Time::from_timestamp(now.as_secs().cast_signed())
                 .is_ok_and(|now| old.verify(&self.bundle, self.algorithms, now).is_ok()),
-            None => self.ca.verify_client_cert(own, intermediates, now).inspect_err(log_validity).is_ok(),
+            None => self
+                .ca
+                .verify_client_cert(own, intermediates, now)
+                .inspect_err(log_validity)
+                .is_ok(),
         };
         if !is_trusted {
             return PublicKey::of_certificate(own)

@@ -251,8 +251,11 @@ async fn update(
     // A body mostly repeats the stored object, and the repeated parts need no parsing.
     let is_like_stored = subresource != Subresource::Scale
         && body::media_type(&request.headers) == "application/json";
-    let known =
-        if is_like_stored { server.registry.decode_update(kind, &key, &request.body) } else { None };
+    let known = if is_like_stored {
+        server.registry.decode_update(kind, &key, &request.body)
+    } else {
+        None
+    };
     let object = match known {
         Some(object) => checked(kind, &request, &options, subresource, object, Vec::new())?,
         None => object(kind, &request, &options, subresource)?,

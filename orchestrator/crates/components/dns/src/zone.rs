@@ -284,7 +284,11 @@ impl Zone {
             _ => {}
         }
 
-        if answers.is_empty() && !aliased { Lookup::NoData } else { Lookup::Records(answers, extra) }
+        if answers.is_empty() && !aliased {
+            Lookup::NoData
+        } else {
+            Lookup::Records(answers, extra)
+        }
     }
 
     /// SRV records of equal weight, and the addresses of the names in them.
@@ -455,8 +459,11 @@ fn targets(
                 TargetFilter::All | TargetFilter::Port { .. } => objects.slices(namespace, name),
             };
             let of_slice = |slice: &Arc<EndpointSlice>| {
-                let cluster =
-                    if import.is_some() { slice.meta.labels.get(SOURCE_CLUSTER_LABEL) } else { None };
+                let cluster = if import.is_some() {
+                    slice.meta.labels.get(SOURCE_CLUSTER_LABEL)
+                } else {
+                    None
+                };
                 endpoints(slice, target_filter, cluster.map(String::as_str), &host)
             };
             slices.iter().flat_map(of_slice).collect()

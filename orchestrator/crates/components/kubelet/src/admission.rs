@@ -11,13 +11,13 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use super::eviction::Pressure;
-use pod_spec::huge_pages;
 use super::pod::static_pod::is_critical;
-use pod_spec::storage::EVICTED;
-use pod_spec::sysctls::{self, SysctlPattern};
 use api::resources::{self, PodResources, QosClass, ResourceList, scalar};
 use api::{Object, Quantity};
 use controller_runtime::view::{Pod, Taint, Toleration, View as _};
+use pod_spec::huge_pages;
+use pod_spec::storage::EVICTED;
+use pod_spec::sysctls::{self, SysctlPattern};
 
 /// Why a pod is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,19 +1,19 @@
 //! The kubelet's configuration, and the part of it that each library gets.
 
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::{PodSpec, SeccompProfile};
 
-use pod_spec::limits::{NO_PIDS_LIMIT, PodLimits};
-use pod_spec::sysctls::SysctlPattern;
-use crate::{CredentialStatus, Dns, NodeOptions, Rotated, ServerTls, ShutdownGracePeriods};
 use crate::eviction::{Policy, Signal};
+use crate::{CredentialStatus, Dns, NodeOptions, Rotated, ServerTls, ShutdownGracePeriods};
 use base::disk::Disk;
 use controller_runtime::view::{Service, ServicePort};
 use images::Sources;
 use pod_network::NetworkConfig;
+use pod_spec::limits::{NO_PIDS_LIMIT, PodLimits};
+use pod_spec::sysctls::SysctlPattern;
 use pod_volumes::copies::{self, FreeSpace};
 
 /// How the kubelet is started.
@@ -84,15 +84,32 @@ impl Config {
     }
 
     pub(crate) fn for_runtime(&self) -> container_runtime::Config {
-        container_runtime::Config { endpoint: self.pods.container_runtime_endpoint.clone(), data_dir: self.data_dir.clone(), log_dir: self.log_dir.clone(), cgroup_root: self.cgroup_root.clone(), program: self.program.clone(), disable_cpu_cfs_quota: self.pods.disable_cpu_cfs_quota, log_rotation: self.pods.log_rotation, image_gc: self.pods.image_gc }
+        container_runtime::Config {
+            endpoint: self.pods.container_runtime_endpoint.clone(),
+            data_dir: self.data_dir.clone(),
+            log_dir: self.log_dir.clone(),
+            cgroup_root: self.cgroup_root.clone(),
+            program: self.program.clone(),
+            disable_cpu_cfs_quota: self.pods.disable_cpu_cfs_quota,
+            log_rotation: self.pods.log_rotation,
+            image_gc: self.pods.image_gc,
+        }
     }
 
     pub(crate) fn for_devices(&self) -> pod_devices::Config {
-        pod_devices::Config { data_dir: self.data_dir.clone(), cdi_spec_dirs: self.pods.cdi_spec_dirs.clone(), disable_cdi_resources: self.pods.disable_cdi_resources }
+        pod_devices::Config {
+            data_dir: self.data_dir.clone(),
+            cdi_spec_dirs: self.pods.cdi_spec_dirs.clone(),
+            disable_cdi_resources: self.pods.disable_cdi_resources,
+        }
     }
 
     pub(crate) fn for_volumes(&self) -> pod_volumes::Config {
-        pod_volumes::Config { node_name: self.node_name.clone(), data_dir: self.data_dir.clone(), token_keys: self.token_keys.clone() }
+        pod_volumes::Config {
+            node_name: self.node_name.clone(),
+            data_dir: self.data_dir.clone(),
+            token_keys: self.token_keys.clone(),
+        }
     }
 
     /// A copy of a volume must cause no eviction, and must leave a master's store its reserve.
@@ -108,11 +125,23 @@ impl Config {
             }
         };
 
-        copies::Config { data_dir: self.data_dir.clone(), cgroup_root: self.cgroup_root.clone(), program: self.program.clone(), keep_free: Box::new(keep_free) }
+        copies::Config {
+            data_dir: self.data_dir.clone(),
+            cgroup_root: self.cgroup_root.clone(),
+            program: self.program.clone(),
+            keep_free: Box::new(keep_free),
+        }
     }
 
     pub(crate) fn for_stats(&self, image_dir: PathBuf) -> pod_stats::Config {
-        pod_stats::Config { node_ip: self.node_ip, node_name: self.node_name.clone(), data_dir: self.data_dir.clone(), log_dir: self.log_dir.clone(), cgroup_root: self.cgroup_root.clone(), image_dir }
+        pod_stats::Config {
+            node_ip: self.node_ip,
+            node_name: self.node_name.clone(),
+            data_dir: self.data_dir.clone(),
+            log_dir: self.log_dir.clone(),
+            cgroup_root: self.cgroup_root.clone(),
+            image_dir,
+        }
     }
 }
 

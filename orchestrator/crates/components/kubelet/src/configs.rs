@@ -21,13 +21,13 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use pod_spec::env::PodContext;
-use pod_spec::references::Reference;
 use api::kinds::{CONFIG_MAP, SECRET};
 use api::{Key, Status};
 use controller_runtime::Backend;
 use controller_runtime::backend::{Record, Scope};
 use controller_runtime::reflector::Reflector;
+use pod_spec::env::PodContext;
+use pod_spec::references::Reference;
 
 /// Unused entries are pruned at this many entries, and whenever their number has doubled.
 const PRUNE_AT: usize = 64;

@@ -48,27 +48,27 @@ use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+pub use config::{Config, PodOptions, RouteUsage};
 pub use kept_logs::ACCESS_LOG_DIR;
 pub use node::NodeOptions;
+pub use own_metrics::CredentialStatus;
 pub use pod_spec::sysctls::SysctlPattern;
+pub use pod_volumes::Dns;
 pub use rotated::Rotated;
 pub use server::ServerTls;
-pub use config::{Config, PodOptions, RouteUsage};
 pub use shim::LogRotation;
 pub use shutdown::ShutdownGracePeriods;
-pub use own_metrics::CredentialStatus;
 pub use teardown::{RunningPods, TeardownConfig, teardown, teardown_keeping_history};
-pub use pod_volumes::Dns;
 
-use controller_runtime::{node_pods, Context};
+use controller_runtime::{Context, node_pods};
 use images::ImageError;
 use pod_network::NetworkError;
+use pod_stats::usage::Usage;
+use pod_stats::{Stats, usage};
+use pod_volumes::copies::NodePods as _;
+use pod_volumes::local_path::trash;
 use pod_workers::PodWorkers;
 use server::Server;
-use pod_volumes::local_path::trash;
-use pod_volumes::copies::NodePods as _;
-use pod_stats::{usage, Stats};
-use pod_stats::usage::Usage;
 use shared::Shared;
 
 /// Capacity of the queue of pod changes.
@@ -147,7 +147,8 @@ pub async fn run(
     let measured = shared.config.for_stats(shared.runtime.images().folder());
     let usage = Arc::new(Usage::load(measured.clone()));
     let stats = Stats::new(measured, shared.node.running.clone(), Arc::clone(&shared.volumes));
-    let server = Server::new(Arc::clone(&shared), stats, Arc::clone(&usage)).map_err(KubeletError::Tls)?;
+    let server =
+        Server::new(Arc::clone(&shared), stats, Arc::clone(&usage)).map_err(KubeletError::Tls)?;
     let port = listener.local_addr().map_or(10250, |address| address.port());
 
     let (sender, changes) = mpsc::channel(CHANGES);

@@ -10,11 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use pod_volumes::local_path::trash::{self, Trash, FirstSeen};
-use pod_volumes::local_path::{name_of, carry_out};
 use crate::Shared;
 use crate::eviction::{Policy, Signal};
-use node_host::counters::Disk;
 use api::kinds::NODE;
 use api::lifecycle::Subresource;
 use api::{Key, Object, Status};
@@ -22,6 +19,9 @@ use controller_runtime::local_path::trash::{DeletedClaim, retention, retiring, s
 use controller_runtime::local_path::{Order, ROOT, ROOT_ANNOTATION};
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
+use node_host::counters::Disk;
+use pod_volumes::local_path::trash::{self, FirstSeen, Trash};
+use pod_volumes::local_path::{carry_out, name_of};
 use tasks::run_blocking;
 
 /// Between two looks at the disk, while the trash holds something.

@@ -153,7 +153,8 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
 
 /// Why the node is not ready, if so.
 fn not_ready(shared: &Shared) -> Option<String> {
-    let shutdown = shared.node.shutting_down.is_cancelled().then(|| "node is shutting down".to_owned());
+    let shutdown =
+        shared.node.shutting_down.is_cancelled().then(|| "node is shutting down".to_owned());
     shutdown.or_else(|| shared.runtime.problem().borrow().clone())
 }
 
@@ -244,7 +245,11 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         Ok(())
     };
     let key = Key::cluster(name);
-    shared.backend().modify(&shared.cluster.actor, &NODE, &key, Subresource::Status, update).await.map(drop)
+    shared
+        .backend()
+        .modify(&shared.cluster.actor, &NODE, &key, Subresource::Status, update)
+        .await
+        .map(drop)
 }
 
 fn report_features(node: &mut Object, features: &container_runtime::Features) {

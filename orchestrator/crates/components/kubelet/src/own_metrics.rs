@@ -9,13 +9,13 @@ use jiff::Timestamp;
 
 use crate::Shared;
 use crate::eviction::Signal;
-use pod_spec::storage::LIMIT_SIGNALS;
-use pod_stats::PodView;
 use api::x509;
 use metrics::{
     Checks, Counter, CounterVec, DEFAULT_BUCKETS, GaugeVec, Histogram, HistogramVec, Page,
     exponential_buckets,
 };
+use pod_spec::storage::LIMIT_SIGNALS;
+use pod_stats::PodView;
 use shim::ContainerPhase;
 
 const POD_START_BUCKETS: [f64; 25] = [

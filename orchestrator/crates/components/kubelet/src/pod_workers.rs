@@ -12,11 +12,11 @@ use crate::pod::static_pod::is_static;
 use crate::static_pods::StaticPods;
 use crate::worker::{self, PodUpdate, Worker, WorkerExit};
 use crate::{Shared, ShutdownHandle, admission};
-use container_runtime::apparmor;
 use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
 use api::resources::{PodResources, ResourceList};
 use api::{Key, Object};
+use container_runtime::apparmor;
 use controller_runtime::node_pods::Change;
 
 /// The pods of this node, one worker each.

@@ -10,15 +10,15 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::Notify;
 
-use pod_spec::container::{exit_status, latest_attempt};
 use super::probes::{ProbeResult, ProbeType};
-use container_runtime::PodRuntime;
 use api::kinds::POD;
 use api::{Key, Object};
-use shim::{ContainerPhase, State, Output};
+use async_trait::async_trait;
+use container_runtime::PodRuntime;
+use pod_spec::container::{exit_status, latest_attempt};
 use pod_stats::{PodSource, PodView};
 use pod_volumes::copies::NodePods;
-use async_trait::async_trait;
+use shim::{ContainerPhase, Output, State};
 
 /// All pods of the node.
 #[derive(Debug, Default)]
@@ -249,7 +249,13 @@ impl NodePods for Running {
         Self::live_uids(self)
     }
 
-    async fn exec(&self, pod: &Key, container: &str, command: &[String], timeout: Duration) -> Option<Result<Output, String>> {
+    async fn exec(
+        &self,
+        pod: &Key,
+        container: &str,
+        command: &[String],
+        timeout: Duration,
+    ) -> Option<Result<Output, String>> {
         let (runtime, id) = self.container(pod, container)?;
         Some(runtime.exec_sync(&id, command, timeout).await.map_err(|error| error.to_string()))
     }

@@ -23,11 +23,11 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use rustls::pki_types::pem::PemObject;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio_rustls::server::TlsStream;
@@ -41,14 +41,14 @@ use streams::connections::{Limiter, Slot};
 use streams::shares::{OWNER_HEADER, Owner, Pool};
 use streams::upgrade::{Upgrade, UpgradeSlot};
 
-use pod_logs::reader::{LogReader, LogReaders};
-use pod_logs::reader::entries::Query;
+use super::scrapers::Scrapers;
+use super::{Shared, kept_logs, node, own_metrics, scrapers};
 use container_runtime::port_forward::{self, Pod};
-use super::{scrapers, own_metrics, Shared, kept_logs, node};
+use container_runtime::streaming::{self, StreamOptions};
+use pod_logs::reader::entries::Query;
+use pod_logs::reader::{LogReader, LogReaders};
 use pod_stats::Stats;
 use pod_stats::usage::{self, Usage};
-use container_runtime::streaming::{self, StreamOptions};
-use super::scrapers::Scrapers;
 use pod_volumes::copies;
 
 /// A client that does not finish the handshake within this long is dropped.
@@ -135,7 +135,11 @@ pub(super) struct Server {
 
 impl Server {
     /// Checks the certificates.
-    pub(super) fn new(shared: Arc<Shared>, stats: Stats, usage: Arc<Usage>) -> Result<Self, String> {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        stats: Stats,
+        usage: Arc<Usage>,
+    ) -> Result<Self, String> {
         let rotations = shared.config.rotated.tls.subscribe();
         let security = Mutex::new((Some(Security::new(&shared.config.current_tls())?), rotations));
         let what = format!(
@@ -143,7 +147,15 @@ impl Server {
             shared.config.node_name
         );
         let streams = Pool::new(STREAMS_MAX, what);
-        Ok(Self { shared, stats, usage, scrapers: Scrapers::default(), streams, log_readers: Arc::default(), security })
+        Ok(Self {
+            shared,
+            stats,
+            usage,
+            scrapers: Scrapers::default(),
+            streams,
+            log_readers: Arc::default(),
+            security,
+        })
     }
 
     /// Made anew after a rotation, so no session is resumed with a certificate that was rotated out.
@@ -263,7 +275,9 @@ impl Server {
         let Some(subresources) = scrapers::subresources(request.uri().path()) else {
             return text(StatusCode::FORBIDDEN, "Forbidden: only the apiserver is admitted");
         };
-        match scrapers::authorize(&self.scrapers, &self.shared, request.headers(), subresources).await {
+        match scrapers::authorize(&self.scrapers, &self.shared, request.headers(), subresources)
+            .await
+        {
             Ok(()) => {
                 slot.promote();
                 self.handle(request).await

@@ -88,11 +88,13 @@ impl Cluster {
 impl Shared {
     /// Opens everything that can fail before the first pod.
     pub(crate) async fn open(context: Context, config: Config) -> Result<Self, KubeletError> {
-        let failed_at = |path, why: String| KubeletError::Directory { path, source: io::Error::other(why) };
+        let failed_at =
+            |path, why: String| KubeletError::Directory { path, source: io::Error::other(why) };
         if !cgroup::is_mounted() {
             return Err(KubeletError::NoCgroups);
         }
-        preflight::prepare(&config.data_dir).map_err(|finding| failed_at(finding.path.clone(), finding.to_string()))?;
+        preflight::prepare(&config.data_dir)
+            .map_err(|finding| failed_at(finding.path.clone(), finding.to_string()))?;
         make_directories(&config)?;
 
         // Before anything slow, since it thaws the pods that an earlier kubelet has left frozen.
@@ -104,16 +106,38 @@ impl Shared {
         let record = config.data_dir.join("kubelet/addresses.json");
         let network = Arc::new(Network::open(config.network.clone(), &record).await?);
         let store = tasks::join_blocking(store).await?;
-        let own_images = Arc::new(Images::new(store, config.data_dir.clone(), config.images.clone(), config.masters.clone()));
+        let own_images = Arc::new(Images::new(
+            store,
+            config.data_dir.clone(),
+            config.images.clone(),
+            config.masters.clone(),
+        ));
 
         let devices = Devices::open(config.for_devices()).await;
-        let runtime = container_runtime::open(config.for_runtime(), Arc::clone(&own_images), Arc::clone(&network), Arc::clone(&devices));
+        let runtime = container_runtime::open(
+            config.for_runtime(),
+            Arc::clone(&own_images),
+            Arc::clone(&network),
+            Arc::clone(&devices),
+        );
         let runtime = runtime.await.map_err(|error| failed_at(error.path, error.message))?;
         let volumes = Arc::new(Volumes::open(config.for_volumes(), Arc::clone(&devices)));
 
         let cluster = Cluster::new(context, &config.node_name);
         let logs = KeptLogs::new(&cluster.context, &config);
-        Ok(Self { config, cluster, node, metrics: Metrics::default(), runtime, own_images, network, devices, volumes, copies, logs })
+        Ok(Self {
+            config,
+            cluster,
+            node,
+            metrics: Metrics::default(),
+            runtime,
+            own_images,
+            network,
+            devices,
+            volumes,
+            copies,
+            logs,
+        })
     }
 
     pub(crate) fn backend(&self) -> &Backend {

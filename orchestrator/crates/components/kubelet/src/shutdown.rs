@@ -12,9 +12,9 @@ use tokio::time::timeout;
 use crate::pod::static_pod::is_critical;
 use crate::pod_workers::PodWorkers;
 use crate::teardown::RunningPods;
-use node_host::paths::uids;
 use crate::{Shared, ShutdownHandle};
 use api::Key;
+use node_host::paths::uids;
 
 /// How long a shutdown waits for the write of a status, the Node's or a pod's.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,14 +7,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pod_devices::DEVICES_FILE;
-use container_runtime::{cri, apparmor};
-use container_runtime::builtin::kill_shim;
 use super::worker::{HISTORY_FILES, RunningPod, links_dir, remove_links};
-use node_host::{cgroup, shims};
-use node_host::paths::uids;
+use container_runtime::builtin::kill_shim;
+use container_runtime::{apparmor, cri};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use node_host::paths::uids;
+use node_host::{cgroup, shims};
+use pod_devices::DEVICES_FILE;
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -49,11 +49,7 @@ pub(super) enum Action {
     BindVolumes(String, Vec<Binding>),
     /// Nominates the pod for a node, and evicts the victims. Without victims, the pod waits for
     /// those of its last preemption.
-    Preempt {
-        node: String,
-        victims: Vec<Arc<Pod>>,
-        why: PendingReason,
-    },
+    Preempt { node: String, victims: Vec<Arc<Pod>>, why: PendingReason },
     /// Reports with this message that the pod cannot be scheduled.
     ReportFailure(String, PendingReason),
     /// The pod goes on waiting, and there is nothing new to report.

@@ -19,8 +19,8 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use pod_spec::oci::is_privileged;
 use api::Object;
+use pod_spec::oci::is_privileged;
 
 const SECURITY_FS: &str = "/sys/kernel/security/apparmor";
 const NOT_ENABLED: &str = "Cannot enforce AppArmor: AppArmor is not enabled on the host";

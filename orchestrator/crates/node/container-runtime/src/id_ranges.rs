@@ -8,9 +8,9 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
+use crate::PodConfig;
 use shim::user_namespace::{ID_COUNT, RECORD_FILE, recorded_root};
 use tasks::run_blocking;
-use crate::PodConfig;
 
 /// In units of [`ID_COUNT`]. Above the subordinate ids that `useradd` gives to users.
 const DEFAULT_POOL: Range<u32> = 0x4000..0x6000;

@@ -38,20 +38,20 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use tokio::sync::watch;
 use tonic::async_trait;
 
-use pod_devices::{Grant, Devices};
+use self::streaming::StreamSession;
+use api::{Object, Status};
+use futures_util::future::BoxFuture;
+use images::{Image, Login, Reference};
+use node_host::disk_usage::DiskUsage;
+use node_host::machine;
+use pod_devices::{Devices, Grant};
+use pod_network::Network;
 use pod_spec::env::ConfigError;
 use pod_spec::limits::containers;
 use pod_spec::oci::Host;
-use node_host::disk_usage::DiskUsage;
-use node_host::machine;
-use self::streaming::StreamSession;
 use pod_volumes::{Mount, MountNamespace};
-use images::{Image, Login, Reference};
-use pod_network::Network;
 use shim::{Output, State};
 use streams::channels::End;
-use futures_util::future::BoxFuture;
-use api::{Object, Status};
 
 /// Which runtime a node has, and how that runs containers.
 pub struct Config {
@@ -122,7 +122,11 @@ pub struct Features {
 pub trait PodLauncher: Send + Sync {
     /// Makes the pod's namespaces and volumes in memory, and connects it. Returns its address,
     /// unless it is in the node's network.
-    async fn run_sandbox(&self, pod: &PodConfig<'_>, handler: HandlerLookup<'_>) -> Result<Option<Ipv4Addr>, String>;
+    async fn run_sandbox(
+        &self,
+        pod: &PodConfig<'_>,
+        handler: HandlerLookup<'_>,
+    ) -> Result<Option<Ipv4Addr>, String>;
 
     /// Takes over a sandbox that an earlier kubelet has made.
     async fn adopt(&self, pod: &PodConfig<'_>, state: &State) -> Adopted;

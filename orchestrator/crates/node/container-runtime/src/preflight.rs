@@ -1,13 +1,13 @@
 //! What this machine lacks to run containers, and how to mend it.
 
-use std::{fmt, io};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
+use base::disk::Disk;
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
-use base::disk::Disk;
 
 use crate::apparmor;
 use pod_volumes::namespace::in_private_namespace;

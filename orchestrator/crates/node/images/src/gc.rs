@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tokio_util::sync::CancellationToken;
 use base::disk::Disk;
+use tokio_util::sync::CancellationToken;
 
 use super::error::{ImageError, at};
 use super::store::{Image, ImageStore};

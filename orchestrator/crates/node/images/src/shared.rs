@@ -19,8 +19,8 @@ use http::StatusCode;
 use http_body_util::BodyExt as _;
 use tokio::time::{Instant, timeout};
 
-use object_model::image_name::Reference;
 use base::disk::Disk;
+use object_model::image_name::Reference;
 
 use super::content::{SHARED, hex};
 use super::registry::{MasterResponse, Masters};

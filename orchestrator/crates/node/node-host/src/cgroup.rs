@@ -8,13 +8,16 @@ use std::io;
 
 use parking_lot::Mutex;
 
-pub use linux::cgroupfs::{child_names, is_mounted, is_v2, keep_from_swap, kill_all, oom_kills, processes, remove, create_for_container, memory_usage, read};
+pub use linux::cgroupfs::{
+    child_names, create_for_container, is_mounted, is_v2, keep_from_swap, kill_all, memory_usage,
+    oom_kills, processes, read, remove,
+};
 use linux::cgroupfs::{exists, file, set};
 
+use pod_spec::container::container_digest;
 use pod_spec::huge_pages;
 use pod_spec::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, shares, weight};
 use pod_spec::oci::{CPU_PERIOD_US, Qos};
-use pod_spec::container::container_digest;
 
 /// The root cgroup of every kubelet with the cgroupfs driver, and of ours before its root was named
 /// after the data directory. A cgroup below it is ours only if it bears the uid of one of our pods.

@@ -6,10 +6,10 @@ use std::sync::LazyLock;
 
 use base::disk::Disk;
 
-use pod_spec::oci::{Host, CAPABILITIES};
-use pod_spec::huge_pages::{PREFIX as HUGE_PAGES, page_size};
 use crate::cgroup;
 use api::quantity::{Format, Quantity};
+use pod_spec::huge_pages::{PREFIX as HUGE_PAGES, page_size};
+use pod_spec::oci::{CAPABILITIES, Host};
 
 const HUGE_PAGE_POOLS: &str = "/sys/kernel/mm/hugepages";
 
@@ -82,10 +82,7 @@ pub fn huge_page_sizes() -> &'static [i64] {
         if !linux::cgroupfs::has_controller("hugetlb") {
             return Vec::new();
         }
-        huge_pages()
-            .iter()
-            .filter_map(|(name, _)| page_size(name))
-            .collect()
+        huge_pages().iter().filter_map(|(name, _)| page_size(name)).collect()
     });
     &SIZES
 }

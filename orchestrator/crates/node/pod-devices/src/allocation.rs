@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use crate::inventory::{Assignment, Request, Source, away};
 use crate::plugin::Plugin;
 use crate::{Devices, Grant, checkpoint};
-use pod_spec::oci::amount;
 use api::Quantity;
+use pod_spec::oci::amount;
 
 impl Devices {
     /// What a container that is about to start gets for its limits. By then that is on disk.
@@ -27,8 +27,7 @@ impl Devices {
         for resource in &resources {
             let limit = amount(container, "limits", resource).map_or(0, Quantity::units);
             let Ok(count @ 1..) = usize::try_from(limit) else { continue };
-            let request =
-                Request { uid, container: &container.name, is_init, resource, count };
+            let request = Request { uid, container: &container.name, is_init, resource, count };
             let prepared = Box::pin(self.prepare(&request)).await;
             grant.extend(prepared.map_err(|why| format!("cannot allocate {resource}: {why:#}"))?);
         }

@@ -41,10 +41,10 @@ pub use self::edits::{DeviceMount, DeviceNode, Edits, Grant, Located};
 use self::inventory::Inventory;
 pub use self::nodes::locate;
 use self::plugin::Plugin;
-use node_host::{grpc, paths};
-use api::{Quantity, Object};
 use api::resources::ResourceList;
 use api::validate::error::text;
+use api::{Object, Quantity};
+use node_host::{grpc, paths};
 use tasks::run_blocking;
 
 // As pods see them.
@@ -208,11 +208,15 @@ async fn follow_files(devices: &Devices, warn: &Warn<'_>) {
 pub async fn serve(devices: &Arc<Devices>, pods: ListPods, warn: &Warn<'_>) {
     let for_plugins: grpc::Handler = {
         let devices = Arc::clone(devices);
-        Arc::new(move |method: &str, message: Bytes| registration::answer(&devices, method, message))
+        Arc::new(move |method: &str, message: Bytes| {
+            registration::answer(&devices, method, message)
+        })
     };
     let for_exporters: grpc::Handler = {
         let devices = Arc::clone(devices);
-        Arc::new(move |method: &str, message: Bytes| pod_resources::answer(&devices, pods(), method, message))
+        Arc::new(move |method: &str, message: Bytes| {
+            pod_resources::answer(&devices, pods(), method, message)
+        })
     };
 
     tokio::join!(

@@ -1,6 +1,6 @@
 //! The calls of one device plugin.
 
-use std::path::{PathBuf, Path};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -11,7 +11,11 @@ use tokio::time::Instant;
 
 use crate::edits::{DeviceMount, DeviceNode, Grant};
 use crate::inventory::{Candidates, Device, DeviceList};
-use crate::messages::{AllocateResponse, ContainerAllocateResponse, ContainerPreferredAllocationRequest, DeviceIdLists, DeviceIds, DevicePluginOptions, ListAndWatchResponse, PreferredAllocationRequest};
+use crate::messages::{
+    AllocateResponse, ContainerAllocateResponse, ContainerPreferredAllocationRequest,
+    DeviceIdLists, DeviceIds, DevicePluginOptions, ListAndWatchResponse,
+    PreferredAllocationRequest,
+};
 use node_host::{grpc, paths};
 
 const SERVICE: &str = "/v1beta1.DevicePlugin";
@@ -96,7 +100,11 @@ impl Plugin {
         Ok(answer.containers.into_iter().next().unwrap_or_default().ids)
     }
 
-    pub(crate) async fn allocate(&self, ids: &[String], plugin_dir: &Path) -> anyhow::Result<Grant> {
+    pub(crate) async fn allocate(
+        &self,
+        ids: &[String],
+        plugin_dir: &Path,
+    ) -> anyhow::Result<Grant> {
         let request = DeviceIdLists { containers: vec![DeviceIds { ids: ids.to_vec() }] };
         let answer: AllocateResponse = self.call("Allocate", request).await?;
         let answer =

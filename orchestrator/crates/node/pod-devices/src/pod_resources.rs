@@ -6,14 +6,22 @@ use bytes::Bytes;
 use prost::Message as _;
 use tonic::Status;
 
-use crate::inventory::Inventory;
-use crate::messages::{AllocatableResourcesResponse, ContainerDevices, ContainerResources, GetPodResourcesRequest, ListPodResourcesResponse, NumaNode, PodResources, TopologyInfo};
 use crate::Devices;
+use crate::inventory::Inventory;
+use crate::messages::{
+    AllocatableResourcesResponse, ContainerDevices, ContainerResources, GetPodResourcesRequest,
+    ListPodResourcesResponse, NumaNode, PodResources, TopologyInfo,
+};
 use api::Object;
 use api::kinds::POD;
 use api::validate::error::text;
 
-pub(crate) fn answer(devices: &Devices, mut pods: Vec<Arc<Object>>, method: &str, message: Bytes) -> Result<Vec<u8>, Status> {
+pub(crate) fn answer(
+    devices: &Devices,
+    mut pods: Vec<Arc<Object>>,
+    method: &str,
+    message: Bytes,
+) -> Result<Vec<u8>, Status> {
     pods.retain(|pod| POD.scheme().terminal_phase(pod).is_none());
     let inventory = devices.inventory.lock();
     match method.strip_prefix("/v1.PodResourcesLister/") {

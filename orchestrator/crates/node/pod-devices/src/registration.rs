@@ -30,10 +30,9 @@ pub(crate) fn answer(devices: &Devices, method: &str, message: Bytes) -> Result<
             "the endpoint {endpoint:?} is not in {PLUGIN_FOLDER}"
         )));
     }
-    let socket = paths::on_node(&devices.plugin_dir, PLUGIN_FOLDER).join(endpoint.trim_start_matches('/'));
-    devices
-        .register(&resource_name, &[version], socket)
-        .map_err(Status::invalid_argument)?;
+    let socket =
+        paths::on_node(&devices.plugin_dir, PLUGIN_FOLDER).join(endpoint.trim_start_matches('/'));
+    devices.register(&resource_name, &[version], socket).map_err(Status::invalid_argument)?;
     Ok(Vec::new())
 }
 
@@ -69,7 +68,8 @@ pub(crate) async fn follow_all(devices: &Devices, warn: &Warn<'_>) {
     loop {
         let registered = std::mem::take(&mut *devices.registered.lock());
         for (name, socket) in registered {
-            followers.insert(name.clone(), follow(devices, warn, name, socket).boxed().into_stream());
+            followers
+                .insert(name.clone(), follow(devices, warn, name, socket).boxed().into_stream());
         }
         tokio::select! {
             () = devices.has_registered.notified() => {}

@@ -156,7 +156,9 @@ impl Network {
         };
         if has_other_pods {
             let remedy = "run `orchestrator down` before --no-network is added or removed";
-            return Err(kernel("this node is still set up for another network")(std::io::Error::other(remedy)));
+            return Err(kernel("this node is still set up for another network")(
+                std::io::Error::other(remedy),
+            ));
         }
 
         let cni = config.cni.clone().map(|cni| Cni::open(cni, config.pod_cidr, &folder));

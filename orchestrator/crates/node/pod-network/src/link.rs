@@ -244,7 +244,8 @@ pub(super) async fn remove_bridge(bridge: &str, uids: &[String]) -> Result<(), N
         if others.is_empty() {
             return delete(&handle, index, bridge).await;
         }
-        let others = format!("pods of another cluster still use it, with the links {}", others.join(", "));
+        let others =
+            format!("pods of another cluster still use it, with the links {}", others.join(", "));
         Err(kernel(bridge)(io::Error::new(io::ErrorKind::ResourceBusy, others)))
     })
     .await

@@ -41,7 +41,8 @@ impl Installation {
         let installed = self.installed_pods_dir();
 
         let install = || {
-            if let Some(other) = installed.as_ref().filter(|dir| **dir != self.pods_dir && dir.exists())
+            if let Some(other) =
+                installed.as_ref().filter(|dir| **dir != self.pods_dir && dir.exists())
             {
                 let other = other.display();
                 let why = format!("the runtime has the pods of {other}; take that node down first");

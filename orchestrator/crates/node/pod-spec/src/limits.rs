@@ -62,10 +62,7 @@ impl PodLimits {
 
 /// The container with the pod's limit for each resource that it does not limit itself. Programs
 /// size their heaps and thread pools by their own cgroup, and cannot see the pod's.
-pub fn with_pod_limits(
-    container: &Container,
-    pod: Option<&ResourceRequirements>,
-) -> Container {
+pub fn with_pod_limits(container: &Container, pod: Option<&ResourceRequirements>) -> Container {
     let mut limited = container.clone();
     for (name, limit) in pod.and_then(|pod| pod.limits.as_ref()).into_iter().flatten() {
         // Zero is no limit on CPU and memory, but is one on huge pages.

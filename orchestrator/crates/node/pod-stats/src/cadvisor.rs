@@ -8,12 +8,12 @@ use nix::sys::stat::{major, minor};
 
 use metrics::Page;
 
-use node_host::counters::{self, Disk, Interface, ROOT, Throttling, Traffic, field};
 use crate::layers::Sizes;
 use crate::{Pod, Sample};
-use node_host::{disk_usage, cgroup, machine};
-use pod_spec::limits::{SHARES_MAX, SHARES_MIN};
+use node_host::counters::{self, Disk, Interface, ROOT, Throttling, Traffic, field};
+use node_host::{cgroup, disk_usage, machine};
 use pod_spec::container::container_digest;
+use pod_spec::limits::{SHARES_MAX, SHARES_MIN};
 
 /// Names and help, in the order of the fields of [`Traffic`].
 const RECEIVE: [[&str; 2]; 4] = [

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-use pod_spec::storage::{self, Usage};
 use container_runtime::{PodRuntime, ReportedLayer};
-use shim::State;
 use node_host::disk_usage::{DiskUsage, device, usage};
+use pod_spec::storage::{self, Usage};
+use shim::State;
 
 /// The directories that count for one container or one volume.
 type PathsByName = BTreeMap<String, Vec<PathBuf>>;

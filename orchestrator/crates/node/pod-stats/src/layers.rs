@@ -1,9 +1,9 @@
 //! The sizes of the containers' writable layers, for scrapes, which cannot wait for a long walk.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use std::path::Path;
 
 use parking_lot::Mutex;
 use tasks::run_blocking;

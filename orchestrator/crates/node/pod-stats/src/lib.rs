@@ -12,23 +12,23 @@ mod render;
 pub mod usage;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use node_host::{cgroup, counters};
-use container_runtime::PodRuntime;
 use api::Object;
 use api::resources::PodResources;
+use async_trait::async_trait;
+use container_runtime::PodRuntime;
+use node_host::{cgroup, counters};
+use pod_volumes::Volumes;
 use shim::{ContainerPhase, State};
 use tasks::run_blocking;
-use async_trait::async_trait;
-use pod_volumes::Volumes;
 
 /// A sample is reused for this long.
 const FRESH: Duration = Duration::from_secs(5);
@@ -107,7 +107,14 @@ struct Pod {
 
 impl Stats {
     pub fn new(config: Config, pods: Arc<dyn PodSource>, volumes: Arc<Volumes>) -> Self {
-        Self { config: Arc::new(config), pods, volumes, last: Mutex::default(), walk: Arc::default(), layers: layers::Layers::default() }
+        Self {
+            config: Arc::new(config),
+            pods,
+            volumes,
+            last: Mutex::default(),
+            walk: Arc::default(),
+            layers: layers::Layers::default(),
+        }
     }
 
     /// The Summary API. Without `full` it reports CPU and memory only.
@@ -133,7 +140,9 @@ impl Stats {
         };
         let claims = claims.into_iter().map(|(claim, disk)| (claim.meta.key(), disk)).collect();
         let walk = if full { Some(Arc::clone(&self.walk).lock_owned().await) } else { None };
-        let render = move || render::summary(&sample, &config, &volumes, &claims, walk.is_some()).to_string();
+        let render = move || {
+            render::summary(&sample, &config, &volumes, &claims, walk.is_some()).to_string()
+        };
         run_blocking(render).await
     }
 

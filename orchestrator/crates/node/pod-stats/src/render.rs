@@ -6,13 +6,13 @@ use std::path::Path;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use node_host::counters::{self, Disk, Interface, ROOT};
-use crate::{files, Pod, Sample, Config};
-use node_host::disk_usage::{self, DiskUsage};
-use node_host::{available, cgroup, paths};
+use crate::{Config, Pod, Sample, files};
 use api::validate::error::text;
 use api::{Key, time};
 use base::prometheus::{Kind, write_family, write_sample};
+use node_host::counters::{self, Disk, Interface, ROOT};
+use node_host::disk_usage::{self, DiskUsage};
+use node_host::{available, cgroup, paths};
 use pod_volumes::meters::VolumeMetrics;
 
 pub(crate) fn summary(

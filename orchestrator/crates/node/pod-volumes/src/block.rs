@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeDevice};
 
 use crate::VolumeError;
 use crate::volume_mount::{absolute, is_read_only};
-use pod_devices::DeviceNode;
 use api::Object;
 use api::validate::error::list;
+use pod_devices::DeviceNode;
 
 /// The `hostPath` type that takes the place of such a claim.
 pub(crate) const BLOCK_DEVICE: &str = "BlockDevice";
@@ -23,10 +23,7 @@ pub(crate) fn check_mode(pod: &Object, volume: &str, is_block: bool) -> Result<(
 }
 
 /// A container's `volumeDevices`. In `spec` the claims have their paths on the node.
-pub fn device_nodes(
-    spec: &PodSpec,
-    container: &Container,
-) -> Result<Vec<DeviceNode>, VolumeError> {
+pub fn device_nodes(spec: &PodSpec, container: &Container) -> Result<Vec<DeviceNode>, VolumeError> {
     let node = |device: &VolumeDevice| {
         let volume = spec.volumes.iter().flatten().find(|volume| volume.name == device.name)?;
         let is_claim = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();

@@ -50,32 +50,32 @@ mod volume_mount;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 use std::sync::Arc;
+use std::time::Instant;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Volume};
 use nix::mount::MsFlags;
 use nix::sys::statfs::{HUGETLBFS_MAGIC, statfs};
 
+use self::csi::Csi;
 pub use self::dns::{Dns, Warning};
+use self::exclusive::ExclusiveClaims;
 pub use self::files::{make_message_file, message_file, write_etc};
 pub use self::image::{ImageVolumes, make_declared, mount_image};
+use self::meters::{VolumeMetrics, plugin};
 pub use self::mounts::{Mount, MountInput, container_mounts};
 pub use self::namespace::MountNamespace;
-pub use self::stage::unmount_below;
 pub(crate) use self::stage::share_on_node;
+pub use self::stage::unmount_below;
+use api::quantity::Quantity;
+use api::resources::{PodResources, scalar};
+use pki::jwt::SigningKeys;
+use pod_devices::Devices;
 use pod_spec::budget::Budget;
 use pod_spec::env::{ConfigError, PodContext};
 use pod_spec::huge_pages;
 use pod_spec::oci::amount;
-use self::meters::{VolumeMetrics, plugin};
-use self::csi::Csi;
-use self::exclusive::ExclusiveClaims;
-use api::quantity::Quantity;
-use api::resources::{PodResources, scalar};
 use shim::Tmpfs;
-use pod_devices::Devices;
-use pki::jwt::SigningKeys;
 
 /// The node that the volumes are on.
 pub struct Config {

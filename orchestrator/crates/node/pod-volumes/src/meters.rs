@@ -19,12 +19,12 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use node_host::counters::Disk;
-use node_host::disk_usage;
 use crate::csi::Csi;
 use api::Key;
 use controller_runtime::view::{CsiVolume, Meta};
 use metrics::{HistogramVec, Page};
+use node_host::counters::Disk;
+use node_host::disk_usage;
 
 const BUCKETS: [f64; 13] =
     [0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
@@ -163,11 +163,7 @@ impl VolumeMetrics {
 
     /// The numbers of the mounted claims that have such a meter.
     #[tasks::boxed]
-    pub async fn measure(
-        &self,
-        csi: &Csi,
-        is_wanted: MeterFilter,
-    ) -> Vec<(Claim, Disk)> {
+    pub async fn measure(&self, csi: &Csi, is_wanted: MeterFilter) -> Vec<(Claim, Disk)> {
         let mut claims = Vec::from_iter(self.claims().into_values());
         claims.retain(|(claim, _)| is_wanted(&claim.meter));
         // Those that have waited longest get the turn to be counted.

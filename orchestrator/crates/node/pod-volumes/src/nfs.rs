@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use linux::mountinfo;
+use tasks::run_blocking;
 use tokio::process::Command;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use linux::mountinfo;
-use tasks::run_blocking;
 
 use crate::{MountNamespace, VolumeError, directory};
 

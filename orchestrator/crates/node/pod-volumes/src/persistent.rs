@@ -13,17 +13,17 @@ use k8s_openapi::api::core::v1::{
     HostPathVolumeSource, NFSVolumeSource, PersistentVolume, PersistentVolumeSpec, PodSpec,
 };
 
-use crate::{MountNamespace, VolumeError, directory, fs_group, host_path, local_path, Volumes};
 use crate::block::{self, BLOCK_DEVICE};
+use crate::csi::Mount;
+use crate::meters::{self, Claim, Meter, VolumeMetrics};
 use crate::nfs::Share;
 use crate::ownership::{self, Access};
 use crate::pod_folder::{Entry, Origin};
-use crate::csi::Mount;
-use controller_runtime::last_known::LastKnown;
-use crate::meters::{self, Claim, Meter, VolumeMetrics};
+use crate::{MountNamespace, VolumeError, Volumes, directory, fs_group, host_path, local_path};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::validate::error::text;
 use api::{Key, Object, Quantity};
+use controller_runtime::last_known::LastKnown;
 use controller_runtime::view::{self, ClaimUse, CsiVolume, Meta, PersistentVolumeClaim, View as _};
 use tasks::run_blocking;
 

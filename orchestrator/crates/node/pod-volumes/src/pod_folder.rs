@@ -15,13 +15,13 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PodSpec, Volume};
+use linux::mountinfo;
 use nix::fcntl::{OFlag, open};
 use nix::mount::{MntFlags, MsFlags, umount2};
 use nix::sys::stat::Mode;
-use linux::mountinfo;
 
-use crate::{MountNamespace, VolumeError, directory, disk, nfs, stage};
 use crate::meters::{CSI, plugin};
+use crate::{MountNamespace, VolumeError, directory, disk, nfs, stage};
 
 /// One volume in the folder.
 pub struct Entry {

@@ -18,10 +18,10 @@ use libcontainer::syscall::linux::{
     MOVE_MOUNT_T_EMPTY_PATH, MountAttr,
 };
 use libcontainer::syscall::syscall::create_syscall;
+use linux::mountinfo::{self, PropagationType};
 use nix::errno::Errno;
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
-use linux::mountinfo::{self, PropagationType};
 
 use crate::inside::{at, is_directory, make_inside, open_inside};
 use crate::volume_mount::{Propagation, Staged};

@@ -86,7 +86,9 @@ impl Shim {
 
             // The shim has failed, and the last line of its log says why.
             let log = tokio::fs::read_to_string(self.pod.join("shim.log")).await?;
-            Err(io::Error::other(log.lines().last().unwrap_or("it exited without a message").to_owned()))
+            Err(io::Error::other(
+                log.lines().last().unwrap_or("it exited without a message").to_owned(),
+            ))
         };
 
         match timeout(REQUEST_TIMEOUT, start).await {

@@ -70,7 +70,8 @@ fn run(pod: PathBuf) -> io::Result<()> {
     listener.set_nonblocking(true)?;
 
     let mut shim = Shim::new(pod);
-    shim.state.pause = if sandbox.share_pids { Some(super::pause::start(&shim.pod)?) } else { None };
+    shim.state.pause =
+        if sandbox.share_pids { Some(super::pause::start(&shim.pod)?) } else { None };
     shim.publish();
 
     // The kubelet reads this line, then the pipe's end.

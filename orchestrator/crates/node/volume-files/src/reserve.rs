@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use base::size::binary;
 use base::disk::Disk;
+use base::size::binary;
 
 use crate::{Error, ErrorKind, Result};
 

@@ -33,8 +33,9 @@ mod released;
 pub use self::kinds::Kinds;
 pub use object_model::{
     Cidr, FieldSelector, Key, Kind, LabelSelector, Object, OwnerReference, Quantity, Selector,
-    Status, bytes, cidr, claim, cluster_dns, decode, failure, impl_defaults, jsonpath, limits, object,
-    quantity, resources, scan, schedule, selector, status, time, token, user, warnings, x509,
+    Status, bytes, cidr, claim, cluster_dns, decode, failure, impl_defaults, jsonpath, limits,
+    object, quantity, resources, scan, schedule, selector, status, time, token, user, warnings,
+    x509,
 };
 
 /// Holds the nodes' Leases.

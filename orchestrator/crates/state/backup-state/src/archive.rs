@@ -26,8 +26,8 @@ use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use bucket::encryption::{self, Passphrase};
 use base::entropy;
+use bucket::encryption::{self, Passphrase};
 
 /// How the names of snapshots end.
 pub const EXTENSION: &str = ".tar.zst";

@@ -31,7 +31,8 @@ pub fn decode_bytes(value: &[u8], revision: i64) -> Result<Object, Status> {
     } else {
         serde_json::from_str(std::str::from_utf8(value).map_err(unreadable)?).map_err(unreadable)?
     };
-    let mut object = Object::from_value(parsed).ok_or_else(|| unreadable("it is not a JSON object"))?;
+    let mut object =
+        Object::from_value(parsed).ok_or_else(|| unreadable("it is not a JSON object"))?;
     object.set_resource_version(revision);
     Ok(object)
 }

@@ -59,7 +59,9 @@ impl Registry {
             self.admit_deletion(actor, requested_kind, key, &current, options).await?;
 
             let after = match lifecycle::before_delete(kind, &current, options, super::now())? {
-                Deletion::Wait => return Ok(Deleted::Waiting(self.present(requested_kind, current).await?)),
+                Deletion::Wait => {
+                    return Ok(Deleted::Waiting(self.present(requested_kind, current).await?));
+                }
                 Deletion::Mark(marked) => Some(marked),
                 Deletion::Remove => None,
             };
@@ -132,8 +134,13 @@ impl Registry {
         };
         self.validate_admission(&attempt).await?;
 
-        let write =
-            Write { registry: self, actor, kind, subresource: Subresource::Main, options: &write_options };
+        let write = Write {
+            registry: self,
+            actor,
+            kind,
+            subresource: Subresource::Main,
+            options: &write_options,
+        };
         Box::pin(write.admit_delete(key, current, options)).await
     }
 

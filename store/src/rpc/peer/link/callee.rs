@@ -58,8 +58,12 @@ impl<'a> Callee<'a> {
             Call::End(_) => {}
             Call::Append(body) => self.serve(id, service.append(Request::new(body)), Reply::Append),
             Call::Vote(body) => self.serve(id, service.vote(Request::new(body)), Reply::Vote),
-            Call::PreVote(body) => self.serve(id, service.pre_vote(Request::new(body)), Reply::Vote),
-            Call::Propose(body) => self.serve(id, service.propose(Request::new(body)), Reply::Propose),
+            Call::PreVote(body) => {
+                self.serve(id, service.pre_vote(Request::new(body)), Reply::Vote)
+            }
+            Call::Propose(body) => {
+                self.serve(id, service.propose(Request::new(body)), Reply::Propose)
+            }
             Call::TransferLeader(body) => {
                 self.serve(id, service.transfer_leader(Request::new(body)), Reply::TransferLeader);
             }

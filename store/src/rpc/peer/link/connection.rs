@@ -231,6 +231,7 @@ fn admit_hello(member: &Member, hello: &Hello) -> io::Result<(u64, Option<u64>)>
     )
     .map_err(io::Error::other)?;
 
-    let peer = sender(call.headers()).ok_or_else(|| io::Error::other("the peer sent no member ID"))?;
+    let peer =
+        sender(call.headers()).ok_or_else(|| io::Error::other("the peer sent no member ID"))?;
     Ok((peer, number(call.headers(), history::PROCESS)))
 }

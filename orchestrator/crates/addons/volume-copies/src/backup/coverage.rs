@@ -153,7 +153,8 @@ impl Coverage<'_> {
                 lines.push((Health::Problem, format!("objects: {saved}; the next is overdue")))
             }
             (true, true) => {
-                let text = format!("a snapshot is overdue; the last is from {}", seconds(entry.time));
+                let text =
+                    format!("a snapshot is overdue; the last is from {}", seconds(entry.time));
                 lines.push((Health::Problem, text));
             }
         }

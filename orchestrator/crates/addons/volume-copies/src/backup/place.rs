@@ -168,7 +168,9 @@ impl Repositories {
     /// Opens the repository in `folder`; `None` if there is none.
     #[tasks::boxed]
     pub async fn find(&self, folder: &str) -> anyhow::Result<Option<Repository>> {
-        Repository::open(self.location(folder), &self.password(folder)).await.map_err(explain_wrong_password)
+        Repository::open(self.location(folder), &self.password(folder))
+            .await
+            .map_err(explain_wrong_password)
     }
 
     /// Opens a repository that the catalog lists, and fails if it is missing.

@@ -48,8 +48,10 @@ impl Mover {
         let mut backups = Vec::new();
         for member in group {
             // After a cluster restore each volume has a request, and so a version, of its own.
-            let own =
-                member.request.as_ref().filter(|own| is_cluster_restore && own.action == request.action);
+            let own = member
+                .request
+                .as_ref()
+                .filter(|own| is_cluster_restore && own.action == request.action);
             let backup = match self.find_backup(&entries, member, own.unwrap_or(request)) {
                 Err(_) if entries.is_empty() && sources.backups.is_none() => {
                     let why =

@@ -220,11 +220,7 @@ pub(crate) fn name_of(path: &str) -> &str {
 /// The outcome of an error in reading a backup. Only damage is final.
 pub(crate) fn backup_failure(error: &anyhow::Error) -> Outcome {
     let why = format!("{error:#}");
-    if error.is::<Damaged>() {
-        Outcome::Failed(why)
-    } else {
-        Outcome::Interrupted(why)
-    }
+    if error.is::<Damaged>() { Outcome::Failed(why) } else { Outcome::Interrupted(why) }
 }
 
 /// The outcome of a failed copy: final if another attempt would fail too.

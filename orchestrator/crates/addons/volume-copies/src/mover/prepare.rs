@@ -142,7 +142,11 @@ impl Mover {
     }
 
     /// The last directory of `volume` in the catalog, if its generation is later than that of `present`.
-    async fn directory_after(&self, volume: &str, present: &Directory) -> TaskResult<Option<String>> {
+    async fn directory_after(
+        &self,
+        volume: &str,
+        present: &Directory,
+    ) -> TaskResult<Option<String>> {
         let last = self.sources().await?.last_directory(volume).await;
         let last = last.map_err(|error| Outcome::Interrupted(format!("{error:#}")))?;
         Ok(last.filter(|name| generation(name) > generation(&present.path)))

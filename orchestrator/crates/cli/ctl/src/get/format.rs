@@ -8,9 +8,9 @@ use super::reader::Form;
 use crate::flags::GoFlag as _;
 use crate::print::columns::Columns;
 use crate::print::jsonpath;
-use api::jsonpath::{Missing, Template};
 use crate::print::table::Layout;
 use crate::print::{self, TabWriter, sort::sort};
+use api::jsonpath::{Missing, Template};
 
 const FORMATS: &str = "custom-columns,custom-columns-file,json,jsonpath,jsonpath-as-json,\
                        jsonpath-file,name,wide,yaml";
@@ -215,8 +215,10 @@ impl ObjectPrinter {
             Format::Json => print::json(whole),
             Format::Yaml if started => format!("---\n{}", to_yaml(whole)),
             Format::Yaml => to_yaml(whole),
-            Format::JsonPath { source, template, missing, as_json } => jsonpath::render(template, whole, *missing, *as_json)
-                .with_context(|| format!("error executing jsonpath {source:?}"))?,
+            Format::JsonPath { source, template, missing, as_json } => {
+                jsonpath::render(template, whole, *missing, *as_json)
+                    .with_context(|| format!("error executing jsonpath {source:?}"))?
+            }
             Format::Name => objects.iter().map(|object| print::name(object) + "\n").collect(),
             Format::Columns { columns, writer } => {
                 for object in objects {

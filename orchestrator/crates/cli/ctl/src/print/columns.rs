@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use api::jsonpath::Path;
 use super::plain;
+use api::jsonpath::Path;
 
 /// The header and the path of each column.
 pub(crate) struct Columns(Vec<(String, Path)>);

@@ -69,7 +69,8 @@ impl Drain<'_> {
             let present = self.pods().await?;
             remaining.retain(|entry| self.is_awaited(&entry.pod, &present, report));
 
-            let is_over = remaining.iter().all(|entry| matches!(entry.eviction, Eviction::Failed(_)));
+            let is_over =
+                remaining.iter().all(|entry| matches!(entry.eviction, Eviction::Failed(_)));
             if is_over || timeout.is_some_and(|timeout| start.elapsed() >= timeout) {
                 return Ok(remaining);
             }

@@ -77,7 +77,8 @@ impl Filter {
         now: Timestamp,
     ) -> Verdict {
         let refuse = |why: &str| Verdict::Refuse(why.to_owned());
-        let has_empty_dir = pod.items("/spec/volumes").iter().any(|volume| volume["emptyDir"].is_object());
+        let has_empty_dir =
+            pod.items("/spec/volumes").iter().any(|volume| volume["emptyDir"].is_object());
         match daemon_set {
             _ if self.is_overdue(pod, now) || pod.annotation(MIRROR).is_some() => {
                 Verdict::Leave(None)

@@ -93,9 +93,12 @@ pub(super) fn refreshed(
         ("users", "user", "client-certificate-data", &entry.cert_pem),
         ("users", "user", "client-key-data", &entry.key_pem),
     ] {
-        let existing = find(&root, list, name).and_then(|existing| existing.get(part)?.as_object().cloned());
+        let existing =
+            find(&root, list, name).and_then(|existing| existing.get(part)?.as_object().cloned());
         // The user may have put a file or a token in its place, and kubectl refuses to have both.
-        let Some(mut fields) = existing.filter(|existing| existing.contains_key(field)) else { continue };
+        let Some(mut fields) = existing.filter(|existing| existing.contains_key(field)) else {
+            continue;
+        };
         fields.insert(field.into(), STANDARD.encode(pem).into());
         put(&mut root, list, name, part, fields.into())?;
     }
@@ -182,7 +185,8 @@ fn free_name(root: &Map<String, Value>, entry: &Entry, base: &str) -> Result<Str
 }
 
 fn is_same_cluster(root: &Map<String, Value>, name: &str, entry: &Entry) -> bool {
-    let server = find(root, "clusters", name).and_then(|existing| existing.pointer("/cluster/server"));
+    let server =
+        find(root, "clusters", name).and_then(|existing| existing.pointer("/cluster/server"));
     shares_ca(root, name, &entry.ca_pem) || server.and_then(Value::as_str) == Some(&entry.server)
 }
 
@@ -230,7 +234,8 @@ fn put(
             root.insert(list.into(), json!([entry]));
         }
         Some(entries) => {
-            let existing = entries.iter_mut().find(|existing| existing.get("name") == entry.get("name"));
+            let existing =
+                entries.iter_mut().find(|existing| existing.get("name") == entry.get("name"));
             match existing {
                 Some(existing) => *existing = entry,
                 None => entries.push(entry),

@@ -8,10 +8,10 @@ use jiff::Timestamp;
 use object_model::Object;
 use serde_json::Value;
 
-use crate::rewind::trash::Files;
 use crate::rewind::images::Images;
 use crate::rewind::retained::Retained;
 use crate::rewind::text;
+use crate::rewind::trash::Files;
 use crate::{Client, Discovery, Error, JSON, Resource, pages};
 
 /// Below this path a server has the changes of each object.

@@ -91,7 +91,8 @@ pub(crate) fn plan(objects: &[Versions], knows_claims: bool) -> Vec<Step<'_>> {
         claim_owners: if knows_claims { Some(claim_owners(objects)) } else { None },
         autoscaled: objects.iter().filter_map(scale_target).collect(),
     };
-    let mut steps = Vec::from_iter(objects.iter().filter_map(|versions| surroundings.step(versions)));
+    let mut steps =
+        Vec::from_iter(objects.iter().filter_map(|versions| surroundings.step(versions)));
 
     let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
     steps.sort_by_cached_key(|step| {

@@ -6,9 +6,9 @@
 use object_model::Object;
 use serde_json::{Value, json};
 
-use crate::rewind::trash::unbind;
 use crate::rewind::past::Versions;
 use crate::rewind::text;
+use crate::rewind::trash::unbind;
 
 pub(crate) const VOLUME_NAME: &str = "/spec/volumeName";
 

@@ -6,9 +6,9 @@ use object_model::Object;
 use serde_json::{Value, json};
 
 use crate::Resource;
-use crate::rewind::trash::Files;
 use crate::rewind::past::{Data, Versions};
 use crate::rewind::plan::{Action, BUILT_IN_GROUPS, plan};
+use crate::rewind::trash::Files;
 
 /// `kind` is written as `apps/Deployment`, and `null` stands for no object.
 fn versions(kind: &str, name: &str, past: Value, live: Value) -> Versions {

@@ -6,12 +6,12 @@ use http::Method;
 use object_model::Object;
 use serde_json::{Value, json};
 
-use crate::rewind::trash::Files;
 use crate::rewind::images::{GONE, Images};
 use crate::rewind::past::{Contents, Data, Versions};
 use crate::rewind::plan::{Action, OWNERS, Step, has_cluster_ip};
 use crate::rewind::retained::Retained;
 use crate::rewind::text;
+use crate::rewind::trash::Files;
 use crate::{Client, Error, JSON, with_query};
 
 const MANAGER: &str = "orchestrator-rewind";
@@ -29,7 +29,9 @@ pub struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub fn new(client: &'a Client, Contents { objects, .. }: &Contents) -> Self {
-        let pairs = objects.iter().filter_map(|versions| versions.past.as_ref().zip(versions.live.as_ref()));
+        let pairs = objects
+            .iter()
+            .filter_map(|versions| versions.past.as_ref().zip(versions.live.as_ref()));
         let uids = pairs.map(|(past, live)| (past.uid().to_owned(), live.uid().to_owned()));
         let has_namespace = objects.iter().all(|versions| versions.resource.namespaced);
         Self { client, is_dry_run: false, has_namespace, uids: uids.collect() }

@@ -210,7 +210,8 @@ fn set(conditions: &mut Vec<Condition>, mut new: Condition, now: Timestamp) {
 
 /// Sets `Progressing` with a new update time, which restarts the progress deadline.
 fn record_progress(conditions: &mut Vec<Condition>, reason: &str, message: String, now: Timestamp) {
-    let transition = find_progressing(conditions).filter(|old| old.is_true()).and_then(|old| old.transition);
+    let transition =
+        find_progressing(conditions).filter(|old| old.is_true()).and_then(|old| old.transition);
     conditions.retain(|condition| condition.kind != PROGRESSING);
     set(conditions, condition(PROGRESSING, "True", reason, message), now);
     if let (Some(transition), Some(last)) = (transition, conditions.last_mut()) {

@@ -34,16 +34,16 @@ pub(crate) use self::writers::marked;
 use crate::kept_logs::DIRECTORY;
 use crate::pod::plan::PodFailure;
 use crate::pod::static_pod::is_critical;
-use pod_spec::storage::EVICTION_GRACE_MS;
-use pod_stats::PodView;
-use node_host::{counters, disk_usage, cgroup};
-use pod_stats::files::PodFiles;
 use crate::{Shared, node};
-use pod_volumes::local_path::trash;
 use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
 use controller_runtime::Severity;
+use node_host::{cgroup, counters, disk_usage};
+use pod_spec::storage::EVICTION_GRACE_MS;
+use pod_stats::PodView;
+use pod_stats::files::PodFiles;
+use pod_volumes::local_path::trash;
 use tasks::run_blocking;
 
 /// Between two readings of the signals: upstream's interval, and ours near a threshold.
@@ -188,7 +188,8 @@ impl Manager<'_> {
     /// Removes the unused images that can be pulled again, if they are on the disk that is short.
     async fn remove_images(&self, signal: Signal) -> bool {
         let images = self.shared.runtime.images();
-        if disk_usage::device(&disk_of(self.shared, signal)) != disk_usage::device(&images.folder()) {
+        if disk_usage::device(&disk_of(self.shared, signal)) != disk_usage::device(&images.folder())
+        {
             return false;
         }
         match images.remove_unused().await {
@@ -207,7 +208,8 @@ impl Manager<'_> {
     /// Removes half of the kept logs, if they are on the disk that is short.
     async fn shrink_logs(&self, signal: Signal) -> bool {
         let disks = [&disk_of(self.shared, signal), &self.shared.config.data_dir.join(DIRECTORY)];
-        disk_usage::device(disks[0]) == disk_usage::device(disks[1]) && self.shared.logs.shrink().await
+        disk_usage::device(disks[0]) == disk_usage::device(disks[1])
+            && self.shared.logs.shrink().await
     }
 
     /// Has the pod's worker fail it, and waits until its resources are free.

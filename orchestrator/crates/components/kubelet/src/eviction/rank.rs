@@ -9,9 +9,9 @@ use super::policy::{Policy, Resource};
 use super::tracker::Shortage;
 use crate::pod::desired::millis;
 use crate::pod::plan::PodFailure;
-use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS};
 use api::Object;
 use api::resources::{self, PodResources, scalar};
+use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS};
 
 /// How the message of every node-pressure eviction begins.
 pub(super) const LOW_ON_RESOURCE: &str = "The node was low on resource: ";

@@ -5,10 +5,10 @@ use std::path::Path;
 use base::disk::Disk;
 
 use super::policy::Signal;
-use node_host::available::{Observation, memory, pids, remainder};
 use super::tracker::Observations;
-use node_host::counters;
 use crate::Shared;
+use node_host::available::{Observation, memory, pids, remainder};
+use node_host::counters;
 
 /// Every signal that this kernel and these file systems have.
 pub(crate) fn observe(shared: &Shared) -> Observations {

@@ -12,14 +12,14 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::rank::LOW_ON_RESOURCE;
 use super::signals;
-use pod_spec::oci::Qos;
 use crate::pod::plan::PodFailure;
 use crate::pod::static_pod::is_critical;
-use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS};
-use node_host::{disk_usage, cgroup, paths};
-use pod_stats::files::PodFiles;
 use crate::{TeardownConfig, worker};
 use api::Key;
+use node_host::{cgroup, disk_usage, paths};
+use pod_spec::oci::Qos;
+use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS};
+use pod_stats::files::PodFiles;
 
 /// An empty file, which needs no block of the disk.
 const MARK: &str = "evicted";

@@ -20,11 +20,11 @@ use api::resources::{self, ResourceList};
 use api::{Object, Quantity};
 
 use super::NodeOptions;
-use pod_devices::Counts;
-use crate::eviction::Signal;
-use node_host::{available, counters, cgroup, machine};
-use pod_spec::huge_pages::PREFIX as HUGE_PAGES;
 use crate::Shared;
+use crate::eviction::Signal;
+use node_host::{available, cgroup, counters, machine};
+use pod_devices::Counts;
+use pod_spec::huge_pages::PREFIX as HUGE_PAGES;
 
 const ENFORCE_RETRY: Duration = Duration::from_secs(10);
 

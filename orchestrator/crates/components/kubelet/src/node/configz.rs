@@ -6,11 +6,11 @@ use serde_json::{Map, Value, json};
 
 use crate::Shared;
 use crate::eviction::{Amount, Signal, signals};
-use pod_spec::limits::NO_PIDS_LIMIT;
 use api::quantity::Format;
 use api::resources::ResourceList;
 use base::duration;
 use controller_runtime::view::Taint;
+use pod_spec::limits::NO_PIDS_LIMIT;
 
 pub(crate) fn configz(shared: &Shared) -> Value {
     let config = &shared.config;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use crate::eviction::{Policy, Resource};
-use node_host::{available, machine};
 use api::Quantity;
 use api::resources::{ResourceList, scalar};
 use controller_runtime::view::Taint;
+use node_host::{available, machine};
 
 /// What the node offers to pods, and what it keeps for itself.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 pub use self::state::{CrashBackoff, FAILED_MOUNT, PlanState, PodFailure, StartFailure};
 use super::desired::{DesiredContainer, DesiredPod, RestartAction};
+use pod_spec::container::{exit_status, latest_attempt};
 use shim::{ContainerPhase, ContainerState, State};
-use pod_spec::container::{latest_attempt, exit_status};
 
 const BACKOFF_FIRST: Duration = Duration::from_secs(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(300);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use pod_spec::container::{exit_status, id, latest_attempt};
 use api::validate::error::{list, text};
+use pod_spec::container::{exit_status, id, latest_attempt};
 use shim::{ContainerPhase, ContainerState, State};
 
 /// The latest attempt of each container that has ever started. One whose exit the status does not

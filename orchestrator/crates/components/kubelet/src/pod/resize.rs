@@ -4,10 +4,10 @@
 use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements};
 use serde_json::{Value, json};
 
-use pod_spec::limits::{containers, with_pod_limits};
-use pod_spec::oci::amount;
 use api::resources::RESIZABLE;
 use api::validate::error::list;
+use pod_spec::limits::{containers, with_pod_limits};
+use pod_spec::oci::amount;
 
 /// The pod condition while the desired resources are not allocated.
 pub const PENDING: &str = "PodResizePending";

@@ -6,13 +6,13 @@
 use jiff::Timestamp;
 use serde_json::json;
 
-use pod_spec::container::sha256_hex;
-use pod_spec::storage::CRITICAL;
 use api::decode::{self, Format};
 use api::kinds::POD;
 use api::kinds::mirror_pod::{ANNOTATION as MIRROR, api_reference};
 use api::schema::{self, FieldValidation};
 use api::{Object, Status, lifecycle, validate};
+use pod_spec::container::sha256_hex;
+use pod_spec::storage::CRITICAL;
 
 const SOURCE: &str = "kubernetes.io/config.source";
 const HASH: &str = "kubernetes.io/config.hash";

@@ -12,14 +12,14 @@ use serde_json::{Map, Value, json};
 
 use super::conditions::{ConditionInput, conditions};
 use super::desired::{DesiredContainer, DesiredPod, RestartAction};
-use pod_spec::container::{ephemeral, exit_status, latest_attempt, container_id};
-use pod_spec::oci::Qos;
-use pod_spec::container::RUNTIME;
 use super::plan::{FAILED_MOUNT, PlanState, SANDBOX, any_running, is_finished};
 use api::quantity::Format;
 use api::resources::PodResources;
 use api::time;
 use api::validate::error::list;
+use pod_spec::container::RUNTIME;
+use pod_spec::container::{container_id, ephemeral, exit_status, latest_attempt};
+use pod_spec::oci::Qos;
 use shim::{ContainerPhase, ContainerState, State};
 
 /// The input from which a pod's status is built.

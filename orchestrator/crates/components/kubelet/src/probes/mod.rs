@@ -20,8 +20,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use pod_spec::budget::Budget;
 use container_runtime::{PodRuntime, RuntimeError};
+use pod_spec::budget::Budget;
 pub use schedule::{Schedule, ScheduleUpdate};
 pub use shim_target::{Target, run_probe};
 

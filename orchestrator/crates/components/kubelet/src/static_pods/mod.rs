@@ -28,9 +28,9 @@ use crate::{Shared, node};
 use api::kinds::POD;
 use api::kinds::mirror_pod::is_mirror;
 use api::{Key, Object};
-use tasks::run_blocking;
 use folder::Folder;
 use node_host::listing;
+use tasks::run_blocking;
 
 /// The default folder of the manifests, in the data directory.
 const FOLDER: &str = "pod-manifests";

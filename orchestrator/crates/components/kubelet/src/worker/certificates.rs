@@ -8,13 +8,13 @@ use tokio::sync::watch;
 
 use super::ManagedPod;
 use super::clock::now_ms;
-use pod_spec::references::{Credential, projections};
 use api::kinds::certificates::pod_request::{decision, status_time};
 use api::kinds::{NODE, POD_CERTIFICATE_REQUEST as REQUEST, SERVICE_ACCOUNT};
 use api::validate::error::text;
 use api::x509::{self, CERTIFICATE};
 use api::{Key, Object, bytes};
 use controller_runtime::Error;
+use pod_spec::references::{Credential, projections};
 
 /// Pause after a request could not be made or read, and between two certificates.
 const RETRY_MS: i64 = 10_000;
@@ -71,8 +71,13 @@ impl Certificates {
         for (credential, state) in &mut self.all {
             // Subscribe before reading the request, so that no decision is missed.
             let config = &pod.shared().config;
-            let request_changes =
-                pod.shared().cluster.context.caches.on_node(&REQUEST, &config.node_name).revisions();
+            let request_changes = pod
+                .shared()
+                .cluster
+                .context
+                .caches
+                .on_node(&REQUEST, &config.node_name)
+                .revisions();
             let due = match (Box::pin(advance(pod, credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
@@ -139,7 +144,8 @@ async fn request_certificate(
             "unverifiedUserAnnotations": source.user_annotations,
         },
     });
-    let request = pod.shared().cluster.context.api("kubelet").create(&REQUEST, request).await?.key();
+    let request =
+        pod.shared().cluster.context.api("kubelet").create(&REQUEST, request).await?.key();
     Ok(State::Requested { request, private_key })
 }
 

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::Container;
 
 use super::ManagedPod;
 use super::start_error::{StartError, create_error};
+use controller_runtime::Severity;
 use pod_devices::{Grant, PLUGIN_FOLDER, POD_RESOURCES_FOLDER, nvidia};
 use pod_spec::oci::is_privileged;
-use controller_runtime::Severity;
 
 /// Completes what was allocated to a container. `environment` is the container's own.
 pub(super) async fn prepare(

@@ -27,8 +27,8 @@ use super::pull_secrets::{logins, may_use};
 use super::start_error::{CREATE_RETRY_MS, StartError, create_error};
 use crate::pod::desired::RestartPolicy;
 use crate::pod::plan::{PlanState, StartFailure, Unhealthy, next_backoff_ms};
-use pod_spec::container::latest_attempt;
 use container_runtime::ImageService;
+use pod_spec::container::latest_attempt;
 
 /// How long `ErrImagePull` is shown before `ImagePullBackOff`.
 const FAILURE_SHOWN_MS: i64 = 2_000;

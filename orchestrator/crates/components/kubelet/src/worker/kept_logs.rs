@@ -4,8 +4,8 @@ use pod_logs::archive::{Run, Source};
 use shim::State;
 
 use super::ManagedPod;
-use pod_spec::owners::owners;
 use pod_spec::container::exit_status;
+use pod_spec::owners::owners;
 
 /// Tells the archive of each run of a container, with the pod's present labels.
 pub(super) fn announce(pod: &ManagedPod, state: &State) {

@@ -8,25 +8,25 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use serde_json::Value;
 use tokio::sync::watch;
 
+use crate::Shared;
 use crate::admission::Rejection;
-use controller_runtime::last_known::LastKnown;
 use crate::pod::desired::{DesiredPod, RestartPolicy};
+use crate::pod::plan::PodFailure;
+use crate::pod::status::former_container_id;
+use crate::pod::{resize, static_pod};
+use api::kinds::mirror_pod::is_mirror;
+use api::kinds::{POD, RUNTIME_CLASS};
+use api::{Key, Object, Status, schema};
+use container_runtime::{PodConfig, PodLauncher, PodRuntime};
+use controller_runtime::last_known::LastKnown;
+use controller_runtime::view::ObjectRef;
+use controller_runtime::{Severity, Source};
+use node_host::{cgroup, paths};
 use pod_spec::container::{ephemeral, latest_attempt};
 use pod_spec::hostname::Hostname;
 use pod_spec::limits::containers;
 use pod_spec::oci::Qos;
-use crate::pod::plan::PodFailure;
 use pod_spec::references::references;
-use crate::pod::{resize, static_pod};
-use container_runtime::{PodRuntime, PodConfig, PodLauncher};
-use crate::Shared;
-use crate::pod::status::former_container_id;
-use node_host::{cgroup, paths};
-use api::kinds::mirror_pod::is_mirror;
-use api::kinds::{POD, RUNTIME_CLASS};
-use api::{Key, Object, Status, schema};
-use controller_runtime::view::ObjectRef;
-use controller_runtime::{Severity, Source};
 use shim::State;
 
 /// The input of a pod worker; only the latest update counts.

@@ -141,7 +141,12 @@ async fn delete_mirror(
 ) -> Result<(), Status> {
     let grace_period_seconds = Some(grace_seconds);
     let options = DeleteOptions { grace_period_seconds, ..uid_precondition(mirror.uid()) };
-    match pod.shared().backend().delete(&pod.shared().cluster.actor, &POD, pod.key(), &options).await {
+    match pod
+        .shared()
+        .backend()
+        .delete(&pod.shared().cluster.actor, &POD, pod.key(), &options)
+        .await
+    {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }

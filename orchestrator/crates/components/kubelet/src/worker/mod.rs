@@ -47,8 +47,6 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::pod::plan::{Action, Observed, PlanState, PodFailure, any_running, is_finished, plan};
-use pod_spec::container::id;
-use pod_spec::storage::EVICTED;
 use crate::{Shared, eviction};
 use api::kinds::POD;
 use api::{Object, schema};
@@ -58,6 +56,8 @@ use disk::DiskMonitor;
 use hooks::{HookType, Hooks};
 use image::ImagePuller;
 use links::LogLinks;
+use pod_spec::container::id;
+use pod_spec::storage::EVICTED;
 use probing::{ProbeContext, Probes};
 use resizing::Resizer;
 use sandbox::{Sandbox, SandboxEvent};

@@ -15,13 +15,13 @@ use super::clock::steady_ms;
 use super::hooks::{HookType, Hooks};
 use super::read_record;
 use crate::pod::desired::DesiredPod;
-use pod_spec::limits::containers;
 use crate::pod::plan::{Action, Observed, PlanState, any_running, plan};
 use crate::pod::static_pod::is_critical;
 use crate::probes::ProbeTarget;
-use container_runtime::{PodRuntime, StateWatch, recorded_pod};
 use api::kinds::POD;
 use api::{Object, schema};
+use container_runtime::{PodRuntime, StateWatch, recorded_pod};
+use pod_spec::limits::containers;
 use shim::State;
 
 /// A pod whose runtime takes longer to answer is left to be killed.

@@ -14,10 +14,10 @@ use super::{Hooks, ManagedPod, Sandbox};
 use crate::Shared;
 use crate::pod::desired::millis;
 use crate::pod::plan::Unhealthy;
-use pod_spec::container::latest_attempt;
 use crate::probes::{ProbeResult, ProbeTarget, ProbeType, Schedule, of, probe_once};
 use api::Key;
 use controller_runtime::Severity;
+use pod_spec::container::latest_attempt;
 use shim::{ContainerPhase, ContainerState};
 
 /// Capacity of the queue of probe updates.

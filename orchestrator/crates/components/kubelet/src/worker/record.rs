@@ -7,9 +7,9 @@ use k8s_openapi::api::core::v1::PodSpec;
 use serde_json::json;
 
 use super::ManagedPod;
-use pod_devices::DEVICES_FILE;
-use container_runtime::cri::IDS_FILE;
 use api::Object;
+use container_runtime::cri::IDS_FILE;
+use pod_devices::DEVICES_FILE;
 use shim::{STATE_FILE, State};
 use tasks::run_blocking;
 

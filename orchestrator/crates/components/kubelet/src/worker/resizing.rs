@@ -15,15 +15,15 @@ use tokio::sync::watch;
 use super::clock::now_ms;
 use super::record::write_record;
 use super::{ManagedPod, Sandbox};
-use node_host::cgroup;
-use pod_spec::limits::{PodLimits, containers, with_pod_limits};
 use crate::pod::plan::{Unhealthy, any_running};
-use pod_spec::container::latest_attempt;
 use crate::pod::resize::{self, IN_PROGRESS, PENDING, Step};
 use api::resources::{PodResources, ResourceList};
 use api::time;
 use api::validate::error::text;
 use controller_runtime::Severity;
+use node_host::cgroup;
+use pod_spec::container::latest_attempt;
+use pod_spec::limits::{PodLimits, containers, with_pod_limits};
 use shim::{ContainerPhase, State};
 use tasks::run_blocking;
 

@@ -14,18 +14,18 @@ use super::clock::now_ms;
 use super::exits::has_unreported_exit;
 use super::start_error::StartError;
 use super::{ManagedPod, disk, record};
-use node_host::cgroup;
-use node_host::machine::huge_page_sizes;
-use pod_spec::{huge_pages, sysctls};
-use pod_spec::limits::PodLimits;
 use crate::pod::plan::{PlanState, SANDBOX, is_finished};
-use pod_spec::container::exit_status;
 use crate::pod::recovery;
 use crate::probes::ProbeTarget;
 use container_runtime::{ContainerConfig, RuntimeError, StateWatch};
-use pod_volumes::nfs::{Mounter, Share};
-use pod_volumes::{pod_folder, MountNamespace, VolumeError};
 use controller_runtime::Severity;
+use node_host::cgroup;
+use node_host::machine::huge_page_sizes;
+use pod_spec::container::exit_status;
+use pod_spec::limits::PodLimits;
+use pod_spec::{huge_pages, sysctls};
+use pod_volumes::nfs::{Mounter, Share};
+use pod_volumes::{MountNamespace, VolumeError, pod_folder};
 use shim::{ContainerPhase, SANDBOX_FILE, State};
 use tasks::run_blocking;
 
@@ -276,7 +276,10 @@ impl Sandbox {
     ) -> Result<(), RuntimeError> {
         let metrics = &pod.shared().metrics;
         let record = |name, began, succeeded| metrics.runtime_operation(name, began, succeeded);
-        let outcome = pod.launcher().start_container(&pod.runtime_config(), config, &self.state, &record).await;
+        let outcome = pod
+            .launcher()
+            .start_container(&pod.runtime_config(), config, &self.state, &record)
+            .await;
         if outcome.is_err() && pod.spec().host_users == Some(false) {
             pod.shared().metrics.user_namespaced_error();
         }

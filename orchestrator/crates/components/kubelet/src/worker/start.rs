@@ -5,19 +5,17 @@ use std::path::PathBuf;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::start_error::{StartError, create_error};
-use super::{
-    ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, volume_manager,
-};
-use pod_devices::Grant;
-use pod_spec::env::{ConfigError, PodContext, environment};
-use pod_spec::oci::unknown_capabilities;
+use super::{ImagePuller, ManagedPod, Sandbox, VolumeManager, devices, volume_manager};
 use crate::pod::plan::{FAILED_MOUNT, PlanState};
-use pod_spec::container::{id, latest_attempt};
-use pod_spec::support::unsupported;
 use container_runtime::{ContainerConfig, RuntimeError};
-use pod_volumes::{copies, block, VolumeError, env_files};
 use controller_runtime::Severity;
 use images::{Image, Reference};
+use pod_devices::Grant;
+use pod_spec::container::{id, latest_attempt};
+use pod_spec::env::{ConfigError, PodContext, environment};
+use pod_spec::oci::unknown_capabilities;
+use pod_spec::support::unsupported;
+use pod_volumes::{VolumeError, block, copies, env_files};
 use shim::ContainerPhase;
 use tasks::run_blocking;
 
@@ -89,7 +87,8 @@ impl ContainerStart<'_> {
             .ensure(self.pod, self.sandbox.state(), self.plan_state, self.container)
             .await;
         let Some((reference, image)) = found else { return Ok(()) };
-        let _volumes = copies::begin_start(&self.pod.shared().copies, self.pod.dir(), &spec).await?;
+        let _volumes =
+            copies::begin_start(&self.pod.shared().copies, self.pod.dir(), &spec).await?;
         let _folders = self.pod.shared().volumes.csi.lock_to_start(self.pod.spec()).await;
         let config = Box::pin(self.config(spec, &reference, image, &context, grant)).await?;
         let outcome = self.sandbox.start_container(self.pod, self.plan_state, &config).await;
@@ -160,7 +159,8 @@ impl ContainerStart<'_> {
             let dir = self.pod.dir().to_owned();
             let namespace = self.sandbox.mounts(self.pod);
             run_blocking(move || {
-                let mounted = pod_volumes::mount_image(&layers_dir, &layers, &dir, &volume, namespace);
+                let mounted =
+                    pod_volumes::mount_image(&layers_dir, &layers, &dir, &volume, namespace);
                 mounted.map_err(|error| VolumeError::SetUp { volume, message: error.to_string() })
             })
             .await?;

@@ -1,10 +1,10 @@
 //! Why a container or a sandbox could not be started.
 
 use super::clock::now_ms;
-use pod_spec::env::ConfigError;
 use crate::pod::plan::{FAILED_MOUNT, PlanState, StartFailure};
-use pod_volumes::VolumeError;
 use api::Status;
+use pod_spec::env::ConfigError;
+use pod_volumes::VolumeError;
 
 /// The waiting reason of a container whose configuration is missing or wrong.
 pub(super) const CONFIG_ERROR: &str = "CreateContainerConfigError";

@@ -15,7 +15,6 @@ use super::termination::termination_message;
 use super::{Hooks, ManagedPod, Probes, Sandbox, WorkerExit};
 use crate::pod::conditions::KUBELET_CONDITIONS;
 use crate::pod::plan::{PlanState, PodFailure, as_ms};
-use pod_spec::container::exit_status;
 use crate::pod::recovery;
 use crate::pod::resize::{IN_PROGRESS, PENDING};
 use crate::pod::status::{StatusInput, status_with_ids};
@@ -24,6 +23,7 @@ use api::lifecycle::{DeleteOptions, Preconditions, Subresource};
 use api::validate::error::list;
 use api::{Object, Status, time};
 use controller_runtime::Severity;
+use pod_spec::container::exit_status;
 use shim::State;
 
 /// The pause after a failed write doubles from the first to the second.
@@ -264,7 +264,12 @@ impl StatusManager {
             },
             ..DeleteOptions::default()
         };
-        match pod.shared().backend().delete(&pod.shared().cluster.actor, &POD, pod.key(), &options).await {
+        match pod
+            .shared()
+            .backend()
+            .delete(&pod.shared().cluster.actor, &POD, pod.key(), &options)
+            .await
+        {
             Ok(_) => Some(WorkerExit::Removed),
             Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
             // A webhook may have stopped with the node. The next kubelet deletes the object.

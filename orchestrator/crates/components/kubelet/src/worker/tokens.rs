@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::ManagedPod;
 use super::clock::now_ms;
-use pod_spec::references::{Token, tokens};
 use api::kinds::POD;
 use api::token::{BoundObject, Request};
 use api::{Key, Status};
+use pod_spec::references::{Token, tokens};
 
 /// No token is kept for longer, however long it lasts.
 const AGE_MAX_MS: i64 = 24 * 3600 * 1000;

@@ -13,16 +13,16 @@ use super::start_error::CONFIG_ERROR;
 use super::tokens::Tokens;
 use super::{ManagedPod, Sandbox};
 use crate::configs::References;
-use pod_spec::env::PodContext;
 use crate::pod::plan::{FAILED_MOUNT, PlanState};
-use pod_spec::references::{projections, references};
-use pod_spec::services;
-use pod_volumes::persistent::{self, Claimed};
-use pod_volumes::{MountNamespace, VolumeError, pod_folder};
 use api::quantity::Quantity;
 use api::{Key, Status};
 use controller_runtime::Severity;
 use controller_runtime::view::{ClusterTrustBundle, Service, Typed};
+use pod_spec::env::PodContext;
+use pod_spec::references::{projections, references};
+use pod_spec::services;
+use pod_volumes::persistent::{self, Claimed};
+use pod_volumes::{MountNamespace, VolumeError, pod_folder};
 use tasks::run_blocking;
 
 /// The Service by which pods find the API, whatever their namespace.
@@ -63,10 +63,12 @@ impl VolumeManager {
         pod: &ManagedPod,
         sandbox: &Sandbox,
     ) -> Result<PodContext, Status> {
-        self.folder_wanted.get_or_insert_with(|| pod.shared().volumes.csi.folders_wanted.subscribe());
+        self.folder_wanted
+            .get_or_insert_with(|| pod.shared().volumes.csi.folders_wanted.subscribe());
         if self.references.is_none() {
             let all = references(pod.spec());
-            self.references = Some(pod.shared().cluster.configs.follow(pod.namespace(), all).await?);
+            self.references =
+                Some(pod.shared().cluster.configs.follow(pod.namespace(), all).await?);
         }
         self.token_key.get_or_insert_with(|| pod.shared().config.rotated.token_key.subscribe());
         self.tokens.renew(pod).await;
@@ -253,7 +255,8 @@ impl VolumeManager {
         if self.has_folder || !is_folder_wanted(pod) {
             return;
         }
-        let claimed = persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object()).await;
+        let claimed =
+            persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object()).await;
         let is_filled = fill_folder(pod, namespace, claimed.as_deref().unwrap_or_default()).await;
         self.has_folder = is_filled && claimed.is_ok();
         if claimed.is_err() {

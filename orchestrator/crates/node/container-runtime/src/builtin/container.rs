@@ -5,15 +5,17 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use serde_json::Value;
 
-use crate::{apparmor, seccomp, ContainerConfig, RuntimeError, failed, id_ranges, Config, Node, PodConfig};
+use crate::{
+    Config, ContainerConfig, Node, PodConfig, RuntimeError, apparmor, failed, id_ranges, seccomp,
+};
+use images::{ImageConfig, ImageStore};
 use node_host::machine::huge_page_sizes;
 use node_host::{cgroup, paths};
+use pod_spec::container::signal_number;
 use pod_spec::env::ConfigError;
 use pod_spec::huge_pages;
 use pod_spec::oci::{Bind, Qos, SpecInput, build, is_privileged, seccomp_profile};
-use pod_spec::container::signal_number;
 use pod_spec::user::{self, User};
-use images::{ImageConfig, ImageStore};
 use shim::{StartRequest, State};
 use tasks::run_blocking;
 

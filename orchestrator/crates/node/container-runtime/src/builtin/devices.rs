@@ -9,17 +9,17 @@ use std::sync::Arc;
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 use serde_json::Value;
 
-use crate::device_filter::{DeviceFilterError, DeviceFilter};
-use pod_devices::{DeviceMount, Edits, Located, locate, Devices};
+use crate::device_filter::{DeviceFilter, DeviceFilterError};
+use crate::{ContainerConfig, PodConfig};
+use base::disk::Disk;
+use node_host::cgroup;
+use pod_devices::{DeviceMount, Devices, Edits, Located, locate};
+use pod_spec::container::exit_status;
 use pod_spec::devices::{DeviceRule, DeviceType, oci_rule};
 use pod_spec::oci::is_privileged;
-use pod_spec::container::exit_status;
-use crate::{ContainerConfig, PodConfig};
 use shim::State;
 use shim::user_namespace::{ANNOTATION, ID_COUNT};
-use base::disk::Disk;
 use tasks::run_blocking;
-use node_host::cgroup;
 
 /// Adds a container's devices to its OCI configuration, and returns the rules for its filter.
 pub(super) async fn add(
@@ -122,7 +122,11 @@ pub(super) async fn filter(
 
 /// Filters containers that an older release started without a filter. One that cannot get it runs
 /// on as it did, and is not started again. Returns the names of those, each with the cause.
-pub(super) async fn filter_adopted(device_filter: Option<&Arc<DeviceFilter>>, pod: &PodConfig<'_>, state: &State) -> Vec<(String, String)> {
+pub(super) async fn filter_adopted(
+    device_filter: Option<&Arc<DeviceFilter>>,
+    pod: &PodConfig<'_>,
+    state: &State,
+) -> Vec<(String, String)> {
     let mut unfiltered = Vec::new();
     for (id, container) in &state.containers {
         if exit_status(&container.phase).is_none()

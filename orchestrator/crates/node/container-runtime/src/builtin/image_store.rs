@@ -34,10 +34,14 @@ pub struct Images {
 
 impl Images {
     /// `masters` serve pushed images, and the layers of other nodes.
-    pub fn new(store: ImageStore, data_dir: PathBuf, sources: Sources, masters: Option<component_client::Client>) -> Self {
+    pub fn new(
+        store: ImageStore,
+        data_dir: PathBuf,
+        sources: Sources,
+        masters: Option<component_client::Client>,
+    ) -> Self {
         let masters = masters.map(|client| Arc::new(ApiServers(client)) as _);
-        let puller =
-            Puller::new(store.clone(), sources).with_masters(masters.clone());
+        let puller = Puller::new(store.clone(), sources).with_masters(masters.clone());
         Self { store, masters, puller, data_dir }
     }
 

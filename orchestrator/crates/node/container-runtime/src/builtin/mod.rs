@@ -18,14 +18,18 @@ use tokio::sync::watch;
 use tonic::async_trait;
 
 pub use self::image_store::Images;
-use crate::{ContainerConfig, Features, ImageService, PodRuntime, Runtime, RuntimeError, StateWatch, failed, id_ranges, network_namespace_of, sysctls, uid_of, Adopted, HandlerLookup, Node, PodConfig, PodLauncher, RecordOperation};
-use pod_devices::nvidia;
-use pod_spec::limits::PodLimits;
-use pod_spec::container::container_id;
-use crate::streaming::StreamSession;
 use crate::device_filter::DeviceFilter;
-use pod_volumes::MountNamespace;
+use crate::streaming::StreamSession;
+use crate::{
+    Adopted, ContainerConfig, Features, HandlerLookup, ImageService, Node, PodConfig, PodLauncher,
+    PodRuntime, RecordOperation, Runtime, RuntimeError, StateWatch, failed, id_ranges,
+    network_namespace_of, sysctls, uid_of,
+};
 use node_host::{cgroup, shims};
+use pod_devices::nvidia;
+use pod_spec::container::container_id;
+use pod_spec::limits::PodLimits;
+use pod_volumes::MountNamespace;
 use shim::{Output, Shim, ShimError, State, Watch};
 use streams::channels::End;
 use tasks::run_blocking;
@@ -47,7 +51,11 @@ impl Builtin {
         if let Some(error) = device_filter.as_ref().and_then(DeviceFilter::error) {
             logging::warn!(%error, "only privileged containers can start");
         }
-        Self { network_problem: node.network.problem(), node, device_filter: device_filter.map(Arc::new) }
+        Self {
+            network_problem: node.network.problem(),
+            node,
+            device_filter: device_filter.map(Arc::new),
+        }
     }
 }
 
@@ -76,7 +84,11 @@ impl Runtime for Builtin {
     }
 
     fn pod(&self, dir: &Path) -> Box<dyn PodLauncher> {
-        Box::new(Launcher { shim: Arc::new(Shim::at(dir)), node: Arc::clone(&self.node), device_filter: self.device_filter.clone() })
+        Box::new(Launcher {
+            shim: Arc::new(Shim::at(dir)),
+            node: Arc::clone(&self.node),
+            device_filter: self.device_filter.clone(),
+        })
     }
 }
 
@@ -88,7 +100,11 @@ struct Launcher {
 
 #[async_trait]
 impl PodLauncher for Launcher {
-    async fn run_sandbox(&self, pod: &PodConfig<'_>, _handler: HandlerLookup<'_>) -> Result<Option<Ipv4Addr>, String> {
+    async fn run_sandbox(
+        &self,
+        pod: &PodConfig<'_>,
+        _handler: HandlerLookup<'_>,
+    ) -> Result<Option<Ipv4Addr>, String> {
         let spec = pod.spec;
         let sandbox = shim::Sandbox {
             hostname: pod.hostname.clone()?,
@@ -100,7 +116,10 @@ impl PodLauncher for Launcher {
         };
         // The shim reads the record.
         id_ranges::root_of(pod).await?;
-        self.shim.spawn(&self.node.config.program, &sandbox).await.map_err(|error| error.to_string())?;
+        self.shim
+            .spawn(&self.node.config.program, &sandbox)
+            .await
+            .map_err(|error| error.to_string())?;
         let state = self.shim.state().await.map_err(|error| error.to_string())?;
         shims::detach(&self.node.config.cgroup_root, &state).await;
         if pod.host_network() {
@@ -115,7 +134,11 @@ impl PodLauncher for Launcher {
     async fn adopt(&self, pod: &PodConfig<'_>, state: &State) -> Adopted {
         shims::detach(&self.node.config.cgroup_root, state).await;
         let unfiltered = devices::filter_adopted(self.device_filter.as_ref(), pod, state).await;
-        let address = if pod.host_network() { None } else { self.node.network.known_address(pod.object.uid()) };
+        let address = if pod.host_network() {
+            None
+        } else {
+            self.node.network.known_address(pod.object.uid())
+        };
         Adopted { address, unfiltered }
     }
 
@@ -127,10 +150,20 @@ impl PodLauncher for Launcher {
         record: RecordOperation<'_>,
     ) -> Result<(), RuntimeError> {
         let mut request = Box::pin(container::request(&self.node, pod, config, state)).await?;
-        let granted = devices::add(&self.node.devices, pod, config, &mut request.spec).await.map_err(failed)?;
+        let granted = devices::add(&self.node.devices, pod, config, &mut request.spec)
+            .await
+            .map_err(failed)?;
         // After the devices, whose plugins may set any annotation.
         self.node.config.log_rotation.annotate(&mut request.spec);
-        devices::filter(self.device_filter.as_ref(), pod, &config.container.name, &config.id, granted).await.map_err(failed)?;
+        devices::filter(
+            self.device_filter.as_ref(),
+            pod,
+            &config.container.name,
+            &config.id,
+            granted,
+        )
+        .await
+        .map_err(failed)?;
         let began = Instant::now();
         let outcome = self.shim.start(request).await;
         record("start_container", began, outcome.is_ok());

@@ -15,8 +15,8 @@ use super::messages::{
     Container, ContainerFilter, Id, LabelFilter, ListContainersRequest, ListContainersResponse,
     ListPodSandboxResponse, ListRequest, PodSandbox, Strings,
 };
-use node_host::grpc::Encoded;
 use crate::RuntimeError;
+use node_host::grpc::Encoded;
 
 /// Upstream's `--runtime-request-timeout`.
 const TIMEOUT: Duration = Duration::from_secs(120);

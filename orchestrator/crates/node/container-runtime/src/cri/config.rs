@@ -7,14 +7,14 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::messages::{self, Int64Value, SecurityProfile, Strings};
-use pod_spec::oci::CAPABILITIES;
 use crate::apparmor::Profile;
+use crate::{Config, ContainerConfig, sysctls};
 use pod_spec::container::ephemeral;
 use pod_spec::env::ConfigError;
-use pod_spec::{huge_pages, user};
 use pod_spec::limits::{PodLimits, containers, with_pod_limits};
+use pod_spec::oci::CAPABILITIES;
 use pod_spec::oci::{self, Host, Qos};
-use crate::{ContainerConfig, sysctls, Config};
+use pod_spec::{huge_pages, user};
 use pod_volumes::Mount;
 use shim::user_namespace::ID_COUNT;
 
@@ -62,7 +62,9 @@ impl PodInput<'_> {
     }
 
     fn id_mappings(&self) -> Vec<messages::IdMapping> {
-        Vec::from_iter(self.root_id.map(|host_id| messages::IdMapping { host_id, length: ID_COUNT }))
+        Vec::from_iter(
+            self.root_id.map(|host_id| messages::IdMapping { host_id, length: ID_COUNT }),
+        )
     }
 
     fn user_namespace(&self) -> Option<messages::UserNamespace> {

@@ -24,9 +24,9 @@ use super::messages::{
 };
 use super::pull_records::PullRecords;
 use super::relay::{self, Relay};
-use pod_volumes::local_path::trash;
 use crate::ImageService;
 use node_host::counters::Disk;
+use pod_volumes::local_path::trash;
 
 const REMOVED: &str = "the image was removed";
 const PULLS_MAX: u8 = 8;

@@ -9,8 +9,8 @@ use super::messages::{
     DRIVER_SYSTEMD, ImageFsInfoResponse, RuntimeConfigResponse, StatusRequest, StatusResponse,
     VersionResponse,
 };
-use pod_devices::nvidia;
 use crate::Features;
+use pod_devices::nvidia;
 
 #[derive(Default)]
 pub(super) struct Info {

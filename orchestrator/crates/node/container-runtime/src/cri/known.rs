@@ -126,8 +126,8 @@ pub(super) fn pid(info: &Strings) -> i32 {
 
 #[cfg(test)]
 mod tests {
-    use crate::cri::messages::{CONTAINER_CREATED, ContainerMetadata, ContainerStatus};
     use super::*;
+    use crate::cri::messages::{CONTAINER_CREATED, ContainerMetadata, ContainerStatus};
 
     /// Shows `known` the container `c-0` in this state; returns its phase.
     fn see(known: &mut Known, state: i32, reason: &str) -> Option<ContainerPhase> {

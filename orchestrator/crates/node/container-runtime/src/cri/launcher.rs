@@ -13,11 +13,17 @@ use tasks::run_blocking;
 
 use super::config::{self, ContainerInput, PodInput};
 use super::known::{self, Sandbox};
-use super::messages::{CONTAINER_CREATED, CreateContainerRequest, Id, InspectRequest, PodSandboxStatusResponse, RunPodSandboxRequest, UpdateContainerResourcesRequest};
-use super::{devices, image_service};
+use super::messages::{
+    CONTAINER_CREATED, CreateContainerRequest, Id, InspectRequest, PodSandboxStatusResponse,
+    RunPodSandboxRequest, UpdateContainerResourcesRequest,
+};
 use super::pod::Pod;
+use super::{devices, image_service};
+use crate::{
+    Adopted, ContainerConfig, HandlerLookup, Node, PodConfig, PodLauncher, PodRuntime,
+    RecordOperation, RuntimeError, failed, id_ranges, recorded_state, seccomp,
+};
 use pod_devices::nvidia;
-use crate::{seccomp, ContainerConfig, PodRuntime, RuntimeError, failed, id_ranges, recorded_state, Adopted, HandlerLookup, Node, PodConfig, PodLauncher, RecordOperation};
 use pod_spec::limits::PodLimits;
 use pod_spec::oci::seccomp_profile;
 
@@ -48,7 +54,11 @@ impl Launcher {
         })
     }
 
-    async fn create_sandbox(&self, pod: &PodConfig<'_>, handler: HandlerLookup<'_>) -> Result<Sandbox, String> {
+    async fn create_sandbox(
+        &self,
+        pod: &PodConfig<'_>,
+        handler: HandlerLookup<'_>,
+    ) -> Result<Sandbox, String> {
         let handler = handler.await.map_err(|status| status.to_string())?;
         let root_id = id_ranges::root_of(pod).await?;
         let has_nvidia = self.has_nvidia_handler;
@@ -94,7 +104,8 @@ impl Launcher {
                 self.pod.client().act("RemoveContainer", &left.id).await?;
             }
         }
-        let image = image_service::status(&self.pod.client().of_images(), &wanted.image.config).await?;
+        let image =
+            image_service::status(&self.pod.client().of_images(), &wanted.image.config).await?;
         let resolved = if self.reads_cdi_files {
             None
         } else {
@@ -133,7 +144,11 @@ impl Launcher {
 
 #[async_trait]
 impl PodLauncher for Launcher {
-    async fn run_sandbox(&self, pod: &PodConfig<'_>, handler: HandlerLookup<'_>) -> Result<Option<Ipv4Addr>, String> {
+    async fn run_sandbox(
+        &self,
+        pod: &PodConfig<'_>,
+        handler: HandlerLookup<'_>,
+    ) -> Result<Option<Ipv4Addr>, String> {
         self.pod.tracker.known.lock().state = recorded_state(pod.dir);
         self.pod.clean_up().await.map_err(|error| error.to_string())?;
         make_folder(&pod.log_dir)?;

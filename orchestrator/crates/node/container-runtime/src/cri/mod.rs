@@ -36,16 +36,16 @@ use tonic::async_trait;
 use self::client::Client;
 use self::image_service::Images;
 use self::info::Info;
+use self::launcher::Launcher;
 use self::pod::Pod;
 pub use self::pull_records::PULLS_FILE;
 use self::record::Record;
 pub use self::record::teardown;
 pub(crate) use self::record::{check_unchanged, recorded_pod};
 pub use self::tracker::IDS_FILE;
-use self::launcher::Launcher;
-use crate::{Features, ImageService, ReportedLayer, Runtime, Node, PodLauncher};
-use pod_spec::limits::containers;
+use crate::{Features, ImageService, Node, PodLauncher, ReportedLayer, Runtime};
 use pod_network::plugin::Installation;
+use pod_spec::limits::containers;
 
 /// How long the runtime may be silent: at the kubelet's start, and before the node is not ready.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -84,10 +84,7 @@ impl Remote {
 
 impl Cri {
     /// Waits for the runtime at `socket`, and gives it the pod network.
-    pub(crate) async fn connect(
-        socket: &Path,
-        node: Arc<Node>,
-    ) -> Result<Self, String> {
+    pub(crate) async fn connect(socket: &Path, node: Arc<Node>) -> Result<Self, String> {
         let client = Client::new(socket);
         let began = Instant::now();
         let info = loop {
@@ -122,7 +119,13 @@ impl Cri {
         record.install_plugin(&config.program)?;
         record.write(&config.data_dir)?;
         Ok(Self {
-            images: Arc::new(Images::new(&client, &info, socket, &config.data_dir, node.images.masters.clone())),
+            images: Arc::new(Images::new(
+                &client,
+                &info,
+                socket,
+                &config.data_dir,
+                node.images.masters.clone(),
+            )),
             remote: Remote::new(client, record),
             problem: watch::Sender::new(info.problem.clone()),
             info,
@@ -148,9 +151,8 @@ impl Runtime for Cri {
         let mut lifecycles = containers(spec).filter_map(|container| container.lifecycle.as_ref());
         let has_signal = lifecycles.any(|lifecycle| lifecycle.stop_signal.is_some());
         // A runtime without the feature would ignore the request.
-        let handler = handler.filter(|name| {
-            self.info.has_nvidia_handler || *name != pod_devices::nvidia::HANDLER
-        });
+        let handler = handler
+            .filter(|name| self.info.has_nvidia_handler || *name != pod_devices::nvidia::HANDLER);
         let can_map = self.info.features.user_namespaces.get(handler.unwrap_or("")) == Some(&true);
         let is_mapped = spec.host_users == Some(false);
         let has_image = spec.volumes.iter().flatten().any(|volume| volume.image.is_some());
@@ -180,7 +182,12 @@ impl Runtime for Cri {
     }
 
     fn pod(&self, dir: &Path) -> Box<dyn PodLauncher> {
-        Box::new(Launcher { pod: Arc::new(Pod::at(Arc::clone(&self.remote), dir)), node: Arc::clone(&self.node), has_nvidia_handler: self.info.has_nvidia_handler, reads_cdi_files: self.info.has_cdi })
+        Box::new(Launcher {
+            pod: Arc::new(Pod::at(Arc::clone(&self.remote), dir)),
+            node: Arc::clone(&self.node),
+            has_nvidia_handler: self.info.has_nvidia_handler,
+            reads_cdi_files: self.info.has_cdi,
+        })
     }
 
     async fn maintain(&self) {

@@ -13,7 +13,7 @@ use super::messages::{
     ListRequest, SANDBOX_READY, StatusResponse,
 };
 use super::{PATIENCE, Remote, config, info};
-use crate::{ReportedLayer, Config};
+use crate::{Config, ReportedLayer};
 use node_host::disk_usage::DiskUsage;
 use node_host::paths;
 use shim::LogRotation;
@@ -133,7 +133,8 @@ async fn measure_layers(remote: &Remote) -> Result<(), String> {
 async fn remove_orphans(remote: &Remote, config: &Config) -> Result<(), String> {
     let mut outcome: Result<(), CallError> = Ok(());
     for sandbox in remote.client.sandboxes(remote.record.labels()).await? {
-        if matches!(paths::pod_dir(&config.data_dir, &sandbox.metadata.uid).try_exists(), Ok(false)) {
+        if matches!(paths::pod_dir(&config.data_dir, &sandbox.metadata.uid).try_exists(), Ok(false))
+        {
             outcome = outcome.and(remote.client.remove_sandbox(&sandbox.id).await);
         }
     }

@@ -18,12 +18,14 @@ use streams::channels::End;
 use tasks::run_blocking;
 
 use super::client::{Client, if_found};
-use super::{config, RETRY, Remote, session};
 use super::messages::{ExecSyncRequest, ExecSyncResponse};
 use super::tracker::{Tracker, Watch, stop};
-use pod_spec::container::container_digest;
-use crate::{PodRuntime, ReportedLayer, RuntimeError, StateWatch, failed, network_namespace_of, uid_of};
+use super::{RETRY, Remote, config, session};
 use crate::streaming::StreamSession;
+use crate::{
+    PodRuntime, ReportedLayer, RuntimeError, StateWatch, failed, network_namespace_of, uid_of,
+};
+use pod_spec::container::container_digest;
 use pod_volumes::MountNamespace;
 
 /// CRI cannot send a signal alone. The planner ends the grace period, so the runtime's never does.
@@ -222,4 +224,3 @@ impl PodRuntime for Pod {
         self.tracker.sandbox()?.address
     }
 }
-

@@ -18,9 +18,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use nix::errno::Errno;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
 
+use self::bpf::BpfError;
 use node_host::cgroup;
 use pod_spec::devices::{ALLOWED_DEVICES, DeviceRule};
-use self::bpf::BpfError;
 
 /// Identifies our program among others on a cgroup, also for later releases. `bpftool` shows it.
 const NAME: bpf::Name = *b"orch_devices\0\0\0\0";

@@ -249,7 +249,8 @@ pub fn kill_all(cgroup: &str, timeout: Duration) -> io::Result<()> {
 
 /// Thaws the cgroup and all below it. On v1 a frozen process does not die of SIGKILL until then.
 pub fn thaw(cgroup: &str) {
-    let mut to_visit = Vec::from_iter(controller_root("freezer").map(|root| root.join(relative(cgroup))));
+    let mut to_visit =
+        Vec::from_iter(controller_root("freezer").map(|root| root.join(relative(cgroup))));
     while let Some(directory) = to_visit.pop() {
         // It may be gone by now.
         let _ = std::fs::write(directory.join("freezer.state"), "THAWED");

@@ -94,7 +94,9 @@ impl Element {
             match &self.data {
                 None => element,
                 Some(Data::Value(value)) => element.value(NFTA_SET_ELEM_DATA, value),
-                Some(Data::Verdict(verdict)) => element.nest(NFTA_SET_ELEM_DATA, |data| verdict.encode(data)),
+                Some(Data::Verdict(verdict)) => {
+                    element.nest(NFTA_SET_ELEM_DATA, |data| verdict.encode(data))
+                }
             }
         })
     }
@@ -144,7 +146,10 @@ impl<'a> Batch<'a> {
         self.push(NEW_CHAIN, F_CREATE, |chain| {
             chain
                 .text(CHAIN_NAME, name)
-                .nest(CHAIN_HOOK, |at| at.u32(NFTA_HOOK_HOOKNUM, hook as u32).u32(NFTA_HOOK_PRIORITY, priority.cast_unsigned()))
+                .nest(CHAIN_HOOK, |at| {
+                    at.u32(NFTA_HOOK_HOOKNUM, hook as u32)
+                        .u32(NFTA_HOOK_PRIORITY, priority.cast_unsigned())
+                })
                 .u32(CHAIN_POLICY, ACCEPT)
                 .text(CHAIN_TYPE, if kind == ChainType::Nat { "nat" } else { "filter" })
         });

@@ -135,17 +135,22 @@ fn read_expression(expression: &[u8]) -> Expression<'_> {
         ("meta", Some(META_IN_NAME)) => Expression::LinkName(Side::In),
         ("meta", Some(META_OUT_NAME)) => Expression::LinkName(Side::Out),
         ("meta", Some(META_MARK)) => Expression::Mark,
-        ("payload", Some(NETWORK_HEADER)) if number(data, NFTA_PAYLOAD_OFFSET) >= Some(Address::Source as u32) => {
+        ("payload", Some(NETWORK_HEADER))
+            if number(data, NFTA_PAYLOAD_OFFSET) >= Some(Address::Source as u32) =>
+        {
             Expression::Address
         }
-        ("cmp", Some(operator)) if operator == Operator::Is as u32 => {
-            Expression::Equals(find(data, NFTA_CMP_DATA).and_then(|value| find(value, NFTA_DATA_VALUE)).unwrap_or_default())
-        }
+        ("cmp", Some(operator)) if operator == Operator::Is as u32 => Expression::Equals(
+            find(data, NFTA_CMP_DATA)
+                .and_then(|value| find(value, NFTA_DATA_VALUE))
+                .unwrap_or_default(),
+        ),
         ("immediate", _) => Expression::Immediate(read_verdict(data)),
         ("lookup", _) if find(data, NFTA_LOOKUP_DREG).is_some() => Expression::MapLookup,
-        ("match", _) => {
-            Expression::Match { name: text(data, NFTA_MATCH_NAME), info: find(data, NFTA_MATCH_INFO).unwrap_or_default() }
-        }
+        ("match", _) => Expression::Match {
+            name: text(data, NFTA_MATCH_NAME),
+            info: find(data, NFTA_MATCH_INFO).unwrap_or_default(),
+        },
         ("target", _) => Expression::Target(text(data, NFTA_TARGET_NAME)),
         _ => Expression::Other(name),
     }

@@ -85,8 +85,12 @@ impl Verdict {
             Self::Accept => verdict.u32(NFTA_VERDICT_CODE, ACCEPT),
             Self::Drop => verdict.u32(NFTA_VERDICT_CODE, DROP),
             Self::Return => verdict.u32(NFTA_VERDICT_CODE, RETURN),
-            Self::Jump(chain) => verdict.u32(NFTA_VERDICT_CODE, JUMP).text(NFTA_VERDICT_CHAIN, chain),
-            Self::Goto(chain) => verdict.u32(NFTA_VERDICT_CODE, GOTO).text(NFTA_VERDICT_CHAIN, chain),
+            Self::Jump(chain) => {
+                verdict.u32(NFTA_VERDICT_CODE, JUMP).text(NFTA_VERDICT_CHAIN, chain)
+            }
+            Self::Goto(chain) => {
+                verdict.u32(NFTA_VERDICT_CODE, GOTO).text(NFTA_VERDICT_CHAIN, chain)
+            }
         })
     }
 }
@@ -113,7 +117,9 @@ impl Rule {
 
     /// Appends an expression by the kernel's name for it.
     pub fn expression(mut self, name: &str, fill: impl Fill) -> Self {
-        Attributes(&mut self.expressions).nest(NFTA_LIST_ELEM, |element| element.text(NFTA_EXPR_NAME, name).nest(NFTA_EXPR_DATA, fill));
+        Attributes(&mut self.expressions).nest(NFTA_LIST_ELEM, |element| {
+            element.text(NFTA_EXPR_NAME, name).nest(NFTA_EXPR_DATA, fill)
+        });
         self
     }
 }
@@ -135,36 +141,60 @@ impl Rule {
 
     /// Loads `meta l4proto . th dport`.
     pub fn load_protocol_and_port(self, into: Register) -> Self {
-        self.load_meta(META_PROTOCOL, into).load_payload(TRANSPORT_HEADER, DESTINATION_PORT_OFFSET, 2, into + 1)
+        self.load_meta(META_PROTOCOL, into).load_payload(
+            TRANSPORT_HEADER,
+            DESTINATION_PORT_OFFSET,
+            2,
+            into + 1,
+        )
     }
 
     pub fn load_constant(self, value: &[u8], into: Register) -> Self {
-        self.expression("immediate", |immediate| immediate.u32(NFTA_IMMEDIATE_DREG, into).value(NFTA_IMMEDIATE_DATA, value))
+        self.expression("immediate", |immediate| {
+            immediate.u32(NFTA_IMMEDIATE_DREG, into).value(NFTA_IMMEDIATE_DATA, value)
+        })
     }
 
     /// Loads `numgen random mod MODULUS`.
     pub fn load_random(self, modulus: u32, into: Register) -> Self {
-        self.expression("numgen", |numgen| numgen.u32(NFTA_NG_DREG, into).u32(NFTA_NG_MODULUS, modulus).u32(NFTA_NG_TYPE, NFT_NG_RANDOM))
+        self.expression("numgen", |numgen| {
+            numgen
+                .u32(NFTA_NG_DREG, into)
+                .u32(NFTA_NG_MODULUS, modulus)
+                .u32(NFTA_NG_TYPE, NFT_NG_RANDOM)
+        })
     }
 
     /// Loads what a map has for the key. The rule ends here if it has nothing.
     pub fn load_mapped(self, map: &str, key: Register, into: Register) -> Self {
-        self.expression("lookup", |lookup| lookup.text(NFTA_LOOKUP_SET, map).u32(NFTA_LOOKUP_SREG, key).u32(NFTA_LOOKUP_DREG, into))
+        self.expression("lookup", |lookup| {
+            lookup.text(NFTA_LOOKUP_SET, map).u32(NFTA_LOOKUP_SREG, key).u32(NFTA_LOOKUP_DREG, into)
+        })
     }
 
     /// Matches if the key is in the set.
     pub fn lookup(self, set: &str, key: Register) -> Self {
-        self.expression("lookup", |lookup| lookup.text(NFTA_LOOKUP_SET, set).u32(NFTA_LOOKUP_SREG, key))
+        self.expression("lookup", |lookup| {
+            lookup.text(NFTA_LOOKUP_SET, set).u32(NFTA_LOOKUP_SREG, key)
+        })
     }
 
     pub fn compare(self, register: Register, operator: Operator, value: &[u8]) -> Self {
-        self.expression("cmp", |cmp| cmp.u32(NFTA_CMP_SREG, register).u32(NFTA_CMP_OP, operator as u32).value(NFTA_CMP_DATA, value))
+        self.expression("cmp", |cmp| {
+            cmp.u32(NFTA_CMP_SREG, register)
+                .u32(NFTA_CMP_OP, operator as u32)
+                .value(NFTA_CMP_DATA, value)
+        })
     }
 
     /// Matches if the register's value is in `first..=last`.
     pub fn between(self, register: Register, first: &[u8], last: &[u8]) -> Self {
         self.expression("range", |range| {
-            range.u32(NFTA_RANGE_SREG, register).u32(NFTA_RANGE_OP, Is as u32).value(NFTA_RANGE_FROM_DATA, first).value(NFTA_RANGE_TO_DATA, last)
+            range
+                .u32(NFTA_RANGE_SREG, register)
+                .u32(NFTA_RANGE_OP, Is as u32)
+                .value(NFTA_RANGE_FROM_DATA, first)
+                .value(NFTA_RANGE_TO_DATA, last)
         })
     }
 
@@ -174,13 +204,20 @@ impl Rule {
 
     fn load_payload(self, header: u32, offset: u32, length: u32, into: Register) -> Self {
         self.expression("payload", |payload| {
-            payload.u32(NFTA_PAYLOAD_DREG, into).u32(NFTA_PAYLOAD_BASE, header).u32(NFTA_PAYLOAD_OFFSET, offset).u32(NFTA_PAYLOAD_LEN, length)
+            payload
+                .u32(NFTA_PAYLOAD_DREG, into)
+                .u32(NFTA_PAYLOAD_BASE, header)
+                .u32(NFTA_PAYLOAD_OFFSET, offset)
+                .u32(NFTA_PAYLOAD_LEN, length)
         })
     }
 
     fn bitwise(self, register: Register, and: &[u8], xor: &[u8]) -> Self {
         self.expression("bitwise", |bitwise| {
-            bitwise.u32(NFTA_BITWISE_SREG, register).u32(NFTA_BITWISE_DREG, register).u32(NFTA_BITWISE_LEN, length(and));
+            bitwise
+                .u32(NFTA_BITWISE_SREG, register)
+                .u32(NFTA_BITWISE_DREG, register)
+                .u32(NFTA_BITWISE_LEN, length(and));
             bitwise.value(NFTA_BITWISE_MASK, and).value(NFTA_BITWISE_XOR, xor)
         })
     }
@@ -228,22 +265,28 @@ impl Rule {
 
     pub fn not_in_set(self, which: Address, set: &str) -> Self {
         let scratch = self.scratch;
-        self.load_address(which, scratch)
-            .expression("lookup", |lookup| lookup.text(NFTA_LOOKUP_SET, set).u32(NFTA_LOOKUP_SREG, scratch).u32(NFTA_LOOKUP_FLAGS, NFT_LOOKUP_F_INV))
+        self.load_address(which, scratch).expression("lookup", |lookup| {
+            lookup
+                .text(NFTA_LOOKUP_SET, set)
+                .u32(NFTA_LOOKUP_SREG, scratch)
+                .u32(NFTA_LOOKUP_FLAGS, NFT_LOOKUP_F_INV)
+        })
     }
 
     /// `fib daddr type local`
     pub fn local_destination(self) -> Self {
         let scratch = self.scratch;
-        self.expression("fib", |fib| fib.u32(NFTA_FIB_DREG, scratch).u32(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE).u32(NFTA_FIB_FLAGS, NFTA_FIB_F_DADDR)).compare(
-            scratch,
-            Is,
-            &RTN_LOCAL.to_ne_bytes(),
-        )
+        self.expression("fib", |fib| {
+            fib.u32(NFTA_FIB_DREG, scratch)
+                .u32(NFTA_FIB_RESULT, NFT_FIB_RESULT_ADDRTYPE)
+                .u32(NFTA_FIB_FLAGS, NFTA_FIB_F_DADDR)
+        })
+        .compare(scratch, Is, &RTN_LOCAL.to_ne_bytes())
     }
 
     pub fn destination_port(self, protocol: u8, port: u16) -> Self {
-        self.meta(META_PROTOCOL, Is, &[protocol]).transport_bytes(DESTINATION_PORT_OFFSET, &port.to_be_bytes())
+        self.meta(META_PROTOCOL, Is, &[protocol])
+            .transport_bytes(DESTINATION_PORT_OFFSET, &port.to_be_bytes())
     }
 
     /// Matches these bytes at an offset from the start of the transport header.
@@ -280,7 +323,12 @@ impl Rule {
     /// [`Self::marked`] as `iptables -m mark` writes it. Before version 1.8.8 it reads no other form.
     pub fn marked_for_iptables(self, bits: u32) -> Self {
         let info = [mark_match(bits), vec![0; 3]].concat();
-        self.expression("match", |xtables| xtables.text(NFTA_MATCH_NAME, "mark").u32(NFTA_MATCH_REV, 1).bytes(NFTA_MATCH_INFO, &info))
+        self.expression("match", |xtables| {
+            xtables
+                .text(NFTA_MATCH_NAME, "mark")
+                .u32(NFTA_MATCH_REV, 1)
+                .bytes(NFTA_MATCH_INFO, &info)
+        })
     }
 
     fn meta(self, key: u32, operator: Operator, value: &[u8]) -> Self {
@@ -304,7 +352,8 @@ impl Rule {
         let scratch = self.scratch;
         // Some bit is set exactly if the masked field is not zero.
         let with_zero = if operator == Is { IsNot } else { Is };
-        let loaded = self.expression("ct", |ct| ct.u32(NFTA_CT_DREG, scratch).u32(NFTA_CT_KEY, key));
+        let loaded =
+            self.expression("ct", |ct| ct.u32(NFTA_CT_DREG, scratch).u32(NFTA_CT_KEY, key));
         loaded.masked(&any_of.to_ne_bytes(), with_zero, &[0; 4])
     }
 }
@@ -313,7 +362,9 @@ impl Rule {
 impl Rule {
     pub fn verdict(self, verdict: Verdict) -> Self {
         self.expression("immediate", |immediate| {
-            immediate.u32(NFTA_IMMEDIATE_DREG, VERDICT).nest(NFTA_IMMEDIATE_DATA, |data| verdict.encode(data))
+            immediate
+                .u32(NFTA_IMMEDIATE_DREG, VERDICT)
+                .nest(NFTA_IMMEDIATE_DATA, |data| verdict.encode(data))
         })
     }
 
@@ -329,13 +380,18 @@ impl Rule {
 
     /// `meta l4proto tcp reject with tcp reset`
     pub fn reject_tcp(self) -> Self {
-        self.meta(META_PROTOCOL, Is, &[TCP])
-            .expression("reject", |reject| reject.u32(NFTA_REJECT_TYPE, NFT_REJECT_TCP_RST).bytes(NFTA_REJECT_ICMP_CODE, &[0]))
+        self.meta(META_PROTOCOL, Is, &[TCP]).expression("reject", |reject| {
+            reject.u32(NFTA_REJECT_TYPE, NFT_REJECT_TCP_RST).bytes(NFTA_REJECT_ICMP_CODE, &[0])
+        })
     }
 
     /// `reject with icmp port-unreachable`
     pub fn reject(self) -> Self {
-        self.expression("reject", |reject| reject.u32(NFTA_REJECT_TYPE, NFT_REJECT_ICMP_UNREACH).bytes(NFTA_REJECT_ICMP_CODE, &[ICMP_PORT_UNREACHABLE]))
+        self.expression("reject", |reject| {
+            reject
+                .u32(NFTA_REJECT_TYPE, NFT_REJECT_ICMP_UNREACH)
+                .bytes(NFTA_REJECT_ICMP_CODE, &[ICMP_PORT_UNREACHABLE])
+        })
     }
 
     /// Sets these bits of the packet's mark, and keeps the others.
@@ -343,7 +399,9 @@ impl Rule {
         let scratch = self.scratch;
         self.load_meta(META_MARK, scratch)
             .bitwise(scratch, &(!bits).to_ne_bytes(), &bits.to_ne_bytes())
-            .expression("meta", |meta| meta.u32(NFTA_META_KEY, META_MARK).u32(NFTA_META_SREG, scratch))
+            .expression("meta", |meta| {
+                meta.u32(NFTA_META_KEY, META_MARK).u32(NFTA_META_SREG, scratch)
+            })
     }
 
     pub fn notrack(self) -> Self {
@@ -357,14 +415,20 @@ impl Rule {
     /// `snat to ip saddr`
     pub fn keep_source(self) -> Self {
         let scratch = self.scratch;
-        self.load_address(Address::Source, scratch)
-            .expression("nat", |nat| nat.u32(NFTA_NAT_TYPE, NFT_NAT_SNAT).u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into()).u32(NFTA_NAT_REG_ADDR_MIN, scratch))
+        self.load_address(Address::Source, scratch).expression("nat", |nat| {
+            nat.u32(NFTA_NAT_TYPE, NFT_NAT_SNAT)
+                .u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into())
+                .u32(NFTA_NAT_REG_ADDR_MIN, scratch)
+        })
     }
 
     /// `dnat` to the address in this register and the port in the next.
     pub fn dnat(self, to: Register) -> Self {
         self.expression("nat", |nat| {
-            nat.u32(NFTA_NAT_TYPE, NFT_NAT_DNAT).u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into()).u32(NFTA_NAT_REG_ADDR_MIN, to).u32(NFTA_NAT_REG_PROTO_MIN, to + 1)
+            nat.u32(NFTA_NAT_TYPE, NFT_NAT_DNAT)
+                .u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into())
+                .u32(NFTA_NAT_REG_ADDR_MIN, to)
+                .u32(NFTA_NAT_REG_PROTO_MIN, to + 1)
         })
     }
 
@@ -382,7 +446,12 @@ impl Rule {
     fn dynset(self, action: u32, map: &str, key: Register, value: Register, seconds: u32) -> Self {
         let milliseconds = (u64::from(seconds) * 1000).to_be_bytes();
         self.expression("dynset", |dynset| {
-            dynset.text(NFTA_DYNSET_SET_NAME, map).u32(NFTA_DYNSET_OP, action).u32(NFTA_DYNSET_SREG_KEY, key).u32(NFTA_DYNSET_SREG_DATA, value).bytes(NFTA_DYNSET_TIMEOUT, &milliseconds)
+            dynset
+                .text(NFTA_DYNSET_SET_NAME, map)
+                .u32(NFTA_DYNSET_OP, action)
+                .u32(NFTA_DYNSET_SREG_KEY, key)
+                .u32(NFTA_DYNSET_SREG_DATA, value)
+                .bytes(NFTA_DYNSET_TIMEOUT, &milliseconds)
         })
     }
 
@@ -393,13 +462,25 @@ impl Rule {
             .load_payload(TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1, scratch)
             .masked(&[TCP_SYN], Is, &[TCP_SYN])
             // The route's segment size, as two bytes in the network's order.
-            .expression("rt", |route| route.u32(NFTA_RT_DREG, scratch).u32(NFTA_RT_KEY, NFT_RT_TCPMSS))
+            .expression("rt", |route| {
+                route.u32(NFTA_RT_DREG, scratch).u32(NFTA_RT_KEY, NFT_RT_TCPMSS)
+            })
             .expression("byteorder", |order| {
-                order.u32(NFTA_BYTEORDER_SREG, scratch).u32(NFTA_BYTEORDER_DREG, scratch).u32(NFTA_BYTEORDER_OP, NFT_BYTEORDER_HTON).u32(NFTA_BYTEORDER_LEN, 2).u32(NFTA_BYTEORDER_SIZE, 2)
+                order
+                    .u32(NFTA_BYTEORDER_SREG, scratch)
+                    .u32(NFTA_BYTEORDER_DREG, scratch)
+                    .u32(NFTA_BYTEORDER_OP, NFT_BYTEORDER_HTON)
+                    .u32(NFTA_BYTEORDER_LEN, 2)
+                    .u32(NFTA_BYTEORDER_SIZE, 2)
             })
             // They go into the option, after the bytes for its type and its length.
             .expression("exthdr", |option| {
-                option.bytes(NFTA_EXTHDR_TYPE, &[TCP_OPTION_MSS]).u32(NFTA_EXTHDR_OFFSET, 2).u32(NFTA_EXTHDR_LEN, 2).u32(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT).u32(NFTA_EXTHDR_SREG, scratch)
+                option
+                    .bytes(NFTA_EXTHDR_TYPE, &[TCP_OPTION_MSS])
+                    .u32(NFTA_EXTHDR_OFFSET, 2)
+                    .u32(NFTA_EXTHDR_LEN, 2)
+                    .u32(NFTA_EXTHDR_OP, NFT_EXTHDR_OP_TCPOPT)
+                    .u32(NFTA_EXTHDR_SREG, scratch)
             })
     }
 }

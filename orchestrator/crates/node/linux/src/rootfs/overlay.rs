@@ -18,7 +18,8 @@ use nix::unistd::{chdir, fchdir};
 ///
 /// The working directory changes meanwhile, so the calling thread must not share it with others.
 pub fn mount(lower: &[PathBuf], writable: Option<&Path>, target: &Path) -> io::Result<()> {
-    let lower: Vec<OwnedFd> = lower.iter().map(|path| open_directory(path)).collect::<Result<_, _>>()?;
+    let lower: Vec<OwnedFd> =
+        lower.iter().map(|path| open_directory(path)).collect::<Result<_, _>>()?;
     let numbers: Vec<String> = lower.iter().map(|fd| fd.as_raw_fd().to_string()).collect();
 
     // Where the kernel's default is `index=on`, it refuses directories that another mount uses.

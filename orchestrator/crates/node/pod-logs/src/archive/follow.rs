@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::archive::handle::Archive;
 use crate::archive::catalog::Catalog;
 use crate::archive::found::{CONTEXT_BYTES_MAX, Match, Reply};
+use crate::archive::handle::Archive;
 use crate::archive::query::Search;
 use crate::archive::stream::{Line, Stream, StreamId, nanoseconds};
 use crate::archive::trace::{ENTRY_LINES_MAX, Entries};

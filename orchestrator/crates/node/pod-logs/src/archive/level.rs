@@ -85,7 +85,10 @@ impl FromStr for Level {
 
     fn from_str(text: &str) -> Result<Self, String> {
         named(text.as_bytes()).ok_or_else(|| {
-            format!("{text:?} is not a log level: choose one of {}", Self::ALL.map(Self::name).join(", "))
+            format!(
+                "{text:?} is not a log level: choose one of {}",
+                Self::ALL.map(Self::name).join(", ")
+            )
         })
     }
 }

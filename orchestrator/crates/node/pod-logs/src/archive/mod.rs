@@ -40,9 +40,9 @@ mod follow;
 #[cfg(test)]
 mod tests;
 
-pub use handle::{Archive, Run};
 pub use follow::Follower;
 pub use found::{Found, Key, Match, Reply};
+pub use handle::{Archive, Run};
 pub use histogram::Histogram;
 pub use level::Level;
 pub use log_folder::LogFolder;

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::archive::Level;
-use crate::archive::handle::Archive;
 use crate::archive::block::Block;
 use crate::archive::catalog::Place;
 use crate::archive::follow::Follower;
 use crate::archive::found::{CONTEXT_BYTES_MAX, Found, Match};
+use crate::archive::handle::Archive;
 use crate::archive::histogram::Histogram;
 use crate::archive::query::Search;
 use crate::archive::segment::Reader;
@@ -210,7 +210,8 @@ impl Scan<'_> {
             let line = |index| block.line(index);
             let at = |index: &usize| before.len() + index;
             let others = [nth.checked_sub(1), Some(nth + 1)].map(|nth| matches.get(nth?).map(at));
-            let [up, down] = entry_around(&numbers, at(&index), others).map(|count| count.max(least));
+            let [up, down] =
+                entry_around(&numbers, at(&index), others).map(|count| count.max(least));
             let mut above = (0..index).rev().map(line).chain(before.iter().cloned()).take(up);
             let mut below = (index + 1..lines).map(line).chain(after.iter().cloned()).take(down);
             let mut context = self.context(&mut above);

@@ -296,7 +296,8 @@ fn is_call(text: &[u8]) -> bool {
 
 /// Node shows the source of an uncaught error first, below a line such as `/app/index.js:3`.
 fn is_node_source(text: &[u8]) -> bool {
-    let is_script = || [&b"js:"[..], b"ts:"].iter().any(|end| text.windows(3).any(|part| part == *end));
+    let is_script =
+        || [&b"js:"[..], b"ts:"].iter().any(|end| text.windows(3).any(|part| part == *end));
     let is_file = (begins(text, "/") || begins(text, "file://")) && is_script();
     (is_file || begins(text, "node:")) && has_line_number(text)
 }

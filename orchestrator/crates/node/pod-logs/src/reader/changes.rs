@@ -10,9 +10,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tasks::run_blocking;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tasks::run_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 

@@ -356,7 +356,11 @@ impl Attempt<'_> {
     }
 
     /// Drops a refused line, or sets it aside, or else returns its stream, which has to wait.
-    fn drop_or_defer(&mut self, mut entry: Entry, Refusal { cause, reason }: &Refusal) -> Option<StreamId> {
+    fn drop_or_defer(
+        &mut self,
+        mut entry: Entry,
+        Refusal { cause, reason }: &Refusal,
+    ) -> Option<StreamId> {
         let id = entry.record.stream;
         let time = entry.record.line.time;
         let note = format!("{} at {time}: {reason}", entry.record.container());

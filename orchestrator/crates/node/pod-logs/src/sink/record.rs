@@ -107,11 +107,12 @@ impl Record {
     pub(crate) fn owners(&self) -> impl Iterator<Item = Owner<'_>> {
         let owners: &[String] =
             if self.fields == Fields::Required { &[] } else { &self.source.owners };
-        owners.iter().filter_map(|owner| owner.split_once('/')).map(|(kind, name)| {
-            match WORKLOADS.into_iter().find(|field| field.eq_ignore_ascii_case(kind)) {
-                Some(field) => Owner::Workload { field, name },
-                None => Owner::Other { kind, name },
-            }
+        owners.iter().filter_map(|owner| owner.split_once('/')).map(|(kind, name)| match WORKLOADS
+            .into_iter()
+            .find(|field| field.eq_ignore_ascii_case(kind))
+        {
+            Some(field) => Owner::Workload { field, name },
+            None => Owner::Other { kind, name },
         })
     }
 }

@@ -45,9 +45,9 @@ pub(super) fn save(path: &Path, message: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
     use crate::usage::history::Metric;
     use crate::usage::history::tests::{NOON, pod};
-    use super::*;
 
     #[test]
     fn a_whole_file_is_read_and_any_other_is_set_aside() {

@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use prost::{Enumeration, Message};
 
 use super::ring::{Range, Ring};
-use pod_spec::owners::owners;
 use api::Object;
 use controller_runtime::view::Meta;
+use pod_spec::owners::owners;
 
 /// The memory for pods that have ended: some 450 that ran all day, or 2,000 short jobs.
 const ENDED_BYTES_MAX: usize = 4 << 20;

@@ -15,26 +15,26 @@ pub mod report;
 mod ring;
 mod sampler;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tasks::run_blocking;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use tasks::run_blocking;
 
 use self::history::{History, Metric};
 use self::report::Query;
 use self::ring::Range;
 use self::sampler::{Sample, Sampler};
-use pod_volumes::meters::Meter;
-use pod_volumes::Volumes;
 use crate::{Config, PodSource};
+use pod_volumes::Volumes;
+use pod_volumes::meters::Meter;
 
 /// The saved history, in the data directory's `kubelet/`.
 pub const FILE: &str = "usage-history";
@@ -104,7 +104,12 @@ impl Usage {
 
 /// Samples until `stop`, and then saves the history.
 #[tasks::boxed]
-pub async fn run(usage: &Arc<Usage>, pods: &dyn PodSource, volumes: &Volumes, stop: CancellationToken) {
+pub async fn run(
+    usage: &Arc<Usage>,
+    pods: &dyn PodSource,
+    volumes: &Volumes,
+    stop: CancellationToken,
+) {
     let passed = Notify::new();
     let claims = stop.run_until_cancelled(sample_claims(usage, volumes, &passed));
     tokio::join!(sample(usage, pods, &passed, &stop), claims);
@@ -130,7 +135,12 @@ async fn sample_claims(usage: &Usage, volumes: &Volumes, passed: &Notify) {
     }
 }
 
-async fn sample(usage: &Arc<Usage>, pods: &dyn PodSource, passed: &Notify, stop: &CancellationToken) {
+async fn sample(
+    usage: &Arc<Usage>,
+    pods: &dyn PodSource,
+    passed: &Notify,
+    stop: &CancellationToken,
+) {
     let save = || {
         let usage = Arc::clone(usage);
         run_blocking(move || usage.save())
@@ -173,7 +183,11 @@ async fn next_pass(pods: &dyn PodSource, sampled: i64, has_new_sources: bool) {
 /// Answers `/stats/usage`. The error says what is wrong with the query. `live` has the uids of the
 /// pods that have neither succeeded nor failed.
 #[tasks::boxed]
-pub async fn report(usage: &Arc<Usage>, query: &str, live: BTreeSet<String>) -> Result<String, String> {
+pub async fn report(
+    usage: &Arc<Usage>,
+    query: &str,
+    live: BTreeSet<String>,
+) -> Result<String, String> {
     let usage = Arc::clone(usage);
     let query = query.to_owned();
     run_blocking(move || {

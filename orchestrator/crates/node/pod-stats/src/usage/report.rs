@@ -144,8 +144,8 @@ fn number(value: f32) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use crate::usage::history::tests::{NOON, pod};
     use super::*;
+    use crate::usage::history::tests::{NOON, pod};
 
     fn ask(history: &History, query: &str) -> Vec<Value> {
         let live = BTreeSet::from(["web-uid".to_owned()]);

@@ -11,13 +11,13 @@ use std::time::Instant;
 
 use super::history::Metric;
 use super::ring::Range;
-use pod_spec::container::latest_attempt;
-use crate::{PodView, Config};
-use node_host::counters::{self, Disk, ROOT};
-use node_host::cgroup;
+use crate::{Config, PodView};
 use api::Object;
 use api::kinds::POD;
 use api::resources::PodResources;
+use node_host::cgroup;
+use node_host::counters::{self, Disk, ROOT};
+use pod_spec::container::latest_attempt;
 use shim::ContainerPhase;
 
 /// A value, with the name of its container or else an empty one.

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::NodePods;
 use api::Object;
 use volume_files::{Error, Result};
-use super::NodePods;
 
 /// A JSON array of the program and its arguments, or a line for `/bin/sh`.
 const COMMAND: &str = "volumes.orchestrator.local/hook-command";

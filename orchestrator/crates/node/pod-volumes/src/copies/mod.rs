@@ -12,28 +12,28 @@ mod pod_locks;
 mod sink;
 mod users;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use std::collections::BTreeSet;
 
 use http::request::Parts;
 use http::{Response, StatusCode};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::local_path;
 use self::gate::Gate;
 use self::pod_locks::PodLocks;
 use self::sink::{Destination, VolumeSink};
+use crate::local_path;
+use base::disk::Disk;
 use streams::upgrade::{Upgrade, is_from_master};
+use tasks::run_blocking;
 use volume_files::remote::{self, Directories, DirectoryStatus, Target};
 use volume_files::{
     DirectorySource, Error, ErrorKind, Live, Reserve, Result, Sink, Source, async_trait,
 };
-use base::disk::Disk;
-use tasks::run_blocking;
 
 pub(crate) use self::pause::FrozenPods;
 pub use self::users::begin_start;
@@ -72,7 +72,13 @@ pub trait NodePods: Send + Sync {
     fn live_uids(&self) -> BTreeSet<String>;
 
     /// Runs a command in a container; `None` if that does not run.
-    async fn exec(&self, pod: &Key, container: &str, command: &[String], timeout: Duration) -> Option<Result<shim::Output, String>>;
+    async fn exec(
+        &self,
+        pod: &Key,
+        container: &str,
+        command: &[String],
+        timeout: Duration,
+    ) -> Option<Result<shim::Output, String>>;
 }
 
 /// What all copies of a node share.
@@ -221,12 +227,7 @@ fn reserve(copies: &VolumeCopies) -> Result<Reserve> {
     let FreeSpace { bytes, inodes } = (copies.config.keep_free)(&Disk::of(&storage)?);
     let data_dir = data_dir.clone();
     let reclaim = move |bytes, inodes| local_path::make_room(&data_dir, bytes, inodes);
-    Ok(Reserve {
-        bytes,
-        inodes,
-        disk: Some(storage),
-        reclaim: Some(Arc::new(reclaim)),
-    })
+    Ok(Reserve { bytes, inodes, disk: Some(storage), reclaim: Some(Arc::new(reclaim)) })
 }
 
 /// The index of a volume that exists. Those of volumes that are gone are removed.

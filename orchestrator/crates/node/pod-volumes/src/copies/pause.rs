@@ -16,13 +16,13 @@ use parking_lot::Mutex;
 
 use linux::cgroupfs::freezer;
 use shim::ThawWatchdog;
-use volume_files::{Error, ErrorKind, Paused, Result, Writers, async_trait};
 use tasks::run_blocking;
+use volume_files::{Error, ErrorKind, Paused, Result, Writers, async_trait};
 
 use super::gate::Permit;
 use super::pod_locks::{PodGuard, PodLocks};
-use super::{hook, users, Config, VolumeCopies};
-use node_host::{shims, cgroup};
+use super::{Config, VolumeCopies, hook, users};
+use node_host::{cgroup, shims};
 
 /// In the data directory.
 const RECORD_FOLDER: &str = "kubelet";
@@ -38,11 +38,7 @@ pub struct FrozenPods(PodLocks);
 
 impl FrozenPods {
     /// Runs `probe` until one run does not overlap a pause of the pod.
-    pub async fn outside_pauses<F: Future>(
-        &self,
-        uid: &str,
-        probe: impl Fn() -> F,
-    ) -> F::Output {
+    pub async fn outside_pauses<F: Future>(&self, uid: &str, probe: impl Fn() -> F) -> F::Output {
         loop {
             self.0.wait_until(uid, false).await;
             let mut probing = std::pin::pin!(probe());

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use super::at;
 use super::gate::Permit;
 use crate::local_path;
+use tasks::run_blocking;
 use volume_files::remote::Target;
 use volume_files::{
     Chunk, ChunkId, DirectorySink, Error, ErrorKind, Listing, Reserve, Result, Sink, async_trait,
 };
-use tasks::run_blocking;
 
 /// A volume that exists, and that nothing else uses until this is dropped.
 pub(super) struct Destination {

@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodSpec;
 
-use super::gate::Permit;
 use super::VolumeCopies;
-use pod_spec::oci::Qos;
-use crate::meters::LOCAL;
+use super::gate::Permit;
 use crate::VolumeError;
-use node_host::cgroup;
+use crate::meters::LOCAL;
 use api::Object;
 use controller_runtime::local_path::ROOT;
 use linux::mountinfo::{self, Mount};
+use node_host::cgroup;
+use pod_spec::oci::Qos;
 use tasks::run_blocking;
 
 /// In a pod's directory.
@@ -55,8 +55,7 @@ pub async fn begin_start(
         return Ok(None);
     }
     let failed = |message| VolumeError::SetUp { volume: volumes.join(", "), message };
-    let permit =
-        copies.gate.start(&volumes).await.map_err(|why| failed(why.message))?;
+    let permit = copies.gate.start(&volumes).await.map_err(|why| failed(why.message))?;
     let folder = pod_dir.join(RECORD_FOLDER);
     let names = volumes.clone();
     let record = move || {

@@ -34,9 +34,9 @@ use pki::jwt::SigningKeys;
 use self::operations::{Operation, Unattached};
 pub use self::root::Root;
 use self::root::User;
-use pod_devices::Devices;
-use crate::meters::VolumeMetrics;
 use crate::Config;
+use crate::meters::VolumeMetrics;
+use pod_devices::Devices;
 
 /// A volume or a start that hangs holds up other pods no longer than this.
 const FOLDERS_WAIT: Duration = Duration::from_secs(10);

@@ -5,8 +5,8 @@ use anyhow::{Context as _, ensure};
 use super::Csi;
 use super::root::{User, for_driver, target};
 use super::rpc::{self, NodeGetVolumeStatsResponse, VolumeUsage};
-use node_host::counters::Disk;
 use controller_runtime::view::CsiVolume;
+use node_host::counters::Disk;
 
 impl Csi {
     pub(crate) async fn volume_stats(&self, volume: &CsiVolume, uid: &str) -> anyhow::Result<Disk> {

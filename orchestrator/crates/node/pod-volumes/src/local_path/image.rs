@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 
 use super::loop_device::{BLOCK_BYTES, LoopDevice};
 use super::{at, ignore_missing, make_directory};
+use controller_runtime::local_path::ROOT;
 use node_host::counters::Disk;
 use node_host::disk_usage::device;
-use controller_runtime::local_path::ROOT;
 
 pub(crate) const MOUNTS: &str = "mounts";
 const DATA: &str = "data";

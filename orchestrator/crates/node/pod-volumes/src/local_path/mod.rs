@@ -17,12 +17,12 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::trash::{make_room, undelete};
 use self::image::Image;
-pub use self::image::unmount_all;
 pub(crate) use self::image::MOUNTS;
+pub use self::image::unmount_all;
 use self::trash::Trash;
-use controller_runtime::local_path::{ROOT, directory_name, Action, Order};
+pub(crate) use self::trash::{make_room, undelete};
+use controller_runtime::local_path::{Action, Order, ROOT, directory_name};
 
 /// The present place of a volume that was provisioned at `recorded`; `None` if it is not ours.
 pub fn locate(data_dir: &Path, volume: &str, recorded: &Path) -> Option<PathBuf> {

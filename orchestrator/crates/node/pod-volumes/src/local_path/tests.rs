@@ -9,9 +9,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::trash::{FirstSeen, Trash, free_oldest, has_claim};
 use super::*;
-use node_host::counters::Disk;
 use controller_runtime::local_path::trash::DeletedClaim;
 use controller_runtime::local_path::{Action, Order};
+use node_host::counters::Disk;
 
 const MIB: u64 = 1 << 20;
 

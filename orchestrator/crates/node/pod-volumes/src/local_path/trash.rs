@@ -20,9 +20,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{ignore_missing, move_out, place, plain};
-use node_host::disk_usage::{device, usage};
 use controller_runtime::local_path::trash::DeletedClaim;
 use controller_runtime::local_path::{ROOT, generation_path};
+use node_host::disk_usage::{device, usage};
 
 const TRASH: &str = ".bin";
 const RECORD: &str = "record";
@@ -257,4 +257,3 @@ pub(crate) fn make_room(data_dir: &Path, mut bytes: u64, mut inodes: u64) -> boo
 pub fn now() -> i64 {
     Timestamp::now().as_second()
 }
-

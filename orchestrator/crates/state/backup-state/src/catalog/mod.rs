@@ -26,8 +26,8 @@ mod mirror;
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, bail};
-use jiff::Timestamp;
 use base::entropy;
+use jiff::Timestamp;
 
 pub use self::entry::{Content, Entry, Files, IMAGES, Origin, Snapshot, snapshots, versions};
 pub use self::heartbeat::{HEARTBEAT_INTERVAL, Heartbeat, Positions};

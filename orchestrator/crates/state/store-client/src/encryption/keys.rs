@@ -6,13 +6,13 @@
 //! too, so a value that is copied to another key does not decrypt.
 
 use anyhow::{Context as _, anyhow, bail, ensure};
+use base::entropy;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use serde_json::{Value, json};
-use base::entropy;
 
 /// How every encrypted value begins.
 const ENCRYPTED: &[u8] = b"k8s:enc:";

@@ -243,7 +243,9 @@ impl LocalPathProvisioner {
         }
         let holder = nodes.iter().find(|node| DeletedClaim::cached(&node.meta, uid).is_some());
         match holder.map(|node| node.meta.name.as_str()) {
-            None => report_failure(claim, "no node's trash has the files of the deleted claim", api),
+            None => {
+                report_failure(claim, "no node's trash has the files of the deleted claim", api)
+            }
             Some(node) if claim.selected_node() == Some(node) => {
                 self.work.add(Item::directory(node, &volume));
             }

@@ -1,8 +1,8 @@
 //! The plans for a pod's life, from its sandbox to its removal.
 
 use super::*;
-use serde_json::{Value, json};
 use pod_spec::container::id;
+use serde_json::{Value, json};
 
 fn desired_of(spec: Value) -> DesiredPod {
     let object = json!({"metadata": {"name": "p"}, "spec": spec});

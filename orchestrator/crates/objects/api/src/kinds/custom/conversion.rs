@@ -27,7 +27,7 @@ pub fn converted(to: &Kind, sent: &[Object], response: &Value) -> Result<Vec<Obj
 }
 
 fn one(to: &Kind, sent: &Object, made: &Value) -> Result<Object, String> {
-    let mut made = Object::from_value(made.clone()).ok_or("it is no object")?;
+    let mut made = Object::from_value(made.clone()).ok_or("it is not a JSON object")?;
     let expected = to.api_version();
     let received = made.api_version();
     if expected != received {

@@ -233,8 +233,9 @@ impl World {
     fn answer(&mut self) {
         for node in self.cluster.caches.nodes.list() {
             let Meta { name, .. } = &node.meta;
-            for path in
-                trash::retiring(&node.meta).filter(|_| !self.down.contains(name)).collect::<Vec<_>>()
+            for path in trash::retiring(&node.meta)
+                .filter(|_| !self.down.contains(name))
+                .collect::<Vec<_>>()
             {
                 self.disks.remove(&Directory::at(name, &path).expect("a name").handle());
                 self.edit(NODE, name, |node| trash::set_retired(node, &path));
