@@ -149,9 +149,7 @@ impl Conflicts {
                 Owner::ApiServer
             } else if !self.gateway_slices.first(&port, 1).is_empty() {
                 Owner::Gateway
-            } else if frontend.protocol == Protocol::Tcp
-                && self.ingress.withholds(frontend.port, name)
-            {
+            } else if self.ingress.withholds(frontend, name) {
                 Owner::Ingress
             } else {
                 self.ports.owner_of(port)?
@@ -185,6 +183,7 @@ impl Conflicts {
         }
         found.retain(|(frontend, owner)| {
             Some(*frontend) == self.api_service
+                || self.ingress.is_bound(*frontend)
                 || masters.contains(&frontend.address)
                 || owner.is_on_all_nodes() && others.contains(&frontend.address)
         });
@@ -243,7 +242,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::desired::PORTS;
+    use crate::ingress_ports::SHARE_PORTS;
     use crate::plan::{Element, Plan, ServicePort};
+    use controller_runtime::exposure::IngressServer;
 
     /// A master at 192.0.2.1, a node at .2, a master that is no node at .3, and the shared address .4.
     fn conflicts() -> Conflicts {
@@ -333,19 +335,49 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_port_of_the_ingress_proxy_is_only_for_the_namespaces_that_it_lists() {
-        use controller_runtime::exposure::IngressServer;
-
-        let mut server = IngressServer::new("", [192, 0, 2, 1].into(), true);
+    /// The conflicts on the node `here` at 192.0.2.1, while this proxy has port 80.
+    fn with_proxy(mut server: IngressServer) -> Conflicts {
         server.ports.insert("http".to_owned(), 80);
         let mut slice = api::Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key("one"));
         server.write(&mut slice);
-        slice.set_annotation(crate::ingress_ports::SHARE_PORTS, "kube-system,traefik");
+        slice.set_annotation(SHARE_PORTS, "kube-system,traefik");
         let mut conflicts = conflicts();
         conflicts.slices.put(serde_json::from_value(slice.into_value()).expect("a slice"));
-        conflicts.ingress = ServedPorts::of_cluster(&conflicts.slices);
+        conflicts.ingress = ServedPorts::new(&conflicts.slices, "here", &[[192, 0, 2, 1].into()]);
+        conflicts
+    }
 
+    #[test]
+    fn an_ingress_proxy_at_one_address_leaves_its_port_free_at_the_others() {
+        let [own, other, unlisted] = [1, 2, 5].map(|last| Ipv4Addr::new(192, 0, 2, last));
+        let [any, loopback] = [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST];
+        let host_ports = [None, Some(loopback)].map(|node_address| ServicePort {
+            node_port: Some(80),
+            node_address,
+            ..port(Protocol::Tcp, 8080)
+        });
+        let pod = Service { ports: host_ports.into(), ..Service::default() };
+        let external = vec![own, other, unlisted];
+        let service =
+            Service { ports: vec![port(Protocol::Tcp, 80)], external, ..Service::default() };
+
+        for (node, address, withheld) in [
+            ("here", loopback, vec![any, loopback]),
+            ("there", loopback, vec![]),
+            ("here", unlisted, vec![any, unlisted]),
+            ("there", other, vec![other]),
+            ("", own, vec![any, own]),
+        ] {
+            let mut conflicts = with_proxy(IngressServer::new(node, address.into(), false));
+            let found = [conflicts.of("pod:a/web", &pod), conflicts.of("a/web", &service)].concat();
+            let found = Vec::from_iter(found.iter().map(|(at, _)| at.address));
+            assert_eq!(found, withheld, "{address} on {node:?}");
+        }
+    }
+
+    #[test]
+    fn a_port_of_the_ingress_proxy_is_only_for_the_namespaces_that_it_lists() {
+        let mut conflicts = with_proxy(IngressServer::new("", [192, 0, 2, 1].into(), true));
         let external = Vec::from([1, 2, 5].map(|last| Ipv4Addr::new(192, 0, 2, last)));
         let service =
             Service { ports: vec![port(Protocol::Tcp, 80)], external, ..Service::default() };
@@ -353,7 +385,7 @@ mod tests {
 
         let ports = vec![ServicePort { node_port: Some(80), ..port(Protocol::Tcp, 8080) }];
         let pod = Service { ports, ..Service::default() };
-        let names = ["pod:a/web", "pod:traefik/web", crate::desired::PORTS];
+        let names = ["pod:a/web", "pod:traefik/web", PORTS];
         assert_eq!(names.map(|it| conflicts.of(it, &pod).len()), [1, 0, 0]);
     }
 

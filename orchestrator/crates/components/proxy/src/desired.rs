@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::cluster_ports::{self, Conflicts, Owner};
 use super::health::HealthChecks;
 use super::host_ports::HostPorts;
-use super::ingress_ports::{SHARE_PORTS, ServedPorts};
+use super::ingress_ports::{self, SHARE_PORTS, ServedPorts};
 use super::neighbours::Neighbours;
 use super::plan::{self, Changes, Endpoint, Frontend, Plan, Protocol, ServicePort};
 use super::relay::{Masters, Relays};
@@ -142,7 +142,8 @@ impl DesiredState {
                 services.keys().iter().for_each(|key| marks.add(key.to_string()));
                 host_ports.mark_all(&marks);
             };
-            let [old, new] = [change.old, change.new].map(|slice| ServedPorts::of(slice?));
+            let [old, new] =
+                [change.old, change.new].map(|slice| ingress_ports::announcement(slice?));
             if old != new {
                 mark_all();
             }
@@ -172,7 +173,8 @@ impl DesiredState {
     /// others.
     pub(super) fn update(&mut self, mut dirty: BTreeSet<String>) -> Changes {
         let node = self.own_node.get(&Key::cluster(&self.config.node_name));
-        self.conflicts.ingress = ServedPorts::of_cluster(&self.slices);
+        let addresses = node.as_deref().map(cluster_ports::addresses_of).unwrap_or_default();
+        self.conflicts.ingress = ServedPorts::new(&self.slices, &self.config.node_name, &addresses);
         if dirty.remove(ADDRESSES) {
             dirty.append(&mut self.conflicts.dependents);
         }

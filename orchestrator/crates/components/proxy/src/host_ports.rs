@@ -1,6 +1,7 @@
 //! Host ports of this node's pods, as Services of one endpoint each: what the CNI plugin `portmap` does.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -10,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::DirtySet;
 use super::desired::PORTS;
 use super::ingress_ports::ServedPorts;
-use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
+use super::plan::{Endpoint, Frontend, Protocol, Service, ServicePort, Slice};
 use api::kinds::POD;
 use api::{Key, Object};
 use controller_runtime::view::{ObjectRef, Pod};
@@ -55,8 +56,9 @@ impl HostPorts {
 
     /// Whether a pod has this TCP port on all addresses of the node.
     pub(super) fn has(&self, port: u16, served: &ServedPorts) -> bool {
+        let frontend = Frontend::new(Ipv4Addr::UNSPECIFIED, Protocol::Tcp, port);
         let pods = self.ports.lock();
-        let allowed = pods.iter().filter(|(name, _)| !served.withholds(port, name));
+        let allowed = pods.iter().filter(|(name, _)| !served.withholds(frontend, name));
         allowed.flat_map(|(_, pod)| &pod.planned.0.ports).any(|known| {
             (known.protocol, known.node_port, known.node_address)
                 == (Protocol::Tcp, Some(port), None)
@@ -130,7 +132,7 @@ fn ports(object: &Object) -> Option<(Service, Slice)> {
         ) else {
             continue;
         };
-        let at = port.host_ip.parse().ok().filter(|ip: &std::net::Ipv4Addr| !ip.is_unspecified());
+        let at = port.host_ip.parse().ok().filter(|ip: &Ipv4Addr| !ip.is_unspecified());
         let target =
             ServicePort { name: nth.to_string(), protocol, port: inside, ..ServicePort::default() };
         service.ports.push(ServicePort {

@@ -13,6 +13,7 @@ use std::os::fd::OwnedFd;
 
 use tokio::sync::watch;
 
+use super::ingress_ports::SHARE_PORTS;
 use super::plan::{Frontend, Protocol};
 use super::{ClusterPorts, RETRY};
 use api::kinds::NODE;
@@ -145,7 +146,10 @@ impl Reservations {
 
     fn open(&mut self, socket: Frontend) -> Result<(), String> {
         if socket.protocol == Protocol::Tcp && self.taken.contains(&socket.port) {
-            return Err("Address already in use by the ingress controller".to_owned());
+            return Err(format!(
+                "Address already in use by the ingress controller; to give the port to another \
+                 controller, annotate its IngressClass with {SHARE_PORTS}=NAMESPACE"
+            ));
         }
         // Some of these are opened only when a second machine joins.
         if let Some(owner) = self.cluster_ports.owner_of((socket.protocol, socket.port)) {
@@ -229,7 +233,8 @@ mod tests {
 
         let ingress = IngressPorts { taken: [free].into(), ..ingress };
         reservations.sync(HERE, &ingress, &mut report);
-        assert!(report.refused[&format!("TCP/{free}")].contains("ingress controller"));
+        let why = &report.refused[&format!("TCP/{free}")];
+        assert!(why.contains("ingress controller") && why.contains("share-ports-with"), "{why}");
         assert!(report.load_balancers.is_empty() && reservations.sockets.is_empty());
     }
 

@@ -78,7 +78,7 @@ use linux::nftables::Address::{Destination, Source};
 use linux::nftables::ChainType::{Filter, Nat};
 use linux::nftables::Operator::{Is, IsNot};
 use linux::nftables::{
-    Batch, Data, FAMILY_IPV4, Hook, Request, Rule, SetKind, Side, Verdict, priority,
+    self, Batch, Data, FAMILY_IPV4, Hook, Request, Rule, SetKind, Side, Verdict, priority,
 };
 
 use api::Cidr;
@@ -440,7 +440,7 @@ fn set_of(element: &Element) -> &'static str {
     }
 }
 
-fn encode(element: &Element) -> linux::nftables::Element {
+fn encode(element: &Element) -> nftables::Element {
     let key = |frontend, rest: &[u8]| [&frontend_key(frontend)[..], rest].concat();
     let (key, data) = match *element {
         Element::Service { frontend, count, affinity } => {
@@ -460,7 +460,7 @@ fn encode(element: &Element) -> linux::nftables::Element {
         Element::Remote(address) => (address.octets().into(), None),
         Element::Hairpin(address) => (address.octets().repeat(2), None),
     };
-    linux::nftables::Element { key, data }
+    nftables::Element { key, data }
 }
 
 /// The key in `svc`, or without the address in `ports`.

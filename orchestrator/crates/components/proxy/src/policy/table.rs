@@ -43,7 +43,7 @@ use linux::nftables::Address::{self, Destination, Source};
 use linux::nftables::DataType::{self, Ipv4};
 use linux::nftables::Operator::{Is, IsNot};
 use linux::nftables::Verdict::{Accept, Drop, Goto, Jump};
-use linux::nftables::{Batch, ChainType, Hook, Rule, SetKind, Side};
+use linux::nftables::{self, Batch, ChainType, Hook, Rule, SetKind, Side};
 
 use api::Cidr;
 
@@ -189,7 +189,7 @@ fn change(batch: &mut Batch<'_>, changes: &Changes) {
         keys.entry((*present, set)).or_default().push(key);
     }
     for ((present, set), keys) in keys {
-        let elements = keys.into_iter().map(|key| linux::nftables::Element { key, data: None });
+        let elements = keys.into_iter().map(|key| nftables::Element { key, data: None });
         match present {
             true => batch.add_elements(&set, elements),
             false => batch.delete_elements(&set, elements),
