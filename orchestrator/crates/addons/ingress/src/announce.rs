@@ -1,11 +1,14 @@
 //! Tells the cluster where this proxy listens, in an EndpointSlice that only this process writes.
 //! From it the nodes learn where to forward, and the elected publisher which addresses to name.
 
+use std::collections::BTreeSet;
+
 use serde_json::json;
 
 use super::Config;
 use super::classes::Classified;
 use super::port_users::{self, EARLIER_USERS, Namespaces, SHARE_PORTS};
+use super::table::Warning;
 use api::kinds::ENDPOINT_SLICE;
 use api::{Key, Object};
 use controller_runtime::exposure::{INGRESS_SERVICE, IngressServer};
@@ -101,15 +104,27 @@ impl Announcer {
     /// Only the first proxy looks for them. A later search would also find the pods and Services
     /// from which the ports have been withheld since.
     async fn earlier_port_users(&self) -> Result<Namespaces, Error> {
-        let slices = self.slices.by(Index::Service, &format!("kube-system/{INGRESS_SERVICE}"));
-        let lists =
-            Vec::from_iter(slices.iter().filter_map(|it| it.meta.annotation(EARLIER_USERS)));
-        if lists.is_empty() {
-            return Ok(
-                port_users::current(&self.api.context().registry, self.configured_ports).await?
-            );
+        if let Some(recorded) = self.recorded_port_users() {
+            return Ok(recorded);
         }
-        Ok(port_users::parse(&lists.join(",")))
+
+        let mut addresses = BTreeSet::from([self.server.address.to_string()]);
+        for node in self.nodes.list() {
+            let own = node.status.addresses.iter().filter_map(|entry| entry["address"].as_str());
+            addresses.extend(own.map(str::to_owned));
+        }
+        let registry = &self.api.context().registry;
+        Ok(port_users::current(registry, self.configured_ports, &addresses).await?)
+    }
+
+    fn recorded_port_users(&self) -> Option<Namespaces> {
+        let slices = self.slices.by(Index::Service, &format!("kube-system/{INGRESS_SERVICE}"));
+        port_users::recorded(slices.iter().filter_map(|it| it.meta.annotation(EARLIER_USERS)))
+    }
+
+    /// Names the namespaces that may take the ports only because they used them first.
+    pub(super) fn shared_ports_warning(&self) -> Option<Warning> {
+        port_users::warning(&self.recorded_port_users()?, &port_users::chosen(&self.objects))
     }
 
     /// Whether any proxy of the cluster has this port, also while it restarts.

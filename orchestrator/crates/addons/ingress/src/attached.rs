@@ -16,6 +16,8 @@ const NAMESPACE_ENTRIES_MAX: usize = 50_000;
 const ENTRIES_MAX: usize = 200_000;
 /// What a namespace gets even if others have taken the total.
 const NAMESPACE_ENTRIES_MIN: usize = 100;
+/// The most handlers that a route over the limits keeps. They count against no limit.
+const REFUSING_HANDLERS_MAX: usize = 16;
 
 /// The handlers of a host, in the order in which they are tried.
 pub(super) type Handlers = Arc<[Arc<Handler>]>;
@@ -36,10 +38,12 @@ struct Host {
     list: OnceLock<Handlers>,
 }
 
+type RankedHandler = (Arc<Rank>, Arc<Handler>);
+
 /// A route with its matches ranked.
 pub(super) struct Ranked {
     hosts: Vec<(ListenerId, String)>,
-    handlers: Vec<(Arc<Rank>, Arc<Handler>)>,
+    handlers: Vec<RankedHandler>,
     /// What it counts against the limits.
     entries: usize,
 }
@@ -69,16 +73,31 @@ impl Ranked {
         Self { entries: hosts.len() * handlers.len(), hosts, handlers }
     }
 
-    /// Replaces all matches by one without backends, which covers their paths and has their best
-    /// rank. Were the route dropped, a wider one would take its requests past their guard.
+    /// Replaces the matches by one refusing handler for each first segment of their paths. Were the
+    /// route dropped, a wider one would take its requests past their guard.
     fn close(&mut self) {
-        let Some(rank) = self.handlers.iter().map(|(rank, _)| rank).min().cloned() else { return };
-        let path = common_prefix(self.handlers.iter().map(|(_, it)| &it.condition.path));
-        let condition = Match { path, ..Match::default() };
-        let handler = Handler::new(Arc::clone(&rank.origin), condition, Arc::default());
-        self.handlers = vec![(rank, Arc::new(handler))];
+        let mut by_segment = BTreeMap::<_, Vec<_>>::new();
+        for ranked @ (_, handler) in &self.handlers {
+            let first_segment = handler.condition.path.leading_segments().split('/').nth(1);
+            by_segment.entry(first_segment).or_default().push(ranked.clone());
+        }
+
+        self.handlers = if by_segment.len() <= REFUSING_HANDLERS_MAX {
+            by_segment.values().filter_map(|group| refusing_handler(group)).collect()
+        } else {
+            Vec::from_iter(refusing_handler(&self.handlers))
+        };
         self.entries = 0;
     }
+}
+
+/// A handler without backends that covers the paths of a group and has its best rank.
+fn refusing_handler(group: &[RankedHandler]) -> Option<RankedHandler> {
+    let rank = group.iter().map(|(rank, _)| rank).min()?;
+    let path = common_prefix(group.iter().map(|(_, handler)| &handler.condition.path));
+    let condition = Match { path, ..Match::default() };
+    let handler = Handler::new(Arc::clone(&rank.origin), condition, Arc::default());
+    Some((Arc::clone(rank), Arc::new(handler)))
 }
 
 /// The whole segments with which every path begins that one of the patterns matches.
@@ -193,6 +212,24 @@ pub(super) fn is_allowed(handler: &Handler, key: &str, access: &Access) -> bool 
 mod tests {
     use super::*;
     use crate::model::{Action, Backend, RouteKind, Rule};
+
+    #[test]
+    fn a_closed_route_refuses_each_first_segment_unless_they_are_too_many() {
+        let closed = |paths: &[String]| {
+            let origin = Origin { key: api::Key::namespaced("a", "x"), kind: RouteKind::Http };
+            let matches =
+                paths.iter().map(|it| Match { path: Pattern::prefix(it), ..Match::default() });
+            let rules = vec![Rule { matches: matches.collect(), action: Action::default() }];
+            let mut route = Ranked::new(&origin, Route { created: 0, hosts: Vec::new(), rules });
+            route.close();
+            Vec::from_iter(route.handlers.iter().map(|(_, it)| it.condition.path.text.clone()))
+        };
+        assert_eq!(closed(&["/a/v1/x", "/b", "/a/v1/y"].map(str::to_owned)), ["/a/v1", "/b"]);
+
+        let many = Vec::from_iter((0..=REFUSING_HANDLERS_MAX).map(|nth| format!("/{nth}")));
+        assert_eq!(closed(&many[1..]).len(), REFUSING_HANDLERS_MAX);
+        assert_eq!(closed(&many), ["/"]);
+    }
 
     #[test]
     fn a_route_over_the_limit_keeps_its_paths_from_wider_routes() {

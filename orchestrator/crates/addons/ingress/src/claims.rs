@@ -1,6 +1,6 @@
 //! The host names that an Ingress claims. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api::Key;
@@ -9,7 +9,7 @@ use controller_runtime::view::Ingress;
 use super::filters::ACME;
 use super::table::{Entry, names};
 use super::tls;
-use crate::host_owners::{Claim, Claimant, Owners, Sharing, Usage, host_key};
+use crate::host_owners::{Claim, Claimant, Owners, Sharing, Usage, certificate_key, host_key};
 
 /// The most refused hosts of one Ingress that are reported.
 const REPORTED_MAX: usize = 5;
@@ -53,13 +53,6 @@ fn named_hosts(ingress: &Ingress) -> BTreeSet<String> {
     of_rules.chain(exact_tls_hosts(ingress)).collect()
 }
 
-/// A name that no request has. Its owner supplies other namespaces with the certificate for the
-/// domain of this host or wildcard.
-pub(super) fn certificate_key(host: &str) -> Option<String> {
-    let (_, domain) = host.split_once('.')?;
-    Some(format!(".{domain}/tls"))
-}
-
 /// The domains for which an Ingress lists a wildcard with a Secret, whether that exists or not.
 fn listed_certificate_keys(ingress: &Ingress) -> BTreeSet<String> {
     let entries = ingress.spec.tls.iter().flatten().filter(|tls| tls.secret_name.is_some());
@@ -71,7 +64,7 @@ fn listed_certificate_keys(ingress: &Ingress) -> BTreeSet<String> {
         hosts.extend(routed_hosts(ingress));
     }
     let wildcards = hosts.iter().filter(|host| host.starts_with('*'));
-    wildcards.filter_map(|host| certificate_key(host)).collect()
+    wildcards.map(|host| certificate_key(host)).collect()
 }
 
 fn claimant(Ingress { meta, .. }: &Ingress) -> Arc<Claimant> {
@@ -91,16 +84,26 @@ pub(super) fn claims(entry: &Entry) -> Vec<Claim> {
     let mut named = named_hosts(ingress);
     named.extend(listed_certificate_keys(ingress));
 
-    // A certificate for a rule without a host is offered for the domains of its own names.
+    // A certificate for a rule without a host is offered for its own names and wildcards.
     if let Some((_, certificate)) = entry.certificates().find(|(host, _)| host.is_empty()) {
-        named.extend(tls::dns_names(certificate).iter().filter_map(|name| certificate_key(name)));
+        named.extend(tls::dns_names(certificate).iter().map(|name| certificate_key(name)));
     }
 
+    // Of several certificates for one name, the first is served.
+    let mut certificates = BTreeMap::new();
+    for (host, certificate) in entry.certificates() {
+        certificates.entry(host_key(host)).or_insert(certificate);
+    }
+    let has_certificate = |host: &str| {
+        let served = names(host).find_map(|name| certificates.get(name));
+        // A wildcard is no server name, so one of its hosts stands in for it.
+        served.is_some_and(|served| tls::is_valid_for(served, &host.replace('*', "any")))
+    };
+
     let claimant = claimant(ingress);
-    let certified = BTreeSet::from_iter(entry.certificates().map(|(host, _)| host_key(host)));
     let claims = routed.union(&named).map(|host| {
         let mut claim = Claim::new(host, &claimant);
-        claim.has_certificate = names(host).any(|it| certified.contains(it));
+        claim.has_certificate = has_certificate(host);
         claim.with_usage(if routed.contains(host) { Usage::Routed } else { Usage::Named })
     });
     claims.collect()

@@ -167,7 +167,7 @@ pub async fn run(
         router,
         acceptor: None,
         sockets: BTreeMap::new(),
-        port_failures: Vec::new(),
+        port_warnings: Vec::new(),
         reported: BTreeMap::new(),
     };
     proxy.announcer.server.accepts_relays = proxy.router.shared().settings.accepts_relays;
@@ -190,7 +190,7 @@ pub async fn run(
         drained.cancel();
         Ok(())
     };
-    let deciding = crate::host_owners::run(&context, &owners).map(Ok);
+    let deciding = host_owners::run(&context, &owners).map(Ok);
     tokio::try_join!(publishing, deciding, serving, logging).map(drop)
 }
 
@@ -225,7 +225,8 @@ struct Proxy<'a> {
     /// Made with the first socket.
     acceptor: Option<Acceptor>,
     sockets: BTreeMap<Scheme, Socket>,
-    port_failures: Vec<Warning>,
+    /// The warnings about the ports, which every Ingress gets.
+    port_warnings: Vec<Warning>,
     reported: BTreeMap<Key, BTreeSet<Warning>>,
 }
 
@@ -298,10 +299,12 @@ impl Proxy<'_> {
             }
         };
         self.unpublished.extend(affected.iter().cloned());
-        let (announced, failures) = self.listen();
-        if failures != self.port_failures {
+        let (announced, mut warnings) = self.listen();
+        let has_all_ports = warnings.is_empty();
+        warnings.extend(self.announcer.shared_ports_warning());
+        if warnings != self.port_warnings {
             affected.extend(self.builder.table.borrow().keys().cloned());
-            self.port_failures = failures;
+            self.port_warnings = warnings;
         }
         affected.into_iter().for_each(|key| self.report(key));
         if !self.announce(&announced).await {
@@ -313,7 +316,7 @@ impl Proxy<'_> {
                 None => self.routed.delete(&key),
             }
         }
-        self.port_failures.is_empty()
+        has_all_ports
     }
 
     /// Opens or closes the ports. Returns what to announce, and why a port is missing from that.
@@ -395,7 +398,7 @@ impl Proxy<'_> {
         let table = self.builder.table.borrow();
         let Some(entry) = table.get(&key) else { return };
         let mut warnings = table.warnings(entry);
-        warnings.extend(self.port_failures.iter().cloned());
+        warnings.extend(self.port_warnings.iter().cloned());
         for (reason, message) in warnings.difference(&reported) {
             let (events, about) = (&self.context.events, ObjectRef::to(&*entry.ingress.source));
             let severity =

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::classes::{Classified, is_ours};
+use super::table::Warning;
 use api::kinds::{POD, SERVICE};
 use api::validate::error::list;
 use api::{Object, Status};
@@ -20,6 +21,8 @@ pub(super) const EARLIER_USERS: &str = "orchestrator.local/earlier-port-users";
 const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 /// Keeps the annotations within the size that an object may have.
 const NAMESPACES_MAX: usize = 1000;
+/// The most namespaces that a warning names.
+const NAMED_MAX: usize = 10;
 
 pub(super) type Namespaces = BTreeSet<String>;
 
@@ -43,14 +46,44 @@ pub(super) fn chosen(objects: &Classified) -> Namespaces {
     namespaces
 }
 
-/// The namespaces that have one of the ports as a `hostPort` or at an external IP.
-pub(super) async fn current(registry: &Registry, ports: [u16; 2]) -> Result<Namespaces, Status> {
+/// The earlier users that all the proxies' lists have; `None` without a list. So no proxy brings
+/// back a namespace that an administrator has removed from one slice.
+pub(super) fn recorded<'a>(lists: impl IntoIterator<Item = &'a str>) -> Option<Namespaces> {
+    lists.into_iter().map(parse).reduce(|common, next| &common & &next)
+}
+
+/// The warning for all Ingresses about the earlier users that no administrator has chosen.
+pub(super) fn warning(earlier: &Namespaces, chosen: &Namespaces) -> Option<Warning> {
+    let mut names = Vec::from_iter(earlier.difference(chosen).map(String::as_str));
+    if names.is_empty() {
+        return None;
+    }
+
+    let more = if names.len() > NAMED_MAX { " and more" } else { "" };
+    names.truncate(NAMED_MAX);
+    let names = names.join(", ");
+    let message = format!(
+        "These namespaces used the ingress controller's ports before it did, and can take the \
+         requests for all hosts: {names}{more}. An administrator can remove them from the \
+         annotation {EARLIER_USERS} of the EndpointSlices kube-system/ingress-*, or accept them \
+         with the annotation {SHARE_PORTS} on an IngressClass"
+    );
+    Some(("PortShared", message))
+}
+
+/// The namespaces that have one of the ports as the `hostPort` of a running pod, or at an external
+/// IP that is among the machines' `addresses`.
+pub(super) async fn current(
+    registry: &Registry,
+    ports: [u16; 2],
+    addresses: &BTreeSet<String>,
+) -> Result<Namespaces, Status> {
     let everything = ListOptions::default();
     let mut namespaces = Namespaces::new();
     for kind in [&*POD, &*SERVICE] {
         let mut listing = registry.listing(kind, None, &everything).await?;
         while let Some(object) = listing.next().await? {
-            if uses(&object, ports) {
+            if uses(&object, ports, addresses) {
                 namespaces.extend(object.namespace().map(str::to_owned));
             }
         }
@@ -58,15 +91,20 @@ pub(super) async fn current(registry: &Registry, ports: [u16; 2]) -> Result<Name
     Ok(namespaces)
 }
 
-fn uses(pod_or_service: &Object, ports: [u16; 2]) -> bool {
+fn uses(pod_or_service: &Object, ports: [u16; 2], addresses: &BTreeSet<String>) -> bool {
     let has_port = |owner: &Value, field: &str| {
         let mut tcp = list(&owner["ports"]).iter().filter(|entry| entry["protocol"] == "TCP");
         tcp.any(|entry| ports.iter().any(|port| entry[field] == *port))
     };
     let spec = &pod_or_service["spec"];
-    let mut containers = list(&spec["containers"]).iter().chain(list(&spec["initContainers"]));
-    containers.any(|container| has_port(container, "hostPort"))
-        || !list(&spec["externalIPs"]).is_empty() && has_port(spec, "port")
+
+    if pod_or_service.text("/status/phase") == Some("Running") {
+        let mut containers = list(&spec["containers"]).iter().chain(list(&spec["initContainers"]));
+        return containers.any(|container| has_port(container, "hostPort"));
+    }
+
+    let mut external = list(&spec["externalIPs"]).iter().filter_map(Value::as_str);
+    external.any(|address| addresses.contains(address)) && has_port(spec, "port")
 }
 
 #[cfg(test)]
@@ -76,17 +114,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_host_port_or_an_external_ip_uses_a_port() {
+    fn only_a_running_pod_or_an_external_ip_of_a_machine_uses_a_port() {
         let ports = |field: &str| json!([{field: 80, "protocol": "TCP"}]);
-        for (spec, expected) in [
-            (json!({"containers": [{"ports": ports("hostPort")}]}), true),
-            (json!({"containers": [{"ports": ports("containerPort")}]}), false),
-            (json!({"ports": ports("port"), "externalIPs": ["192.0.2.1"]}), true),
-            (json!({"ports": ports("port")}), false),
+        let pod = |field: &str, phase: &str| {
+            let spec = json!({"containers": [{"ports": ports(field)}]});
+            json!({"spec": spec, "status": {"phase": phase}})
+        };
+        let service = |ips: &[&str]| json!({"spec": {"ports": ports("port"), "externalIPs": ips}});
+        let addresses = ["192.0.2.1".to_owned()].into();
+        for (value, expected) in [
+            (pod("hostPort", "Running"), true),
+            (pod("hostPort", "Pending"), false),
+            (pod("hostPort", "Succeeded"), false),
+            (pod("containerPort", "Running"), false),
+            (service(&["192.0.2.1"]), true),
+            (service(&["192.0.2.2"]), false),
+            (service(&[]), false),
         ] {
-            let object = Object::from_value(json!({"spec": spec})).expect("an object");
-            assert_eq!(uses(&object, [80, 443]), expected, "{spec}");
+            let object = Object::from_value(value.clone()).expect("an object");
+            assert_eq!(uses(&object, [80, 443], &addresses), expected, "{value}");
         }
+    }
+
+    #[test]
+    fn an_earlier_user_is_named_until_it_is_chosen_or_removed_from_one_slice() {
+        let earlier = recorded(["a,b,c,d", "a,b,c"]).expect("there are lists");
+        let (_, message) = warning(&earlier, &parse("b")).expect("two are left");
+        assert!(message.contains("hosts: a, c. "), "{message}");
+        assert_eq!(warning(&earlier, &earlier), None);
+
+        assert_eq!(recorded(["a", ""]), Some(Namespaces::new()));
+        assert_eq!(recorded([]), None);
     }
 
     #[test]

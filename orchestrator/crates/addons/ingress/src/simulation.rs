@@ -1,4 +1,4 @@
-//! The routing of the machines' two ports without sockets, for the tests of the crates above.
+//! The routing of the machines' two ports without sockets, for the tests of `gateway`.
 
 use std::io;
 use std::sync::Arc;

@@ -23,7 +23,7 @@ use super::path::Precedence;
 use super::scheme_of;
 use super::server::Scheme;
 use super::upstream::SharedBackend;
-use crate::host_owners::{Access, Owners, SHARE, host_key};
+use crate::host_owners::{Access, Owners, SHARE, certificate_key, host_key};
 
 /// The warning about a shared host names so many other namespaces.
 const NAMED_MAX: usize = 3;
@@ -479,11 +479,11 @@ impl Table {
         let allowed = || names(host).find_map(|name| listed(name, &|it| access.allows(it, name)));
 
         // A cluster may keep one certificate for all teams, in place of the self-signed one. Each
-        // domain has one supplier, so that no later Ingress replaces that certificate.
+        // host has one supplier, the first for the host itself or for its domain, so that no later
+        // Ingress replaces that certificate.
         let foreign = || {
-            let domain = claims::certificate_key(host);
-            let is_supplier =
-                |it: &str| domain.as_ref().is_none_or(|key| self.is_admitted(key, it));
+            let key = certificate_key(host);
+            let is_supplier = |namespace: &str| self.is_admitted(&key, namespace);
             names(host).skip(1).find_map(|name| listed(name, &is_supplier))
         };
         self.implied_certificate(host, &access).or_else(allowed).or_else(foreign).cloned()

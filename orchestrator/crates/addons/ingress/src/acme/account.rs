@@ -10,9 +10,9 @@ use instant_acme::{Account, AccountBuilder, ExternalAccountKey, NewAccount};
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use crate::acme::Config;
 use crate::acme::secrets::{self, SYSTEM};
 use crate::acme::transport::{Error, Transport};
+use crate::acme::{Config, digest};
 
 /// The Secret for an issuer that asks for external account binding. It is not a flag, because all
 /// nodes can read the flags that masters share.
@@ -29,7 +29,7 @@ pub(crate) struct AccountStore<'a> {
 
 impl<'a> AccountStore<'a> {
     pub(crate) fn new(config: &'a Config) -> Self {
-        let name = format!("acme-account-{}", &crate::acme::digest(&config.directory)[..8]);
+        let name = format!("acme-account-{}", &digest(&config.directory)[..8]);
         let transport = Transport::new(config);
         let key = Key::namespaced(SYSTEM, name);
         Self { config, transport, key, opened: Mutex::default() }

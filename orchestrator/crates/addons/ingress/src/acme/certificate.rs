@@ -7,6 +7,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use x509_parser::extensions::GeneralName;
 
+use crate::acme::digest;
 use crate::acme::source::Hosts;
 
 /// What a renewal needs to know of a certificate. Times are seconds since 1970.
@@ -52,7 +53,7 @@ impl Certificate {
         };
 
         let id = self.id.as_ref().map(ToString::to_string).unwrap_or_default();
-        let spread = i64::from_str_radix(&crate::acme::digest(&id)[..15], 16).unwrap_or_default();
+        let spread = i64::from_str_radix(&digest(&id)[..15], 16).unwrap_or_default();
         (start + spread % (end - start)).min(self.not_after - lifetime / 10)
     }
 }

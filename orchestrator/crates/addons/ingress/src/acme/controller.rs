@@ -19,7 +19,7 @@ use crate::acme::order::Step;
 use crate::acme::plan::{self, Action, Input, Plan, Wanted};
 use crate::acme::source::{self, Request, Role, Source};
 use crate::acme::sources::{self, Sources};
-use crate::acme::{COMPONENT, Config, issuer, secrets, status};
+use crate::acme::{COMPONENT, Config, issuer, secrets, status, time_text};
 use crate::host_owners::Owners;
 
 /// Orders certificates for one term of leadership.
@@ -299,7 +299,7 @@ impl Certificates<'_> {
         sources: &[Arc<Source>],
         api: &Api,
     ) {
-        let expires = crate::acme::time_text(issued.not_after);
+        let expires = time_text(issued.not_after);
         let message = format!("Secret {secret}: The new certificate is valid until {expires}.");
         let naming = sources.iter().filter(|source| source.secrets.contains_key(secret));
         for about in naming.filter_map(|source| self.sources.reference(source)) {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::acme::digest;
 use crate::acme::source::{Hosts, Request};
 
 pub(crate) const MINUTE: i64 = 60;
@@ -344,11 +345,11 @@ impl Pending {
 }
 
 fn id(hosts: &Hosts) -> String {
-    crate::acme::digest(&Vec::from_iter(hosts.iter().map(String::as_str)).join(","))
+    digest(&Vec::from_iter(hosts.iter().map(String::as_str)).join(","))
 }
 
 fn host_digests(hosts: &Hosts) -> BTreeSet<String> {
-    hosts.iter().map(|host| crate::acme::digest(host)[..12].to_owned()).collect()
+    hosts.iter().map(|host| digest(host)[..12].to_owned()).collect()
 }
 
 /// A time far in the future was written by a master with a wrong clock.

@@ -11,6 +11,7 @@ use controller_runtime::{Api, Error};
 use serde_json::{Value, json};
 
 use crate::acme::certificate::Certificate;
+use crate::acme::digest;
 use crate::acme::ledger::Ledger;
 
 pub(crate) const SYSTEM: &str = "kube-system";
@@ -77,7 +78,7 @@ pub(crate) async fn write_certificate(
         }
         secret.set("/data/tls.crt", bytes::encode(chain.as_bytes()));
         secret.set("/data/tls.key", bytes::encode(private_key.as_bytes()));
-        secret.set_annotation(DIGEST, &crate::acme::digest(chain));
+        secret.set_annotation(DIGEST, &digest(chain));
         secret.set_annotation(DIRECTORY, directory);
         Ok(())
     };
@@ -107,7 +108,7 @@ pub(crate) fn may_be_ours(meta: &Meta) -> bool {
 }
 
 pub(crate) fn is_ours(secret: &Object) -> bool {
-    secret.annotation(DIGEST) == Some(&crate::acme::digest(&text(secret, "tls.crt")))
+    secret.annotation(DIGEST) == Some(&digest(&text(secret, "tls.crt")))
         && !secret.annotations().any(|(name, _)| name.starts_with("cert-manager.io/"))
         && !secret.flag("/immutable")
 }
@@ -149,7 +150,7 @@ mod tests {
         let mut ours = Object::new(&SECRET, &Key::namespaced("shop", "tls"));
         ours.set("/data", encode(&[("tls.crt", "ours")]));
         assert!(!is_ours(&ours));
-        ours.set_annotation(DIGEST, &crate::acme::digest("ours"));
+        ours.set_annotation(DIGEST, &digest("ours"));
         assert!(is_ours(&ours));
         for (pointer, value) in [
             ("/data", encode(&[("tls.crt", "theirs")])),

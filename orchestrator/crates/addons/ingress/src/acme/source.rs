@@ -7,6 +7,8 @@ use api::kinds::ingress::{CLASS_ANNOTATION, DEFAULT_ANNOTATION};
 use api::{Key, Object};
 use serde_json::Value;
 
+use crate::acme::digest;
+
 /// `false` leaves the object's Secrets to someone else.
 const ENABLED: &str = "orchestrator.local/acme";
 /// A new value ends the back-off of the object's certificates.
@@ -152,7 +154,7 @@ pub(crate) fn requests(
             request.secret.clone_from(secret);
             request.hosts.extend(hosts.iter().cloned());
             if !source.retry.is_empty() {
-                request.retry = crate::acme::digest(&format!("{}{}", request.retry, source.retry));
+                request.retry = digest(&format!("{}{}", request.retry, source.retry));
             }
         }
     }

@@ -1,7 +1,7 @@
-//! The controller of the Gateway API. It compiles Gateways and routes for the proxy of `ingress`.
+//! The controller of the Gateway API. It compiles Gateways and routes for the proxy.
 //!
 //! ```text
-//!                       ┌─▶ routes, listeners ──▶ crate::Router
+//!                       ┌─▶ routes, listeners ──▶ Router
 //! objects ──▶ plan ─────┼─▶ sockets ──▶ slices                       on every master
 //!            (pure)     └─▶ publish: class, Services, statuses       on the elected one
 //! ```

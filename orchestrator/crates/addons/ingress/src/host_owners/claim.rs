@@ -12,6 +12,8 @@ pub(crate) const SHARED_MAX: usize = 32;
 const NAMESPACE_BYTES_MAX: usize = 63;
 /// The longest name in the DNS.
 const NAME_BYTES_MAX: usize = 253;
+/// Ends every [`certificate_key`]. No host name has a slash.
+pub(super) const CERTIFICATE_SUFFIX: &str = "/tls";
 
 pub(crate) type Namespaces = BTreeSet<String>;
 
@@ -28,7 +30,7 @@ pub struct Claim {
     /// The ID of the listener that makes the claim, or that the route is attached to.
     pub listener: Option<Arc<str>>,
     pub usage: Usage,
-    /// For an Ingress: one of its Secrets has a certificate for the host.
+    /// For an Ingress: its certificate for the host has that name, even if it is self-signed.
     pub has_certificate: bool,
 }
 
@@ -120,6 +122,11 @@ fn parse_list(list: &str) -> Namespaces {
 /// specific.
 pub fn host_key(host: &str) -> &str {
     host.trim_start_matches('*')
+}
+
+/// The key whose owner supplies other namespaces with the certificate for a host or a wildcard.
+pub(crate) fn certificate_key(host: &str) -> String {
+    format!("{}{CERTIFICATE_SUFFIX}", host_key(host))
 }
 
 /// The keys of a host, of all wildcards that cover it, and of any host: the most specific first.

@@ -1,7 +1,7 @@
 //! Decides which namespace owns each host name. Routing, TLS, statuses and ACME read the decision.
 //!
 //! ```text
-//! Ingresses, listeners, accepted routes ── claims ──▶ plan ──▶ records ──▶ ingress, gateway, acme
+//! Ingresses, listeners, accepted routes ── claims ──▶ plan ──▶ records ──▶ table, gateway, acme
 //!                                                       ▲         │ elected master
 //!                                                       └─ store ◀┘
 //! ```
@@ -21,9 +21,10 @@ use std::sync::Arc;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+pub(crate) use self::claim::certificate_key;
 pub use self::claim::{Claim, Claimant, Right, SHARE, Sharing, Usage, covering_keys, host_key};
 use self::plan::Plan;
-pub use self::plan::{CONTESTED_RELEASE_SECONDS, RELEASE_SECONDS, Source};
+pub use self::plan::{RELEASE_SECONDS, Source};
 pub use self::record::Access;
 pub use self::store::run;
 

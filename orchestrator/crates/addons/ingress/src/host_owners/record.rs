@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host_owners::claim::{Claim, Namespaces, Right, SHARED_MAX, Usage};
+use crate::host_owners::claim::{Claim, Namespaces, Right, SHARED_MAX, Usage, host_key};
 
 /// The owner of a name and the namespaces that it admits, as the store has them in JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,7 +161,7 @@ impl Access {
     }
 
     fn grants(&self, right: Right, namespace: &str, name: &str) -> bool {
-        let specificity = crate::host_owners::host_key(name).len();
+        let specificity = host_key(name).len();
         if let Some((_, record)) = self.named.iter().find(|(length, _)| *length == specificity) {
             return record.grants(right, namespace);
         }

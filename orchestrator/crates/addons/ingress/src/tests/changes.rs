@@ -19,6 +19,7 @@ use crate::backends::Backends;
 use crate::builder::Builder;
 use crate::changes::{Changed, Changes};
 use crate::classes::{CONTROLLER, Classified};
+use crate::host_owners::{Owners, RELEASE_SECONDS, SHARE, Source};
 use crate::load_balancers::LoadBalancers;
 use crate::secrets::Secrets;
 use crate::server::Scheme;
@@ -212,7 +213,7 @@ async fn namespaces_that_share_a_host_are_told_of_each_other() {
 async fn a_refused_ingress_is_told_and_its_certificate_is_not_served() {
     let objects = Classified::default();
     let mut follower = Follower::new(&objects, &Cache::default());
-    follower.builder.table.borrow().owners.mark_listed(crate::host_owners::Source::Store);
+    follower.builder.table.borrow().owners.mark_listed(Source::Store);
     objects.classes.put(class());
     for namespace in ["owner", "older"] {
         let mut ingress = ingress(0, "a.test", 0);
@@ -248,8 +249,8 @@ async fn a_refused_ingress_is_told_and_its_certificate_is_not_served() {
 
 #[test]
 fn a_wildcard_certificate_for_all_teams_stays_that_of_its_first_namespace() {
-    let mut table = Table::new(crate::host_owners::Owners::default().restarted(), 443);
-    table.owners.mark_listed(crate::host_owners::Source::Ingresses);
+    let mut table = Table::new(Owners::default().restarted(), 443);
+    table.owners.mark_listed(Source::Ingresses);
     let made = rcgen::generate_simple_self_signed(["*.test".to_owned()]).expect("a key");
     let mut certificates = Vec::new();
     for namespace in ["site", "infra", "early"] {
@@ -366,12 +367,12 @@ async fn sharers_learn_the_owner_who_keeps_the_host_through_a_wrong_class() {
     let objects = Classified::default();
     let mut follower = Follower::new(&objects, &Cache::default());
     let owners = follower.builder.table.borrow().owners.clone();
-    owners.mark_listed(crate::host_owners::Source::Store);
+    owners.mark_listed(Source::Store);
     objects.classes.put(class());
     let put = |namespace: &str, class: &str| {
         let mut ingress = ingress(0, "a.test", 0);
         ingress.meta.namespace = namespace.to_owned();
-        ingress.meta.annotations = [(crate::host_owners::SHARE.into(), "ns".into())].into();
+        ingress.meta.annotations = [(SHARE.into(), "ns".into())].into();
         ingress.spec.ingress_class_name = Some(class.to_owned());
         objects.ingresses.put(ingress);
     };
@@ -385,6 +386,6 @@ async fn sharers_learn_the_owner_who_keeps_the_host_through_a_wrong_class() {
 
     put("shop", "typo");
     follower.update().await;
-    (0..crate::host_owners::CONTESTED_RELEASE_SECONDS).for_each(|_| owners.tick());
+    (0..RELEASE_SECONDS).for_each(|_| owners.tick());
     assert_eq!(owners.owner("a.test").as_deref(), Some("shop"));
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::acme::ledger::{HOUR, Ledger, Pending};
 use crate::acme::source::{Hosts, Request};
+use crate::acme::time_text;
 use crate::host_owners::{Owners, Right};
 
 /// The most hosts that Let's Encrypt puts into a certificate.
@@ -130,7 +131,7 @@ impl Input<'_> {
             (Some(status), _) => status,
             (None, limit) => Status::new(Reason::RateLimited, limit?.1),
         };
-        Some((Status { retry_at: Some(crate::acme::time_text(until)), ..status }, until))
+        Some((Status { retry_at: Some(time_text(until)), ..status }, until))
     }
 
     fn last_failure(&self, request: &Request) -> Option<Status> {

@@ -19,8 +19,6 @@ use crate::host_owners::record::Record;
 
 /// An owner can delete and create its objects within this time without losing their hosts.
 pub const RELEASE_SECONDS: u32 = 30;
-/// The time instead if a refused object waits for the host, which the owner would lose for good.
-pub const CONTESTED_RELEASE_SECONDS: u32 = 3600;
 /// Bounds a namespace's records in the store. Its further names are served without an owner.
 const NAMESPACE_HOSTS_MAX: usize = 10_000;
 
@@ -76,8 +74,6 @@ pub(crate) struct Plan {
     unstored: BTreeSet<String>,
     /// The [`reversed`] keys that have claims but no record, because of a reservation or the limit.
     unowned: BTreeSet<String>,
-    /// The hosts for which a claim was refused at their last decision.
-    awaited: BTreeSet<String>,
     /// The seconds left for each host that its owner no longer claims, or no longer routes.
     releasing: BTreeMap<String, u32>,
 }
@@ -230,14 +226,13 @@ impl Plan {
             let is_different = old.as_ref() != self.records.get(&key);
             if full_owner.is_some_and(|owner| self.has_room(owner)) {
                 self.mark_unowned_below("");
-            } else if (is_overruled || is_different) && key.starts_with('.') {
-                self.mark_unowned_below(&key);
+            } else if is_overruled || is_different {
+                // A reservation depends on the records of the wildcard and of its apex.
+                self.mark_unowned_below(&format!(".{}", key.trim_start_matches('.')));
             }
 
             let is_replaced = is_overruled || is_different && old.is_some();
-            let has_refusal = self.has_refusal(&key);
-            set_member(&mut self.awaited, &key, has_refusal);
-            if is_replaced || had_refusal || has_refusal {
+            if is_replaced || had_refusal || self.has_refusal(&key) {
                 changed.insert(key);
             }
         }
@@ -281,14 +276,8 @@ impl Plan {
             !is_claimed(record, &claims)
                 || record.earned_protection(key, &claims) < record.protection
         };
-        if let Some(record) = record.filter(|it| self.can_judge(it) && is_lapsing(it)) {
-            // The time only ever gets shorter, so a claim that comes later does not prolong it.
-            let was_awaited = self.awaited.contains(key) || !self.has_started;
-            let has_heir = claims.iter().any(|claim| record.accepts(claim));
-            let is_contested = was_awaited && is_wanted && !has_heir;
-            let seconds = if is_contested { CONTESTED_RELEASE_SECONDS } else { RELEASE_SECONDS };
-            let left = self.releasing.entry(key.to_owned()).or_insert(seconds);
-            *left = seconds.min(*left);
+        if record.is_some_and(|it| self.can_judge(&it) && is_lapsing(&it)) {
+            self.releasing.entry(key.to_owned()).or_insert(RELEASE_SECONDS);
         } else {
             self.releasing.remove(key);
         }
@@ -328,8 +317,11 @@ impl Plan {
                 Vec::from_iter(claims.iter().copied().filter(|it| released.accepts(it)));
             heirs.sort_by_key(|claim| claim.usage == Usage::Detached);
             if let Some(record) = self.record_for_first(key, &heirs) {
+                // A namespace that could only attach routes gains no further right.
+                let (inherited, invited) =
+                    namespaces_of(&heirs).into_iter().partition(|it| released.admits(it));
                 let fallbacks = released.fallbacks.clone();
-                return Some(Record { inherited: namespaces_of(&heirs), fallbacks, ..record });
+                return Some(Record { inherited, invited, fallbacks, ..record });
             }
         }
 

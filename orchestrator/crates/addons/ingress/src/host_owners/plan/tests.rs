@@ -52,7 +52,7 @@ fn a_host_stays_with_its_first_namespace_until_that_has_let_go_for_a_while() {
     for _ in 0..2 {
         put(&mut plan, "b", &["x.test"], None);
         put(&mut plan, "b", &[], None);
-        wait(&mut plan, CONTESTED_RELEASE_SECONDS - 1);
+        wait(&mut plan, RELEASE_SECONDS - 1);
         assert_eq!(allowed(&plan, "x.test"), "b");
     }
     wait(&mut plan, 1);
@@ -171,20 +171,10 @@ fn a_namespace_at_its_limit_is_served_without_records() {
 }
 
 #[test]
-fn a_host_for_which_nobody_waited_is_free_soon() {
-    let mut plan = running();
-    put(&mut plan, "b", &["x.test"], None);
-    claim(&mut plan, "Ingress", "b", &[], None);
-    put(&mut plan, "a", &["x.test"], None);
-    wait(&mut plan, RELEASE_SECONDS);
-    assert_eq!(allowed(&plan, "x.test"), "a");
-}
-
-#[test]
-fn an_earlier_name_in_the_domain_exempts_from_a_wildcard_without_a_list() {
+fn an_earlier_name_in_the_domain_exempts_from_the_wildcard_of_a_latecomer() {
     for name in ["x.test", "blog.x.test"] {
         for (is_earlier, list, owner) in
-            [(true, None, "b"), (true, Some(""), "a"), (false, None, "a")]
+            [(true, None, "b"), (true, Some(""), "b"), (false, None, "a")]
         {
             let mut plan = running();
             if is_earlier {
@@ -195,6 +185,21 @@ fn an_earlier_name_in_the_domain_exempts_from_a_wildcard_without_a_list() {
             put(&mut plan, "b", &[name, "www.x.test"], None);
             assert_eq!(allowed(&plan, "www.x.test"), owner, "{name} {is_earlier} {list:?}");
         }
+    }
+}
+
+#[test]
+fn a_list_ends_the_exemptions_only_while_its_namespace_owns_the_apex() {
+    for (list, owner) in [(None, "b"), (Some(""), "a")] {
+        let mut plan = running();
+        put(&mut plan, "b", &["blog.x.test"], None);
+        put(&mut plan, "a", &["x.test", "*.x.test"], list);
+        put(&mut plan, "b", &["blog.x.test", "www.x.test"], None);
+        assert_eq!(allowed(&plan, "www.x.test"), owner);
+
+        put(&mut plan, "a", &["*.x.test"], list);
+        wait(&mut plan, RELEASE_SECONDS);
+        assert_eq!(allowed(&plan, "www.x.test"), "b");
     }
 }
 

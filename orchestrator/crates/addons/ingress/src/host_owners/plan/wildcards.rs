@@ -3,12 +3,12 @@
 //! A wildcard that its owner routes is *reserved*: its hosts are served, so other namespaces get no
 //! free names below it. So that one object cannot stop all teams, a top-level domain is never
 //! reserved, and a namespace that had a name in the wildcard's domain first is exempt. The owner's
-//! `share-hosts-with` ends every exemption.
+//! `share-hosts-with` ends that exemption only if it also owns the apex, the domain's own name.
 
 use std::sync::Arc;
 
 use super::{Plan, reversed};
-use crate::host_owners::claim::{Claim, covering_keys};
+use crate::host_owners::claim::{CERTIFICATE_SUFFIX, Claim, covering_keys};
 use crate::host_owners::record::{Access, Protection, Record};
 
 /// How many of a namespace's names below a wildcard are examined for an exemption.
@@ -47,12 +47,19 @@ impl Plan {
         key: &'a str,
         namespace: &str,
     ) -> Option<(&'a str, &'a Arc<Record>)> {
-        let (_, nearest) = self.wildcards_above(key).next()?;
+        let (nearest_key, nearest) = self.wildcards_above(key).next()?;
+
+        // No later certificate for one host replaces the one that is supplied for its domain.
+        if key.ends_with(CERTIFICATE_SUFFIX) && !nearest.admits(namespace) {
+            return Some((nearest_key, nearest));
+        }
+
         let mut own = self.wildcards_above(key).take_while(|(_, it)| it.owner == nearest.owner);
         let (wildcard, record) = own.find(|(_, it)| it.protection == Protection::Reserved)?;
 
-        let is_exempt =
-            record.shared_with.is_none() && self.was_first_in_domain(wildcard, namespace);
+        let owns_apex = self.owner(wildcard.trim_start_matches('.')) == Some(record.owner.as_str());
+        let is_closed = owns_apex && record.shared_with.is_some();
+        let is_exempt = !is_closed && self.was_first_in_domain(wildcard, namespace);
         if is_exempt || record.admits(namespace) { None } else { Some((wildcard, record)) }
     }
 

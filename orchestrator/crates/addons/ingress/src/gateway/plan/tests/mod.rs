@@ -12,8 +12,10 @@ use api::kinds::custom::kinds_of;
 use api::validate::error::{list, text};
 use api::{Kind, bytes};
 use controller_runtime::Cache;
+use registry::builtin_crds::GATEWAY_API;
 
 use super::*;
+use crate::gateway::CONTROLLER;
 use crate::gateway::objects::GROUP;
 use crate::model::{Filter, ListenerProtocol};
 
@@ -24,7 +26,7 @@ const HTTP: &str =
 const TO_WEB: &str = "rules: [{backendRefs: [{name: web, port: 80}]}]";
 
 static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
-    registry::builtin_crds::GATEWAY_API.definitions().map(|it| kinds_of(&it).remove(0)).collect()
+    GATEWAY_API.definitions().map(|it| kinds_of(&it).remove(0)).collect()
 });
 
 fn yaml(text: &str) -> Value {
@@ -533,7 +535,7 @@ fn what_belongs_to_another_controller_is_left_alone() {
     assert_eq!(merged(&world, &both), Some(json!({"parents": [theirs]})));
     assert!(world.served.is_empty() && world.plan.shared_listeners(Scheme::Http).is_empty());
 
-    world.put("GatewayClass own", &format!("controllerName: {}", crate::gateway::CONTROLLER));
+    world.put("GatewayClass own", &format!("controllerName: {CONTROLLER}"));
     let status = world.status("GatewayClass own");
     assert!(list(&status["supportedFeatures"]).is_sorted_by_key(|feature| text(feature, "name")));
 }

@@ -5,7 +5,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::Simulation;
-use crate::host_owners::{CONTESTED_RELEASE_SECONDS, Owners, Right, SHARE, Source};
+use crate::host_owners::{Owners, RELEASE_SECONDS, Right, SHARE, Source};
 
 const SEEDS: u64 = 40;
 const SHOP: &str = "shop.bank.test";
@@ -90,7 +90,7 @@ impl Master {
     }
 
     fn wait_for_releases(&mut self) {
-        (0..CONTESTED_RELEASE_SECONDS).for_each(|_| self.owners().tick());
+        (0..RELEASE_SECONDS).for_each(|_| self.owners().tick());
         self.settle();
     }
 
@@ -301,6 +301,9 @@ fn cluster_with_shop(seed: u64, rng: &mut StdRng) -> Master {
     if has_list || !is_wildcard {
         master.put("Ingress rival/sibling", ingress("blog.bank.test", "/", false), None);
     }
+    if has_list {
+        master.put("Ingress bank/apex", ingress("bank.test", "/", false), None);
+    }
 
     let host = if is_wildcard { "*.bank.test" } else { SHOP };
     if is_upgraded {
@@ -351,6 +354,11 @@ fn no_writes_of_one_team_change_the_hosts_or_certificates_of_another() {
             assert_eq!(master.owners().refusal_of(Right::Certify, SHOP, "bank"), None, "{at}");
             assert!(master.owners().refusal(SHOP, "rival").is_some(), "{at}");
             assert_eq!(master.owners().refusal("new.test", "bank"), None, "{at}");
+
+            // The owner of the apex can close the domain, and in some seeds the apex is free.
+            if master.owners().owner("bank.test").as_deref() != Some("rival") {
+                assert_eq!(master.owners().refusal("new.bank.test", "bank"), None, "{at}");
+            }
         }
     }
 }
@@ -364,6 +372,58 @@ fn an_upgrade_prefers_the_ingress_with_the_certificate_to_an_older_one() {
     assert_eq!(master.owners().owner(SHOP).as_deref(), Some("bank"));
     assert!(master.get(SHOP, "/x").starts_with("Ingress rival/x"));
     assert!(master.owners().refusal_of(Right::Certify, SHOP, "rival").is_some());
+}
+
+#[test]
+fn a_certificate_for_another_name_wins_no_host_in_an_upgrade() {
+    for host in [SHOP, "*.bank.test"] {
+        for (certified, owner) in [("other.test", "older"), (host, "newer")] {
+            let mut master = Master::new();
+            master.put("Ingress older/x", ingress(host, "/", false), None);
+            let mut spec = with_certificate(host, host);
+            spec["tls"][0]["secretName"] = json!(certified);
+            master.put("Ingress newer/x", spec, None);
+            master.upgrade();
+            assert_eq!(master.owners().owner(host).as_deref(), Some(owner), "{host}");
+        }
+    }
+}
+
+#[test]
+fn a_host_gets_the_first_certificate_that_was_offered_for_it_or_its_domain() {
+    let blog = "blog.bank.test";
+    let mut master = Master::new();
+    master.put("Ingress bank/shop", ingress(SHOP, "/", true), None);
+    master.put("Ingress bank/blog", ingress(blog, "/", true), None);
+    for (name, certified) in [("a/blog", blog), ("infra/all", "*.bank.test"), ("a/shop", SHOP)] {
+        let mut spec = with_certificate("", "");
+        spec["tls"][0]["secretName"] = json!(certified);
+        master.put(&format!("Ingress {name}"), spec, None);
+    }
+    master.put("Ingress infra/listed", with_certificate("own.test", "*.bank.test"), None);
+
+    for _ in 0..2 {
+        assert_eq!(master.proxy.certificate(blog).as_deref(), Some("Ingress a/blog"));
+        assert_eq!(master.proxy.certificate(SHOP).as_deref(), Some("Ingress infra/listed"));
+        master.restart();
+    }
+}
+
+#[test]
+fn an_invited_namespace_gains_no_right_when_the_gateway_is_deleted() {
+    let mut master = Master::new();
+    master.put("Gateway bank/x", open_gateway(SHOP), None);
+    master.put("HTTPRoute a/x", route("Gateway bank/x", SHOP, "/"), None);
+    master.put("HTTPRoute rival/x", route("Gateway bank/x", SHOP, "/cart"), None);
+    master.put("Ingress rival/x", ingress(SHOP, "/", true), None);
+    master.delete("Gateway bank/x");
+    master.wait_for_releases();
+    assert_eq!(master.owners().refusal_of(Right::Attach, SHOP, "rival"), None);
+    assert!(master.owners().refusal(SHOP, "rival").is_some());
+
+    master.put("Gateway bank/x", open_gateway(SHOP), None);
+    assert!(master.get(SHOP, "/").starts_with("HTTPRoute a/x"));
+    assert!(master.get(SHOP, "/cart").starts_with("HTTPRoute rival/x"));
 }
 
 #[test]
