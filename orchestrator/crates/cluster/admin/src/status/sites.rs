@@ -21,8 +21,6 @@ use crate::status::{Health, Line, files};
 pub(crate) const SUBJECT: &str = "sites";
 /// Marks a Secret that the cluster has ordered. A team can write it, so it only chooses the remedy.
 const ORDERED: &str = "orchestrator.local/acme-digest";
-/// The most certificates that get a line of their own.
-const LINES_MAX: usize = 10;
 /// Secrets that are read at a time.
 const READS_MAX: usize = 32;
 /// No certificate is reported earlier than this before it expires.
@@ -43,16 +41,12 @@ pub(crate) async fn all(registry: &Registry, data_dir: &Path) -> anyhow::Result<
     while let Some(line) = reads.next().await {
         lines.extend(line?);
     }
-    Ok(worst(lines))
+    Ok(problems_first(lines))
 }
 
-fn worst(mut lines: Vec<Line>) -> Vec<Line> {
+/// The report shows only the first lines of a subject.
+fn problems_first(mut lines: Vec<Line>) -> Vec<Line> {
     lines.sort_by_key(|line| line.health != Health::Problem);
-    if lines.len() > LINES_MAX {
-        let text = format!("and {} more that expire soon or have expired", lines.len() - LINES_MAX);
-        lines.truncate(LINES_MAX);
-        lines.push(Health::Warning.line(SUBJECT, text));
-    }
     lines
 }
 
@@ -132,6 +126,7 @@ fn health(lifetime: SignedDuration, left: SignedDuration) -> Option<Health> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::table;
 
     #[test]
     fn only_the_ledger_says_that_a_renewal_is_owed() {
@@ -143,9 +138,9 @@ mod tests {
     #[test]
     fn many_warnings_are_cut_short_and_hide_no_problem() {
         let all = (0..20).map(|_| Health::Warning).chain([Health::Problem]);
-        let lines = worst(all.map(|health| health.line(SUBJECT, String::new())).collect());
-        assert_eq!(lines.len(), LINES_MAX + 1);
-        assert_eq!(lines[0].health, Health::Problem);
+        let lines = problems_first(all.map(|health| health.line(SUBJECT, String::new())).collect());
+        let report = table(&lines);
+        assert!(report.contains("PROBLEM") && report.ends_with("and 13 more\n"), "{report}");
     }
 
     #[test]
