@@ -13,17 +13,17 @@ use tokio_util::sync::CancellationToken;
 use super::error::{ImageError, at};
 use super::store::{Image, ImageStore};
 
-/// Between two collections.
+/// The time between two collections.
 pub const PERIOD: Duration = Duration::from_secs(300);
-/// A pod that was just given an image gets the time to start with it.
+/// An image stays this long after its last use, so that a pod has the time to start with it.
 pub const AGE_MIN: Duration = Duration::from_secs(120);
 
 /// How much of the disk is used, in percent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Thresholds {
-    /// Removing begins here; at 100, never.
+    /// Collection begins at this usage. 100 turns it off.
     pub high: u64,
-    /// It ends here.
+    /// Collection ends at this usage.
     pub low: u64,
 }
 
@@ -46,6 +46,7 @@ pub async fn run(
             () = tokio::time::sleep(PERIOD) => {}
             () = stop.cancelled() => return,
         }
+
         let store = store.clone();
         let free_other = Arc::clone(&free_other);
         let work = move || {
@@ -53,12 +54,13 @@ pub async fn run(
             collect(&store, thresholds, || used(store.root()), &*free_other)
         };
         let collected = tokio::task::spawn_blocking(work);
+
         match collected.await {
             Ok(Ok(removed)) if !removed.is_empty() => {
                 logging::info!(images = removed.join(", "), "removed to free disk space");
             }
             Ok(Err(error)) => {
-                logging::warn!(%error, "the images cannot be looked after")
+                logging::warn!(%error, "syncing or garbage-collecting images failed")
             }
             _ => {}
         }
@@ -78,16 +80,20 @@ fn collect(
     used: impl Fn() -> Result<u64, ImageError>,
     free_other: &dyn Fn() -> bool,
 ) -> Result<Vec<String>, ImageError> {
+    // Record which images are in use now: their age counts from their last use.
     let images = store.list()?;
     for image in images.values() {
         if !store.is_unused(image)? {
             store.touch(image);
         }
     }
+
     if high == 100 || used()? < high {
         return Ok(Vec::new());
     }
     store.trim_shared(0);
+
+    // List the candidates, least recently used first.
     let now = SystemTime::now();
     let unused_since = |image: &Image| {
         let file = std::fs::metadata(store.use_file(image));
@@ -98,6 +104,7 @@ fn collect(
     let mut old: Vec<_> = spare.map(|(name, image)| (unused_since(&image), name)).collect();
     old.retain(|(age, _)| *age >= AGE_MIN);
     old.sort_by(|left, right| right.cmp(left));
+
     let mut removed = Vec::new();
     for (_, name) in old {
         while used()? > low && free_other() {}
@@ -118,7 +125,7 @@ pub(super) fn is_spare(name: &str, image: &Image) -> bool {
     image.is_pulled() || name.contains('@')
 }
 
-/// How much of the disk at `path` is used, in percent. One that reports no size counts as empty.
+/// How much of the disk at `path` is used, in percent. A disk that reports no size counts as empty.
 fn used(path: &std::path::Path) -> Result<u64, ImageError> {
     Ok(Disk::of(path).map_err(at(path))?.used_percent())
 }

@@ -1,7 +1,7 @@
 //! Measures the search beside `zstdcat | rg` on the same logs, and prints a table in Markdown.
 //!
 //! ```sh
-//! cargo run --release -p log-archive --example search -- [MEGABYTES]    # 1000; needs zstd and rg
+//! cargo run --release -p pod-logs --example search -- [MEGABYTES]    # 1000; needs zstd and rg
 //! ```
 //!
 //! Half of the pods write JSON with random trace ids, and half an access log. `zstd` compresses the
@@ -36,9 +36,11 @@ fn measure(megabytes: usize) -> Result<()> {
     let archive = Archive::new(dir.path().join("archive"), retention, Box::new(|_| None));
     let files = (megabytes * 1_000_000).div_ceil(FILE_BYTES);
     let archiving = fill(&archive, dir.path(), files)?;
+
     let [ours, theirs] = ["archive", "zstd"].map(|name| size(&dir.path().join(name)) / 1_000_000);
     let rate = (files * FILE_BYTES) as f64 / 1e6 / archiving.as_secs_f64();
     println!("{megabytes} MB, archived at {rate:.0} MB/s into {ours} MB; by zstd {theirs} MB\n");
+
     println!("| search | matches | ours | `zstdcat \\| rg -c` |\n|---|---|---|---|");
     let newest = |grep: &str| Query { grep: grep.to_owned(), limit: 1000, ..Query::default() };
     let counted = |grep: &str| Query { histogram: Some(100), ..newest(grep) };
@@ -67,6 +69,7 @@ fn fill(archive: &Archive, dir: &Path, files: usize) -> Result<Duration> {
     let mut archiving = Duration::ZERO;
     fs::create_dir_all(dir.join("pod/container"))?;
     fs::create_dir(dir.join("zstd"))?;
+
     for file in 0..files {
         let mut text = String::new();
         while text.len() < FILE_BYTES {
@@ -75,9 +78,11 @@ fn fill(archive: &Archive, dir: &Path, files: usize) -> Result<Duration> {
             writeln!(text, "{time:.9} stdout F {}", line(seed ^ (seed >> 29), file % 2 == 0))?;
         }
         fs::write(&path, text)?;
+
         let mut zstd = Command::new("zstd");
         zstd.args(["-3", "-q", "-o"]).arg(dir.join(format!("zstd/{file}.zst"))).arg(&path);
         assert!(zstd.status()?.success(), "zstd has failed");
+
         let source = Source { pod: format!("pod-{}", file % PODS), ..Source::default() };
         let start = Instant::now();
         archive.announce(path.clone(), Run { source, ended: true, is_listed: true });
@@ -98,6 +103,7 @@ fn line(random: u64, is_json: bool) -> String {
             r#"{{"level":"{level}","caller":"api/handler.go:118","msg":"{text}","path":"/items/{item}","ms":{millis},"trace":"{random:016x}"}}"#
         );
     }
+
     let client = (random >> 48) % 250;
     let status = if is_error { 503 } else { 200 };
     format!(r#"10.42.0.{client} - - "GET /items/{item} HTTP/1.1" "Mozilla/5.0" {status} {millis}"#)

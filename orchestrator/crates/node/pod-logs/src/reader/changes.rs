@@ -20,6 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(crate) struct FollowedLogs(Mutex<BTreeMap<PathBuf, Weak<Poller>>>);
 
+/// The task that polls one log. It is aborted when the last follower drops it.
 struct Poller {
     changes: watch::Receiver<()>,
     _task: JoinSet<()>,
@@ -32,7 +33,7 @@ pub(crate) struct LogChanges {
 }
 
 impl FollowedLogs {
-    /// `is_running` tells whether the container may still write to the log at `path`.
+    /// Subscribes to the log at `path`. `is_running` tells whether its container may still write.
     pub(crate) fn changes_of(
         &self,
         path: &Path,
@@ -40,8 +41,10 @@ impl FollowedLogs {
     ) -> LogChanges {
         let mut all = self.0.lock();
         all.retain(|_, poller| poller.strong_count() > 0);
+
         let poller = all.get(path).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let ((changed, changes), mut task) = (watch::channel(()), JoinSet::new());
+            let (changed, changes) = watch::channel(());
+            let mut task = JoinSet::new();
             task.spawn(poll(path.to_owned(), is_running, changed));
             Arc::new(Poller { changes, _task: task })
         });
@@ -51,9 +54,10 @@ impl FollowedLogs {
 }
 
 impl LogChanges {
-    /// Resolves if, since it last did, the log has grown or was rotated, or its container has ended.
+    /// Waits until the log has grown or was rotated, or its container has ended. A change since the
+    /// previous call counts.
     pub(crate) async fn next(&mut self) {
-        // The poller ends before its followers only with the runtime.
+        // The poller ends before its followers only when tokio shuts down.
         if self.changes.changed().await.is_err() {
             std::future::pending().await
         }
@@ -67,6 +71,7 @@ async fn poll(path: PathBuf, is_running: impl Fn() -> bool, changed: watch::Send
         let path = path.clone();
         let file = run_blocking(move || path.symlink_metadata().ok()).await;
         let file = file.map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()));
+
         let now = (file, is_running());
         if last.replace(now) != Some(now) {
             changed.send_replace(());

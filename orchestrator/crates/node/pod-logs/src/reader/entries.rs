@@ -1,7 +1,7 @@
 //! Reading CRI logs: parsing entries, and filtering and formatting them as a log request specifies.
 //!
-//! Pure: [`entry`] takes a line apart, [`Filter`] decides and renders. Files and sockets are the
-//! server's.
+//! Pure: [`entry`] takes a line apart, [`Filter`] decides and renders. The parent module reads the
+//! files.
 
 use jiff::Timestamp;
 
@@ -14,7 +14,7 @@ pub struct Entry<'a> {
     pub(crate) time: &'a str,
     /// `stdout` or `stderr`.
     pub(crate) stream: &'a str,
-    /// Ends a line of the container's output.
+    /// Whether the entry ends a line of the container's output: the tag `F`, as opposed to `P`.
     pub full: bool,
     /// The text, without line end.
     pub text: &'a [u8],
@@ -38,7 +38,7 @@ pub fn entry(line: &[u8]) -> Option<Entry<'_>> {
 pub struct Query {
     /// Keep streaming as the container writes.
     pub follow: bool,
-    /// The attempt before the latest.
+    /// Read the log of the container's previous attempt.
     pub previous: bool,
     /// Prefix each line with its time.
     pub(crate) timestamps: bool,
@@ -69,6 +69,7 @@ impl Query {
             };
             let number =
                 || value.parse::<u64>().map_err(|_| format!("{name}={value} is not a number"));
+
             match name {
                 "follow" => parsed.follow = flag()?,
                 "previous" => parsed.previous = flag()?,
@@ -80,14 +81,14 @@ impl Query {
                     parsed.since_seconds = Some(seconds);
                 }
                 "sinceTime" => {
-                    let time = value.parse().map_err(|_| format!("{name}={value} is no time"))?;
+                    let time = value.parse().map_err(|_| format!("{name}={value} is not an RFC 3339 time"))?;
                     parsed.since = Some(time);
                 }
                 "stream" => match value.as_str() {
                     "" | "All" => parsed.stream = None,
                     "Stdout" => parsed.stream = Some("stdout".to_owned()),
                     "Stderr" => parsed.stream = Some("stderr".to_owned()),
-                    other => return Err(format!("{name}={other} is no stream")),
+                    other => return Err(format!("{name}={other} is not All, Stdout or Stderr")),
                 },
                 // For clients that connect straight to a node; the apiserver checked it.
                 "insecureSkipTLSVerifyBackend" | "container" | "pretty" => {}
@@ -102,6 +103,7 @@ impl Query {
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     pub(crate) count: u64,
+    /// The last entry was partial, so the next continues its line.
     open: bool,
 }
 
@@ -122,10 +124,10 @@ pub(crate) struct Filter {
     skip: u64,
     /// Lines still to be shown of a tail: the log may have grown since they were counted.
     tail: Option<u64>,
-    /// Bytes still to be given out.
+    /// What is left of `limitBytes`.
     left: Option<u64>,
     /// The next entry begins a line.
-    fresh: bool,
+    at_line_start: bool,
 }
 
 impl Filter {
@@ -139,9 +141,9 @@ impl Filter {
             since: query.since.max(by_age),
             stream: query.stream.clone(),
             skip: query.tail_lines.map_or(0, |tail| lines.saturating_sub(tail)),
-            tail: query.tail_lines.filter(|_| !query.follow),
+            tail: if query.follow { None } else { query.tail_lines },
             left: query.limit_bytes,
-            fresh: true,
+            at_line_start: true,
         }
     }
 
@@ -158,6 +160,8 @@ impl Filter {
         if !self.admits(entry) {
             return true;
         }
+
+        // `tailLines` counts lines, so only an entry that ends one counts.
         if self.skip > 0 {
             self.skip -= u64::from(entry.full);
             return true;
@@ -167,8 +171,9 @@ impl Filter {
             Some(tail) => *tail -= u64::from(entry.full),
             None => {}
         }
+
         let begin = out.len();
-        if self.timestamps && self.fresh {
+        if self.timestamps && self.at_line_start {
             out.extend_from_slice(entry.time.as_bytes());
             out.push(b' ');
         }
@@ -176,7 +181,8 @@ impl Filter {
         if entry.full {
             out.push(b'\n');
         }
-        self.fresh = entry.full;
+        self.at_line_start = entry.full;
+
         let Some(left) = &mut self.left else { return true };
         let given = (out.len() - begin) as u64;
         if given >= *left {

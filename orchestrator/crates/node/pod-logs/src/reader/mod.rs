@@ -22,11 +22,11 @@ use tasks::run_blocking;
 use self::changes::FollowedLogs;
 use self::entries::{Filter, Lines, Query, entry};
 
-/// Readers that count the lines of a whole log at a time, to find its tail. The others wait.
+/// How many readers may count the lines of a whole log at once, to find its tail. The others wait.
 const COUNTS_MAX: usize = 4;
 /// Log text is handed over in pieces of about this size.
 const CHUNK: usize = 32 << 10;
-/// Longer lines than any writer of ours makes end the reading.
+/// Reading a file stops at a longer line. The shim writes none.
 const LINE_MAX: usize = 1 << 20;
 
 type Pieces = mpsc::Sender<io::Result<Bytes>>;
@@ -34,7 +34,7 @@ type Pieces = mpsc::Sender<io::Result<Bytes>>;
 /// What all readers of a node share.
 pub struct LogReaders {
     followed: FollowedLogs,
-    /// By namespace.
+    /// The turns at counting lines, shared out by namespace.
     counts: Arc<Pool>,
 }
 
@@ -77,17 +77,19 @@ impl LogReader {
         };
         // An eviction has removed the log, or the container ran on another machine.
         let Some(mut file) = newer.pop() else { return self.send_missing(pieces, "").await };
+
         let mut filter = Filter::new(&self.query, now, lines);
-        let is_running = {
+        let mut changes = if self.query.follow {
             let is_running = Arc::clone(&self.is_running);
-            move || is_running()
+            Some(all.followed.changes_of(&self.path, move || is_running()))
+        } else {
+            None
         };
-        let follow = || all.followed.changes_of(&self.path, is_running.clone());
-        let mut changes = self.query.follow.then(follow);
+
         loop {
             // Check both before reading, so that all output written before an exit or a rotation is
             // read.
-            let alive = is_running();
+            let was_running = (self.is_running)();
             if self.query.follow && newer.is_empty() {
                 newer = self.files_after(Some(file.inode)).await?;
             }
@@ -98,7 +100,12 @@ impl LogReader {
                 file = next;
                 continue;
             }
-            let Some(changes) = changes.as_mut().filter(|_| alive) else { return Ok(()) };
+
+            // All files are read. Only a follower of a running container waits for more.
+            let Some(changes) = &mut changes else { return Ok(()) };
+            if !was_running {
+                return Ok(());
+            }
             tokio::select! {
                 () = pieces.closed() => return Ok(()),
                 () = changes.next() => {}
@@ -106,7 +113,8 @@ impl LogReader {
         }
     }
 
-    /// The response has begun, so an error is its text, as upstream.
+    /// Reports that the log cannot be read. The response has begun, so the error goes into its
+    /// body, as upstream.
     async fn send_missing(&self, pieces: &Pieces, cause: &str) -> io::Result<()> {
         let text = format!("unable to retrieve container logs for {}{cause}\n", self.container);
         let _ = pieces.send(Ok(text.into())).await;
@@ -122,14 +130,15 @@ impl LogReader {
     async fn count(&self, all: &LogReaders, now: Timestamp) -> io::Result<u64> {
         let owner = Owner::Namespace(self.namespace.clone());
         let _turn = all.counts.wait(&owner, 1).await;
+
         let filter = Filter::new(&self.query, now, 0);
         let mut lines = Lines::default();
         for LogFile { mut reader, .. } in self.files_after(None).await?.into_iter().rev() {
             let mut line = Vec::new();
             while reader.read_until(b'\n', &mut line).await? > 0 {
                 let text = line.strip_suffix(b"\n").unwrap_or(&line);
-                if let Some(one) = entry(text).filter(|entry| filter.admits(entry)) {
-                    lines.see(&one);
+                if let Some(admitted) = entry(text).filter(|entry| filter.admits(entry)) {
+                    lines.see(&admitted);
                 }
                 line.clear();
             }
@@ -176,6 +185,7 @@ async fn drain(
             }
             break;
         }
+
         line.pop();
         let more = entry(&line).is_none_or(|entry| filter.render(&entry, &mut out));
         if !more || out.len() >= CHUNK {
