@@ -18,22 +18,22 @@ const ONLY_STORE_BINARY: &str = "config/ offline/ logging/ main.rs manual.rs rem
 /// Files, with names in them that the program need not have.
 const EXCEPTIONS: &[(&str, &str)] = &[
     // Of sysctl, kubectl, docker, helm and firewall-cmd, which the text names.
-    ("cluster-status/src/check/system.rs", "--system"),
-    ("ctl/src/apply/mod.rs", "--prune"),
-    ("image-push/src/warnings.rs", "--platform"),
-    ("container-runtime/src/preflight.rs", "--privileged, --volume"),
-    ("manifests/src/plan.rs", "--include-crds"),
-    ("pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),
-    ("pod-network/src/firewalld.rs", "--permanent, --reload, --zone"),
+    ("cluster/admin/src/status/check/system.rs", "--system"),
+    ("cli/ctl/src/apply/mod.rs", "--prune"),
+    ("cli/image-push/src/warnings.rs", "--platform"),
+    ("node/container-runtime/src/preflight.rs", "--privileged, --volume"),
+    ("addons/manifests/src/plan.rs", "--include-crds"),
+    ("node/pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),
+    ("node/pod-network/src/firewalld.rs", "--permanent, --reload, --zone"),
     // It shows how to hand the objects to another program.
-    ("ctl/src/compile.rs", "kubectl apply"),
+    ("cli/ctl/src/compile.rs", "kubectl apply"),
     // The names of formats.
-    ("host/src/discovery.rs", "master{kind} {store_id:016x}"),
+    ("cluster/host/src/discovery.rs", "master{kind} {store_id:016x}"),
     ("help", "etcdctl snapshot"),
-    ("snapshot/src/source.rs", "etcdctl snapshot"),
-    ("host/src/data_dir.rs", "data"),
+    ("cluster/admin/src/backup/source.rs", "etcdctl snapshot"),
+    ("cluster/host/src/data_dir.rs", "data"),
     // Of the `store` binary, which the text names.
-    ("flags/src/snapshots/continuous.rs", "--backup-url"),
+    ("cluster/flags/src/snapshots/continuous.rs", "--backup-url"),
     // The `store` binary parses them itself.
     ("manual.rs", "completion SHELL, man DIR"),
     // Errors that the orchestrator rules out before it calls the store.
