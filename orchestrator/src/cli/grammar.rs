@@ -4,6 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
+use admin::datastore::{maintenance, secrets_encrypt};
+use admin::{backup, members};
+
 use super::arguments::{Env, Shim};
 use super::help::{self, WithSections as _};
 
@@ -60,23 +63,23 @@ pub(super) enum Command {
     Image(super::image::Command),
     /// Make, list and revoke the tokens with which other machines join; run it on a master
     #[command(subcommand)]
-    Token(admin::members::token::Command),
+    Token(members::token::Command),
     /// Save, list and restore snapshots of the cluster: its store, keys and settings
     #[command(subcommand)]
-    Snapshot(Box<admin::backup::Command>),
-    /// List the machines of the cluster, retire one, or take a master back
+    Snapshot(Box<backup::Command>),
+    /// List the machines of the cluster, remove one, or let a master rejoin
     #[command(subcommand)]
-    Node(admin::members::Command),
+    Node(members::Command),
     /// Make this stopped master the only one, with all its data, when the others are lost
-    ClusterReset(admin::backup::Reset),
+    ClusterReset(backup::Reset),
     /// Make room in a store at its quota: drop the history, shrink its file; run it on each master
-    Defrag(admin::datastore::maintenance::Target),
+    Defrag(maintenance::Target),
     /// Approve or deny signing requests; rotate the CAs, the administrator's credentials or the token key
     #[command(subcommand)]
     Certificate(super::certificate::Command),
     /// Encrypt Secrets in the store and rotate their keys, also while `up` runs
     #[command(subcommand)]
-    SecretsEncrypt(admin::datastore::secrets_encrypt::Command),
+    SecretsEncrypt(secrets_encrypt::Command),
     /// List, stop, start and enter the machines of `up --masters` and `up --nodes`
     #[command(subcommand)]
     Machine(local_cluster::Command),

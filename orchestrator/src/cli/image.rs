@@ -88,7 +88,7 @@ fn import(args: &arguments::ImageImport) -> anyhow::Result<()> {
     ensure!(from_pipe || path.exists(), "{}: no such file or directory", path.display());
     let terminal = from_pipe && std::io::stdin().is_terminal();
     ensure!(!terminal, "nothing to import: pipe an archive in, as in docker save IMAGE | ...");
-    root::require("importing an image (its files keep their owners)")?;
+    root::require("importing an image (to set the owners of its files)")?;
     let store = open(&args.data)?;
     let imported = if from_pipe {
         store.import_stream(std::io::stdin().lock(), "standard input", name)
@@ -108,7 +108,7 @@ fn import(args: &arguments::ImageImport) -> anyhow::Result<()> {
 
 fn pull(args: &arguments::ImagePull) -> anyhow::Result<()> {
     let reference = Reference::parse(&args.name)?;
-    root::require("pulling an image (its files keep their owners)")?;
+    root::require("pulling an image (to set the owners of its files)")?;
     let keyring = Keyring::of_user().map_err(anyhow::Error::msg)?;
     let store = open(&args.data)?;
     let puller = Puller::new(store.clone(), sources(&args.registries)?);

@@ -34,7 +34,7 @@ const FLAGS: &Table = &[
     ("i advertise-address flannel-iface", "use --node-ip"),
     (
         "node-external-ip node-external-dns node-internal-dns",
-        "use --tls-san to reach the API by it",
+        "use --tls-san to reach the API server by that name or address",
     ),
     ("tls-san-security", "certificates have only a master's own names and those of --tls-san"),
     ("bind-address apiserver-bind-address", "use --api-address"),
@@ -58,7 +58,7 @@ const FLAGS: &Table = &[
     ("etcd-snapshot-compress", "leave it out: snapshots are always compressed"),
     (
         "etcd-snapshot-reconcile-interval",
-        "leave it out: `orchestrator snapshot ls` lists them anew",
+        "leave it out: `orchestrator snapshot ls` always reads the current list",
     ),
     ("etcd-s3-config-secret", "use --etcd-s3-credentials-file"),
     ("etcd-s3-proxy", "set the variable HTTPS_PROXY"),

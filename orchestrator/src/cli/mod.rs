@@ -30,7 +30,9 @@ use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use admin::status::watchdog;
+use admin::datastore::{defrag, secrets_encrypt};
+use admin::status::{check, watchdog};
+use admin::{backup, members};
 use host::progress::ERROR;
 use host::report::Report;
 use up::standalone;
@@ -122,16 +124,16 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Status(args) => return watchdog::run(&args.data_dir),
         Command::Ctl(command) => return command.run(),
         Command::Dashboard(dashboard) => dashboard.run(),
-        Command::Check(args) => return admin::status::check::run(*args),
+        Command::Check(args) => return check::run(*args),
         Command::Env(args) => env::run(&args),
         Command::Image(command) => command.run(),
-        Command::Token(command) => admin::members::token::run(&command),
-        Command::Snapshot(command) => admin::backup::run(&command),
+        Command::Token(command) => members::token::run(&command),
+        Command::Snapshot(command) => backup::run(&command),
         Command::Certificate(command) => return command.run(),
-        Command::Node(command) => admin::members::run(&command),
+        Command::Node(command) => members::run(&command),
         Command::ClusterReset(reset) => reset.run(),
-        Command::Defrag(target) => admin::datastore::defrag::run(&target),
-        Command::SecretsEncrypt(command) => admin::datastore::secrets_encrypt::run(&command),
+        Command::Defrag(target) => defrag::run(&target),
+        Command::SecretsEncrypt(command) => secrets_encrypt::run(&command),
         Command::Machine(command) => command.run(),
         Command::Federation(command) => command.run(),
         Command::Simulate(simulate) => simulate.run(),

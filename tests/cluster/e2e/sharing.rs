@@ -46,7 +46,7 @@ fn a_hardened_cluster_is_shared_as_the_manual_says() {
     secrets_are_encrypted_and_their_use_is_recorded(&cluster);
 
     let output = restart(&mut cluster, "");
-    assert!(output.contains("--pod-security-exempt-users has ended"), "{output}");
+    assert!(output.contains("--pod-security-exempt-users no longer applies"), "{output}");
     assert_error(&cluster.try_kubectl(&privileged("")), VIOLATES);
     restart(&mut cluster, "--profile=none");
     cluster.kubectl(&privileged(""));

@@ -204,8 +204,8 @@ impl System {
         // The test of sd_booted(3).
         ensure!(
             Path::new("/run/systemd/system").is_dir(),
-            "{action} needs systemd, which does not run this machine; have its init system run \
-             `orchestrator up`, and stop it by SIGTERM to that process alone"
+            "{action} needs systemd, which is not this machine's init system; have the init \
+             system run `orchestrator up`, and stop it by SIGTERM to that process alone"
         );
         host::root::require(action)
     }

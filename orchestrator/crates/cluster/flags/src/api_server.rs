@@ -64,7 +64,7 @@ pub fn subject_alt_name(text: &str) -> Result<String, &'static str> {
 #[non_exhaustive]
 pub struct HistoryFlags {
     /// How far `get --at` and `history` reach back; less while the store holds over 512 MiB or a
-    /// quarter of its quota. 0 turns history off. It holds for all masters [default: 1h]
+    /// quarter of its quota. 0 turns history off. It applies to all masters [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = duration::retention)]
     history_retention: Option<Duration>,
 }

@@ -17,7 +17,7 @@ pub struct ControllerFlags {
 /// VolumeSnapshots.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct VolumeSnapshotFlags {
-    /// Do not create the definitions of VolumeSnapshots: you install them yourself
+    /// Do not create the CRDs of VolumeSnapshots: you install them yourself
     #[arg(long)]
     pub no_volume_snapshot_definitions: bool,
 }

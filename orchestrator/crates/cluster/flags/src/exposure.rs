@@ -33,7 +33,7 @@ pub struct IngressPorts {
 /// The Gateway API.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub struct GatewayFlags {
-    /// Do not create the definitions of the Gateway API: you install them yourself
+    /// Do not create the CRDs of the Gateway API: you install them yourself
     #[arg(long)]
     pub no_gateway_definitions: bool,
 }
@@ -42,14 +42,14 @@ pub struct GatewayFlags {
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct IngressClients {
     /// Ranges of the proxies in front of the ingress controller, whose X-Forwarded-For, -Proto and
-    /// -Port are believed
+    /// -Port headers are trusted
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
     pub ingress_trusted_proxies: Vec<api::Cidr>,
     /// Connections from the trusted proxies begin with a header of the PROXY protocol
     #[arg(long, requires = "ingress_trusted_proxies")]
     pub ingress_proxy_protocol: bool,
-    /// Have the other nodes pass on each client's address. Their `up` then relays the two ports, in
-    /// place of their kernel. Give it to every master
+    /// Keep the client's address for requests that arrive at a node that is not a master. On such
+    /// nodes `up`, not the kernel, then relays the HTTP and HTTPS ports. Give it to every master
     #[arg(long, conflicts_with = "no_network")]
     pub ingress_preserve_client_ip: bool,
     /// Log every request to an Ingress or a Gateway, for `orchestrator logs`

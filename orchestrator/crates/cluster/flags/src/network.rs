@@ -12,8 +12,8 @@ const DEFAULT_DOMAIN: &str = "cluster.local";
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct NetworkFlags {
-    /// Largest packet of a new pod, and of any pod to another node [default: that of the default
-    /// route; between nodes, vxlan takes 50 bytes of it]
+    /// MTU of new pods, and of all pod traffic between nodes [default: that of the default route;
+    /// between nodes, vxlan takes 50 bytes of it]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(576..))]
     pub mtu: Option<u16>,
     /// Add no rules for pods and other nodes to this host's firewall (iptables, ufw, nftables, firewalld); the log
@@ -32,8 +32,8 @@ pub struct ResolverFlags {
     /// keep the former one until they are replaced
     #[arg(long, value_name = "DOMAIN", default_value = DEFAULT_DOMAIN, value_parser = domain)]
     pub cluster_domain: String,
-    /// File that names the servers for all other names, and the search domains of pods [default:
-    /// /etc/resolv.conf]
+    /// File with the DNS servers for names outside the cluster, and the search domains of pods
+    /// [default: /etc/resolv.conf]
     #[arg(long, value_name = "FILE")]
     pub resolv_conf: Option<PathBuf>,
 }

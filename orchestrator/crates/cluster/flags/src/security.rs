@@ -9,19 +9,21 @@ use join::security::{self, HARDENED, NO_PROFILE};
 /// Flags that harden a cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct SecurityFlags {
-    /// hardened: pod security baseline except in kube-system, default seccomp, encrypted Secrets, an
-    /// audit log, no external IPs. Other flags override it. The cluster keeps it until a master
-    /// starts with none
+    /// hardened: pod security baseline except in kube-system, default seccomp, encrypted Secrets,
+    /// an audit log, no external IPs. Other flags override it. The cluster keeps it until a master
+    /// starts with --profile none
     #[arg(long, value_name = "NAME", value_parser = [HARDENED, NO_PROFILE])]
     profile: Option<String>,
-    /// Refuse pods below this level in namespaces without that label: privileged, baseline or
-    /// restricted, also with a version as in baseline:v1.37 [default: privileged; hardened: baseline]
+    /// Refuse pods below this level in namespaces without the label
+    /// pod-security.kubernetes.io/enforce: privileged, baseline or restricted, also with a version
+    /// as in baseline:v1.37 [default: privileged; hardened: baseline]
     #[arg(long, value_name = "LEVEL")]
     pod_security_enforce: Option<Standard>,
     /// Warn of pods and templates below this level [default: the enforced one; hardened: restricted]
     #[arg(long, value_name = "LEVEL")]
     pod_security_warn: Option<Standard>,
-    /// Note those below this level in the audit log [default: privileged; hardened: restricted]
+    /// Record pods and templates below this level in the audit log [default: privileged; hardened:
+    /// restricted]
     #[arg(long, value_name = "LEVEL")]
     pod_security_audit: Option<Standard>,
     /// Namespaces whose pods are not checked, whatever their labels; '' for none [hardened:
@@ -31,7 +33,8 @@ pub struct SecurityFlags {
     /// Users whose own pods are not checked; those of their Deployments and Jobs still are
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pod_security_exempt_users: Vec<String>,
-    /// Runtime classes whose pods are not checked; every user can name one
+    /// Runtime classes whose pods are not checked; any user can choose such a class to skip the
+    /// check
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = runtime_class)]
     pod_security_exempt_runtime_classes: Vec<String>,
     /// Refuse new externalIPs in Services [default: false; hardened: true]
@@ -42,7 +45,7 @@ pub struct SecurityFlags {
 }
 
 impl SecurityFlags {
-    /// Those that are given, as the cluster stores them.
+    /// The flags that are given, as the cluster stores them.
     pub fn given(&self) -> Values {
         let level = |standard: Option<Standard>| Some(standard?.to_string().into());
         let list = |names: &[String]| (!names.is_empty()).then(|| names.join(",").into());

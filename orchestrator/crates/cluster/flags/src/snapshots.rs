@@ -34,7 +34,8 @@ const VIRTUAL_HOSTED_ONLY: [(&str, &str); 3] =
 /// Where this machine has the settings that a snapshot includes.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Settings {
-    /// The registries' file, as for `up` [default: /etc/orchestrator/registries.yaml]
+    /// The file with the settings of image registries, as for `up` [default:
+    /// /etc/orchestrator/registries.yaml]
     #[arg(long, value_name = "FILE", env = "ORCHESTRATOR_PRIVATE_REGISTRY")]
     pub private_registry: Option<PathBuf>,
     #[command(flatten)]
@@ -229,7 +230,7 @@ pub struct Places {
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     #[arg(hide_possible_values = true, help_heading = "Snapshots")]
     etcd_s3: Option<bool>,
-    /// Its bucket, which must exist
+    /// S3 bucket for snapshots, which must exist
     #[arg(long, value_name = "NAME", help_heading = "Snapshots")]
     pub etcd_s3_bucket: Option<String>,
     /// Folder in that bucket
@@ -238,7 +239,7 @@ pub struct Places {
     /// Server, as HOST, HOST:PORT or a URL [default: that of AWS in the region]
     #[arg(long, value_name = "HOST", help_heading = "Snapshots")]
     etcd_s3_endpoint: Option<String>,
-    /// Where requests name the bucket [default: auto]
+    /// Whether the bucket's name goes into the host name or the path of requests [default: auto]
     #[arg(long, value_name = "TYPE", ignore_case = true, help_heading = "Snapshots")]
     etcd_s3_bucket_lookup_type: Option<BucketLookup>,
     /// Region [default: $AWS_REGION, $AWS_DEFAULT_REGION or us-east-1]
@@ -257,12 +258,12 @@ pub struct Places {
     /// Access key [default: $AWS_ACCESS_KEY_ID]
     #[arg(long, value_name = "ID", help_heading = "Snapshots")]
     etcd_s3_access_key: Option<String>,
-    /// Its secret; other users can read a command line, so prefer a file [default:
+    /// Secret key; other users can read a command line, so prefer a file [default:
     /// $AWS_SECRET_ACCESS_KEY]
     #[arg(long, value_name = "SECRET", help_heading = "Snapshots")]
     #[serde(with = "shared::secret")]
     etcd_s3_secret_key: Option<Sensitive>,
-    /// Its session token [default: $AWS_SESSION_TOKEN]
+    /// Session token of temporary credentials [default: $AWS_SESSION_TOKEN]
     #[arg(long, value_name = "TOKEN", help_heading = "Snapshots")]
     #[serde(with = "shared::secret")]
     etcd_s3_session_token: Option<Sensitive>,

@@ -53,7 +53,7 @@ pub struct MemberFlags {
     #[arg(long, value_name = "PORT", default_value_t = PEER_PORT,
         value_parser = clap::value_parser!(u16).range(1..))]
     pub store_peer_port: u16,
-    /// How long a joining master may be out of reach before its place goes to the next
+    /// How long a joining master may be unreachable before another master may join in its place
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = below_a_day)]
     pub store_join_timeout: Duration,
 }

@@ -222,7 +222,7 @@ fn try_lock(path: &Path) -> Result<Result<Flock<fs::File>, String>, Error> {
             file.rewind().map_err(at)?;
             file.read_to_string(&mut holder).map_err(at)?;
             let known = !holder.is_empty() && holder.bytes().all(|byte| byte.is_ascii_digit());
-            Ok(Err(if known { holder } else { "of unknown number".to_owned() }))
+            Ok(Err(if known { holder } else { "(PID unknown)".to_owned() }))
         }
         Err((_, errno)) => Err(at(errno.into())),
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use base::file::damaged;
 use object_model::Cidr;
-use user_client::kubeconfig::{Caller, Target};
+use user_client::kubeconfig::{self, Caller, Target};
 
 use crate::footprint::Footprint;
 use crate::progress::Progress;
@@ -104,10 +104,10 @@ pub fn forget(
     // Without its CA the entry cannot be told from somebody else's of the same name.
     let Ok(ca_pem) = fs::read_to_string(&ca_path) else { return Ok(()) };
     let target = match flag {
-        Some(path) => user_client::kubeconfig::locate(Some(path), &Caller::from_env())?,
+        Some(path) => kubeconfig::locate(Some(path), &Caller::from_env())?,
         None => Target { path: entry.path.clone(), owner: None },
     };
-    if user_client::kubeconfig::remove(&target, &entry.context, &ca_pem)? {
+    if kubeconfig::remove(&target, &entry.context, &ca_pem)? {
         progress.done("kubeconfig", &format!("context {:?} removed", entry.context));
     }
     Ok(())

@@ -40,7 +40,7 @@ pub enum Command {
     Stop {
         #[command(flatten)]
         machine: Named,
-        /// Cut its power instead: `up` and the pods die, and their peers hear nothing of it
+        /// Cut its power instead: `up` and the pods die, without closing their connections
         #[arg(long)]
         power_off: bool,
     },

@@ -54,7 +54,8 @@ impl Layout {
         let data_dir = absolute(data_dir)?;
         ensure!(
             crate::is_cluster(&data_dir),
-            "{} holds no machines; `orchestrator up --nodes 2` makes some, --data-dir names another",
+            "{} holds no machines; `orchestrator up --nodes 2` creates some, or choose another \
+             directory with --data-dir",
             data_dir.display()
         );
         let path = data_dir.join(FILE);

@@ -160,7 +160,8 @@ pub(crate) async fn choose_range(
     let mut within = taken.iter().filter(|other| other.prefix_length() >= range.prefix_length());
     match within.find(|other| other.overlaps(range)) {
         Some(other) => anyhow::bail!(
-            "the machines' range {range} overlaps {other}, which this machine now uses otherwise"
+            "the machines' range {range} overlaps {other}, which this machine now uses for \
+             another network"
         ),
         None => Ok(range),
     }

@@ -24,7 +24,7 @@ use host::record::{KubeconfigEntry, Record};
 use host::signals::{ShutdownMode, Signals};
 use host::{claim, notify, root};
 use object_model::Cidr;
-use user_client::kubeconfig::{Caller, Entry};
+use user_client::kubeconfig::{self, Caller, Entry};
 
 use crate::layout::{self, Layout};
 use crate::machine::Machine;
@@ -179,9 +179,9 @@ impl<'a> Supervisor<'a> {
             self.sync_routes(&mut routes, progress).await;
             if let Some(entry) = newest().filter(|new| Some(new) != published.as_ref()) {
                 let target =
-                    user_client::kubeconfig::locate(Some(&kubeconfig.path), &Caller::from_env())?;
+                    kubeconfig::locate(Some(&kubeconfig.path), &Caller::from_env())?;
                 if let Err(error) =
-                    user_client::kubeconfig::refresh(&target, &kubeconfig.context, &entry)
+                    kubeconfig::refresh(&target, &kubeconfig.context, &entry)
                 {
                     progress.warn(&format!("{:#}", anyhow::Error::from(error)));
                 }
@@ -300,11 +300,11 @@ impl<'a> Supervisor<'a> {
             cert_pem: read("admin.crt")?,
             key_pem: pki::to_sec1(&key_pem).unwrap_or(key_pem),
         };
-        let target = user_client::kubeconfig::locate(
+        let target = kubeconfig::locate(
             self.config.flags.kubeconfig.as_deref(),
             &Caller::from_env(),
         )?;
-        let context = user_client::kubeconfig::add(&target, &entry)?;
+        let context = kubeconfig::add(&target, &entry)?;
         let kubeconfig = KubeconfigEntry { path: target.path, context };
 
         let of_master = master.record().context("the master has recorded no store")?;

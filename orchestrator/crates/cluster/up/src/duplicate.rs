@@ -44,7 +44,7 @@ pub(crate) async fn give_up_if_refused(
     if let Err(error) =
         base::file::write_atomic(&data_dir.join(REFUSED_FILE), text.as_bytes(), 0o600)
     {
-        logging::warn!(%error, "cannot record the refusal");
+        logging::warn!(%error, "cannot record that this machine may not run as this node");
     }
     let pods = RunningPods::find(data_dir).await;
     if pods.count() > 0 {

@@ -21,7 +21,7 @@ use join::{Credentials, Membership, Role, Token};
 
 /// How long a machine that has joined waits for a master to judge its flags; it starts without one.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
-const TRIED_AGAIN: &str = "it is tried again while the masters are missing";
+const TRIED_AGAIN: &str = "this address is tried again whenever no known master answers";
 
 /// Joins if the flags say so and the directory has not yet. Returns `None` for a first master
 /// before it has written its membership.

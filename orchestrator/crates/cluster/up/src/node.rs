@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::net::TcpListener;
 
 use api::Key;
+use component_client::tunnel;
 use controller_runtime::view::{Lease, Node};
 use controller_runtime::{Cache, Context};
 use flags::config::{Config, StoreConfig};
@@ -67,13 +68,13 @@ impl NodeSetup<'_> {
 
     /// Keeps a tunnel to each server of `client`, for the kubelet that listens at `port`.
     pub(crate) fn start_tunnel(&self, stage: &Stage, client: &component_client::Client, port: u16) {
-        let targets = component_client::tunnel::Targets {
+        let targets = tunnel::Targets {
             node: self.config.node_name.clone(),
             kubelet: SocketAddr::new(self.node_ip, port),
             pods: self.membership.pod_cidr,
         };
         stage
-            .spawn("tunnel", component_client::tunnel::run(client.clone(), targets, stage.token()));
+            .spawn("tunnel", tunnel::run(client.clone(), targets, stage.token()));
     }
 
     pub(crate) fn dns_server(&self) -> DnsServer<'_> {

@@ -69,9 +69,9 @@ impl Ways {
             && used != joined
         {
             progress.warn(&format!(
-                "this machine has joined at {entrance}, but a master has taken {master}, on another \
-                 link, which the pods' traffic crosses unencrypted. If that link is public, start \
-                 the masters with --node-ip and their private addresses"
+                "this machine has joined at {entrance}, but a master advertises {master}, which \
+                 is on another network. The pods' traffic crosses that network unencrypted. If it \
+                 is public, start the masters with --node-ip and their private addresses"
             ));
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api::Quantity;
+use pod_logs::archive::Retention;
 
 use crate::duration;
 
@@ -10,7 +11,8 @@ use crate::duration;
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct LogFlags {
     /// Disk space for the compressed logs that the node keeps beyond rotation and the life of their
-    /// pods. The workload with the most loses its oldest first; 0 keeps none [default: 1Gi]
+    /// pods. When it is full, the workload with the most logs loses its oldest ones first; 0 keeps
+    /// none [default: 1Gi]
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     log_retention_size: Option<u64>,
     /// How long those logs are kept, e.g. 36h or 30d; 0 keeps none [default: 7d]
@@ -22,8 +24,8 @@ pub struct LogFlags {
 
 impl LogFlags {
     /// How much is kept, and for how long.
-    pub fn retention(&self) -> pod_logs::archive::Retention {
-        let mut retention = pod_logs::archive::Retention::default();
+    pub fn retention(&self) -> Retention {
+        let mut retention = Retention::default();
         retention.bytes = self.log_retention_size.unwrap_or(retention.bytes);
         retention.age = self.log_retention.unwrap_or(retention.age);
         retention

@@ -72,11 +72,11 @@ pub struct PodFlags {
     /// The folder of these programs
     #[arg(long, value_name = "DIR")]
     image_credential_provider_bin_dir: Option<PathBuf>,
-    /// Remove unused images when their disk is so full; with 100, only under disk pressure
-    /// [default: 85]
+    /// Remove unused images when their disk's usage reaches this percentage; with 100, only under
+    /// disk pressure [default: 85]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(1..=100))]
     image_gc_high_threshold: Option<u64>,
-    /// Stop removing them when it is no fuller than this [default: 80]
+    /// Stop removing images when the usage has fallen to this percentage [default: 80]
     #[arg(long, value_name = "PERCENT")]
     image_gc_low_threshold: Option<u64>,
 }

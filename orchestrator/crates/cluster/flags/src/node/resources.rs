@@ -32,10 +32,11 @@ pub struct ResourceFlags {
     /// Pods that the node takes; its address range has room for 253 [default: 110]
     #[arg(long, value_name = "N")]
     max_pods: Option<u16>,
-    /// Kept from pods for the operating system, e.g. cpu=200m,memory=500Mi,ephemeral-storage=1Gi,pid=1000
+    /// Resources reserved for the operating system, e.g.
+    /// cpu=200m,memory=500Mi,ephemeral-storage=1Gi,pid=1000
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     system_reserved: Vec<String>,
-    /// Kept from pods for the cluster's own processes; the two reservations add up
+    /// Resources reserved for the cluster's own processes; the two reservations add up
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     kube_reserved: Vec<String>,
     /// Evict pods at once below these amounts, e.g. 'memory.available<500Mi,nodefs.available<10%'.
@@ -54,7 +55,7 @@ pub struct ResourceFlags {
     /// says [default: 0]
     #[arg(long, value_name = "SECONDS", allow_negative_numbers = true)]
     eviction_max_pod_grace_period: Option<i32>,
-    /// Go on evicting until a signal is so far above its threshold, e.g. nodefs.available=1Gi
+    /// Go on evicting until a signal is this far above its threshold, e.g. nodefs.available=1Gi
     #[arg(long, value_name = "SIGNAL=AMOUNT", value_delimiter = ',')]
     eviction_minimum_reclaim: Vec<String>,
     /// How long the node keeps a pressure condition, and refuses pods, after the shortage has ended

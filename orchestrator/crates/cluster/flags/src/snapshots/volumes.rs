@@ -16,7 +16,7 @@ use super::{Places, RETENTION, SnapshotFlags, is_none, parse_schedule};
 /// With `--backup-url`, each volume has a version for every hour that can be restored.
 const HOURLY: &str = "@hourly";
 
-/// Those that `up`, `snapshot` and `volume` share.
+/// The flags of volume backups that `up`, `snapshot` and `volume` share.
 #[derive(Debug, Clone, Default, clap::Args, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", default)]
 pub(super) struct VolumeFlags {
@@ -26,16 +26,17 @@ pub(super) struct VolumeFlags {
     #[arg(default_missing_value = "true", value_parser = clap::builder::BoolishValueParser::new())]
     #[arg(hide_possible_values = true, help_heading = "Snapshots")]
     volume_backups: Option<bool>,
-    /// A passphrase without which nothing in the backups can be read, or none; keep a copy elsewhere
+    /// File with a passphrase that encrypts all backups, or `none`; keep a copy elsewhere
     #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
     #[serde(skip)]
     pub(super) backup_passphrase_file: Option<PathBuf>,
-    /// A passphrase for volumes and images only; snapshots, with all keys and Secrets, stay readable
+    /// File with a passphrase that encrypts only volumes and images; snapshots, with all keys and
+    /// Secrets, stay readable
     #[arg(long, value_name = "FILE", help_heading = "Snapshots")]
     #[serde(skip)]
     pub(super) volume_backup_passphrase_file: Option<PathBuf>,
-    /// Versions that `up` keeps of each volume, of those by its schedule and again of those by
-    /// `volume backup`; 0 keeps all [default: with --backup-url the hours of
+    /// Backups that `up` keeps of each volume; scheduled ones and those of `volume backup` are
+    /// counted separately. 0 keeps all [default: with --backup-url one for each hour of
     /// --continuous-backup-retention, at least 24; else 5]
     #[arg(long, value_name = "COUNT", help_heading = "Snapshots")]
     volume_backup_retention: Option<usize>,
@@ -89,8 +90,8 @@ impl Places {
             let is_drop_in = file.parent().is_some_and(|it| it.ends_with("config.yaml.d"));
             ensure!(
                 !is_drop_in && !file.starts_with(absolute(data_dir)?),
-                "the passphrase {} might get into a snapshot; keep it outside the \
-                 data directory and config.yaml.d",
+                "the passphrase file {} might get into a snapshot; keep it outside the data \
+                 directory and config.yaml.d",
                 file.display()
             );
         }
@@ -101,7 +102,8 @@ impl Places {
     pub fn unused_retention(&self, in_effect: &SnapshotFlags) -> Option<String> {
         let count = in_effect.volume_retention();
         (self.volumes.volume_backup_retention? != count).then(|| {
-            format!("the cluster's --volume-backup-retention {count} holds; only `up` changes it")
+            format!("the cluster's --volume-backup-retention {count} stays in effect; only `up` \
+                 changes it")
         })
     }
 

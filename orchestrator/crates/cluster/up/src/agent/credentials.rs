@@ -53,7 +53,7 @@ impl<'a> Renewal<'a> {
         let limit = if is_damaged { REPAIR_TIMEOUT } else { START_TIMEOUT };
         match timeout(limit, self.renew()).await.unwrap_or(Ok(None))? {
             Some(_) => progress.done("certificates", ""),
-            None => progress.warn("no master answers; the node starts with what it has"),
+            None => progress.warn("no master answers; the node starts with its saved certificates and settings"),
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ impl<'a> Renewal<'a> {
             Err(refusal) if refusal.is_refusal() => Err(refusal),
             Err(error) => {
                 self.contact.lost.notify_one();
-                logging::warn!(%error, "the certificates are not renewed");
+                logging::warn!(%error, "cannot renew the node's certificates");
                 Ok(None)
             }
         }

@@ -31,8 +31,9 @@ const SEARCH_PAUSE: Duration = Duration::from_secs(5);
 const CONFIRM_PAUSE: Duration = Duration::from_secs(2);
 /// Between two probes of a node that has several ways to the masters.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-const LOST: &str = "no master answers at a known address or name, or on this machine's links; if \
-    the masters have new addresses, start `up` once with `--join ADDRESS` of one of them";
+const LOST: &str = "no master answers at a known address or name, or to a broadcast on the \
+    local networks; if the masters have new addresses, start `up` once with \
+    `--join ADDRESS` of one of them";
 
 /// What the follower of the masters and the renewal of certificates tell each other.
 #[derive(Default)]

@@ -161,7 +161,7 @@ impl<'a> Agent<'a> {
 
     fn move_to(&mut self, address: IpAddr) -> Outcome {
         self.node_ip = Some(address);
-        Outcome::Restart(format!("the masters are now reached from {address}"))
+        Outcome::Restart(format!("this node now reaches the masters from its address {address}"))
     }
 
     /// Stops the pods of the last run, before any component has started.

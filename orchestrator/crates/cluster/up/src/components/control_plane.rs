@@ -10,6 +10,7 @@ use api::Cidr;
 use controllers::GracePeriods;
 use flags::monitoring::{CONTROLLERS, SCHEDULER};
 use flags::{AcmeFlags, ControllerFlags, HistoryFlags, IngressPorts, SigningFlags};
+use ingress::{acme, gateway};
 use master_runtime::Context;
 use pki::jwt::SigningKeys;
 
@@ -96,7 +97,7 @@ impl Ingress {
         let router = ingress::Router::new(&context, settings);
         if let Some(config) = self.gateway_config() {
             let (router, hold) = (router.clone(), router.hold());
-            stage.spawn("gateway", ingress::gateway::run(context.separate(), config, router, hold));
+            stage.spawn("gateway", gateway::run(context.separate(), config, router, hold));
         }
         stage.spawn("ingress", ingress::run(context, self.config(), router, bound));
         has_ports
@@ -105,16 +106,16 @@ impl Ingress {
     /// Withdraws the addresses that it has published in an earlier run.
     pub(crate) async fn withdraw(&self, context: &Context) -> anyhow::Result<()> {
         if let Some(config) = self.gateway_config() {
-            ingress::gateway::withdraw(context, &config).await?;
+            gateway::withdraw(context, &config).await?;
         }
         Ok(ingress::withdraw(context, self.config()).await?)
     }
 
     /// Only a master serves Gateways.
-    fn gateway_config(&self) -> Option<ingress::gateway::Config> {
+    fn gateway_config(&self) -> Option<gateway::Config> {
         let ingress::Config { advertise, http_port, https_port, node_name, .. } = self.config();
         let shared_ports = [http_port, https_port];
-        Some(ingress::gateway::Config { node_name: node_name?, address: advertise, shared_ports })
+        Some(gateway::Config { node_name: node_name?, address: advertise, shared_ports })
     }
 
     fn config(&self) -> ingress::Config {
@@ -136,14 +137,14 @@ fn start_acme(
     flags: &AcmeFlags,
     owners: &ingress::Owners,
 ) -> Option<ingress::Challenges> {
-    let config = ingress::acme::Config {
+    let config = acme::Config {
         email: flags.acme_email.clone()?,
         directory: flags.directory().to_owned(),
         ca: flags.ca.clone(),
         namespace_limit: flags.namespace_limit(),
     };
-    stage.spawn("acme", ingress::acme::run(context.clone(), config, owners.clone()));
-    Some(ingress::acme::follow_challenges(context))
+    stage.spawn("acme", acme::run(context.clone(), config, owners.clone()));
+    Some(acme::follow_challenges(context))
 }
 
 /// Starts the cloud controller for the pod range `pods`, once `ready` has resolved.

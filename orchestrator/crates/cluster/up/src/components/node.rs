@@ -154,7 +154,7 @@ fn check_for_cri(config: &kubelet::Config) -> anyhow::Result<()> {
     if config.images.registries.is_some() || config.images.mirrors_only {
         logging::warn!(
             "with --container-runtime-endpoint, --private-registry and \
-             --disable-default-registry-endpoint hold only for image volumes"
+             --disable-default-registry-endpoint apply only to image volumes"
         );
     }
     let usual = CniOptions::default();
@@ -162,8 +162,8 @@ fn check_for_cri(config: &kubelet::Config) -> anyhow::Result<()> {
         |cni: &CniOptions| cni.conf_dir == usual.conf_dir && cni.bin_dirs == usual.bin_dirs;
     anyhow::ensure!(
         config.network.cni.as_ref().is_none_or(is_usual),
-        "with --container-runtime-endpoint the runtime calls the plugins: name their folders in its \
-         configuration, not by --cni-conf-dir and --cni-bin-dir"
+        "with --container-runtime-endpoint the runtime calls the CNI plugins: name their folders \
+         in its configuration, not by --cni-conf-dir and --cni-bin-dir"
     );
     Ok(())
 }

@@ -26,7 +26,7 @@ pub(super) async fn install_definitions(setup: &Setup<'_>, registry: &Registry) 
         && !flags.gateway.no_gateway_definitions
         && let Err(error) = registry::builtin_crds::GATEWAY_API.install(registry).await
     {
-        logging::warn!(%error, "cannot create the definitions of the Gateway API");
+        logging::warn!(%error, "cannot create the CRDs of the Gateway API");
     }
 }
 

@@ -52,7 +52,7 @@ use join::Membership;
 use kubelet::RunningPods;
 use pki::{Pki, Role};
 use store_client::Store;
-use user_client::kubeconfig::{Caller, Entry};
+use user_client::kubeconfig::{self, Caller, Entry};
 
 use self::keys::LiveKeys;
 use self::start::{Listeners, Setup};
@@ -484,14 +484,14 @@ impl<'a> Master<'a> {
     /// Writes the kubeconfig; returns its path and context.
     fn write_kubeconfig(&self, pki: &Pki, progress: &Progress) -> anyhow::Result<KubeconfigEntry> {
         let entry = kubeconfig_entry(self.config, pki)?;
-        let target = user_client::kubeconfig::locate(
+        let target = kubeconfig::locate(
             self.config.flags.kubeconfig.as_deref(),
             &Caller::from_env(),
         );
         if let Some(written) = self.record.kubeconfig.as_ref().filter(|_| self.has_context) {
             // The user may be editing the file, which is no reason to end a running cluster.
             let refresh =
-                |target| user_client::kubeconfig::refresh(&target, &written.context, &entry);
+                |target| kubeconfig::refresh(&target, &written.context, &entry);
             if let Err(error) = target.and_then(refresh) {
                 progress.warn(&format!("{:#}", anyhow::Error::from(error)));
             }
@@ -499,9 +499,9 @@ impl<'a> Master<'a> {
         }
         let target = target?;
         let context = if self.is_hub {
-            user_client::kubeconfig::add_as(&target, &entry, federation::hub::CONTEXT)?
+            kubeconfig::add_as(&target, &entry, federation::hub::CONTEXT)?
         } else {
-            user_client::kubeconfig::add(&target, &entry)?
+            kubeconfig::add(&target, &entry)?
         };
         Ok(KubeconfigEntry { path: target.path, context })
     }

@@ -12,7 +12,7 @@ use join::rotation::{self, Report, Rotation};
 use pki::rotation::{NewKeys, Pending, Phase, Scope};
 use registry::key;
 use store_client::{Range, Txn};
-use user_client::kubeconfig::Caller;
+use user_client::kubeconfig::{self, Caller};
 
 use super::kubeconfig_entry;
 use super::start::Setup;
@@ -83,7 +83,7 @@ impl Follower<'_> {
     async fn lock(&self, expected: Option<&Rotation>) -> anyhow::Result<std::fs::File> {
         let lock = maintenance::lock(&self.setup.config.data_dir).await?;
         let (now, _) = Rotation::read(&self.backend.store).await?;
-        ensure!(now.as_ref() == expected, "the rotation has changed");
+        ensure!(now.as_ref() == expected, "the state of the key rotation has changed meanwhile");
         Ok(lock)
     }
 
@@ -94,10 +94,10 @@ impl Follower<'_> {
         }
         // A failure holds up the rotation, or the administrator would be locked out.
         let target =
-            user_client::kubeconfig::locate(Some(&self.kubeconfig.path), &Caller::from_env())?;
+            kubeconfig::locate(Some(&self.kubeconfig.path), &Caller::from_env())?;
         let pki = self.setup.keys.pki.borrow().clone();
         let entry = kubeconfig_entry(self.setup.config, &pki)?;
-        Ok(user_client::kubeconfig::refresh(&target, &self.kubeconfig.context, &entry)?)
+        Ok(kubeconfig::refresh(&target, &self.kubeconfig.context, &entry)?)
     }
 
     /// Writes the files of this phase, and has the components use them.

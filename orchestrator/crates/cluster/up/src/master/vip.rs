@@ -68,7 +68,7 @@ impl Candidate {
     async fn stand(&self, vip: Ipv4Addr, over: &CancellationToken) {
         let election = Election::new(self.store.clone(), "api-vip", &self.name);
         if link_towards(vip).is_none() {
-            logging::warn!(%vip, "this master is not in the network of --api-vip, so it cannot hold it");
+            logging::warn!(%vip, "this master cannot hold --api-vip, which is outside its networks");
         }
         while !over.is_cancelled() {
             if let Some(link) = link_towards(vip) {

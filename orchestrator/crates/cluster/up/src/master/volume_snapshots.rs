@@ -12,7 +12,7 @@ pub(super) async fn install_definitions(setup: &Setup<'_>, registry: &Registry) 
         && !setup.config.flags.volume_snapshots.no_volume_snapshot_definitions
         && let Err(error) = registry::builtin_crds::VOLUME_SNAPSHOTS.install(registry).await
     {
-        logging::warn!(%error, "cannot create the definitions of VolumeSnapshots");
+        logging::warn!(%error, "cannot create the CRDs of VolumeSnapshots");
     }
 }
 

@@ -132,7 +132,7 @@ async fn make_room(reserve: &Reserve, progress: &Progress) {
     while is_room_taken(reserve, progress).await {
         if backoff.failures() == 0 {
             progress
-                .warn("something other than a pod takes all room that is freed; waiting for room");
+                .warn("something other than a pod uses up all freed disk space; waiting for room");
         }
         let until = Instant::now() + backoff.next_exact();
         while Instant::now() < until && reserve.room().own < STEP {
