@@ -180,7 +180,7 @@ test("a Service's port is forwarded for this user, past a roll-out, until it is 
   await follow(page, "All forwarded ports");
   const asNobody = promisify(execFile)("curl", ["-sf", "--noproxy", "*", address], { uid: 65534 });
   await assert.rejects(asNobody);
-  await sees(page, "not of the dashboard's user");
+  await sees(page, "does not come from the user who runs the dashboard");
   await inspect(page, "forwards");
   await kubectl(`-n ${ns} delete pod/${first}`);
   await eventually("the next pod answers", answers);

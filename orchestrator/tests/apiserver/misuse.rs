@@ -92,7 +92,7 @@ async fn an_old_resource_version_reaches_no_earlier_namespace_of_the_name() {
         format!("resourceVersion={created}&watch=true&timeoutSeconds=1"),
     ];
     for query in &old_reads {
-        api.may_not("jane", &get(query), "namespace \"shop\" is newer").await;
+        api.may_not("jane", &get(query), "namespace \"shop\" was created later").await;
     }
     api.may("jane", &get(&format!("resourceVersion={recreated}&resourceVersionMatch=Exact"))).await;
     api.may("jane", &get(&format!("resourceVersion={filled}"))).await;

@@ -309,7 +309,7 @@ fn no_request_is_approved_for_a_node_that_exists(cluster: &Machines) {
     };
     let path = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     let node = AsNode::copy(cluster, &cluster.nodes[0], &cluster.masters[0]);
-    node.may_not("POST", path, &request("node-1"), "renews by its key");
+    node.may_not("POST", path, &request("node-1"), "renews its certificate with its key");
     for name in ["node-1", "new"] {
         let file = cluster.dir().join("request.json");
         fs::write(&file, request(name).to_string()).expect("the folder is ours");

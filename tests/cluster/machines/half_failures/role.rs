@@ -41,7 +41,7 @@ fn no_master_yields_while_all_disks_hang(cluster: &Machines) {
     // Only the machine sees its own disk.
     let log = |master: &Machine| master.sh("cat $ORCHESTRATOR_DATA_DIR/orchestrator.log");
     // Not the warning of a stand-down: its repeats are written late.
-    let yields = |master: &Machine| log(master).matches("stands for its roles again").count();
+    let yields = |master: &Machine| log(master).matches("in leader elections again").count();
     let before = Vec::from_iter(cluster.masters.iter().map(yields));
     let hung = Vec::from_iter(cluster.masters.iter().map(HungDisk::of));
     std::thread::sleep(Duration::from_secs(8));

@@ -215,7 +215,7 @@ fn requests_that_cannot_be_met_change_nothing(site: &Site) {
     site.fail("volume move db --to nowhere", "there is no node nowhere");
     site.fail("volume restore db", "finds no backup");
     site.fail("volume recover db --yes", "node node-1 is ready");
-    site.fail("volume cancel db", "no request of its own");
+    site.fail("volume cancel db", "there is nothing to cancel");
     cluster.kubectl("cordon node-2");
     site.fail("volume move db --to node-2", "node(s) were unschedulable");
     cluster.kubectl("uncordon node-2");

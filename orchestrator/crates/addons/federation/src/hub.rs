@@ -36,7 +36,7 @@ pub async fn install(api: &Api) {
         crds::install(api, yaml).await;
     }
     retry("install the members' roles", || Box::pin(access::install(api))).await;
-    retry("read the hub's authority", || Box::pin(certificate::ca(api))).await;
+    retry("read the hub's CA certificate", || Box::pin(certificate::ca(api))).await;
 }
 
 /// Runs the hub's controllers until it is dropped. A member may be silent for `grace_period`.

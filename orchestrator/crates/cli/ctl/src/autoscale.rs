@@ -23,17 +23,17 @@ pub struct Args {
     /// TYPE NAME or TYPE/NAME
     #[arg(value_name = "WHAT")]
     words: Vec<String>,
-    /// The most pods
+    /// The maximum number of pods
     #[arg(long, value_name = "COUNT")]
     max: u32,
-    /// The fewest pods [default: 1]
+    /// The minimum number of pods [default: 1]
     #[arg(long, value_name = "COUNT")]
     min: Option<u32>,
     /// The pods' average CPU to aim at: a share of their requests such as 70%, or an amount such
     /// as 500m [default: 80%, unless there is --memory]
     #[arg(long, value_name = "TARGET")]
     cpu: Option<String>,
-    /// The former spelling of --cpu with a share
+    /// The older form of --cpu with a percentage
     #[arg(long, value_name = "PERCENT", conflicts_with = "cpu", hide = true)]
     cpu_percent: Option<u32>,
     /// The pods' average memory to aim at, such as 60% or 200Mi

@@ -16,7 +16,7 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 #[command(defer = true)]
 pub enum Operation {
-    /// Make an object of a few flags, such as a Secret, Deployment or role, or those of files
+    /// Create an object from flags, such as a Secret, Deployment or role, or from files
     Create(create::Args),
     /// Start a pod with an image, and attach to it if asked
     Run(run::Args),

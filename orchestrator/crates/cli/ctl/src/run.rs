@@ -181,7 +181,7 @@ impl Args {
         let pod = pod.map_err(|status| anyhow!("--overrides: {}", status.message))?;
         ensure!(
             pod.kind() == "Pod" && !pod.name().is_empty(),
-            "--overrides must leave a named pod"
+            "the result of --overrides must be a Pod with a name"
         );
         Ok(pod.into_value())
     }

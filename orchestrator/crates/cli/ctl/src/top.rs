@@ -54,7 +54,7 @@ enum Command {
         #[command(flatten)]
         selectors: Selectors,
     },
-    /// The usage of nodes, and its share of what pods may have
+    /// The usage of nodes, also as a percentage of their allocatable resources
     #[command(visible_aliases = ["nodes", "no"])]
     Node {
         /// [default: all]
@@ -62,7 +62,7 @@ enum Command {
         /// Only nodes with these labels
         #[arg(short = 'l', long, value_name = "SELECTOR")]
         selector: Option<String>,
-        /// Give the share of the whole machine
+        /// Base the percentages on capacity, not on allocatable resources
         #[arg(long, switch())]
         show_capacity: bool,
     },

@@ -10,7 +10,9 @@ pub(crate) fn open(url: &str) -> Result<(), String> {
     let has_desktop = variable("DISPLAY").or_else(|| variable("WAYLAND_DISPLAY")).is_some();
     let program = match variable("BROWSER") {
         Some(program) => program,
-        None if variable("SUDO_USER").is_some() => return Err("none is started under sudo".into()),
+        None if variable("SUDO_USER").is_some() => {
+            return Err("no browser is started under sudo".into());
+        }
         None if has_desktop => "xdg-open".to_owned(),
         None => return Err("this terminal has no desktop; see --help for ssh".into()),
     };

@@ -113,7 +113,10 @@ impl Forward {
 
     async fn relay(&self, stream: TcpStream, client: SocketAddr) -> Result<()> {
         let peer = Peer { client, server: self.address };
-        ensure!(peer.is_our_user(), "refused a connection that is not of the dashboard's user");
+        ensure!(
+            peer.is_our_user(),
+            "refused a connection that does not come from the user who runs the dashboard"
+        );
         let link = self.upstream.link();
         let path = self.route.lock().path.clone();
         let connection = match link.unless_lost(link.client.websocket(&path)).await {

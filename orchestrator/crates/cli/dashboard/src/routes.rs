@@ -164,7 +164,8 @@ impl Server {
                 let body = read_json(request, SMALL_BYTES_MAX).await?;
                 let code = body["code"].as_str().unwrap_or_default();
                 let key = logins.redeem(code, Timestamp::now(), || peer.is_our_user());
-                let why = "this code is used, has expired or is another user's";
+                let why =
+                    "this login code was already used, has expired or belongs to another user";
                 json!({"key": key.ok_or_else(|| Status::new(401, "Unauthorized", why))?})
             }
             _ => return self.route_user(route, request, slot).await,

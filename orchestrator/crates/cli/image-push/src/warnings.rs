@@ -13,7 +13,7 @@ pub(crate) async fn about(export: &Export, client: &Client) -> Vec<String> {
     let mut warnings = Vec::new();
     if export.source_digest != export.digest() {
         warnings.push(format!(
-            "platforms that the source does not have whole are left out, so pods cannot name the \
+            "platforms that are incomplete in the source are left out, so pods cannot name the \
              image by its original digest {}",
             export.source_digest
         ));

@@ -131,7 +131,9 @@ impl Admin {
                 "usages": ["digital signature", "client auth"],
             },
         });
-        self.create(REQUESTS, &request).await?.context("another has requested its certificate")?;
+        self.create(REQUESTS, &request)
+            .await?
+            .context("a CertificateSigningRequest for this node already exists")?;
         let approved = json!({"type": "Approved", "status": "True", "reason": "SimulatedNode"});
         let path = format!("{REQUESTS}/{name}");
         let patch = json!({"status": {"conditions": [approved]}});

@@ -204,7 +204,7 @@ impl Client {
         let server = &connection.server;
         let mut state = self.shared.state.lock().await;
         if matches!(&*state, State::Connected(current) if Arc::ptr_eq(current, &connection)) {
-            logging::warn!(server, why, "leaving the API server");
+            logging::warn!(server, why, "disconnecting from the API server");
             *state = State::Idle(Some(server.clone()));
         }
         response.ok_or_else(|| Status::unavailable(format!("the API server at {server}: {why}")))

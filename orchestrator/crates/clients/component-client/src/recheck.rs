@@ -64,7 +64,12 @@ impl Client {
         if matches!(&*state, State::Connected(current) if Arc::ptr_eq(current, &suspect)) {
             let server = &suspect.server;
             let to = &other.server;
-            logging::warn!(server, why = "it is not ready", to, "leaving the API server");
+            logging::warn!(
+                server,
+                why = "it is not ready",
+                to,
+                "disconnecting from the API server"
+            );
             *state = State::Connected(Arc::new(other));
         }
         // Its watches would stay open, and silent.

@@ -147,7 +147,8 @@ pub(crate) async fn check_revision(
         return Ok(());
     }
     Err(Status::expired(format!(
-        "too old resource version: {revision} ({first}): namespace {namespace:?} is newer"
+        "too old resource version: {revision} ({first}): namespace {namespace:?} was created \
+         later"
     )))
 }
 

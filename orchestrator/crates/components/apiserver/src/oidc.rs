@@ -134,7 +134,11 @@ impl Oidc {
     async fn fetch_keys(&self) -> anyhow::Result<Value> {
         let base = self.config.issuer.trim_end_matches('/');
         let provider = self.fetch(&format!("{base}/.well-known/openid-configuration")).await?;
-        ensure!(provider["issuer"] == self.config.issuer, "it calls itself {}", provider["issuer"]);
+        ensure!(
+            provider["issuer"] == self.config.issuer,
+            "its discovery document names a different issuer: {}",
+            provider["issuer"]
+        );
         self.fetch(text(&provider, "jwks_uri")).await
     }
 

@@ -302,7 +302,9 @@ impl DesiredState {
             logging::warn!(name, number, "another cluster of this machine forwards this port");
             if let Some(service) = self.services.get(&view::key(name)) {
                 let about = ObjectRef::to(&*service);
-                let text = format!("Port {number} of this node leads to another cluster on it");
+                let text = format!(
+                    "Port {number} of this node is used by another cluster on the same machine"
+                );
                 let events = &self.context.events;
                 events.report(COMPONENT, &about, Severity::Warning, "NodePortInUse", text);
             }

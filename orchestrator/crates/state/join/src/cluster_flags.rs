@@ -97,7 +97,8 @@ impl Settings {
                         Some(describe(flag, cluster.get(flag))).filter(|theirs| *theirs != own);
                     lines.push(format!(
                         "{master} is started with {own}, but follows the cluster, which has {}; \
-                         leave that out there. To change the cluster, add it again at a later start",
+                         remove that flag on that master. To change the cluster, add it again at \
+                         a later start",
                         theirs.as_deref().unwrap_or("others")
                     ));
                 }

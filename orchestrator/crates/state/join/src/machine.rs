@@ -35,8 +35,8 @@ pub enum Error {
     Interrupted { server: String, cause: String },
     /// The server has not shown the pinned CA. Nothing was sent to it.
     #[error(
-        "{server} is not a master of this cluster: it has another CA; check the \
-         address and the token, and that no proxy between ends TLS"
+        "{server} is not a master of this cluster: it has another CA; check the address and the \
+         token, and that no proxy in between terminates TLS"
     )]
     OtherCluster { server: String },
     /// The master cannot decide now.

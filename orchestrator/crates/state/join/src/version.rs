@@ -172,7 +172,7 @@ impl Versions {
         let far = self.masters.iter().find(|(name, other)| *name != own_name && is_far(other));
         let Some((name, other)) = far else { return Ok(()) };
         let (relation, remedy) = if own.protocol > other.protocol {
-            ("new", "upgrade all masters one protocol at a time")
+            ("new", "upgrade all masters to an intermediate version first")
         } else {
             ("old", "install that version here")
         };

@@ -99,7 +99,7 @@ impl Election {
             let led = tokio::select! {
                 led = &mut led => led,
                 () = term.fence.closed() => {
-                    logging::warn!(election = self.prefix, "the lead is lost");
+                    logging::warn!(election = self.prefix, "leadership lost");
                     term.bounds.ended.cancel();
                     led.await
                 }
@@ -162,7 +162,9 @@ impl Candidate {
                 };
                 match campaign {
                     Ok(won) => return won,
-                    Err(error) => logging::warn!(election = self.prefix, %error, "no election now"),
+                    Err(error) => {
+                        logging::warn!(election = self.prefix, %error, "cannot campaign for leadership; retrying")
+                    }
                 }
                 sleep(PAUSE).await;
             }

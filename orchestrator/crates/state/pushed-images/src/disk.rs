@@ -245,7 +245,11 @@ pub(crate) async fn receive(
     let mut piece = Vec::new();
     loop {
         let frame = tokio::time::timeout(SILENCE_MAX, body.frame()).await.map_err(|_| {
-            Error::new(StatusCode::REQUEST_TIMEOUT, "BLOB_UPLOAD_INVALID", "the sender is silent")
+            Error::new(
+                StatusCode::REQUEST_TIMEOUT,
+                "BLOB_UPLOAD_INVALID",
+                "timed out waiting for more data from the sender",
+            )
         })?;
         let frame = frame.transpose().map_err(|error| {
             Error::invalid("BLOB_UPLOAD_INVALID", format!("the content broke off: {error}"))

@@ -58,7 +58,7 @@ impl ImageRegistry {
                 Err(error) => {
                     // The API server reports a store that is away.
                     if self.disk.is_used() {
-                        logging::warn!(%error, "the pushed images cannot be looked after");
+                        logging::warn!(%error, "maintenance of the pushed images failed; retrying");
                     }
                     backoff.wait().await;
                     continue;

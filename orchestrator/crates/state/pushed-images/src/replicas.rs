@@ -227,7 +227,10 @@ impl ImageRegistry {
         let writer = self.disk.spool(blob.size).await?;
         let mut body = self.open_elsewhere(blob, None, Method::GET).await?;
         let admit = |size| match size > blob.size {
-            true => Err(Error::internal(format!("a master sends too much for {}", blob.digest))),
+            true => Err(Error::internal(format!(
+                "a master sent more bytes than the size of blob {}",
+                blob.digest
+            ))),
             false => Ok(()),
         };
         disk::commit(disk::receive(writer, &mut body, &admit).await?, &blob.digest).await.map(drop)

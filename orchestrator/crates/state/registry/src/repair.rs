@@ -166,7 +166,10 @@ impl Registry {
             corrected += 1;
         }
         if corrected > 0 {
-            logging::warn!(corrected, "derived keys did not agree with the objects");
+            logging::warn!(
+                corrected,
+                "repaired index and allocation keys that did not match the stored objects"
+            );
         }
         Ok(corrected)
     }

@@ -28,7 +28,7 @@ const COLUMN_WIDTH_MAX: usize = 100;
 #[derive(Debug, clap::Subcommand)]
 #[non_exhaustive]
 pub enum Command {
-    /// On the hub: make a token with which clusters join; it is printed alone
+    /// On the hub: make a token with which clusters join; only the token goes to standard output
     Token(token::Args),
     /// On a cluster: become a member of a hub
     Join(join::Args),

@@ -34,7 +34,7 @@ impl Args {
             return revoke(&hub, token).await;
         }
         let pin = Fingerprint::of_pem(&certificate::ca(&hub).await?);
-        let pin = pin.context("the hub's authority cannot be read")?;
+        let pin = pin.context("the hub's CA certificate cannot be read")?;
         let token = Token { pin, bootstrap: BootstrapToken::generate() };
         // Expiry is stored in whole seconds.
         let expires = Timestamp::now() + self.ttl + Duration::from_millis(999);

@@ -40,7 +40,7 @@ pub(super) fn key_hash(public_key: &[u8]) -> String {
 pub(crate) async fn ca(hub: &Api) -> Result<String, Error> {
     let map = hub.get(ROOT_CA).await?;
     let pem = map.as_ref().and_then(|map| map.text("/data/ca.crt"));
-    pem.map(str::to_owned).ok_or_else(|| other("the hub has not published its authority yet"))
+    pem.map(str::to_owned).ok_or_else(|| other("the hub has not published its CA certificate yet"))
 }
 
 /// The id of the federation, if the hub has rotated its CA; else empty.

@@ -62,7 +62,9 @@ pub(crate) async fn overview(hub: &Api) -> Result<(Overview<3>, Overview<4>), Er
         Ok(rows) => problems.rows = rows,
         Err(error) if error.code() == Some(403) => {
             let why = error.message();
-            problems.notes.insert(format!("warning: what is not placed is not listed: {why}"));
+            problems
+                .notes
+                .insert(format!("warning: cannot list the objects that are not placed: {why}"));
         }
         Err(error) => return Err(error),
     }

@@ -149,9 +149,11 @@ impl Kept {
     /// The cause, and the remedy.
     pub(crate) fn explain(self) -> String {
         match self {
-            Self::Data => "no policy places the copy there any more, but data could go with it; \
-                           to remove it, delete it in the member"
-                .to_owned(),
+            Self::Data => {
+                "no policy places the copy there any more, but deleting it could delete data; to \
+                 remove it, delete it in the member"
+                    .to_owned()
+            }
             Self::Unplaced => format!(
                 "no policy places the object in any member, so its copies stay as they are; \
                  correct the policy, or annotate the object with {WITHDRAW}=true to withdraw them"

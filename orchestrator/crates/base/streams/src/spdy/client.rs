@@ -53,7 +53,9 @@ pub struct Receiver {
 pub async fn connect(url: &str, streams: Streams) -> io::Result<(Sender, Receiver)> {
     let url: Uri = url.parse().map_err(io::Error::other)?;
     let Some(server) = url.authority().filter(|_| url.scheme_str() == Some("http")) else {
-        return Err(io::Error::other("only http is spoken; turn its TLS streaming off"));
+        return Err(io::Error::other(
+            "only http is supported; turn off TLS streaming in the container runtime",
+        ));
     };
     let socket = TcpStream::connect(server.as_str()).await?;
     socket.set_nodelay(true)?;

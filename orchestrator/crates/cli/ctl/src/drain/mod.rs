@@ -80,10 +80,10 @@ struct FilterFlags {
     /// Evict pods with an emptyDir too, whose data is lost
     #[arg(long, switch())]
     delete_emptydir_data: bool,
-    /// Evict pods without a controller too, which nothing makes again
+    /// Evict pods without a controller too, although nothing recreates them
     #[arg(long, switch())]
     force: bool,
-    /// Do not wait for a pod that should have been gone for so long, as on a dead node
+    /// Do not wait for a pod whose deletion is overdue by this long, as on a dead node
     #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
     skip_wait_for_delete_timeout: u32,
 }

@@ -191,7 +191,7 @@ impl Args {
         if changes.is_cut {
             Some("There are older changes; --limit 0 shows all.".to_owned())
         } else if changes.items.is_empty() {
-            let hint = if self.status { "" } else { " Those of the status need --status." };
+            let hint = if self.status { "" } else { " Add --status to see changes of the status." };
             Some(format!("No changes since {start}.{hint}"))
         } else {
             let is_short = !changes.is_complete && since.is_none_or(|since| since < oldest);

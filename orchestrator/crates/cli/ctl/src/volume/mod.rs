@@ -64,7 +64,7 @@ struct Move {
 /// The flags of all commands that make a request.
 #[derive(Debug, clap::Args)]
 struct Common {
-    /// Delete pods without a controller too, which nothing makes again
+    /// Delete pods without a controller too, although nothing recreates them
     #[arg(long)]
     force: bool,
     /// Only make the request; `volume ls` shows how far it is

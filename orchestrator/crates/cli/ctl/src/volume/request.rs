@@ -110,7 +110,8 @@ impl Claimed {
             }
             // That one waits for a user's decision.
             Some(open) if open.action != Action::RecoverIfLost => bail!(
-                "claim {} has a request already; wait for it, or use `orchestrator volume cancel`",
+                "claim {} is already being moved or restored; wait for it, or use `orchestrator \
+                 volume cancel`",
                 self.claim
             ),
             _ => Ok(Some(request.clone())),
@@ -120,7 +121,11 @@ impl Claimed {
 
     pub(super) async fn cancel(&self, client: &Client) -> Result<()> {
         self.replace_request(client, &|volume| {
-            ensure!(volume.open_request().is_some(), "it has no request of its own to cancel");
+            ensure!(
+                volume.open_request().is_some(),
+                "there is nothing to cancel: no move or restore was requested for this claim \
+                 itself"
+            );
             let is_late = volume.answer().is_some_and(|status| status.phase == Phase::Switching);
             ensure!(!is_late, "it is too late: the volume is being switched");
             Ok(None)

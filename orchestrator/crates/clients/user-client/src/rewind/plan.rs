@@ -175,7 +175,9 @@ impl Surroundings<'_> {
         Action::Leave(match kind {
             "Pod" | "Job" if past.uid() != live.uid() => "it was created anew",
             "Secret" if is_account_token(live) && past.uid() != live.uid() => OLD_TOKEN,
-            "" if self.may_own_claims(live) => "its operator may delete claims for the change",
+            "" if self.may_own_claims(live) => {
+                "its operator may delete claims if it is changed back"
+            }
             "StatefulSet"
                 if deletes_claims(past, "whenScaled")
                     && (ordinals(live).start < ordinals(past).start
@@ -244,7 +246,7 @@ fn claim_replacement(past: &Object, live: &Object, data: Option<&Data>) -> Optio
 
 /// The action for an object that was deleted.
 fn creation(kind: &str, past: &Object) -> Action {
-    const RUNS_ONCE: &str = "it was deleted, and may have run to its end";
+    const RUNS_ONCE: &str = "it was deleted, and is not run again because it may have completed";
     Action::Leave(match kind {
         "Job" => RUNS_ONCE,
         "Pod" if past.text("/spec/restartPolicy") != Some("Always") => RUNS_ONCE,

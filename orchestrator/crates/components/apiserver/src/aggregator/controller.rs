@@ -37,7 +37,7 @@ pub(crate) async fn run(server: &Server) {
     let rounds = async {
         loop {
             if let Err(status) = Box::pin(round(server)).await {
-                logging::warn!("cannot keep the APIServices: {status}");
+                logging::warn!("cannot reconcile the APIServices: {status}");
                 sleep(RETRY).await;
             }
         }

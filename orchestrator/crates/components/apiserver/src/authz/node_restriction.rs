@@ -87,7 +87,10 @@ pub(super) fn refusal(node: &str, attempt: &Attempt<'_>) -> Option<String> {
         )),
         // Deleting the Node would not revoke such a certificate.
         "certificatesigningrequests.certificates.k8s.io" if has_joined(attempt.actor) => {
-            Some(format!("node {node:?} has joined by token, and renews by its key"))
+            Some(format!(
+                "node {node:?} has joined by token, and renews its certificate with its key, not \
+                 by a CertificateSigningRequest"
+            ))
         }
         "certificatesigningrequests.certificates.k8s.io" if before.is_none() => {
             let user = &attempt.actor.user;

@@ -130,7 +130,9 @@ impl Follow {
                 if std::mem::take(&mut node.is_reported) {
                     out.extend(render::reachable(&name));
                 }
-                let too_many = found.floor().map(|_| "it wrote too much meanwhile to show all");
+                let too_many = found.floor().map(
+                    |_| "its pods logged more lines before it was connected than can be shown",
+                );
                 let problem = problem.as_deref().or(too_many);
                 out.extend(problem.into_iter().flat_map(|why| render::unreachable(&name, why)));
                 let matches = found.into_matches();

@@ -97,7 +97,10 @@ pub(super) async fn ask(
 }
 
 fn no_memory(memory: &Share) -> String {
-    format!("its long lines find no memory, try again: {}", memory.refusal())
+    format!(
+        "the API server has no memory free for the node's long lines, try again: {}",
+        memory.refusal()
+    )
 }
 
 async fn post(server: &Server, owner: &Owner, node: &str, query: &Query) -> Result<Body, String> {

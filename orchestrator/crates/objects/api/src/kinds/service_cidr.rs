@@ -85,7 +85,7 @@ impl KindStrategy for IpAddresses {
 
 impl Validation for IpAddresses {
     fn inactive_reason(&self) -> Option<&'static str> {
-        Some("the addresses of Services are recorded elsewhere, and this one is not reserved")
+        Some("creating one does not reserve the address, so a Service can still get it")
     }
 
     fn validate_name(&self, name: &str) -> Vec<String> {

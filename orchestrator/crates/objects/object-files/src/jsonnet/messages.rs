@@ -133,7 +133,7 @@ pub(super) fn of_evaluation(error: &EvalErrorKind) -> (Option<SpanId>, String) {
         E::Other { span, message } => (*span, message.clone()),
         E::AssertFailed { span, message: None } => (Some(*span), "assertion failed".into()),
         E::AssertEqualFailed { lhs, rhs } => (None, format!("assertion failed: {lhs} != {rhs}")),
-        E::StackOverflow => (None, "too many nested calls; does a recursion lack its end?".into()),
+        E::StackOverflow => (None, "too many nested calls; is there an infinite recursion?".into()),
         E::InfiniteRecursion => (None, "a value depends on itself".into()),
         E::ImportFailed { span, path } => (Some(*span), format!("cannot import {path:?}")),
         E::UnknownExtVar { name } => (None, format!("undefined external variable {name:?}")),

@@ -226,7 +226,9 @@ fn strictest_level(pod: (&Value, &Value)) -> Level {
 fn remedy(namespace: &str, level: Level) -> String {
     let (level, risk) = match level {
         Level::Baseline => ("baseline", ""),
-        _ => ("privileged", ", which gives the nodes to everybody who can create pods there"),
+        _ => {
+            ("privileged", ", which gives root on the nodes to everybody who can create pods there")
+        }
     };
     format!(
         "an administrator can allow such pods with `orchestrator label namespace {namespace} \

@@ -173,7 +173,7 @@ impl Shared {
                 logging::warn!("{why}");
             }
             drop(trouble.wait_for(|trouble| !stands_down(trouble)).await);
-            logging::info!("this process stands for its roles again");
+            logging::info!("this process takes part in leader elections again");
         }
     }
 
@@ -197,7 +197,7 @@ async fn keep_leases(Shared { store, lease: current, own, .. }: &Shared) {
                 continue;
             }
             Err(error) => {
-                logging::warn!(%error, "no lease, so this process can lead nothing");
+                logging::warn!(%error, "cannot get a lease from the store, so this process cannot become a leader");
                 sleep(REFUSED_RETRY).await;
                 continue;
             }

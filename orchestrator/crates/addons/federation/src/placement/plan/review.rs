@@ -43,9 +43,13 @@ impl Snapshot {
             let members = self.review_members(policy, &mut findings);
             if objects == 0 && findings.is_empty() {
                 findings.push(match closer_than(policy) {
-                    Some(closer) => {
-                        ("Shadowed", format!("the policy {} takes what it selects", closer.name))
-                    }
+                    Some(closer) => (
+                        "Shadowed",
+                        format!(
+                            "the policy {} takes precedence for the objects that this one selects",
+                            closer.name
+                        ),
+                    ),
                     None => (NO_OBJECT, "it selects no object".to_owned()),
                 });
             }

@@ -224,9 +224,10 @@ impl Importer<'_> {
             return Ok(text.parse());
         }
         match self.shared.agent.local.get(&kind.path(key)).await? {
-            Some(own) if own.label(IMPORT_LABEL).is_none() => {
-                Err(other(format!("the {} {key} is this cluster's own, and stays", kind.kind)))
-            }
+            Some(own) if own.label(IMPORT_LABEL).is_none() => Err(other(format!(
+                "the {} {key} was not created by the federation, so it is not overwritten",
+                kind.kind
+            ))),
             present => Ok(present),
         }
     }

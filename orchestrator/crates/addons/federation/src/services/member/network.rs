@@ -125,7 +125,10 @@ async fn connect(shared: &Shared<'_>, maps: &Projection<ClusterSet>) -> Reconcil
     }
     if *present != wanted {
         if shared.agent.local.get(&CONFIG_MAP.path(&key)).await?.is_some_and(|map| !is_ours(&map)) {
-            return Err(other(format!("the ConfigMap {key} is this cluster's own; rename it")));
+            return Err(other(format!(
+                "the ConfigMap {key} was not created by the federation, which needs that name; \
+                 rename it"
+            )));
         }
         let fields = json!({"metadata": {"labels": {MANAGED_BY: FIELD_MANAGER}},
             "data": {ClusterSet::DATA_KEY: json!(wanted).to_string()}});

@@ -54,7 +54,8 @@ pub(super) async fn write(
         for field in unknown {
             config = defaults::without(kind, &config, &field).ok_or_else(|| {
                 Status::bad_request(format!(
-                    "the member does not know the field {field}, and only a default is left out"
+                    "the member does not know the field {field}, which can be left out only if \
+                     it has its default value"
                 ))
             })?;
             omitted.push(field);

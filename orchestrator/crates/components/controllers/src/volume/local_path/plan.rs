@@ -102,8 +102,12 @@ pub(super) fn refusal(
         );
     }
     let size = Quantity::from_units(deleted.bytes);
-    let too_small =
-        || format!("the deleted claim had {}: ask for as much", size.to_text(Format::Binary));
+    let too_small = || {
+        format!(
+            "the deleted claim had {}: request at least that size",
+            size.to_text(Format::Binary)
+        )
+    };
     (claim.size() < size).then(too_small)
 }
 

@@ -44,5 +44,5 @@ fn held(claim: &Object, users: &[&Object]) -> Finding {
         return Finding::new(cause, "Check that the controllers that remove them run.");
     }
     let cause = format!("Pods still use it: {}.", list(users.iter().map(|pod| pod.name())));
-    Finding::new(cause, "It goes with the last of them, and may take its files along.")
+    Finding::new(cause, "It is deleted once these pods are gone, possibly with its files.")
 }
