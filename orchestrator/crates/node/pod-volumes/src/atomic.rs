@@ -25,11 +25,11 @@ const NEW_DATA: &str = "..data_tmp";
 /// A file of the payload.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct File {
-    /// Its content.
+    /// The file's content.
     pub(crate) data: Vec<u8>,
-    /// Its permissions.
+    /// The permission bits.
     pub(crate) mode: u32,
-    /// Its user, if that is not root.
+    /// The uid of the file's owner, if that is not root.
     pub(crate) owner: Option<u32>,
 }
 
@@ -49,6 +49,8 @@ pub(crate) fn write(volume: &Path, payload: &Payload, group: Option<u32>) -> io:
         Some(name) if matches_payload(&volume.join(&name), payload) => name.into_os_string(),
         _ => swap_data_dir(volume, payload, group)?,
     };
+
+    // Each top-level name of the payload gets a link into `..data`.
     let tops: BTreeSet<&OsStr> = payload.keys().filter_map(|path| path.iter().next()).collect();
     for name in &tops {
         link(volume, name, first)?;
@@ -71,6 +73,7 @@ fn matches_payload(data: &Path, payload: &Payload) -> bool {
             }
         }
     }
+
     let same = |(path, file): (&PathBuf, &File)| {
         std::fs::read(data.join(path)).is_ok_and(|present| present == file.data)
     };
@@ -90,9 +93,11 @@ fn swap_data_dir(volume: &Path, payload: &Payload, group: Option<u32>) -> io::Re
     Ok(name.into())
 }
 
+/// Creates the data directory `data` with the files of the payload.
 fn fill(data: &Path, payload: &Payload) -> io::Result<()> {
     std::fs::create_dir(data)?;
     std::fs::set_permissions(data, Permissions::from_mode(0o755))?;
+
     for (path, file) in payload {
         let target = data.join(path);
         make_parents(data, path)?;
@@ -106,10 +111,12 @@ fn fill(data: &Path, payload: &Payload) -> io::Result<()> {
     Ok(())
 }
 
+/// Applies the fsGroup, and points `..data` at the data directory `name` with one rename.
 fn publish(volume: &Path, name: &str, group: Option<u32>) -> io::Result<()> {
     if let Some(group) = group {
         ownership::set_group(volume, group, ownership::Access::ReadOnly)?;
     }
+
     let fresh = volume.join(NEW_DATA);
     remove(&fresh)?;
     symlink(name, &fresh)?;
@@ -129,7 +136,8 @@ fn make_parents(data: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes the visible name of a file or directory below `..data`.
+/// Links the visible name of a file or directory to its place below `..data`. `first` is set if the
+/// volume had no `..data` before this write.
 fn link(volume: &Path, name: &OsStr, first: bool) -> io::Result<()> {
     let visible = volume.join(name);
     let target = Path::new(DATA).join(name);

@@ -8,10 +8,10 @@ use api::Object;
 use api::validate::error::list;
 use pod_devices::DeviceNode;
 
-/// The `hostPath` type that takes the place of such a claim.
+/// The `hostPath` type that takes the place of a block claim.
 pub(crate) const BLOCK_DEVICE: &str = "BlockDevice";
 
-/// Refuses a claim that a container uses in the other mode.
+/// Refuses a block claim in `volumeMounts`, and a file system claim in `volumeDevices`.
 pub(crate) fn check_mode(pod: &Object, volume: &str, is_block: bool) -> Result<(), VolumeError> {
     let (mode, field) =
         if is_block { ("Block", "volumeMounts") } else { ("Filesystem", "volumeDevices") };
@@ -27,13 +27,15 @@ pub fn device_nodes(spec: &PodSpec, container: &Container) -> Result<Vec<DeviceN
     let node = |device: &VolumeDevice| {
         let volume = spec.volumes.iter().flatten().find(|volume| volume.name == device.name)?;
         let is_claim = volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
-        let source = volume
-            .host_path
-            .as_ref()
-            .filter(|source| is_claim && source.type_.as_deref() == Some(BLOCK_DEVICE))?;
+        let source = volume.host_path.as_ref()?;
+        if !is_claim || source.type_.as_deref() != Some(BLOCK_DEVICE) {
+            return None;
+        }
+
         let access = if is_read_only(volume) { "r" } else { "rwm" };
         Some(DeviceNode::new(absolute(&device.device_path), source.path.clone(), access.to_owned()))
     };
+
     let refusal = |device: &VolumeDevice| VolumeError::WrongMode {
         volume: device.name.clone(),
         mode: "Filesystem",

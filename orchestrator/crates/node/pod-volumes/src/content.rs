@@ -56,6 +56,7 @@ pub(crate) fn of(
     if let Some(source) = &volume.downward_api {
         return files.downward(source.items.as_deref(), source.default_mode).map(Some);
     }
+
     let Some(source) = &volume.projected else { return Ok(None) };
     let mut all = Payload::new();
     let mut errors = Vec::new();
@@ -67,6 +68,8 @@ pub(crate) fn of(
         }
         budget.check()?;
     }
+
+    // Several errors are listed in brackets, as upstream's aggregate errors are.
     match errors.as_slice() {
         [] => Ok(Some(all)),
         [one] => Err(ConfigError(one.clone())),
@@ -82,6 +85,7 @@ struct Files<'a> {
 }
 
 impl Files<'_> {
+    /// The files of one source of a projected volume. `default` is the volume's `defaultMode`.
     fn projection(
         &self,
         part: &VolumeProjection,
@@ -111,8 +115,8 @@ impl Files<'_> {
             .iter()
             .find(|credential| Some(&credential.source) == part.pod_certificate.as_ref())
         {
-            let ((key, chain), mut files) =
-                (held.pem.clone().map_err(ConfigError)?, Payload::new());
+            let (key, chain) = held.pem.clone().map_err(ConfigError)?;
+            let mut files = Payload::new();
             for (path, text) in [
                 (&held.source.credential_bundle_path, format!("{key}{chain}")),
                 (&held.source.key_path, key),
@@ -124,7 +128,7 @@ impl Files<'_> {
             }
             return Ok(files);
         }
-        Err(ConfigError("a source of a projected volume that is not built yet".to_owned()))
+        Err(ConfigError("the projected volume has an unsupported source".to_owned()))
     }
 
     /// A credential file. It is private (0600) if the pod sets a single `runAsUser` or an
@@ -204,10 +208,10 @@ fn sole_user(spec: &PodSpec) -> Option<u32> {
     let own = containers.map(|container| container.security_context.as_ref()?.run_as_user);
     let mut users = own.map(|user| user.or(of_pod));
     let first = users.next()??;
-    users.all(|user| user == Some(first)).then(|| u32::try_from(first).ok())?
+    if users.all(|user| user == Some(first)) { u32::try_from(first).ok() } else { None }
 }
 
-/// All keys as files of their names, or the chosen ones at the paths chosen for them.
+/// Turns keys into files: those in `items` at their paths, or without items, all under their names.
 fn project(
     budget: &Budget,
     data: &BTreeMap<&String, &[u8]>,
@@ -224,6 +228,7 @@ fn project(
         }
         return Ok(files);
     };
+
     for item in items {
         match data.get(&item.key) {
             Some(data) => {
@@ -238,7 +243,7 @@ fn project(
     Ok(files)
 }
 
-/// Pays for a file of so many bytes, and returns its validated path.
+/// Charges a file of `bytes` to the budget, and returns its validated path.
 fn admit(budget: &Budget, path: &str, bytes: usize) -> Result<PathBuf, ConfigError> {
     let path = relative(path)?;
     budget.spend(bytes.next_multiple_of(PAGE_BYTES) + path.iter().count() * INODE_BYTES)?;
@@ -250,7 +255,7 @@ fn mode(bits: Option<i32>) -> Result<u32, ConfigError> {
     u32::try_from(bits)
         .ok()
         .filter(|bits| *bits <= 0o777)
-        .ok_or_else(|| ConfigError(format!("{bits} is no file mode")))
+        .ok_or_else(|| ConfigError(format!("{bits} is not a valid file mode")))
 }
 
 /// Validates a path: it must stay inside the volume, and not begin with `..`, which the atomic
@@ -260,6 +265,7 @@ fn relative(path: &str) -> Result<PathBuf, ConfigError> {
     if path.is_empty() {
         return error("must not be empty");
     }
+
     let mut clean = PathBuf::new();
     for part in Path::new(path).components() {
         match part {
@@ -272,6 +278,7 @@ fn relative(path: &str) -> Result<PathBuf, ConfigError> {
             Component::RootDir | Component::Prefix(_) => return error("must be relative path"),
         }
     }
+
     if clean.as_os_str().is_empty() || clean.as_os_str().as_encoded_bytes().starts_with(b"..") {
         return error("must not start with '..'");
     }

@@ -17,12 +17,12 @@ use std::net::IpAddr;
 use base::resolv_conf::ResolvConf;
 use k8s_openapi::api::core::v1::{PodDNSConfig, PodSpec};
 
-/// glibc's limit.
+/// The most name servers that glibc reads.
 const SERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
-/// Of all searches together, with the spaces between them.
+/// The longest search line, with the spaces between its domains.
 const SEARCH_CHARS_MAX: usize = 2048;
-/// Some resolvers abort on a longer one.
+/// The longest search domain. Some resolvers abort on a longer one.
 const DOMAIN_CHARS_MAX: usize = 253;
 
 /// The cluster's DNS settings for pods.
@@ -43,11 +43,19 @@ pub struct Warning {
     pub message: String,
 }
 
+/// The settings that a pod's `dnsPolicy` selects, before its `dnsConfig` is added.
+enum Policy {
+    Cluster,
+    Node,
+    Empty,
+}
+
 fn merge_dns_config(conf: &mut ResolvConf, own: &PodDNSConfig) {
     conf.servers.extend(own.nameservers.iter().flatten().cloned());
     conf.searches.extend(own.searches.iter().flatten().cloned());
     without_repeats(&mut conf.servers);
     without_repeats(&mut conf.searches);
+
     for option in own.options.iter().flatten() {
         let Some(name) = &option.name else { continue };
         let value = option.value.as_deref().filter(|value| !value.is_empty());
@@ -56,6 +64,7 @@ fn merge_dns_config(conf: &mut ResolvConf, own: &PodDNSConfig) {
     }
 }
 
+/// Drops the servers and search domains beyond the limits, with upstream's warnings.
 fn apply_limits(conf: &mut ResolvConf, warnings: &mut Vec<Warning>) {
     let mut warn = |message| warnings.push(Warning { reason: "DNSConfigForming", message });
     if conf.servers.len() > SERVERS_MAX {
@@ -66,6 +75,7 @@ fn apply_limits(conf: &mut ResolvConf, warnings: &mut Vec<Warning>) {
             conf.servers.join(" ")
         ));
     }
+
     let wanted = conf.searches.len();
     conf.searches.truncate(SEARCHES_MAX);
     conf.searches.retain(|domain| domain.len() <= DOMAIN_CHARS_MAX);
@@ -100,15 +110,17 @@ pub(crate) fn resolver(
 ) -> (ResolvConf, Vec<Warning>) {
     let mut warnings = Vec::new();
     let host_network = spec.host_network == Some(true);
-    let cluster = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
-        "None" => None,
-        "Default" => Some(false),
-        "ClusterFirstWithHostNet" => Some(true),
-        _ => Some(!host_network),
+    let policy = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
+        "None" => Policy::Empty,
+        "Default" => Policy::Node,
+        "ClusterFirstWithHostNet" => Policy::Cluster,
+        _ if host_network => Policy::Node,
+        _ => Policy::Cluster,
     };
-    let mut found = match (cluster, dns.server) {
-        (None, _) => ResolvConf::default(),
-        (Some(true), Some(server)) => {
+
+    let mut found = match (policy, dns.server) {
+        (Policy::Empty, _) => ResolvConf::default(),
+        (Policy::Cluster, Some(server)) => {
             let domain = &dns.domain;
             let mut searches =
                 vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
@@ -117,7 +129,7 @@ pub(crate) fn resolver(
             let options = vec!["ndots:5".to_owned()];
             ResolvConf { servers: vec![server.to_string()], searches, options }
         }
-        (Some(true), None) => {
+        (Policy::Cluster, None) => {
             let message = format!(
                 "pod: \"{pod}\". kubelet does not have ClusterDNS IP configured and cannot create Pod \
                  using \"ClusterFirst\" policy. Falling back to \"Default\" policy."
@@ -125,8 +137,9 @@ pub(crate) fn resolver(
             warnings.push(Warning { reason: "MissingClusterDNS", message });
             node
         }
-        (Some(false), _) => node,
+        (Policy::Node, _) => node,
     };
+
     if let Some(own) = &spec.dns_config {
         merge_dns_config(&mut found, own);
     }

@@ -36,12 +36,13 @@ pub async fn resolve(
         if !has_empty_dir(spec, name) {
             return Err(ConfigError(format!("fileKeyRef: the pod has no emptyDir {name:?}")));
         }
+
         let volume = directory(pod_dir, name);
         // Only the pod's mount namespace has a volume in memory.
         let found = run_blocking(move || namespace.run(|| value(&volume, &wanted))).await;
         if let Some(found) = found.map_err(|error| ConfigError(error.to_string()))?? {
             budget.spend(found.len())?;
-            // A plain value is expanded, which undoes this.
+            // `$(VAR)` is expanded later in plain values, but a file's value must stay as it is.
             let escaped = found.replace('$', "$$");
             resolved.push(EnvVar { name: variable.name, value: Some(escaped), value_from: None });
         }
@@ -54,7 +55,7 @@ fn has_empty_dir(spec: &PodSpec, name: &str) -> bool {
     spec.volumes.iter().flatten().any(|volume| volume.name == name && volume.empty_dir.is_some())
 }
 
-/// None if an optional file or key is missing.
+/// The value of the selected key; `None` if an optional file or key is missing.
 fn value(volume: &Path, wanted: &FileKeySelector) -> Result<Option<String>, ConfigError> {
     let FileKeySelector { key, path, optional, .. } = wanted;
     let found = read(volume, path)
@@ -68,13 +69,14 @@ fn value(volume: &Path, wanted: &FileKeySelector) -> Result<Option<String>, Conf
     Ok(found)
 }
 
-/// A missing file is empty. So is a link out of the volume, or it would tell which files the
-/// node has.
+/// Reads a file of the volume. A missing file reads as empty. So does a link out of the volume,
+/// since an error would reveal which files the node has.
 fn read(volume: &Path, path: &str) -> io::Result<String> {
     let mut text = String::new();
     let Ok(found) = open_inside(volume, Path::new(path.trim_start_matches('/'))) else {
         return Ok(text);
     };
+
     // Not open for reading yet: a pipe would block, and a device would be the node's.
     let found = File::from(found);
     let metadata = found.metadata()?;
@@ -82,6 +84,7 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
         let kib = FILE_BYTES_MAX >> 10;
         return Err(io::Error::other(format!("it must be a regular file of at most {kib} KiB")));
     }
+
     let file = File::open(format!("/proc/self/fd/{}", found.as_raw_fd()))?;
     file.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
     Ok(text)

@@ -1,5 +1,5 @@
 //! Keeps a `ReadWriteOncePod` claim to one pod. The scheduler does so too, but a pod that names its
-//! node does not pass it.
+//! node bypasses the scheduler.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +13,10 @@ use controller_runtime::view::{self, View as _};
 pub struct ExclusiveClaims(Mutex<BTreeSet<(Key, String)>>);
 
 impl ExclusiveClaims {
-    /// Gives a claim to a pod, unless only others hold it.
+    /// Gives a claim to a pod. Fails if another pod holds the claim and this one does not.
     pub(crate) fn acquire(&self, claim: Key, pod: &str) -> Result<(), String> {
-        let (mut held, wanted) = (self.0.lock(), (claim, pod.to_owned()));
+        let mut held = self.0.lock();
+        let wanted = (claim, pod.to_owned());
         if !held.contains(&wanted) && held.iter().any(|(claim, _)| *claim == wanted.0) {
             let why = "volume uses the ReadWriteOncePod access mode and is already in use by \
                        another pod";
@@ -33,6 +34,7 @@ impl ExclusiveClaims {
             Some("Pending") if is_initializing => {}
             _ => return,
         }
+
         let view = view::Pod::from_stored_text(&pod.as_value().to_string()).unwrap_or_default();
         let claims =
             view.claims.iter().map(|used| Key::namespaced(&view.meta.namespace, &used.name));

@@ -38,6 +38,7 @@ pub fn write_etc(
     let Some(spec) = &pod.spec else { return Ok(Vec::new()) };
     let etc = pod_dir.join("etc");
     std::fs::create_dir_all(&etc).map_err(disk(&etc))?;
+
     let meta = &pod.metadata;
     let namespace = meta.namespace.as_deref().unwrap_or("default");
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
@@ -48,12 +49,13 @@ pub fn write_etc(
     } else {
         hosts::own(spec, namespace, &text(&meta.name), address, &dns.domain)
     };
+
     let files =
         [("hostname", format!("{hostname}\n")), ("hosts", hosts), ("resolv.conf", resolver.text())];
     for (name, text) in files {
         let path = etc.join(name);
         std::fs::write(&path, text).map_err(disk(&path))?;
-        // For every user of the container, whatever this process's umask is.
+        // Readable for every user of the container, whatever this process's umask is.
         std::fs::set_permissions(&path, PermissionsExt::from_mode(0o644)).map_err(disk(&path))?;
     }
     Ok(warnings)

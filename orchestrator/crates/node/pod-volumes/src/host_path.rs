@@ -13,6 +13,7 @@ pub(crate) fn check(source: &HostPathVolumeSource) -> Result<(), String> {
     if path.components().any(|part| part == Component::ParentDir) {
         return Err(format!("invalid HostPath `{}`: must not contain '..'", source.path));
     }
+
     let wanted = source.type_.as_deref().unwrap_or("");
     match wanted {
         "DirectoryOrCreate" if !path.exists() => {
@@ -24,6 +25,7 @@ pub(crate) fn check(source: &HostPathVolumeSource) -> Result<(), String> {
         }
         _ => {}
     }
+
     let (expected, name) = match wanted {
         "" => return Ok(()),
         "Directory" | "DirectoryOrCreate" => ("Directory", "directory"),
@@ -60,6 +62,7 @@ fn kind(path: &Path) -> Result<&'static str, String> {
         }
         Err(error) => return Err(error.to_string()),
     };
+
     let kinds = [
         (found.is_dir(), "Directory"),
         (found.is_file(), "File"),

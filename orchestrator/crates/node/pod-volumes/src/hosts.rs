@@ -13,7 +13,7 @@ const HEADER: &str = "# Kubernetes-managed hosts file.\n\
                       fe00::2\tip6-allrouters\n";
 const HEADER_HOST_NETWORK: &str = "# Kubernetes-managed hosts file (host network).\n";
 
-/// The file of a pod with a network of its own. `domain` is the cluster's.
+/// The hosts file of a pod with a network of its own. `domain` is the cluster's domain.
 pub(crate) fn own(
     spec: &PodSpec,
     namespace: &str,
@@ -26,7 +26,7 @@ pub(crate) fn own(
     format!("{HEADER}{address}\t{full}{short}\n{}", aliases(spec.host_aliases.as_deref()))
 }
 
-/// The file of a pod in the node's network: the node's own, and the pod's aliases.
+/// The hosts file of a `hostNetwork` pod: the node's file, and the pod's aliases.
 pub(crate) fn of_node(spec: &PodSpec, node: &str) -> String {
     format!("{HEADER_HOST_NETWORK}{node}{}", aliases(spec.host_aliases.as_deref()))
 }

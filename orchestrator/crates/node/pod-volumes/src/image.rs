@@ -49,6 +49,8 @@ pub fn make_declared(
     if made.is_empty() {
         return Ok(made);
     }
+
+    // Fill each volume with what the image has at its path.
     let image = bundle.join("image");
     std::fs::create_dir_all(&image)?;
     namespace::in_private_namespace(|| {
@@ -77,12 +79,13 @@ pub fn mount_image(
     volume: &str,
     namespace: MountNamespace,
 ) -> io::Result<()> {
-    // An overlay without an upper directory needs two lower ones.
     let at = crate::directory(pod_dir, volume);
+    // An overlay without an upper directory needs two lower ones.
     let empty = pod_dir.join("empty");
     std::fs::create_dir_all(&empty)?;
     let lower: Vec<PathBuf> =
         layers.iter().map(|layer| layers_dir.join(layer)).chain([empty]).collect();
+
     let mounted = namespace.run(|| {
         // At the first start nothing is mounted.
         let _ = umount2(&at, MntFlags::MNT_DETACH);
@@ -91,7 +94,8 @@ pub fn mount_image(
     mounted?
 }
 
-/// Where the image's files can be read as one tree, in a mount namespace that ends soon.
+/// Returns a directory with the image's files as one tree. Several layers are mounted at `at` and
+/// never unmounted, so this must run in a temporary mount namespace.
 fn open_image(declared: &ImageVolumes, at: &Path) -> io::Result<PathBuf> {
     let lower: Vec<PathBuf> =
         declared.layers.iter().map(|layer| declared.layers_dir.join(layer)).collect();
@@ -103,7 +107,8 @@ fn open_image(declared: &ImageVolumes, at: &Path) -> io::Result<PathBuf> {
     Ok(at.to_owned())
 }
 
-/// Follows the links of a path as the container would. Only for a thread whose root is its own.
+/// Follows the links of a path as the container would. This calls `chroot`, so the thread must not
+/// share its root directory with others.
 fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
     let outside = open("/", OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
     chroot(root)?;
@@ -117,8 +122,9 @@ fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
 /// Copies a directory with owners, permissions and times. Devices and pipes are left out.
 fn copy(source: &Path, target: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(source)? {
-        let (from, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
-        let to = target.join(name);
+        let entry = entry?;
+        let from = entry.path();
+        let to = target.join(entry.file_name());
         let kind = from.symlink_metadata()?.file_type();
         if kind.is_dir() {
             std::fs::create_dir(&to)?;

@@ -14,6 +14,7 @@ use std::path::{Component, Path, PathBuf};
 use nix::fcntl::{OFlag, open, openat};
 use nix::sys::stat::{Mode, SFlag, fchmod, fstat, mkdirat};
 
+/// The flags that open a path only as a handle, without following a link.
 const LOOK: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
 
 /// Opens `path` in `volume`.
@@ -23,6 +24,7 @@ pub(crate) fn open_inside(volume: &Path, path: &Path) -> io::Result<OwnedFd> {
     let Ok(inside) = real.strip_prefix(&volume) else {
         return Err(io::Error::other("the path leaves its volume"));
     };
+
     let mut at = open(&volume, LOOK, Mode::empty())?;
     for part in inside {
         at = openat(&at, part, LOOK, Mode::empty())?;
@@ -42,6 +44,8 @@ pub(crate) fn at(volume: &Path, part: &Path) -> PathBuf {
 pub(crate) fn make_inside(volume: &Path, path: &Path) -> io::Result<()> {
     let path = plain(path)?;
     let mode = Mode::from_bits_truncate(volume.metadata()?.permissions().mode());
+
+    // Find the longest prefix of the path that exists.
     let parts: Vec<&OsStr> = path.iter().collect();
     let present = (0..=parts.len()).rev().find(|count| {
         let prefix: PathBuf = parts[..*count].iter().collect();
@@ -49,6 +53,7 @@ pub(crate) fn make_inside(volume: &Path, path: &Path) -> io::Result<()> {
     });
     let present = present.ok_or(io::ErrorKind::NotFound)?;
     let prefix: PathBuf = parts[..present].iter().collect();
+
     let mut at = open_inside(volume, &prefix)?;
     for part in &parts[present..] {
         mkdirat(&at, *part, mode)?;
@@ -69,7 +74,7 @@ fn kind(file: impl AsFd) -> io::Result<SFlag> {
     Ok(SFlag::from_bits_truncate(fstat(file)?.st_mode) & SFlag::S_IFMT)
 }
 
-/// A path without `.`; one that is absolute or climbs is refused.
+/// Removes the `.` parts of a path. Refuses a path that is absolute or contains `..`.
 fn plain(path: &Path) -> io::Result<PathBuf> {
     let parts = path.components().filter(|part| *part != Component::CurDir);
     let parts = parts.map(|part| match part {

@@ -81,7 +81,7 @@ use shim::Tmpfs;
 pub struct Config {
     pub node_name: String,
     pub data_dir: PathBuf,
-    /// Sign the tokens that CSI drivers ask for; none on a node that has joined.
+    /// The keys that sign the tokens that CSI drivers ask for; none on a node that has joined.
     pub token_keys: SigningKeys,
 }
 
@@ -113,7 +113,7 @@ pub enum VolumeError {
     /// One volume cannot be set up. The wording is upstream's, which tools look for.
     #[error("MountVolume.SetUp failed for volume \"{volume}\" : {message}")]
     SetUp {
-        /// Its name.
+        /// The volume's name in the pod.
         volume: String,
         /// What is missing or wrong.
         message: String,
@@ -130,7 +130,7 @@ pub enum VolumeError {
     /// A file system operation failed.
     #[error("{path}: {source}")]
     Disk {
-        /// Where.
+        /// The path on which the operation failed.
         path: PathBuf,
         /// The I/O error.
         source: io::Error,
@@ -174,6 +174,7 @@ fn memory_limit(spec: &PodSpec) -> Option<i64> {
     if of_pod > 0 {
         return Some(of_pod);
     }
+
     let limit = |container: &Container| {
         amount(container, "limits", "memory").map(Quantity::units).filter(|limit| *limit > 0)
     };
@@ -183,7 +184,7 @@ fn memory_limit(spec: &PodSpec) -> Option<i64> {
     Some(init?.into_iter().max().unwrap_or(0).max(main?)).filter(|limit| *limit > 0)
 }
 
-/// No volume in memory may take more than the pod may use, or the node has.
+/// The size of a tmpfs: the volume's `sizeLimit`, but at most `memory`.
 fn size(volume: &Volume, memory: i64) -> i64 {
     let limit = volume.empty_dir.as_ref().and_then(|source| source.size_limit.as_ref());
     let limit = limit.and_then(|limit| Quantity::parse(&limit.0)).map(Quantity::units);
@@ -214,12 +215,17 @@ pub fn set_up(
         outcome.inspect(|()| metrics.mounted(uid, &volume.name, None))
     };
     let volumes = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+
+    // Host paths are checked in the node's mount namespace.
     let of_node = volumes().filter_map(|volume| {
         let failed = |message| VolumeError::SetUp { volume: volume.name.clone(), message };
         let source = volume.host_path.as_ref()?;
         Some(measured(volume, &|| host_path::check(source).map_err(failed)))
     });
     let of_node: Vec<Result<(), VolumeError>> = of_node.collect();
+
+    // The pod's own volumes are made in its namespace. Claims, CSI and NFS are left to
+    // `persistent`.
     let work = || {
         let own = volumes().filter(|volume| {
             volume.host_path.is_none()
@@ -247,6 +253,7 @@ fn set_up_one(
     let failed = |message| VolumeError::SetUp { volume: volume.name.clone(), message };
     let path = directory(pod_dir, &volume.name);
     let group = pod.spec.as_ref().and_then(fs_group);
+
     let written = match content::of(pod, volume, context, budget) {
         Ok(Some(payload)) => make_directory(&path, None)
             .and_then(|()| atomic::write(&path, &payload, group))
@@ -256,12 +263,13 @@ fn set_up_one(
         }
         Err(ConfigError(message)) => return Err(failed(message)),
     };
+
     let shared = pod.spec.as_ref().is_some_and(|spec| volume_mount::is_shared(spec, &volume.name));
     let written = written.and_then(|()| if shared { stage::share(&path) } else { Ok(()) });
     written.map_err(|error| failed(error.to_string()))
 }
 
-/// Does nothing for other volumes, or for one that is mounted already.
+/// Mounts hugetlbfs on an `emptyDir` of huge pages, unless it is mounted already.
 fn mount_huge_pages(pod: &Pod, volume: &Volume, path: &Path) -> io::Result<()> {
     let Some((spec, medium)) = pod.spec.as_ref().zip(huge_pages::medium(volume)) else {
         return Ok(());
@@ -269,6 +277,7 @@ fn mount_huge_pages(pod: &Pod, volume: &Volume, path: &Path) -> io::Result<()> {
     if statfs(path)?.filesystem_type() == HUGETLBFS_MAGIC {
         return Ok(());
     }
+
     let size = huge_pages::volume_page_size(spec, medium).map_err(io::Error::other)?;
     let options = format!("mode=777,pagesize={size}");
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
@@ -286,6 +295,7 @@ fn make_directory(path: &Path, group: Option<u32>) -> io::Result<()> {
     if path.exists() {
         return Ok(());
     }
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let fresh = path.with_file_name(format!(".{name}"));
     std::fs::create_dir_all(&fresh)?;

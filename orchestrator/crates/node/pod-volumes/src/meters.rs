@@ -30,7 +30,7 @@ const BUCKETS: [f64; 13] =
     [0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
 /// A measurement is reused for this long.
 const FRESH: Duration = Duration::from_mins(1);
-/// That of an image, which costs one call, and may fill quickly.
+/// An image's measurement is reused only briefly: it costs one call, and an image may fill quickly.
 const FRESH_IMAGE: Duration = Duration::from_secs(5);
 /// All counting together takes at most one part in so many of a thread's time.
 const COUNTING_SHARE: u32 = 50;
@@ -62,10 +62,10 @@ pub(crate) fn plugin(volume: &Value) -> &'static str {
 /// The volumes of the node's pods. Clones share them.
 #[derive(Clone)]
 pub struct VolumeMetrics {
-    /// By the pod's uid, and the volume's name in it.
+    /// The volumes, by the pod's uid and the volume's name in the pod.
     pods: Arc<Mutex<BTreeMap<String, BTreeMap<String, Volume>>>>,
     operations: HistogramVec<4>,
-    /// From when a directory may be counted again. Locked while one is.
+    /// The earliest time for the next count of a directory. Locked during a count.
     next_count: Arc<tokio::sync::Mutex<Instant>>,
 }
 
@@ -88,11 +88,13 @@ pub struct Claim {
 /// Where the numbers of a claim come from.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Meter {
-    /// One that the claim may share with others.
+    /// A file system that the claim may share with others.
     FileSystem(PathBuf),
     /// The file system of a volume whose size is enforced.
     Image(PathBuf),
+    /// A directory of local-path, whose files are counted.
     Directory(PathBuf),
+    /// The volume's CSI driver.
     Driver(CsiVolume),
 }
 
@@ -151,6 +153,7 @@ impl VolumeMetrics {
         self.operations.with(["false", name, status, plugin]).observe(seconds);
     }
 
+    /// Adds the metrics of volumes to the kubelet's `/metrics`.
     #[tasks::boxed]
     pub async fn report(&self, page: &mut Page, csi: &Csi) {
         let help = "Time of an operation on a volume";
@@ -161,18 +164,22 @@ impl VolumeMetrics {
         }
     }
 
-    /// The numbers of the mounted claims that have such a meter.
+    /// Measures the mounted claims whose meter `is_wanted` accepts.
     #[tasks::boxed]
     pub async fn measure(&self, csi: &Csi, is_wanted: MeterFilter) -> Vec<(Claim, Disk)> {
         let mut claims = Vec::from_iter(self.claims().into_values());
         claims.retain(|(claim, _)| is_wanted(&claim.meter));
         // Those that have waited longest get the turn to be counted.
         claims.sort_by_cached_key(|(claim, _)| claim.fresh_until.try_lock().ok().map(|at| *at));
+
         let measuring = claims.into_iter().map(|(claim, uid)| async move {
             let updated = timeout(MEASURE_TIMEOUT, claim.update(csi, &uid, &self.next_count)).await;
             // A large directory keeps its last numbers while it is counted.
             let is_known = updated.is_ok() || matches!(claim.meter, Meter::Directory(_));
-            let disk = claim.last.lock().filter(|_| is_known)?;
+            if !is_known {
+                return None;
+            }
+            let disk = (*claim.last.lock())?;
             Some((claim, disk))
         });
         join_all(measuring).await.into_iter().flatten().collect()
@@ -195,6 +202,7 @@ impl VolumeMetrics {
             *desired += 1;
             *actual += u32::from(volume.is_mounted);
         }
+
         for (plugin, counts) in counts {
             let states = ["desired_state_of_world", "actual_state_of_world"];
             for (state, count) in states.into_iter().zip(counts) {
@@ -221,7 +229,7 @@ impl Claim {
         Self { meta, meter, fresh_until: Arc::new(Instant::now().into()), last: Arc::default() }
     }
 
-    /// Measures it if its numbers are old, and if it is a directory, if the time for counting has come.
+    /// Measures the claim if its numbers are old. A directory is skipped before `next_count`.
     async fn update(
         &self,
         csi: &Csi,
@@ -232,11 +240,15 @@ impl Claim {
         if Instant::now() < *fresh_until {
             return;
         }
+
         let last = Arc::clone(&self.last);
         let mut keep = move |disk: Option<Disk>, fresh: Duration| {
             *last.lock() = disk;
-            *fresh_until = Instant::now() + disk.map_or(Duration::ZERO, |_| fresh);
+            // A failed measurement is repeated at the next request.
+            let reuse_for = if disk.is_some() { fresh } else { Duration::ZERO };
+            *fresh_until = Instant::now() + reuse_for;
         };
+
         match self.meter.clone() {
             Meter::Driver(volume) => {
                 keep(Box::pin(csi.volume_stats(&volume, pod_uid)).await.ok(), FRESH);
@@ -258,13 +270,15 @@ impl Claim {
     }
 }
 
-/// When the next count may begin, after one that was `allowed` and `began` so, and `took` so long.
-/// Up to a minute without counting is saved up, so that many small directories are counted at once.
+/// When the next count may begin, given when the last was `allowed`, when it `began` and how long
+/// it `took`. Up to a minute without counting is saved up, so that many small directories are
+/// counted at once.
 fn after_count(allowed: Instant, began: Instant, took: Duration) -> Instant {
     began.checked_sub(FRESH).map_or(allowed, |saved| saved.max(allowed)) + took * COUNTING_SHARE
 }
 
-/// Not on tokio's pool, whose threads are waited for when the process ends.
+/// Runs `work`, which may hang, on a thread of its own. A thread of tokio's pool would be waited
+/// for when the process ends.
 async fn on_thread(work: impl FnOnce() + Send + 'static) {
     let (sender, done) = oneshot::channel();
     let run = move || {

@@ -46,6 +46,7 @@ pub fn container_mounts(input: &MountInput) -> Result<Vec<Mount>, ConfigError> {
     let container = &input.container;
     let pod_dir = input.pod_dir.as_path();
     let mut binds = own_files(container, pod_dir, &input.id);
+
     let mut resolved = Vec::new();
     let budget = Budget::new("the paths of the volumeMounts", SUBPATH_BYTES_MAX);
     for (nth, mount) in container.volume_mounts.iter().flatten().enumerate() {
@@ -57,6 +58,7 @@ pub fn container_mounts(input: &MountInput) -> Result<Vec<Mount>, ConfigError> {
         binds.retain(|bind| bind.target != one.bind.target);
         resolved.push(one);
     }
+
     let mut follows = vec![false; binds.len()];
     for ResolvedMount { bind, staged } in &mut resolved {
         follows.push(staged.as_ref().is_some_and(|one| one.propagation != Propagation::Private));
@@ -65,6 +67,7 @@ pub fn container_mounts(input: &MountInput) -> Result<Vec<Mount>, ConfigError> {
             staged.take_if(|staged| staged.sub_path.as_os_str().is_empty());
         }
     }
+
     if resolved.iter().any(|mount| mount.staged.is_some()) {
         stage_mounts(&mut resolved, input)?;
     }
@@ -84,6 +87,7 @@ fn own_files(container: &Container, pod_dir: &Path, id: &str) -> Vec<Bind> {
         ..Bind::default()
     };
     let mut binds: Vec<Bind> = ["hosts", "hostname", "resolv.conf"].map(file).into();
+
     let message = container.termination_message_path.as_deref().filter(|path| !path.is_empty());
     binds.push(Bind {
         source: message_file(pod_dir, id),
@@ -103,12 +107,13 @@ fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<()
     };
     let of_node: Vec<Option<OwnedFd>> =
         resolved.iter().map(|mount| open(mount, true)).collect::<Result<_, _>>()?;
+
     let ready = || {
         let stage = Stage::new(&input.pod_dir, name)?;
         for (one, tree) in resolved.iter_mut().zip(of_node) {
-            let tree = tree.map_or_else(|| open(one, false), |tree| Ok(Some(tree)))?;
+            let tree = if tree.is_some() { tree } else { open(one, false)? };
             if let (Some(tree), Some(staged)) = (tree, &one.staged) {
-                // Not every runtime can do that, but each keeps it.
+                // Not every CRI runtime can make a mount recursively read-only, but each keeps it so.
                 if input.namespace == MountNamespace::Node && one.bind.recursive_read_only {
                     stage::seal(&tree)?;
                 }
@@ -120,7 +125,7 @@ fn stage_mounts(resolved: &mut [ResolvedMount], input: &MountInput) -> Result<()
     input.namespace.run(ready).map_err(|error| ConfigError(error.to_string()))?
 }
 
-/// Makes the directories of a read-only volume on which others are mounted.
+/// Makes the mount points that other volumes need inside a read-only volume.
 pub(crate) fn make_nested(pod: &Pod, volume: &Volume, path: &Path) -> io::Result<()> {
     let nested = pod.spec.iter().flat_map(|spec| nested(spec, &volume.name));
     // A path that the volume already has serves as the mount point.
@@ -128,7 +133,8 @@ pub(crate) fn make_nested(pod: &Pod, volume: &Volume, path: &Path) -> io::Result
     missing.into_iter().try_for_each(std::fs::create_dir_all)
 }
 
-/// Paths in a volume on which some container mounts another, but none below another of them.
+/// The paths in a volume at which a container mounts another volume. Of one container's paths that
+/// lie inside each other, only the outermost is listed.
 fn nested(spec: &PodSpec, volume: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
@@ -136,6 +142,7 @@ fn nested(spec: &PodSpec, volume: &str) -> Vec<PathBuf> {
         let mut targets: Vec<PathBuf> =
             mounts().map(|mount| absolute(&mount.mount_path).into()).collect();
         targets.sort();
+
         for mount in mounts().filter(|mount| mount.name == volume) {
             let own = PathBuf::from(absolute(&mount.mount_path));
             let mut last: Option<&PathBuf> = None;

@@ -10,14 +10,14 @@ use nix::sched::{CloneFlags, setns, unshare};
 /// Where a pod's volumes are mounted, for its runtime to find them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MountNamespace {
-    /// That of the shim with this pid. The mounts go with it.
+    /// The namespace of the shim with this pid. The mounts go when the shim ends.
     Shim(i32),
-    /// The node's. The mounts stay until [`crate::unmount_below`].
+    /// The node's namespace. The mounts stay until [`crate::unmount_below`].
     Node,
 }
 
 impl MountNamespace {
-    /// Runs `work` in it.
+    /// Runs `work` in the namespace.
     pub fn run<T: Send>(self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         match self {
             Self::Shim(pid) => within(pid, work),
@@ -25,7 +25,7 @@ impl MountNamespace {
         }
     }
 
-    /// The folder in `/proc` of a process in it.
+    /// The folder in `/proc` of a process in the namespace.
     pub(crate) fn process(self) -> String {
         match self {
             Self::Shim(pid) => format!("/proc/{pid}"),
@@ -42,6 +42,7 @@ fn within<T: Send>(pid: i32, work: impl FnOnce() -> T + Send) -> io::Result<T> {
     if namespace.metadata()?.ino() == std::fs::metadata("/proc/thread-self/ns/mnt")?.ino() {
         return Err(io::Error::other("the pod has no mount namespace of its own"));
     }
+
     let enter = move || {
         // A thread must stop sharing its root and working directory before it can call `setns`.
         unshare(CloneFlags::CLONE_FS)?;
@@ -68,7 +69,6 @@ fn on_a_thread<T: Send>(
         let thread = scope.spawn(move || enter().map(|()| work()));
         match thread.join() {
             Ok(done) => Ok(done?),
-            // Propagate the panic.
             Err(panic) => std::panic::resume_unwind(panic),
         }
     })

@@ -38,7 +38,7 @@ const RETRY: Duration = Duration::from_secs(10);
 pub struct Share {
     /// `SERVER:PATH`
     source: String,
-    /// Separated by commas.
+    /// The mount options, separated by commas.
     options: String,
 }
 
@@ -48,7 +48,9 @@ impl Share {
         let source =
             if is_ipv6 { format!("[{server}]:{path}") } else { format!("{server}:{path}") };
         // The last of two options that contradict each other counts.
-        options.extend(read_only.then(|| "ro".to_owned()));
+        if read_only {
+            options.push("ro".to_owned());
+        }
         Self { source, options: options.join(",") }
     }
 }
@@ -56,7 +58,7 @@ impl Share {
 /// The mounts of one pod that are under way. Dropping it kills their programs.
 #[derive(Default)]
 pub struct Mounter {
-    /// By the name of the volume.
+    /// The latest attempt for each volume, by its name.
     attempts: BTreeMap<String, Attempt>,
     running: JoinSet<(String, Result<(), String>)>,
 }
@@ -81,8 +83,10 @@ impl Mounter {
         for (volume, share) in shares {
             let message = match self.attempts.get(&volume) {
                 Some(Attempt::Mounted) => continue,
-                Some(Attempt::Running { since }) => (since.elapsed() > SLOW)
-                    .then(|| format!("the server of {} does not answer yet", share.source)),
+                Some(Attempt::Running { since }) if since.elapsed() > SLOW => {
+                    Some(format!("the server of {} does not answer yet", share.source))
+                }
+                Some(Attempt::Running { .. }) => None,
                 Some(Attempt::Failed { at, message }) if at.elapsed() < RETRY => {
                     Some(message.clone())
                 }
@@ -96,8 +100,11 @@ impl Mounter {
                     None
                 }
             };
+
             outcome = Err(VolumeError::Pending);
-            failure = failure.or_else(|| Some(VolumeError::SetUp { volume, message: message? }));
+            if failure.is_none() {
+                failure = message.map(|message| VolumeError::SetUp { volume, message });
+            }
         }
         failure.map_or(outcome, Err)
     }
@@ -113,9 +120,11 @@ impl Mounter {
 }
 
 async fn mount(share: Share, target: PathBuf, namespace: MountNamespace) -> Result<(), String> {
+    // The program would take such a source for an option.
     if share.source.starts_with('-') {
         return Err(format!("{:?} does not begin with the name of a server", share.source));
     }
+
     // Canonical, as paths in mountinfo are.
     let made = std::fs::create_dir_all(&target).and_then(|()| target.canonicalize());
     let target = made.map_err(|error| format!("{}: {error}", target.display()))?;
@@ -123,12 +132,14 @@ async fn mount(share: Share, target: PathBuf, namespace: MountNamespace) -> Resu
     if is_mounted(&target, namespace) {
         return Ok(());
     }
+
     let mut command = Command::new(pod_network::programs::find(PROGRAM).ok_or(NOT_INSTALLED)?);
     // -n: the mount is not the node's, and must not be entered in its tables.
     command.arg(&share.source).arg(&target).arg("-n");
     if !share.options.is_empty() {
         command.args(["-o", &share.options]);
     }
+
     let output = tokio::time::timeout(TIMEOUT, run_in_pod(command, namespace)).await;
     let why = match output {
         Ok(Ok(output)) if output.status.success() && is_mounted(&target, namespace) => {
@@ -145,6 +156,7 @@ async fn mount(share: Share, target: PathBuf, namespace: MountNamespace) -> Resu
 async fn run_in_pod(mut command: Command, namespace: MountNamespace) -> io::Result<Output> {
     command.env("LC_ALL", "C").kill_on_drop(true);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
     let runtime = tokio::runtime::Handle::current();
     let spawn = move || {
         let _runtime = runtime.enter();
@@ -153,12 +165,14 @@ async fn run_in_pod(mut command: Command, namespace: MountNamespace) -> io::Resu
     run_blocking(move || namespace.run(spawn)).await??.wait_with_output().await
 }
 
-/// Reads the mount table, because `stat` hangs if the server is gone.
+/// Whether `target` is a mount point. Reads the mount table, because `stat` hangs if the server is
+/// gone.
 pub(crate) fn is_mounted(target: &Path, namespace: MountNamespace) -> bool {
     let mounts = mountinfo::of_process(&namespace.process()).unwrap_or_default();
     mounts.iter().any(|mount| mount.point == target)
 }
 
+/// Explains from the output of `mount.nfs` why nothing was mounted.
 fn complaint(output: &Output) -> String {
     let text =
         [&output.stderr, &output.stdout].map(|bytes| String::from_utf8_lossy(bytes)).join(" ");
@@ -166,6 +180,7 @@ fn complaint(output: &Output) -> String {
     if output.status.success() {
         return format!("{PROGRAM} mounted nothing (is the option bg set?) {text}");
     }
+
     // ENODEV, which mount(2) returns for an unknown type of file system.
     let remedy = if text.contains("No such device") { NO_KERNEL_SUPPORT } else { "" };
     format!("{}: {text}{remedy}", output.status)

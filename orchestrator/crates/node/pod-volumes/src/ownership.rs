@@ -15,6 +15,7 @@ pub(crate) enum Access {
 }
 
 const SET_GROUP_ID: u32 = 0o2000;
+/// The errors of a file system that does not allow the change. They are ignored.
 const REFUSALS: [ErrorKind; 4] = [
     ErrorKind::PermissionDenied,
     ErrorKind::ReadOnlyFilesystem,
@@ -31,6 +32,7 @@ pub(crate) fn set_group(root: &Path, group: u32, access: Access) -> io::Result<(
             set_group(&entry?.path(), group, access)?;
         }
     }
+
     let set = |mode| std::fs::set_permissions(root, Permissions::from_mode(mode));
     for done in [lchown(root, None, Some(group)), mode(&metadata, access).map_or(Ok(()), set)] {
         match done {
@@ -46,12 +48,16 @@ pub(crate) fn set_group(root: &Path, group: u32, access: Access) -> io::Result<(
 
 /// The permissions a file needs; none for a link, which has none of its own.
 fn mode(metadata: &Metadata, access: Access) -> Option<u32> {
+    if metadata.is_symlink() {
+        return None;
+    }
+
     let added = match access {
         Access::ReadOnly => 0o440,
         Access::ReadWrite => 0o660,
     };
     let added = if metadata.is_dir() { added | 0o110 | SET_GROUP_ID } else { added };
-    (!metadata.is_symlink()).then(|| (metadata.permissions().mode() & 0o7777) | added)
+    Some((metadata.permissions().mode() & 0o7777) | added)
 }
 
 #[cfg(test)]

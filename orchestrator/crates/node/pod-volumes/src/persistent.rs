@@ -30,7 +30,7 @@ use tasks::run_blocking;
 /// A volume of the pod, and what stands behind it.
 pub struct Claimed {
     name: String,
-    /// Its name in the pod's folder: that of its PersistentVolume, if it has one.
+    /// The volume's name in the pod's folder: the name of its PersistentVolume, if it has one.
     folder: String,
     source: Source,
     plugin: &'static str,
@@ -43,7 +43,7 @@ enum Source {
     Path {
         source: HostPathVolumeSource,
         managed: bool,
-        /// How it is measured, if it is.
+        /// How the volume is measured; `None` if it has no metrics.
         meter: Option<Meter>,
     },
     Nfs(Share),
@@ -55,7 +55,7 @@ impl Source {
     }
 }
 
-/// The NFS shares among a pod's volumes, by the names of these.
+/// The NFS shares among a pod's volumes, each with its volume's name.
 pub fn shares(all: &[Claimed]) -> Vec<(String, Share)> {
     let share = |claimed: &Claimed| match &claimed.source {
         Source::Nfs(share) => Some((claimed.name.clone(), share.clone())),
@@ -102,6 +102,7 @@ pub async fn resolve(
             done.map(|done| existing(&done.path, is_block, done.chown, Meter::Driver(id)))
                 .map_err(failed)
         };
+
         let mut plugin = meters::plugin(volume);
         let mut claim = None;
         let mut folder = name.to_owned();
@@ -138,10 +139,13 @@ pub async fn resolve(
         } else {
             continue;
         };
+
         volumes.metrics.desired(pod.uid(), name, plugin);
         let name = name.to_owned();
         all.push(found.map(|source| Claimed { name, folder, source, plugin, claim }));
     }
+
+    // Only now does a pending volume end the call, so that all have been requested.
     all.into_iter().collect()
 }
 
@@ -158,7 +162,10 @@ fn csi_folder<'a>(
     let is_first = first.is_some_and(|used| used.volume == name);
     let is_taken =
         pod.items("/spec/volumes").iter().any(|volume| volume["name"].as_str() == persistent);
-    persistent.filter(|_| is_first && !is_taken).unwrap_or(name)
+    match persistent {
+        Some(persistent) if is_first && !is_taken => persistent,
+        _ => name,
+    }
 }
 
 /// The metadata of a claim, and the name and the spec of the volume that it is bound to.
@@ -173,11 +180,13 @@ async fn find(
     used.check_owner(pod, &claim.meta).map_err(anyhow::Error::msg)?;
     let name = &claim.spec.volume_name;
     anyhow::ensure!(!name.is_empty(), "error processing PVC {key}: PVC is not bound");
+
     let volume: PersistentVolume =
         objects.get(&PERSISTENT_VOLUME, &Key::cluster(name)).await?.typed()?;
     let annotations = volume.metadata.annotations.unwrap_or_default();
     let is_held = annotations.contains_key(api::kinds::storage::HELD);
     anyhow::ensure!(!is_held, "PV {name} is being moved or restored");
+
     let spec = volume.spec.unwrap_or_default();
     let owner = spec.claim_ref.clone().and_then(|claim| claim.uid);
     anyhow::ensure!(owner.as_ref() == Some(&claim.meta.uid), "PV {name} is not bound to PVC {key}");
@@ -204,6 +213,7 @@ async fn built_in(
             let Some(present) = local_path::locate(data_dir, name, recorded) else {
                 return Ok(existing(recorded, is_block, true, Meter::FileSystem(recorded.into())));
             };
+
             let capacity = spec.capacity.and_then(|all| Quantity::parse(&all.get("storage")?.0));
             let capacity = capacity.unwrap_or_default().units().unsigned_abs();
             let data_dir = data_dir.to_owned();
@@ -221,11 +231,14 @@ fn is_block(spec: &PersistentVolumeSpec) -> bool {
     spec.volume_mode.as_deref() == Some("Block")
 }
 
+/// The source for a directory or a block device that must exist on the node.
 fn existing(path: &Path, is_block: bool, managed: bool, meter: Meter) -> Source {
     let path = path.to_string_lossy().into_owned();
     let kind = if is_block { BLOCK_DEVICE } else { "Directory" };
     let source = HostPathVolumeSource { path, type_: Some(kind.into()) };
-    let meter = Some(meter).filter(|meter| !is_block || matches!(meter, Meter::Driver(_)));
+    // Only a driver can measure a block device.
+    let is_measured = !is_block || matches!(meter, Meter::Driver(_));
+    let meter = if is_measured { Some(meter) } else { None };
     Source::Path { source, managed: managed && !is_block, meter }
 }
 
@@ -247,6 +260,7 @@ pub fn substitute(
             volume.nfs.get_or_insert_with(NFSVolumeSource::default);
             continue;
         };
+
         let began = Instant::now();
         let checked = host_path::check(source);
         // A driver's calls were timed where they were made.
@@ -254,6 +268,7 @@ pub fn substitute(
             metrics.operation(plugin, "volume_mount", began, checked.is_ok());
         }
         checked.map_err(failed)?;
+
         volume.host_path = Some(source.clone());
         if *managed && !crate::volume_mount::is_read_only(volume) {
             let done = directory(pod_dir, name);
@@ -293,13 +308,18 @@ pub fn report_mounted(
 /// Applies `fsGroup` once per pod, which `done` records, so that later mode changes by its
 /// containers are kept.
 fn apply_fs_group(spec: &PodSpec, path: &Path, done: &Path) -> io::Result<()> {
-    let Some(group) = fs_group(spec).filter(|_| !done.exists()) else { return Ok(()) };
+    let Some(group) = fs_group(spec) else { return Ok(()) };
+    if done.exists() {
+        return Ok(());
+    }
+
     let policy = spec
         .security_context
         .as_ref()
         .and_then(|context| context.fs_group_change_policy.as_deref());
     let root = path.metadata()?;
-    if policy != Some("OnRootMismatch") || root.gid() != group || root.mode() & 0o2770 != 0o2770 {
+    let root_matches = root.gid() == group && root.mode() & 0o2770 == 0o2770;
+    if policy != Some("OnRootMismatch") || !root_matches {
         ownership::set_group(&path.canonicalize()?, group, Access::ReadWrite)?;
     }
     std::fs::create_dir_all(done)

@@ -32,10 +32,11 @@ pub struct Entry {
 
 /// Where a volume really is.
 pub(crate) enum Origin {
+    /// A path of the node.
     Node(PathBuf),
-    /// In the pod's directory, under this name.
+    /// The volume of this name in the pod's directory.
     Pod(String),
-    /// Likewise, once it is mounted.
+    /// The NFS share of this name in the pod's directory, once it is mounted.
     Nfs(String),
 }
 
@@ -63,11 +64,13 @@ pub fn fill(
     std::fs::create_dir_all(folder.join("volumes")).map_err(disk(folder))?;
     // Secrets must stay out of reach of the node's other users.
     std::fs::set_permissions(folder, Permissions::from_mode(0o750)).map_err(disk(folder))?;
+
     // Canonical, as paths in mountinfo are.
     let pod_dir = pod_dir.canonicalize().map_err(disk(pod_dir))?;
     let mounts = mountinfo::of_thread().map_err(disk(folder))?;
     let mut mounted = Vec::from_iter(mounts.into_iter().map(|mount| mount.point));
     let mut outcome = Ok(());
+
     for Entry { plugin, name, origin } in entries {
         let point = of_plugin(folder, plugin).join(name);
         if !mounted.contains(&point) {
@@ -93,11 +96,13 @@ pub fn clear(folder: &Path) -> Result<(), VolumeError> {
         }
         let _ = std::fs::remove_dir(plugin);
     }
+
     let _ = std::fs::remove_dir(volumes);
     let _ = std::fs::remove_dir(folder);
     outcome
 }
 
+/// Mounts a volume a second time, at `point`. A volume that is not set up yet is skipped.
 fn mount(
     origin: &Origin,
     point: &Path,
@@ -117,10 +122,11 @@ fn mount(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         tree => tree?,
     };
+
     std::fs::create_dir_all(point)?;
     stage::attach(&tree, point)?;
     if matches!(origin, Origin::Node(_)) {
-        // Or its unmount would take along what the node mounts below the original.
+        // Otherwise its unmount would take along what the node mounts below the original.
         stage::change(point, MsFlags::MS_PRIVATE)?;
     }
     Ok(())
@@ -135,7 +141,7 @@ fn of_plugin(folder: &Path, plugin: &str) -> PathBuf {
     folder.join("volumes").join(plugin.replace('/', "~"))
 }
 
-/// By the listing alone, because `stat` hangs if a volume's server is gone.
+/// The subfolders of a folder, by its listing alone: `stat` hangs if a volume's server is gone.
 fn subfolders(folder: &Path) -> Vec<PathBuf> {
     let all = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let folders = all.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));

@@ -38,6 +38,7 @@ pub(crate) fn open(
     if wanted.of_node && wanted.propagation != Propagation::Private {
         check_propagation(volume, wanted.propagation)?;
     }
+
     if whole && !wanted.must_exist && !volume.exists() {
         // A `hostPath` without a `type`.
         std::fs::create_dir_all(volume).map_err(|error| {
@@ -47,12 +48,13 @@ pub(crate) fn open(
         let made = make_inside(volume, &wanted.sub_path);
         made.map_err(failed("create subPath directory", wanted, container))?;
     }
+
     let copy = open_inside(volume, &wanted.sub_path).and_then(|file| copy(&file, whole));
     copy.map_err(failed("prepare subPath", wanted, container))
 }
 
-/// The detailed error may reveal facts about the node, so it is logged and kept from the pod's
-/// owner.
+/// Converts an error for the pod's status. The details may reveal facts about the node, so they are
+/// only logged.
 fn failed(
     what: &'static str,
     wanted: &Staged,
@@ -100,14 +102,16 @@ pub fn unmount_below(directories: &[PathBuf]) -> io::Result<()> {
     if points.is_empty() {
         return Ok(());
     }
+
     // A point may have gone with the one above it; the check below decides.
     for point in &points {
-        // Or the unmount would take along the originals below a Bidirectional path.
+        // Otherwise the unmount would take along the originals below a Bidirectional path.
         if points.iter().any(|other| other != point && other.starts_with(point)) {
             let _ = change(point, MsFlags::MS_PRIVATE | MsFlags::MS_REC);
         }
         let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW);
     }
+
     match mounted()?.first() {
         Some(left) => Err(io::Error::other(format!("{} stays mounted", left.display()))),
         None => Ok(()),
@@ -149,6 +153,7 @@ pub(crate) fn share(volume: &Path) -> io::Result<()> {
     if own && propagation == PropagationType::Shared {
         return Ok(());
     }
+
     if !own {
         bind(volume)?;
     }
@@ -172,10 +177,11 @@ impl Stage {
             // Private first, or what lies below a Bidirectional path is unmounted on the node too.
             let private = change(&directory, MsFlags::MS_PRIVATE | MsFlags::MS_REC);
             match private.and_then(|()| umount2(&directory, MntFlags::MNT_DETACH)) {
-                // There was none.
+                // EINVAL: no earlier attempt has left a stage.
                 Ok(()) | Err(Errno::EINVAL) => {}
                 Err(error) => return Err(error.into()),
             }
+
             bind(&directory)?;
             Ok(change(&directory, MsFlags::MS_UNBINDABLE)?)
         };
@@ -200,6 +206,7 @@ impl Stage {
     }
 }
 
+/// Attaches a cloned mount at `target`, which is created as a directory or a file to match it.
 pub(crate) fn attach(tree: &OwnedFd, target: &Path) -> io::Result<()> {
     // The last attempt may have left a file or a directory. Neither call removes a mount, or
     // anything that is not empty.
@@ -210,6 +217,7 @@ pub(crate) fn attach(tree: &OwnedFd, target: &Path) -> io::Result<()> {
     } else {
         std::fs::write(target, "")?;
     }
+
     let point = nix::fcntl::open(target, nix::fcntl::OFlag::O_PATH, nix::sys::stat::Mode::empty())?;
     let flags = MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_EMPTY_PATH;
     let moved = create_syscall().move_mount(tree.as_fd(), None, point.as_fd(), None, flags);

@@ -25,15 +25,17 @@ pub(crate) fn anchors(
                 && selector.as_ref().is_some_and(|own| own.matches_map(&bundle.meta.labels))
         }
     });
+
     let mut distinct = BTreeSet::new();
     for bundle in selected {
         let blocks = x509::blocks(bundle.spec.trust_bundle.as_bytes())?;
         distinct.extend(blocks.iter().map(|block| x509::to_pem(CERTIFICATE, &block.contents)));
     }
+    if !distinct.is_empty() || source.optional == Some(true) {
+        return Ok(distinct.into_iter().collect());
+    }
+
     match &source.name {
-        _ if !distinct.is_empty() || source.optional == Some(true) => {
-            Ok(distinct.into_iter().collect())
-        }
         Some(name) => Err(format!(
             "while getting ClusterTrustBundle: clustertrustbundle.certificates.k8s.io {name:?} not found"
         )),

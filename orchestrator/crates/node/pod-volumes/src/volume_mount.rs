@@ -10,17 +10,17 @@ use pod_spec::budget::Budget;
 use pod_spec::env::ConfigError;
 use pod_spec::oci::Bind;
 
-/// For all subpaths of a container.
+/// The most bytes of all subpaths of a container together.
 pub(crate) const SUBPATH_BYTES_MAX: usize = 1 << 20;
 
 /// `mountPropagation`: the directions in which later mounts below a path propagate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Propagation {
-    /// Neither.
+    /// In neither direction.
     Private,
     /// From the outside into the container.
     HostToContainer,
-    /// Both.
+    /// In both directions.
     Bidirectional,
 }
 
@@ -37,7 +37,7 @@ impl Propagation {
 /// A resolved `volumeMount`.
 #[derive(Debug)]
 pub(crate) struct ResolvedMount {
-    /// The mount, as far as it is known.
+    /// The bind mount. Staging replaces its source.
     pub(crate) bind: Bind,
     /// Set if the volume cannot be bound directly, and has to be staged first.
     pub(crate) staged: Option<Staged>,
@@ -56,7 +56,8 @@ pub(crate) struct Staged {
     pub(crate) propagation: Propagation,
     /// The volume is a `hostPath`.
     pub(crate) of_node: bool,
-    /// It is a directory that must not be replaced by an empty one, as that of a claim.
+    /// A missing directory is an error, and is not created. A claim's data must never be replaced
+    /// by an empty directory.
     pub(crate) must_exist: bool,
 }
 
@@ -77,6 +78,7 @@ impl ResolvedMount {
                 mount.name, container.name
             ))
         })?;
+
         let sub_path = sub_path(mount, environment)?;
         let propagation = Propagation::of(mount);
         let source = match &volume.host_path {
@@ -90,6 +92,7 @@ impl ResolvedMount {
             recursive_read_only: recursive_read_only(mount)?,
             shared: propagation == Propagation::Bidirectional,
         };
+
         let of_node = volume.host_path.is_some();
         let kind = volume.host_path.as_ref().and_then(|path| path.type_.as_deref());
         let name = mount.name.clone();
@@ -101,8 +104,8 @@ impl ResolvedMount {
     }
 }
 
-/// Volumes that the kubelet writes are read-only whatever the mount says, and so are claims, CSI
-/// and NFS volumes with `readOnly`.
+/// Whether a volume is read-only whatever its mount says. Those that the kubelet writes are, and so
+/// are claims, CSI and NFS volumes with `readOnly`.
 pub(crate) fn is_read_only(volume: &Volume) -> bool {
     (volume.empty_dir.is_none() && volume.host_path.is_none() && volume.nfs.is_none())
         || volume.nfs.as_ref().is_some_and(|source| source.read_only == Some(true))
@@ -138,6 +141,7 @@ fn sub_path(mount: &VolumeMount, environment: &[(String, String)]) -> Result<Pat
         let names: Vec<String> = missing.into_iter().collect();
         return Err(ConfigError(format!("missing value for {}", names.join(", "))));
     }
+
     let path = PathBuf::from(&text);
     if path.is_absolute() {
         return Err(ConfigError(format!("error SubPath `{text}` must not be an absolute path")));

@@ -14,15 +14,15 @@ use tokio_util::sync::CancellationToken;
 
 use volume_files::{Error, ErrorKind, Result};
 
-/// Longer than any pause, and than the start of a container.
+/// The longest wait for a volume. It exceeds any pause, and the start of a container.
 const WAIT_MAX: Duration = Duration::from_secs(150);
 
 #[derive(Debug)]
 enum Use {
-    /// So many containers.
+    /// This many containers are starting with the volume.
     Starting(usize),
     Paused,
-    /// The token ends the sink.
+    /// A sink writes to the volume. Cancelling the token ends the sink.
     Filling(CancellationToken),
 }
 
@@ -38,7 +38,7 @@ pub struct Permit {
 }
 
 impl Gate {
-    /// For the start of a container of a pod with these volumes.
+    /// Reserves a pod's volumes for the start of one of its containers.
     pub(super) async fn start(&self, volumes: &[String]) -> Result<Permit> {
         self.enter(volumes, &|uses| {
             for volume in volumes {
@@ -59,16 +59,20 @@ impl Gate {
         .await
     }
 
+    /// Reserves a volume for a pause of its pods.
     pub(super) async fn pause(&self, volume: &str) -> Result<Permit> {
         self.enter(&[volume.to_owned()], &|uses| match uses.get(volume) {
             Some(Use::Filling(_)) => Err(being_filled(volume)),
             Some(Use::Starting(_) | Use::Paused) => Ok(false),
-            None => Ok(uses.insert(volume.to_owned(), Use::Paused).is_none()),
+            None => {
+                uses.insert(volume.to_owned(), Use::Paused);
+                Ok(true)
+            }
         })
         .await
     }
 
-    /// For a sink, which `end` ends.
+    /// Reserves a volume for a sink. A later sink of the same volume cancels `end`.
     pub(super) async fn fill(&self, volume: &str, end: &CancellationToken) -> Result<Permit> {
         self.enter(&[volume.to_owned()], &|uses| {
             Ok(match uses.get(volume) {
@@ -77,7 +81,10 @@ impl Gate {
                     false
                 }
                 Some(Use::Starting(_) | Use::Paused) => false,
-                None => uses.insert(volume.to_owned(), Use::Filling(end.clone())).is_none(),
+                None => {
+                    uses.insert(volume.to_owned(), Use::Filling(end.clone()));
+                    true
+                }
             })
         })
         .await
@@ -88,7 +95,8 @@ impl Gate {
         if is_filling { Err(being_filled(volume)) } else { Ok(()) }
     }
 
-    /// Waits until `try_enter` has recorded the use.
+    /// Waits until `try_enter` has recorded the use. It returns `Ok(false)` to be tried again when
+    /// another use ends.
     async fn enter(
         &self,
         volumes: &[String],
@@ -106,6 +114,7 @@ impl Gate {
             if entered? {
                 return Ok(Permit { uses: self.0.clone(), volumes: volumes.to_vec() });
             }
+
             if tokio::time::timeout_at(deadline, ended.changed()).await.is_err() {
                 let why = format!("volume {} stays busy", volumes.join(" or "));
                 return Err(Error::new(ErrorKind::Unavailable, why));

@@ -8,7 +8,7 @@ use volume_files::{Error, Result};
 
 /// A JSON array of the program and its arguments, or a line for `/bin/sh`.
 const COMMAND: &str = "volumes.orchestrator.local/hook-command";
-/// By default the first.
+/// The container in which the command runs; by default the pod's first.
 const CONTAINER: &str = "volumes.orchestrator.local/hook-container";
 const TIMEOUT: &str = "volumes.orchestrator.local/hook-timeout";
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
@@ -26,18 +26,20 @@ impl Hook {
         let Some(text) = pod.annotation(COMMAND) else { return Ok(None) };
         let command: Vec<String> = if is_array(text) {
             serde_json::from_str(text)
-                .map_err(|why| format!("{COMMAND} is no array of strings: {why}"))?
+                .map_err(|why| format!("{COMMAND} is not a JSON array of strings: {why}"))?
         } else {
             ["/bin/sh", "-c", text].map(str::to_owned).into()
         };
         if command.is_empty() {
             return Err(format!("{COMMAND} is empty"));
         }
+
         let containers = ["/spec/containers", "/spec/initContainers"].map(|list| pod.items(list));
         let mut names = containers.into_iter().flatten().filter_map(|it| it["name"].as_str());
         let wanted = pod.annotation(CONTAINER);
         let container = names.find(|name| wanted.is_none_or(|wanted| wanted == *name));
-        let container = container.ok_or_else(|| format!("{CONTAINER} names no container of it"))?;
+        let container = container.ok_or_else(|| format!("{CONTAINER} names no container of the pod"))?;
+
         let timeout = pod.annotation(TIMEOUT).map_or(Some(TIMEOUT_DEFAULT), base::duration::parse);
         let timeout = timeout.filter(|timeout| !timeout.is_zero() && *timeout <= TIMEOUT_MAX);
         let timeout =
@@ -68,11 +70,13 @@ pub(super) async fn run(pods: &dyn NodePods, pod: &Object) -> Result<()> {
     let Some(output) = pods.exec(&key, &hook.container, &hook.command, hook.timeout).await else {
         return Ok(());
     };
+
     let output = output.map_err(failed)?;
     if output.code == 0 {
         return Ok(());
     }
-    // It may hold data that must not appear in events.
+
+    // The output may hold data that must not appear in events.
     let text = String::from_utf8_lossy(&output.text);
     logging::warn!(pod = %key, output = %text, "the hook before a copy of a volume has failed");
     Err(failed(format!("it exited with {}; the node's log has its output", output.code)))

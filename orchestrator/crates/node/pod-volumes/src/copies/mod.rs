@@ -39,10 +39,10 @@ pub(crate) use self::pause::FrozenPods;
 pub use self::users::begin_start;
 use api::{Key, Object};
 
-/// Connections at once: the backups of three masters, with moves and snapshots beside them. Each may
-/// hold a listing in memory.
+/// The most connections at once: enough for the backups of three masters, with moves and snapshots
+/// beside them. Each may hold a listing in memory.
 const SESSIONS_MAX: usize = 64;
-/// Below the data directory: a file for each volume that was copied.
+/// The folder, below the data directory, with an index file for each volume that was copied.
 const INDEX_FOLDER: &str = "kubelet/volume-index";
 
 /// The node whose volumes are copied.
@@ -71,7 +71,7 @@ pub trait NodePods: Send + Sync {
     /// The uids of the pods that have neither succeeded nor failed.
     fn live_uids(&self) -> BTreeSet<String>;
 
-    /// Runs a command in a container; `None` if that does not run.
+    /// Runs a command in a container; `None` if the container is not running.
     async fn exec(
         &self,
         pod: &Key,
@@ -122,8 +122,9 @@ pub fn accept(
         (StatusCode::BAD_REQUEST, format!("this kubelet copies volumes by {}", remote::PROTOCOL))
     })?;
     let permit = Arc::clone(&copies.sessions).try_acquire_owned().map_err(|_| {
-        (StatusCode::TOO_MANY_REQUESTS, format!("it is busy with {SESSIONS_MAX} copies of volumes"))
+        (StatusCode::TOO_MANY_REQUESTS, format!("the node is busy with {SESSIONS_MAX} copies of volumes"))
     })?;
+
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response.headers_mut().extend(upgrade.headers());
@@ -138,7 +139,8 @@ pub fn accept(
 /// One connection of a master.
 struct Session {
     copies: Arc<VolumeCopies>,
-    /// A later sink of the same volume cancels it: its master may be gone without a trace.
+    /// Ends this session when a later sink opens the same volume: this session's master may have
+    /// vanished without closing the connection.
     superseded: CancellationToken,
 }
 
@@ -197,6 +199,7 @@ impl Directories for Session {
                 let why = format!("{name} is not overwritten while pod {} uses it", user.name());
                 return Err(Error::new(ErrorKind::InUse, why));
             }
+
             Ok(Destination {
                 path: local_path::make(data_dir, name, target.size).map_err(|why| at(name, why))?,
                 reserve: reserve(&copies)?,
@@ -210,10 +213,11 @@ impl Directories for Session {
     }
 }
 
+/// Converts an I/O error on the volume `name` to the error that the master gets.
 fn at(name: &str, error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::NotFound => {
-            Error::new(ErrorKind::NotFound, format!("it has no volume {name}"))
+            Error::new(ErrorKind::NotFound, format!("the node has no volume {name}"))
         }
         io::ErrorKind::InvalidInput => Error::invalid(error),
         _ => Error::from(error).context(name),
@@ -225,15 +229,17 @@ fn reserve(copies: &VolumeCopies) -> Result<Reserve> {
     let data_dir = &copies.config.data_dir;
     let storage = data_dir.join(controller_runtime::local_path::ROOT);
     let FreeSpace { bytes, inodes } = (copies.config.keep_free)(&Disk::of(&storage)?);
+
     let data_dir = data_dir.clone();
     let reclaim = move |bytes, inodes| local_path::make_room(&data_dir, bytes, inodes);
     Ok(Reserve { bytes, inodes, disk: Some(storage), reclaim: Some(Arc::new(reclaim)) })
 }
 
-/// The index of a volume that exists. Those of volumes that are gone are removed.
+/// The path of an existing volume's index. Also removes the indexes of volumes that are gone.
 fn index_file(data_dir: &Path, name: &str) -> Result<PathBuf> {
     let folder = data_dir.join(INDEX_FOLDER);
     std::fs::create_dir_all(&folder)?;
+
     for file in std::fs::read_dir(&folder)?.flatten() {
         let file_name = file.file_name().to_string_lossy().into_owned();
         let mut names = file_name.strip_suffix(".new").into_iter().chain([&*file_name]);

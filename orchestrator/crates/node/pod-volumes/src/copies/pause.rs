@@ -24,7 +24,7 @@ use super::pod_locks::{PodGuard, PodLocks};
 use super::{Config, VolumeCopies, hook, users};
 use node_host::{cgroup, shims};
 
-/// In the data directory.
+/// The folder, below the data directory, with the records of pauses.
 const RECORD_FOLDER: &str = "kubelet";
 /// Begins the name of each pause's record, which lists its cgroups, one a line.
 const RECORD_PREFIX: &str = "frozen-cgroups";
@@ -47,6 +47,8 @@ impl FrozenPods {
                 () = self.0.wait_until(uid, true) => {}
                 result = &mut probing => return result,
             }
+
+            // A pause has begun. Let the probe finish, and discard its result.
             probing.await;
         }
     }
@@ -56,7 +58,7 @@ impl FrozenPods {
 pub(super) struct Pods {
     copies: Arc<VolumeCopies>,
     volume: String,
-    /// On the pods whose hooks have run for this copy.
+    /// The lock on the pods whose hooks have run for this copy.
     hook_guard: Mutex<Option<PodGuard>>,
 }
 
@@ -112,8 +114,10 @@ impl Writers for Pods {
     }
 }
 
+/// The frozen pods of one volume. Dropping it thaws them.
 struct Pause {
     cgroups: Vec<String>,
+    /// When the freezing began; `None` if there was no pod to freeze.
     since: Option<Instant>,
     record: PathBuf,
     watchdog: Option<ThawWatchdog>,
@@ -123,10 +127,13 @@ struct Pause {
 }
 
 impl Pause {
+    /// Freezes the cgroups, and waits for at most `bound` until all their processes have stopped.
     async fn freeze(&mut self, config: &Config, bound: Duration) -> Result<()> {
+        // The record and the watchdog come first, so that no crash leaves a pod frozen.
         base::file::write_unsynced(&self.record, self.cgroups.join("\n").as_bytes(), 0o600)?;
         let watchdog = ThawWatchdog::spawn(&config.program, &self.cgroups, bound + WATCHDOG_DELAY)?;
         let watchdog = self.watchdog.insert(watchdog);
+
         // systemd kills what is in the kubelet's cgroup together with it.
         let beside_shims = shims::cgroup(&config.cgroup_root);
         let pid = watchdog.pid();
@@ -135,11 +142,16 @@ impl Pause {
             logging::warn!(%error, "the watchdog of a pause stays in the kubelet's cgroup");
         }
         watchdog.arm().await?;
+
         let since = *self.since.insert(Instant::now());
         for cgroup in &self.cgroups {
-            freezer::freeze(cgroup)
-                .or_else(|error| has_ended(cgroup).then_some(()).ok_or(error))?;
+            if let Err(error) = freezer::freeze(cgroup)
+                && !has_ended(cgroup)
+            {
+                return Err(error.into());
+            }
         }
+
         while !self.is_intact() {
             if since.elapsed() >= bound {
                 let why = "a process does not stop, and may be waiting for a disk";
@@ -191,7 +203,7 @@ pub(super) fn thaw_recorded(data_dir: &Path) {
     }
 }
 
-/// The record stays if a cgroup cannot be thawed.
+/// Thaws the cgroups and removes their record. The record stays if one cannot be thawed.
 fn thaw<'a>(cgroups: impl Iterator<Item = &'a str>, record: &Path) {
     match cgroups.map(freezer::thaw).fold(Ok(()), Result::and) {
         Ok(()) => drop(std::fs::remove_file(record)),

@@ -24,6 +24,7 @@ impl PodLocks {
             }
             is_free
         };
+
         let mut changes = self.0.subscribe();
         while !self.0.send_if_modified(try_lock) {
             // The sender is `self`, so this cannot fail.

@@ -20,7 +20,7 @@ use volume_files::{
 pub(super) struct Destination {
     pub(super) data_dir: PathBuf,
     pub(super) target: Target,
-    /// The folder with its files.
+    /// The folder with the volume's files.
     pub(super) path: PathBuf,
     pub(super) reserve: Reserve,
     pub(super) index_file: PathBuf,
@@ -33,9 +33,10 @@ impl Destination {
         Ok(sink.with_index(self.index_file.clone()).holding(Arc::clone(self)))
     }
 
-    /// Returns whether it has more room now.
+    /// Enlarges the volume if it is a full image. Returns whether it has more room now.
     async fn enlarge_if_full(self: &Arc<Self>) -> Result<bool> {
-        let (this, Some(size)) = (Arc::clone(self), self.target.size) else { return Ok(false) };
+        let Some(size) = self.target.size else { return Ok(false) };
+        let this = Arc::clone(self);
         run_blocking(move || {
             let name = &this.target.directory;
             local_path::enlarge_if_full(&this.data_dir, name, size).map_err(|error| at(name, error))
@@ -46,9 +47,9 @@ impl Destination {
 
 pub(super) struct VolumeSink {
     destination: Arc<Destination>,
-    /// `None` after a failure.
+    /// The sink that writes the files; `None` after a failure.
     directory: Option<DirectorySink>,
-    /// That of the current round.
+    /// The listing of the current round, kept to begin that round again.
     listing: Option<Arc<Listing>>,
 }
 
@@ -72,6 +73,7 @@ impl VolumeSink {
             if error.kind != ErrorKind::NoSpace || !self.destination.enlarge_if_full().await? {
                 return Err(error);
             }
+
             let directory = self.directory.insert(self.destination.open().await?);
             match directory.begin(Arc::clone(&listing)).await {
                 Ok(missing) => return Ok(missing),

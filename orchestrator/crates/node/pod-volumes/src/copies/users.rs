@@ -22,17 +22,17 @@ use node_host::cgroup;
 use pod_spec::oci::Qos;
 use tasks::run_blocking;
 
-/// In a pod's directory.
+/// The folder, in a pod's directory, with an empty file for each local volume that the pod uses.
 const RECORD_FOLDER: &str = "local-volumes";
-/// In the data directory: a volume's files are at or below `FOLDER/NAME`.
+/// The folders of volumes in the data directory: a volume's files are at or below `FOLDER/NAME`.
 const VOLUME_FOLDERS: [&str; 2] = [ROOT, crate::local_path::MOUNTS];
 
 /// A pod that uses a volume.
 pub(super) struct User {
     pub(super) uid: String,
-    /// Unless another pod has taken its name, or this kubelet has not adopted it yet.
+    /// The Pod; `None` if another pod has taken its name, or this kubelet has not adopted it yet.
     pub(super) object: Option<Arc<Object>>,
-    /// Its cgroup, if that has processes.
+    /// The pod's cgroup, if that has processes.
     pub(super) cgroup: Option<String>,
 }
 
@@ -54,8 +54,10 @@ pub async fn begin_start(
     if volumes.is_empty() {
         return Ok(None);
     }
+
     let failed = |message| VolumeError::SetUp { volume: volumes.join(", "), message };
     let permit = copies.gate.start(&volumes).await.map_err(|why| failed(why.message))?;
+
     let folder = pod_dir.join(RECORD_FOLDER);
     let names = volumes.clone();
     let record = move || {
@@ -66,6 +68,7 @@ pub async fn begin_start(
     Ok(Some(permit))
 }
 
+/// The names of the local volumes to which the `hostPath` volumes of `spec` lead, each once.
 fn volumes_in(spec: &PodSpec, data_dir: &Path) -> Vec<String> {
     let paths = spec.volumes.iter().flatten().filter_map(|volume| volume.host_path.as_ref());
     let names = paths.filter_map(|source| {
@@ -76,16 +79,19 @@ fn volumes_in(spec: &PodSpec, data_dir: &Path) -> Vec<String> {
     Vec::from_iter(BTreeSet::from_iter(names))
 }
 
-/// The users of a volume that exists. It blocks.
+/// The pods that use an existing volume. This call blocks.
 pub(super) fn of(copies: &VolumeCopies, volume: &str) -> io::Result<Vec<User>> {
     let pods = copies.pods.list();
     let live = copies.pods.live_uids();
+
     let mut users = Vec::new();
     for dir in std::fs::read_dir(copies.config.data_dir.join("pods"))? {
         let dir = dir?;
         let records = dir.path().join(RECORD_FOLDER);
         let is_recorded = records.join(volume).exists();
         let uid = dir.file_name().to_string_lossy().into_owned();
+
+        // The Pod may be gone, and its QoS class with it, so try each class.
         let mut cgroups = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort]
             .into_iter()
             .map(|qos| cgroup::of_pod(&copies.config.cgroup_root, qos, &uid));
@@ -93,6 +99,7 @@ pub(super) fn of(copies: &VolumeCopies, volume: &str) -> io::Result<Vec<User>> {
             let processes = cgroup::processes(cgroup);
             !processes.is_empty() && (is_recorded || any_mounts(&processes, volume))
         });
+
         let object = pods.iter().find(|pod| pod.uid() == uid).cloned();
         // A worker may be starting its first container without having published the pod.
         let may_start = is_recorded && (live.contains(&uid) || object.is_none());
@@ -103,6 +110,7 @@ pub(super) fn of(copies: &VolumeCopies, volume: &str) -> io::Result<Vec<User>> {
     Ok(users)
 }
 
+/// Whether any of the processes has mounted the volume. Each mount namespace is read once.
 fn any_mounts(processes: &BTreeSet<i32>, volume: &str) -> bool {
     let mut namespaces = BTreeSet::new();
     processes.iter().any(|pid| {
@@ -112,7 +120,7 @@ fn any_mounts(processes: &BTreeSet<i32>, volume: &str) -> bool {
     })
 }
 
-/// Whether a table of mounts has one of the volume, or of a part of it. A node agent that sees the
+/// Whether a mount table has a mount of the volume, or of a part of it. A node agent that sees the
 /// folders of all pods does not count.
 fn has_mount(table: &[Mount], volume: &str) -> bool {
     let in_pod_folder = LOCAL.replace('/', "~");

@@ -43,7 +43,7 @@ const FOLDERS_WAIT: Duration = Duration::from_secs(10);
 const SCAN_EVERY: Duration = Duration::from_secs(1);
 /// While a volume waits to be attached, a CSIDriver may appear that says it need not be.
 const RECHECK: Duration = Duration::from_secs(10);
-/// For drivers with `requiresRepublish`.
+/// How often the volumes of a driver with `requiresRepublish` are published again.
 const REPUBLISH_EVERY: Duration = Duration::from_secs(60);
 
 /// One pod's request to mount a volume.
@@ -68,22 +68,24 @@ pub(crate) struct Published {
     pub(crate) path: PathBuf,
     /// The kubelet, not the driver, applies `fsGroup`.
     pub(crate) chown: bool,
-    again: Option<Instant>,
+    /// When the volume must be published again.
+    republish_at: Option<Instant>,
 }
 
 /// The use of a volume by a pod.
 #[derive(Clone, Default)]
 struct Usage {
-    /// `None` while the usage is known only from an earlier kubelet's record.
+    /// The pod's request; `None` while the usage is known only from an earlier kubelet's record.
     mount: Option<Arc<Mount>>,
     outcome: Option<Result<Published, String>>,
+    /// The pod has finished, so the volume is to be unpublished.
     released: bool,
 }
 
 #[derive(Default)]
 struct State {
     sockets: registration::Sockets,
-    /// By the socket of the registrar.
+    /// The registered drivers, by the socket of their registrar.
     drivers: BTreeMap<PathBuf, registration::Driver>,
     volumes: BTreeMap<CsiVolume, BTreeMap<User, Usage>>,
     watches: watches::Watches,
@@ -92,8 +94,11 @@ struct State {
 /// A key of the controller's queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Item {
+    /// Look for registrars' sockets that came or went.
     Scan,
+    /// Register or deregister the plugin of this socket.
     Socket(PathBuf),
+    /// Publish, expand or unpublish this volume, as its pods need it.
     Volume(CsiVolume),
     /// The Node was created anew, and has lost what the drivers and volumes had written there.
     NewNode,
@@ -106,11 +111,13 @@ pub struct Csi {
     token_keys: SigningKeys,
     state: Mutex<State>,
     work: WorkQueue<Item>,
+    /// Set once a pod involves a driver, which starts the controller.
     needed: SetOnce<()>,
     /// Whether a pod has mounted the folders of pods, since this kubelet started.
     pub folders_wanted: watch::Sender<bool>,
     /// Keeps the filling of those folders apart from the start of a container that mounts them.
-    /// Its copy is detached for a moment, and Linux propagates no mount into a detached tree.
+    /// The container's clone of the mount is detached for a moment, and Linux propagates no mount
+    /// into a detached tree.
     folders: RwLock<()>,
     changes: watch::Sender<()>,
     metrics: VolumeMetrics,
@@ -150,11 +157,13 @@ impl Csi {
         self.needed.wait().await;
     }
 
+    /// Runs the controller from the time a pod needs it, until `stop`.
     #[tasks::boxed]
     pub async fn run(&self, context: Context, stop: CancellationToken) {
         if stop.run_until_cancelled(self.needed.wait()).await.is_none() {
             return;
         }
+
         let work = self.work.clone();
         let key = Key::cluster(&self.node);
         context.caches.named::<Node>(&key).subscribe(move |change| {
@@ -165,6 +174,7 @@ impl Csi {
                 work.add(Item::NewNode);
             }
         });
+
         // The garbage collector may delete the CSINode of an earlier Node at any moment.
         let mut csi_node = context.backend().reflector(&CSI_NODE, Scope::Named(key));
         let restore_csi_node = async {
@@ -172,11 +182,13 @@ impl Csi {
                 let Ok(update) = csi_node.next(|record| record.value.is_some()).await else {
                     continue;
                 };
-                if update.items.last().map_or(update.is_list, |exists| !exists) {
+                let is_missing = update.items.last().map_or(update.is_list, |exists| !exists);
+                if is_missing {
                     self.register_again();
                 }
             }
         };
+
         let api = context.api(Self::NAME);
         tokio::select! {
             () = controller::run(self, &self.work, &api, stop) => {}
@@ -196,7 +208,7 @@ impl Csi {
     fn publish_again(&self) {
         for (volume, users) in &mut self.state.lock().volumes {
             let published = users.values_mut().filter_map(|usage| usage.outcome.as_mut());
-            published.flatten().for_each(|published| published.again = Some(Instant::now()));
+            published.flatten().for_each(|published| published.republish_at = Some(Instant::now()));
             self.work.add(Item::Volume(volume.clone()));
         }
     }
@@ -210,19 +222,23 @@ impl Csi {
             self.root.prepare()?;
             let _ = self.needed.set(());
         }
+
         if spec.volumes.iter().flatten().any(|volume| self.root.shows_pods(volume)) {
             self.folders_wanted.send_if_modified(|wanted| !std::mem::replace(wanted, true));
         }
         Ok(())
     }
 
-    /// To be held while a container starts, in case its pod mounts the folders of pods.
+    /// The lock to hold while a container starts; `None` if its pod does not mount the folders of
+    /// pods, or after a timeout.
     pub async fn lock_to_start(&self, spec: &PodSpec) -> Option<RwLockWriteGuard<'_, ()>> {
-        spec.volumes.iter().flatten().find(|volume| self.root.shows_pods(volume))?;
+        if !spec.volumes.iter().flatten().any(|volume| self.root.shows_pods(volume)) {
+            return None;
+        }
         tokio::time::timeout(FOLDERS_WAIT, self.folders.write()).await.ok()
     }
 
-    /// To be held while a pod's folder is filled.
+    /// The lock to hold while a pod's folder is filled; `None` after a timeout.
     pub async fn lock_to_fill(&self) -> Option<RwLockReadGuard<'_, ()>> {
         tokio::time::timeout(FOLDERS_WAIT, self.folders.read()).await.ok()
     }
@@ -241,6 +257,7 @@ impl Csi {
         let [former, user] = [name, folder].map(|at| (mount.pod.uid().to_owned(), at.to_owned()));
         // Earlier versions published every volume under its name in the pod.
         let user = if users.contains_key(&former) { former } else { user };
+
         let usage = users.entry(user).or_default();
         if usage.mount.replace(Arc::new(mount)).is_none() {
             self.work.add(Item::Volume(volume));
@@ -269,11 +286,12 @@ impl Csi {
         self.changes.subscribe()
     }
 
-    /// One pod's failure does not hold up the others.
+    /// Reconciles a volume for each of its pods. One pod's failure does not hold up the others.
     async fn sync(&self, volume: &CsiVolume, api: &Api) -> anyhow::Result<Next> {
         let Some(users) = self.state.lock().volumes.get(volume).cloned() else {
             return Ok(Next::Await);
         };
+
         let operation = Operation { csi: self, api, volume };
         let mut next = Next::Await;
         let mut failure = None;
@@ -284,6 +302,8 @@ impl Csi {
                 Err(error) => failure = Some(error),
             }
         }
+
+        // Unstage a volume whose last pod is gone. A new pod may request it during that call.
         let unused = |state: &State| state.volumes.get(volume).is_some_and(BTreeMap::is_empty);
         if unused(&self.state.lock()) {
             self.state.lock().watches.end(volume);
@@ -296,6 +316,7 @@ impl Csi {
         failure.map_or(Ok(next), Err)
     }
 
+    /// Publishes and expands a volume for one pod, or unpublishes it once the pod has released it.
     async fn sync_user(
         &self,
         operation: &Operation<'_>,
@@ -311,6 +332,7 @@ impl Csi {
                 .and_then(|users| users.remove(user));
             return Ok(Next::Await);
         }
+
         let Some(mount) = &usage.mount else { return Ok(Next::Await) };
         let set_outcome = |outcome| {
             let mut state = self.state.lock();
@@ -320,21 +342,23 @@ impl Csi {
                 usage.outcome = Some(outcome);
             }
         };
+
         let published = match &usage.outcome {
-            Some(Ok(done)) if done.again.is_none_or(|at| Instant::now() < at) => done.clone(),
+            Some(Ok(done)) if done.republish_at.is_none_or(|at| Instant::now() < at) => done.clone(),
             // A failed republish leaves the volume mounted.
             Some(Ok(_)) => Box::pin(operation.publish(user, mount)).await?,
             _ => Box::pin(operation.publish(user, mount))
                 .await
                 .inspect_err(|why| set_outcome(Err(format!("{why:#}"))))?,
         };
-        let again = published.again;
+        let republish_at = published.republish_at;
+
         // Expand before the pod starts: it may need the space.
         let expanded = Box::pin(operation.expand(user, mount)).await;
         set_outcome(Ok(published));
         self.changes.send_replace(());
         expanded?;
-        Ok(again.map_or(Next::Await, |at| Next::After(at - Instant::now())))
+        Ok(republish_at.map_or(Next::Await, |at| Next::After(at - Instant::now())))
     }
 }
 

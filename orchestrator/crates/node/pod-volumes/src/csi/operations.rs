@@ -30,6 +30,7 @@ const RESIZE_STATUS: &str = "/status/allocatedResourceStatuses/storage";
 #[error("waiting for VolumeAttachment {0}")]
 pub(super) struct Unattached(Key);
 
+/// The context of the calls for one volume.
 pub(super) struct Operation<'a> {
     pub(super) csi: &'a Csi,
     pub(super) api: &'a Api,
@@ -37,6 +38,7 @@ pub(super) struct Operation<'a> {
 }
 
 impl Operation<'_> {
+    /// Makes the volume ready for a pod, and records how long that took.
     pub(super) async fn publish(&self, user: &User, mount: &Mount) -> anyhow::Result<Published> {
         let began = Instant::now();
         let outcome = self.stage_and_publish(user, mount).await;
@@ -63,6 +65,7 @@ impl Operation<'_> {
             volume_context: strings(&source["volumeAttributes"]),
             ..Default::default()
         };
+
         if mount.persistent.is_some() {
             Box::pin(self.stage(
                 &driver,
@@ -72,6 +75,7 @@ impl Operation<'_> {
             ))
             .await?;
         }
+
         if driver_spec["podInfoOnMount"] == true {
             request.volume_context.extend(pod_info(mount));
         }
@@ -85,7 +89,10 @@ impl Operation<'_> {
             target_map
                 .insert("csi.storage.k8s.io/serviceAccount.tokens".into(), tokens.to_string());
         }
+
         self.mount_at(&target(user), driver.call("NodePublishVolume", request)).await?;
+
+        // The default policy, `ReadWriteOnceWithFSType`, is the last case below.
         let modes = texts(list(&mount.spec["accessModes"]));
         let exclusive =
             modes.is_empty() || modes.iter().any(|mode| mode.starts_with("ReadWriteOnce"));
@@ -95,9 +102,12 @@ impl Operation<'_> {
             "File" => true,
             _ => exclusive && !text(source, "fsType").is_empty(),
         };
-        let again =
-            (driver_spec["requiresRepublish"] == true).then(|| Instant::now() + REPUBLISH_EVERY);
-        Ok(Published { path: self.csi.root.0.join(target(user)), chown, again })
+        let republish_at = if driver_spec["requiresRepublish"] == true {
+            Some(Instant::now() + REPUBLISH_EVERY)
+        } else {
+            None
+        };
+        Ok(Published { path: self.csi.root.0.join(target(user)), chown, republish_at })
     }
 
     /// Records a mount point, then makes the call that mounts it. After a final error the record is
@@ -120,12 +130,13 @@ impl Operation<'_> {
     /// The spec of the CSIDriver, which must allow this sort of volume; null without one.
     async fn driver_spec(&self, mount: &Mount) -> anyhow::Result<Value> {
         let name = &self.volume.driver;
-        let mode = mount.persistent.as_ref().map_or("Ephemeral", |_| "Persistent");
+        let mode = if mount.persistent.is_some() { "Persistent" } else { "Ephemeral" };
         let refusal = format!("volume mode {mode:?} not supported by driver {name}");
         let Some(driver) = self.api.get(&CSI_DRIVER, &Key::cluster(name)).await? else {
             ensure!(mount.persistent.is_some(), "{refusal} (no CSIDriver object)");
             return Ok(Value::Null);
         };
+
         let modes = texts(driver.items("/spec/volumeLifecycleModes"));
         ensure!(
             modes.iter().any(|supported| supported == mode),
@@ -146,6 +157,7 @@ impl Operation<'_> {
         let root = &self.csi.root;
         let point = staging(self.volume);
         root.record(&point, self.volume).await?;
+
         if attach {
             // Mark it in use first, so that it is not detached after it was seen attached.
             let node = self.mark_in_use(true).await?;
@@ -157,6 +169,7 @@ impl Operation<'_> {
                 "volume is not yet attached according to node status"
             );
         }
+
         if !driver.can(rpc::STAGE_UNSTAGE_VOLUME) {
             return Ok(());
         }
@@ -169,7 +182,8 @@ impl Operation<'_> {
             secrets: self.secrets(mount, "nodeStageSecretRef").await?,
             volume_context: publish.volume_context.clone(),
         };
-        // The directory says that the volume may be staged.
+
+        // While this directory exists the volume may be staged, and must be unstaged.
         let directory = root.0.join(point);
         let first = std::fs::create_dir(&directory).is_ok();
         let staged = driver.call("NodeStageVolume", request).await;
@@ -193,6 +207,7 @@ impl Operation<'_> {
         }
     }
 
+    /// Adds the volume to the Node's `status.volumesInUse`, or removes it. Returns the Node.
     async fn mark_in_use(&self, used: bool) -> anyhow::Result<Object> {
         let mark = |node: &mut Object| {
             node.set_item("/status/volumesInUse", &self.volume.unique_name().into(), used);
@@ -223,6 +238,7 @@ impl Operation<'_> {
         Ok(())
     }
 
+    /// Calls `NodeUnpublishVolume` or `NodeUnstageVolume`, and times the call as `operation`.
     async fn undo(&self, method: &str, operation: &'static str, point: &str) -> anyhow::Result<()> {
         let request = rpc::VolumePathRequest {
             volume_id: self.volume.volume_handle.clone(),
@@ -237,20 +253,23 @@ impl Operation<'_> {
 
     /// Grows the file system, if the driver's resizer has grown the volume and left that to the node.
     pub(super) async fn expand(&self, user: &User, mount: &Mount) -> anyhow::Result<()> {
-        let Some(name) = mount.persistent.as_ref().filter(|_| !mount.read_only) else {
+        let Some(name) = &mount.persistent else { return Ok(()) };
+        if mount.read_only {
             return Ok(());
-        };
+        }
+
         let reference = &mount.spec["claimRef"];
         let key = Key::namespaced(text(reference, "namespace"), text(reference, "name"));
         self.watch(&CLAIM, &key);
         let claim = self.get(&CLAIM, &key).await?;
-        let waits = claim.text(RESIZE_STATUS).map_or_else(
-            || claim.condition("FileSystemResizePending").is_some(),
-            |status| status == "NodeResizePending",
-        );
-        if !waits {
+        let is_pending = match claim.text(RESIZE_STATUS) {
+            Some(status) => status == "NodeResizePending",
+            None => claim.condition("FileSystemResizePending").is_some(),
+        };
+        if !is_pending {
             return Ok(());
         }
+
         let volume = self.get(&PERSISTENT_VOLUME, &Key::cluster(name)).await?;
         let size = &volume.as_value()["spec"]["capacity"]["storage"];
         let about = ObjectRef { kind: CLAIM.clone(), key, uid: claim.uid().into(), revision: 0 };
@@ -259,6 +278,8 @@ impl Operation<'_> {
                 format!("MountVolume.NodeExpandVolume failed for volume {name:?} : {why:#}");
             self.api.report(&about, Severity::Warning, "FileSystemResizeFailed", message);
         })?;
+
+        // Mark the resize as finished, unless the claim's status has changed meanwhile.
         let finish = |stored: &mut Object| {
             if stored.get("/status") != claim.get("/status") {
                 return Err(Status::modified(&CLAIM, claim.name()));
@@ -283,20 +304,26 @@ impl Operation<'_> {
     async fn grow(&self, user: &User, mount: &Mount, size: &Value) -> anyhow::Result<()> {
         let driver = self.csi.driver(&self.volume.driver)?;
         ensure!(driver.can(rpc::EXPAND_VOLUME), "the driver does not support node expansion");
-        let staged =
-            driver.can(rpc::STAGE_UNSTAGE_VOLUME).then(|| for_driver(&staging(self.volume)));
+
+        let staging_target_path = if driver.can(rpc::STAGE_UNSTAGE_VOLUME) {
+            for_driver(&staging(self.volume))
+        } else {
+            String::new()
+        };
         let request = rpc::NodeExpandVolumeRequest {
             volume_id: self.volume.volume_handle.clone(),
             volume_path: for_driver(&target(user)),
             capacity_range: Quantity::from_json(size)
                 .map(|size| rpc::CapacityRange { required_bytes: size.units() }),
-            staging_target_path: staged.unwrap_or_default(),
+            staging_target_path,
             volume_capability: Some(capability(&driver, mount)),
             secrets: self.secrets(mount, "nodeExpandSecretRef").await?,
         };
         driver.call("NodeExpandVolume", request).await
     }
 
+    /// The data of the Secret that the volume names in `field`. An inline volume can only name a
+    /// Secret of its pod's namespace.
     async fn secrets(&self, mount: &Mount, field: &str) -> anyhow::Result<Strings> {
         let Some(reference) = mount.spec["csi"].get(field) else { return Ok(Strings::new()) };
         let namespace = match mount.persistent {
@@ -323,6 +350,7 @@ impl Operation<'_> {
             name: pod.name().into(),
             uid: pod.uid().into(),
         };
+
         let mut tokens = json!({});
         for one in wanted {
             let audience = text(one, "audience");
@@ -355,10 +383,12 @@ fn capability(driver: &Driver, mount: &Mount) -> rpc::VolumeCapability {
     if mount.is_block() {
         return rpc::VolumeCapability { block: Some(()), mount: None, access_mode };
     }
-    let group = mount
-        .pod
-        .int("/spec/securityContext/fsGroup")
-        .filter(|_| driver.can(rpc::VOLUME_MOUNT_GROUP));
+
+    let group = if driver.can(rpc::VOLUME_MOUNT_GROUP) {
+        mount.pod.int("/spec/securityContext/fsGroup")
+    } else {
+        None
+    };
     let mount = rpc::MountVolume {
         fs_type: text(&mount.spec["csi"], "fsType").to_owned(),
         mount_flags: texts(list(&mount.spec["mountOptions"])),
@@ -367,6 +397,7 @@ fn capability(driver: &Driver, mount: &Mount) -> rpc::VolumeCapability {
     rpc::VolumeCapability { block: None, mount: Some(mount), access_mode }
 }
 
+/// The volume context that a driver with `podInfoOnMount` gets.
 fn pod_info(Mount { pod, persistent, .. }: &Mount) -> [(String, String); 5] {
     let facts = [
         ("pod.name", pod.name()),

@@ -60,16 +60,19 @@ impl Csi {
             Some((path, (file.ino(), file.mtime(), file.mtime_nsec())))
         };
         let new: Sockets = self.root.sockets().filter_map(identify).collect();
+
         let old = std::mem::replace(&mut self.state.lock().sockets, new.clone());
         for path in old.keys().chain(new.keys()).filter(|path| old.get(*path) != new.get(*path)) {
             self.work.add(Item::Socket(path.clone()));
         }
     }
 
+    /// Registers the plugin behind a registrar's socket, or deregisters it if the socket is gone.
     pub(super) async fn register(&self, socket: &Path, api: &Api) -> anyhow::Result<()> {
         if !socket.exists() {
             return self.deregister(socket, api).await;
         }
+
         let info: PluginInfo =
             rpc::call(socket, "/pluginregistration.Registration/GetInfo", ()).await?;
         let endpoint = if info.endpoint.is_empty() {
@@ -81,10 +84,14 @@ impl Csi {
             let registered = self.devices.register(&info.name, &info.supported_versions, endpoint);
             return notify(socket, registered.err()).await;
         }
+
         let driver = Box::pin(self.install(endpoint, info, api)).await;
         let error = driver.as_ref().err().map(|why| format!("{why:#}"));
         let notified = notify(socket, error).await;
-        let (driver, mut state) = (driver?, self.state.lock());
+        let driver = driver?;
+
+        // Replace an earlier registration of the driver, and retry its volumes.
+        let mut state = self.state.lock();
         state.drivers.retain(|_, old| old.name != driver.name);
         for volume in state.volumes.keys().filter(|volume| volume.driver == driver.name) {
             self.work.add(Item::Volume(volume.clone()));
@@ -100,6 +107,7 @@ impl Csi {
         Ok(())
     }
 
+    /// Asks a CSI driver for its capabilities and node info, and publishes the node info.
     async fn install(
         &self,
         endpoint: PathBuf,
@@ -108,15 +116,17 @@ impl Csi {
     ) -> anyhow::Result<Driver> {
         let PluginInfo { kind, name, supported_versions, .. } = info;
         ensure!(kind == "CSIPlugin", "no handler registered for plugin type: {kind}");
-        let current = supported_versions
+        let supports_v1 = supported_versions
             .iter()
             .any(|version| version.trim_start_matches('v').starts_with("1."));
-        ensure!(current, "CSI driver {name} supports no version 1.x: {supported_versions:?}");
+        ensure!(supports_v1, "CSI driver {name} supports no version 1.x: {supported_versions:?}");
+
         let mut driver = Driver { name, endpoint, capabilities: Vec::new() };
         let can: NodeGetCapabilitiesResponse = driver.call("NodeGetCapabilities", ()).await?;
         driver.capabilities.extend(
             can.capabilities.into_iter().filter_map(|capability| Some(capability.rpc?.value)),
         );
+
         let node: NodeGetInfoResponse = driver.call("NodeGetInfo", ()).await?;
         let topology = node.accessible_topology.unwrap_or_default().segments;
         let keys: Vec<&String> = topology.keys().collect();
@@ -145,6 +155,7 @@ impl Csi {
             label(node, topology)
         };
         let node = api.modify(&NODE, &key, Subresource::Main, mark).await?;
+
         let owners =
             json!([{"apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node.uid()}]);
         if api.get(&CSI_NODE, &key).await?.is_none() {
@@ -153,6 +164,7 @@ impl Csi {
             new.set("/spec/drivers", json!([]));
             api.create(&CSI_NODE, new.into_value()).await?;
         }
+
         // Entries are immutable: a changed one is first removed, in a separate write.
         for add in [None, entry] {
             let list = |object: &mut Object| {
@@ -170,12 +182,14 @@ impl Csi {
     }
 }
 
+/// Tells a registrar whether its plugin was registered.
 async fn notify(socket: &Path, error: Option<String>) -> anyhow::Result<()> {
     let status =
         RegistrationStatus { plugin_registered: error.is_none(), error: error.unwrap_or_default() };
     rpc::call(socket, "/pluginregistration.Registration/NotifyRegistrationStatus", status).await
 }
 
+/// Gives the Node a driver's topology labels. A label that has another value is an error.
 fn label(node: &mut Object, topology: &Strings) -> Result<(), Status> {
     for (key, value) in topology {
         if let Some(old) = node.label(key).filter(|old| old != value) {

@@ -35,14 +35,17 @@ pub(super) type User = (String, String);
 /// The directory `DATA_DIR/csi`. Mount points are relative to it.
 pub struct Root(pub(super) PathBuf);
 
+/// The mount point at which a volume is staged, once for the node.
 pub(super) fn staging(volume: &CsiVolume) -> String {
     format!("{}/globalmount", volume.directory())
 }
 
+/// The mount point at which a volume is published for a pod.
 pub(super) fn target((uid, name): &User) -> String {
     format!("pods/{uid}/{OF_POD}/{name}/mount")
 }
 
+/// The path of a mount point as drivers see it.
 pub(super) fn for_driver(point: &str) -> String {
     format!("{KUBELET_DIR}/{point}")
 }
@@ -57,6 +60,7 @@ impl Root {
         paths::on_node(&self.0, path)
     }
 
+    /// Points the pod's `hostPath` volumes below `/var/lib/kubelet` at this directory.
     pub fn redirect(&self, spec: &mut PodSpec) {
         for source in
             spec.volumes.iter_mut().flatten().filter_map(|volume| volume.host_path.as_mut())
@@ -99,8 +103,8 @@ impl Root {
         Ok(beside.collect::<io::Result<Vec<_>>>()?.iter().any(|entry| entry.path() == path))
     }
 
-    /// Makes the folders that every kubelet has. Makes it a shared mount, so that what a driver
-    /// mounts in its container reaches the node.
+    /// Makes the folders that every kubelet has, and puts the directory on a shared mount, so that
+    /// what a driver mounts in its container reaches the node.
     pub(super) fn prepare(&self) -> io::Result<()> {
         for part in [REGISTRY, "plugins", "pods", "device-plugins", "pod-resources"] {
             std::fs::create_dir_all(self.0.join(part))?;
@@ -108,16 +112,19 @@ impl Root {
         crate::share_on_node(&self.0)
     }
 
-    /// Detaches it and all that drivers have mounted, so that removing it reaches no volume.
+    /// Detaches the directory and all that drivers have mounted in it, so that removing it reaches
+    /// no volume.
     pub fn unmount(&self) -> io::Result<()> {
         let mounted = || -> io::Result<Vec<PathBuf>> {
             let points = mountinfo::of_thread()?.into_iter().map(|mount| mount.point);
             Ok(points.filter(|point| point.starts_with(&self.0)).collect())
         };
+
         for point in mounted()?.iter().rev() {
             // An earlier unmount may have removed this one; the check below decides.
             let _ = umount2(point, MntFlags::MNT_DETACH);
         }
+
         mounted()?.first().map_or(Ok(()), |left| {
             Err(io::Error::other(format!("{} stays mounted", left.display())))
         })
@@ -131,12 +138,14 @@ impl Root {
         self.0.join(point).with_file_name(RECORD).exists()
     }
 
+    /// Records durably which volume a mount point belongs to.
     pub(super) async fn record(&self, point: &str, volume: &CsiVolume) -> io::Result<()> {
         let file = self.0.join(point).with_file_name(RECORD);
         let text = serde_json::to_vec(volume)?;
         if std::fs::read(&file).is_ok_and(|old| old == text) {
             return Ok(());
         }
+
         let write = move || {
             base::file::create_dir_synced(&file.with_file_name(""), 0o755)?;
             base::file::write_atomic(&file, &text, 0o644)
@@ -150,15 +159,16 @@ impl Root {
             if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
         };
         match std::fs::remove_dir(self.0.join(point)) {
-            // That of a block volume is a file. It cannot be removed while a device is mounted on it.
+            // A block volume's mount point is a file, which cannot be removed while it is mounted.
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
                 std::fs::remove_file(self.0.join(point))?
             }
             removed => removed.or_else(gone)?,
         }
         std::fs::remove_file(self.0.join(point).with_file_name(RECORD)).or_else(gone)?;
+
         for above in Path::new(point).ancestors().skip(1).filter(|path| path.iter().count() > 1) {
-            // It stays while other volumes are in it.
+            // A folder stays while other volumes are in it.
             let _ = std::fs::remove_dir(self.0.join(above));
         }
         Ok(())
@@ -171,8 +181,10 @@ impl Root {
             serde_json::from_slice(&std::fs::read(directory.join(RECORD)).ok()?).ok()
         };
         let name = |path: &Path| Some(path.file_name()?.to_str()?.to_owned());
+
         let staged = children(self.0.join("plugins/kubernetes.io/csi")).flat_map(children);
         let mut all: Vec<_> = staged.filter_map(|dir| Some((read(&dir)?, None))).collect();
+
         for pod in children(self.0.join("pods")) {
             all.extend(
                 children(pod.join(OF_POD))

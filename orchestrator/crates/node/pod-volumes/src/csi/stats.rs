@@ -13,6 +13,7 @@ impl Csi {
         let driver = self.driver(&volume.driver)?;
         ensure!(driver.can(rpc::GET_VOLUME_STATS), "the driver has no statistics");
         let user = self.user_of(volume, uid).context("the volume is not published")?;
+
         let volume_id = volume.volume_handle.clone();
         let path = for_driver(&target(&user));
         let request = rpc::VolumePathRequest { volume_id, path };
@@ -24,7 +25,7 @@ impl Csi {
     }
 }
 
-/// A unit that the driver leaves out is zero, as upstream.
+/// Converts a driver's response. A unit that the driver leaves out is zero, as upstream.
 fn disk(response: &NodeGetVolumeStatsResponse) -> Disk {
     let of = |unit| {
         let found = response.usage.iter().find(|usage| usage.unit == unit);

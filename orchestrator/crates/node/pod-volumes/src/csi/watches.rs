@@ -39,6 +39,7 @@ impl Operation<'_> {
             });
             task
         };
+
         let mut state = self.csi.state.lock();
         let watches = state.watches.0.entry(self.volume.clone()).or_default();
         watches.entry((kind.clone(), key.clone())).or_insert_with(start);

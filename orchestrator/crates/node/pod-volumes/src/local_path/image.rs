@@ -39,20 +39,20 @@ const GROUP_INODES: u64 = 8192;
 /// journal and tables of two images of one size differ by an eighth at most.
 const ENLARGE_STEP_PART: u64 = 32;
 const ENLARGE_STEPS_MAX: u64 = 8;
-/// A write may fail although so much is free.
+/// An image with less free space counts as full: a write may fail before the last block is used.
 const FULL_BYTES: u64 = 4 << 20;
 /// `discard` returns the room of deleted files to the node's disk. Holes read as zeros, so zeroing
 /// the inode tables would only take room.
 const OPTIONS: &str = "discard,noinit_itable,errors=remount-ro";
 /// `_IOW('f', 16, __u64)`.
 const EXT4_IOC_RESIZE_FS: libc::Ioctl = 0x4008_6610;
-/// `e2fsck` has left errors.
+/// The bit in the exit code of `e2fsck` which says that errors are left.
 const UNCORRECTED: i32 = 4;
 
 /// Held while an image is made, mounted, grown or unmounted.
 static CHANGING: Mutex<()> = Mutex::new(());
 
-/// The places of one volume, whether or not it exists.
+/// The image file and the mount point of one volume, whether or not they exist.
 pub(super) struct Image {
     file: PathBuf,
     point: PathBuf,
@@ -69,6 +69,7 @@ impl Image {
         if self.file.is_file() {
             return Ok(());
         }
+
         // The lock allows one name for all, so a crash leaves at most one such file.
         let draft =
             Self { file: self.file.with_file_name(".new-image"), point: self.point.clone() };
@@ -80,24 +81,27 @@ impl Image {
         made.and_then(|()| base::file::sync_parent(&self.file))
     }
 
+    /// Creates the image file with its ext4 and the `data` folder, and leaves it mounted.
     fn format(&self, bytes: u64) -> io::Result<()> {
         self.detach()?;
         ignore_missing(fs::remove_file(&self.file))?;
         let file = File::options().write(true).create_new(true).mode(0o600).open(&self.file)?;
         let bytes = self.extend(&file, bytes)?;
+
         // The proportions are those of a large file system, since it may become one. Every group
         // that it gains then gets as many inodes as the first has.
         let inodes = bytes.div_ceil(GROUP_BYTES) * GROUP_INODES;
         let options =
             format!("-q -F -T default -m 0 -b {BLOCK_BYTES} -N {inodes} -E lazy_journal_init=1");
         run("mkfs.ext4", &Vec::from_iter(options.split(' ')), &self.file)?;
+
         self.attach(&LoopDevice::of(&self.file)?)?;
         make_directory(&self.point.join(DATA))?;
         self.record_size(bytes)?;
         file.sync_all()
     }
 
-    /// Mounts it if need be, and returns the folder with its files.
+    /// Mounts the image if need be, and returns the folder with the volume's files.
     pub(super) fn mount(&self) -> io::Result<PathBuf> {
         if !self.is_mounted() {
             let _changing = CHANGING.lock();
@@ -106,6 +110,7 @@ impl Image {
         Ok(self.point.join(DATA))
     }
 
+    /// Checks and mounts the image, unless it is mounted. The caller holds [`CHANGING`].
     fn mount_locked(&self) -> io::Result<()> {
         if self.is_mounted() {
             return Ok(());
@@ -121,24 +126,27 @@ impl Image {
         fs::create_dir_all(&self.point)?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         let mounted = mount(Some(&device.path), &self.point, Some("ext4"), flags, Some(OPTIONS));
-        mounted.map_err(|errno| io::Error::other(format!("its ext4 cannot be mounted: {errno}")))
+        mounted.map_err(|errno| io::Error::other(format!("the ext4 image cannot be mounted: {errno}")))
     }
 
     fn is_mounted(&self) -> bool {
         device(&self.point).is_some_and(|own| Some(own) != device(&self.point.with_file_name("")))
     }
 
-    /// Grows it to `bytes`, or to what an earlier attempt has asked for if that is more.
+    /// Grows the image to `bytes`, or to what an earlier attempt has asked for if that is more.
     pub(super) fn grow(&self, bytes: u64) -> io::Result<()> {
         self.mount()?;
         if self.recorded_size() >= bytes.max(self.file.metadata()?.len()) {
             return Ok(());
         }
+
+        // The file grows first, then its loop device, then the file system.
         let _changing = CHANGING.lock();
         self.mount_locked()?;
         let bytes = self.extend(&File::options().write(true).open(&self.file)?, bytes)?;
         let device = LoopDevice::of(&self.file)?;
         device.follow_size()?;
+
         let root = File::open(&self.point)?;
         let grown = resize_mounted(&root, bytes / u64::from(BLOCK_BYTES));
         drop(root);
@@ -149,7 +157,8 @@ impl Image {
         self.record_size(bytes)
     }
 
-    /// Grows it by a step beyond its claim's `size`. False if it is not full, or has had all steps.
+    /// Grows the image by a step beyond its claim's `size`. Returns false if it is not full, or has
+    /// had all steps.
     pub(super) fn enlarge_if_full(&self, size: u64) -> io::Result<bool> {
         let is_full = |disk: Disk| disk.available_bytes < FULL_BYTES || disk.inodes_free == 0;
         let size = size.max(BYTES_MIN);
@@ -162,7 +171,8 @@ impl Image {
         self.grow(length + step).map(|()| true)
     }
 
-    /// For a node without `CAP_SYS_RESOURCE`. A pod that uses the volume keeps its own mounts of it.
+    /// Grows the file system offline, for a node without `CAP_SYS_RESOURCE`. This fails while a pod
+    /// uses the volume, since the pod keeps its own mounts of it.
     fn resize_unmounted(&self, device: &LoopDevice) -> io::Result<()> {
         self.detach()?;
         let resized = if device.is_busy() {
@@ -185,6 +195,7 @@ impl Image {
             let [bytes, disk] = [bytes, disk].map(base::size::binary);
             return Err(io::Error::other(format!("{bytes} is more than the node's disk, {disk}")));
         }
+
         let new = bytes.max(old).max(BYTES_MIN).next_multiple_of(BLOCK_BYTES.into());
         file.set_len(new)?;
         file.sync_all().map(|()| new)
@@ -199,7 +210,7 @@ impl Image {
         base::file::write_atomic(&self.point.join(SIZE), bytes.to_string().as_bytes(), 0o600)
     }
 
-    /// Unmounts it, and then renames or removes the image before it can be mounted again.
+    /// Unmounts the image, and lets `then` rename or remove it before it can be mounted again.
     pub(super) fn unmount_and(&self, then: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let _changing = CHANGING.lock();
         self.detach().and_then(|()| then())
@@ -228,9 +239,9 @@ pub fn unmount_all(data_dir: &Path) -> Vec<String> {
 fn check(device: &LoopDevice) -> io::Result<()> {
     match execute("e2fsck", &["-p"], &device.path) {
         Ok((code, text)) if code & UNCORRECTED != 0 => {
-            Err(io::Error::other(format!("its ext4 is damaged; run e2fsck on this file: {text}")))
+            Err(io::Error::other(format!("the ext4 image is damaged; run e2fsck on this file: {text}")))
         }
-        // The kernel replays the journal without it.
+        // Where `e2fsck` cannot be run, the kernel still replays the journal.
         _ => Ok(()),
     }
 }
@@ -248,6 +259,7 @@ fn execute(name: &str, options: &[&str], target: &Path) -> io::Result<(i32, Stri
         let why = format!("this node has no {name}; install the package e2fsprogs");
         io::Error::new(ErrorKind::Unsupported, why)
     })?;
+
     let mut command = Command::new(program);
     let output =
         command.args(options).arg(target).env("LC_ALL", "C").stdin(Stdio::null()).output()?;

@@ -21,7 +21,7 @@ const LO_FLAGS_AUTOCLEAR: u32 = 4;
 /// Keeps the volume's data from being cached twice. The kernel drops it where it cannot be had.
 const LO_FLAGS_DIRECT_IO: u32 = 16;
 pub(super) const BLOCK_BYTES: u32 = 4096;
-/// Another process may take a free device first.
+/// How many free devices are tried: another process may take one first.
 const ATTEMPTS: usize = 32;
 
 /// `struct loop_info64`.
@@ -62,9 +62,10 @@ impl LoopDevice {
     pub(super) fn of(image: &Path) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(image)?;
         if file.try_lock().is_err() {
-            let in_use = || io::Error::other("it is locked, or on a loop device that /dev lacks");
+            let in_use = || io::Error::other("the image is locked, or on a loop device that /dev lacks");
             return Self::find(image).ok_or_else(in_use);
         }
+
         Self::attach(&file).map_err(|error| {
             io::Error::other(format!(
                 "this node gets no loop device ({error}); it needs the kernel's module loop, and \
@@ -73,13 +74,17 @@ impl LoopDevice {
         })
     }
 
+    /// The device to which an image is attached already.
     fn find(image: &Path) -> Option<Self> {
         let name = image.file_name()?;
         let image = image.metadata().ok()?;
         std::fs::read_dir("/sys/block").ok()?.flatten().find_map(|entry| {
             let backing = std::fs::read_to_string(entry.path().join("loop/backing_file")).ok()?;
-            let backing =
-                Some(Path::new(backing.trim_end())).filter(|path| path.ends_with(name))?;
+            let backing = Path::new(backing.trim_end());
+            if !backing.ends_with(name) {
+                return None;
+            }
+
             let device = Self::open(Path::new("/dev").join(entry.file_name())).ok()?;
             let mut info = Info::default();
             ioctl(&device.file, LOOP_GET_STATUS64, &raw mut info).ok()?;
@@ -97,6 +102,7 @@ impl LoopDevice {
             info: Info { flags: LO_FLAGS_AUTOCLEAR | LO_FLAGS_DIRECT_IO, ..Info::default() },
             ..Config::default()
         };
+
         for _ in 0..ATTEMPTS {
             let number = ioctl(&control, LOOP_CTL_GET_FREE, std::ptr::null_mut::<()>())?;
             let path = PathBuf::from(format!("/dev/loop{number}"));
@@ -111,7 +117,7 @@ impl LoopDevice {
         Err(Errno::EBUSY.into())
     }
 
-    /// Only for reading: some kernels do not mount a device that has a writer.
+    /// Opens a device read-only: some kernels do not mount a device that has a writer.
     fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path).map_err(super::at(&path))?;
         Ok(Self { path, file })
@@ -122,13 +128,13 @@ impl LoopDevice {
         Ok(ioctl(&self.file, LOOP_SET_CAPACITY, std::ptr::null_mut::<()>()).map(drop)?)
     }
 
-    /// Whether it is mounted in any namespace, or a program works on its file system.
+    /// Whether the device is mounted in any namespace, or a program works on its file system.
     pub(super) fn is_busy(&self) -> bool {
         File::options().read(true).custom_flags(libc::O_EXCL).open(&self.path).is_err()
     }
 }
 
-/// `argument` is null, or points to the structure that the request takes.
+/// Calls `ioctl`. `argument` is null, or points to the structure that the request takes.
 #[expect(unsafe_code, reason = "the workspace builds nix without ioctl")]
 fn ioctl<T>(file: &File, request: libc::Ioctl, argument: *mut T) -> nix::Result<i32> {
     // SAFETY: the descriptor is open, and each caller in this file passes what its request takes.

@@ -37,6 +37,7 @@ pub fn carry_out(data_dir: &Path, volume: &str, order: &Order) -> io::Result<()>
         .ok_or_else(|| io::Error::other("it is not in this node's data directory"))?;
     let name = name_of(&path).unwrap_or_default();
     let trash = Trash(data_dir);
+
     match (order.action, &order.from_trash, &order.to_trash) {
         (Action::Make, from_trash, _) => {
             match from_trash {
@@ -53,7 +54,8 @@ pub fn carry_out(data_dir: &Path, volume: &str, order: &Order) -> io::Result<()>
     }
 }
 
-/// No pod writes meanwhile: the volume never had a PersistentVolume.
+/// Deletes a volume unless it holds files. No pod can write between the check and the deletion: the
+/// volume never had a PersistentVolume.
 fn remove_if_empty(data_dir: &Path, name: &str) -> io::Result<()> {
     if exists(data_dir, name) && open(data_dir, name)?.read_dir()?.next().is_some() {
         return Ok(());
@@ -67,6 +69,7 @@ pub(crate) fn make(data_dir: &Path, name: &str, size: Option<u64>) -> io::Result
     let path = place(data_dir, name)?;
     base::file::create_dir_synced(&data_dir.join(ROOT), 0o755)?;
     let Some(bytes) = size else { return make_directory(&path).map(|()| path) };
+
     // An older kubelet makes an empty directory for any order.
     let _ = fs::remove_dir(&path);
     let image = Image::new(data_dir, name);
@@ -87,14 +90,19 @@ pub(crate) fn open_for_pod(
     present: PathBuf,
     capacity: u64,
 ) -> io::Result<PathBuf> {
-    let Some(name) = name_of(&present).filter(|_| present.is_file()) else { return Ok(present) };
+    let Some(name) = name_of(&present) else { return Ok(present) };
+    if !present.is_file() {
+        return Ok(present);
+    }
+
     let image = Image::new(data_dir, name);
     // The order for its growth reports a failure, and the pod can run without it.
     let _ = image.grow(capacity);
     image.mount().map_err(at(&present))
 }
 
-/// For a copy into the image of a claim of `size` bytes. Returns whether it has more room now.
+/// Enlarges the image of a claim of `size` bytes if a copy has filled it. Returns whether it has
+/// more room now.
 pub(crate) fn enlarge_if_full(data_dir: &Path, name: &str, size: u64) -> io::Result<bool> {
     Image::new(data_dir, plain(name)?).enlarge_if_full(size)
 }
@@ -118,11 +126,17 @@ pub(crate) fn remove(data_dir: &Path, name: &str) -> io::Result<()> {
 fn move_out(data_dir: &Path, name: &str, target: &Path) -> io::Result<()> {
     let path = place(data_dir, name)?;
     let rename = || fs::rename(&path, target);
-    if path.is_file() { Image::new(data_dir, name).unmount_and(rename) } else { rename() }?;
+    if path.is_file() {
+        Image::new(data_dir, name).unmount_and(rename)?;
+    } else {
+        rename()?;
+    }
+
     base::file::sync_parent(target)?;
     base::file::sync_parent(&path)
 }
 
+/// The path of the volume `name` in `storage/`.
 fn place(data_dir: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(data_dir.join(ROOT).join(plain(name)?))
 }
@@ -135,6 +149,7 @@ fn plain(name: &str) -> io::Result<&str> {
     Ok(name)
 }
 
+/// The name of the volume at `path`.
 pub fn name_of(path: &Path) -> Option<&str> {
     path.file_name()?.to_str()
 }
@@ -151,6 +166,7 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
+/// Puts `path` before the message of an error.
 fn at(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

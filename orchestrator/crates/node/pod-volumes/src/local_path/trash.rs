@@ -28,7 +28,7 @@ const TRASH: &str = ".bin";
 const RECORD: &str = "record";
 const FILES: &str = "files";
 const TAKEN: &str = "taken";
-/// The Node has an annotation for each claim.
+/// The most entries in the trash. Each deleted claim takes an annotation of the Node.
 const ENTRIES_MAX: usize = 256;
 
 /// Held while an entry's files come or go.
@@ -36,14 +36,15 @@ static MOVING: Mutex<()> = Mutex::new(());
 
 #[derive(Serialize, Deserialize)]
 struct Record {
-    /// In seconds since 1970.
+    /// When the volume was put into the trash, in seconds since 1970.
     since: i64,
+    /// The claim whose files these are; `None` for a retired directory.
     claim: Option<DeletedClaim>,
 }
 
 struct Entry {
     folder: PathBuf,
-    /// `None` once its deletion has begun.
+    /// The entry's record; `None` once its deletion has begun, or if it cannot be read.
     record: Option<Record>,
     has_files: bool,
 }
@@ -56,21 +57,24 @@ pub type FirstSeen = BTreeMap<(PathBuf, i64), Instant>;
 pub struct Trash<'a>(pub &'a Path);
 
 impl Trash<'_> {
-    /// Puts a volume in, if it exists. On a full disk it is deleted instead.
+    /// Moves a volume into the trash, if it exists. On a full disk it is deleted instead.
     pub fn put(&self, name: &str, claim: Option<&DeletedClaim>, now: i64) -> io::Result<()> {
         if !super::exists(self.0, name) {
             return Ok(());
         }
+
         let folder = self.folder(claim.map_or(name, |claim| &claim.uid))?;
         if folder.exists() {
             delete(&folder)?;
         }
+
         let record = serde_json::to_vec(&Record { since: now, claim: claim.cloned() })?;
         let moving = MOVING.lock();
         let moved = base::file::create_dir_synced(&folder, 0o700)
             .and_then(|()| base::file::write_atomic(&folder.join(RECORD), &record, 0o600))
             .and_then(|()| move_out(self.0, name, &folder.join(FILES)));
         drop(moving);
+
         match moved.as_ref().map_err(io::Error::kind) {
             Err(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => super::remove(self.0, name),
             _ => moved,
@@ -82,18 +86,24 @@ impl Trash<'_> {
         let files = self.folder(uid)?.join(FILES);
         let target = place(self.0, name)?;
         let _moving = MOVING.lock();
+
         let has_record = files.with_file_name(RECORD).exists();
-        let Some(found) = files.metadata().ok().filter(|_| has_record) else {
-            // It may have been taken before a crash. An older kubelet makes an empty directory.
+        let found = if has_record { files.metadata().ok() } else { None };
+        let Some(found) = found else {
+            // The files may have been taken before a crash. An empty directory does not prove that,
+            // since an older kubelet makes one for any order.
             let is_empty = fs::read_dir(&target).is_ok_and(|mut inside| inside.next().is_none());
             let is_taken = target.exists() && (has_record || !is_empty);
-            let gone = || io::Error::other("the deleted claim's files are no longer in the trash");
-            return is_taken.then_some(()).ok_or_else(gone);
+            if is_taken {
+                return Ok(());
+            }
+            return Err(io::Error::other("the deleted claim's files are no longer in the trash"));
         };
         if found.is_file() != is_sized {
             let did = if is_sized { "did not enforce" } else { "enforced" };
-            return Err(io::Error::other(format!("the deleted claim's class {did} its size")));
+            return Err(io::Error::other(format!("the deleted claim's class {did} its size, unlike the new one's")));
         }
+
         // The note is only for `undelete`, and a full disk must not stop a rewind.
         let _ = base::file::write_atomic(&files.with_file_name(TAKEN), name.as_bytes(), 0o600);
         let _ = fs::remove_dir(&target);
@@ -147,7 +157,7 @@ impl Trash<'_> {
         outcome.map(|()| left)
     }
 
-    /// The oldest first.
+    /// All entries, the oldest first. Entries without a record come before the others.
     fn entries(&self) -> Vec<Entry> {
         let _moving = MOVING.lock();
         let folders = fs::read_dir(self.0.join(ROOT).join(TRASH)).into_iter().flatten().flatten();
@@ -169,6 +179,7 @@ impl Entry {
     }
 }
 
+/// Deletes an entry. Its record goes first, so that half-deleted files are never returned.
 fn delete(folder: &Path) -> io::Result<()> {
     let moving = MOVING.lock();
     ignore_missing(fs::remove_file(folder.join(RECORD)))?;
@@ -177,9 +188,9 @@ fn delete(folder: &Path) -> io::Result<()> {
     ignore_missing(fs::remove_dir_all(folder)).map_err(super::at(folder))
 }
 
-/// Takes the volume `name` back from the trash if it is missing, for a cluster that was restored to a
-/// time when it was in use. Since then it was retired, or its claim was deleted. The files
-/// that the claim had last come first.
+/// Takes the volume `name` back from the trash if it is missing, for a cluster that was restored to
+/// a time when it was in use. Since then it was retired, or its claim was deleted. The deleted
+/// claim's files are preferred to a retired directory.
 pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Result<()> {
     let target = place(data_dir, name)?;
     let _moving = MOVING.lock();
@@ -197,7 +208,9 @@ pub(crate) fn undelete(data_dir: &Path, name: &str, claim_uid: &str) -> io::Resu
     let first = generation_path("", name.as_ref(), 0);
     let mut present = fs::read_dir(data_dir.join(ROOT)).into_iter().flatten().flatten();
     let was_discarded = present.any(|other| generation_path("", &other.path(), 0) == first);
-    for id in [claim_uid].into_iter().chain((!was_discarded).then_some(name)) {
+    let ids = if was_discarded { vec![claim_uid] } else { vec![claim_uid, name] };
+
+    for id in ids {
         let entry = Entry::read(Trash(data_dir).folder(id)?);
         if entry.has_files && entry.record.is_some() {
             logging::info!(volume = name, "taking its files back from the trash");
@@ -230,9 +243,16 @@ fn move_back(files: &Path, target: &Path) -> io::Result<()> {
 /// Deletes the oldest volume in the trash, if that is on the same disk as `path`. Returns whether
 /// there was one. Whatever would give up an image, a pod or the store's reserve calls this first.
 pub fn free_oldest(data_dir: &Path, path: &Path) -> bool {
-    let entries = Trash(data_dir).entries().into_iter();
-    let mut here = entries.filter(|entry| device(&entry.folder) == device(path));
-    here.any(|entry| delete(&entry.folder).is_ok() && entry.has_files)
+    for entry in Trash(data_dir).entries() {
+        if device(&entry.folder) != device(path) {
+            continue;
+        }
+        // An entry without files frees no room, so the next one goes too.
+        if delete(&entry.folder).is_ok() && entry.has_files {
+            return true;
+        }
+    }
+    false
 }
 
 /// Deletes the oldest volumes in the trash that together take so many bytes and inodes, and returns
@@ -240,20 +260,25 @@ pub fn free_oldest(data_dir: &Path, path: &Path) -> bool {
 pub(crate) fn make_room(data_dir: &Path, mut bytes: u64, mut inodes: u64) -> bool {
     let mut entries = Trash(data_dir).entries();
     entries.retain(|entry| entry.has_files);
+
     let last = entries.iter().position(|entry| {
         let taken = usage(std::slice::from_ref(&entry.folder));
         bytes = bytes.saturating_sub(taken.bytes.unsigned_abs());
         inodes = inodes.saturating_sub(taken.inodes.unsigned_abs());
         (bytes, inodes) == (0, 0)
     });
-    last.is_some_and(|last| {
-        entries[..=last].iter().all(|entry| {
-            logging::info!(entry = %entry.folder.display(), "deleted early, to make room for a copy");
-            delete(&entry.folder).is_ok()
-        })
-    })
+    let Some(last) = last else { return false };
+
+    for entry in &entries[..=last] {
+        logging::info!(entry = %entry.folder.display(), "deleted early, to make room for a copy");
+        if delete(&entry.folder).is_err() {
+            return false;
+        }
+    }
+    true
 }
 
+/// The time for [`Trash::put`], in seconds since 1970.
 pub fn now() -> i64 {
     Timestamp::now().as_second()
 }
