@@ -35,8 +35,8 @@ const DISK: [(&str, &str, &str); 4] = [
     ("container_fs_reads_total", "Reads completed.", "rios"),
     ("container_fs_writes_total", "Writes completed.", "wios"),
 ];
-/// Queries select a pod's traffic by `image!=""`, because other runtimes count it for the pause
-/// container.
+/// The `image` label of a pod's traffic. Queries select that by `image!=""`, because other runtimes
+/// count it for the pause container.
 const SANDBOX: &str = "pause";
 
 /// The labels of one cgroup. Those of a pod have no container, and the node's have no pod.
@@ -51,6 +51,7 @@ struct Group<'a> {
 }
 
 impl Group<'_> {
+    /// Adds a sample with the cgroup's labels. `about` is the metric's name and help.
     fn add(
         &self,
         page: &mut Page,
@@ -76,9 +77,11 @@ pub(crate) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
     let mut page = Page::default();
     page.sample("machine_cpu_cores", "Logical processors.", &[], machine::processors() as f64);
     page.sample("machine_memory_bytes", "Installed memory.", &[], machine::memory() as f64);
+
     let node = Group { id: ROOT, ..Group::default() };
     usage(&mut page, sample, node);
     network(&mut page, node, "thread-self");
+
     let disk = Disk::of(data_dir).unwrap_or_default();
     let number = disk_usage::device(data_dir).unwrap_or(0);
     let device = device_path(&format!("{}:{}", major(number), minor(number)));
@@ -89,6 +92,7 @@ pub(crate) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
         group.add(page, ["container_fs_limit_bytes", "Size of the disk."], label, size);
     };
     space(&mut page, node, disk.used_bytes as f64);
+
     for Pod { object, cgroup, state, runtime, cgroups } in &sample.pods {
         let namespace = object.namespace().unwrap_or_default();
         let pod = Group { id: cgroup, namespace, pod: object.name(), ..Group::default() };
@@ -99,6 +103,7 @@ pub(crate) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
             let sandbox = Group { image: SANDBOX, name: &name, ..pod };
             network(&mut page, sandbox, &state.pid.to_string());
         }
+
         for (id, one) in &state.containers {
             let name = runtime.container_digits(id);
             let id = &cgroups[id];
@@ -116,12 +121,14 @@ pub(crate) fn page(sample: &Sample, layers: &Sizes, data_dir: &Path) -> String {
     page.into_text()
 }
 
+/// Adds a cgroup's CPU time, memory, throttling and disk I/O.
 fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
     let Some(usage) = sample.usage.get(group.id) else { return };
     let id = group.id;
     let v2 = cgroup::is_v2();
     let about = ["container_cpu_usage_seconds_total", "CPU time consumed."];
     group.add(page, about, Some(("cpu", "total")), usage.cpu_ns as f64 / 1e9);
+
     let memory = cgroup::read(id, "memory", "memory.stat").unwrap_or_default();
     let swap = if v2 { counters::number(id, "memory", "memory.swap.current") } else { None };
     let mut add = |name, help, value: f64| group.add(page, [name, help], None, value);
@@ -153,6 +160,7 @@ fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
     ] {
         add(name, help, value as f64);
     }
+
     if let Some(Throttling { periods, throttled_periods, throttled_ns }) = counters::throttling(id)
     {
         let throttled = throttled_periods as f64;
@@ -161,6 +169,7 @@ fn usage(page: &mut Page, sample: &Sample, group: Group<'_>) {
         add("container_cpu_cfs_throttled_periods_total", "Periods throttled.", throttled);
         add("container_cpu_cfs_throttled_seconds_total", "Time throttled.", seconds);
     }
+
     for (number, counts) in disks(id) {
         let device = device_path(&number);
         for ((name, help, _), count) in DISK.into_iter().zip(counts) {
@@ -177,6 +186,7 @@ fn cpu_spec(page: &mut Page, group: Group<'_>) {
         ["cpu.cfs_quota_us", "cpu.cfs_period_us", "cpu.shares"]
             .map(|file| counters::number(group.id, "cpu", file))
     };
+
     for (about, value) in [
         (["container_spec_cpu_quota", "CPU limit in microseconds a period."], quota),
         (["container_spec_cpu_period", "Period of the CPU limit in microseconds."], period),
@@ -188,7 +198,7 @@ fn cpu_spec(page: &mut Page, group: Group<'_>) {
     }
 }
 
-/// Quota, period and shares.
+/// Converts `cpu.max` and `cpu.weight` to the quota, period and shares of cgroup v1.
 fn cpu_spec_v2(max: &str, weight: &str) -> [Option<i64>; 3] {
     let number = |text: &str| text.trim().parse::<i64>().ok();
     let (quota, period) = max.split_once(' ').unwrap_or_default();
@@ -260,7 +270,7 @@ fn disks_v1(bytes: &str, operations: &str) -> Disks {
     disks
 }
 
-/// Dashboards select disks by names such as `/dev/sda`.
+/// The path of the device `MAJOR:MINOR`. Dashboards select disks by names such as `/dev/sda`.
 fn device_path(number: &str) -> String {
     let link = std::fs::read_link(format!("/sys/dev/block/{number}")).unwrap_or_default();
     link.file_name().map_or_else(|| number.to_owned(), |name| format!("/dev/{}", name.display()))

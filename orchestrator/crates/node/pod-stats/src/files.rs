@@ -38,6 +38,7 @@ impl PodFiles {
             layers.entry(name.clone()).or_default().extend(paths);
             logs.insert(name.clone(), vec![log_dir.join(name)]);
         }
+
         let volume = |name: &String| (name.clone(), vec![dir.join("volumes").join(name)]);
         let volumes = storage::volumes(spec).map(|source| volume(&source.name)).collect();
         Self {
@@ -49,6 +50,7 @@ impl PodFiles {
         }
     }
 
+    /// Adds the writable layers that the runtime keeps and measures itself.
     pub fn with_layers_of(mut self, runtime: &dyn PodRuntime, state: &State) -> Self {
         for (id, container) in &state.containers {
             self.reported
@@ -57,9 +59,10 @@ impl PodFiles {
         self
     }
 
-    /// Only the directories that share a disk with `path`.
+    /// Keeps only the directories that share a disk with `path`.
     pub fn on_disk_of(mut self, path: &Path) -> Self {
-        let (disk, Self { layers, reported, logs, volumes, mounted }) = (device(path), &mut self);
+        let disk = device(path);
+        let Self { layers, reported, logs, volumes, mounted } = &mut self;
         reported.retain(|(_, layer)| device(&layer.disk) == disk);
         let named = [layers, logs, volumes].into_iter().flat_map(BTreeMap::values_mut);
         for paths in named.chain([mounted]) {
@@ -83,7 +86,7 @@ impl PodFiles {
             + self.reported.iter().map(|(_, layer)| layer.usage.inodes).sum::<i64>()
     }
 
-    /// Walks all directories.
+    /// The bytes that each container and volume uses. This walks all directories.
     pub fn bytes(&self) -> Usage {
         let mut found = Usage { files: usage(&self.mounted).bytes, ..Usage::default() };
         for (name, paths) in self.layers.iter().chain(&self.logs) {
@@ -99,7 +102,7 @@ impl PodFiles {
     }
 }
 
-/// The writable layer of one container.
+/// The disk usage of one container's writable layer.
 pub(crate) fn layer(runtime: &dyn PodRuntime, pod_dir: &Path, id: &str) -> DiskUsage {
     let walk = || usage(&[pod_dir.join("containers").join(id).join("upper")]);
     runtime.reported_layer(id).map_or_else(walk, |layer| layer.usage)

@@ -13,10 +13,10 @@ use node_host::paths;
 
 /// A measurement is reused for this long.
 const FRESH: Duration = Duration::from_mins(1);
-/// A walk that takes longer goes on, for the next scrape.
+/// How long a scrape waits for a walk. One that takes longer goes on, for the next scrape.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// Bytes, by the container's cgroup.
+/// The bytes of each writable layer, by its container's cgroup.
 pub(crate) type Sizes = BTreeMap<String, i64>;
 
 #[derive(Default)]
@@ -27,6 +27,7 @@ pub(crate) struct Layers {
 }
 
 impl Layers {
+    /// The latest sizes. Starts a walk if they are old and none is under way.
     pub(crate) async fn sizes(&self, data_dir: &Path, sample: &Arc<Sample>) -> Sizes {
         let idle = Arc::clone(&self.walked).try_lock_owned().ok();
         if let Some(mut walked) = idle.filter(|at| at.is_none_or(|at| at.elapsed() > FRESH)) {

@@ -43,7 +43,7 @@ pub struct Config {
     /// The node's traffic is that of the interface with this address.
     pub node_ip: IpAddr,
     pub data_dir: PathBuf,
-    /// `/var/log/pods`.
+    /// The directory of the pods' logs, usually `/var/log/pods`.
     pub log_dir: PathBuf,
     /// A folder on the disk of the runtime's images.
     pub image_dir: PathBuf,
@@ -57,7 +57,7 @@ pub trait PodSource: Send + Sync {
     /// Every pod with its containers.
     fn states(&self) -> Vec<PodView>;
 
-    /// Waits until a container has started since the last call. For one caller.
+    /// Waits until a container has started since the last call. Only one task may call this.
     async fn container_started(&self);
 }
 
@@ -80,11 +80,13 @@ pub struct Stats {
     layers: layers::Layers,
 }
 
+/// The counters of the node, its pods and their containers at one moment.
 struct Sample {
     taken: Instant,
     time: Timestamp,
+    /// The time since the previous sample, over which the CPU rates are taken.
     window: Duration,
-    /// By cgroup.
+    /// The usage of each cgroup, by its path.
     usage: BTreeMap<String, Usage>,
     pods: Vec<Pod>,
 }
@@ -101,7 +103,7 @@ struct Pod {
     cgroup: String,
     state: State,
     runtime: Arc<dyn PodRuntime>,
-    /// Those of the containers, by their ids.
+    /// The containers' cgroups, by container id.
     cgroups: BTreeMap<String, String>,
 }
 
@@ -132,6 +134,7 @@ impl Stats {
         };
         *last = Some(Arc::clone(&sample));
         drop(last);
+
         let config = Arc::clone(&self.config);
         let volumes = self.volumes.metrics.clone();
         let claims = match full {
@@ -139,6 +142,8 @@ impl Stats {
             false => Vec::new(),
         };
         let claims = claims.into_iter().map(|(claim, disk)| (claim.meta.key(), disk)).collect();
+
+        // The closure owns the guard, so the lock is held until the walk ends.
         let walk = if full { Some(Arc::clone(&self.walk).lock_owned().await) } else { None };
         let render = move || {
             render::summary(&sample, &config, &volumes, &claims, walk.is_some()).to_string()
@@ -161,6 +166,7 @@ impl Stats {
         render::prometheus(&*self.sample(None).await)
     }
 
+    /// Takes a sample, with the CPU rates since `before`.
     async fn sample(&self, before: Option<Arc<Sample>>) -> Arc<Sample> {
         let config = Arc::clone(&self.config);
         let pods = Arc::clone(&self.pods);
@@ -174,6 +180,7 @@ impl Sample {
         let taken = Instant::now();
         let time = Timestamp::now();
         let window = before.map_or(WINDOW_MIN, |before| taken - before.taken);
+
         let mut usage = BTreeMap::new();
         let mut pods = Vec::new();
         let mut count = |group: String, started_ms: i64| {
@@ -190,6 +197,7 @@ impl Sample {
             let nano_cores = used_ns.saturating_mul(1000) / span_ms.max(1000);
             usage.insert(group, Usage { cpu_ns, nano_cores, memory });
         };
+
         count(counters::ROOT.to_owned(), 0);
         for PodView { object, mut state, runtime } in views {
             state.containers.retain(|_, container| container.phase == ContainerPhase::Running);
@@ -197,9 +205,11 @@ impl Sample {
             else {
                 continue;
             };
+
             let class = PodResources::of(&object).qos_class();
             let cgroup = cgroup::of_pod(cgroup_root, class, object.uid());
             count(cgroup.clone(), since);
+
             let mut cgroups = BTreeMap::new();
             for (id, one) in &state.containers {
                 let group = runtime.container_cgroup(&cgroup, id);

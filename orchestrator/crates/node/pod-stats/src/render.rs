@@ -15,6 +15,7 @@ use node_host::disk_usage::{self, DiskUsage};
 use node_host::{available, cgroup, paths};
 use pod_volumes::meters::VolumeMetrics;
 
+/// The document `/stats/summary`. Without `full` it has CPU and memory only.
 pub(crate) fn summary(
     sample: &Sample,
     config: &Config,
@@ -36,6 +37,7 @@ pub(crate) fn summary(
         node["rlimit"] = json!({"time": now, "maxpid": pids.capacity, "curproc": pids.capacity - pids.available});
         node["network"] = network("thread-self", &now);
     }
+
     let pods = sample.pods.iter().map(|pod| {
         let mut stats = of_pod(sample, pod);
         if full {
@@ -46,11 +48,13 @@ pub(crate) fn summary(
         }
         stats
     });
+
     // `window` is ours: the metrics API has to say over what time its rates were taken.
     let window = format!("{:.3}s", sample.window.as_secs_f64());
     json!({"node": node, "pods": pods.collect::<Value>(), "window": window})
 }
 
+/// The `CPUStats` and `MemoryStats` of a cgroup.
 fn usage(sample: &Sample, group: &str) -> Value {
     let Some(usage) = sample.usage.get(group) else { return json!({}) };
     let time = time::seconds(sample.time);
@@ -78,12 +82,16 @@ fn network(process: &str, time: &str) -> Value {
         })
     };
     let all: Vec<Value> = counters::interfaces(process).into_iter().map(of).collect();
+
+    // The fields of the default interface are repeated at the top level.
     let mut stats =
         all.iter().find(|interface| interface["name"] == "eth0").cloned().unwrap_or_default();
-    (stats["time"], stats["interfaces"]) = (time.into(), all.into());
+    stats["time"] = time.into();
+    stats["interfaces"] = all.into();
     stats
 }
 
+/// The `PodStats` of a pod, with CPU and memory only.
 fn of_pod(sample: &Sample, Pod { object, cgroup, state, cgroups, .. }: &Pod) -> Value {
     let containers = state.containers.iter().map(|(id, container)| {
         let mut stats = usage(sample, &cgroups[id]);
@@ -92,6 +100,7 @@ fn of_pod(sample: &Sample, Pod { object, cgroup, state, cgroups, .. }: &Pod) -> 
             Timestamp::from_millisecond(container.started_ms).ok().map(time::seconds).into();
         stats
     });
+
     let mut stats = usage(sample, cgroup);
     stats["podRef"] =
         json!({"name": object.name(), "namespace": object.namespace(), "uid": object.uid()});
@@ -100,7 +109,7 @@ fn of_pod(sample: &Sample, Pod { object, cgroup, state, cgroups, .. }: &Pod) -> 
     stats
 }
 
-/// Writable layers, logs, and `emptyDir` volumes on the disk.
+/// Adds a pod's ephemeral storage: writable layers, logs, and `emptyDir` volumes on the disk.
 fn add_storage(
     stats: &mut Value,
     Pod { object, state, runtime, .. }: &Pod,
@@ -110,9 +119,11 @@ fn add_storage(
     let own = paths::pod_dir(&config.data_dir, object.uid());
     let namespace = object.namespace().unwrap_or_default();
     let logs = paths::log_directory(&config.log_dir, namespace, object.name(), object.uid());
+
     let used = |DiskUsage { bytes, inodes }| {
         let mut stats = disk.clone();
-        (stats["usedBytes"], stats["inodesUsed"]) = (bytes.into(), inodes.into());
+        stats["usedBytes"] = bytes.into();
+        stats["inodesUsed"] = inodes.into();
         stats
     };
     let mut total = DiskUsage::default();
@@ -121,10 +132,12 @@ fn add_storage(
         total.inodes += found.inodes;
         used(found)
     };
+
     for (nth, (id, one)) in state.containers.iter().enumerate() {
         stats["containers"][nth]["rootfs"] = count(files::layer(&**runtime, &own, id));
         stats["containers"][nth]["logs"] = count(disk_usage::usage(&[logs.join(&one.name)]));
     }
+
     let on_disk = |volume: &&Value| {
         volume.get("emptyDir").is_some_and(|source| text(source, "medium").is_empty())
     };
@@ -137,12 +150,13 @@ fn add_storage(
     stats["ephemeral-storage"] = used(total);
 }
 
-/// Claims are no part of a pod's ephemeral storage.
+/// Adds a pod's claims to its volumes. They do not count as ephemeral storage.
 fn add_claims(stats: &mut Value, own: Vec<(String, Key)>, all: &BTreeMap<Key, Disk>, time: &str) {
     let Some(volumes) = stats["volume"].as_array_mut() else { return };
     volumes.extend(own.into_iter().filter_map(|(name, claim)| {
         let mut stats = json!(all.get(&claim)?);
-        (stats["name"], stats["time"]) = (name.into(), time.into());
+        stats["name"] = name.into();
+        stats["time"] = time.into();
         stats["pvcRef"] = json!({"name": claim.name, "namespace": claim.namespace});
         Some(stats)
     }));

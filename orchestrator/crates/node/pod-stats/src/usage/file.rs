@@ -16,6 +16,7 @@ pub(super) fn load(path: &Path) -> History {
         Ok(history) => return history,
         Err(error) => error,
     };
+
     if error.kind() != io::ErrorKind::NotFound {
         let aside = path.with_added_extension("damaged");
         logging::warn!(file = %aside.display(), %error, "the usage history is set aside and begins anew");

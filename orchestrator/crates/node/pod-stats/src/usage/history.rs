@@ -16,7 +16,7 @@ use pod_spec::owners::owners;
 
 /// The memory for pods that have ended: some 450 that ran all day, or 2,000 short jobs.
 const ENDED_BYTES_MAX: usize = 4 << 20;
-/// What a pod's names take, about.
+/// An estimate of the memory that a record's names take.
 const POD_BYTES: usize = 512;
 /// A pod without a sample for so many seconds counts as ended.
 const ENDED_AFTER: i64 = 60;
@@ -32,9 +32,9 @@ pub(super) enum Metric {
     Throttling = 2,
     /// The container's `restartCount`.
     Restarts = 3,
-    /// Bytes a second.
+    /// Bytes received per second.
     Receive = 4,
-    /// Bytes a second.
+    /// Bytes sent per second.
     Transmit = 5,
     /// Bytes in use.
     Disk = 6,
@@ -51,7 +51,7 @@ impl Metric {
 /// The values of one metric.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Series {
-    /// Empty for the node, and for a pod as a whole.
+    /// The container's name; empty for the node, a claim, and a pod as a whole.
     #[prost(string, tag = "1")]
     pub(super) container: String,
     #[prost(enumeration = "Metric", tag = "2")]
@@ -60,7 +60,7 @@ pub(super) struct Series {
     pub(super) hour: Ring,
     #[prost(message, required, tag = "4")]
     pub(super) day: Ring,
-    /// Over the day, if the metric [has them](Metric::has_peaks).
+    /// The peak of each slot of the day, if the metric [has peaks](Metric::has_peaks).
     #[prost(message, required, tag = "5")]
     pub(super) peaks: Ring,
 }
@@ -68,6 +68,8 @@ pub(super) struct Series {
 impl Series {
     fn record(&mut self, now: i64, value: f32) {
         self.hour.set(Range::HOUR, now, value);
+
+        // Recompute the day's newest slot from the samples that fall into it.
         let since = Range::HOUR.slot(Range::DAY.slot(now) * Range::DAY.step);
         let recent = (since..=Range::HOUR.slot(now)).filter_map(|slot| self.hour.get(slot));
         let (count, sum, peak) = recent.fold((0.0, 0.0, value), |(count, sum, peak), sample| {
@@ -92,10 +94,10 @@ pub(super) struct Record {
     pub(super) namespace: String,
     #[prost(string, tag = "2")]
     pub(super) name: String,
-    /// As `Kind/name`.
+    /// The pod's owners, each as `Kind/name`.
     #[prost(string, repeated, tag = "3")]
     pub(super) owners: Vec<String>,
-    /// Its `creationTimestamp`.
+    /// The `creationTimestamp` of the pod or the claim.
     #[prost(sint64, tag = "4")]
     pub(super) created: i64,
     /// The time of the last sample.
@@ -138,10 +140,10 @@ impl Record {
 pub(super) struct History {
     #[prost(message, required, tag = "1")]
     pub(super) node: Record,
-    /// By uid.
+    /// The records of pods, by uid.
     #[prost(btree_map = "string, message", tag = "2")]
     pub(super) pods: BTreeMap<String, Record>,
-    /// By uid.
+    /// The records of claims, by uid.
     #[prost(btree_map = "string, message", tag = "3")]
     pub(super) claims: BTreeMap<String, Record>,
 }
@@ -191,13 +193,16 @@ impl History {
     }
 }
 
+/// Removes empty records, and the oldest ended ones beyond [`ENDED_BYTES_MAX`].
 fn forget_ended(records: &mut BTreeMap<String, Record>, now: i64) {
     records.retain(|_, record| !record.series.is_empty());
+
     let mut ended: Vec<_> = (records.iter())
         .filter(|(_, record)| record.updated < now - ENDED_AFTER)
         .map(|(uid, record)| (record.updated, record.bytes(), uid))
         .collect();
     ended.sort_unstable();
+
     let mut bytes = 0;
     let excess = ended.into_iter().rev().skip_while(|(_, own, _)| {
         bytes += own;

@@ -11,7 +11,7 @@
 
 mod file;
 mod history;
-pub mod report;
+mod report;
 mod ring;
 mod sampler;
 
@@ -64,7 +64,7 @@ impl Usage {
         Self { config, path, history: Mutex::new(history), booted: Mutex::new(boot_time(now)) }
     }
 
-    /// The time. If the clock was set, the history is moved with it first.
+    /// The time in seconds since 1970. If the clock was set, the history is moved with it first.
     fn now(&self) -> i64 {
         let mut known = self.booted.lock();
         let now = Timestamp::now().as_second();
@@ -85,7 +85,8 @@ impl Usage {
                 record.record(now, &container, metric, value);
             }
         }
-        // The node is sampled once in each slot, which is often enough for this.
+
+        // Expire once in each slot: in the pass that samples the node.
         if !node.is_empty() {
             history.expire(now);
         }
@@ -115,8 +116,8 @@ pub async fn run(
     tokio::join!(sample(usage, pods, &passed, &stop), claims);
 }
 
-/// Samples the claims after each pass, which does not wait for one that is slow to measure. Those
-/// that only have the numbers of a shared file system are left out.
+/// Samples the claims after each pass, so that a slow claim delays no pass. Claims that only have
+/// the numbers of a shared file system are left out.
 async fn sample_claims(usage: &Usage, volumes: &Volumes, passed: &Notify) {
     loop {
         passed.notified().await;
@@ -135,6 +136,7 @@ async fn sample_claims(usage: &Usage, volumes: &Volumes, passed: &Notify) {
     }
 }
 
+/// Samples the node and its pods until `stop`, and notifies `passed` after each pass.
 async fn sample(
     usage: &Arc<Usage>,
     pods: &dyn PodSource,
@@ -145,6 +147,7 @@ async fn sample(
         let usage = Arc::clone(usage);
         run_blocking(move || usage.save())
     };
+
     let mut sampler = Sampler::new(usage.config.node_ip);
     let mut saved = Instant::now();
     while !stop.is_cancelled() {
@@ -158,6 +161,7 @@ async fn sample(
         let sampled;
         (sampler, sampled) = pass.await;
         passed.notify_one();
+
         if saved.elapsed() >= SAVE_EVERY {
             save().await;
             saved = Instant::now();
@@ -167,12 +171,14 @@ async fn sample(
     save().await;
 }
 
-/// Waits for the slot after that of the time `sampled`, or for a source that is new.
+/// Waits for the slot after that of the time `sampled`, or until a container starts. New sources
+/// need their second reading, so with them it waits only for [`PAUSE`].
 async fn next_pass(pods: &dyn PodSource, sampled: i64, has_new_sources: bool) {
     sleep(PAUSE).await;
     if has_new_sources {
         return;
     }
+
     let step = Range::HOUR.step;
     let left_ms = (Range::HOUR.slot(sampled) + 1) * step * 1000 - Timestamp::now().as_millisecond();
     // The clock may have been set since.
@@ -197,6 +203,7 @@ pub async fn report(
     .await
 }
 
+/// When the machine booted, by the clock that shows `now`.
 fn boot_time(now: i64) -> Option<i64> {
     let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
     Some(now - uptime.split_once('.')?.0.parse::<i64>().ok()?)

@@ -43,6 +43,7 @@ impl Query {
             "24h" => Range::DAY,
             other => return Err(format!("range {other:?} is neither 1h nor 24h")),
         };
+
         // Between clocks that agree, the request's own time must not move the series by a slot.
         let agrees = |theirs: &i64| theirs.abs_diff(now) < Range::HOUR.step.unsigned_abs();
         Ok(Self {
@@ -66,6 +67,7 @@ impl Query {
         };
         let mut records = Vec::from_iter(records.iter().filter(|(uid, it)| self.selects(uid, it)));
         records.sort_by_key(|(uid, record)| Reverse((live.contains(*uid), record.updated)));
+
         let mut text = String::new();
         for (uid, record) in records {
             if text.len() > BYTES_MAX {
@@ -103,6 +105,7 @@ impl Query {
                 }
             }
         }
+
         let line = |(container, mut item): (&str, Value)| {
             if !container.is_empty() {
                 item["container"] = container.into();
@@ -132,7 +135,7 @@ impl Query {
     }
 }
 
-/// A value without the digits that say nothing.
+/// Shortens a value for JSON: to a whole number from 1000 on, and to five decimals below.
 #[expect(clippy::cast_possible_truncation, reason = "the fraction is dropped on purpose")]
 fn number(value: f32) -> Value {
     let value = f64::from(value);

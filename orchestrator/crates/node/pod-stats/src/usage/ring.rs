@@ -15,7 +15,7 @@ pub(super) struct Range {
 
 impl Range {
     pub(super) const HOUR: Self = Self { step: 15, slots: 240 };
-    /// The end of the hour.
+    /// The last minute of [`Self::HOUR`].
     pub(super) const MINUTE: Self = Self { slots: 4, ..Self::HOUR };
     pub(super) const DAY: Self = Self { step: 300, slots: 288 };
 
@@ -38,9 +38,10 @@ impl Range {
 /// Values by slot.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Ring {
+    /// The slot of the first value.
     #[prost(sint64, tag = "1")]
     first: i64,
-    /// NaN in a gap.
+    /// One value for each slot; NaN where there was no sample.
     #[prost(float, repeated, tag = "2")]
     values: Vec<f32>,
 }
@@ -58,6 +59,7 @@ impl Ring {
         if self.values.is_empty() {
             self.first = slot;
         }
+
         let Ok(index) = usize::try_from(slot - self.first) else { return };
         if let Some(missing) = (index + 1).checked_sub(self.values.len()) {
             // Doubling would nearly double the memory of a full day.

@@ -30,11 +30,11 @@ pub(super) struct Sample {
     pub(super) pods: Vec<(Arc<Object>, Vec<Point>)>,
 }
 
-/// The counters of a source at one moment. It lacks some of them.
+/// The counters of a source at one moment. No source has all of them.
 #[derive(Debug, Clone, Copy, Default)]
 struct Reading {
     cpu_ns: Option<i64>,
-    /// Those of a CPU limit: all, and the throttled ones.
+    /// The periods of a CPU limit: all, and the throttled ones.
     periods: Option<[i64; 2]>,
     /// Bytes received and sent.
     traffic: Option<[u64; 2]>,
@@ -53,13 +53,15 @@ impl Reading {
         }
     }
 
-    /// Its values, `seconds` after the reading `before`. A counter that went back gives no rate.
+    /// The metrics of this reading, `seconds` after `before`. A counter that went back gives no
+    /// rate.
     #[expect(clippy::cast_possible_truncation, reason = "a graph needs no more digits")]
     fn values(&self, before: &Self, seconds: f64) -> impl Iterator<Item = (Metric, f32)> + use<> {
         let traffic = |way: usize| self.traffic?[way].checked_sub(before.traffic?[way]);
         let cpu_ns = self.cpu_ns.zip(before.cpu_ns).map(|(new, old)| new - old);
         let throttling = (self.periods.zip(before.periods))
             .map(|(new, old)| (new[1] - old[1]) as f64 / (new[0] - old[0]).max(1) as f64);
+
         let all = [
             (Metric::Cpu, cpu_ns.map(|ns| ns as f64 / 1e9 / seconds)),
             (Metric::Memory, self.memory.map(|bytes| bytes as f64)),
@@ -76,10 +78,10 @@ impl Reading {
 
 /// The node, one attempt of a container, or the network of one sandbox.
 struct Source {
-    /// Its cgroup, or its process in `/proc`.
+    /// The source's cgroup, or its process in `/proc`.
     path: String,
     last: Option<(Instant, Reading)>,
-    /// The slot in which it last gave rates.
+    /// The slot in which the source last gave rates.
     done: Option<i64>,
 }
 
@@ -113,6 +115,7 @@ impl Sampler {
     pub(super) fn sample(&mut self, config: &Config, pods: Vec<PodView>, now: i64) -> Sample {
         let known = std::mem::take(&mut self.sources);
         let mut pass = Pass { slot: Range::HOUR.slot(now), known, seen: &mut self.sources };
+
         let read_node = |group: &str| Reading {
             periods: None,
             traffic: traffic("thread-self", |name| Some(name) == self.uplink.as_deref()),
@@ -120,6 +123,7 @@ impl Sampler {
             ..Reading::of_cgroup(group)
         };
         let node = pass.read(("", ""), "", &|| ROOT.to_owned(), &read_node);
+
         let mut sample = Sample { node, pods: Vec::new() };
         for pod in pods {
             let points = pass.read_pod(&config.cgroup_root, &pod);
@@ -131,6 +135,7 @@ impl Sampler {
     }
 }
 
+/// One round of readings. Each source that still exists moves from `known` to `seen`.
 struct Pass<'a> {
     slot: i64,
     known: Sources,
@@ -154,6 +159,7 @@ impl Pass<'_> {
                 };
                 points.extend(self.read((uid, id), &one.name, &locate, &Reading::of_cgroup));
             }
+
             // A container in a crash loop is hardly ever seen running.
             let is_latest =
                 latest_attempt(state, &one.name).is_some_and(|(latest, _)| latest == id);
@@ -162,6 +168,7 @@ impl Pass<'_> {
             }
             runs |= is_running;
         }
+
         if runs && !pod.flag("/spec/hostNetwork") {
             let sandbox = state.pid.to_string();
             let read = |process: &str| Reading {
@@ -188,10 +195,13 @@ impl Pass<'_> {
         if source.done == Some(self.slot) {
             return Vec::new();
         }
+
         let now = Instant::now();
         let reading = read(&source.path);
         let last = source.last.replace((now, reading));
-        source.done = last.map(|_| self.slot);
+        // A first reading gives no rates, so the source stays due.
+        source.done = if last.is_some() { Some(self.slot) } else { None };
+
         let (then, before) = last.unwrap_or_else(|| (now, Reading::default()));
         let values = reading.values(&before, (now - then).as_secs_f64());
         values.map(|(metric, value)| (container.to_owned(), metric, value)).collect()
