@@ -25,7 +25,7 @@ use super::messages::{
 use super::pull_records::PullRecords;
 use super::relay::{self, Relay};
 use crate::ImageService;
-use node_host::counters::Disk;
+use base::disk::Disk;
 use pod_volumes::local_path::trash;
 
 const REMOVED: &str = "the image was removed";
@@ -145,11 +145,7 @@ impl Images {
     }
 
     fn used_percent(&self) -> u64 {
-        Disk::of(&self.folder).map_or(0, |disk| {
-            100_u64.saturating_sub(
-                disk.available_bytes.saturating_mul(100) / disk.capacity_bytes.max(1),
-            )
-        })
+        Disk::of(&self.folder).map_or(0, |disk| disk.used_percent())
     }
 
     async fn all(&self) -> Result<Vec<messages::Image>, CallError> {
