@@ -178,6 +178,19 @@ fn a_restored_cluster_gets_only_whole_files_of_its_own_claim_from_the_trash() ->
 }
 
 #[test]
+fn a_damaged_record_does_not_cut_the_retention_short() -> io::Result<()> {
+    let node = Node::new();
+    node.delete("a", None, 0);
+    fs::write(node.dir().join("storage/.bin/a/record"), "{")?;
+
+    let retention = Some(Duration::from_hours(1));
+    Trash(node.dir()).expire(Instant::now(), &mut Default::default(), retention, &|| false)?;
+    undelete(node.dir(), "old_n_c", "a")?;
+    assert_eq!(node.read("old_n_c")?, "a");
+    Ok(())
+}
+
+#[test]
 fn files_come_back_from_the_trash_once_and_never_as_an_empty_volume() {
     let node = Node::new();
     node.delete("a", None, 0);

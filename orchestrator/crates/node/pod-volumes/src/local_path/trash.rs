@@ -44,7 +44,7 @@ struct Record {
 
 struct Entry {
     folder: PathBuf,
-    /// The entry's record; `None` once its deletion has begun, or if it cannot be read.
+    /// The entry's record; `None` once its deletion has begun.
     record: Option<Record>,
     has_files: bool,
 }
@@ -173,9 +173,17 @@ impl Trash<'_> {
 
 impl Entry {
     fn read(folder: PathBuf) -> Self {
-        let text = fs::read(folder.join(RECORD)).unwrap_or_default();
+        // A record that cannot be read still shows that the files are whole. They count as the
+        // newest, and so are the last to be deleted for room.
+        let unreadable = Record { since: i64::MAX, claim: None };
+        let record = match fs::read(folder.join(RECORD)) {
+            Ok(text) => Some(serde_json::from_slice(&text).unwrap_or(unreadable)),
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            Err(_) => Some(unreadable),
+        };
+
         let has_files = folder.join(FILES).exists();
-        Self { record: serde_json::from_slice(&text).ok(), has_files, folder }
+        Self { record, has_files, folder }
     }
 }
 
