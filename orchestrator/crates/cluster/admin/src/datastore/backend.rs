@@ -108,7 +108,7 @@ impl Backend {
                 let others = Vec::from_iter(others.map(|(_, url)| url.as_str())).join(", ");
                 anyhow::Error::new(Waiting(format!(
                     "cannot reach the other masters' peer ports ({others}): {why}. Open them, or, \
-                     if a master has taken the address of the wrong link, start it with --node-ip"
+                     if a master uses the wrong network interface, start it with --node-ip"
                 )))
             }
             store::StartError::Cluster(_) | store::StartError::Listen(_) => {

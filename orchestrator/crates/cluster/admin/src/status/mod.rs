@@ -83,7 +83,7 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
     let membership = Membership::read(&data_dir).context("cannot read the membership")?;
     let as_node = membership.filter(|membership| membership.role == Role::Node);
     if holder.is_none() && record.is_none() && as_node.is_none() {
-        let text = "holds no cluster; `orchestrator up` makes one, --data-dir names another";
+        let text = "holds no cluster; `orchestrator up` makes one, or give another --data-dir";
         print(&format!("{} {text}\n", data_dir.display()))?;
         return Ok(ExitCode::from(NOT_RUNNING));
     }
