@@ -34,13 +34,14 @@ const ABI_FILE: &str = "/etc/apparmor.d/abi/3.0";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Profile {
     Unconfined,
-    /// The default one, where the node can apply it.
+    /// The spec names no profile, so the default applies if the node can load it.
     Unset,
     RuntimeDefault,
     Localhost(String),
 }
 
 impl Profile {
+    /// The container's profile, or else the pod's.
     pub(crate) fn of(spec: &PodSpec, container: &Container) -> Self {
         let own = container
             .security_context
@@ -48,6 +49,7 @@ impl Profile {
             .and_then(|context| context.app_armor_profile.as_ref());
         let pod =
             spec.security_context.as_ref().and_then(|context| context.app_armor_profile.as_ref());
+
         match own.or(pod).map(|profile| (profile.type_.as_str(), &profile.localhost_profile)) {
             Some(("Localhost", name)) => Self::Localhost(name.clone().unwrap_or_default()),
             Some(("Unconfined", _)) => Self::Unconfined,
@@ -83,7 +85,9 @@ pub fn admit(pod: &Object) -> Result<(), String> {
     };
     let spec = pod.get("/spec").unwrap_or(&Value::Null);
     let lists = ["initContainers", "containers"].map(|list| spec[list].as_array());
-    if lists.into_iter().flatten().flatten().chain([spec]).any(confined) && !is_enabled() {
+    let wants_profile = lists.into_iter().flatten().flatten().chain([spec]).any(confined);
+
+    if wants_profile && !is_enabled() {
         return Err(NOT_ENABLED.to_owned());
     }
     Ok(())
@@ -105,6 +109,7 @@ pub(crate) fn is_enabled() -> bool {
     Path::new(SECURITY_FS).exists() && libcontainer::apparmor::is_enabled().unwrap_or(false)
 }
 
+/// The path of `apparmor_parser`, if it is installed.
 pub(crate) fn parser() -> Option<PathBuf> {
     let places = ["/usr/sbin", "/sbin", "/usr/bin"].into_iter();
     places.map(|place| Path::new(place).join("apparmor_parser")).find(|file| file.exists())
@@ -128,6 +133,7 @@ fn load_default(name: &str) -> io::Result<()> {
     if loaded.contains(name) && is_loaded(name) {
         return Ok(());
     }
+
     let parser = parser().ok_or_else(|| io::Error::other("apparmor_parser is not installed"))?;
     let abi = if Path::new(ABI_FILE).exists() { "abi <abi/3.0>,\n" } else { "" };
     let mut child = Command::new(parser)
@@ -136,14 +142,17 @@ fn load_default(name: &str) -> io::Result<()> {
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()?;
+
     let text = format!("{abi}{}", TEMPLATE.replace("NAME", name));
+    // A parser that exits early breaks the pipe. Its own message says more, so that comes first.
     let written = child.stdin.take().map_or(Ok(()), |mut input| input.write_all(text.as_bytes()));
     let output = child.wait_with_output()?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!("{}: {}", output.status, said.trim())));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        return Err(io::Error::other(format!("{}: {}", output.status, stderr.trim())));
     }
     written?;
+
     loaded.insert(name.to_owned());
     Ok(())
 }

@@ -12,7 +12,8 @@ use crate::PodConfig;
 use shim::user_namespace::{ID_COUNT, RECORD_FILE, recorded_root};
 use tasks::run_blocking;
 
-/// In units of [`ID_COUNT`]. Above the subordinate ids that `useradd` gives to users.
+/// The ids for pods unless `/etc/subuid` names others, in units of [`ID_COUNT`]. They lie above the
+/// subordinate ids that `useradd` gives to users.
 const DEFAULT_POOL: Range<u32> = 0x4000..0x6000;
 
 /// The id of the pod's root on the node, if it has a user namespace. The first call allocates it.
@@ -20,6 +21,7 @@ pub(crate) async fn root_of(pod: &PodConfig<'_>) -> Result<Option<u32>, String> 
     if pod.spec.host_users != Some(false) {
         return Ok(None);
     }
+
     let dir = pod.dir.to_owned();
     let work = move || -> io::Result<u32> {
         if let Some(root) = recorded_root(&dir)? {
@@ -38,10 +40,15 @@ pub(crate) async fn root_of(pod: &PodConfig<'_>) -> Result<Option<u32>, String> 
     run_blocking(work).await.map(Some).map_err(|error| format!("user namespace: {error}"))
 }
 
-/// The pool by the text of `/etc/subuid`; `None` if that is invalid.
+/// The range of the user `kubelet` in the text of `/etc/subuid`, or else the default pool. `None`
+/// if the user has an invalid range, or several.
 fn pool(text: &str) -> Option<Range<u32>> {
     let mut lines = text.lines().filter_map(|line| line.trim().strip_prefix("kubelet:"));
     let Some(line) = lines.next() else { return Some(DEFAULT_POOL) };
+    if lines.next().is_some() {
+        return None;
+    }
+
     let units = |text: &str| {
         let ids: u32 = text.parse().ok()?;
         (ids > 0 && ids.is_multiple_of(ID_COUNT)).then_some(ids / ID_COUNT)
@@ -50,12 +57,14 @@ fn pool(text: &str) -> Option<Range<u32>> {
     let start = units(start)?;
     let length = units(length)?;
     // The highest id is not valid.
-    lines.next().is_none().then(|| start..(start + length).min(u32::MAX / ID_COUNT))
+    Some(start..(start + length).min(u32::MAX / ID_COUNT))
 }
 
+/// Picks a range that no other pod has, records it in `pod_dir`, and returns its first id.
 fn allocate(pod_dir: &Path, pool: Range<u32>) -> io::Result<u32> {
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
+
     let mut used = BTreeSet::new();
     for other in std::fs::read_dir(pod_dir.join(".."))? {
         let other = other?.path();
@@ -63,6 +72,7 @@ fn allocate(pod_dir: &Path, pool: Range<u32>) -> io::Result<u32> {
             used.extend(recorded_root(&other)?);
         }
     }
+
     let free = pool.map(|unit| unit * ID_COUNT).filter(|root| !used.contains(root));
     // At random, because the nodes of one machine do not know each other's pods.
     let root = free.min_by_key(|_| rand::random::<u32>()).ok_or_else(|| {
@@ -70,6 +80,7 @@ fn allocate(pod_dir: &Path, pool: Range<u32>) -> io::Result<u32> {
             "all ids are in use; give the user kubelet more in /etc/subuid and /etc/subgid",
         )
     })?;
+
     base::file::write_atomic(&pod_dir.join(RECORD_FILE), root.to_string().as_bytes(), 0o600)?;
     Ok(root)
 }

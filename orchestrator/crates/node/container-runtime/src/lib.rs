@@ -1,4 +1,4 @@
-//! The container runtime, at the height of the Container Runtime Interface.
+//! The container runtime, at the level of the Container Runtime Interface.
 //!
 //! | the kubelet | the runtime |
 //! |---|---|
@@ -43,7 +43,7 @@ use api::{Object, Status};
 use futures_util::future::BoxFuture;
 use images::{Image, Login, Reference};
 use node_host::disk_usage::DiskUsage;
-use node_host::machine;
+use node_host::{machine, paths};
 use pod_devices::{Devices, Grant};
 use pod_network::Network;
 use pod_spec::env::ConfigError;
@@ -58,7 +58,7 @@ pub struct Config {
     /// The socket of a CRI runtime, in place of the built-in one.
     pub endpoint: Option<PathBuf>,
     pub data_dir: PathBuf,
-    /// `/var/log/pods`.
+    /// The directory of all pods' logs, usually `/var/log/pods`.
     pub log_dir: PathBuf,
     /// The parent cgroup of the node's pods.
     pub cgroup_root: String,
@@ -72,7 +72,7 @@ pub struct Config {
     pub image_gc: images::gc::Thresholds,
 }
 
-/// What both runtimes make containers from.
+/// The node's settings and services, which both runtimes need to make containers.
 struct Node {
     config: Config,
     host: Host,
@@ -84,28 +84,28 @@ struct Node {
 /// The node's runtime.
 #[async_trait]
 pub trait Runtime: Send + Sync {
-    /// `NAME://VERSION`
+    /// The Node's `containerRuntimeVersion`: `NAME://VERSION`.
     fn version(&self) -> String;
 
-    /// Why no pod can be connected now, if so.
+    /// Why the runtime or its network is not ready, if so.
     fn problem(&self) -> watch::Receiver<Option<String>>;
 
-    /// What it cannot do of a pod whose RuntimeClass has this handler.
+    /// The pod's fields that this runtime does not support under the `handler` of its RuntimeClass.
     fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String>;
 
     fn features(&self) -> Features;
 
-    /// Whether it has NVIDIA's own runtime. Otherwise the kubelet stands in for that.
+    /// Whether NVIDIA's own runtime is among the handlers. Otherwise the kubelet stands in for it.
     fn has_nvidia_handler(&self) -> bool {
         false
     }
 
     fn images(&self) -> Arc<dyn ImageService>;
 
-    /// Addresses the pod of this directory, whether or not it has a sandbox.
+    /// The launcher for the pod of this directory, whether or not the pod has a sandbox yet.
     fn pod(&self, dir: &Path) -> Box<dyn PodLauncher>;
 
-    /// Its periodic work, if it has any.
+    /// Does the runtime's periodic work until the future is dropped. Without any, returns at once.
     async fn maintain(&self) {}
 }
 
@@ -131,7 +131,8 @@ pub trait PodLauncher: Send + Sync {
     /// Takes over a sandbox that an earlier kubelet has made.
     async fn adopt(&self, pod: &PodConfig<'_>, state: &State) -> Adopted;
 
-    /// Creates and starts a container. If only its program cannot run, the state shows the attempt.
+    /// Creates and starts a container. If it is created but its program cannot run, the pod's state
+    /// shows a failed attempt.
     async fn start_container(
         &self,
         pod: &PodConfig<'_>,
@@ -148,7 +149,7 @@ pub trait PodLauncher: Send + Sync {
         spec: &Container,
     ) -> Result<(), RuntimeError>;
 
-    /// The handle to what runs of the pod.
+    /// The handle that observes, enters and stops this pod.
     fn runtime(&self) -> Arc<dyn PodRuntime>;
 }
 
@@ -167,9 +168,10 @@ pub trait PodRuntime: Debug + Send + Sync {
         Ok(())
     }
 
+    /// Asks the runtime for the current state of the containers.
     async fn containers(&self) -> Result<State, RuntimeError>;
 
-    /// The containers of a sandbox that cannot be followed any more.
+    /// The last known state of the containers, for a sandbox that cannot be followed any more.
     fn last_state(&self) -> State;
 
     /// Sends a container its stop signal, and does not wait for its end.
@@ -194,6 +196,7 @@ pub trait PodRuntime: Debug + Send + Sync {
     /// The `containerID` for the status: `RUNTIME://DIGITS`.
     fn container_id(&self, id: &str) -> String;
 
+    /// The `containerID` without the runtime's name.
     fn container_digits(&self, id: &str) -> String {
         self.container_id(id).rsplit('/').next().unwrap_or_default().to_owned()
     }
@@ -205,6 +208,7 @@ pub trait PodRuntime: Debug + Send + Sync {
         None
     }
 
+    /// The mount namespace in which the pod's volumes are mounted.
     fn mount_namespace(&self, state: &State) -> MountNamespace;
 
     fn network_namespace(&self, state: &State) -> Option<OwnedFd>;
@@ -229,13 +233,13 @@ pub trait ImageService: Send + Sync {
     /// Tries the logins in turn; without any, the pull is anonymous.
     async fn pull(&self, reference: &Reference, logins: Vec<Login>) -> Result<Image, String>;
 
-    /// By name.
+    /// All images, by name.
     async fn list(&self) -> Result<BTreeMap<String, Image>, String>;
 
     /// Removes the unused images that can be pulled again, and returns their names.
     async fn remove_unused(&self) -> Result<Vec<String>, String>;
 
-    /// A folder on their disk.
+    /// A folder on the disk that holds the images.
     fn folder(&self) -> PathBuf;
 
     /// The command that imports an image, to be typed as it stands.
@@ -252,6 +256,7 @@ pub struct PodConfig<'a> {
     /// The spec's ephemeral containers, in the form of ordinary ones.
     pub ephemeral: &'a [Container],
     pub dir: &'a Path,
+    /// The directory of this pod's logs.
     pub log_dir: PathBuf,
     pub cgroup: &'a str,
     /// The host name inside the pod, or why it cannot have one.
@@ -271,12 +276,12 @@ impl PodConfig<'_> {
 /// Reads the handler of a pod's RuntimeClass. Only a runtime that needs the handler awaits it.
 pub type HandlerLookup<'a> = BoxFuture<'a, Result<Option<String>, Status>>;
 
-/// Takes, for the metrics, the name of an operation, when it began and whether it has succeeded.
+/// Records an operation in the metrics: its name, when it began and whether it has succeeded.
 pub type RecordOperation<'a> = &'a (dyn Fn(&'static str, Instant, bool) + Sync);
 
 /// A sandbox that was taken over from an earlier kubelet.
 pub struct Adopted {
-    /// `None` in the node's network.
+    /// The pod's address; `None` in the node's network.
     pub address: Option<Ipv4Addr>,
     /// The names of the containers that run on without a device filter, each with the cause.
     pub unfiltered: Vec<(String, String)>,
@@ -285,31 +290,32 @@ pub struct Adopted {
 /// What the kubelet has prepared for one attempt of a container.
 #[derive(Default)]
 pub struct ContainerConfig {
+    /// The id of the attempt, as in `web-0`.
     pub id: String,
     pub attempt: u32,
-    /// The pod's, with the node's defaults.
+    /// The pod's spec, with the node's defaults.
     pub spec: PodSpec,
     pub container: Container,
     pub image: Image,
     /// `image` and `imageID` for the status.
     pub image_name: String,
     pub image_id: String,
-    /// The runtime adds the variables of the image.
+    /// The container's variables. The runtime adds those of the image.
     pub environment: Vec<(String, String)>,
-    /// The runtime adds `/dev/shm` and the volumes that the image declares.
+    /// The container's mounts. The runtime adds `/dev/shm` and the volumes that the image declares.
     pub mounts: Vec<Mount>,
-    /// Its variables are in `environment` already.
+    /// The container's devices. Their variables are in `environment` already.
     pub devices: Grant,
-    /// Shared locks on these keep the images of its `image` volumes.
+    /// The files to lock, so that the images of the container's `image` volumes are not removed.
     pub volume_use_files: Vec<PathBuf>,
-    /// The running container, by id, whose pid namespace it joins.
+    /// The id of a running container whose pid namespace this container joins.
     pub target: Option<String>,
 }
 
 /// A writable layer, as the runtime has last measured it.
 #[derive(Debug, Clone)]
 pub struct ReportedLayer {
-    /// A folder on its disk.
+    /// A folder on the disk that holds the layer.
     pub disk: PathBuf,
     pub usage: DiskUsage,
 }
@@ -371,7 +377,7 @@ pub fn recorded_state(pod_dir: &Path) -> State {
 
 /// The pod of a data directory, for when no kubelet runs.
 pub fn recorded_pod(data_dir: &Path, uid: &str) -> Arc<dyn PodRuntime> {
-    let dir = data_dir.join("pods").join(uid);
+    let dir = paths::pod_dir(data_dir, uid);
     cri::recorded_pod(data_dir, &dir).unwrap_or_else(|| Arc::new(shim::Shim::at(dir)))
 }
 

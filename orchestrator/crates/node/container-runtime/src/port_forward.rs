@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _};
+use futures_util::{SinkExt as _, StreamExt as _};
 use http::Response;
 use http::request::Parts;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -28,9 +28,9 @@ use streams::upgrade::{self, Upgrade, WebSocket};
 
 const PROTOCOL: &str = "portforward.k8s.io";
 const TUNNEL_PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
-/// Connections of one SPDY session, with those that lack their second stream.
+/// The most connections of one SPDY session, including those that lack their second stream.
 const CONNECTIONS_MAX: usize = 1024;
-/// Ports of one WebSocket session: a channel's number is one ASCII character.
+/// The most ports of one WebSocket session: a channel's number is one ASCII character.
 const PORTS_MAX: usize = 32;
 /// The size of a chunk, and how many chunks may be queued.
 const CHUNK: usize = 32 << 10;
@@ -40,7 +40,8 @@ const FLUSH: Duration = Duration::from_secs(1);
 /// How long a pod may go on sending after a half-close. kubectl reports a broken connection as a
 /// half-close too.
 const HALF_CLOSED: Duration = Duration::from_secs(10);
-/// While a pod reads nothing, only a write finds out that the client is gone.
+/// The interval of pings. While a pod reads nothing, only a write finds out that the client is
+/// gone.
 const PING_EVERY: Duration = Duration::from_secs(20);
 
 /// The pod whose ports are forwarded.
@@ -62,6 +63,7 @@ pub fn accept(pod: Pod, head: &Parts, upgrade: Upgrade) -> Result<Response<()>, 
         let serve = |socket| Transport::tunnelled(socket).serve(|spdy| over_spdy(pod, spdy));
         return Ok(upgrade.accept(headers, TUNNEL_PROTOCOL, serve)?);
     }
+
     let ports = ports(head.uri.query().unwrap_or_default())?;
     let protocol =
         Protocol::negotiate_ports(upgrade::offered(headers)).ok_or(upgrade::NO_PROTOCOL)?;
@@ -80,6 +82,7 @@ fn ports(query: &str) -> Result<Vec<NonZeroU16>, String> {
             );
         }
     }
+
     match ports.len() {
         0 => Err("query parameter \"port\" is required".to_owned()),
         1..=PORTS_MAX => Ok(ports),
@@ -88,6 +91,7 @@ fn ports(query: &str) -> Result<Vec<NonZeroU16>, String> {
 }
 
 impl Pod {
+    /// Connects to a port on the pod's loopback interface, by IPv4 or else by IPv6.
     async fn dial(&self, port: NonZeroU16) -> Result<TcpStream, String> {
         let dial = async {
             // A socket stays in the namespace in which it was made.
@@ -102,6 +106,7 @@ impl Pod {
             stream.set_nodelay(true)?;
             anyhow::Ok(stream)
         };
+
         let Self { name, uid, .. } = self;
         dial.await.map_err(|why| {
             format!(
@@ -137,12 +142,14 @@ async fn copy<T>(
             buffer.reserve(CHUNK);
         }
     };
+
     tokio::select! {
         () = inward => {}
         () = outward => {}
     }
 }
 
+/// Serves a session of plain WebSocket channels, with one connection to each port.
 async fn over_channels(
     pod: Arc<Pod>,
     ports: Vec<NonZeroU16>,
@@ -153,6 +160,7 @@ async fn over_channels(
     let (output, mut queued) = mpsc::channel::<Message>(QUEUED_MAX);
     let mut tasks = JoinSet::new();
     let mut inputs = BTreeMap::new();
+
     for (port, data) in ports.into_iter().zip((0..).step_by(2)) {
         for channel in [data, data + 1] {
             if sink.send(protocol.message(channel, &port.get().to_le_bytes())).await.is_err() {
@@ -173,6 +181,7 @@ async fn over_channels(
         });
     }
     drop(output);
+
     let writing = async {
         while let Some(message) = queued.recv().await
             && sink.send(message).await.is_ok()
@@ -192,6 +201,7 @@ async fn over_channels(
         () = writing => {}
         () = reading => {}
     }
+
     // Data that the client sent before disconnecting still reaches the pod.
     drop((sink, stream, inputs, queued));
     let _ = tokio::join!(upgrade::close(socket), tokio::time::timeout(FLUSH, tasks.join_all()));
@@ -206,7 +216,7 @@ struct Pair {
 
 /// A connection that is being forwarded.
 struct Forward {
-    /// `None` once the client has sent all.
+    /// The queue of bytes for the pod; `None` once the client has sent all.
     input: Option<mpsc::Sender<Bytes>>,
     error: StreamId,
     task: AbortHandle,
@@ -216,31 +226,43 @@ struct Forward {
 struct Session {
     pod: Arc<Pod>,
     replies: mpsc::Sender<Reply>,
-    /// By request id.
+    /// The connections that wait for their second stream, by request id.
     pairs: BTreeMap<String, Pair>,
-    /// By data stream.
+    /// The open connections, by the id of their data stream.
     forwards: BTreeMap<StreamId, Forward>,
-    /// Each ends with its data stream's id.
+    /// The task of each connection, which returns the id of its data stream.
     tasks: JoinSet<StreamId>,
 }
 
+/// Serves a SPDY session, in which the client opens connections as it needs them.
 async fn over_spdy(pod: Arc<Pod>, mut connection: Connection) {
     let replies = connection.replies.clone();
-    let (pairs, forwards, tasks) = Default::default();
-    let mut session = Session { pod, replies: replies.clone(), pairs, forwards, tasks };
+    let mut session = Session {
+        pod,
+        replies: replies.clone(),
+        pairs: BTreeMap::new(),
+        forwards: BTreeMap::new(),
+        tasks: JoinSet::new(),
+    };
+
     let reading = async {
         while let Some(frame) = connection.next().await
             && session.handle(frame).await.is_ok()
         {}
     };
     let pinging = async {
-        while tokio::time::sleep(PING_EVERY).then(|()| replies.send(Reply::Ping(2))).await.is_ok() {
+        loop {
+            tokio::time::sleep(PING_EVERY).await;
+            if replies.send(Reply::Ping(2)).await.is_err() {
+                break;
+            }
         }
     };
     tokio::select! {
         () = reading => {}
         () = pinging => {}
     }
+
     // Data that the client sent before disconnecting still reaches the pod.
     session.forwards.clear();
     let flushed = async { while session.tasks.join_next().await.is_some() {} };
@@ -256,6 +278,7 @@ impl Session {
                 self.forwards.remove(&data);
             }
         }
+
         match frame {
             Frame::Open { id, headers } => self.open(id, &headers).await?,
             Frame::Data { id, bytes, fin } => {
@@ -278,6 +301,7 @@ impl Session {
         Ok(())
     }
 
+    /// Accepts or refuses a new stream. The second stream of a pair starts the connection.
     async fn open(&mut self, id: StreamId, headers: &BTreeMap<String, String>) -> Sent {
         let header = |name| headers.get(name).map_or("", String::as_str);
         let is_data = header("streamtype") == "data";
@@ -287,13 +311,20 @@ impl Session {
             named => named.to_owned(),
         };
         let mut pair = self.pairs.remove(&request).unwrap_or_default();
+
         let acceptable = (is_data || header("streamtype") == "error")
             && self.pairs.len() + self.tasks.len() < CONNECTIONS_MAX;
-        let Some(port) = header("port").parse().ok().filter(|_| acceptable) else {
-            return self.replies.send(Reply::Reset(id)).await;
+        let port = match header("port").parse::<NonZeroU16>() {
+            Ok(port) if acceptable => port,
+            _ => return self.replies.send(Reply::Reset(id)).await,
         };
         self.replies.send(Reply::Accept(id)).await?;
-        *if is_data { &mut pair.data } else { &mut pair.error } = Some(id);
+
+        if is_data {
+            pair.data = Some(id);
+        } else {
+            pair.error = Some(id);
+        }
         match pair {
             Pair { error: Some(error), data: Some(data) } => self.forward(port, data, error),
             _ => _ = self.pairs.insert(request, pair),

@@ -58,18 +58,21 @@ pub fn preflight(data_dir: &Path) -> Vec<Finding> {
         .collect()
 }
 
-/// libcontainer calls `mount_setattr` for every mount of a container, and has no fallback. It is the
-/// newest call that pods need.
+/// Checks for `mount_setattr`, the newest system call that pods need. libcontainer calls it for
+/// every mount of a container, and has no fallback.
 fn kernel() -> Option<Finding> {
     // SAFETY: the kernel refuses attributes of size 0 before it reads any pointer.
     #[expect(unsafe_code, reason = "distributions backport calls, so the version does not tell")]
     let result =
         unsafe { libc::syscall(libc::SYS_mount_setattr, -1, 0_usize, 0, 0_usize, 0_usize) };
+    if Errno::result(result) != Err(Errno::ENOSYS) {
+        return None;
+    }
     let message = "the kernel lacks mount_setattr, which containers need";
-    (Errno::result(result) == Err(Errno::ENOSYS))
-        .then(|| Finding::fatal("/boot", message, "install Linux 5.12 or newer, and reboot"))
+    Some(Finding::fatal("/boot", message, "install Linux 5.12 or newer, and reboot"))
 }
 
+/// Checks that cgroups are mounted, are writable, and have the controllers that pods need.
 fn cgroups() -> Option<Finding> {
     if !linux::cgroupfs::is_mounted() {
         let remedy = format!("mount -t cgroup2 none {CGROUPS}");
@@ -79,13 +82,18 @@ fn cgroups() -> Option<Finding> {
         let remedy = "start this container with --privileged";
         return Some(Finding::fatal(CGROUPS, "cgroups are mounted read-only", remedy));
     }
+
+    let mut needed = vec!["cpu", "memory", "pids"];
     // On v2, devices are filtered by eBPF.
-    let needed = ["cpu", "memory", "pids"].into_iter();
-    let needed = needed.chain((!linux::cgroupfs::is_v2()).then_some("devices"));
-    let missing: Vec<&str> = needed.filter(|name| !linux::cgroupfs::has_controller(name)).collect();
+    if !linux::cgroupfs::is_v2() {
+        needed.push("devices");
+    }
+    let missing: Vec<&str> =
+        needed.into_iter().filter(|name| !linux::cgroupfs::has_controller(name)).collect();
     if missing.is_empty() {
         return None;
     }
+
     let command_line = std::fs::read_to_string("/proc/cmdline").unwrap_or_default();
     let pi_file = PI_COMMAND_LINES.into_iter().find(|file| Path::new(file).exists());
     let message = format!("pods need cgroup controllers that are missing ({})", missing.join(", "));
@@ -100,7 +108,7 @@ fn enable_controllers(missing: &[&str], command_line: &str, pi_file: Option<&str
         names.split(',').any(|name| missing.contains(&name))
     };
     match (pi_file, command_line.split_whitespace().find(disables)) {
-        // There the firmware disables it, in a part of the line that no file holds.
+        // A Pi's firmware disables the controller, in a part of the line that no file holds.
         (Some(file), _) if missing.contains(&"memory") => {
             format!("sed -i '1s/$/ cgroup_memory=1 cgroup_enable=memory/' {file} && reboot")
         }
@@ -120,6 +128,7 @@ fn disk_of(data_dir: &Path) -> PathBuf {
     data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(&data_dir).to_owned()
 }
 
+/// Checks that `disk` can hold the upper layer of an overlay mount.
 fn overlay(disk: &Path) -> Option<Finding> {
     let place = disk.display();
     let use_a_volume = format!(
@@ -130,6 +139,7 @@ fn overlay(disk: &Path) -> Option<Finding> {
         let message = format!("{place} is on overlayfs, which cannot hold containers' files");
         return Some(Finding::fatal(disk, message, use_a_volume));
     }
+
     let error = try_overlay(disk).err()?;
     match Errno::from_raw(error.raw_os_error()?) {
         Errno::ENODEV => {
@@ -163,7 +173,8 @@ fn try_overlay(disk: &Path) -> io::Result<()> {
     outcome?
 }
 
-/// A container's root has mount flags of its own, but its volumes inherit the disk's.
+/// Warns of a disk that is mounted `noexec`. A container's root has mount flags of its own, but its
+/// volumes inherit the disk's.
 fn noexec(disk: &Path) -> Option<Finding> {
     if !Disk::of(disk).ok()?.is_noexec {
         return None;
@@ -176,17 +187,22 @@ fn noexec(disk: &Path) -> Option<Finding> {
 
 fn seccomp() -> Option<Finding> {
     const FILTERS: &str = "/proc/sys/kernel/seccomp";
+    if Path::new(FILTERS).exists() {
+        return None;
+    }
     let message = "the kernel has no seccomp filters, so no pod with a seccompProfile can start";
     let remedy = "boot a kernel with CONFIG_SECCOMP_FILTER";
-    (!Path::new(FILTERS).exists()).then(|| Finding::warning(FILTERS, message, remedy))
+    Some(Finding::warning(FILTERS, message, remedy))
 }
 
 fn apparmor_parser() -> Option<Finding> {
+    if !apparmor::is_enabled() || apparmor::parser().is_some() {
+        return None;
+    }
     let message =
         "AppArmor is enabled but apparmor_parser is missing, so containers get no profile";
     let remedy = "apt-get install apparmor (zypper install apparmor-parser)";
-    (apparmor::is_enabled() && apparmor::parser().is_none())
-        .then(|| Finding::warning("/sbin", message, remedy))
+    Some(Finding::warning("/sbin", message, remedy))
 }
 
 /// Readies the machine for pods; fails with the first fatal finding of [`preflight()`].

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-/// Where the kubelet of Kubernetes looks for them.
+/// The directory in which Kubernetes' kubelet looks for profiles.
 const ROOT: &str = "/var/lib/kubelet/seccomp";
-/// Where that directory is below the data directory, for pods that install profiles in it.
+/// Where a pod's `hostPath` to [`ROOT`] leads, below the data directory. Its profiles come first.
 const ROOT_OF_PODS: &str = "csi/seccomp";
 
 /// The file of the profile at a relative path.
@@ -23,14 +23,16 @@ pub(crate) fn read(data_dir: &Path, name: &str) -> Result<Value, String> {
     decode(&text).map_err(|error| format!("decoding seccomp profile failed {path:?}: {error}"))
 }
 
-/// Fills in the numbers that a condition omits. Go reads them as 0, so the Security Profiles
-/// Operator leaves zeros out, but libcontainer requires them.
+/// Parses a profile, and fills in the numbers that a condition omits. Go reads them as 0, so the
+/// Security Profiles Operator leaves zeros out, but libcontainer requires them.
 fn decode(text: &[u8]) -> serde_json::Result<Value> {
     fn items<'a>(object: &'a mut Value, field: &str) -> impl Iterator<Item = &'a mut Value> {
         object.get_mut(field).and_then(Value::as_array_mut).into_iter().flatten()
     }
+
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let mut profile = serde_json::from_slice(text)?;
+
     let conditions = items(&mut profile, "syscalls").flat_map(|entry| items(entry, "args"));
     for condition in conditions.filter_map(Value::as_object_mut) {
         for field in ["index", "value"] {

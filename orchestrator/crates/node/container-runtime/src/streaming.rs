@@ -29,7 +29,7 @@ pub(crate) const GRACE: Duration = Duration::from_secs(15);
 /// The options of an `exec` or `attach` request, in the query parameters of upstream's kubelet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StreamOptions {
-    /// Empty for an `attach`.
+    /// The program of an `exec` with its arguments; empty for an `attach`.
     pub command: Vec<String>,
     /// The container has `stdinOnce`: its input ends with that of the client.
     pub stdin_once: bool,
@@ -64,6 +64,7 @@ impl StreamOptions {
                 other => return Err(format!("unknown parameter {other}")),
             }
         }
+
         if !(options.stdin || options.stdout || options.stderr) {
             return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
         }
@@ -96,6 +97,7 @@ pub fn accept(
             move |socket| serve(runtime, container, options, protocol, Messages::from(socket));
         return Ok(upgrade.accept(headers, protocol.name, session)?);
     }
+
     upgrade.accept_spdy(headers, &SPDY_PROTOCOLS, |name, connection| async move {
         let protocol = Protocol::of_spdy(name);
         let requested =
@@ -123,6 +125,7 @@ async fn serve(
     if !client.send(protocol.begin(first)).await {
         return;
     }
+
     if let Some(end) = runtime.stream(&container, &mut client).await {
         client.finish(&end).await;
     }
@@ -144,6 +147,7 @@ impl StreamSession {
                 return;
             }
         }
+
         let rest = async { while let Some(Ok(_)) = self.stream.next().await {} };
         // A client that does not finish closing is cut off.
         let _ = timeout(LINGER, rest).await;
@@ -155,13 +159,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wish_is_read_from_the_query() {
+    fn options_are_read_from_the_query() {
         let options =
             StreamOptions::parse("command=sh&command=-c&command=a%26b+c&output=1&error=1");
-        let options = options.expect("a wish");
+        let options = options.expect("is valid");
         assert_eq!(options.command, ["sh", "-c", "a&b c"]);
         assert!(options.stdout && options.stderr && !options.stdin && !options.tty);
-        let terminal = StreamOptions::parse("input=1&output=1&error=1&tty=1").expect("a wish");
+        let terminal = StreamOptions::parse("input=1&output=1&error=1&tty=1").expect("is valid");
         assert!(!terminal.stderr, "a terminal has one output");
         assert!(StreamOptions::parse("command=x").is_err_and(|why| why.contains("at least 1 of")));
         assert!(StreamOptions::parse("colour=1&output=1").is_err());

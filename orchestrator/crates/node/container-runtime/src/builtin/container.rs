@@ -38,6 +38,7 @@ pub(super) fn stop_signal(container: Option<&Container>, pod_dir: &Path, id: &st
     named.and_then(|name| signal_number(&name)).unwrap_or(SIGTERM)
 }
 
+/// Builds the shim's request to start a container. The caller adds the devices.
 pub(super) async fn request(
     node: &Node,
     pod: &PodConfig<'_>,
@@ -49,6 +50,7 @@ pub(super) async fn request(
     let (image, user) = read_image(store, config).await?;
     let binds = binds(store, pod, config, &image).await?;
     let cgroup = cgroup::of_container(pod.cgroup, pod.object.uid(), id);
+
     let target = config.target.as_ref().and_then(|id| state.containers.get(id));
     let (mut oci, seccomp) = build(&SpecInput {
         spec,
@@ -64,6 +66,8 @@ pub(super) async fn request(
         qos: Qos::of(spec),
         host: &node.host,
     })?;
+
+    // Add what `build` has no input for, such as the node's settings and profiles.
     let pages = huge_pages::of_container(spec, container, huge_page_sizes());
     oci["linux"]["resources"]["hugepageLimits"] = serde_json::json!(pages);
     if node.config.disable_cpu_cfs_quota
@@ -78,6 +82,7 @@ pub(super) async fn request(
         super::user_namespace::apply(&mut oci, &user, root)?;
     }
     add_profiles(&mut oci, &node.config, spec, container).await.map_err(failed)?;
+
     Ok(StartRequest {
         id: id.clone(),
         name: container.name.clone(),
@@ -106,13 +111,13 @@ async fn read_image(
     let store = store.clone();
     let image = config.image.clone();
     let read = move || {
-        (
-            store.config(&image),
-            ["etc/passwd", "etc/group"].map(|path| store.read_file(&image, path)),
-        )
+        let image_config = store.config(&image);
+        let accounts = ["etc/passwd", "etc/group"].map(|path| store.read_file(&image, path));
+        (image_config, accounts)
     };
     let (image, [passwd, group]) = run_blocking(read).await;
     let image = image.map_err(failed)?;
+
     let ContainerConfig { spec, container, .. } = config;
     let user = user::resolve(spec, container, &image.user, passwd.as_deref(), group.as_deref())?;
     Ok((image, user))
@@ -132,6 +137,7 @@ async fn binds(
     };
     let bundle = pod.dir.join("containers").join(&config.id);
     let binds = Vec::from_iter(config.mounts.iter().map(|mount| mount.bind.clone()));
+
     let make = move || {
         pod_volumes::make_declared(&declared, &bundle, &binds).map(|made| [binds, made].concat())
     };
@@ -151,6 +157,7 @@ async fn add_profiles(
     if let Some(name) = run_blocking(move || profile.prepare(&root)).await? {
         oci["process"]["apparmorProfile"] = name.into();
     }
+
     if let Some(name) =
         seccomp_profile(spec, container).and_then(|profile| profile.localhost_profile.clone())
     {

@@ -34,14 +34,16 @@ pub(super) async fn add(
     for (name, value) in &grant.annotations {
         oci["annotations"][name] = value.as_str().into();
     }
+
     let mut edits = grant.edits.clone();
     if edits == Edits::default() && of_cdi == Edits::default() {
         return Ok(Vec::new());
     }
+
     let folder = pod.dir.join("containers").join(&config.id).join("devices");
     let mut spec = oci.take();
     let (spec, rules) = run_blocking(move || {
-        // As under containerd. If this fails, so does the mount.
+        // Create missing mount sources, as containerd does. If this fails, so does the mount.
         for mount in edits.mounts.iter().filter(|mount| !Path::new(&mount.host_path).exists()) {
             let _ = std::fs::create_dir_all(&mount.host_path);
         }
@@ -54,7 +56,8 @@ pub(super) async fn add(
     rules
 }
 
-/// libcontainer makes device nodes only in `/dev`. The others are made in `folder`, and mounted.
+/// Applies `edits` to an OCI configuration, and returns the rules that allow their devices.
+/// libcontainer makes device nodes only in `/dev`, so the others are made in `folder` and mounted.
 fn apply(mut edits: Edits, folder: &Path, oci: &mut Value) -> Result<Vec<DeviceRule>, String> {
     // With a user namespace `oci` has the node's ids, and the source of a mount has the pod's.
     let root = oci["annotations"][ANNOTATION].as_str().and_then(|id| id.parse::<u32>().ok());
@@ -63,6 +66,7 @@ fn apply(mut edits: Edits, folder: &Path, oci: &mut Value) -> Result<Vec<DeviceR
     let in_pod = |id: u32| id.checked_sub(root).unwrap_or(id);
     let groups = Vec::from_iter(edits.groups().map(on_node));
     edits.additional_gids = groups;
+
     let mut in_dev = Vec::new();
     let mut rules = Vec::new();
     for (nth, node) in locate(&edits.device_nodes)?.into_iter().enumerate() {
@@ -76,6 +80,7 @@ fn apply(mut edits: Edits, folder: &Path, oci: &mut Value) -> Result<Vec<DeviceR
             edits.mounts.push(DeviceMount::bind(source, node.path, false));
         }
     }
+
     edits.apply(&in_dev, oci)?;
     if let Some(allowed) = oci["linux"]["resources"]["devices"].as_array_mut() {
         allowed.extend(rules.iter().map(oci_rule));
@@ -83,13 +88,15 @@ fn apply(mut edits: Edits, folder: &Path, oci: &mut Value) -> Result<Vec<DeviceR
     Ok(rules)
 }
 
-/// Returns its path. Only root may enter `folder`, because the node may belong to any user.
+/// Creates a device node in `folder`, and returns its path. Only root may enter the folder, because
+/// the device node may belong to any user.
 fn make_node(folder: &Path, nth: usize, node: &Located) -> io::Result<String> {
     std::fs::create_dir_all(folder.with_file_name(""))?;
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
     if Disk::of(folder)?.is_nodev {
         return Err(io::Error::other("the data directory is mounted nodev; use a path in /dev"));
     }
+
     let kind = match node.rule.kind {
         DeviceType::Block => SFlag::S_IFBLK,
         DeviceType::Char => SFlag::S_IFCHR,
@@ -120,8 +127,8 @@ pub(super) async fn filter(
     run_blocking(move || filter.attach(&cgroup, &granted)).await
 }
 
-/// Filters containers that an older release started without a filter. One that cannot get it runs
-/// on as it did, and is not started again. Returns the names of those, each with the cause.
+/// Attaches the filter to running containers that an older release started without one. Returns the
+/// name and the error of each container for which that fails; those keep running unfiltered.
 pub(super) async fn filter_adopted(
     device_filter: Option<&Arc<DeviceFilter>>,
     pod: &PodConfig<'_>,

@@ -25,6 +25,7 @@ const PIECE_BYTES: usize = 256 << 10;
 /// How long a pod's worker waits for [`Images::is_still_pushed`].
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The node's image store, and the puller that fills it.
 pub struct Images {
     pub store: ImageStore,
     pub(crate) masters: Option<Arc<dyn Masters>>,
@@ -33,7 +34,7 @@ pub struct Images {
 }
 
 impl Images {
-    /// `masters` serve pushed images, and the layers of other nodes.
+    /// Wraps an open store. `masters` serve pushed images, and the layers of other nodes.
     pub fn new(
         store: ImageStore,
         data_dir: PathBuf,
@@ -57,7 +58,7 @@ impl Images {
         tokio::time::timeout(CONFIRMATION_TIMEOUT, ask).await == Ok(Some(http::StatusCode::OK))
     }
 
-    /// A layer that this node keeps for others.
+    /// Streams a layer that this node keeps for other nodes; `None` if it has no such layer.
     #[tasks::boxed]
     pub async fn shared_layer(&self, name: &str) -> Option<BoxBody<Bytes, io::Error>> {
         let store = self.store.clone();
@@ -68,6 +69,7 @@ impl Images {
     }
 }
 
+/// Sends the puller's requests to the masters, through the kubelet's API client.
 struct ApiServers(component_client::Client);
 
 impl Masters for ApiServers {
@@ -86,7 +88,9 @@ impl ImageService for Images {
         let reference = reference.clone();
         let find = move || {
             let found = store.find(&reference)?;
-            found.iter().for_each(|image| store.touch(image));
+            if let Some(image) = &found {
+                store.touch(image);
+            }
             Ok::<_, ImageError>(found)
         };
         run_blocking(find).await.map_err(|error| error.to_string())

@@ -35,13 +35,14 @@ use streams::channels::End;
 use tasks::run_blocking;
 
 const SIGKILL: i32 = 9;
-/// These mean plain Linux containers. A pod that asks for a sandboxed runtime must never run without.
+/// The RuntimeClass handlers that mean plain Linux containers. All others are refused: a pod that
+/// asks for a sandboxed runtime must never run without it.
 const HANDLERS: [&str; 4] = ["runc", "crun", "youki", nvidia::HANDLER];
 
 pub(crate) struct Builtin {
     node: Arc<Node>,
     network_problem: watch::Receiver<Option<String>>,
-    /// On cgroup v2.
+    /// `None` on cgroup v1, where libcontainer enforces the device rules.
     device_filter: Option<Arc<DeviceFilter>>,
 }
 
@@ -92,6 +93,7 @@ impl Runtime for Builtin {
     }
 }
 
+/// Starts a pod's shim, which is its sandbox, and has the shim start the containers.
 struct Launcher {
     shim: Arc<Shim>,
     node: Arc<Node>,
@@ -114,7 +116,8 @@ impl PodLauncher for Launcher {
             sysctls: sysctls(spec),
             tmpfs: pod_volumes::tmpfs(spec, pod.dir, self.node.host.memory),
         };
-        // The shim reads the record.
+
+        // Allocate the ids of a user namespace first: the shim reads them from the pod's directory.
         id_ranges::root_of(pod).await?;
         self.shim
             .spawn(&self.node.config.program, &sandbox)
@@ -122,6 +125,7 @@ impl PodLauncher for Launcher {
             .map_err(|error| error.to_string())?;
         let state = self.shim.state().await.map_err(|error| error.to_string())?;
         shims::detach(&self.node.config.cgroup_root, &state).await;
+
         if pod.host_network() {
             return Ok(None);
         }
@@ -134,6 +138,7 @@ impl PodLauncher for Launcher {
     async fn adopt(&self, pod: &PodConfig<'_>, state: &State) -> Adopted {
         shims::detach(&self.node.config.cgroup_root, state).await;
         let unfiltered = devices::filter_adopted(self.device_filter.as_ref(), pod, state).await;
+
         let address = if pod.host_network() {
             None
         } else {
@@ -155,6 +160,8 @@ impl PodLauncher for Launcher {
             .map_err(failed)?;
         // After the devices, whose plugins may set any annotation.
         self.node.config.log_rotation.annotate(&mut request.spec);
+
+        // The filter must be on the cgroup before the container's first process is.
         devices::filter(
             self.device_filter.as_ref(),
             pod,
@@ -164,13 +171,14 @@ impl PodLauncher for Launcher {
         )
         .await
         .map_err(failed)?;
+
         let began = Instant::now();
         let outcome = self.shim.start(request).await;
         record("start_container", began, outcome.is_ok());
         Ok(outcome?)
     }
 
-    /// Without the shim, so that a pod can be resized whatever version that has.
+    /// Writes to the cgroup directly, so that resizing works with a shim of any release.
     async fn update_resources(
         &self,
         pod: &PodConfig<'_>,

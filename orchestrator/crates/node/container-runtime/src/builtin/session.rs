@@ -21,14 +21,16 @@ const FIRST_SIZE_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long a client that detaches by ending its input still gets the answer to that input.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
 
-/// `None` when the client has left.
+/// Runs an `exec` or `attach`, and returns how it ended; `None` when the client has left.
 pub(super) async fn serve(shim: &Shim, id: &str, client: &mut StreamSession) -> Option<End> {
     let StreamOptions { command, stdin, stdout, stderr, tty, .. } = client.options.clone();
+    // A program on a terminal should start with the right size, so wait briefly for that.
     let first = if tty && !command.is_empty() { first_input(client).await } else { None };
     let (size, early) = match first {
         Some(Input::Resize(size)) => (Some(window(size)), None),
         other => (None, other),
     };
+
     let session = if command.is_empty() {
         shim.attach(id, stdin, stdout, stderr).await
     } else {
@@ -52,7 +54,7 @@ async fn transfer(
     session: Session,
     early: Option<Input>,
 ) -> Option<End> {
-    let Session { stdin, stdout, stderr, terminal, mut exit } = session;
+    let Session { mut stdin, mut stdout, stderr, terminal, mut exit } = session;
     let protocol = client.protocol;
     let options = &client.options;
     let attached = options.command.is_empty();
@@ -63,21 +65,29 @@ async fn transfer(
         }
         exit.code().await.map_or_else(|error| End::Failed(error.to_string()), End::Exited)
     };
-    let stdin = stdin.filter(|_| options.stdin);
+
+    // An unused pipe is closed at once, so that a program without input sees the end of it.
+    if !options.stdin {
+        drop(stdin.take());
+    }
     // Reading a container's terminal here would take that output away from its log.
-    let stdout = stdout.filter(|_| options.stdout || !attached);
+    if attached && !options.stdout {
+        drop(stdout.take());
+    }
+
     let stream = &mut client.stream;
     let detaches = attached && stdin.is_some() && terminal.is_none() && !options.stdin_once;
-    let left = async {
+    let input = async {
         let end = copy_input(protocol, stream, stdin, terminal, early, detaches).await;
         if options.stdin && !options.tty && !attached {
             tokio::time::sleep(GRACE).await;
         }
         end
     };
+
     tokio::select! {
         end = copy_output(protocol, options, &mut client.sink, [stdout, stderr], code) => end,
-        end = left => end,
+        end = input => end,
     }
 }
 
@@ -85,7 +95,8 @@ fn window(size: Size) -> WindowSize {
     WindowSize { columns: size.width, rows: size.height }
 }
 
-/// From the program to the client, until the program ends. `None` when the client has left.
+/// Copies the program's output to the client, until the program ends. Returns `None` when the
+/// client has left.
 async fn copy_output(
     protocol: Protocol,
     options: &StreamOptions,
@@ -93,12 +104,14 @@ async fn copy_output(
     [mut stdout, mut stderr]: [Option<Pipe>; 2],
     code: impl Future<Output = End>,
 ) -> Option<End> {
-    let mut chunks = (vec![0; CHUNK], vec![0; CHUNK]);
-    let mut alive = interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL);
+    let mut out_buffer = vec![0; CHUNK];
+    let mut err_buffer = vec![0; CHUNK];
+    let mut keepalive = interval_at(Instant::now() + KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL);
     tokio::pin!(code);
     let follows = options.command.is_empty() && (options.stdout || options.stderr);
     // Output for a client that is gone is dropped, so that the program can finish its input.
     let mut gone = false;
+
     let end = loop {
         // The container may have closed its streams before the attach.
         if follows && stdout.is_none() && stderr.is_none() {
@@ -106,9 +119,9 @@ async fn copy_output(
         }
         let (channel, bytes) = tokio::select! {
             end = &mut code => break end,
-            length = read(&mut stdout, &mut chunks.0) => (Output::Stdout, &chunks.0[..length]),
-            length = read(&mut stderr, &mut chunks.1) => (Output::Stderr, &chunks.1[..length]),
-            _ = alive.tick() => {
+            length = read(&mut stdout, &mut out_buffer) => (Output::Stdout, &out_buffer[..length]),
+            length = read(&mut stderr, &mut err_buffer) => (Output::Stderr, &err_buffer[..length]),
+            _ = keepalive.tick() => {
                 if gone {
                     return None;
                 }
@@ -118,25 +131,29 @@ async fn copy_output(
         };
         if !bytes.is_empty() && options.wants(channel) && !gone {
             gone = sink.send(protocol.output(channel, bytes)).await.is_err();
-            alive.reset();
+            keepalive.reset();
         }
     };
     if gone {
         return None;
     }
+
     // Drain the output written before the exit. Background processes may hold the pipes open for
     // ever.
     for (channel, pipe) in [(Output::Stdout, stdout), (Output::Stderr, stderr)] {
-        let Some(mut pipe) = pipe.filter(|_| options.wants(channel)) else { continue };
-        while let Some(length) = pipe.leftover(&mut chunks.0) {
-            sink.send(protocol.output(channel, &chunks.0[..length])).await.ok()?;
+        let Some(mut pipe) = pipe else { continue };
+        if !options.wants(channel) {
+            continue;
+        }
+        while let Some(length) = pipe.leftover(&mut out_buffer) {
+            sink.send(protocol.output(channel, &out_buffer[..length])).await.ok()?;
         }
     }
     Some(end)
 }
 
-/// From the client to the program, until the client leaves, which gives `None`, or `detaches` at
-/// the end of its input.
+/// Copies the client's input to the program. Returns `None` when the client leaves. With
+/// `detaches`, the end of the input ends the session too.
 async fn copy_input(
     protocol: Protocol,
     stream: &mut MessageStream,
@@ -162,11 +179,14 @@ async fn copy_input(
             }
             Some(Input::End) => stdin = None,
             Some(Input::Resize(size)) => {
-                // It may have ended just now.
-                let _ = terminal.as_ref().map(|terminal| terminal.resize(window(size)));
+                if let Some(terminal) = &terminal {
+                    // The program may have ended just now.
+                    let _ = terminal.resize(window(size));
+                }
             }
             Some(Input::Other) | None => {}
         }
+
         match stream.next().await {
             Some(Ok(message)) => next = Some(protocol.input(message)),
             Some(Err(_)) | None => return None,

@@ -10,12 +10,15 @@ use shim::user_namespace::{ANNOTATION, ID_COUNT};
 
 const TTY_GROUP: u32 = 5;
 
-/// The kernel lets no mount propagate out of a user namespace.
+/// Names the pod's setting that cannot work in a user namespace, if any: the kernel lets no mount
+/// propagate out of one.
 pub(super) fn unsupported(spec: &PodSpec) -> Option<String> {
-    let mut mounts = containers(spec).flat_map(|one| one.volume_mounts.iter().flatten());
+    let mut mounts = containers(spec).flat_map(|container| container.volume_mounts.iter().flatten());
     let is_shared = mounts.any(|mount| mount.mount_propagation.as_deref() == Some("Bidirectional"));
-    (is_shared && spec.host_users == Some(false))
-        .then(|| "mountPropagation=\"Bidirectional\" with spec.hostUsers=false".to_owned())
+    if is_shared && spec.host_users == Some(false) {
+        return Some("mountPropagation=\"Bidirectional\" with spec.hostUsers=false".to_owned());
+    }
+    None
 }
 
 /// Replaces the ids in `oci` with the node's, where the pod's root is `root`.
@@ -25,8 +28,9 @@ pub(super) fn apply(oci: &mut Value, user: &User, root: u32) -> Result<(), Confi
             "with hostUsers: false, users and groups must be below {ID_COUNT}, and {id} is not"
         )));
     }
+
     let mut groups = Vec::from_iter(user.groups.iter().map(|group| root + group));
-    // Or libcontainer would leave the process the shim's groups.
+    // Given an empty list, libcontainer would leave the process in the shim's groups.
     if groups.is_empty() {
         groups.push(root + user.gid);
     }
@@ -35,10 +39,13 @@ pub(super) fn apply(oci: &mut Value, user: &User, root: u32) -> Result<(), Confi
     own["gid"] = json!(root + user.gid);
     own["additionalGids"] = json!(groups);
     oci["annotations"][ANNOTATION] = root.to_string().into();
+
+    // The mount options of `/dev` and `/dev/pts` name their owners by the node's ids too.
     for mount in oci["mounts"].as_array_mut().into_iter().flatten() {
         let (uid, gid) = match mount["type"].as_str() {
             Some("tmpfs") => (Some(0), 0),
-            Some("devpts") => ((user.uid != 0).then_some(user.uid), TTY_GROUP),
+            Some("devpts") if user.uid == 0 => (None, TTY_GROUP),
+            Some("devpts") => (Some(user.uid), TTY_GROUP),
             _ => continue,
         };
         if let Some(options) = mount["options"].as_array_mut() {

@@ -20,9 +20,10 @@ use node_host::grpc::Encoded;
 
 /// Upstream's `--runtime-request-timeout`.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// containerd returns up to 16 MiB of each output of a probe.
+/// The largest response. containerd returns up to 16 MiB each of a probe's stdout and stderr.
 const MESSAGE_BYTES_MAX: usize = 33 << 20;
 
+/// A client of one of CRI's two services. Clones share the connection.
 #[derive(Debug, Clone)]
 pub(super) struct Client {
     channel: Channel,
@@ -56,16 +57,19 @@ impl From<CallError> for String {
 }
 
 impl Client {
+    /// A client of the `RuntimeService`, which connects at its first call.
     pub(super) fn new(socket: &Path) -> Self {
         let endpoint = Endpoint::from_shared(format!("unix://{}", socket.display()));
         let channel = endpoint.expect("any text names a Unix socket").connect_lazy();
         Self { channel, service: "RuntimeService", timeout: TIMEOUT }
     }
 
+    /// A client of the `ImageService` on the same connection.
     pub(super) fn of_images(&self) -> Self {
         Self { service: "ImageService", ..self.clone() }
     }
 
+    /// This client with another timeout for each call.
     pub(super) fn within(&self, timeout: Duration) -> Self {
         Self { timeout, ..self.clone() }
     }
@@ -81,7 +85,7 @@ impl Client {
         self.clone().exchange(method, request.encode_to_vec()).map(decode).boxed()
     }
 
-    /// Not generic, so that tonic's client is compiled once and not for each message.
+    /// Makes one call with encoded messages. It is not generic, so tonic's client is compiled once.
     async fn exchange(self, method: &'static str, request: Vec<u8>) -> Result<Bytes, CallError> {
         let path = PathAndQuery::try_from(format!("/runtime.v1.{}/{method}", self.service))
             .expect("names of methods fit a path");
@@ -94,6 +98,7 @@ impl Client {
                 Err(status) => Err(CallError::new(status.code(), status.message())),
             }
         });
+
         let answer = tokio::time::timeout(self.timeout, call).await;
         answer.unwrap_or_else(|_| {
             Err(CallError::new(Code::DeadlineExceeded, "context deadline exceeded"))
@@ -128,6 +133,7 @@ impl Client {
     }
 }
 
+/// Turns the error `NotFound` into `None`.
 pub(super) fn if_found<T>(answer: Result<T, CallError>) -> Result<Option<T>, CallError> {
     match answer {
         Err(error) if error.code == Code::NotFound => Ok(None),

@@ -12,8 +12,7 @@ use crate::{Config, ContainerConfig, sysctls};
 use pod_spec::container::ephemeral;
 use pod_spec::env::ConfigError;
 use pod_spec::limits::{PodLimits, containers, with_pod_limits};
-use pod_spec::oci::CAPABILITIES;
-use pod_spec::oci::{self, Host, Qos};
+use pod_spec::oci::{self, CAPABILITIES, Host, Qos};
 use pod_spec::{huge_pages, user};
 use pod_volumes::Mount;
 use shim::user_namespace::ID_COUNT;
@@ -24,13 +23,16 @@ pub(super) const POD_NAME: &str = "io.kubernetes.pod.name";
 pub(super) const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 pub(super) const POD_UID: &str = "io.kubernetes.pod.uid";
 const CONTAINER_NAME: &str = "io.kubernetes.container.name";
-// Annotations. A runtime reports any of an image's names, and another name means a new image to us.
+// Annotations with the image as the pod named it. A runtime may report any of an image's names, and
+// the kubelet would take another name for a changed image.
 pub(super) const IMAGE: &str = "orchestrator.local/image";
 pub(super) const IMAGE_ID: &str = "orchestrator.local/image-id";
 
+/// The facts about a pod from which its sandbox and containers are configured.
 pub(super) struct PodInput<'a> {
     pub(super) metadata: &'a ObjectMeta,
     pub(super) spec: &'a PodSpec,
+    /// The value of the label [`OWNER`].
     pub(super) owner: &'a str,
     pub(super) hostname: String,
     pub(super) cgroup: &'a str,
@@ -42,12 +44,13 @@ pub(super) struct PodInput<'a> {
     pub(super) root_id: Option<u32>,
 }
 
+/// The facts about one attempt of a container from which it is configured.
 pub(super) struct ContainerInput<'a> {
     pub(super) wanted: &'a ContainerConfig,
     pub(super) image: messages::Image,
     /// The runtime's id of [`ContainerConfig::target`].
     pub(super) target: Option<String>,
-    /// Its `Localhost` profile.
+    /// The file of the container's `Localhost` seccomp profile.
     pub(super) seccomp_file: Option<PathBuf>,
     pub(super) host: &'a Host,
     pub(super) huge_page_sizes: &'a [i64],
@@ -88,11 +91,13 @@ impl PodInput<'_> {
     }
 }
 
+/// The configuration of a pod's sandbox. CRI wants it again with each container.
 pub(super) fn sandbox(pod: &PodInput<'_>) -> messages::PodSandboxConfig {
     let spec = pod.spec;
     let resolver = &pod.resolver;
     let user = spec.security_context.as_ref().and_then(|context| context.run_as_user);
     let privileged = containers(spec).chain(&ephemeral(spec)).any(oci::is_privileged);
+
     messages::PodSandboxConfig {
         metadata: pod.names(),
         // In the node's network a pod has no UTS namespace of its own.
@@ -127,6 +132,7 @@ pub(super) fn sandbox(pod: &PodInput<'_>) -> messages::PodSandboxConfig {
     }
 }
 
+/// The configuration of a container, without its devices.
 pub(super) fn container(
     pod: &PodInput<'_>,
     input: &ContainerInput<'_>,
@@ -139,6 +145,7 @@ pub(super) fn container(
         key: key.clone(),
         value: value.clone().into_bytes(),
     };
+
     let limited = with_pod_limits(container, spec.resources.as_ref());
     let mut resources = resources(PodLimits::of_container(&limited));
     resources.oom_score_adj = oci::oom_score(spec, container, Qos::of(spec), input.host);
@@ -149,8 +156,10 @@ pub(super) fn container(
             .hugepage_limits
             .push(messages::HugepageLimit { page_size, limit: limit.unsigned_abs() });
     }
+
     let mut security_context = security_context(input)?;
     security_context.namespace_options.userns_options = pod.user_namespace();
+
     Ok(messages::ContainerConfig {
         log_path: log_path(&metadata),
         metadata,
@@ -162,7 +171,7 @@ pub(super) fn container(
         args,
         working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: environment.iter().map(variable).collect(),
-        mounts: input.wanted.mounts.iter().map(|one| mount(pod, one)).collect(),
+        mounts: input.wanted.mounts.iter().map(|wanted| mount(pod, wanted)).collect(),
         labels: pod.label(strings(&[(CONTAINER_NAME, &container.name)])),
         annotations: strings(&[(IMAGE, image_name), (IMAGE_ID, image_id)]),
         stdin: container.stdin == Some(true),
@@ -173,7 +182,7 @@ pub(super) fn container(
     })
 }
 
-/// Within the pod's folder of logs.
+/// The path of a container's log, relative to the pod's log directory.
 pub(super) fn log_path(container: &messages::ContainerMetadata) -> String {
     format!("{}/{}.log", container.name, container.attempt)
 }
@@ -188,6 +197,7 @@ pub(super) fn resources(limits: PodLimits) -> messages::LinuxContainerResources 
     }
 }
 
+/// Removes the CPU quota if the node does not enforce CPU limits.
 pub(super) fn apply_cpu_quota(resources: &mut messages::LinuxContainerResources, config: &Config) {
     if config.disable_cpu_cfs_quota {
         // With 0, a resize would leave an earlier quota in place.
@@ -204,21 +214,22 @@ pub(super) fn has_strict_groups(spec: &PodSpec) -> bool {
 fn security_context(
     input: &ContainerInput<'_>,
 ) -> Result<messages::LinuxContainerSecurityContext, ConfigError> {
-    let (ContainerConfig { spec, container, .. }, image) = (input.wanted, &input.image);
+    let ContainerConfig { spec, container, .. } = input.wanted;
+    let image = &input.image;
     let own = container.security_context.clone().unwrap_or_default();
     let of_pod = spec.security_context.clone().unwrap_or_default();
+
     let image_uid = image.uid.as_ref().map(|uid| uid.value);
-    user::check_non_root(
-        spec,
-        container,
-        &image_uid.map_or_else(|| image.username.clone(), |uid| uid.to_string()),
-    )?;
+    let image_user = image_uid.map_or_else(|| image.username.clone(), |uid| uid.to_string());
+    user::check_non_root(spec, container, &image_user)?;
+
     let group = own.run_as_group.or(of_pod.run_as_group);
     // Without a user, containerd 1.6 takes no group, and gives the image's user the groups of root.
     let (user, run_as_username) = match own.run_as_user.or(of_pod.run_as_user).or(image_uid) {
         None if !image.username.is_empty() => (None, image.username.clone()),
         user => (Some(user.unwrap_or(0)), String::new()),
     };
+
     let [masked_paths, readonly_paths] = oci::protected_paths(container)
         .map(|paths| Vec::from_iter(paths.iter().map(|path| (*path).to_owned())));
     Ok(messages::LinuxContainerSecurityContext {
@@ -256,7 +267,8 @@ fn security_context(
     })
 }
 
-/// Without `CAP_`, which containerd would put in front once more, and so drop nothing.
+/// The capabilities to add and drop. Their names lack `CAP_`: containerd would prefix it a second
+/// time, and then drop nothing.
 fn capabilities(container: &Container) -> messages::Capability {
     let lists = container.security_context.as_ref().and_then(|own| own.capabilities.clone());
     let lists = lists.unwrap_or_default();

@@ -7,10 +7,11 @@ use super::messages;
 use pod_devices::{Edits, Grant};
 use pod_spec::env::ConfigError;
 
-/// What a bind mount of CRI does anyway, and `ro`.
+/// The mount options that CRI can express.
 const MOUNT_OPTIONS: [&str; 6] = ["bind", "rbind", "private", "rprivate", "rw", "ro"];
 
-/// `resolved` takes the place of the CDI names.
+/// Adds the granted devices to a container. For a runtime without CDI, `resolved` has the edits
+/// that the grant's CDI names stand for.
 pub(super) fn add(
     config: &mut messages::ContainerConfig,
     grant: &Grant,
@@ -30,6 +31,7 @@ pub(super) fn add(
             grant.cdi_names.join(", ")
         )));
     }
+
     for (name, value) in &grant.annotations {
         config.annotations.entry(name.clone()).or_insert_with(|| value.clone());
     }
@@ -38,6 +40,8 @@ pub(super) fn add(
         config.envs.push(messages::KeyValue { key: key.to_owned(), value: value.into() });
     }
     config.linux.security_context.supplemental_groups.extend(edits.groups().map(i64::from));
+
+    // A device or a mount replaces an earlier one at the same path.
     for node in &edits.device_nodes {
         config.devices.retain(|old| old.container_path != node.path);
         config.devices.push(messages::Device {
@@ -59,6 +63,7 @@ pub(super) fn add(
     Ok(())
 }
 
+/// Describes the first edit for which CRI has no field.
 fn unsupported(edits: &Edits) -> Option<String> {
     if !edits.hooks.is_empty() {
         return Some("hooks".to_owned());
@@ -66,6 +71,7 @@ fn unsupported(edits: &Edits) -> Option<String> {
     if edits.device_nodes.iter().any(|node| node.uid.or(node.gid).or(node.file_mode).is_some()) {
         return Some("a device node with uid, gid or fileMode".to_owned());
     }
+
     let mut words = edits
         .mounts
         .iter()

@@ -33,8 +33,11 @@ const PULLS_MAX: u8 = 8;
 /// CRI reports no progress, so only this ends a pull that hangs.
 const PULL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
+/// The image store of a CRI runtime.
 pub(super) struct Images {
+    /// The client of the `RuntimeService`, whose containers tell which images are in use.
     runtime: Client,
+    /// The client of the `ImageService`.
     client: Client,
     folder: PathBuf,
     import_hint: String,
@@ -42,7 +45,7 @@ pub(super) struct Images {
     masters: Option<Arc<dyn Masters>>,
     pulls: Semaphore,
     records: Arc<PullRecords>,
-    /// By id. Any other image counts as used at the kubelet's start.
+    /// When each image was last used, by id. An unlisted image counts as used at `started`.
     last_used: Mutex<BTreeMap<String, Instant>>,
     started: Instant,
 }
@@ -72,31 +75,36 @@ impl Images {
         }
     }
 
-    /// Never returns.
+    /// Removes unused images whenever their disk reaches the high threshold. Never returns.
     pub(super) async fn collect_periodically(&self, thresholds: Thresholds, data_dir: &Path) {
         let Thresholds { high, low } = thresholds;
         loop {
             tokio::time::sleep(PERIOD).await;
             let is_full = high < 100 && self.used_percent() >= high;
-            match self.collect(if is_full { low } else { 100 }, Some(data_dir)).await {
+            // A pass down to 100 % removes nothing, but still notes which images are in use.
+            let target_percent = if is_full { low } else { 100 };
+            match self.collect(target_percent, Some(data_dir)).await {
                 Ok(removed) if removed.is_empty() => {}
                 Ok(removed) => {
                     logging::info!(images = removed.join(", "), "removed to free disk space")
                 }
-                Err(error) => logging::warn!(error, "the images cannot be looked after"),
+                Err(error) => logging::warn!(error, "image garbage collection failed"),
             }
         }
     }
 
     /// Removes images, the least recently used first, until their disk is no fuller than `percent`.
-    /// The volumes in the bin of `data_dir` go before them.
+    /// The deleted volumes in the trash of `data_dir` are removed before any image.
     async fn collect(&self, percent: u64, data_dir: Option<&Path>) -> Result<Vec<String>, String> {
         let mut removed = Vec::new();
         for image in self.unused().await? {
             if self.last_use(&image).elapsed() < AGE_MIN {
                 continue;
             }
-            while let Some(data_dir) = data_dir.filter(|_| self.used_percent() > percent) {
+
+            while let Some(data_dir) = data_dir
+                && self.used_percent() > percent
+            {
                 let data_dir = data_dir.to_owned();
                 let disk = self.folder.clone();
                 if !run_blocking(move || trash::free_oldest(&data_dir, &disk)).await {
@@ -106,16 +114,19 @@ impl Images {
             if self.used_percent() <= percent {
                 continue;
             }
+
             match self.client.call::<()>("RemoveImage", request(&image.id, None)).await {
                 Ok(()) => removed.extend(names(&image).next().map(|name| name.to_string())),
-                Err(error) => logging::warn!(image = image.id, %error, "an image is left"),
+                Err(error) => logging::warn!(image = image.id, %error, "cannot remove an image"),
             }
         }
         Ok(removed)
     }
 
-    /// The images that may go. Notes those in use, and forgets those that are gone.
+    /// The images that may be removed, the least recently used first. Also notes which images are
+    /// in use, and drops the records of those that are gone.
     async fn unused(&self) -> Result<Vec<messages::Image>, String> {
+        // A pull's record precedes its image, so records are pruned only while no pull runs.
         let no_pull = self.pulls.try_acquire_many(PULLS_MAX.into()).ok();
         let mut all = self.all().await?;
         if let Some(_no_pull) = no_pull {
@@ -124,10 +135,11 @@ impl Images {
             // On a full disk the images must go all the same.
             let _ = run_blocking(move || records.keep_only(&present)).await;
         }
-        // Those of the runtime's other clients too.
+
+        // No filter: the containers of the runtime's other clients keep their images too.
         let containers = self.runtime.containers(ContainerFilter::default()).await?;
         let used = BTreeSet::from_iter(
-            containers.into_iter().flat_map(|one| [one.image_ref, one.image_id]),
+            containers.into_iter().flat_map(|container| [container.image_ref, container.image_id]),
         );
         self.last_used
             .lock()
@@ -136,6 +148,7 @@ impl Images {
         {
             self.last_used.lock().insert(kept.id, Instant::now());
         }
+
         all.sort_by_cached_key(|image| self.last_use(image));
         Ok(all)
     }
@@ -157,8 +170,9 @@ impl Images {
             .images)
     }
 
-    /// The image with this name or id, as a pod gets it by `reference`.
-    async fn take(&self, name: &str, reference: &Reference) -> Result<Option<Image>, String> {
+    /// Finds an image by its name or id, and marks it as used. `reference` is the pod's name for
+    /// it.
+    async fn use_image(&self, name: &str, reference: &Reference) -> Result<Option<Image>, String> {
         let Some(found) = status(&self.client, name).await? else { return Ok(None) };
         self.last_used.lock().insert(found.id.clone(), Instant::now());
         let mut image = describe(&found, reference);
@@ -168,6 +182,7 @@ impl Images {
         Ok(Some(image))
     }
 
+    /// Pulls with one login, or anonymously, and records whether that took a pod's Secret.
     async fn pull_as(&self, reference: &Reference, login: Option<&Login>) -> Result<Image, String> {
         let secret =
             login.filter(|login| login.private).map(|login| login.credential.fingerprint());
@@ -179,25 +194,29 @@ impl Images {
             let records = Arc::clone(&self.records);
             run_blocking(move || records.close(&repository, &ids)).await?;
         }
+
         let request = request(&reference.to_string(), login);
         let pulled: Id = self.client.within(PULL_TIMEOUT).call("PullImage", request).await?;
+
         let records = Arc::clone(&self.records);
         let repository = reference.name();
         run_blocking(move || records.pulled(&repository, secret.as_deref())).await?;
-        self.take(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
+        self.use_image(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
     }
 
+    /// Pulls a pushed image from the masters, through a [`Relay`].
     async fn pull_pushed(&self, reference: &Reference) -> Result<Image, String> {
         let masters = self.masters.clone();
         let masters = masters.ok_or("a kubelet that runs alone has no pushed images")?;
         let relay = Relay::open(masters, reference).await.map_err(|error| error.to_string())?;
+
         let request = request(&relay.name.to_string(), Some(&relay.login));
         let client = self.client.within(PULL_TIMEOUT);
         let pulled: Id = tokio::select! {
             pulled = client.call("PullImage", request) => pulled?,
             never = relay.serve() => match never {},
         };
-        self.take(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
+        self.use_image(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
     }
 }
 
@@ -209,12 +228,13 @@ impl ImageService for Images {
             return Ok(None);
         }
         if pushed::locate(reference).is_none() {
-            return self.take(&reference.to_string(), reference).await;
+            return self.use_image(&reference.to_string(), reference).await;
         }
+
         // Each pull has used another port, so a tag may name several images.
         let is_wanted = |name: Reference| name == *reference && name.digest().is_some();
         match self.all().await?.iter().find(|image| names(image).any(is_wanted)) {
-            Some(image) => self.take(&image.id, reference).await,
+            Some(image) => self.use_image(&image.id, reference).await,
             None => Ok(None),
         }
     }
@@ -224,6 +244,7 @@ impl ImageService for Images {
         if pushed::locate(reference).is_some() {
             return self.pull_pushed(reference).await;
         }
+
         let mut outcome = self.pull_as(reference, logins.first()).await;
         for login in logins.iter().skip(1) {
             if outcome.is_err() {
@@ -254,6 +275,7 @@ impl ImageService for Images {
     }
 }
 
+/// Asks the runtime for the image with this name or id.
 pub(super) async fn status(
     client: &Client,
     name: &str,
@@ -271,12 +293,14 @@ fn request(name: &str, login: Option<&Login>) -> ImageRequest {
     ImageRequest { image: ImageSpec { image: name.to_owned(), ..Default::default() }, auth }
 }
 
+/// An image's tags and digests, without the relay's address in front of a pushed image.
 fn names(image: &messages::Image) -> impl Iterator<Item = Reference> {
     let names = image.repo_tags.iter().chain(&image.repo_digests);
     let names = names.filter_map(|name| Reference::parse(name).ok());
     names.map(|name| relay::real_name(&name).unwrap_or(name))
 }
 
+/// Converts the runtime's image to the kubelet's, with its digest in the repository of `reference`.
 fn describe(image: &messages::Image, reference: &Reference) -> Image {
     let of_repository = names(image).filter(|name| name.name() == reference.name());
     let target = std::iter::once(reference.clone())
@@ -291,7 +315,8 @@ fn describe(image: &messages::Image, reference: &Reference) -> Image {
     }
 }
 
-/// `used` has the ids or digests of the containers' images.
+/// Whether an image is unused and can be pulled again. `used` has the ids or digests of the
+/// containers' images.
 fn is_spare(image: &messages::Image, used: &BTreeSet<String>, sandbox: Option<&Reference>) -> bool {
     !image.pinned
         && !image.repo_digests.iter().chain([&image.id]).any(|name| used.contains(name))

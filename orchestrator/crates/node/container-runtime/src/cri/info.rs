@@ -12,14 +12,17 @@ use super::messages::{
 use crate::Features;
 use pod_devices::nvidia;
 
+/// A runtime's version, features and configuration, read once at the kubelet's start.
 #[derive(Default)]
 pub(super) struct Info {
     pub(super) name: String,
     pub(super) version: String,
+    /// Why the runtime was not ready, if so.
     pub(super) problem: Option<String>,
     pub(super) features: Features,
     pub(super) has_cdi: bool,
     pub(super) has_nvidia_handler: bool,
+    /// The runtime's cgroup driver is systemd.
     pub(super) uses_systemd: bool,
     pub(super) sandbox_image: String,
     pub(super) image_folder: PathBuf,
@@ -35,11 +38,13 @@ impl Info {
         // containerd has this call since 2.0.
         let settings: RuntimeConfigResponse =
             client.call("RuntimeConfig", ()).await.unwrap_or_default();
+
         let says_systemd =
             settings.linux.is_some_and(|linux| linux.cgroup_driver == DRIVER_SYSTEMD);
         let disk = disks.image_filesystems.into_iter().next().unwrap_or_default();
         let configured =
             Self::of_config(status.info.get("config").map_or("", String::as_str), says_systemd);
+
         Ok(Self {
             name: version.runtime_name,
             version: version.runtime_version.trim_start_matches('v').to_owned(),
@@ -59,13 +64,14 @@ impl Info {
         })
     }
 
-    /// Reads the configuration that containerd adds to its status. Others get the usual folders.
+    /// Reads the configuration that containerd adds to its status. Other runtimes get defaults.
     fn of_config(config: &str, says_systemd: bool) -> Self {
         let config: Value = serde_json::from_str(config).unwrap_or_default();
         let text =
             |pointer: &str| config.pointer(pointer)?.as_str().filter(|text| !text.is_empty());
         let handlers = &config["containerd"]["runtimes"];
         let bin_dir = text("/cni/binDirs/0").or_else(|| text("/cni/binDir"));
+
         Self {
             uses_systemd: text("/containerd/defaultRuntimeName")
                 .map_or(says_systemd, |name| handlers[name]["options"]["SystemdCgroup"] == true),

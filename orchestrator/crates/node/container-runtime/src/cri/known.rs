@@ -16,14 +16,16 @@ use shim::{ContainerPhase, ContainerState, State};
 
 const NANOS_PER_MILLI: i64 = 1_000_000;
 
+/// A pod's sandbox and containers as last seen. It is saved in [`super::IDS_FILE`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Known {
-    /// Set once it is complete.
+    /// The sandbox, once it is fully set up.
     pub(super) sandbox: Option<Sandbox>,
     /// The runtime's id of each attempt.
     pub(super) ids: BTreeMap<String, String>,
+    /// The files whose locks keep the images of `image` volumes. The next kubelet locks them again.
     pub(super) volume_use_files: BTreeSet<PathBuf>,
-    /// It has a file of its own.
+    /// The state of the containers, which is saved in `state.json` instead.
     #[serde(skip)]
     pub(super) state: State,
 }
@@ -31,7 +33,7 @@ pub(super) struct Known {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Sandbox {
     pub(super) id: String,
-    /// 0 if no process holds its namespaces.
+    /// The process that holds the sandbox's namespaces, or 0.
     pub(super) pid: i32,
     pub(super) address: Option<Ipv4Addr>,
     pub(super) cgroup: String,
@@ -40,7 +42,7 @@ pub(super) struct Sandbox {
 impl Known {
     /// Whether the sandbox and all containers that should run are among `alive`.
     pub(super) fn is_among(&self, alive: &BTreeSet<String>) -> bool {
-        let mut running = self.state.containers.iter().filter(|(_, one)| runs(one));
+        let mut running = self.state.containers.iter().filter(|(_, container)| runs(container));
         self.sandbox.as_ref().is_some_and(|sandbox| alive.contains(&sandbox.id))
             && running.all(|(id, _)| self.ids.get(id).is_some_and(|id| alive.contains(id)))
     }
@@ -48,7 +50,7 @@ impl Known {
     /// Whether a listed container has started or ended since it was last seen.
     pub(super) fn is_news(&self, listed: &Container) -> bool {
         let id = id(&listed.metadata.name, listed.metadata.attempt);
-        let known = self.state.containers.get(&id).filter(|_| self.ids.contains_key(&id));
+        let known = if self.ids.contains_key(&id) { self.state.containers.get(&id) } else { None };
         match listed.state {
             CONTAINER_RUNNING => known.is_none(),
             CONTAINER_EXITED => known.is_none_or(runs),
@@ -56,7 +58,8 @@ impl Known {
         }
     }
 
-    /// Takes all containers of the sandbox, and the statuses of those that are news.
+    /// Updates the state from a listing of all the sandbox's containers, and from the statuses of
+    /// those that have started or ended.
     pub(super) fn update(
         &mut self,
         listed: &[Container],
@@ -70,16 +73,20 @@ impl Known {
             self.ids.insert(id.clone(), answer.status.id.clone());
             self.state.containers.insert(id, container);
         }
+
         for (id, container) in &mut self.state.containers {
-            if runs(container) && !listed.iter().any(|one| Some(&one.id) == self.ids.get(id)) {
+            let is_listed = listed.iter().any(|found| Some(&found.id) == self.ids.get(id));
+            if runs(container) && !is_listed {
                 container.phase = ContainerPhase::Lost { finished_ms: now_ms };
             }
         }
-        // Any process in the pod's network will do.
-        let running = self.state.containers.values().filter(|one| runs(one)).map(|one| one.pid);
+
+        // The pid leads to the pod's network namespace, so any of its processes will do.
+        let running = self.state.containers.values().filter(|state| runs(state)).map(|state| state.pid);
         let pid =
             self.sandbox.iter().map(|sandbox| sandbox.pid).chain(running).find(|pid| *pid > 0);
         self.state.pid = pid.unwrap_or(0);
+
         if self.state != before {
             self.state.version += 1;
         }
@@ -106,6 +113,7 @@ fn container_state(
         },
         _ => ContainerPhase::Running,
     };
+
     let annotation = |name: &str| status.annotations.get(name).cloned().unwrap_or_default();
     ContainerState {
         name: status.metadata.name.clone(),

@@ -54,6 +54,7 @@ impl Launcher {
         })
     }
 
+    /// Has the runtime create the sandbox, and checks the address that it gave the pod.
     async fn create_sandbox(
         &self,
         pod: &PodConfig<'_>,
@@ -61,24 +62,32 @@ impl Launcher {
     ) -> Result<Sandbox, String> {
         let handler = handler.await.map_err(|status| status.to_string())?;
         let root_id = id_ranges::root_of(pod).await?;
+        // Where the kubelet stands in for NVIDIA's runtime, the pod runs under the default handler.
         let has_nvidia = self.has_nvidia_handler;
         let handler = handler.filter(|handler| has_nvidia || handler != nvidia::HANDLER);
+
+        // On the built-in network the kubelet picks the address, and our CNI plugin applies it.
         let network = &self.node.network;
         let is_on_bridge = !pod.host_network() && !network.has_plugin();
-        let assigned =
-            is_on_bridge.then(|| pod_network::plugin::prepare(network, pod.object.uid(), pod.dir));
-        let assigned = assigned.transpose().map_err(|error| error.to_string())?;
+        let assigned = if is_on_bridge {
+            let prepared = pod_network::plugin::prepare(network, pod.object.uid(), pod.dir);
+            Some(prepared.map_err(|error| error.to_string())?)
+        } else {
+            None
+        };
+
         let mut request = RunPodSandboxRequest {
             config: config::sandbox(&self.input(pod, root_id)?),
             runtime_handler: handler.unwrap_or_default(),
         };
         config::apply_cpu_quota(&mut request.config.linux.resources, &self.node.config);
         let Id { id } = self.pod.client().call::<Id>("RunPodSandbox", request).await?;
+
         let request = InspectRequest { id: id.clone(), verbose: true };
         let made: PodSandboxStatusResponse =
             self.pod.client().call("PodSandboxStatus", request).await?;
         let given = &made.status.network.ip;
-        let address = given.parse::<Ipv4Addr>().ok().filter(|_| !pod.host_network());
+        let address = if pod.host_network() { None } else { given.parse::<Ipv4Addr>().ok() };
         if is_on_bridge && address != assigned {
             return Err(format!(
                 "another CNI configuration of the runtime gave the pod the address {given:?}; \
@@ -91,19 +100,21 @@ impl Launcher {
         Ok(Sandbox { id, pid: known::pid(&made.info), address, cgroup: pod.cgroup.to_owned() })
     }
 
-    /// Returns the runtime's id.
+    /// Creates a container without starting it, and returns the runtime's id for it.
     async fn create_container(
         &self,
         pod: &PodConfig<'_>,
         wanted: &ContainerConfig,
     ) -> Result<String, RuntimeError> {
         let sandbox = self.pod.tracker.sandbox().ok_or_else(|| failed("the pod has no sandbox"))?;
-        // A start that was interrupted holds the container's name.
+
+        // An interrupted start leaves a created container behind, which would block the name.
         for left in self.pod.tracker.list(&sandbox).await? {
             if left.state == CONTAINER_CREATED {
                 self.pod.client().act("RemoveContainer", &left.id).await?;
             }
         }
+
         let image =
             image_service::status(&self.pod.client().of_images(), &wanted.image.config).await?;
         let resolved = if self.reads_cdi_files {
@@ -122,6 +133,7 @@ impl Launcher {
             host: &self.node.host,
             huge_page_sizes: node_host::machine::huge_page_sizes(),
         };
+
         let of_pod = self.input(pod, root_id).map_err(failed)?;
         let mut request = CreateContainerRequest {
             pod_sandbox_id: sandbox.id,
@@ -137,6 +149,7 @@ impl Launcher {
             }
         }
         devices::add(&mut request.config, &wanted.devices, resolved.as_ref())?;
+
         make_folder(&pod.log_dir.join(&wanted.container.name)).map_err(failed)?;
         Ok(self.pod.client().call::<Id>("CreateContainer", request).await?.id)
     }
@@ -149,12 +162,15 @@ impl PodLauncher for Launcher {
         pod: &PodConfig<'_>,
         handler: HandlerLookup<'_>,
     ) -> Result<Option<Ipv4Addr>, String> {
+        // Keep the history of an earlier sandbox's containers, and remove the rest of it.
         self.pod.tracker.known.lock().state = recorded_state(pod.dir);
         self.pod.clean_up().await.map_err(|error| error.to_string())?;
+
         make_folder(&pod.log_dir)?;
         let tmpfs = pod_volumes::tmpfs(pod.spec, pod.dir, self.node.host.memory);
         let mounted = run_blocking(move || shim::mount_tmpfs(&tmpfs)).await;
-        mounted.map_err(|error| format!("a volume in memory: {error}"))?;
+        mounted.map_err(|error| format!("cannot mount a memory-backed volume: {error}"))?;
+
         let sandbox = Box::pin(self.create_sandbox(pod, handler)).await?;
         self.pod.tracker.known.lock().sandbox = Some(sandbox);
         self.pod.tracker.try_save().map_err(|error| format!("{}: {error}", pod.dir.display()))?;
@@ -162,6 +178,7 @@ impl PodLauncher for Launcher {
     }
 
     async fn adopt(&self, pod: &PodConfig<'_>, _state: &State) -> Adopted {
+        // The locks on the images of volumes ended with the earlier kubelet.
         let use_files = Vec::from_iter(self.pod.tracker.known.lock().volume_use_files.clone());
         if let Err(error) = self.pod.lock_images(&use_files) {
             logging::warn!(pod = %pod.object.key(), "{error}");
@@ -178,10 +195,12 @@ impl PodLauncher for Launcher {
         record: RecordOperation<'_>,
     ) -> Result<(), RuntimeError> {
         self.pod.lock_images(&config.volume_use_files)?;
+
         let began = Instant::now();
         let created = Box::pin(self.create_container(pod, config)).await;
         record("create_container", began, created.is_ok());
         let id = created?;
+
         let began = Instant::now();
         let started = self.pod.client().act("StartContainer", &id).await;
         record("start_container", began, started.is_ok());

@@ -59,7 +59,7 @@ pub(crate) struct Cri {
     problem: watch::Sender<Option<String>>,
 }
 
-/// What all pods share.
+/// The connection to the runtime and its latest listings, which all pods share.
 #[derive(Debug)]
 struct Remote {
     client: Client,
@@ -67,12 +67,12 @@ struct Remote {
     /// The ids of the sandboxes and containers that ran at the last listing. A pod that misses one
     /// of its own here asks the runtime, so a listing that is out of date does no harm.
     alive: watch::Sender<BTreeSet<String>>,
-    /// By the runtime's id of the container.
+    /// The writable layers as last measured, by the runtime's id of the container.
     layers: Mutex<BTreeMap<String, ReportedLayer>>,
 }
 
 impl Remote {
-    /// Has a container's pod ask for its exit now, and not after the next listing.
+    /// Makes the pod of a stopped container fetch its exit status now, ahead of the next listing.
     fn report_end(&self, id: &str) {
         self.alive.send_modify(|alive| _ = alive.remove(id));
     }
@@ -104,12 +104,17 @@ impl Cri {
                        containerd, or cgroup_manager = \"cgroupfs\" in CRI-O";
             return Err(why.to_owned());
         }
+
         let config = &node.config;
-        let plugin = (!node.network.has_plugin()).then(|| Installation {
-            conf_dir: info.cni_conf_dir.clone(),
-            bin_dir: info.cni_bin_dir.clone(),
-            pods_dir: config.data_dir.join("pods"),
-        });
+        let plugin = if node.network.has_plugin() {
+            None
+        } else {
+            Some(Installation {
+                conf_dir: info.cni_conf_dir.clone(),
+                bin_dir: info.cni_bin_dir.clone(),
+                pods_dir: config.data_dir.join("pods"),
+            })
+        };
         let record = Record {
             socket: socket.to_owned(),
             name: info.name.clone(),
@@ -118,6 +123,7 @@ impl Cri {
         };
         record.install_plugin(&config.program)?;
         record.write(&config.data_dir)?;
+
         Ok(Self {
             images: Arc::new(Images::new(
                 &client,
@@ -144,29 +150,34 @@ impl Runtime for Cri {
         self.problem.subscribe()
     }
 
-    /// A runtime skips the fields that it does not know. It refuses an unknown handler itself.
+    /// A CRI runtime silently ignores the fields that it does not know, so they are refused here.
+    /// An unknown handler is left for the runtime to refuse.
     fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String> {
-        let is_strict =
-            config::has_strict_groups(spec) && !self.info.features.supplemental_groups_policy;
+        let features = &self.info.features;
+        let mut fields = Vec::new();
+
+        if spec.host_users == Some(false) {
+            // Where the kubelet stands in for NVIDIA's runtime, the default handler runs the pod.
+            let handler = match handler {
+                Some(pod_devices::nvidia::HANDLER) if !self.info.has_nvidia_handler => "",
+                named => named.unwrap_or_default(),
+            };
+            if features.user_namespaces.get(handler) != Some(&true) {
+                fields.push("spec.hostUsers=false");
+            }
+            if spec.volumes.iter().flatten().any(|volume| volume.image.is_some()) {
+                fields.push("an image volume with spec.hostUsers=false");
+            }
+        }
+        if config::has_strict_groups(spec) && !features.supplemental_groups_policy {
+            fields.push("spec.securityContext.supplementalGroupsPolicy=\"Strict\"");
+        }
         let mut lifecycles = containers(spec).filter_map(|container| container.lifecycle.as_ref());
-        let has_signal = lifecycles.any(|lifecycle| lifecycle.stop_signal.is_some());
-        // A runtime without the feature would ignore the request.
-        let handler = handler
-            .filter(|name| self.info.has_nvidia_handler || *name != pod_devices::nvidia::HANDLER);
-        let can_map = self.info.features.user_namespaces.get(handler.unwrap_or("")) == Some(&true);
-        let is_mapped = spec.host_users == Some(false);
-        let has_image = spec.volumes.iter().flatten().any(|volume| volume.image.is_some());
-        let fields = [
-            (is_mapped && !can_map).then_some("spec.hostUsers=false"),
-            (is_mapped && has_image).then_some("an image volume with spec.hostUsers=false"),
-            is_strict.then_some("spec.securityContext.supplementalGroupsPolicy=\"Strict\""),
-            has_signal.then_some("lifecycle.stopSignal"),
-        ];
-        fields
-            .into_iter()
-            .flatten()
-            .map(|field| format!("{field} under {}", self.version()))
-            .collect()
+        if lifecycles.any(|lifecycle| lifecycle.stop_signal.is_some()) {
+            fields.push("lifecycle.stopSignal");
+        }
+
+        fields.into_iter().map(|field| format!("{field} under {}", self.version())).collect()
     }
 
     fn features(&self) -> Features {

@@ -18,8 +18,9 @@ use node_host::disk_usage::DiskUsage;
 use node_host::paths;
 use shim::LogRotation;
 
-/// Both are upstream's.
+/// How often the containers are listed, as in upstream's PLEG.
 const RELIST: Duration = Duration::from_secs(1);
+/// The period of [`keep_house`]. Upstream checks the sizes of logs as often.
 const HOUSEKEEPING: Duration = Duration::from_secs(10);
 
 /// Publishes what runs, and the runtime's health. Never returns.
@@ -33,6 +34,7 @@ pub(super) async fn relist(remote: &Remote, problem: &watch::Sender<Option<Strin
             problem.send_replace(now);
         }
     };
+
     loop {
         match list(remote).await {
             Ok(status) => {
@@ -49,12 +51,15 @@ pub(super) async fn relist(remote: &Remote, problem: &watch::Sender<Option<Strin
     }
 }
 
+/// Publishes the ids of the running sandboxes and containers, and returns the runtime's status.
 async fn list(remote: &Remote) -> Result<StatusResponse, CallError> {
     let status = remote.client.within(PATIENCE).call("Status", ()).await?;
     let sandboxes = remote.client.sandboxes(remote.record.labels()).await?;
     let containers = running_containers(remote).await?;
+
     let mut alive = BTreeSet::from_iter(containers.into_iter().map(|container| container.id));
-    alive.extend(sandboxes.into_iter().filter(|one| one.state == SANDBOX_READY).map(|one| one.id));
+    let ready = sandboxes.into_iter().filter(|sandbox| sandbox.state == SANDBOX_READY);
+    alive.extend(ready.map(|sandbox| sandbox.id));
     remote.alive.send_replace(alive);
     Ok(status)
 }
@@ -66,7 +71,8 @@ async fn running_containers(remote: &Remote) -> Result<Vec<Container>, CallError
     Ok(containers)
 }
 
-/// Never returns.
+/// Periodically restores the CNI plugin, rotates logs, measures writable layers and removes
+/// orphaned sandboxes. Never returns.
 pub(super) async fn keep_house(remote: &Remote, config: &Config) {
     let mut logged = Vec::<String>::new();
     loop {
@@ -77,10 +83,12 @@ pub(super) async fn keep_house(remote: &Remote, config: &Config) {
             measure_layers(remote).await,
             remove_orphans(remote, config).await,
         ];
+
+        // An error that persists is logged once.
         let mut errors = Vec::from_iter(outcomes.into_iter().filter_map(Result::err));
         errors.dedup();
         for error in errors.iter().filter(|error| !logged.contains(*error)) {
-            logging::warn!(%error, "the container runtime cannot be looked after");
+            logging::warn!(%error, "housekeeping of the container runtime failed");
         }
         logged = errors;
     }
@@ -103,7 +111,8 @@ fn log_file(log_dir: &Path, Container { labels, metadata, .. }: &Container) -> O
     Some(paths::log_directory(log_dir, namespace?, name?, uid?).join(config::log_path(metadata)))
 }
 
-/// Rotates as a shim does. Until the runtime has reopened the log, it writes to the renamed file.
+/// Rotates a full log as a shim does, and has the runtime reopen it; a missing log is reopened too.
+/// Until then the runtime writes to the renamed file.
 async fn rotate(client: &Client, id: &str, log: &Path, limits: LogRotation) -> Result<(), String> {
     if let Ok(file) = log.metadata() {
         if file.len() < limits.max_size {
@@ -119,6 +128,7 @@ async fn measure_layers(remote: &Remote) -> Result<(), String> {
     // Without a filter, older versions of containerd list nothing.
     let request = ListRequest { filter: LabelFilter { label_selector: remote.record.labels() } };
     let all: ListContainerStatsResponse = remote.client.call("ListContainerStats", request).await?;
+
     let layers = all.stats.into_iter().map(|stats| {
         let layer = stats.writable_layer;
         let usage = DiskUsage { bytes: layer.used_bytes.value, inodes: layer.inodes_used.value };
@@ -133,8 +143,8 @@ async fn measure_layers(remote: &Remote) -> Result<(), String> {
 async fn remove_orphans(remote: &Remote, config: &Config) -> Result<(), String> {
     let mut outcome: Result<(), CallError> = Ok(());
     for sandbox in remote.client.sandboxes(remote.record.labels()).await? {
-        if matches!(paths::pod_dir(&config.data_dir, &sandbox.metadata.uid).try_exists(), Ok(false))
-        {
+        let pod_dir = paths::pod_dir(&config.data_dir, &sandbox.metadata.uid);
+        if matches!(pod_dir.try_exists(), Ok(false)) {
             outcome = outcome.and(remote.client.remove_sandbox(&sandbox.id).await);
         }
     }

@@ -28,7 +28,8 @@ use crate::{
 use pod_spec::container::container_digest;
 use pod_volumes::MountNamespace;
 
-/// CRI cannot send a signal alone. The planner ends the grace period, so the runtime's never does.
+/// The grace period for `StopContainer`, since CRI cannot send only a signal. It never runs out:
+/// the kubelet's planner decides when to kill.
 const ENDLESS: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The runtime's time to kill a program that has timed out, and to say so.
 const EXEC_MARGIN: Duration = Duration::from_secs(30);
@@ -38,7 +39,7 @@ pub(super) struct Pod {
     pub(super) tracker: Arc<Tracker>,
     /// The calls that wait for containers to end.
     stops: Mutex<JoinSet<()>>,
-    /// Keep the images of `image` volumes.
+    /// Shared locks that keep the images of `image` volumes from garbage collection.
     locks: Mutex<BTreeMap<PathBuf, File>>,
 }
 
@@ -55,10 +56,12 @@ impl Pod {
         &self.tracker.remote.client
     }
 
+    /// The runtime's id of the attempt `id`.
     pub(super) fn id(&self, id: &str) -> Result<String, RuntimeError> {
         self.tracker.id(id).ok_or_else(|| failed(format!("the runtime has no container {id}")))
     }
 
+    /// Keeps the images of these use files from garbage collection, until the sandbox is removed.
     pub(super) fn lock_images(&self, use_files: &[PathBuf]) -> Result<(), RuntimeError> {
         for path in use_files {
             let file = File::open(path).ok().filter(|file| file.try_lock_shared().is_ok());
@@ -69,7 +72,7 @@ impl Pod {
         Ok(())
     }
 
-    /// By label, which also finds a sandbox whose creation was interrupted.
+    /// Removes the pod's sandboxes. Listing them by label also finds one that was only partly made.
     async fn remove_from_runtime(&self) -> Result<(), RuntimeError> {
         let mut labels = self.tracker.remote.record.labels();
         labels.insert(config::POD_UID.to_owned(), uid_of(&self.tracker.dir).to_owned());
@@ -91,6 +94,7 @@ impl PodRuntime for Pod {
                 Err(_) => tokio::time::sleep(RETRY).await,
             }
         }
+
         let watch: Box<dyn StateWatch> = Box::new(Watch::new(Arc::clone(&self.tracker)));
         Some((self.tracker.state(), watch))
     }
@@ -106,6 +110,8 @@ impl PodRuntime for Pod {
         if sandbox.is_some() {
             self.tracker.save();
         }
+
+        // The volumes are unmounted even if the runtime does not answer.
         let removed = self.remove_from_runtime().await;
         let dir = self.tracker.dir.clone();
         run_blocking(move || pod_volumes::unmount_below(&[dir])).await.map_err(failed)?;
@@ -126,10 +132,11 @@ impl PodRuntime for Pod {
     async fn terminate(&self, id: &str, _spec: Option<&Container>) -> Result<(), RuntimeError> {
         let remote = Arc::clone(&self.tracker.remote);
         let id = self.id(id)?;
+
         let mut stops = self.stops.lock();
         while stops.try_join_next().is_some() {}
         stops.spawn(async move {
-            // The planner asks only once.
+            // Retry here, because the planner asks only once.
             while stop(&remote, &id, ENDLESS).await.is_err() {
                 tokio::time::sleep(RETRY).await;
             }
@@ -145,11 +152,12 @@ impl PodRuntime for Pod {
         Ok(())
     }
 
-    /// One that the runtime keeps shows again in a later state.
+    /// If the runtime fails to remove the container, it reappears in a later state.
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
         self.tracker.known.lock().state.containers.remove(id);
         let known = self.tracker.known.lock().ids.remove(id);
         self.tracker.save();
+
         if let Some(id) = known {
             if_found(self.client().act("RemoveContainer", &id).await)?;
         }
@@ -167,12 +175,9 @@ impl PodRuntime for Pod {
             cmd: command.to_vec(),
             timeout: limit.as_secs().cast_signed(),
         };
-        match self
-            .client()
-            .within(limit + EXEC_MARGIN)
-            .call::<ExecSyncResponse>("ExecSync", request)
-            .await
-        {
+        let client = self.client().within(limit + EXEC_MARGIN);
+
+        match client.call::<ExecSyncResponse>("ExecSync", request).await {
             Ok(ExecSyncResponse { stdout, stderr, exit_code }) => {
                 let text = stdout.into_iter().chain(stderr).take(CAPTURED_MAX).collect();
                 Ok(Output { code: exit_code, text })
@@ -215,9 +220,8 @@ impl PodRuntime for Pod {
     fn network_namespace(&self, state: &State) -> Option<OwnedFd> {
         let namespace = network_namespace_of(state.pid).ok()?;
         // While the runtime is silent, the pid may go to a process outside the pod.
-        linux::cgroupfs::processes(&self.tracker.sandbox()?.cgroup)
-            .contains(&state.pid)
-            .then_some(namespace)
+        let pod_processes = linux::cgroupfs::processes(&self.tracker.sandbox()?.cgroup);
+        if pod_processes.contains(&state.pid) { Some(namespace) } else { None }
     }
 
     fn recorded_address(&self) -> Option<Ipv4Addr> {

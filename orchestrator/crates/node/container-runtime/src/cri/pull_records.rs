@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-/// In the kubelet's folder. It outlasts `down`, as the images do.
+/// The file of the records, in the kubelet's folder. It outlasts `down`, as the images do.
 pub const PULLS_FILE: &str = "image-pulls.json";
-/// For one repository. A pod whose credential was dropped asks the registry again.
+/// The most fingerprints of one repository. A pod whose credential was dropped pulls again.
 const FINGERPRINTS_MAX: usize = 100;
 /// Marks the id of an image that was here when its repository was closed, and stays open to all.
 const OPEN: &str = "open:";
@@ -28,7 +28,8 @@ impl PullRecords {
         Self { file, records: Mutex::new(records.unwrap_or_default()) }
     }
 
-    /// As [`images::Image::private`].
+    /// The fingerprints of the credentials that may use an image; empty if every pod may. See
+    /// [`images::Image::private`].
     pub(super) fn fingerprints(&self, repository: &str, id: &str) -> BTreeSet<String> {
         let records = self.records.lock();
         let closed =
@@ -49,12 +50,12 @@ impl PullRecords {
         })
     }
 
-    /// Notes a pull that has succeeded with a Secret, or without any.
+    /// Records a successful pull. A pull without a Secret opens the repository to all pods.
     pub(super) fn pulled(&self, repository: &str, fingerprint: Option<&str>) -> Result<(), String> {
         self.change(&|records| match (fingerprint, records.get_mut(repository)) {
             (Some(fingerprint), Some(known)) => {
-                if known.iter().filter(|entry| !entry.starts_with(OPEN)).count() >= FINGERPRINTS_MAX
-                {
+                let fingerprints = known.iter().filter(|entry| !entry.starts_with(OPEN)).count();
+                if fingerprints >= FINGERPRINTS_MAX {
                     known.pop_last();
                 }
                 known.insert(fingerprint.to_owned());
@@ -67,10 +68,12 @@ impl PullRecords {
         self.change(&|records| records.retain(|name, _| repositories.contains(name)))
     }
 
+    /// Edits the records. The edit takes effect only once it is on disk.
     fn change(&self, edit: &dyn Fn(&mut Records)) -> Result<(), String> {
         let mut records = self.records.lock();
         let mut changed = records.clone();
         edit(&mut changed);
+
         if changed != *records {
             let text = serde_json::json!(changed).to_string();
             base::file::write_atomic(&self.file, text.as_bytes(), 0o600)

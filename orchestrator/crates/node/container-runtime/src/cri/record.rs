@@ -18,11 +18,11 @@ const FILE: &str = "kubelet/runtime.json";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) socket: PathBuf,
-    /// As it begins a `containerID`.
+    /// The runtime's name, with which each `containerID` begins.
     pub(super) name: String,
-    /// Tells this node's sandboxes and containers from those of the runtime's other clients.
+    /// The label value that tells this node's pods from those of the runtime's other clients.
     pub(super) owner: String,
-    /// None if the pod network is left to other plugins.
+    /// Where our CNI plugin is installed; `None` if the pod network is left to other plugins.
     pub(super) plugin: Option<Installation>,
 }
 
@@ -43,13 +43,11 @@ impl Record {
     }
 
     pub(super) fn install_plugin(&self, program: &Path) -> Result<(), String> {
-        self.plugin
-            .iter()
-            .try_for_each(|plugin| plugin.ensure(program))
-            .map_err(|error| error.to_string())
+        let Some(plugin) = &self.plugin else { return Ok(()) };
+        plugin.ensure(program).map_err(|error| error.to_string())
     }
 
-    /// Selects what belongs to this node.
+    /// The label selector for this node's sandboxes and containers.
     pub(super) fn labels(&self) -> Strings {
         [(config::OWNER.to_owned(), self.owner.clone())].into()
     }
@@ -79,7 +77,7 @@ async fn has_shims(data_dir: &Path) -> bool {
     false
 }
 
-/// `None` if the node has the built-in runtime.
+/// The pod of `dir` in the recorded CRI runtime; `None` if the node has the built-in runtime.
 pub(crate) fn recorded_pod(data_dir: &Path, dir: &Path) -> Option<Arc<dyn PodRuntime>> {
     let record = Record::read(data_dir)?;
     Some(Arc::new(Pod::at(Remote::new(Client::new(&record.socket), record), dir)))
@@ -90,9 +88,10 @@ pub(crate) fn recorded_pod(data_dir: &Path, dir: &Path) -> Option<Arc<dyn PodRun
 pub async fn teardown(data_dir: &Path) -> Vec<String> {
     let Some(record) = Record::read(data_dir) else { return Vec::new() };
     let client = Client::new(&record.socket);
-    // Their processes are killed by cgroup all the same, and the next kubelet removes the rest.
+
+    // Without the runtime, pods are still killed by cgroup, and the next kubelet removes the rest.
     let sandboxes = client.sandboxes(record.labels()).await.unwrap_or_else(|error| {
-        logging::warn!(%error, "the container runtime keeps its records of the pods");
+        logging::warn!(%error, "cannot list the sandboxes, so they stay in the container runtime");
         Vec::new()
     });
     let mut removals = Vec::new();
@@ -100,6 +99,7 @@ pub async fn teardown(data_dir: &Path) -> Vec<String> {
         removals.push(client.remove_sandbox(&sandbox.id));
     }
     let outcomes = join_all(removals).await;
+
     let plugin = record.plugin.and_then(|plugin| plugin.remove().err());
     let failures = outcomes.into_iter().filter_map(Result::err).map(String::from);
     failures.chain(plugin.map(|error| error.to_string())).collect()

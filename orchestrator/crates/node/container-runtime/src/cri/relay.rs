@@ -34,6 +34,7 @@ pub(super) fn real_name(name: &Reference) -> Option<Reference> {
     Reference::parse(rest).ok().filter(|real| real.registry() == pushed::REGISTRY)
 }
 
+/// A registry on loopback that lasts for one pull.
 pub(super) struct Relay {
     listener: TcpListener,
     /// The name by which the runtime pulls the image.
@@ -42,10 +43,12 @@ pub(super) struct Relay {
     route: Arc<Route>,
 }
 
+/// Which requests a relay accepts, and where it sends them.
 struct Route {
     masters: Arc<dyn Masters>,
-    /// `NAMESPACE/NAME`.
+    /// The only repository that is served, as `NAMESPACE/NAME`.
     repository: String,
+    /// The `Authorization` header that each request must have.
     authorization: String,
 }
 
@@ -54,6 +57,7 @@ impl Relay {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
         let name = Reference::parse(&format!("{}/{image}", listener.local_addr()?));
         let name = name.map_err(io::Error::other)?;
+
         let password = hex::encode(rand::random::<[u8; 32]>());
         let authorization =
             format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{password}")));
@@ -63,7 +67,7 @@ impl Relay {
         Ok(Self { listener, name, login, route: Arc::new(route) })
     }
 
-    /// Dropping the future ends all connections.
+    /// Serves the runtime's requests. Dropping the future ends all connections.
     pub(super) async fn serve(&self) -> Infallible {
         let handle = |stream, _| serve_connection(Arc::clone(&self.route), stream);
         base::accept::serve(&self.listener, CONNECTIONS_MAX, handle).await
@@ -85,13 +89,14 @@ impl Route {
     async fn respond(&self, request: &Request<()>) -> MasterResponse {
         // Digests are compared, so that the time of the comparison reveals nothing.
         let given = request.headers().get(AUTHORIZATION).map_or(&[][..], HeaderValue::as_bytes);
-        let [given, wanted] = [given, self.authorization.as_bytes()].map(|it| digest(&SHA256, it));
+        let [given, wanted] = [given, self.authorization.as_bytes()].map(|header| digest(&SHA256, header));
         if given.as_ref() != wanted.as_ref() {
             let mut refusal = plain(StatusCode::UNAUTHORIZED, String::new());
             let challenge = HeaderValue::from_static("Basic realm=\"kubelet\"");
             refusal.headers_mut().insert(WWW_AUTHENTICATE, challenge);
             return refusal;
         }
+
         let Some(forwarded) = self.forwarded(request) else {
             return plain(StatusCode::NOT_FOUND, "this port serves one image".to_owned());
         };
@@ -100,7 +105,7 @@ impl Route {
                 for name in [CONNECTION, TRANSFER_ENCODING, WWW_AUTHENTICATE] {
                     response.headers_mut().remove(name);
                 }
-                // That of the masters may be HTTP/2.
+                // The master may have answered in HTTP/2.
                 *response.version_mut() = request.version();
                 response
             }
@@ -117,7 +122,11 @@ impl Route {
             && ["manifests", "blobs"].contains(&kind)
             && (object_model::image_name::valid_digest(name)
                 || object_model::image_name::valid_tag(name));
-        let path = is_read.then(|| format!("/v2/{repository}/{kind}/{name}"))?;
+        if !is_read {
+            return None;
+        }
+
+        let path = format!("/v2/{repository}/{kind}/{name}");
         let mut forwarded = Request::builder().method(request.method()).uri(path);
         for name in [ACCEPT, RANGE] {
             for value in request.headers().get_all(&name) {

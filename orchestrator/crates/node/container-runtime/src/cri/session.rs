@@ -12,13 +12,14 @@ use crate::streaming::{GRACE, KEEPALIVE_INTERVAL, StreamOptions, StreamSession};
 use streams::channels::{End, Input};
 use streams::spdy::client::{Receiver, Sender, Streams, connect};
 
-/// `None` when the client has left.
+/// Runs an `exec` or `attach`, and returns how it ended; `None` when the client has left.
 pub(super) async fn serve(runtime: &Client, id: String, client: &mut StreamSession) -> Option<End> {
     let StreamSession { protocol, options, sink, stream } = client;
     let (mut sender, mut receiver) = match Box::pin(open(runtime, id, options.clone())).await {
         Ok(halves) => halves,
         Err(why) => return Some(End::Failed(why)),
     };
+
     let input = async {
         // A connection that has failed shows in the output.
         while let Some(Ok(message)) = stream.next().await {
@@ -29,6 +30,7 @@ pub(super) async fn serve(runtime: &Client, id: String, client: &mut StreamSessi
             sleep(GRACE).await;
         }
     };
+
     let output = async {
         // Output for a client that is gone is dropped, so that the program can finish its input.
         loop {
@@ -43,12 +45,14 @@ pub(super) async fn serve(runtime: &Client, id: String, client: &mut StreamSessi
             }
         }
     };
+
     tokio::select! {
         end = output => end,
         () = input => None,
     }
 }
 
+/// Asks the runtime for the URL of a session, and connects to it.
 async fn open(
     runtime: &Client,
     container_id: String,
@@ -60,6 +64,7 @@ async fn open(
     } else {
         runtime.call("Exec", ExecRequest { container_id, cmd, tty, stdin, stdout, stderr }).await?
     };
+
     let connecting = Box::pin(connect(&prepared.url, Streams { stdin, stdout, stderr, tty }));
     let connected = timeout(PATIENCE, connecting).await.unwrap_or_else(|late| Err(late.into()));
     connected.map_err(|error| format!("the runtime's streaming server: {error}"))

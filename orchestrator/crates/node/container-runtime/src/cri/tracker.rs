@@ -23,9 +23,9 @@ use super::messages::{
 use crate::{StateWatch, recorded_state};
 use shim::{STATE_FILE, State};
 
-/// In the pod's directory: the runtime's ids of its sandbox and containers.
+/// The file in a pod's directory with the runtime's ids of its sandbox and containers.
 pub const IDS_FILE: &str = "cri.json";
-/// A worker waits no longer for a container to die; it tries again.
+/// How long a worker waits for a killed container to end, before it tries again.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
@@ -53,10 +53,10 @@ impl Tracker {
         )
     }
 
-    /// The pod runs without that too: the next kubelet asks the runtime.
+    /// Saves the pod's state. A failure is only logged, since the next kubelet asks the runtime.
     pub(super) fn save(&self) {
         if let Err(error) = self.try_save() {
-            logging::warn!(dir = %self.dir.display(), %error, "a pod's state is not recorded");
+            logging::warn!(dir = %self.dir.display(), %error, "cannot save a pod's state");
         }
     }
 
@@ -86,9 +86,11 @@ impl Tracker {
         let found: Option<PodSandboxStatusResponse> =
             if_found(client.call("PodSandboxStatus", request).await)?;
         let listed = self.list(&sandbox).await?;
+
         let mut news = Vec::new();
         for container in &listed {
-            let (id, is_news) = (container.id.clone(), self.known.lock().is_news(container));
+            let id = container.id.clone();
+            let is_news = self.known.lock().is_news(container);
             if is_news {
                 let request = InspectRequest { id, verbose: container.state == CONTAINER_RUNNING };
                 news.push(
@@ -99,6 +101,7 @@ impl Tracker {
                 let _ = stop(&self.remote, &id, Duration::ZERO).await;
             }
         }
+
         self.known.lock().update(&listed, &news, Timestamp::now().as_millisecond());
         Ok(found.is_some_and(|found| found.status.state == SANDBOX_READY))
     }
@@ -116,10 +119,11 @@ pub(super) async fn stop(remote: &Remote, id: &str, grace: Duration) -> Result<(
     Ok(())
 }
 
+/// Refreshes a pod whenever the node's listing lacks its sandbox or one of its running containers.
 pub(super) struct Watch {
     tracker: Arc<Tracker>,
     alive: watch::Receiver<BTreeSet<String>>,
-    /// Of the last state that was returned.
+    /// The version of the last state that was returned.
     version: u64,
     /// A refresh is to be done, or was cancelled.
     is_due: bool,
@@ -142,8 +146,10 @@ impl StateWatch for Watch {
                 self.alive.changed().await.ok()?;
                 self.is_due = !self.tracker.known.lock().is_among(&self.alive.borrow());
             }
+
             self.is_lost = matches!(self.tracker.refresh().await, Ok(false));
             self.is_due = false;
+
             // The last exits of a lost sandbox are reported before its loss.
             let state = self.tracker.state();
             if state.version > self.version {

@@ -51,11 +51,12 @@ pub(super) fn load(program: &[Instruction], name: Name) -> Result<OwnedFd, BpfEr
         log_and_flags: [u64; 3],
         prog_name: Name,
     }
+
     let load = Load {
         prog_type: PROG_TYPE_CGROUP_DEVICE,
         insn_cnt: u32::try_from(program.len()).expect("the program is short"),
         insns: address(program.as_ptr()),
-        // Only programs that call the kernel's helpers need one.
+        // Only programs that call the kernel's helpers need a license.
         license: address(c"".as_ptr()),
         log_and_flags: [0; 3],
         prog_name: name,
@@ -77,6 +78,7 @@ pub(super) fn attach(program: BorrowedFd<'_>, cgroup: BorrowedFd<'_>) -> Result<
         attach_type: u32,
         attach_flags: u32,
     }
+
     let attach = Attach {
         target_fd: cgroup.as_raw_fd(),
         attach_bpf_fd: program.as_raw_fd(),
@@ -99,6 +101,7 @@ pub(super) fn attached(cgroup: BorrowedFd<'_>) -> Result<Vec<u32>, BpfError> {
         prog_cnt: u32,
         reserved: u32,
     }
+
     let mut ids = vec![0_u32; PROGRAMS_MAX as usize];
     let query = Query {
         target_fd: cgroup.as_raw_fd(),
@@ -130,8 +133,10 @@ pub(super) fn name_of(id: u32) -> Result<Name, BpfError> {
         before_name: [u64; 8],
         name: Name,
     }
+
     // SAFETY: the structure is the id and a zero, and the kernel returns a new descriptor.
     let program = unsafe { OwnedFd::from_raw_fd(bpf(PROG_GET_FD_BY_ID, [id, 0])?.0) };
+
     let mut info = Info::default();
     let get = GetInfo {
         bpf_fd: program.as_raw_fd(),
@@ -161,6 +166,7 @@ unsafe fn bpf<T>(command: Command, fields: T) -> Result<(i32, T), BpfError> {
         fields: T,
         rest: [u8; 128],
     }
+
     let mut attr = Attr { fields, rest: [0; 128] };
     loop {
         // SAFETY: `attr` is writable and of the size given; the caller answers for its addresses.

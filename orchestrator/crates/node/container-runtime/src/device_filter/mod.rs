@@ -63,10 +63,11 @@ impl DeviceFilter {
     /// Loads the program; `None` on cgroup v1, where libcontainer writes the rules. Must not run while
     /// a shim is started, which could inherit a limit that is lifted here for a moment.
     pub fn load() -> Option<Self> {
-        cgroup::is_v2().then(|| {
-            let instructions = program::compile(&ALLOWED_DEVICES);
-            Self { program: without_memlock_limit(|| bpf::load(&instructions, NAME)) }
-        })
+        if !cgroup::is_v2() {
+            return None;
+        }
+        let instructions = program::compile(&ALLOWED_DEVICES);
+        Some(Self { program: without_memlock_limit(|| bpf::load(&instructions, NAME)) })
     }
 
     /// Why the program could not be loaded, if so.
@@ -85,11 +86,13 @@ impl DeviceFilter {
         let directory = cgroup::create_for_container(cgroup)
             .and_then(File::open)
             .map_err(|error| DeviceFilterError::Cgroup(cgroup.to_owned(), error))?;
+
         for id in bpf::attached(directory.as_fd())? {
             if bpf::name_of(id)? == NAME {
                 return Ok(());
             }
         }
+
         if granted.is_empty() {
             return Ok(bpf::attach(program.as_fd(), directory.as_fd())?);
         }
@@ -98,8 +101,9 @@ impl DeviceFilter {
     }
 }
 
-/// Before Linux 5.11, all programs of a user count against `RLIMIT_MEMLOCK`, which is often 64 KiB.
-/// The limit is put back afterwards, because containers inherit it.
+/// Runs `work` with `RLIMIT_MEMLOCK` lifted. Before Linux 5.11, all programs of a user count
+/// against that limit, which is often 64 KiB. It is put back afterwards, because containers inherit
+/// it.
 fn without_memlock_limit<T>(work: impl FnOnce() -> T) -> T {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_MEMLOCK) else { return work() };
     let set = |soft, hard| setrlimit(Resource::RLIMIT_MEMLOCK, soft, hard);

@@ -78,7 +78,7 @@ pub(super) fn compile(rules: &[DeviceRule]) -> Vec<Instruction> {
     program
 }
 
-/// Returns 1 if the rule matches, and otherwise jumps past its own end.
+/// The instructions for one rule. They return 1 if it matches, and otherwise jump past their end.
 fn allow(rule: &DeviceRule) -> Vec<Instruction> {
     let kind = match rule.kind {
         DeviceType::Block => DEV_BLOCK,
@@ -87,6 +87,7 @@ fn allow(rule: &DeviceRule) -> Vec<Instruction> {
     let Permissions { read, write, mknod } = rule.permissions;
     let permitted =
         i32::from(read) * ACC_READ + i32::from(write) * ACC_WRITE + i32::from(mknod) * ACC_MKNOD;
+
     let mut block = vec![
         instruction(JUMP_IF_NOT_EQUAL, TYPE, kind),
         instruction(JUMP_IF_ANY_SET, ACCESS, !permitted & 0xffff),
@@ -96,6 +97,7 @@ fn allow(rule: &DeviceRule) -> Vec<Instruction> {
             number.map(|number| instruction(JUMP_IF_NOT_EQUAL, register, number.cast_signed())),
         );
     }
+
     // The last jump skips the two instructions of the exit, and each before it one more.
     for (jump, skipped) in block.iter_mut().rev().zip(2..) {
         jump.offset = skipped;

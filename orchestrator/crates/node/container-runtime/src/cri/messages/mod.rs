@@ -249,7 +249,7 @@ pub(super) struct SecurityProfile {
     pub(super) localhost_ref: String,
 }
 
-/// Also `UInt64Value`.
+/// `Int64Value` and `UInt64Value`.
 #[derive(Message)]
 pub(super) struct Int64Value {
     #[prost(int64, tag = "1")]
@@ -640,7 +640,7 @@ pub(super) struct AttachRequest {
     pub(super) stderr: bool,
 }
 
-/// Also `AttachResponse`.
+/// `ExecResponse` and `AttachResponse`.
 #[derive(Message)]
 pub(super) struct ExecResponse {
     #[prost(string, tag = "1")]
