@@ -21,6 +21,7 @@ pub fn memory() -> Observation {
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kib = line.and_then(|line| line.split_whitespace().next()?.parse::<i64>().ok());
     let machine = Observation { available: kib.map_or(capacity, |kib| kib * 1024), capacity };
+
     let container = counters::memory_limit(ROOT)
         .and_then(|limit| Some(remainder(limit, counters::unreclaimable_memory(ROOT)?)));
     lesser(machine, container)
@@ -31,15 +32,17 @@ pub fn pids() -> Observation {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let limits = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max"];
     let limit = limits.into_iter().filter_map(|path| read(path).trim().parse().ok()).min();
-    // As in "0.20 0.18 0.12 1/80 11206".
+
+    // The number of threads follows the slash, as in "0.20 0.18 0.12 1/80 11206".
     let load = read("/proc/loadavg");
     let tasks = load.split(['/', ' ']).nth(4).and_then(|tasks| tasks.parse().ok());
+
     let container = counters::number(ROOT, "pids", "pids.max")
         .and_then(|limit| Some(remainder(limit, counters::tasks(ROOT)?)));
     lesser(remainder(limit.unwrap_or(0), tasks.unwrap_or(0)), container)
 }
 
-/// What is left of `capacity`.
+/// The reading of a resource of which `used` out of `capacity` is taken.
 pub fn remainder(capacity: i64, used: i64) -> Observation {
     Observation { available: (capacity - used).max(0), capacity }
 }

@@ -57,6 +57,7 @@ pub fn create(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     update_qos_weight(cgroup)
 }
 
+/// Sets a cgroup's limit for each size of huge pages.
 pub fn limit_huge_pages(cgroup: &str, limits: &[huge_pages::Limit]) -> io::Result<()> {
     for huge_pages::Limit { page_size, limit } in limits {
         let write = |counter: &str| {
@@ -65,7 +66,8 @@ pub fn limit_huge_pages(cgroup: &str, limits: &[huge_pages::Limit]) -> io::Resul
             set(cgroup, "hugetlb", &v1, &v2, &limit.to_string())
         };
         write("")?;
-        // With this limit, which needs Linux 5.7, `mmap` fails. Without it the program gets SIGBUS.
+        // With a limit on reservations, which needs Linux 5.7, an excessive `mmap` fails. Without
+        // one the program gets SIGBUS later.
         let _ = write(".rsvd");
     }
     Ok(())
@@ -75,6 +77,7 @@ pub fn limit_huge_pages(cgroup: &str, limits: &[huge_pages::Limit]) -> io::Resul
 pub fn resize(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     let weight = if is_v2() { container_weight(limits.cpu_shares) } else { limits.cpu_shares };
     set(cgroup, "cpu", "cpu.shares", "cpu.weight", &weight.to_string())?;
+
     // On v1 the memory limit cannot exceed the memory+swap limit, if the kernel has one.
     if let Some(file) = file(cgroup, "memory", "memory.memsw.limit_in_bytes") {
         let _ = std::fs::write(file, "-1");
@@ -84,6 +87,7 @@ pub fn resize(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     written
 }
 
+/// Sets or lifts the limits on memory and CPU time. Both are tried, even if the first fails.
 fn set_limits(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     let unlimited = if is_v2() { "max" } else { "-1" };
     let text =
@@ -92,9 +96,15 @@ fn set_limits(cgroup: &str, limits: &PodLimits) -> io::Result<()> {
     let memory = set(cgroup, "memory", "memory.limit_in_bytes", "memory.max", &text(limits.memory));
     let cpu =
         set(cgroup, "cpu", "cpu.cfs_quota_us", "cpu.max", &(text(limits.cpu_quota_us) + &period));
+
     // A kernel without support for a limit also fails to unset it, which is no error.
-    limits.memory.map_or(Ok(()), |_| memory)?;
-    limits.cpu_quota_us.map_or(Ok(()), |_| cpu)
+    if limits.memory.is_some() {
+        memory?;
+    }
+    if limits.cpu_quota_us.is_some() {
+        cpu?;
+    }
+    Ok(())
 }
 
 /// Sets the CPU weight of all pods together to that of `processors` CPUs.
@@ -109,14 +119,15 @@ pub fn limit_node(
     memory: Option<i64>,
     pids: Option<i64>,
 ) -> io::Result<()> {
-    let limit = |by, v1, v2, limit: Option<i64>, unlimited| match limit {
-        Some(limit) => set(cgroup_root, by, v1, v2, &limit.to_string()),
+    let limit = |controller, v1, v2, limit: Option<i64>, unlimited| match limit {
+        Some(limit) => set(cgroup_root, controller, v1, v2, &limit.to_string()),
         // An earlier start may have set a limit.
-        None if read(cgroup_root, by, if is_v2() { v2 } else { v1 }).is_some() => {
-            set(cgroup_root, by, v1, v2, unlimited)
+        None if read(cgroup_root, controller, if is_v2() { v2 } else { v1 }).is_some() => {
+            set(cgroup_root, controller, v1, v2, unlimited)
         }
         None => Ok(()),
     };
+
     let unlimited = if is_v2() { "max" } else { "-1" };
     let memory = limit("memory", "memory.limit_in_bytes", "memory.max", memory, unlimited);
     let pids = limit("pids", "pids.max", "pids.max", pids, "max");
@@ -129,6 +140,7 @@ pub fn update_qos_weight(pod_cgroup: &str) -> io::Result<()> {
     /// Serialized, so that two pods starting together do not each sum without the other.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock();
+
     let class = pod_cgroup.rsplit_once('/').map_or("", |(class, _)| class);
     // Leave other kubelets' classes alone. Guaranteed pods have no class cgroup.
     let ours = !class.starts_with(&format!("{SHARED_ROOT}/")) && exists(class);
@@ -149,7 +161,8 @@ fn set_weight(cgroup: &str, shares: u64) -> io::Result<()> {
     set(cgroup, "cpu", "cpu.shares", "cpu.weight", &text)
 }
 
-/// The sum is in the units of the version that is mounted.
+/// Sets the weight of a QoS class. `sum` is in `cpu.weight` on cgroup v2, and in `cpu.shares` on
+/// v1.
 fn set_class_weight(cgroup: &str, sum: u64) -> io::Result<()> {
     let (least, most) = if is_v2() { (1, weight(SHARES_MAX)) } else { (SHARES_MIN, SHARES_MAX) };
     set(cgroup, "cpu", "cpu.shares", "cpu.weight", &sum.clamp(least, most).to_string())

@@ -40,21 +40,30 @@ pub struct Throttling {
     pub throttled_ns: i64,
 }
 
-/// `None` without a CPU limit, under which alone periods are counted.
+/// A cgroup's CPU throttling; `None` without a CPU limit, since no periods are counted then.
 pub fn throttling(group: &str) -> Option<Throttling> {
     let stat = cgroup::read(group, "cpu", "cpu.stat")?;
     let of = |name| field(&stat, name);
+    let periods = of("nr_periods");
+    if periods <= 0 {
+        return None;
+    }
+
     Some(Throttling {
-        periods: Some(of("nr_periods")).filter(|periods| *periods > 0)?,
+        periods,
         throttled_periods: of("nr_throttled"),
-        // Each version has one of the two.
+        // Cgroup v1 has only the first counter, and v2 only the second.
         throttled_ns: of("throttled_time") + of("throttled_usec").saturating_mul(1000),
     })
 }
 
+/// A cgroup's memory usage, and how much is left under its limit.
 pub fn memory(group: &str) -> Option<Memory> {
     let memory = memory_in_use(group)?;
-    let limit = memory_limit(group).or_else(|| (group == ROOT).then(machine::memory));
+    let limit = match memory_limit(group) {
+        None if group == ROOT => Some(machine::memory()),
+        limit => limit,
+    };
     let available_bytes = limit.map(|limit| (limit - memory.working_set_bytes).max(0));
     Some(Memory { available_bytes, ..memory })
 }
@@ -68,7 +77,7 @@ fn memory_in_use(group: &str) -> Option<Memory> {
     let v2 = cgroup::is_v2();
     let of = |old: &str, new: &str| field(&stat, if v2 { new } else { old });
     let rss_bytes = of("total_rss", "anon");
-    // The root of v2 has no file for it.
+    // The root cgroup of v2 has no `memory.current`.
     let usage_bytes =
         cgroup::memory_usage(group).unwrap_or_else(|| rss_bytes + of("total_cache", "file"));
     Some(Memory {
@@ -98,21 +107,24 @@ fn reclaimable(stat: &str, v2: bool) -> i64 {
     names.iter().map(|name| field(stat, name)).sum()
 }
 
+/// A cgroup's memory limit in bytes, if it has one.
 pub fn memory_limit(group: &str) -> Option<i64> {
     let file = if cgroup::is_v2() { "memory.max" } else { "memory.limit_in_bytes" };
     // v1 reports "no limit" as a number near `i64::MAX`.
     number(group, "memory", file).filter(|bytes| *bytes < 1 << 62)
 }
 
-/// Processes and threads.
+/// The number of processes and threads in a cgroup.
 pub fn tasks(group: &str) -> Option<i64> {
     number(group, "pids", "pids.current")
 }
 
+/// Reads a cgroup file that holds one number; `None` if the file is missing or says `max`.
 pub fn number(group: &str, controller: &str, file: &str) -> Option<i64> {
     cgroup::read(group, controller, file)?.trim().parse().ok()
 }
 
+/// The number after `name` in the text of a file such as `memory.stat`; 0 if there is none.
 pub fn field(text: &str, name: &str) -> i64 {
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
@@ -169,6 +181,7 @@ pub fn interfaces(process: &str) -> Vec<Interface> {
     text.lines().filter_map(interface).filter(|interface| interface.name != "lo").collect()
 }
 
+/// Parses a line of `/proc/net/dev`.
 fn interface(line: &str) -> Option<Interface> {
     let (name, counts) = line.trim().split_once(':')?;
     let counts: Vec<u64> =

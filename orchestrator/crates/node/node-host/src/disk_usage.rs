@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// What directories hold.
+/// The disk space and the inodes that some directories take.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DiskUsage {
     pub bytes: i64,
     pub inodes: i64,
 }
 
-/// The file system that holds `path`.
+/// The device number of the file system that holds `path`.
 pub fn device(path: &Path) -> Option<u64> {
     std::fs::metadata(path).ok().map(|found| found.dev())
 }
 
-/// Walks directories; a hard-linked file counts once.
+/// Adds up everything below these directories. A hard-linked file counts once.
 pub fn usage(paths: &[PathBuf]) -> DiskUsage {
     let mut seen = BTreeSet::new();
     let mut sum = DiskUsage::default();

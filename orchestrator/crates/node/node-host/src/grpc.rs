@@ -28,7 +28,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Of each socket that is served.
+/// The most connections to each socket that is served.
 const CONNECTIONS_MAX: usize = 256;
 const STREAMS_MAX: u32 = 16;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -42,7 +42,7 @@ fn short_path(socket: &Path) -> io::Result<(File, String)> {
     Ok((parent, path))
 }
 
-/// A client that is ready for one call.
+/// Connects to a socket. The returned folder must stay open for as long as the client is used.
 async fn connect(socket: &Path) -> anyhow::Result<(File, Grpc<Channel>)> {
     let unreachable = || format!("cannot connect to {}", socket.display());
     let (folder, path) = short_path(socket).with_context(unreachable)?;
@@ -52,7 +52,7 @@ async fn connect(socket: &Path) -> anyhow::Result<(File, Grpc<Channel>)> {
     Ok((folder, client))
 }
 
-/// One call on a connection of its own.
+/// Makes one unary call, on a connection of its own.
 pub async fn call<A: Message + Default + 'static>(
     socket: &Path,
     method: &str,
@@ -85,6 +85,7 @@ pub fn follow<'a>(
         let (_folder, mut client) = connect(socket).await?;
         let answer =
             client.server_streaming(Request::new(Vec::new()), method.parse()?, Encoded).await;
+
         let mut stream = answer.map_err(RpcError)?.into_inner();
         while let Some(message) = stream.message().await.map_err(RpcError)? {
             take(message)?;
@@ -120,7 +121,7 @@ pub fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(socket)
 }
 
-/// Serves until the future is dropped.
+/// Answers unary calls on a socket, until the future is dropped.
 #[tasks::boxed]
 pub async fn serve(socket: UnixListener, handler: Handler) {
     let mut connections = JoinSet::new();
@@ -147,6 +148,7 @@ fn serve_connection(stream: UnixStream, handler: Handler) -> BoxFuture<'static, 
             tonic::server::Grpc::new(Encoded).max_decoding_message_size(REQUEST_BYTES_MAX);
         async move { Ok::<_, Infallible>(server.unary(method, request).await) }.boxed()
     });
+
     hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .max_concurrent_streams(STREAMS_MAX)
         // Go's clients send the socket's path as the authority.

@@ -6,10 +6,10 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// As upstream.
+/// The largest manifest, as in upstream's kubelet.
 const FILE_BYTES_MAX: u64 = 10 << 20;
 
-/// Changes whenever a file does: its inode, length and change time.
+/// A file's inode, length and change time, which together reveal that it has changed.
 type Stamp = (u64, u64, i64, i64);
 
 /// The manifests by file name, with their paths.
@@ -25,7 +25,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The files of a folder; none if it is missing.
+/// Lists the files of a folder; none if it is missing. A path to a file lists only that file.
 pub fn list(path: &Path) -> io::Result<Listing> {
     let paths = match std::fs::read_dir(path) {
         Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect::<io::Result<_>>()?,
@@ -33,6 +33,7 @@ pub fn list(path: &Path) -> io::Result<Listing> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         Err(error) => return Err(error),
     };
+
     let manifest = |path: PathBuf| {
         let name = path.file_name()?.to_string_lossy().into_owned();
         // Hidden files, and the backups of editors.
@@ -41,7 +42,10 @@ pub fn list(path: &Path) -> io::Result<Listing> {
         }
         // A link that leads nowhere is a broken manifest, not a removed one.
         let file = path.metadata().or_else(|_| path.symlink_metadata()).ok()?;
-        (file.is_file() || file.is_symlink()).then(|| (name, (path, stamp(&file))))
+        if !file.is_file() && !file.is_symlink() {
+            return None;
+        }
+        Some((name, (path, stamp(&file))))
     };
     Ok(paths.into_iter().filter_map(manifest).collect())
 }

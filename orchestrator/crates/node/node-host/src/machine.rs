@@ -23,6 +23,7 @@ pub fn capabilities(status: &str) -> BTreeSet<String> {
             .unwrap_or(0)
     };
     let held = mask("CapBnd:") & mask("CapEff:");
+
     CAPABILITIES
         .iter()
         .enumerate()
@@ -35,12 +36,14 @@ pub fn capabilities(status: &str) -> BTreeSet<String> {
 pub fn host() -> Host {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let capabilities = capabilities(&status);
-    // Lowering the score below one's own needs a capability that not every root has.
+
+    // Lowering the OOM score below one's own needs a capability that not every root has.
     let own = std::fs::read_to_string("/proc/self/oom_score_adj")
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
     let oom_score_floor = if capabilities.contains("CAP_SYS_RESOURCE") { -1000 } else { own };
+
     Host { cgroup_v2: cgroup::is_v2(), capabilities, oom_score_floor, memory: memory() }
 }
 
@@ -66,7 +69,7 @@ pub fn storage(directory: &Path) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
-/// The node's processors.
+/// The number of CPUs that this process may use.
 pub fn processors() -> i64 {
     std::thread::available_parallelism().map_or(1, |count| i64::try_from(count.get()).unwrap_or(1))
 }

@@ -17,7 +17,7 @@ pub fn uids(data_dir: &Path) -> Vec<String> {
     names.map(|name| name.to_string_lossy().into_owned()).collect()
 }
 
-/// Where a pod's logs are.
+/// The directory of a pod's logs, named as by upstream's kubelet.
 pub fn log_directory(root: &Path, namespace: &str, pod: &str, uid: &str) -> PathBuf {
     root.join(format!("{namespace}_{pod}_{uid}"))
 }

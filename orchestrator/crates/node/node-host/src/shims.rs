@@ -11,7 +11,8 @@ pub fn cgroup(cgroup_root: &str) -> String {
     format!("{}-shims", cgroup_root.trim_end_matches('/'))
 }
 
-/// Moves a shim and its pause process there. A pod runs without that too.
+/// Moves a shim and its pause process to the shims' cgroup. A failure is only logged, since the pod
+/// runs all the same.
 #[tasks::boxed]
 pub async fn detach(cgroup_root: &str, state: &State) {
     let cgroup = cgroup(cgroup_root);
