@@ -12,7 +12,8 @@ use api::Quantity;
 use pod_spec::oci::amount;
 
 impl Devices {
-    /// What a container that is about to start gets for its limits. By then that is on disk.
+    /// Allocates the devices that a container's limits ask for, and returns what they add to the
+    /// container. The assignment is on disk before this returns.
     #[tasks::boxed]
     pub async fn allocate(
         &self,
@@ -23,6 +24,7 @@ impl Devices {
         let is_init = container.restart_policy.as_deref() != Some("Always")
             && spec.containers.iter().all(|main| main.name != container.name);
         let resources = Vec::from_iter(self.inventory.lock().resources.keys().cloned());
+
         let mut grant = Grant::default();
         for resource in &resources {
             let limit = amount(container, "limits", resource).map_or(0, Quantity::units);
@@ -34,6 +36,7 @@ impl Devices {
         Ok(grant)
     }
 
+    /// Reuses or makes the container's assignment for one resource, and saves it.
     async fn prepare(&self, request: &Request<'_>) -> anyhow::Result<Grant> {
         let known = self.inventory.lock().assignment(request).cloned();
         let held = match known {
@@ -42,13 +45,15 @@ impl Devices {
             _ => self.assign(request).await?,
         };
         self.save_pod(request.uid).await.map_err(Error::msg)?;
+
         if held.needs_pre_start {
-            // Without the plugin it cannot start, so it need not pull its image yet.
+            // The container cannot start without the plugin, so fail before its image is pulled.
             self.plugin(request.resource)?;
         }
         Ok(held.grant)
     }
 
+    /// Assigns devices anew, from the CDI files or through the resource's plugin.
     async fn assign(&self, request: &Request<'_>) -> anyhow::Result<Assignment> {
         let mut held = match self.reserve_from_files(request)? {
             Some(held) => held,
@@ -59,21 +64,26 @@ impl Devices {
         Ok(held)
     }
 
-    /// None if the resource is a plugin's.
+    /// Reserves devices of the CDI files; `None` if the resource is a plugin's.
     fn reserve_from_files(&self, request: &Request<'_>) -> anyhow::Result<Option<Assignment>> {
-        let (mut inventory, kind) = (self.inventory.lock(), request.resource);
+        let mut inventory = self.inventory.lock();
+        let kind = request.resource;
         if inventory.resources.get(kind).is_some_and(|found| found.source != Source::Files) {
             return Ok(None);
         }
+
         let mut held = inventory.reserve(request, &[]).map_err(Error::msg)?;
         held.grant.cdi_names = held.ids.iter().map(|id| format!("{kind}={id}")).collect();
         Ok(Some(held))
     }
 
+    /// Reserves the devices that the plugin prefers, and has the plugin allocate them.
     async fn ask_plugin(&self, request: &Request<'_>) -> anyhow::Result<Assignment> {
         let plugin = self.plugin(request.resource)?;
         let candidates = self.inventory.lock().candidates(request).map_err(Error::msg)?;
         let preferred = plugin.preferred(candidates, request.count).await?;
+
+        // Another pod may have taken a preferred device during the call; `reserve` checks again.
         let mut held = self.inventory.lock().reserve(request, &preferred).map_err(Error::msg)?;
         held.grant = plugin.allocate(&held.ids, &self.plugin_dir).await?;
         held.needs_pre_start = plugin.needs_pre_start();

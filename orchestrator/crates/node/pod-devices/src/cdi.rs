@@ -10,9 +10,10 @@ use serde::Deserialize;
 use crate::edits::Edits;
 use api::decode::{self, Format};
 
-/// Of one kind.
+/// The most devices of one kind that the node offers.
 const OFFERED_MAX: usize = 1024;
 
+/// The content of one CDI file.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Spec {
@@ -30,11 +31,13 @@ struct SpecDevice {
     container_edits: Edits,
 }
 
+/// One device in the catalog.
 struct Entry {
+    /// The position of the file's folder among all CDI folders. The highest wins.
     priority: usize,
-    /// Those of its file.
+    /// The edits that all devices of the file share.
     common: Arc<Edits>,
-    /// None if it is defined twice in one folder.
+    /// The device's own edits; `None` if it is defined twice in one folder.
     own: Option<Edits>,
 }
 
@@ -47,19 +50,23 @@ impl Catalog {
     pub(crate) fn add(&mut self, text: &[u8], priority: usize) -> Result<(), String> {
         let Spec { kind, devices, container_edits, .. } = parse(text)?;
         let common = Arc::new(container_edits);
+
         let mut outcome = Ok(());
         let known = self.0.entry(kind.clone()).or_default();
         for SpecDevice { name, container_edits } in devices {
             let conflicts = known.get(&name).is_some_and(|old| old.priority == priority);
-            if conflicts {
+            let own = if conflicts {
                 outcome = Err(format!("{kind}={name} is defined twice in this folder"));
-            }
-            let own = (!conflicts).then_some(container_edits);
+                None
+            } else {
+                Some(container_edits)
+            };
             known.insert(name, Entry { priority, common: Arc::clone(&common), own });
         }
         outcome
     }
 
+    /// The combined edits of the devices with these names. Fails if any is unknown or ambiguous.
     pub(crate) fn resolve(&self, names: &[String]) -> Result<Edits, String> {
         let mut edits = Edits::default();
         let mut unknown = Vec::new();
@@ -72,6 +79,7 @@ impl Catalog {
                 _ => unknown.push(name.as_str()),
             }
         }
+
         if unknown.is_empty() {
             Ok(edits)
         } else {
@@ -96,6 +104,7 @@ impl Catalog {
         let mut named =
             Vec::from_iter(entries.filter_map(|(name, entry)| Some((name, entry.own.as_ref()?))));
         named.sort_by_key(|(name, _)| Reverse(name.len()));
+
         let mut found: Vec<(&String, &Edits)> = Vec::new();
         for (name, edits) in named {
             if found.len() < OFFERED_MAX && found.iter().all(|(_, known)| *known != edits) {
@@ -110,12 +119,14 @@ fn parse(text: &[u8]) -> Result<Spec, String> {
     let read = decode::value(text, Format::Json).or_else(|_| decode::value(text, Format::Yaml));
     let (value, _) = read.map_err(|status| status.to_string())?;
     let spec: Spec = serde_json::from_value(value).map_err(|error| error.to_string())?;
+
     if !matches!(spec.cdi_version.trim_start_matches('v').split('.').next(), Some("0" | "1")) {
         return Err(format!("cdiVersion {:?} is not supported", spec.cdi_version));
     }
     if !spec.kind.contains('/') || !spec.kind.splitn(2, '/').all(is_name) {
         return Err(format!("the kind {:?} is not VENDOR/CLASS", spec.kind));
     }
+
     spec.container_edits.validate()?;
     for device in &spec.devices {
         if !is_name(&device.name) {

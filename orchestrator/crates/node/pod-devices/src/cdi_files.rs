@@ -10,13 +10,14 @@ use crate::nodes::locate;
 use node_host::listing::{self, Listing};
 
 const USUAL_FOLDERS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
-/// Of all files together.
+/// The most bytes of all CDI files together.
 const BYTES_MAX: usize = 32 << 20;
 
 #[derive(Default)]
 pub(crate) struct CdiFiles {
-    /// A later one overrides an earlier one.
+    /// The folders to read. A later folder overrides the devices of an earlier one.
     folders: Vec<PathBuf>,
+    /// The files of each folder when `catalog` was built.
     listings: Vec<Result<Listing, String>>,
     catalog: Catalog,
     /// Why files are left out.
@@ -24,19 +25,22 @@ pub(crate) struct CdiFiles {
 }
 
 impl CdiFiles {
-    /// Without `folders`, the usual ones.
+    /// An empty catalog for `folders`, or for the usual folders if none is given.
     pub(crate) fn new(folders: &[PathBuf]) -> Self {
         let usual = USUAL_FOLDERS.map(PathBuf::from);
         let folders = if folders.is_empty() { usual.to_vec() } else { folders.to_vec() };
         Self { folders, ..Self::default() }
     }
 
+    /// Reads all files again if any has changed.
     pub(crate) fn refresh(&mut self) {
         let listings = Vec::from_iter(self.folders.iter().map(PathBuf::as_path).map(list));
         if listings == self.listings {
             return;
         }
-        (self.catalog, self.problems) = (Catalog::default(), BTreeSet::new());
+
+        self.catalog = Catalog::default();
+        self.problems.clear();
         let mut room = BYTES_MAX;
         for (priority, listing) in listings.iter().enumerate() {
             self.problems.extend(listing.as_ref().err().cloned());
@@ -55,7 +59,8 @@ impl CdiFiles {
         self.catalog.add(&text, priority)
     }
 
-    /// Looks at the folders first: a plugin may write its file while it allocates.
+    /// The edits for these CDI names. Refreshes first: a plugin may write its file while it
+    /// allocates.
     pub(crate) fn resolve(&mut self, names: &[String]) -> Result<Edits, String> {
         self.refresh();
         self.catalog.resolve(names).map_err(|why| {
@@ -68,7 +73,7 @@ impl CdiFiles {
         })
     }
 
-    /// The devices to offer, by kind. One is healthy while its device nodes can be made.
+    /// The devices to offer, by kind. A device is healthy while its device nodes can be made.
     pub(crate) fn offers(&self) -> BTreeMap<String, DeviceList> {
         let mut offers = BTreeMap::<String, DeviceList>::new();
         for kind in self.catalog.public_kinds() {

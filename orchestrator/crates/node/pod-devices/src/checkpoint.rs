@@ -14,10 +14,10 @@ use crate::Devices;
 use crate::inventory::{Assignment, Inventory, Resource, Source};
 use node_host::paths::uids;
 
-/// The name of both kinds of file.
+/// The name of the node's checkpoint file, and of each pod's.
 pub const DEVICES_FILE: &str = "devices.json";
 
-/// Whether each resource is a plugin's.
+/// Maps the name of each resource to whether a plugin provides it.
 pub(crate) type ResourceNames = BTreeMap<String, bool>;
 
 fn of_node(data_dir: &Path) -> PathBuf {
@@ -28,6 +28,7 @@ pub(crate) fn of_pod(data_dir: &Path, uid: &str) -> PathBuf {
     data_dir.join("pods").join(uid).join(DEVICES_FILE)
 }
 
+/// Restores the inventory. Each plugin counts as away until it registers again.
 pub(crate) fn load(data_dir: &Path) -> (Inventory, ResourceNames) {
     let names: ResourceNames = read(&of_node(data_dir)).unwrap_or_default();
     let mut inventory = Inventory::default();
@@ -36,6 +37,7 @@ pub(crate) fn load(data_dir: &Path) -> (Inventory, ResourceNames) {
             if *has_plugin { Source::PluginAway { since: Instant::now() } } else { Source::Files };
         inventory.resources.insert(name.clone(), Resource { source, ..Resource::default() });
     }
+
     for uid in uids(data_dir) {
         for held in read::<Vec<Assignment>>(&of_pod(data_dir, &uid)).unwrap_or_default() {
             inventory.resources.entry(held.resource.clone()).or_default();
@@ -51,13 +53,13 @@ fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
     if let Err(error) = &read
         && error.kind() != io::ErrorKind::NotFound
     {
-        logging::warn!(path = %path.display(), %error, "a record of devices is lost");
+        logging::warn!(path = %path.display(), %error, "ignoring an unreadable device checkpoint");
     }
     read.ok()
 }
 
 impl Devices {
-    /// Writes the names if they have changed. After a failure the next scan tries again.
+    /// Saves the resource names if they have changed. After a failure the next scan tries again.
     pub(crate) async fn save_resources(&self) {
         let mut saved = self.saved_names.lock().await;
         let names = self.resource_names();
@@ -84,6 +86,7 @@ impl Devices {
     }
 }
 
+/// Replaces a file atomically, unless it has this text already.
 async fn write(path: PathBuf, text: String) -> Result<(), String> {
     run_blocking(move || {
         if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {

@@ -11,10 +11,10 @@ use pod_spec::devices::DeviceRule;
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Grant {
-    /// The container's own variables override these.
+    /// The variables that device plugins set. The container's own override them.
     pub variables: BTreeMap<String, String>,
     pub edits: Edits,
-    /// As in `nvidia.com/gpu=0`.
+    /// The names of CDI devices, such as `nvidia.com/gpu=0`.
     pub cdi_names: Vec<String>,
     pub annotations: BTreeMap<String, String>,
 }
@@ -23,7 +23,7 @@ pub struct Grant {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Edits {
-    /// `NAME=VALUE`. These override the container's own.
+    /// Variables as `NAME=VALUE`. They override the container's own.
     pub env: Vec<String>,
     pub device_nodes: Vec<DeviceNode>,
     pub mounts: Vec<DeviceMount>,
@@ -31,22 +31,23 @@ pub struct Edits {
     pub additional_gids: Vec<u32>,
 }
 
-/// What is left out is taken from the node's file.
+/// A device node to create in the container. Unset fields are taken from the host's device.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeviceNode {
     pub path: String,
-    pub host_path: String,
+    pub(crate) host_path: String,
     #[serde(rename = "type")]
-    pub kind: String,
-    pub major: u32,
-    pub minor: u32,
+    pub(crate) kind: String,
+    pub(crate) major: u32,
+    pub(crate) minor: u32,
     pub file_mode: Option<u32>,
-    pub permissions: String,
+    pub(crate) permissions: String,
     pub uid: Option<u32>,
     pub gid: Option<u32>,
 }
 
+/// A mount that comes with a device, such as a library of its driver.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct DeviceMount {
@@ -54,9 +55,10 @@ pub struct DeviceMount {
     pub container_path: String,
     pub options: Vec<String>,
     #[serde(rename = "type")]
-    pub kind: String,
+    kind: String,
 }
 
+/// An OCI hook that comes with a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Hook {
@@ -78,14 +80,14 @@ pub struct Located {
 }
 
 impl Grant {
-    pub fn extend(&mut self, other: Self) {
+    pub(crate) fn extend(&mut self, other: Self) {
         self.variables.extend(other.variables);
         self.edits.extend(&other.edits);
         add_new(&mut self.cdi_names, &other.cdi_names);
         self.annotations.extend(other.annotations);
     }
 
-    /// Its variables, then the container's `own`.
+    /// The granted variables that the container does not set itself, followed by its `own`.
     pub fn environment(&self, own: Vec<(String, String)>) -> Vec<(String, String)> {
         let mut added = self.variables.clone();
         added.retain(|name, _| own.iter().all(|(taken, _)| taken != name));
@@ -98,11 +100,12 @@ impl DeviceNode {
         Self { path, host_path, permissions, ..Self::default() }
     }
 
+    /// The device's path on the host.
     pub fn on_host(&self) -> &str {
         if self.host_path.is_empty() { &self.path } else { &self.host_path }
     }
 
-    /// Some of the letters `rwm`.
+    /// The cgroup permissions for the device: some of the letters `rwm`.
     pub fn access(&self) -> &str {
         match self.permissions.as_str() {
             "" => "rwm",
@@ -126,7 +129,7 @@ impl DeviceMount {
 }
 
 impl Edits {
-    /// Adds what it does not have yet: the devices of one file share most of their edits.
+    /// Adds the edits of `other` without duplicates: the devices of one file share most of theirs.
     pub fn extend(&mut self, other: &Self) {
         add_new(&mut self.env, &other.env);
         add_new(&mut self.device_nodes, &other.device_nodes);
@@ -135,24 +138,30 @@ impl Edits {
         add_new(&mut self.additional_gids, &other.additional_gids);
     }
 
+    /// Refuses malformed variables and relative paths.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let is_variable =
             |line: &str| line.find('=').is_some_and(|at| at > 0) && !line.contains('\0');
         if let Some(line) = self.env.iter().find(|line| !is_variable(line)) {
             return Err(format!("invalid environment variable {line:?}"));
         }
+
         let mut paths = Vec::from_iter(self.hooks.iter().map(|hook| hook.path.as_str()));
         paths
             .extend(self.device_nodes.iter().flat_map(|node| [node.path.as_str(), node.on_host()]));
         for mount in &self.mounts {
             paths.push(&mount.container_path);
-            paths.extend((mount.file_system() == "bind").then_some(mount.host_path.as_str()));
+            if mount.file_system() == "bind" {
+                paths.push(&mount.host_path);
+            }
         }
-        let relative = paths.into_iter().find(|path| !path.starts_with('/'));
-        relative.map_or(Ok(()), |path| Err(format!("the path {path:?} is not absolute")))
+        match paths.into_iter().find(|path| !path.starts_with('/')) {
+            Some(path) => Err(format!("the path {path:?} is not absolute")),
+            None => Ok(()),
+        }
     }
 
-    /// The groups that it adds. Root's is never one.
+    /// The supplementary groups to add, without root's.
     pub fn groups(&self) -> impl Iterator<Item = u32> {
         self.additional_gids.iter().copied().filter(|group| *group != 0)
     }
@@ -162,11 +171,12 @@ impl Edits {
         let [uid, gid] = ["uid", "gid"]
             .map(|id| oci["process"]["user"][id].as_u64().and_then(|id| u32::try_from(id).ok()));
         for node in &mut self.device_nodes {
-            (node.uid, node.gid) = (node.uid.or(uid), node.gid.or(gid));
+            node.uid = node.uid.or(uid);
+            node.gid = node.gid.or(gid);
         }
     }
 
-    /// Changes an OCI configuration. `nodes` stand for its device nodes.
+    /// Applies the edits to an OCI configuration, with `nodes` in place of `device_nodes`.
     pub fn apply(&self, nodes: &[Located], oci: &mut Value) -> Result<(), String> {
         for line in &self.env {
             let name = line.split('=').next();
@@ -177,6 +187,7 @@ impl Edits {
         for group in self.groups() {
             add_new(list(&mut oci["process"]["user"]["additionalGids"]), &[json!(group)]);
         }
+
         for Located { path, rule, mode, uid, gid } in nodes {
             let devices = list(&mut oci["linux"]["devices"]);
             devices.retain(|old| old["path"] != *path);
@@ -185,6 +196,7 @@ impl Edits {
                 "fileMode": mode, "uid": uid, "gid": gid,
             }));
         }
+
         for mount in &self.mounts {
             let mounts = list(&mut oci["mounts"]);
             mounts
@@ -194,6 +206,7 @@ impl Edits {
                 "type": mount.file_system(), "options": mount.options,
             }));
         }
+
         for Hook { hook_name, path, args, env, timeout } in &self.hooks {
             let stage = match hook_name.as_str() {
                 // libcontainer would run it before the shim has mounted the volumes.
@@ -218,6 +231,7 @@ fn add_new<T: Clone + PartialEq>(all: &mut Vec<T>, more: &[T]) {
     }
 }
 
+/// The array in a JSON field, which is created if need be.
 fn list(field: &mut Value) -> &mut Vec<Value> {
     if !field.is_array() {
         *field = json!([]);

@@ -14,11 +14,11 @@ use crate::edits::Grant;
 use crate::nvidia;
 use api::validate::names::qualified_name;
 
-/// As upstream.
+/// How long a plugin that has gone keeps its resource, as in upstream's device manager.
 const PLUGIN_GRACE: Duration = Duration::from_secs(300);
 const RESOURCES_MAX: usize = 256;
 
-/// By id.
+/// The devices of one resource, by id.
 pub(crate) type DeviceList = BTreeMap<String, Device>;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,6 +27,7 @@ pub(crate) struct Device {
     pub(crate) numa_nodes: Vec<i64>,
 }
 
+/// Where the devices of a resource come from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Source {
     #[default]
@@ -48,7 +49,7 @@ impl Resource {
         self.devices.keys().filter(|id| self.health(id) == "Healthy")
     }
 
-    /// As a pod's status has it.
+    /// A device's health, in the words of a pod's status.
     fn health(&self, id: &str) -> &'static str {
         match (self.source, self.devices.get(id)) {
             (Source::PluginAway { .. }, _) | (_, None) => "Unknown",
@@ -62,7 +63,7 @@ impl Resource {
 pub(crate) struct Request<'a> {
     pub(crate) uid: &'a str,
     pub(crate) container: &'a str,
-    /// It ends before the next container starts, which can then have its devices.
+    /// The container ends before the next one starts, which can then reuse its devices.
     pub(crate) is_init: bool,
     pub(crate) resource: &'a str,
     pub(crate) count: usize,
@@ -84,7 +85,7 @@ pub(crate) struct Assignment {
 
 /// The devices that a request can have.
 pub(crate) struct Candidates {
-    /// Its pod has these already, and they are taken first.
+    /// The devices that the pod holds already and can reuse. They are taken first.
     pub(crate) held: Vec<String>,
     pub(crate) free: BTreeSet<String>,
 }
@@ -92,7 +93,7 @@ pub(crate) struct Candidates {
 #[derive(Default)]
 pub(crate) struct Inventory {
     pub(crate) resources: BTreeMap<String, Resource>,
-    /// By uid.
+    /// The assignments of each pod, by its uid.
     pub(crate) pods: BTreeMap<String, Vec<Assignment>>,
 }
 
@@ -109,7 +110,7 @@ impl Inventory {
         Ok(self.resources.entry(name.to_owned()).or_default())
     }
 
-    /// Takes the devices of the CDI files. Returns why kinds are left out.
+    /// Replaces the devices that come from CDI files. Returns a message for each refused kind.
     pub(crate) fn offer(
         &mut self,
         mut offers: BTreeMap<String, DeviceList>,
@@ -126,6 +127,7 @@ impl Inventory {
                 offers.retain(|kind, _| kind != name && !nvidia::covers(name, kind));
             }
         }
+
         let mut refused = Vec::new();
         for (kind, devices) in offers {
             match self.declare(&kind) {
@@ -146,13 +148,18 @@ impl Inventory {
             .find(|held| held.container == request.container && held.resource == request.resource)
     }
 
+    /// The healthy devices that a request can have. Fails if they are too few.
     pub(crate) fn candidates(&self, request: &Request<'_>) -> Result<Candidates, String> {
         let Request { uid, resource: name, count, .. } = *request;
         let resource = self.resources.get(name);
         let resource = resource.filter(|found| !matches!(found.source, Source::PluginAway { .. }));
         let mut free = BTreeSet::from_iter(resource.ok_or_else(|| away(name))?.healthy().cloned());
+
+        // The container keeps the devices that it had before, if they are still healthy.
         let own = self.assignment(request).into_iter().flat_map(|own| &own.ids);
         let mut held = Vec::from_iter(own.filter_map(|id| free.take(id)));
+
+        // The pod's init containers pass their devices on. Those of all other containers are taken.
         let mut passed_on: Vec<&String> = Vec::new();
         // Pods keep their GPUs when a plugin comes or goes, which may rename and slice them.
         let is_related = |other: &str| {
@@ -170,6 +177,7 @@ impl Inventory {
         }
         held.extend(passed_on.into_iter().filter_map(|id| free.take(id)));
         held.truncate(count);
+
         let available = held.len() + free.len();
         if available < count {
             return Err(format!(
@@ -199,6 +207,7 @@ impl Inventory {
         Ok(assignment)
     }
 
+    /// Stores an assignment, in place of an earlier one for the same container and resource.
     pub(crate) fn put(&mut self, uid: &str, new: Assignment) {
         let all = self.pods.entry(uid.to_owned()).or_default();
         all.retain(|old| old.container != new.container || old.resource != new.resource);

@@ -47,8 +47,9 @@ use api::{Object, Quantity};
 use node_host::{grpc, paths};
 use tasks::run_blocking;
 
-// As pods see them.
+/// The folder with the sockets of device plugins, as pods see it.
 pub const PLUGIN_FOLDER: &str = "/var/lib/kubelet/device-plugins";
+/// The folder with the socket of the PodResources API, as pods see it.
 pub const POD_RESOURCES_FOLDER: &str = "/var/lib/kubelet/pod-resources";
 const SCAN_EVERY: Duration = Duration::from_secs(5);
 const LISTEN_RETRY: Duration = Duration::from_secs(10);
@@ -71,15 +72,18 @@ pub type ListPods = Box<dyn Fn() -> Vec<Arc<Object>> + Send + Sync>;
 /// The device manager.
 pub struct Devices {
     data_dir: PathBuf,
+    /// The directory that plugins see as `/var/lib/kubelet`.
     plugin_dir: PathBuf,
     boot_id: String,
     files: Arc<Mutex<CdiFiles>>,
+    /// Whether the devices of CDI files become resources of the node.
     offers_files: bool,
     inventory: Mutex<Inventory>,
+    /// The resource names as they are on disk.
     saved_names: tokio::sync::Mutex<checkpoint::ResourceNames>,
-    /// Those that are connected, by resource.
+    /// The connected plugins, by resource.
     plugins: Mutex<BTreeMap<String, Arc<Plugin>>>,
-    /// The sockets of those that are yet to be connected.
+    /// The sockets of the plugins that have registered and are yet to be connected, by resource.
     registered: Mutex<BTreeMap<String, PathBuf>>,
     has_registered: Notify,
     changes: watch::Sender<()>,
@@ -112,21 +116,24 @@ impl Devices {
             has_registered: Notify::new(),
             changes: watch::Sender::default(),
         });
-        // Before the first pod is admitted.
+
+        // Admission must know the node's devices before it sees the first pod.
         devices.scan().await;
         devices
     }
 
-    /// Offers what the CDI files have now, and returns their problems.
+    /// Updates the inventory from the CDI files, and returns their problems.
     async fn scan(&self) -> BTreeSet<String> {
         let files = Arc::clone(&self.files);
         let offers_files = self.offers_files;
         let (offers, mut problems) = run_blocking(move || {
             let mut files = files.lock();
             files.refresh();
-            (if offers_files { files.offers() } else { BTreeMap::new() }, files.problems.clone())
+            let offers = if offers_files { files.offers() } else { BTreeMap::new() };
+            (offers, files.problems.clone())
         })
         .await;
+
         problems.extend(self.change(|inventory| inventory.offer(offers, Instant::now())));
         self.save_resources().await;
         problems
@@ -148,6 +155,7 @@ impl Devices {
         self.changes.subscribe()
     }
 
+    /// Counts the devices, for the Node's capacity and allocatable resources.
     pub fn counts(&self) -> Counts {
         let units = |count: usize| Quantity::from_units(i64::try_from(count).unwrap_or(i64::MAX));
         let mut counts = Counts::default();
@@ -158,7 +166,7 @@ impl Devices {
         counts
     }
 
-    /// What these CDI names add to a container.
+    /// The edits that these CDI names make to a container.
     #[tasks::boxed]
     pub async fn resolve(&self, names: &[String]) -> Result<Edits, String> {
         if names.is_empty() {
@@ -169,6 +177,7 @@ impl Devices {
         run_blocking(move || files.lock().resolve(&names)).await
     }
 
+    /// Whether the pod holds any device.
     pub fn is_holder(&self, uid: &str) -> bool {
         self.inventory.lock().pods.contains_key(uid)
     }
@@ -239,7 +248,8 @@ async fn serve_in(folder: PathBuf, handler: grpc::Handler, warn: &Warn<'_>) {
     grpc::serve(socket, handler).await;
 }
 
-/// Removes all sockets first. A plugin registers again when its own goes, or when ours is new.
+/// Removes all sockets in `folder`, and listens on `kubelet.sock`. A plugin registers again when
+/// its own socket goes, or when ours is new.
 fn listen_alone(folder: &Path) -> io::Result<UnixListener> {
     std::fs::create_dir_all(folder)?;
     for entry in std::fs::read_dir(folder)?.flatten() {

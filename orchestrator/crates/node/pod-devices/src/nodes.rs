@@ -9,13 +9,14 @@ use nix::libc::{major, minor};
 use crate::edits::{DeviceNode, Located};
 use pod_spec::devices::{DeviceRule, DeviceType, Permissions};
 
-/// Of one container. Each takes six instructions of its device filter.
+/// The most device nodes of one container. Each takes six instructions of its device filter.
 const NODES_MAX: usize = 1024;
-/// The kernel's. Cgroup v1 would take a larger number for a wildcard.
+/// The kernel's highest device numbers. Cgroup v1 would take a larger number for a wildcard.
 const MAJOR_MAX: u32 = (1 << 12) - 1;
 const MINOR_MAX: u32 = (1 << 20) - 1;
 
-/// A folder stands for all devices below it, as under containerd.
+/// Looks device nodes up on the host. A folder stands for all devices below it, as under
+/// containerd.
 pub fn locate(nodes: &[DeviceNode]) -> Result<Vec<Located>, String> {
     let mut found = Vec::new();
     for node in nodes {
@@ -27,9 +28,11 @@ pub fn locate(nodes: &[DeviceNode]) -> Result<Vec<Located>, String> {
 fn add(node: &DeviceNode, found: &mut Vec<Located>) -> io::Result<()> {
     let file = match std::fs::metadata(node.on_host()) {
         Ok(file) if file.is_dir() => return add_folder(node, found),
+        // A device with its type and number given needs no file on the host.
         Err(_) if !node.kind.is_empty() && node.major != 0 => None,
         file => Some(file?),
     };
+
     if found.len() == NODES_MAX {
         return Err(io::Error::other(format!("a container may have {NODES_MAX} device nodes")));
     }
@@ -51,6 +54,7 @@ fn add_folder(folder: &DeviceNode, found: &mut Vec<Located>) -> io::Result<()> {
     Ok(())
 }
 
+/// Fills in the unset fields of `node` from the host's `file`, and checks the others.
 fn complete(node: &DeviceNode, file: Option<&Metadata>) -> Result<Located, String> {
     let kind = match (node.kind.as_str(), file.map(Metadata::file_type)) {
         ("b", None) => DeviceType::Block,
@@ -60,6 +64,7 @@ fn complete(node: &DeviceNode, file: Option<&Metadata>) -> Result<Located, Strin
         ("", _) => return Err("not a device node".to_owned()),
         (kind, _) => return Err(format!("not a block or character device of the type {kind:?}")),
     };
+
     let (major, minor) = match file {
         Some(file) if node.major == 0 => (major(file.rdev()), minor(file.rdev())),
         _ => (node.major, node.minor),
@@ -67,6 +72,7 @@ fn complete(node: &DeviceNode, file: Option<&Metadata>) -> Result<Located, Strin
     if major > MAJOR_MAX || minor > MINOR_MAX {
         return Err(format!("no device has the number {major}:{minor}"));
     }
+
     let permissions = Permissions::parse(node.access())
         .ok_or_else(|| format!("invalid permissions {:?}", node.permissions))?;
     let (mode, uid, gid) = file.map_or((0o666, 0, 0), |file| (file.mode(), file.uid(), file.gid()));

@@ -30,10 +30,14 @@ pub fn cdi_names(value: &str) -> Vec<String> {
     ids.map(|id| if id.contains('=') { id.to_owned() } else { format!("{KIND}={id}") }).collect()
 }
 
-/// The CDI names that a plugin means, unless it gives them itself.
+/// The CDI names of the GPUs that a plugin has put in [`VARIABLE`]; none if it gives CDI names too.
 pub fn of_plugin(grant: &Grant) -> Vec<String> {
     let has_names = grant.cdi_names.iter().any(|name| name.contains(KIND));
-    match grant.variables.get(VARIABLE).filter(|_| !has_names).map(String::as_str) {
+    if has_names {
+        return Vec::new();
+    }
+
+    match grant.variables.get(VARIABLE).map(String::as_str) {
         None => Vec::new(),
         Some(LIST_FOLDER) => {
             let paths = grant.edits.mounts.iter().map(|mount| &mount.container_path);

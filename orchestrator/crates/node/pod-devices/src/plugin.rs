@@ -19,18 +19,19 @@ use crate::messages::{
 use node_host::{grpc, paths};
 
 const SERVICE: &str = "/v1beta1.DevicePlugin";
-/// A pod's worker waits for the call, and does nothing else meanwhile.
+/// The timeout of each call. It is short, because a pod's worker does nothing else meanwhile.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Some plugins register before they listen.
+/// How long the first call is retried: some plugins register before they listen.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
 const CONNECT_RETRY: Duration = Duration::from_millis(200);
-/// Annotations below it list CDI names.
+/// The prefix of the annotations that list CDI names.
 const CDI_PREFIX: &str = "cdi.k8s.io/";
 
 pub(crate) struct Plugin {
     socket: PathBuf,
     options: DevicePluginOptions,
-    /// Plugins are written for a kubelet that allocates for one pod at a time.
+    /// Serializes the calls: plugins are written for a kubelet that allocates for one pod at a
+    /// time.
     turn: Mutex<()>,
 }
 
@@ -81,6 +82,8 @@ impl Plugin {
         grpc::follow(&self.socket, &format!("{SERVICE}/ListAndWatch"), &decode).await
     }
 
+    /// Asks which `count` of the candidates the plugin prefers. Empty if it lacks that call, or if
+    /// the pod holds enough devices already.
     pub(crate) async fn preferred(
         &self,
         candidates: Candidates,
@@ -90,6 +93,7 @@ impl Plugin {
         if !self.options.get_preferred_allocation_available || held.len() == count {
             return Ok(Vec::new());
         }
+
         let containers = vec![ContainerPreferredAllocationRequest {
             available: held.iter().cloned().chain(free).collect(),
             must_include: held,
@@ -109,6 +113,7 @@ impl Plugin {
         let answer: AllocateResponse = self.call("Allocate", request).await?;
         let answer =
             answer.containers.into_iter().next().context("Allocate returned no container")?;
+
         let grant = grant(answer, plugin_dir);
         grant.edits.validate().map_err(anyhow::Error::msg)?;
         Ok(grant)
@@ -126,9 +131,11 @@ impl Plugin {
     }
 }
 
+/// Converts the response to `Allocate`, and translates the plugin's paths to the node's.
 fn grant(answer: ContainerAllocateResponse, plugin_dir: &Path) -> Grant {
     let on_node = |path: &str| paths::on_node(plugin_dir, path).display().to_string();
     let mut grant = Grant { variables: answer.envs, ..Grant::default() };
+
     grant.cdi_names.extend(answer.cdi_devices.into_iter().map(|device| device.name));
     for (name, value) in answer.annotations {
         if name.starts_with(CDI_PREFIX) {
@@ -137,6 +144,7 @@ fn grant(answer: ContainerAllocateResponse, plugin_dir: &Path) -> Grant {
             grant.annotations.insert(name, value);
         }
     }
+
     for device in answer.devices {
         let host_path = on_node(&device.host_path);
         let path =

@@ -16,6 +16,7 @@ use api::Object;
 use api::kinds::POD;
 use api::validate::error::text;
 
+/// Answers one call. Pods that have ended are left out.
 pub(crate) fn answer(
     devices: &Devices,
     mut pods: Vec<Arc<Object>>,
@@ -24,6 +25,7 @@ pub(crate) fn answer(
 ) -> Result<Vec<u8>, Status> {
     pods.retain(|pod| POD.scheme().terminal_phase(pod).is_none());
     let inventory = devices.inventory.lock();
+
     match method.strip_prefix("/v1.PodResourcesLister/") {
         Some("List") => {}
         Some("Get") => {
@@ -47,6 +49,7 @@ pub(crate) fn answer(
         }
         _ => return Err(Status::unimplemented(format!("unknown method {method}"))),
     }
+
     let pod_resources = pods.iter().map(|pod| of_pod(&inventory, pod)).collect();
     Ok(ListPodResourcesResponse { pod_resources }.encode_to_vec())
 }

@@ -30,6 +30,7 @@ pub(crate) fn answer(devices: &Devices, method: &str, message: Bytes) -> Result<
             "the endpoint {endpoint:?} is not in {PLUGIN_FOLDER}"
         )));
     }
+
     let socket =
         paths::on_node(&devices.plugin_dir, PLUGIN_FOLDER).join(endpoint.trim_start_matches('/'));
     devices.register(&resource_name, &[version], socket).map_err(Status::invalid_argument)?;
@@ -47,12 +48,14 @@ impl Devices {
         if versions.iter().all(|version| version != VERSION) {
             return Err(format!("the API versions {versions:?} are not supported, only {VERSION}"));
         }
+
         self.inventory.lock().declare(resource)?;
         self.registered.lock().insert(resource.to_owned(), socket);
         self.has_registered.notify_one();
         Ok(())
     }
 
+    /// Notes that a resource has no connected plugin, so that no further device of it is assigned.
     fn mark_away(&self, name: &str) {
         self.change(|inventory| {
             if let Some(resource) = inventory.resources.get_mut(name) {
@@ -63,6 +66,7 @@ impl Devices {
     }
 }
 
+/// Follows every plugin that registers. A later plugin for a resource replaces the earlier one.
 pub(crate) async fn follow_all(devices: &Devices, warn: &Warn<'_>) {
     let mut followers = StreamMap::new();
     loop {
@@ -78,15 +82,19 @@ pub(crate) async fn follow_all(devices: &Devices, warn: &Warn<'_>) {
     }
 }
 
+/// Connects to one plugin, and copies its devices into the inventory until its stream ends.
 async fn follow(devices: &Devices, warn: &Warn<'_>, name: String, socket: PathBuf) {
+    // The resource is the plugin's from now on, but is unusable until it has listed its devices.
     devices.mark_away(&name);
     devices.save_resources().await;
+
     let plugin = match Plugin::connect(socket).await {
         Ok(plugin) => Arc::new(plugin),
         Err(why) => return warn("FailedDevicePlugin", format!("{name}: {why:#}")),
     };
     logging::info!(resource = name, "a device plugin has registered");
     devices.plugins.lock().insert(name.clone(), Arc::clone(&plugin));
+
     let take = |list: DeviceList| {
         let resource = Resource { source: Source::Plugin, devices: list };
         devices.change(|inventory| inventory.resources.insert(name.clone(), resource));
