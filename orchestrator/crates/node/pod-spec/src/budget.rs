@@ -7,10 +7,10 @@ use std::cell::Cell;
 
 use crate::env::{ConfigError, expand};
 
-/// The bytes that may still be made.
+/// Counts the bytes that a spec has expanded to, against a limit.
 #[derive(Debug, Clone)]
 pub struct Budget {
-    /// The subject of the error.
+    /// What is being expanded, as the error message names it.
     what: &'static str,
     bytes_max: usize,
     spent: Cell<usize>,
@@ -21,6 +21,7 @@ impl Budget {
         Self { what, bytes_max, spent: Cell::new(0) }
     }
 
+    /// Counts `bytes`, and fails if the total is then over the limit.
     pub fn spend(&self, bytes: usize) -> Result<(), ConfigError> {
         self.spent.set(self.spent.get().saturating_add(bytes));
         self.check()
@@ -38,7 +39,7 @@ impl Budget {
         )))
     }
 
-    /// [`expand`], which pays for each value that it inserts.
+    /// Expands `$(NAME)` as [`expand`] does, and counts each value that it inserts.
     pub fn expand<'a>(
         &self,
         text: &str,
@@ -46,7 +47,8 @@ impl Budget {
     ) -> Result<String, ConfigError> {
         let is_affordable = |value: &&str| self.spend(value.len()).is_ok();
         let expanded = expand(text, |name| lookup(name).filter(is_affordable).map(str::to_owned));
-        self.check().map(|()| expanded)
+        self.check()?;
+        Ok(expanded)
     }
 }
 

@@ -5,6 +5,7 @@ use nix::sys::signal::Signal;
 
 use shim::{ContainerPhase, ContainerState, State};
 
+/// The name of the built-in runtime in a `containerID`.
 pub const RUNTIME: &str = "orchestrator";
 
 /// The ephemeral containers of a pod as ordinary ones, whose fields they have.
@@ -49,6 +50,7 @@ pub fn container_digest(uid: &str, id: &str) -> String {
     sha256_hex(&format!("{uid}/{id}"))
 }
 
+/// The SHA-256 digest of a text, in hexadecimal.
 pub fn sha256_hex(text: &str) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, text.as_bytes());
     hex::encode(digest)
@@ -61,6 +63,7 @@ pub fn signal_number(name: &str) -> Option<i32> {
     if let Ok(number) = name.parse() {
         return (1..=*REALTIME.end()).contains(&number).then_some(number);
     }
+
     let name = name.strip_prefix("SIG").unwrap_or(&name);
     let offset = |text: &str| if text.is_empty() { Some(0) } else { text.parse::<i32>().ok() };
     let number = if let Some(more) = name.strip_prefix("RTMIN") {

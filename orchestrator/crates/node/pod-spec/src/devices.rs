@@ -32,7 +32,7 @@ impl Permissions {
     const MKNOD: Self = Self { read: false, write: false, mknod: true };
     const ALL: Self = Self { read: true, write: true, mknod: true };
 
-    /// From some of the letters `rwm`.
+    /// Parses some of the letters `rwm`; `None` if there is any other letter.
     pub fn parse(letters: &str) -> Option<Self> {
         let [read, write, mknod] = ['r', 'w', 'm'].map(|letter| letters.contains(letter));
         letters.chars().all(|letter| "rwm".contains(letter)).then_some(Self { read, write, mknod })
@@ -53,7 +53,7 @@ pub struct DeviceRule {
     pub permissions: Permissions,
 }
 
-/// Whatever no rule allows is refused.
+/// The allow list of every unprivileged container. Whatever no rule allows is refused.
 pub const ALLOWED_DEVICES: [DeviceRule; 11] = [
     mknod(DeviceType::Char),
     mknod(DeviceType::Block),
@@ -78,6 +78,7 @@ const fn char_device(major: u32, minor: Option<u32>) -> DeviceRule {
 
 /// `linux.resources.devices` of a container's OCI configuration.
 pub(crate) fn oci_rules(privileged: bool) -> Vec<Value> {
+    // The first rule matches all devices, and later rules override it.
     let mut rules = vec![json!({"allow": privileged, "access": "rwm"})];
     if !privileged {
         rules.extend(ALLOWED_DEVICES.iter().map(oci_rule));
@@ -85,6 +86,7 @@ pub(crate) fn oci_rules(privileged: bool) -> Vec<Value> {
     rules
 }
 
+/// A rule as an entry of `linux.resources.devices`.
 pub fn oci_rule(rule: &DeviceRule) -> Value {
     let kind = rule.kind.letter();
     let access = rule.permissions.letters();

@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::{
 use crate::budget::Budget;
 pub use crate::fields::{field_value, resource_value, resource_value_of};
 
-/// For all definitions of a container's variables, also those that later ones replace.
+/// The most bytes of a container's variables, including definitions that later ones replace.
 pub const ENVIRONMENT_BYTES_MAX: usize = 4 << 20;
-/// What a definition counts besides its name and value.
+/// The bytes that each definition is charged besides its name and value.
 const VARIABLE_BYTES: usize = 32;
 
 /// The data from outside a pod's spec that its environment variables and volumes need.
@@ -38,9 +38,9 @@ pub struct PodContext {
     pub services: Vec<(String, String)>,
     /// The node's allocatable CPU in millicores: the default for a container without a limit.
     pub node_cpu_milli: i64,
-    /// Its allocatable memory in bytes, likewise.
+    /// The node's allocatable memory in bytes, likewise.
     pub node_memory: i64,
-    /// Its allocatable disk in bytes, likewise.
+    /// The node's allocatable disk in bytes, likewise.
     pub node_storage: i64,
 }
 
@@ -71,6 +71,8 @@ pub fn environment(
 ) -> Result<Vec<(String, String)>, ConfigError> {
     let budget = Budget::new("the environment", ENVIRONMENT_BYTES_MAX);
     let mut all = Variables { in_order: Vec::new(), indexes: BTreeMap::new(), budget };
+
+    // A later definition wins: `envFrom` over the Services, and `env` over both.
     for (name, value) in &context.services {
         all.set(name, value.clone())?;
     }
@@ -91,6 +93,7 @@ pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> Str
     let mut rest = text;
     // No reference ends in this tail. Searching it for each `$(` would take quadratic time.
     let tail = text.rsplit(')').next().map_or(0, str::len);
+
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
@@ -156,20 +159,15 @@ impl Variables {
     ) -> Result<(), ConfigError> {
         let prefix = source.prefix.as_deref().unwrap_or("");
         if let Some(reference) = &source.config_map_ref {
-            let found = context.config_map(&reference.name);
-            for (key, text) in unless_optional(found, reference.optional)?
-                .into_iter()
-                .flat_map(|map| map.data.iter().flatten())
-            {
+            let found = unless_optional(context.config_map(&reference.name), reference.optional)?;
+            for (key, text) in found.into_iter().flat_map(|map| map.data.iter().flatten()) {
                 self.set(&format!("{prefix}{key}"), text.clone())?;
             }
         }
+
         if let Some(reference) = &source.secret_ref {
-            let found = context.secret(&reference.name);
-            for (key, data) in unless_optional(found, reference.optional)?
-                .into_iter()
-                .flat_map(|secret| secret.data.iter().flatten())
-            {
+            let found = unless_optional(context.secret(&reference.name), reference.optional)?;
+            for (key, data) in found.into_iter().flat_map(|secret| secret.data.iter().flatten()) {
                 let name = format!("{prefix}{key}");
                 let value = text(&name, &data.0)?;
                 self.set(&name, value)?;
@@ -217,6 +215,7 @@ fn value_of(
     }
 }
 
+/// Resolves a variable's `valueFrom`; `None` where an optional source is missing.
 fn from_source(
     pod: &Pod,
     container: &Container,
@@ -230,6 +229,7 @@ fn from_source(
     if let Some(resource) = &source.resource_field_ref {
         return resource_value(pod, container, resource, context).map(Some);
     }
+
     let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
     if let Some(wanted) = &source.config_map_key_ref {
         let found = context.config_map(&wanted.name).and_then(|map| {

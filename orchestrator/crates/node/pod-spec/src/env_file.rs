@@ -25,7 +25,7 @@ pub fn find(text: &str, key: &str) -> Result<Option<String>, String> {
     Ok(None)
 }
 
-/// The name and the value that begin in `line`.
+/// Parses the assignment that begins in `line`. A value of several lines consumes `further` ones.
 fn assignment<'a>(
     line: &'a str,
     further: &mut dyn Iterator<Item = &'a str>,
@@ -35,6 +35,7 @@ fn assignment<'a>(
     if name.is_empty() || name.ends_with(BLANKS) {
         return Err(FORM);
     }
+
     let mut value = String::new();
     // In a shell, too, `NAME= word` assigns nothing.
     if quoted.starts_with(BLANKS) {
@@ -50,7 +51,7 @@ fn assignment<'a>(
     Err("the quote is never closed")
 }
 
-/// Also true of blanks alone.
+/// Whether a text is blank or only a comment.
 fn is_comment(text: &str) -> bool {
     matches!(text.trim_start_matches(BLANKS).chars().next(), None | Some('#'))
 }

@@ -17,6 +17,7 @@ pub fn field_value(
     let path = field.field_path.as_str();
     let meta = &pod.metadata;
     let owned = |text: Option<&String>| text.cloned().unwrap_or_default();
+
     if let Some((map, key)) = subscript(path) {
         let map = match map {
             "metadata.labels" => &meta.labels,
@@ -28,6 +29,7 @@ pub fn field_value(
         };
         return Ok(owned(map.as_ref().and_then(|map| map.get(key))));
     }
+
     let spec = pod.spec.as_ref();
     Ok(match path {
         "metadata.name" => owned(meta.name.as_ref()),
@@ -43,7 +45,7 @@ pub fn field_value(
     })
 }
 
-/// `a['b']` as (a, b).
+/// Splits `a['b']` into `a` and `b`.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     path.strip_suffix("']")?.split_once("['").filter(|(map, _)| !map.is_empty())
 }
@@ -110,7 +112,7 @@ pub fn resource_value(
 }
 
 /// A limit or request, in units of the divisor, rounded up. A missing limit defaults to the pod's,
-/// then to the node's capacity.
+/// then to the node's allocatable amount.
 fn extract(
     pod: &Pod,
     container: &Container,
@@ -120,24 +122,26 @@ fn extract(
     let unsupported =
         || ConfigError(format!("unsupported container resource : {}", resource.resource));
     let (kind, name) = resource.resource.split_once('.').ok_or_else(unsupported)?;
+
     let container =
         with_pod_limits(container, pod.spec.as_ref().and_then(|spec| spec.resources.as_ref()));
     let resources = container.resources.as_ref();
-    let (map, node) = match kind {
-        "limits" => (resources.and_then(|all| all.limits.as_ref()), Some(context)),
-        "requests" => (resources.and_then(|all| all.requests.as_ref()), None),
+    let map = match kind {
+        "limits" => resources.and_then(|all| all.limits.as_ref()),
+        "requests" => resources.and_then(|all| all.requests.as_ref()),
         _ => return Err(unsupported()),
     };
-    let node = |capacity: fn(&PodContext) -> Quantity| node.map_or(Quantity::ZERO, capacity);
-    let otherwise = match name {
-        "cpu" => node(|node| Quantity::from_milli(node.node_cpu_milli)),
-        "memory" => node(|node| Quantity::from_units(node.node_memory)),
-        "ephemeral-storage" => node(|node| Quantity::from_units(node.node_storage)),
+    let allocatable = match name {
+        "cpu" => Quantity::from_milli(context.node_cpu_milli),
+        "memory" => Quantity::from_units(context.node_memory),
+        "ephemeral-storage" => Quantity::from_units(context.node_storage),
         _ if name.starts_with("hugepages-") => Quantity::ZERO,
         _ => return Err(unsupported()),
     };
+    let otherwise = if kind == "limits" { allocatable } else { Quantity::ZERO };
     let set = map.and_then(|map| map.get(name)).and_then(|text| Quantity::parse(&text.0));
     let amount = set.filter(|set| !set.is_zero()).unwrap_or(otherwise);
+
     let divisor = resource.divisor.as_ref().and_then(|text| Quantity::parse(&text.0));
     let divisor =
         divisor.filter(|divisor| !divisor.is_zero()).unwrap_or_else(|| Quantity::from_units(1));

@@ -8,17 +8,18 @@ const KERNEL_BYTES_MAX: usize = 64;
 /// A pod's host name.
 pub struct Hostname {
     pub short: String,
-    /// Fully qualified, if the pod has a subdomain.
+    /// The fully qualified name, if the pod has a subdomain.
     pub full: Option<String>,
 }
 
 impl Hostname {
-    /// `domain` is the cluster's.
+    /// The host name of the pod named `pod`, in a cluster whose DNS domain is `domain`.
     pub fn of(spec: &PodSpec, namespace: &str, pod: &str, domain: &str) -> Self {
         let own = spec.hostname_override.as_deref().or(spec.hostname.as_deref());
         let name = own.filter(|name| !name.is_empty()).unwrap_or(pod);
         // The cut must not leave a dash or a dot at the end.
         let short = name.get(..SHORT_BYTES_MAX).unwrap_or(name).trim_end_matches(['-', '.']);
+
         let subdomain = spec.subdomain.as_deref();
         let subdomain =
             subdomain.filter(|name| !name.is_empty() && spec.hostname_override.is_none());
@@ -28,7 +29,10 @@ impl Hostname {
 
     /// What `uname -n` says in the pod.
     pub fn for_kernel(self, spec: &PodSpec) -> Result<String, String> {
-        match self.full.filter(|_| spec.set_hostname_as_fqdn == Some(true)) {
+        if spec.set_hostname_as_fqdn != Some(true) {
+            return Ok(self.short);
+        }
+        match self.full {
             Some(full) if full.len() > KERNEL_BYTES_MAX => Err(format!(
                 "failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too \
                  long ({KERNEL_BYTES_MAX} characters is the max, {} characters requested)",

@@ -6,7 +6,7 @@ use crate::limits::with_pod_limits;
 use api::Quantity;
 use api::resources::PodResources;
 
-/// Followed by a page size, it names a resource.
+/// The prefix of resource names such as `hugepages-2Mi`.
 pub const PREFIX: &str = "hugepages-";
 pub(crate) const MEDIUM: &str = "HugePages";
 
@@ -14,9 +14,9 @@ pub(crate) const MEDIUM: &str = "HugePages";
 #[derive(Debug, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Limit {
-    /// As in the names of the controller's files: `2MB`.
+    /// The page size, spelled as in the names of the controller's files: `2MB`.
     pub page_size: String,
-    /// Bytes.
+    /// The limit in bytes.
     pub limit: i64,
 }
 
@@ -35,6 +35,7 @@ pub fn of_pod(spec: &PodSpec, sizes: &[i64]) -> Vec<Limit> {
     sizes.iter().copied().map(limit).collect()
 }
 
+/// A container's limit for each of the node's page sizes: its own, else the pod's, else zero.
 pub fn of_container(spec: &PodSpec, container: &Container, sizes: &[i64]) -> Vec<Limit> {
     let containers = vec![with_pod_limits(container, spec.resources.as_ref())];
     of_pod(&PodSpec { containers, ..PodSpec::default() }, sizes)
@@ -53,12 +54,13 @@ pub fn medium(volume: &Volume) -> Option<&str> {
     volume.empty_dir.as_ref()?.medium.as_deref().filter(|medium| medium.starts_with(MEDIUM))
 }
 
-/// The page size of such a volume. The messages are upstream's.
+/// The page size of an `emptyDir` with this medium. The messages are upstream's.
 pub fn volume_page_size(spec: &PodSpec, medium: &str) -> Result<i64, String> {
     let named = medium.strip_prefix("HugePages-").and_then(Quantity::parse).map(Quantity::units);
     let requests = PodResources::from(spec).requests();
     let mut sizes = Vec::from_iter(requests.keys().map(String::as_str).filter_map(page_size));
     sizes.retain(|size| medium == MEDIUM || named == Some(*size));
+
     match sizes[..] {
         [size] => Ok(size),
         [] => Err(format!(

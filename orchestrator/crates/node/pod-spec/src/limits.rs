@@ -9,18 +9,19 @@ use api::resources::{PodResources, RESIZABLE, scalar};
 /// The kernel's bounds for `cpu.shares`.
 pub const SHARES_MIN: u64 = 2;
 pub const SHARES_MAX: u64 = 262_144;
+/// The value of [`PodLimits::pids`] that sets no limit.
 pub const NO_PIDS_LIMIT: i64 = -1;
 
 /// Settings of a pod's cgroup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PodLimits {
-    /// 1024 for each requested CPU.
+    /// The CPU weight: 1024 for each requested CPU.
     pub cpu_shares: u64,
-    /// Microseconds in each period; `None` where a container has no limit.
+    /// The CPU time in each period, in microseconds; `None` for no limit.
     pub cpu_quota_us: Option<i64>,
-    /// Bytes; `None` where a container has no limit.
+    /// The memory limit in bytes; `None` for no limit.
     pub memory: Option<i64>,
-    /// Processes and threads; negative for no limit.
+    /// The most processes and threads; negative for no limit.
     pub pids: i64,
 }
 
@@ -44,12 +45,19 @@ impl PodLimits {
     /// The settings for a pod.
     pub fn of(spec: &PodSpec) -> Self {
         let resources = PodResources::from(spec);
+        // A pod is limited if it has a limit of its own, or if every container has one.
         let limit = |name: &str| {
             let mut all = resources.containers.iter().chain(&resources.init_containers);
             let is_limited = scalar(&resources.resources.limits, name) > 0
                 || all.all(|container| scalar(&container.resources.limits, name) > 0);
-            is_limited.then(|| scalar(&resources.limits(), name)).filter(|limit| *limit > 0)
+            if !is_limited {
+                return None;
+            }
+            let total = scalar(&resources.limits(), name);
+            if total > 0 { Some(total) } else { None }
         };
+
+        // The kernel accepts no quota below one millisecond.
         let quota = |milli: i64| (milli.saturating_mul(CPU_PERIOD_US) / 1000).max(1000);
         Self {
             cpu_shares: shares(scalar(&resources.requests(), "cpu")),
@@ -79,6 +87,7 @@ pub fn with_pod_limits(container: &Container, pod: Option<&ResourceRequirements>
 pub(crate) fn spare_memory(spec: &PodSpec) -> i64 {
     let mut resources = PodResources::from(spec);
     let of_pod = scalar(&resources.requests(), "memory");
+    // Without the pod-level resources, the requests are those of the containers.
     resources.resources = api::resources::Resources::default();
     let spare = of_pod.saturating_sub(scalar(&resources.requests(), "memory"));
     spare.max(0) / i64::try_from(containers(spec).count()).unwrap_or(1).max(1)
@@ -94,7 +103,8 @@ pub fn weight(shares: u64) -> u64 {
     1 + (shares.clamp(SHARES_MIN, SHARES_MAX) - SHARES_MIN) * 9999 / (SHARES_MAX - SHARES_MIN)
 }
 
-/// Converts like container runtimes do: along a curve that maps the default of v1 to that of v2.
+/// Converts a container's `cpu.shares` to `cpu.weight` as container runtimes do: along a curve that
+/// maps the default of v1 to that of v2.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "between 1 and 10000")]
 pub fn container_weight(shares: u64) -> u64 {
     let bits = (shares.clamp(SHARES_MIN, SHARES_MAX) as f64).log2();

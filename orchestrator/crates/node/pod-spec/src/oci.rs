@@ -48,18 +48,19 @@ const MASKED_PATHS: [&str; 11] = [
 const READONLY_PATHS: [&str; 5] =
     ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// For all that `$(NAME)` inserts into `command` and `args`.
+/// The most bytes that `$(NAME)` may insert into `command` and `args` together.
 const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 /// The umask of every process in a container, as under runc.
 const UMASK: u32 = 0o022;
+/// The CFS period in microseconds, to which every CPU quota refers.
 pub const CPU_PERIOD_US: i64 = 100_000;
 
 /// A bind mount of a directory or file of the node into the container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Bind {
-    /// On the node.
+    /// The path on the node.
     pub source: PathBuf,
-    /// In the container.
+    /// The path in the container.
     pub target: String,
     /// The container may not write there.
     pub read_only: bool,
@@ -136,15 +137,15 @@ pub struct SpecInput<'a> {
     pub container: &'a Container,
     /// The image's configuration.
     pub image: &'a ImageConfig,
-    /// From [`crate::env::environment`].
+    /// The container's variables, from [`crate::env::environment`].
     pub environment: &'a [(String, String)],
-    /// From [`crate::user::resolve`].
+    /// The container's user and groups, from [`crate::user::resolve`].
     pub user: &'a User,
     /// Volumes and the files every pod gets.
     pub binds: &'a [Bind],
     /// Shared memory of the pod, on the node.
     pub shm: PathBuf,
-    /// `HOSTNAME`.
+    /// The value of the variable `HOSTNAME`.
     pub hostname: &'a str,
     /// A process whose pid namespace the container joins.
     pub pids_of: Option<i32>,
@@ -165,8 +166,9 @@ pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), Conf
     let wanted = if privileged { input.host.capabilities.clone() } else { capabilities(input)? };
     let filter = seccomp_profile(input.spec, input.container).is_some();
     // Mounts propagate out of the container only if its root mount is shared.
-    let peers = if input.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
+    let propagation = if input.binds.iter().any(|bind| bind.shared) { "shared" } else { "slave" };
     let [masked, read_only] = protected_paths(input.container);
+
     let spec = json!({
         "ociVersion": "1.0.2",
         "process": process(input, &wanted, filter)?,
@@ -178,13 +180,15 @@ pub fn build(input: &SpecInput<'_>) -> Result<(Value, Option<Vec<String>>), Conf
         "linux": {
             "namespaces": namespaces(input),
             "cgroupsPath": input.cgroup,
-            "rootfsPropagation": peers,
+            "rootfsPropagation": propagation,
             "resources": resources(&with_pod_limits(input.container, input.spec.resources.as_ref())),
             "maskedPaths": masked,
             "readonlyPaths": read_only,
         },
     });
-    Ok((spec, filter.then(|| wanted.into_iter().collect())))
+
+    let kept_capabilities = if filter { Some(Vec::from_iter(wanted)) } else { None };
+    Ok((spec, kept_capabilities))
 }
 
 /// The `process` section. `wanted` are its capabilities, `filter` whether it gets a seccomp filter.
@@ -201,12 +205,14 @@ fn process(
         // Needed to load the filter and to drop to the wanted set afterwards.
         granted.extend(["CAP_SYS_ADMIN".to_owned(), "CAP_SETPCAP".to_owned()]);
     }
+
     let mut environment = environment(input)?;
     environment.insert(0, format!("HOSTNAME={}", input.hostname));
     let terminal = input.container.tty == Some(true);
     if terminal && !environment.iter().any(|line| line.starts_with("TERM=")) {
         environment.push("TERM=xterm".to_owned());
     }
+
     let directory =
         [input.container.working_dir.as_deref(), Some(input.image.working_dir.as_str())]
             .into_iter()
@@ -248,17 +254,23 @@ pub fn is_privileged(container: &Container) -> bool {
     container.security_context.as_ref().and_then(|context| context.privileged) == Some(true)
 }
 
-/// Network, ipc and uts are the shim's, inherited by not being named. On v1 the cgroup tree is
-/// mounted for the container alone; on v2 it takes a namespace to hide the rest of the node.
+/// The namespaces that the container creates or joins. It inherits the shim's network, IPC and UTS
+/// namespaces, which are therefore not named.
 fn namespaces(input: &SpecInput<'_>) -> Vec<Value> {
-    let pid = match input.pids_of {
-        _ if input.spec.host_pid == Some(true) => None,
-        Some(process) => Some(json!({"type": "pid", "path": format!("/proc/{process}/ns/pid")})),
-        None => Some(json!({"type": "pid"})),
-    };
-    let cgroup = input.host.cgroup_v2 && !is_privileged(input.container);
-    let all = [pid, Some(json!({"type": "mount"})), cgroup.then(|| json!({"type": "cgroup"}))];
-    all.into_iter().flatten().collect()
+    let mut namespaces = Vec::new();
+    if input.spec.host_pid != Some(true) {
+        namespaces.push(match input.pids_of {
+            Some(process) => json!({"type": "pid", "path": format!("/proc/{process}/ns/pid")}),
+            None => json!({"type": "pid"}),
+        });
+    }
+    namespaces.push(json!({"type": "mount"}));
+
+    // On v1 only the container's own cgroup is mounted. On v2 it takes a namespace to hide the rest.
+    if input.host.cgroup_v2 && !is_privileged(input.container) {
+        namespaces.push(json!({"type": "cgroup"}));
+    }
+    namespaces
 }
 
 /// The image's variables, then the pod's. Entries of the image that assign nothing are left out.
@@ -267,6 +279,7 @@ fn environment(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
     let of_image = input.image.env.iter().filter_map(|line| line.split_once('='));
     let of_image = of_image.filter(|(name, _)| !name.is_empty() && !variables.contains_key(name));
     let of_pod = input.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+
     let mut lines = Vec::new();
     for (name, value) in of_image.chain(of_pod) {
         let line = format!("{name}={value}");
@@ -276,14 +289,15 @@ fn environment(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
         }
         lines.push(line);
     }
+
     if !lines.iter().any(|line| line.starts_with("PATH=")) {
         lines.push(format!("PATH={DEFAULT_PATH}"));
     }
     Ok(lines)
 }
 
-/// `command` replaces the image's entrypoint and cmd; `args` alone replaces only cmd. `$(NAME)` is
-/// expanded in these two, and not in the image's words.
+/// The program and its arguments. `command` replaces the image's entrypoint and cmd; `args` alone
+/// replaces only cmd. `$(NAME)` is expanded in these two, and not in the image's words.
 fn arguments(input: &SpecInput<'_>) -> Result<Vec<String>, ConfigError> {
     let (command, args) = expanded_command(input.container, input.environment)?;
     // `ENTRYPOINT [""]` clears the entrypoint of a base image.
@@ -313,6 +327,7 @@ pub fn expanded_command(
     Ok((expanded(&container.command)?, expanded(&container.args)?))
 }
 
+/// The capabilities of an unprivileged container: the defaults, changed by `add` and `drop`.
 fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> {
     let host = input.host;
     let mut set: BTreeSet<String> =
@@ -324,6 +339,8 @@ fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> 
     };
     let add = names(requested.and_then(|requested| requested.add.as_ref()));
     let drop = names(requested.and_then(|requested| requested.drop.as_ref()));
+
+    // `ALL` is applied before the single names, and in both steps `drop` wins over `add`.
     if add.iter().any(|name| name == "ALL") {
         set = host.capabilities.clone();
     }
@@ -339,6 +356,7 @@ fn capabilities(input: &SpecInput<'_>) -> Result<BTreeSet<String>, ConfigError> 
     for name in &drop {
         set.remove(name);
     }
+
     set.retain(|name| host.capabilities.contains(name));
     Ok(set)
 }
@@ -351,6 +369,7 @@ pub fn unknown_capabilities(container: &Container) -> Vec<String> {
     names.filter(|name| name != "ALL" && !CAPABILITIES.contains(&name.as_str())).collect()
 }
 
+/// A capability as the kernel spells it: `net_raw` becomes `CAP_NET_RAW`. `ALL` gets no prefix.
 pub fn capability_name(name: &str) -> String {
     let name = name.to_ascii_uppercase();
     if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
@@ -366,6 +385,7 @@ pub fn seccomp_profile<'a>(
     own.or(pod).filter(|profile| profile.type_ != "Unconfined" && !is_privileged(container))
 }
 
+/// The `mounts` section: the kernel's file systems, then the volumes.
 fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
     let plain = |target: &str, kind: &str, options: &[&str]| json!({"destination": target, "type": kind, "source": kind, "options": options});
     let access = if is_privileged(input.container) { "rw" } else { "ro" };
@@ -377,6 +397,7 @@ fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
     if input.user.uid != 0 {
         terminals.push(&owner);
     }
+
     let mut mounts = vec![
         plain("/proc", "proc", &["nosuid", "noexec", "nodev"]),
         plain("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
@@ -386,6 +407,7 @@ fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
         plain("/sys/fs/cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", access]),
         bind(&input.shm.to_string_lossy(), "/dev/shm", "rw"),
     ];
+
     // A mount over a mount must come after it. The shim orders them again, by the image's links.
     let mut binds: Vec<&Bind> = input.binds.iter().collect();
     binds.sort_by(|one, two| one.target.cmp(&two.target));
@@ -400,7 +422,7 @@ fn mounts(input: &SpecInput<'_>) -> Vec<Value> {
     mounts
 }
 
-/// It names no propagation, and so keeps the one that a volume was staged with.
+/// An entry for a bind mount. It names no propagation, and so keeps that of the staged volume.
 fn bind(source: &str, target: &str, access: &str) -> Value {
     json!({
         "destination": target, "type": "bind", "source": source,
@@ -408,7 +430,7 @@ fn bind(source: &str, target: &str, access: &str) -> Value {
     })
 }
 
-/// A limit or request of a container.
+/// A container's amount of the resource `name`. `kind` is `"limits"` or `"requests"`.
 pub fn amount(container: &Container, kind: &str, name: &str) -> Option<Quantity> {
     let resources = container.resources.as_ref()?;
     let map = match kind {
@@ -424,6 +446,7 @@ fn resources(container: &Container) -> Value {
     if let Some(quota) = limits.cpu_quota_us {
         cpu["quota"] = quota.into();
     }
+
     let mut resources = json!({
         "cpu": cpu,
         "devices": devices::oci_rules(is_privileged(container)),

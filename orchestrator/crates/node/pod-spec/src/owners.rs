@@ -21,6 +21,7 @@ pub fn owners(pod: &Object) -> Vec<String> {
             .map(|(name, _)| format!("CronJob/{name}")),
         _ => None,
     };
+
     [format!("{}/{}", owner.kind, owner.name)].into_iter().chain(above).collect()
 }
 

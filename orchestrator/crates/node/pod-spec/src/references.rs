@@ -28,7 +28,7 @@ pub struct Credential {
 pub struct Token {
     /// The token's audience.
     pub audience: String,
-    /// Its lifetime.
+    /// The token's lifetime in seconds.
     pub seconds: i64,
 }
 

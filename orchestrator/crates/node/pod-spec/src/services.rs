@@ -10,7 +10,8 @@ pub fn variables<'a>(services: impl IntoIterator<Item = &'a Service>) -> BTreeMa
     reachable.flat_map(of_service).collect()
 }
 
-/// Headless and ExternalName Services have no cluster IP.
+/// Whether a Service has a cluster IP and a port. Headless and ExternalName Services have no such
+/// IP.
 fn has_address(service: &Service) -> bool {
     !matches!(service.spec.cluster_ip.as_str(), "" | "None") && !service.spec.ports.is_empty()
 }
@@ -28,6 +29,8 @@ fn of_service(service: &Service) -> Vec<(String, String)> {
             let key = format!("{name}_SERVICE_PORT_{}", env_name(&port.name));
             all.push((key, port.port.to_string()));
         }
+
+        // The variables of Docker's container links, which Kubernetes sets too.
         let prefix = format!("{name}_PORT_{}_{}", port.port, protocol(port).to_uppercase());
         all.push((format!("{prefix}_PROTO"), protocol(port)));
         all.push((format!("{prefix}_PORT"), port.port.to_string()));

@@ -22,24 +22,25 @@ pub const EVICTION_GRACE_MS: i64 = 1_000;
 pub const LIMIT_SIGNALS: [&str; 3] =
     ["emptydirfs.limit", "ephemeralpodfs.limit", "ephemeralcontainerfs.limit"];
 
-/// Bytes in use.
+/// The bytes of ephemeral storage that a pod uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Usage {
     /// By container: its writable layer, its logs and the volumes that its image declares.
     pub containers: BTreeMap<String, i64>,
-    /// By volume.
+    /// The bytes of each disk-backed `emptyDir`, by its name.
     pub volumes: BTreeMap<String, i64>,
     /// `/etc/hosts` and its neighbours, and termination messages.
     pub files: i64,
 }
 
 impl Usage {
+    /// The bytes that count against the pod's limit.
     pub fn total(&self) -> i64 {
         self.containers.values().chain(self.volumes.values()).sum::<i64>() + self.files
     }
 }
 
-/// The volumes that count.
+/// The volumes that count as ephemeral storage: each disk-backed `emptyDir`.
 pub fn volumes(spec: &PodSpec) -> impl Iterator<Item = &Volume> {
     let on_disk = |volume: &&Volume| {
         let source = volume.empty_dir.as_ref();
@@ -59,9 +60,11 @@ pub fn exceeded(spec: &PodSpec, usage: &Usage) -> Option<String> {
     exceeded_signal(spec, usage).map(|(_, message)| message)
 }
 
-/// The same, after its one of the [`LIMIT_SIGNALS`].
+/// The first limit that is exceeded: its signal among [`LIMIT_SIGNALS`], and the eviction's
+/// message.
 pub fn exceeded_signal(spec: &PodSpec, usage: &Usage) -> Option<(&'static str, String)> {
     let [of_volume, of_pod, of_container] = LIMIT_SIGNALS;
+
     for volume in volumes(spec) {
         let used = usage.volumes.get(&volume.name).copied().unwrap_or(0);
         if let Some((limit, text)) = volume_limit(volume)
@@ -72,6 +75,7 @@ pub fn exceeded_signal(spec: &PodSpec, usage: &Usage) -> Option<(&'static str, S
             return Some((of_volume, why));
         }
     }
+
     if let Some(limit) = pod_limit(spec)
         && usage.total() > limit
     {
@@ -81,6 +85,7 @@ pub fn exceeded_signal(spec: &PodSpec, usage: &Usage) -> Option<(&'static str, S
         );
         return Some((of_pod, why));
     }
+
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
     spec.containers.iter().chain(sidecars).find_map(|container| {

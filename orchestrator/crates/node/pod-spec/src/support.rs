@@ -85,7 +85,7 @@ const POD_SECURITY: Support = Fields(&[
     ("seccompProfile", All),
     ("supplementalGroups", All),
     ("supplementalGroupsPolicy", Values(&["Merge", "Strict"])),
-    // Admission judges them.
+    // Admission checks which sysctls are allowed.
     ("sysctls", All),
 ]);
 
@@ -261,6 +261,7 @@ pub fn unsupported(spec: &Value, selinux: bool) -> Vec<String> {
     found
 }
 
+/// Adds to `found` the path of everything in `value` that `support` does not cover.
 fn walk(support: &Support, value: &Value, path: &str, found: &mut Vec<String>) {
     if is_unset(value) {
         return;

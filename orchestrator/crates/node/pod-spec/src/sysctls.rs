@@ -85,12 +85,16 @@ pub fn check(pod: &Object, allowed: &[SysctlPattern]) -> Result<(), String> {
         let name = dotted(text(sysctl, "name"));
         let is_listed = SAFE_SYSCTLS.contains(&name.as_str())
             || allowed.iter().any(|pattern| pattern.matches(&name));
-        let shared = match namespace(&name).filter(|_| is_listed) {
-            None => return Err(format!("forbidden sysctl: {name:?} not allowlisted")),
-            Some(Namespace::Ipc) if pod.flag("/spec/hostIPC") => "IPC",
-            Some(Namespace::Net) if pod.flag("/spec/hostNetwork") => "Net",
-            Some(Namespace::User) if pod["spec"]["hostUsers"] != false => "User",
-            Some(_) => continue,
+        let scope = match namespace(&name) {
+            Some(scope) if is_listed => scope,
+            _ => return Err(format!("forbidden sysctl: {name:?} not allowlisted")),
+        };
+
+        let shared = match scope {
+            Namespace::Ipc if pod.flag("/spec/hostIPC") => "IPC",
+            Namespace::Net if pod.flag("/spec/hostNetwork") => "Net",
+            Namespace::User if pod["spec"]["hostUsers"] != false => "User",
+            _ => continue,
         };
         return Err(format!("forbidden sysctl: {name:?} not allowed with host {shared} enabled"));
     }

@@ -39,6 +39,7 @@ pub fn resolve(
         Some((user, group)) => (user, Some(group).filter(|group| !group.is_empty())),
         None => (image_user, None),
     };
+
     let image_uid = lookup(image_name, passwd, 2);
     let uid = match run_as_user {
         Some(uid) => id(uid)?,
@@ -47,6 +48,7 @@ pub fn resolve(
             .ok_or_else(|| ConfigError(format!("no user {image_name} in the image's passwd")))?,
     };
     check_non_root(spec, container, image_name)?;
+
     let gid = match (run_as_group, image_group) {
         (Some(gid), _) => id(gid)?,
         (None, Some(name)) if run_as_user.is_none() => lookup(name, group, 2)
@@ -54,13 +56,15 @@ pub fn resolve(
         // As container engines do: the primary group of that user, if the image knows it.
         _ => primary_group(uid, passwd).unwrap_or(0),
     };
+
+    // Unless the policy is `Strict`, the user also gets its groups from the image's group file.
     let merge = pod.and_then(|p| p.supplemental_groups_policy.as_deref()) != Some("Strict");
     let name = match run_as_user {
         None if !image_name.is_empty() && image_name.parse::<u32>().is_err() => Some(image_name),
         _ => user_name(uid, passwd),
     };
     let mut groups = vec![gid];
-    if let Some(name) = name.filter(|_| merge) {
+    if merge && let Some(name) = name {
         groups.extend(memberships(name, group));
     }
     for extra in
@@ -68,6 +72,7 @@ pub fn resolve(
     {
         groups.push(id(*extra)?);
     }
+
     let mut seen = BTreeSet::new();
     groups.retain(|group| seen.insert(*group));
     Ok(User { uid, gid, groups })
@@ -84,6 +89,7 @@ pub fn check_non_root(
     if own.and_then(|c| c.run_as_non_root).or_else(|| pod?.run_as_non_root) != Some(true) {
         return Ok(());
     }
+
     let image_uid = if image_user.is_empty() { Some(0) } else { image_user.parse::<u32>().ok() };
     let why = match (own.and_then(|c| c.run_as_user).or_else(|| pod?.run_as_user), image_uid) {
         (Some(0), _) => "container's runAsUser breaks non-root policy".to_owned(),
@@ -121,6 +127,7 @@ fn lookup(name: &str, file: Option<&str>, column: usize) -> Option<u32> {
     line.split(':').nth(column)?.parse().ok()
 }
 
+/// The line of `passwd` for a user id.
 fn account(uid: u32, passwd: Option<&str>) -> Option<&str> {
     let uid = uid.to_string();
     passwd?.lines().find(|line| line.split(':').nth(2) == Some(&uid))
