@@ -37,6 +37,7 @@ pub(super) fn conditions(input: &ConditionInput<'_>, last: &Value) -> Vec<Value>
         !KUBELET_CONDITIONS.contains(&condition["type"].as_str().unwrap_or(""))
     };
     let others: Vec<Value> = old.iter().filter(foreign).cloned().collect();
+
     let containers_ready = containers_ready(input);
     let ready = containers_ready.clone().and_then(|_| readiness_gates(input.spec, &others));
     let sandbox = if input.sandbox {
@@ -44,6 +45,8 @@ pub(super) fn conditions(input: &ConditionInput<'_>, last: &Value) -> Vec<Value>
     } else {
         Err(("PodSandboxNotReady", "The pod has no running sandbox".to_owned()))
     };
+
+    // In the order of `KUBELET_CONDITIONS`.
     let results = [sandbox, initialized(input), ready, containers_ready, Ok("")];
     let ours = KUBELET_CONDITIONS
         .iter()
@@ -52,6 +55,7 @@ pub(super) fn conditions(input: &ConditionInput<'_>, last: &Value) -> Vec<Value>
     ours.chain(others).collect()
 }
 
+/// The names of the containers for whose status `holds` is true.
 fn names_where<'a>(
     statuses: &'a [Value],
     desired: &'a [DesiredContainer],
@@ -70,6 +74,7 @@ fn containers_ready(input: &ConditionInput<'_>) -> ConditionResult {
         _ if input.failing => return Err(("PodFailed", String::new())),
         _ => {}
     }
+
     let unready = names_where(input.init, &input.desired_pod.init, |status, desired| {
         desired.sidecar && status["ready"] != true
     })
@@ -94,10 +99,10 @@ fn readiness_gates(spec: &PodSpec, others: &[Value]) -> ConditionResult {
                 None => Some(format!(
                     "corresponding condition of pod readiness gate \"{kind}\" does not exist."
                 )),
-                Some(one) if one["status"] == "True" => None,
-                Some(one) => Some(format!(
+                Some(found) if found["status"] == "True" => None,
+                Some(found) => Some(format!(
                     "the status of pod readiness gate \"{kind}\" is not \"True\", but {}",
-                    one["status"].as_str().unwrap_or("Unknown")
+                    found["status"].as_str().unwrap_or("Unknown")
                 )),
             }
         })
@@ -115,6 +120,7 @@ fn initialized(input: &ConditionInput<'_>) -> ConditionResult {
     if input.main_started {
         return Ok("");
     }
+
     let incomplete: Vec<&str> =
         names_where(input.init, &input.desired_pod.init, |status, desired| {
             status[if desired.sidecar { "started" } else { "ready" }] != true
@@ -127,6 +133,7 @@ fn initialized(input: &ConditionInput<'_>) -> ConditionResult {
     Err(("ContainersNotInitialized", message))
 }
 
+/// Builds one condition. It keeps its transition time from `old` unless its status has changed.
 fn condition(
     input: &ConditionInput<'_>,
     old: &[Value],
@@ -143,6 +150,7 @@ fn condition(
         .and_then(|condition| condition.get("lastTransitionTime"))
         .cloned()
         .unwrap_or_else(|| input.now.into());
+
     let mut value = json!({
         "type": kind, "status": status, "lastProbeTime": null, "lastTransitionTime": since,
         "observedGeneration": input.generation,

@@ -51,15 +51,15 @@ struct Rule {
 /// The desired state of one container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DesiredContainer {
-    /// Its name.
+    /// The container's name.
     pub name: String,
     /// An init container that goes on running beside the main containers.
     pub sidecar: bool,
-    /// It has a `postStart` hook: later containers wait until the hook is done.
+    /// The container has a `postStart` hook: later containers wait until the hook is done.
     pub post_start: bool,
-    /// It has a `preStop` hook.
+    /// The container has a `preStop` hook.
     pub pre_stop: bool,
-    /// Applies when no rule matches.
+    /// The restart policy, which applies when no rule matches.
     pub policy: RestartPolicy,
     rules: Vec<Rule>,
 }
@@ -133,7 +133,7 @@ pub struct DesiredPod {
     pub ephemeral: Vec<DesiredContainer>,
     /// `terminationGracePeriodSeconds`, for stops that the kubelet initiates.
     pub grace_ms: i64,
-    /// The grace period of the deletion, if the pod is being deleted.
+    /// The grace period in milliseconds, if the pod is being deleted or stops with its node.
     pub deleting: Option<i64>,
     /// The end of `activeDeadlineSeconds`.
     pub active_until_ms: Option<i64>,
@@ -148,11 +148,17 @@ impl DesiredPod {
         let grace_ms = millis(spec.termination_grace_period_seconds.unwrap_or(30));
         let policy =
             RestartPolicy::of(spec.restart_policy.as_deref()).unwrap_or(RestartPolicy::Always);
-        // As upstream, a forced deletion still sends the stop signal before it kills.
-        let deleting = object.deletion_timestamp().map(|_| {
+
+        let deleting = if object.deletion_timestamp().is_some() {
+            // As upstream, a forced deletion still sends the stop signal before it kills.
             let asked = object.int("/metadata/deletionGracePeriodSeconds").unwrap_or(30);
-            millis(asked).max(grace_ms.min(1000))
-        });
+            Some(millis(asked).max(grace_ms.min(1000)))
+        } else if terminate {
+            Some(grace_ms)
+        } else {
+            None
+        };
+
         let begun = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         let list = |containers: &[Container], init| {
             containers
@@ -168,7 +174,7 @@ impl DesiredPod {
                 .map(|container| DesiredContainer::of(container, RestartPolicy::Never, false))
                 .collect(),
             grace_ms,
-            deleting: deleting.or_else(|| terminate.then_some(grace_ms)),
+            deleting,
             active_until_ms: spec.active_deadline_seconds.zip(begun).map(|(seconds, begun)| {
                 begun.0.as_millisecond().saturating_add(seconds.saturating_mul(1000))
             }),
@@ -180,7 +186,7 @@ impl DesiredPod {
         self.init.iter().chain(&self.main)
     }
 
-    /// The container of this name.
+    /// The init or main container of this name.
     pub fn find(&self, name: &str) -> Option<&DesiredContainer> {
         self.all().find(|desired| desired.name == name)
     }

@@ -61,41 +61,41 @@ pub enum Action {
     MakeSandbox,
     /// Start a container.
     Start {
-        /// Its name.
+        /// The container's name.
         name: String,
         /// How many starts came before.
         attempt: u32,
     },
     /// Emit the `BackOff` event for a container that waits to be restarted.
     BackOff {
-        /// Its name.
+        /// The container's name.
         name: String,
     },
     /// Emit the `Killing` event for a container that begins to stop.
     Killing {
-        /// Its name.
+        /// The container's name.
         name: String,
         /// The event's message.
         why: String,
     },
     /// Run the `preStop` hook of a running container.
     PreStop {
-        /// Its id.
+        /// The container's id.
         id: String,
     },
     /// Send a running container its stop signal.
     Terminate {
-        /// Its id.
+        /// The container's id.
         id: String,
     },
     /// End a running container by SIGKILL.
     Kill {
-        /// Its id.
+        /// The container's id.
         id: String,
     },
     /// Remove an exited container that neither status nor logs refer to any more.
     Forget {
-        /// Its id.
+        /// The container's id.
         id: String,
     },
     /// The pod has finished: release its shim and network, keep its logs and container states.
@@ -114,6 +114,7 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Asks for another plan at this time, unless one is due earlier.
     pub(super) fn wake(&mut self, at: i64) {
         self.wake_ms = Some(self.wake_ms.map_or(at, |known| known.min(at)));
     }
@@ -129,16 +130,16 @@ pub fn any_running(state: &State) -> bool {
 
 /// Whether the pod has finished: no container but sidecars runs or will ever run again.
 pub fn is_finished(desired_pod: &DesiredPod, state: &State) -> bool {
-    let stays_exited = |desired: &DesiredContainer, failed: bool| {
-        latest_attempt(state, &desired.name)
-            .and_then(|(_, container)| exit_status(&container.phase))
-            .is_some_and(|(code, _)| {
-                (code != 0 || !failed) && desired.restart_action(code) == RestartAction::NoRestart
-            })
+    // The exit code of a container that will not be restarted.
+    let final_code = |desired: &DesiredContainer| {
+        let (_, container) = latest_attempt(state, &desired.name)?;
+        let (code, _) = exit_status(&container.phase)?;
+        if desired.restart_action(code) == RestartAction::NoRestart { Some(code) } else { None }
     };
+
     let mut init = desired_pod.init.iter().filter(|desired| !desired.sidecar);
-    init.any(|desired| stays_exited(desired, true))
-        || desired_pod.main.iter().all(|desired| stays_exited(desired, false))
+    let init_has_failed = init.any(|desired| final_code(desired).is_some_and(|code| code != 0));
+    init_has_failed || desired_pod.main.iter().all(|desired| final_code(desired).is_some())
 }
 
 /// The backoff that follows `last_ms`, for restarts and for image pulls. Users see these steps, so
@@ -187,6 +188,7 @@ impl Planner<'_> {
             self.stop_all();
             return;
         }
+
         let Some(sandbox_ms) = self.observed.sandbox_ms else {
             match self.plan_state.waits.get(SANDBOX).map(|wait| wait.until_ms) {
                 Some(until) if until > self.now => self.plan.wake(until),
@@ -194,17 +196,21 @@ impl Planner<'_> {
             }
             return;
         };
+
         let round_ms = self.round_ms();
-        if !self.stop_previous_round(round_ms) && self.initialize(round_ms, sandbox_ms) {
+        let is_stopping_round = self.stop_previous_round(round_ms);
+        if !is_stopping_round && self.initialize(round_ms, sandbox_ms) {
             self.run_main(round_ms);
         }
         for desired in &self.desired_pod.ephemeral {
             self.step(desired, false);
         }
+
         self.prune_old_attempts();
         self.plan_state.stops.retain(|id, _| self.state.containers.contains_key(id));
     }
 
+    /// Fails the pod once its `activeDeadlineSeconds` are over.
     fn watch_deadline(&mut self) {
         let Some(until) = self.desired_pod.active_until_ms else { return };
         if self.plan_state.failed.is_some() {
@@ -214,6 +220,7 @@ impl Planner<'_> {
             self.plan.wake(until);
             return;
         }
+
         let message = "Pod was active on the node longer than the specified deadline";
         self.plan_state.failed = Some(PodFailure {
             reason: "DeadlineExceeded".to_owned(),
@@ -238,6 +245,7 @@ impl Planner<'_> {
     fn initialize(&mut self, round_ms: i64, sandbox_ms: i64) -> bool {
         let state = self.state;
         let inherited = self.plan_state.inherited.clone();
+        // A container's latest attempt, if it still runs or belongs to this sandbox and round.
         let current = |desired: &DesiredContainer| {
             latest_attempt(state, &desired.name).filter(|(id, container)| {
                 let in_sandbox = match &inherited {
@@ -248,10 +256,12 @@ impl Planner<'_> {
                     || exit_status(&container.phase).is_none()
             })
         };
+
         let desired_pod = self.desired_pod;
         let initialized = desired_pod.main.iter().any(|desired| current(desired).is_some());
         let last = desired_pod.init.iter().rposition(|desired| current(desired).is_some());
         for (nth, desired) in desired_pod.init.iter().enumerate() {
+            // A later container has started, so this one holds up nothing.
             let passed = initialized || last.is_some_and(|last| nth < last);
             if desired.sidecar {
                 self.step(desired, current(desired).is_none());
@@ -260,6 +270,7 @@ impl Planner<'_> {
                 }
                 continue;
             }
+
             let end = current(desired).and_then(|(_, container)| exit_status(&container.phase));
             if !passed && end.is_none_or(|(code, _)| code != 0) {
                 self.step(desired, current(desired).is_none());
@@ -269,6 +280,7 @@ impl Planner<'_> {
         true
     }
 
+    /// Whether a sidecar runs, has passed its startup probe, and has no hook in progress.
     fn is_up(&self, name: &str) -> bool {
         latest_attempt(self.state, name).is_some_and(|(id, container)| {
             container.phase == ContainerPhase::Running
@@ -277,7 +289,8 @@ impl Planner<'_> {
         })
     }
 
-    /// A container whose `postStart` hook runs holds back those after it.
+    /// Keeps the main containers running. One whose `postStart` hook runs holds back the later
+    /// ones.
     fn run_main(&mut self, round_ms: i64) {
         for desired in &self.desired_pod.main {
             let latest = latest_attempt(self.state, &desired.name);
@@ -302,9 +315,11 @@ impl Planner<'_> {
             }
             return false;
         };
+
         if !previous_round && desired.restart_action(code) == RestartAction::NoRestart {
             return false;
         }
+        // A success in a previous round is no crash, and gets no backoff.
         if !(previous_round && code == 0) {
             let until = self.back_off(container, finished);
             if until > self.now {
@@ -315,6 +330,8 @@ impl Planner<'_> {
         self.start(desired, container.attempt + 1)
     }
 
+    /// Plans a start, unless the container waits after a failed one. Returns whether it was
+    /// planned.
     fn start(&mut self, desired: &DesiredContainer, attempt: u32) -> bool {
         match self.plan_state.waits.get(&desired.name) {
             Some(wait) if wait.until_ms > self.now => {
@@ -335,6 +352,7 @@ impl Planner<'_> {
         if let Some(crash) = known.filter(|crash| crash.attempt == container.attempt) {
             return crash.until_ms;
         }
+
         let ran_long = finished - container.started_ms >= BACKOFF_RESET_MS;
         let delay_ms = match known {
             _ if ran_long => 0,
@@ -342,6 +360,7 @@ impl Planner<'_> {
             // First exit, or the count was lost with a kubelet or node restart: begin anew.
             None => 0,
         };
+
         // The exit lies in the future if the clock has been set back since.
         let until_ms = finished.min(self.now).saturating_add(delay_ms);
         if until_ms > self.now {

@@ -17,6 +17,7 @@ pub(crate) fn state_of(status: &Value, now_ms: i64) -> State {
             text(state, field).parse().map_or(now_ms, |at: Timestamp| at.as_millisecond())
         };
         let number = |value: &Value| value.as_i64().and_then(|number| i32::try_from(number).ok());
+
         let (started_ms, phase) = match termination(reported) {
             Some(end) => {
                 let phase = ContainerPhase::Exited {
@@ -32,6 +33,7 @@ pub(crate) fn state_of(status: &Value, now_ms: i64) -> State {
                 (time(&reported["state"]["running"], "startedAt"), lost)
             }
         };
+
         let [name, image, image_id] =
             ["name", "image", "imageID"].map(|field| text(reported, field).to_owned());
         (id, ContainerState { name, attempt, image, image_id, pid: 0, started_ms, phase })
@@ -45,7 +47,11 @@ pub(crate) fn catch_up(state: &mut State, status: &Value, now_ms: i64) {
     for (id, reported) in state_of(status, now_ms).containers {
         let recorded = latest_attempt(state, &reported.name);
         // A status gives a lost container the code 137, and that one stays lost.
-        let has_exited = matches!(reported.phase, ContainerPhase::Exited { code, oom, .. } if code != 137 || oom);
+        let has_exited = match reported.phase {
+            ContainerPhase::Exited { code, oom, .. } => code != 137 || oom,
+            _ => false,
+        };
+
         if recorded.is_none_or(|(_, recorded)| recorded.attempt < reported.attempt) {
             state.containers.insert(id, reported);
         } else if has_exited

@@ -17,9 +17,9 @@ pub const IN_PROGRESS: &str = "PodResizeInProgress";
 /// How a running container gets its new resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// Its cgroup is changed.
+    /// The container's cgroup is changed while it runs.
     InPlace,
-    /// Its `resizePolicy` asks for a restart.
+    /// The container is restarted, as its `resizePolicy` asks.
     Restart,
 }
 
@@ -40,16 +40,16 @@ pub fn step(old: &Container, new: &Container) -> Option<Step> {
 
 /// Gives each container of `spec` the resources that `of` has for its name.
 pub fn assign(spec: &mut PodSpec, of: impl Fn(&str) -> Option<ResourceRequirements>) {
-    for one in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
-        one.resources = of(&one.name).or_else(|| one.resources.take());
+    for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten()) {
+        container.resources = of(&container.name).or_else(|| container.resources.take());
     }
 }
 
 /// The spec with the limits that its containers inherit from the pod.
 pub(crate) fn effective(spec: &PodSpec) -> PodSpec {
     let mut all = spec.clone();
-    for one in all.containers.iter_mut().chain(all.init_containers.iter_mut().flatten()) {
-        *one = with_pod_limits(one, spec.resources.as_ref());
+    for container in all.containers.iter_mut().chain(all.init_containers.iter_mut().flatten()) {
+        *container = with_pod_limits(container, spec.resources.as_ref());
     }
     all
 }
@@ -66,10 +66,8 @@ pub fn copy(spec: &mut PodSpec, source: &PodSpec) {
 pub fn reported(status: &Value, id: &str) -> Option<ResourceRequirements> {
     let mut all =
         list(&status["containerStatuses"]).iter().chain(list(&status["initContainerStatuses"]));
-    serde_json::from_value(
-        all.find(|container| container["containerID"] == id)?["resources"].clone(),
-    )
-    .ok()
+    let container = all.find(|container| container["containerID"] == id)?;
+    serde_json::from_value(container["resources"].clone()).ok()
 }
 
 /// The text of an event about a resize to `spec`.
@@ -79,6 +77,7 @@ pub fn event_text(what: &str, spec: &PodSpec, generation: i64, error: &str) -> S
             .map(|container| json!({"name": container.name, "resources": container.resources}))
             .collect()
     };
+
     let mut summary = json!({"containers": brief(&spec.containers), "generation": generation});
     if let Some(init) = &spec.init_containers {
         summary["initContainers"] = brief(init);

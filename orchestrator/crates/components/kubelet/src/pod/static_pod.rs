@@ -17,7 +17,7 @@ use pod_spec::storage::CRITICAL;
 const SOURCE: &str = "kubernetes.io/config.source";
 const HASH: &str = "kubernetes.io/config.hash";
 const SEEN: &str = "kubernetes.io/config.seen";
-/// The name of the manifest's file.
+/// The annotation with the name of the manifest's file.
 pub(crate) const FILE: &str = "orchestrator.local/config.file";
 
 /// Whether the pod comes from a file. A pod from the API has a `resourceVersion`, whatever its
@@ -66,15 +66,18 @@ pub(crate) fn from_manifest(
     let mut pod = parse(
         &base::text::decode(bytes).map_err(|error| format!("it {error}: save it as UTF-8"))?,
     )?;
+
     // Hashed before any default is set, so that an upgrade with new defaults restarts nothing.
     let Origin { file, node, cluster, now } = *origin;
     let mut uid = sha256_hex(&json!([cluster, node, file, pod.as_value()]).to_string());
     uid.truncate(32);
+
     let warnings =
         schema::check(&POD, &mut pod, FieldValidation::Warn).map_err(|error| error.message)?;
     if pod.name().is_empty() {
         return Err("invalid pod: name is needed for the pod".to_owned());
     }
+
     place_on_node(&mut pod, &uid, origin);
     POD.scheme().set_defaults(&mut pod);
     if let Some(resource) = api_reference(&pod) {
@@ -82,6 +85,7 @@ pub(crate) fn from_manifest(
     }
     lifecycle::before_create(&POD, &mut pod, &uid, now).map_err(|error| error.message)?;
     POD.scheme().set_defaults(&mut pod);
+
     // Only Services have limits that depend on the cluster.
     let causes = validate::create(&POD, &pod, validate::Limits::default());
     if !causes.is_empty() {
@@ -100,6 +104,7 @@ fn single_document(text: &str) -> Result<String, String> {
     if documents.count() > 1 {
         return Err("it has several documents: give each pod a file of its own".to_owned());
     }
+
     Ok(lines.iter().flat_map(|line| [if is_marker(line) { "" } else { line }, "\n"]).collect())
 }
 
@@ -108,6 +113,7 @@ fn parse(text: &str) -> Result<Object, String> {
     let read = |format| decode::value(text.as_bytes(), format);
     let cause = |error: Status| error.message;
     let (value, _) = read(Format::Json).or_else(|_| read(Format::Yaml)).map_err(cause)?;
+
     let is_pod = |pod: &Object| (pod.api_version(), pod.kind()) == ("v1", "Pod");
     let pod = Object::from_value(value).filter(is_pod);
     pod.ok_or_else(|| "expected one object with `apiVersion: v1` and `kind: Pod`".to_owned())
@@ -125,11 +131,13 @@ fn place_on_node(pod: &mut Object, uid: &str, origin: &Origin<'_>) {
             pod.set(&format!("/metadata/{field}"), value.take());
         }
     }
+
     pod.remove(&format!("/metadata/annotations/{}", api::object::escape(MIRROR)));
     let seen = format!("{:.9}", origin.now);
     for (name, value) in [(SOURCE, "file"), (HASH, uid), (SEEN, &seen), (FILE, origin.file)] {
         pod.set_annotation(name, value);
     }
+
     pod.set("/spec/nodeName", origin.node);
     // No taint evicts a static pod.
     pod.set_item("/spec/tolerations", &json!({"operator": "Exists", "effect": "NoExecute"}), true);

@@ -17,8 +17,7 @@ use api::quantity::Format;
 use api::resources::PodResources;
 use api::time;
 use api::validate::error::list;
-use pod_spec::container::RUNTIME;
-use pod_spec::container::{container_id, ephemeral, exit_status, latest_attempt};
+use pod_spec::container::{RUNTIME, container_id, ephemeral, exit_status, latest_attempt};
 use pod_spec::oci::Qos;
 use shim::{ContainerPhase, ContainerState, State};
 
@@ -27,9 +26,9 @@ use shim::{ContainerPhase, ContainerState, State};
 pub struct StatusInput<'a> {
     /// The pod's uid.
     pub uid: &'a str,
-    /// `namespace_name`.
+    /// The pod as messages name it: `NAME_NAMESPACE`.
     pub name: &'a str,
-    /// Its spec.
+    /// The pod's spec.
     pub spec: &'a PodSpec,
     /// The desired state derived from the spec. The field keeps its released name.
     pub wish: &'a DesiredPod,
@@ -65,7 +64,7 @@ pub fn status(input: &StatusInput<'_>, last: &Value) -> Value {
 /// Gives the `containerID` of an attempt.
 type Ids<'a> = &'a dyn Fn(&str) -> String;
 
-/// [`status`] under any runtime.
+/// [`status`], with the `containerID`s of any runtime.
 pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Value) -> Value {
     let list = |containers: &[Container], desired: &[DesiredContainer]| -> Vec<Value> {
         containers
@@ -76,6 +75,7 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
     };
     let main = list(&input.spec.containers, &input.wish.main);
     let init = list(input.spec.init_containers.as_deref().unwrap_or_default(), &input.wish.init);
+
     let phase = match last.get("phase").and_then(Value::as_str) {
         // A terminal phase is final: controllers that saw it have replaced the pod.
         Some("Succeeded") => "Succeeded",
@@ -95,6 +95,7 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
         generation: input.generation,
         now: &now,
     };
+
     let mut status = Map::new();
     status.insert("phase".into(), phase.into());
     status.insert("observedGeneration".into(), input.generation.into());
@@ -109,6 +110,7 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
             }
         }
     }
+
     status.insert("hostIP".into(), input.host_ip.into());
     status.insert("hostIPs".into(), json!([{"ip": input.host_ip}]));
     if let Some(ip) = input.pod_ip {
@@ -117,6 +119,7 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
     }
     let start = last.get("startTime").and_then(Value::as_str).unwrap_or(&now);
     status.insert("startTime".into(), start.into());
+
     if !init.is_empty() {
         status.insert("initContainerStatuses".into(), init.into());
     }
@@ -125,6 +128,7 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
     if !ephemeral.is_empty() {
         status.insert("ephemeralContainerStatuses".into(), ephemeral.into());
     }
+
     if let Some(resources) = &input.spec.resources {
         status.insert("resources".into(), json!(resources));
     }
@@ -135,6 +139,7 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
     Value::Object(status)
 }
 
+/// The pod's `status.allocatedResources`; `None` if it requests nothing.
 fn allocated_resources(spec: &PodSpec) -> Option<Value> {
     let mut all = Map::new();
     for (name, amount) in PodResources::from(spec).requests() {
@@ -142,7 +147,7 @@ fn allocated_resources(spec: &PodSpec) -> Option<Value> {
         let format = if is_binary { Format::Binary } else { Format::Decimal };
         all.insert(name, amount.to_text(format).into());
     }
-    (!all.is_empty()).then_some(Value::Object(all))
+    if all.is_empty() { None } else { Some(Value::Object(all)) }
 }
 
 /// The status of a pod that this node rejects or cannot run, with the reason.
@@ -159,9 +164,11 @@ fn timestamp(ms: i64) -> Timestamp {
     Timestamp::from_millisecond(ms).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
+/// The pod's phase; upstream's counterpart is `getPhase`. `init` has the init containers' statuses.
 fn phase(input: &StatusInput<'_>, init: &[Value]) -> &'static str {
     let desired_pod = input.wish;
     let state = input.state;
+
     // No terminal phase while a container runs: a replacement pod must not start yet.
     if !any_running(state) {
         if input.memory.failed.is_some() {
@@ -182,6 +189,7 @@ fn phase(input: &StatusInput<'_>, init: &[Value]) -> &'static str {
             return if desired_pod.main.iter().all(succeeded) { "Succeeded" } else { "Failed" };
         }
     }
+
     let started = |desired: &DesiredContainer| {
         latest_attempt(state, &desired.name).is_some_and(|(id, latest)| {
             latest.attempt > 0
@@ -200,6 +208,7 @@ fn main_started(input: &StatusInput<'_>) -> bool {
     input.wish.main.iter().any(|desired| latest_attempt(input.state, &desired.name).is_some())
 }
 
+/// The status of one container.
 fn container(
     input: &StatusInput<'_>,
     ids: Ids<'_>,
@@ -214,6 +223,8 @@ fn container(
     let succeeded = latest
         .and_then(|(_, latest)| exit_status(&latest.phase))
         .is_some_and(|(code, _)| code == 0);
+
+    // An ordinary init container is ready once it has succeeded.
     let before_main = !desired.sidecar && input.wish.init.contains(desired);
     let mut value = json!({
         "name": spec.name,
@@ -225,6 +236,7 @@ fn container(
         "state": state,
         "lastState": last,
     });
+
     if !id.is_empty() {
         value["containerID"] = ids(id).into();
         let mounts = spec.volume_mounts.iter().flatten().map(mount);
@@ -262,6 +274,7 @@ pub(crate) fn former_container_id(status: &Value, uid: &str, id: &str) -> Option
     all.any(|container| container["containerID"] == former).then_some(former)
 }
 
+/// A container's `state` and `lastState`.
 fn states(
     input: &StatusInput<'_>,
     ids: Ids<'_>,
@@ -276,12 +289,14 @@ fn states(
         }
         json!({"waiting": inner})
     };
+
     let previous = latest.and_then(|(_, latest)| {
         let before = pod_spec::container::id(name, latest.attempt.checked_sub(1)?);
         let container = input.state.containers.get(&before)?;
         Some(terminated(input, ids, &before, container))
     });
     let previous = previous.unwrap_or_else(|| json!({}));
+
     let failure = input.memory.waits.get(name).or_else(|| input.memory.waits.get(SANDBOX));
     // A container whose volumes are missing counts as being created. Its message says why, as the
     // event does, which the node's own `status` may not read.
@@ -292,6 +307,7 @@ fn states(
         FAILED_MOUNT => Some(waiting(creating, Some(&wait.message))),
         reason => Some(waiting(reason, Some(&wait.message))),
     });
+
     let Some((id, container)) = latest else {
         return (failure.unwrap_or_else(|| waiting(creating, None)), json!({}));
     };
@@ -308,9 +324,12 @@ fn states(
         | ContainerPhase::Exited { .. }
         | ContainerPhase::Lost { .. } => {
             let end = terminated(input, ids, id, container);
-            if let Some(failure) = failure.filter(|_| may_wait_again(input, spec, container)) {
+            if let Some(failure) = failure
+                && may_wait_again(input, spec, container)
+            {
                 return (failure, end);
             }
+
             let crash = input.memory.crashes.get(name).filter(|crash| {
                 crash.attempt == container.attempt && crash.until_ms > input.now_ms
             });
@@ -338,6 +357,7 @@ fn may_wait_again(input: &StatusInput<'_>, spec: &Container, container: &Contain
     let is_ending = input.wish.deleting.is_some()
         || input.memory.failed.is_some()
         || is_finished(input.wish, input.state);
+
     // With `Always`, also an init container that has succeeded, and runs again in a new sandbox.
     let policy = spec.restart_policy.as_deref().or(input.spec.restart_policy.as_deref());
     let ended = input.wish.find(&spec.name).zip(exit_status(&container.phase));
@@ -347,6 +367,7 @@ fn may_wait_again(input: &StatusInput<'_>, spec: &Container, container: &Contain
     restarts && !is_ending
 }
 
+/// The `terminated` state of an attempt; an empty state if it still runs.
 fn terminated(
     input: &StatusInput<'_>,
     ids: Ids<'_>,
@@ -371,6 +392,7 @@ fn terminated(
         }
         ContainerPhase::Starting | ContainerPhase::Running => return json!({}),
     };
+
     let mut inner = json!({
         "exitCode": code,
         "reason": reason,

@@ -28,12 +28,16 @@ pub(super) struct Stop {
     deadline_ms: i64,
     /// When SIGKILL is due.
     kill_ms: i64,
-    hook: bool,
-    terminated: bool,
+    /// The `preStop` hook has been started.
+    hook_started: bool,
+    /// The stop signal has been sent.
+    signalled: bool,
+    /// When SIGKILL was last sent.
     killed_ms: Option<i64>,
 }
 
 impl Stop {
+    /// Moves all times by a jump of the clock.
     pub(super) fn shift(&mut self, by_ms: i64) {
         self.deadline_ms += by_ms;
         self.kill_ms += by_ms;
@@ -51,9 +55,10 @@ struct StopRequest<'a> {
     /// When the grace period began.
     since_ms: i64,
     /// No signal before this moment.
-    undisturbed_ms: i64,
+    signal_after_ms: i64,
     /// Other containers have to exit first.
     waits: bool,
+    /// The message of the `Killing` event.
     why: String,
 }
 
@@ -71,6 +76,7 @@ impl Planner<'_> {
         } else {
             0
         };
+
         for (id, container) in &state.containers {
             if exit_status(&container.phase).is_some() {
                 continue;
@@ -81,22 +87,24 @@ impl Planner<'_> {
                 pre_stop: desired_pod.find(&container.name).is_some_and(|desired| desired.pre_stop),
                 grace_ms,
                 since_ms,
-                undisturbed_ms: since_ms + drain,
+                signal_after_ms: since_ms + drain,
                 waits: self.waits_for_others(&container.name),
                 why: format!("Stopping container {}", container.name),
             });
         }
-        match (any_running(state), desired_pod.deleting) {
-            (true, _) => {}
-            (false, Some(_)) => self.plan.actions.push(Action::Remove),
-            (false, None) if self.observed.sandbox_ms.is_some() => {
-                self.plan.actions.push(Action::ReleaseSandbox);
-            }
-            (false, None) => {}
+
+        if any_running(state) {
+            return;
+        }
+        if desired_pod.deleting.is_some() {
+            self.plan.actions.push(Action::Remove);
+        } else if self.observed.sandbox_ms.is_some() {
+            self.plan.actions.push(Action::ReleaseSandbox);
         }
     }
 
-    /// A sidecar stops after the main containers and after the sidecars that started later.
+    /// Whether this is a sidecar whose turn has not come: it stops after the main containers, and
+    /// after the sidecars that started later.
     fn waits_for_others(&self, name: &str) -> bool {
         let desired_pod = self.desired_pod;
         let Some(nth) =
@@ -104,6 +112,7 @@ impl Planner<'_> {
         else {
             return false;
         };
+
         let later = desired_pod.init[nth + 1..].iter().filter(|desired| desired.sidecar);
         desired_pod.main.iter().chain(later).any(|desired| {
             let mut containers = self.state.containers.values();
@@ -127,6 +136,7 @@ impl Planner<'_> {
         any
     }
 
+    /// Stops a container that has failed a probe or a hook, or that has to be replaced.
     pub(super) fn stop_unhealthy(
         &mut self,
         id: &str,
@@ -140,6 +150,7 @@ impl Planner<'_> {
         self.stop_one(id, &desired.name, grace_ms, why);
     }
 
+    /// Stops one container of a pod that goes on running.
     fn stop_one(&mut self, id: &str, name: &str, grace_ms: i64, why: String) {
         let since_ms =
             self.plan_state.stops.get(id).map_or(self.now, |stop| stop.deadline_ms - grace_ms);
@@ -149,12 +160,13 @@ impl Planner<'_> {
             pre_stop: self.desired_pod.find(name).is_some_and(|desired| desired.pre_stop),
             grace_ms,
             since_ms,
-            undisturbed_ms: since_ms,
+            signal_after_ms: since_ms,
             waits: false,
             why,
         });
     }
 
+    /// Plans the next step of one container's termination.
     fn stop(&mut self, request: &StopRequest<'_>) {
         let id = request.id.to_owned();
         let now = self.now;
@@ -167,33 +179,37 @@ impl Planner<'_> {
             Stop {
                 deadline_ms,
                 kill_ms: deadline_ms,
-                hook: false,
-                terminated: false,
+                hook_started: false,
+                signalled: false,
                 killed_ms: None,
             }
         });
+
         // A later request can shorten the grace period, but never extend it.
         if deadline_ms < stop.deadline_ms {
             stop.deadline_ms = deadline_ms;
             stop.kill_ms = stop.kill_ms.min(deadline_ms);
         }
-        if !stop.terminated && request.grace_ms > 0 {
-            if request.pre_stop && !stop.hook && now < stop.kill_ms {
-                stop.hook = true;
+
+        if !stop.signalled && request.grace_ms > 0 {
+            if request.pre_stop && !stop.hook_started && now < stop.kill_ms {
+                stop.hook_started = true;
                 plan.actions.push(Action::PreStop { id });
                 return;
             }
+
             // A `postStart` hook that still runs holds up nothing.
-            let hooked = stop.hook && self.observed.hooked.contains(request.id);
+            let hooked = stop.hook_started && self.observed.hooked.contains(request.id);
             let held = request.waits || hooked;
-            if now < stop.kill_ms && (held || now < request.undisturbed_ms) {
+            if now < stop.kill_ms && (held || now < request.signal_after_ms) {
                 plan.wake(stop.kill_ms);
-                if now < request.undisturbed_ms {
-                    plan.wake(request.undisturbed_ms);
+                if now < request.signal_after_ms {
+                    plan.wake(request.signal_after_ms);
                 }
                 return;
             }
-            stop.terminated = true;
+
+            stop.signalled = true;
             stop.kill_ms = stop.kill_ms.max(now + GRACE_MIN_MS);
             plan.actions.push(Action::Terminate { id });
             plan.wake(stop.kill_ms);

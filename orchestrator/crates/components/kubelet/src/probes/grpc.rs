@@ -23,6 +23,7 @@ pub(super) async fn check(
     let endpoint = Endpoint::from_shared(format!("http://{server}"))
         .and_then(|endpoint| endpoint.user_agent("kube-probe/1.37"))
         .map_err(|error| error.to_string())?;
+
     // Upstream retries until the timeout, and then reports this message.
     let Ok(Ok(channel)) = tokio::time::timeout(limit, endpoint.connect()).await else {
         return Err(format!(
@@ -30,6 +31,7 @@ pub(super) async fn check(
             limit.as_secs()
         ));
     };
+
     let request = HealthCheckRequest { service: service.to_owned() };
     let mut client = HealthClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX);
     let response = tokio::time::timeout(limit, client.check(request)).await;

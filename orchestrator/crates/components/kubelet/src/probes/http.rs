@@ -27,7 +27,7 @@ use base::tls::unverified;
 const BODY_BYTES: usize = 10 << 10;
 /// The 3xx status codes that are followed as redirects.
 const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
-/// After so many redirects something is wrong.
+/// A request fails after this many redirects.
 const REDIRECTS_MAX: usize = 10;
 
 /// A request to a container.
@@ -40,9 +40,9 @@ pub struct Get {
 /// The response, after all redirects that could be followed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Response {
-    /// Its status code.
+    /// The HTTP status code.
     pub status: StatusCode,
-    /// The beginning of its body.
+    /// The beginning of the body.
     pub body: String,
 }
 
@@ -76,13 +76,14 @@ impl Get {
         let scheme = if action.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
         let base = Url::parse(&format!("{scheme}://{host}:{port}/"))
             .map_err(|error| format!("{host}: {error}"))?;
+
         // The path may bring a query along, and often lacks its first slash.
         let path = action.path.as_deref().unwrap_or_default().trim_start_matches('/');
         let url = base.join(&format!("/{path}")).map_err(|error| format!("{path}: {error}"))?;
         Ok(Self { url, headers: headers(action, purpose)? })
     }
 
-    /// The same without TLS.
+    /// The same request without TLS, and so without its `Authorization` header.
     pub fn plain(mut self) -> Self {
         let port = self.url.port_or_known_default();
         if self.url.set_scheme("http").is_ok() {
@@ -98,12 +99,15 @@ impl Get {
         &self.url
     }
 
-    /// Sends it, and follows redirects on the same host.
+    /// Sends the request, and follows redirects on the same host.
     pub async fn send(mut self) -> Result<Response, GetError> {
         for _ in 0..REDIRECTS_MAX {
             let (response, location) = self.exchange().await?;
+            if !REDIRECTS.contains(&response.status.as_u16()) {
+                return Ok(response);
+            }
+
             let next = location
-                .filter(|_| REDIRECTS.contains(&response.status.as_u16()))
                 .and_then(|location| self.url.join(&location).ok())
                 .filter(|next| next.host() == self.url.host());
             match next {
@@ -114,6 +118,7 @@ impl Get {
         Err(GetError::Failed { url: self.url, why: "stopped after 10 redirects".to_owned() })
     }
 
+    /// Sends the request once, on a new connection. Returns the response and its `Location`.
     async fn exchange(&self) -> Result<(Response, Option<String>), GetError> {
         let failed = |why| GetError::Failed { url: self.url.clone(), why };
         let host = self.url.host_str().unwrap_or_default().trim_matches(['[', ']']);
@@ -122,6 +127,7 @@ impl Get {
         if self.url.scheme() != "https" {
             return self.round_trip(stream).await.map_err(failed);
         }
+
         let name =
             ServerName::try_from(host.to_owned()).map_err(|error| failed(error.to_string()))?;
         match TlsConnector::from(unverified::client()).connect(name, stream).await {
@@ -142,6 +148,7 @@ impl Get {
             let host = HeaderValue::from_str(self.url.authority()).map_err(text)?;
             request.headers_mut().insert(HOST, host);
         }
+
         let (mut sender, connection) = http1::Builder::new()
             .ignore_invalid_headers_in_responses(true)
             .handshake(TokioIo::new(stream))
@@ -154,6 +161,7 @@ impl Get {
             let status = response.status();
             Ok((Response { status, body: read_body_prefix(response.into_body()).await? }, location))
         };
+
         // The connection future drives the I/O, and may finish before the response is read.
         match select(std::pin::pin!(exchange), std::pin::pin!(connection)).await {
             Either::Left((outcome, _)) => outcome,
@@ -179,6 +187,7 @@ async fn read_body_prefix(mut body: Incoming) -> Result<String, String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// The action's headers, with the defaults that it does not override.
 fn headers(action: &HTTPGetAction, purpose: &str) -> Result<HeaderMap, String> {
     let mut headers = HeaderMap::new();
     for header in action.http_headers.iter().flatten() {
@@ -188,6 +197,7 @@ fn headers(action: &HTTPGetAction, purpose: &str) -> Result<HeaderMap, String> {
             .map_err(|error| format!("{name}: {error}"))?;
         headers.append(name, value);
     }
+
     if !headers.contains_key(USER_AGENT) {
         let agent = format!("kube-{purpose}/1.37");
         headers.insert(USER_AGENT, HeaderValue::from_str(&agent).map_err(text)?);

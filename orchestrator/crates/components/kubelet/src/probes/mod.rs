@@ -28,11 +28,11 @@ pub use shim_target::{Target, run_probe};
 /// The type of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeType {
-    /// Has it started? The other probes wait for this one.
+    /// Tells whether the container has started. The other probes wait for this one.
     Startup,
-    /// May traffic be sent?
+    /// Tells whether the container may get traffic.
     Readiness,
-    /// Should it be restarted?
+    /// Tells whether the container has to be restarted.
     Liveness,
 }
 
@@ -59,11 +59,11 @@ pub fn of(container: &Container, probe_type: ProbeType) -> Option<&Probe> {
 /// A probe's timing, defaults filled in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Before the first probe.
+    /// The time before the first probe.
     pub initial_delay: Duration,
-    /// Between probes.
+    /// The time between two probes.
     pub period: Duration,
-    /// For one probe.
+    /// The time that one probe may take.
     pub timeout: Duration,
 }
 
@@ -86,7 +86,7 @@ pub fn timing(probe: &Probe) -> Timing {
 pub(crate) struct ProbeTarget {
     pub(crate) id: String,
     pub(crate) container: Container,
-    /// The pod's.
+    /// The pod's IP address.
     pub(crate) address: IpAddr,
     pub(crate) runtime: Arc<dyn PodRuntime>,
 }
@@ -96,7 +96,7 @@ pub(crate) struct ProbeTarget {
 pub enum ProbeResult {
     /// The probe succeeded.
     Success,
-    /// It counts as a success, with a message for a warning event.
+    /// The probe succeeded, with a message for a warning event.
     Warning(String),
     /// The probe failed, with its output.
     Failure(String),
@@ -109,15 +109,18 @@ pub(crate) async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResu
     let limit = timing(probe).timeout;
     let container = &target.container;
     let address = target.address.to_string();
+
     if let Some(action) = &probe.exec {
         return run_exec_probe(action, target, limit).await;
     }
+
     if let Some(action) = &probe.http_get {
         return match http::Get::new(action, container, &address, "probe") {
             Ok(get) => run_http_probe(get, limit).await,
             Err(message) => ProbeResult::Unknown(message),
         };
     }
+
     if let Some(action) = &probe.grpc {
         let Ok(port) = u16::try_from(action.port) else {
             return ProbeResult::Unknown(format!("invalid port number: {}", action.port));
@@ -128,6 +131,7 @@ pub(crate) async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResu
             Err(message) => ProbeResult::Failure(message),
         };
     }
+
     let Some(action) = &probe.tcp_socket else {
         return ProbeResult::Unknown("missing probe handler".to_owned());
     };
@@ -143,7 +147,7 @@ pub(crate) async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResu
     }
 }
 
-/// For all that `$(NAME)` inserts into the command of a probe.
+/// The most bytes that all `$(NAME)` together may insert into the command of a probe.
 const COMMAND_BYTES_MAX: usize = 128 << 10;
 
 /// Runs an exec probe: the exit code decides the result, the output is its message.
@@ -152,6 +156,7 @@ async fn run_exec_probe(action: &ExecAction, target: &ProbeTarget, limit: Durati
         Ok(command) => command,
         Err(message) => return ProbeResult::Unknown(message),
     };
+
     match target.runtime.exec_sync(&target.id, &command, limit).await {
         Ok(done) if done.code == 0 => ProbeResult::Success,
         Ok(done) => ProbeResult::Failure(String::from_utf8_lossy(&done.text).into_owned()),
@@ -164,12 +169,13 @@ async fn run_exec_probe(action: &ExecAction, target: &ProbeTarget, limit: Durati
     }
 }
 
-/// Only variables with a literal value in the spec are expanded.
+/// The command of an exec probe. Only variables with a literal value in the spec are expanded.
 fn probe_command(action: &ExecAction, container: &Container) -> Result<Vec<String>, String> {
     let variables = container.env.iter().flatten();
     let literal: BTreeMap<&str, &str> = variables
         .filter_map(|variable| Some((variable.name.as_str(), variable.value.as_deref()?)))
         .collect();
+
     let budget = Budget::new("the probe's command", COMMAND_BYTES_MAX);
     let expand = |word: &String| budget.expand(word, |name| literal.get(name).copied());
     action.command.iter().flatten().map(|word| expand(word).map_err(|error| error.0)).collect()

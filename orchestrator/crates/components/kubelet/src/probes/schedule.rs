@@ -39,13 +39,14 @@ pub struct ScheduleUpdate {
 }
 
 impl Schedule {
-    /// For a container that started at `started_ms` and is probed from `now_ms` on.
+    /// The schedule of a container that started at `started_ms` and is probed from `now_ms` on.
     pub fn new(probe: &Probe, probe_type: ProbeType, started_ms: i64, now_ms: i64) -> Self {
         let Timing { initial_delay, period, .. } = timing(probe);
         let delay_ms = millis(initial_delay);
         let period_ms = millis(period);
         let first = if delay_ms > 0 { delay_ms } else { period_ms };
         let next_ms = started_ms.saturating_add(first).max(now_ms);
+
         let early = Early { at_ms: now_ms, pause_ms: EARLY_PAUSE_MS };
         let eager = probe_type != ProbeType::Liveness && delay_ms == 0 && now_ms < next_ms;
         Self {
@@ -56,8 +57,8 @@ impl Schedule {
         }
     }
 
-    /// For a container whose state an earlier kubelet reported. The first probe waits `jitter` (0
-    /// to 1) of a period, so that a node's containers are not all probed at once.
+    /// The schedule of a container whose state an earlier kubelet reported. The first probe waits
+    /// `jitter` (0 to 1) of a period, so that a node's containers are not all probed at once.
     #[expect(clippy::cast_possible_truncation, reason = "a part of a period fits")]
     pub fn resumed(
         probe: &Probe,
@@ -110,6 +111,7 @@ fn millis(span: std::time::Duration) -> i64 {
 struct ResultCounter {
     success_threshold: u32,
     failure_threshold: u32,
+    /// How many results in a row were equal to `last`.
     run: u32,
     last: Option<bool>,
     verdict: Option<bool>,
@@ -135,6 +137,7 @@ impl ResultCounter {
     fn record(&mut self, success: bool) -> Option<bool> {
         self.run = if self.last == Some(success) { self.run.saturating_add(1) } else { 1 };
         self.last = Some(success);
+
         let threshold = if success { self.success_threshold } else { self.failure_threshold };
         if self.run >= threshold && self.verdict != Some(success) {
             self.verdict = Some(success);

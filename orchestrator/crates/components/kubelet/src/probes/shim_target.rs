@@ -11,9 +11,9 @@ use shim::Shim;
 /// A running container, as probes and hooks reach it.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// Its id.
+    /// The container's id.
     pub id: String,
-    /// Its spec.
+    /// The container's spec.
     pub container: Container,
     /// The pod's IP address.
     pub address: IpAddr,

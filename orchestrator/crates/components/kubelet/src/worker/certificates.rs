@@ -27,6 +27,7 @@ pub(super) struct Certificates {
     request_changes: Option<watch::Receiver<i64>>,
 }
 
+/// Where the request for one certificate stands.
 enum State {
     /// The next request is due at this time.
     Due(i64),
@@ -67,17 +68,14 @@ impl Certificates {
             let pem = Err("credential bundle is not issued yet".into());
             self.all.push((Credential { source, pem }, State::Due(0)));
         }
+
         let mut due_times = Vec::new();
         for (credential, state) in &mut self.all {
             // Subscribe before reading the request, so that no decision is missed.
             let config = &pod.shared().config;
-            let request_changes = pod
-                .shared()
-                .cluster
-                .context
-                .caches
-                .on_node(&REQUEST, &config.node_name)
-                .revisions();
+            let caches = &pod.shared().cluster.context.caches;
+            let request_changes = caches.on_node(&REQUEST, &config.node_name).revisions();
+
             let due = match (Box::pin(advance(pod, credential, state)).await, &*state) {
                 (Err(error), _) => {
                     if let Err(why) = &mut credential.pem {
@@ -98,6 +96,7 @@ impl Certificates {
     }
 }
 
+/// Takes one certificate a step further: makes a request that is due, or reads an open one.
 async fn advance(
     pod: &ManagedPod,
     credential: &mut Credential,
@@ -131,6 +130,7 @@ async fn request_certificate(
     let name = pod.object().text("/spec/serviceAccountName").unwrap_or_default().to_owned();
     let account = backend.get(&SERVICE_ACCOUNT, &Key { name, ..pod.key().clone() }).await?;
     let node = backend.get(&NODE, &Key::cluster(&config.node_name)).await?;
+
     let owner =
         json!({"apiVersion": "v1", "kind": "Pod", "name": pod.key().name, "uid": pod.uid()});
     let request = json!({
@@ -165,6 +165,7 @@ fn apply_decision(
         ));
         return Some(State::Refused);
     }
+
     let blocks = x509::blocks(request.text("/status/certificateChain")?.as_bytes()).ok()?;
     let chain = blocks.iter().map(|block| x509::to_pem(CERTIFICATE, &block.contents));
     credential.pem = Ok((private_key.to_owned(), chain.collect()));
@@ -182,13 +183,15 @@ fn generate(key_type: &str) -> Result<(String, String), String> {
     KeyPair::generate_for(algorithm).and_then(prove).map_err(|error| error.to_string())
 }
 
-/// In the first version of PKCS #8 (RFC 8410): OpenSSL does not read the second, which ring makes.
+/// Generates an Ed25519 key in the first version of PKCS #8 (RFC 8410): OpenSSL does not read the
+/// second, which ring makes.
 fn ed25519() -> Result<KeyPair, rcgen::Error> {
     const HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     let seed = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
     KeyPair::try_from([HEADER, &seed.map_err(|_| rcgen::Error::RingUnspecified)?.expose()].concat())
 }
 
+/// The key in PEM, and an empty certificate request in base64 that is signed with it.
 fn prove(key: KeyPair) -> Result<(String, String), rcgen::Error> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

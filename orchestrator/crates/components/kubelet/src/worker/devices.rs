@@ -17,6 +17,8 @@ pub(super) async fn prepare(
 ) -> Result<(), StartError> {
     let prepared = pod.shared().devices.pre_start(pod.uid(), &container.name).await;
     prepared.map_err(|why| create_error(format!("{why:#}")))?;
+
+    // Unless the runtime has NVIDIA's handler, its conventions are translated into CDI names.
     if pod.shared().runtime.has_nvidia_handler() {
         return Ok(());
     }
@@ -24,15 +26,16 @@ pub(super) async fn prepare(
     grant.cdi_names.extend(of_plugin);
     let has_gpu = grant.cdi_names.iter().any(|name| name.contains(nvidia::VENDOR));
     let is_agent = is_node_agent(pod, container);
-    let wanted =
-        nvidia::cdi_names(match environment.iter().find(|(name, _)| name == nvidia::VARIABLE) {
-            Some((_, value)) => value.as_str(),
-            None if is_agent => "all",
-            None => "none",
-        });
+    let visible = match environment.iter().find(|(name, _)| name == nvidia::VARIABLE) {
+        Some((_, value)) => value.as_str(),
+        None if is_agent => "all",
+        None => "none",
+    };
+    let wanted = nvidia::cdi_names(visible);
     if has_gpu || wanted.is_empty() || !has_nvidia_class(pod).await? {
         return Ok(());
     }
+
     if is_agent {
         grant.cdi_names.extend(wanted);
     } else {
@@ -50,8 +53,8 @@ async fn has_nvidia_class(pod: &ManagedPod) -> Result<bool, api::Status> {
     }
 }
 
-/// Whether it is privileged, or mounts the folder of a socket for plugins or exporters. Whoever
-/// may run such a container can reach every device.
+/// Whether a container is privileged, or mounts the folder of a socket for plugins or exporters.
+/// Whoever may run such a container can reach every device.
 fn is_node_agent(pod: &ManagedPod, container: &Container) -> bool {
     let root = &pod.shared().volumes.csi.root;
     let folders = [PLUGIN_FOLDER, POD_RESOURCES_FOLDER].map(|folder| root.on_node(folder));

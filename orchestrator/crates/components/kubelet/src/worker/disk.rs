@@ -15,7 +15,7 @@ use crate::pod::static_pod::is_critical;
 use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS, Usage, exceeded_signal, is_limited};
 use pod_stats::files::PodFiles;
 
-/// Between two measurements.
+/// The time between two measurements.
 const EVERY: Duration = Duration::from_secs(10);
 
 /// Measures the disk usage of one pod.
@@ -66,17 +66,19 @@ pub(super) fn check_limits(pod: &ManagedPod, usage: &Usage) -> Option<PodFailure
 /// one, also the logs.
 pub(super) async fn reclaim(pod: &ManagedPod, state: &State, plan_state: &PlanState) {
     if pod.spec().host_users == Some(false) && linux::cgroupfs::processes(pod.cgroup()).is_empty() {
-        // Frees its range of ids.
+        // Frees the pod's range of user ids.
         let _ = std::fs::remove_file(pod.dir().join(shim::user_namespace::RECORD_FILE));
     }
+
     let evicted = plan_state.failed.as_ref().is_some_and(|failure| failure.reason == EVICTED);
     if evicted {
         kept_logs::release(pod, state).await;
     }
     let paths = if evicted { files(pod, state).all() } else { files(pod, state).scratch() };
     if let Err(error) = run_blocking(move || remove_all(&paths)).await {
-        logging::warn!(pod = %pod.key(), %error, "the pod's files are left");
+        logging::warn!(pod = %pod.key(), %error, "the pod's files cannot be removed");
     }
+
     pod.shared().node.evictions.reclaimed(pod.uid());
 }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use shim::{ContainerPhase, ContainerState};
 
-/// In the flags of a thread, from the moment that it begins to exit.
+/// The kernel's flag of a thread that has begun to exit.
 const PF_EXITING: u32 = 0x4;
 
 /// Whether the shim's state says "running" of a container whose process has exited or is exiting.
@@ -25,6 +25,7 @@ fn has_exited(pid: i32) -> bool {
     if !thread_exited(&process) {
         return false;
     }
+
     // A program may end its main thread and run on in others.
     match std::fs::read_dir(process.join("task")) {
         Ok(threads) => threads.flatten().all(|thread| thread_exited(&thread.path())),

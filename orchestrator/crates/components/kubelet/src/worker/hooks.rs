@@ -57,6 +57,7 @@ impl HookResult {
 #[derive(Default)]
 pub(super) struct Hooks {
     tasks: JoinSet<HookResult>,
+    /// The hooks in progress, by container id.
     running: BTreeMap<String, (HookType, AbortHandle)>,
     /// Containers whose `postStart` hook failed.
     failed: BTreeSet<String>,
@@ -71,6 +72,7 @@ impl Hooks {
             HookType::PreStop => hooks.pre_stop,
         };
         let Some(handler) = handler else { return };
+
         let id = target.id.clone();
         let task = self.tasks.spawn(async move {
             let outcome = run(&handler, &target).await;
@@ -108,6 +110,7 @@ impl Hooks {
             {
                 continue;
             }
+
             self.running.remove(&done.id);
             if done.hook_type == HookType::PostStart && done.outcome.is_err() {
                 self.failed.insert(done.id.clone());
@@ -133,12 +136,14 @@ impl Hooks {
     }
 }
 
+/// Runs a hook to its end. A success may come with the text of a warning.
 async fn run(handler: &LifecycleHandler, target: &ProbeTarget) -> Result<Option<String>, String> {
     if let Some(sleep) = &handler.sleep {
         let seconds = u64::try_from(sleep.seconds).unwrap_or(0);
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         return Ok(None);
     }
+
     if let Some(action) = &handler.exec {
         let command = action.command.clone().unwrap_or_default();
         let done = target.runtime.exec_sync(&target.id, &command, EXEC_TIMEOUT).await;
@@ -150,8 +155,9 @@ async fn run(handler: &LifecycleHandler, target: &ProbeTarget) -> Result<Option<
             }
         };
     }
+
     let Some(action) = &handler.http_get else {
-        return Err("the hook asks for nothing this node knows".to_owned());
+        return Err("the hook has no exec, httpGet or sleep action".to_owned());
     };
     // Any HTTP status counts as success: a hook only notifies the program.
     let get = Get::new(action, &target.container, &target.address.to_string(), "lifecycle")?;

@@ -44,7 +44,7 @@ pub(super) struct ImagePuller {
     pulls: JoinSet<PullResult>,
     /// By container: finished pulls that are not handled yet.
     ended: BTreeMap<String, PullResult>,
-    /// By image.
+    /// By image: the wait after its last failed pull.
     backoffs: BTreeMap<String, Backoff>,
     /// By container that waits: the reason and the image of its last event.
     reported: BTreeMap<String, (&'static str, Option<String>)>,
@@ -125,10 +125,12 @@ impl ImagePuller {
         let name = &container.name;
         let is_restart = latest_attempt(state, name).is_some() && !image_changed(pod, state, name);
         let ensured = Box::pin(self.ensure_images(pod, container, is_restart)).await;
+
         match ensured {
             Ok(Some(_)) => self.awaited.remove(name),
             _ => self.awaited.insert(name.clone(), container.image.clone()),
         };
+
         match ensured {
             Ok(Some(found)) => return Some(found),
             Ok(None) => {
@@ -136,6 +138,7 @@ impl ImagePuller {
                 let initializing =
                     pod.spec().init_containers.as_ref().is_some_and(|all| !all.is_empty());
                 let reason = if initializing { "PodInitializing" } else { "ContainerCreating" };
+                // This wait has no end time: the end of the pull removes it.
                 let wait = StartFailure {
                     reason,
                     message: String::new(),
@@ -167,7 +170,11 @@ impl ImagePuller {
                 container.volume_mounts.iter().flatten().any(|mount| mount.name == volume.name);
             let found =
                 self.volumes.get(&container.name).is_some_and(|all| all.contains_key(&volume.name));
-            let Some(source) = volume.image.clone().filter(|_| mounted && !found) else { continue };
+            if !mounted || found {
+                continue;
+            }
+            let Some(source) = volume.image.clone() else { continue };
+
             let desired = Container {
                 image: source.reference,
                 image_pull_policy: source.pull_policy,
@@ -180,10 +187,11 @@ impl ImagePuller {
             };
             self.volumes.entry(desired.name).or_default().insert(volume.name.clone(), image);
         }
+
         self.ensure_image(pod.shared().runtime.images(), pod, container, is_restart).await
     }
 
-    /// The image; `None` while it is being pulled.
+    /// Finds one image on the node, or starts to pull it. `None` while it is being pulled.
     async fn ensure_image(
         &mut self,
         images: Arc<dyn ImageService>,
@@ -198,12 +206,14 @@ impl ImagePuller {
             StartError { reason: "InvalidImageName", message, retry_ms: CREATE_RETRY_MS }
         })?;
         let policy = pull_policy(pod, container, &reference)?;
+
         let ended = self.ended.remove(&container.name);
         if let Some(pulled) = ended.filter(|pulled| pulled.image == text) {
             let image = self.finish_pull(pod, pulled)?;
             self.reported.insert(container.name.clone(), ("Pulled", container.image.clone()));
             return Ok(Some((reference, image)));
         }
+
         let began = Instant::now();
         let found = images.find(&reference).await;
         pod.shared().metrics.runtime_operation("image_status", began, found.is_ok());
@@ -220,6 +230,7 @@ impl ImagePuller {
             self.event_once(pod, container, Severity::Normal, "Pulled", &text);
             return Ok(Some((reference, image)));
         }
+
         if policy == Some("Never") {
             let message = format!(
                 "Container image \"{text}\" is not present with pull policy of Never; import it with: \
@@ -253,6 +264,7 @@ impl ImagePuller {
             self.event_once(pod, container, Severity::Normal, "BackOff", &event);
             return Err(StartError { reason: "ImagePullBackOff", message, retry_ms });
         }
+
         let event = format!("Pulling image \"{text}\"");
         pod.container_event(&container.name, Severity::Normal, "Pulling", event);
         let begun = Instant::now();
@@ -272,7 +284,7 @@ impl ImagePuller {
         Ok(())
     }
 
-    /// An event that is not repeated while the container waits for the same image and reason.
+    /// Emits an event, but not again while the container waits for the same image and reason.
     fn event_once(
         &mut self,
         pod: &ManagedPod,
@@ -332,6 +344,7 @@ fn pull_policy<'a>(
 ) -> Result<Option<&'a str>, StartError> {
     let policy = container.image_pull_policy.as_deref();
     let Some((owner, _)) = pushed::locate(reference) else { return Ok(policy) };
+
     // The node may have the image for another pod.
     if !pushed::is_usable(owner, pod.key().namespace.as_deref().unwrap_or_default()) {
         let public = pushed::PUBLIC_NAMESPACE;
@@ -354,10 +367,10 @@ pub(super) fn outdated(
     let lasting = pod.desired().main.iter().chain(sidecars);
     lasting.filter(|desired| desired.policy == RestartPolicy::Always).filter_map(move |desired| {
         let (id, latest) = latest_attempt(state, &desired.name)?;
-        let outdated =
-            latest.phase == ContainerPhase::Running && image_changed(pod, state, &desired.name);
-        let why = || Unhealthy { why: "definition changed".to_owned(), grace_ms: None };
-        outdated.then(|| (id.clone(), why()))
+        if latest.phase != ContainerPhase::Running || !image_changed(pod, state, &desired.name) {
+            return None;
+        }
+        Some((id.clone(), Unhealthy { why: "definition changed".to_owned(), grace_ms: None }))
     })
 }
 

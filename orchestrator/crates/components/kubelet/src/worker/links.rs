@@ -28,6 +28,7 @@ pub(crate) fn remove_links(log_dir: &Path, uids: &[String]) {
         let (_, uid) = pod.rsplit_once('_')?;
         Some(uids.iter().any(|own| own == uid))
     };
+
     for entry in std::fs::read_dir(links_dir(log_dir)).into_iter().flatten().flatten() {
         if is_ours(&entry.path()) == Some(true) {
             let _ = std::fs::remove_file(entry.path());
@@ -82,6 +83,7 @@ impl LogLinks {
         let containers = state.containers.iter();
         let mut new: Vec<_> = containers.filter(|(id, _)| !self.linked.contains(*id)).collect();
         new.sort_by_key(|(_, container)| container.attempt);
+
         for (id, container) in new {
             self.linked.insert(id.clone());
             let link = LogLink::of(pod, id, container);

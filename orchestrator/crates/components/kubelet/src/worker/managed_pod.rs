@@ -54,12 +54,12 @@ impl PodUpdate {
 pub(super) struct SpecChange {
     /// The spec, if its resources are not the allocated ones.
     pub(super) resize: Option<PodSpec>,
-    /// It refers to other ConfigMaps or Secrets than before.
+    /// The spec refers to other ConfigMaps or Secrets than before.
     pub(super) has_new_references: bool,
 }
 
 /// One pod of this node.
-pub(crate) struct ManagedPod {
+pub(super) struct ManagedPod {
     runtime: Arc<dyn PodRuntime>,
     launcher: Box<dyn PodLauncher>,
     shared: Arc<Shared>,
@@ -105,7 +105,7 @@ impl ManagedPod {
         }
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(super) fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
@@ -117,7 +117,7 @@ impl ManagedPod {
         &*self.launcher
     }
 
-    /// The pod as the runtime is told it.
+    /// What the container runtime needs to know of the pod.
     pub(super) fn runtime_config(&self) -> PodConfig<'_> {
         PodConfig {
             object: &self.object,
@@ -131,13 +131,13 @@ impl ManagedPod {
         }
     }
 
-    /// The handler of its RuntimeClass, if it has one and may still run.
-    pub(crate) async fn runtime_handler(&self) -> Result<Option<String>, Status> {
-        let class = self.object.text("/spec/runtimeClassName");
-        let Some(class) = class.filter(|_| POD.scheme().terminal_phase(&self.object).is_none())
-        else {
+    /// The handler of the pod's RuntimeClass, if the pod has one and may still run.
+    pub(super) async fn runtime_handler(&self) -> Result<Option<String>, Status> {
+        let Some(class) = self.object.text("/spec/runtimeClassName") else { return Ok(None) };
+        if POD.scheme().terminal_phase(&self.object).is_some() {
             return Ok(None);
-        };
+        }
+
         let class = self.last_known.get(&RUNTIME_CLASS, &Key::cluster(class)).await?;
         Ok(class.text("/handler").map(str::to_owned))
     }
@@ -160,7 +160,7 @@ impl ManagedPod {
         Key::namespaced(self.namespace(), name)
     }
 
-    pub(crate) fn uid(&self) -> &str {
+    pub(super) fn uid(&self) -> &str {
         &self.uid
     }
 
@@ -173,38 +173,38 @@ impl ManagedPod {
         self.first_revision
     }
 
-    pub(crate) fn dir(&self) -> &Path {
+    pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    pub(crate) fn log_dir(&self) -> PathBuf {
+    pub(super) fn log_dir(&self) -> PathBuf {
         self.shared.log_dir(&self.key, &self.uid)
     }
 
-    pub(crate) fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
+    pub(super) fn log_file(&self, container: &str, attempt: u32) -> PathBuf {
         paths::log_file(&self.log_dir(), container, attempt)
     }
 
-    pub(crate) fn cgroup(&self) -> &str {
+    pub(super) fn cgroup(&self) -> &str {
         &self.cgroup
     }
 
-    pub(crate) fn container_cgroup(&self, id: &str) -> String {
+    pub(super) fn container_cgroup(&self, id: &str) -> String {
         self.runtime.container_cgroup(&self.cgroup, id)
     }
 
-    /// The newest version, from an update or from a write of the status.
-    pub(crate) fn object(&self) -> &Arc<Object> {
+    /// The pod's newest version, from an update or from a write of the status.
+    pub(super) fn object(&self) -> &Arc<Object> {
         &self.object
     }
 
     /// The version that is acted on, with the resources that are allocated to it.
-    pub(crate) fn allocated(&self) -> &Pod {
+    pub(super) fn allocated(&self) -> &Pod {
         &self.allocated
     }
 
     /// The spec of [`Self::allocated`].
-    pub(crate) fn spec(&self) -> &PodSpec {
+    pub(super) fn spec(&self) -> &PodSpec {
         static EMPTY: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
         self.allocated.spec.as_ref().unwrap_or(&EMPTY)
     }
@@ -219,12 +219,13 @@ impl ManagedPod {
         &self.desired
     }
 
+    /// Reads objects for this pod, and remembers them for when no master answers.
     pub(super) fn last_known(&self) -> &LastKnown {
         &self.last_known
     }
 
     /// The spec of a container of any kind.
-    pub(crate) fn container(&self, name: &str) -> Option<&Container> {
+    pub(super) fn container(&self, name: &str) -> Option<&Container> {
         containers(self.spec()).chain(&self.ephemeral).find(|container| container.name == name)
     }
 
@@ -232,12 +233,12 @@ impl ManagedPod {
         self.ephemeral.contains(container)
     }
 
-    pub(crate) fn host_network(&self) -> bool {
+    pub(super) fn host_network(&self) -> bool {
         self.spec().host_network == Some(true)
     }
 
     /// The host name inside the pod. In the node's network it is the machine's.
-    pub(crate) fn hostname(&self) -> Result<String, String> {
+    pub(super) fn hostname(&self) -> Result<String, String> {
         if self.host_network() {
             let name = nix::unistd::gethostname().map_err(|error| format!("host name: {error}"))?;
             return Ok(name.to_string_lossy().into_owned());
@@ -251,12 +252,13 @@ impl ManagedPod {
         let text = |name: &str| {
             self.object.text(&format!("/status/{name}")).unwrap_or_default().to_owned()
         };
-        let failure =
-            || PodFailure { reason: text("reason"), message: text("message"), grace_ms: None };
-        (text("phase") == "Failed").then(failure)
+        if text("phase") != "Failed" {
+            return None;
+        }
+        Some(PodFailure { reason: text("reason"), message: text("message"), grace_ms: None })
     }
 
-    /// Whether its containers are being stopped: for its deletion, or with the node.
+    /// Whether the pod's containers are being stopped: for its deletion, or with the node.
     pub(super) fn is_terminating(&self) -> bool {
         self.desired.deleting.is_some()
     }
@@ -287,12 +289,15 @@ impl ManagedPod {
         if !self.is_static && object.resource_version() >= self.object.resource_version() {
             self.object = object;
         }
+
         let pod = schema::typed(&POD.definition, &self.object)
-            .inspect_err(|error| logging::error!(pod = %self.key, %error, "is no readable pod"))
+            .inspect_err(|error| logging::error!(pod = %self.key, %error, "cannot decode the pod"))
             .ok()?;
         let old = std::mem::replace(&mut self.allocated, pod).spec?;
         let new = self.allocated.spec.as_mut()?;
         self.shared.volumes.csi.root.redirect(new);
+
+        // Put the allocated resources back. Whatever then differs is a resize.
         let desired = new.clone();
         resize::copy(new, &old);
         self.ephemeral = ephemeral(new);
@@ -311,6 +316,7 @@ impl ManagedPod {
         if let Some((grace_ms, max_ms)) = self.desired.deleting.zip(update.grace_max_ms) {
             self.desired.deleting = Some(grace_ms.min(max_ms));
         }
+
         // A container stopped for a resize is restarted, whatever its exit code.
         for desired in &mut self.desired.main {
             if latest_attempt(state, &desired.name).is_some_and(|(id, _)| resized.contains(id)) {
@@ -319,7 +325,8 @@ impl ManagedPod {
         }
     }
 
-    /// After a stop with the node the pod is not deleted, so its restart policy decides the phase.
+    /// Takes back the termination after a stop with the node. The pod is not deleted, so its
+    /// restart policy decides the phase.
     pub(super) fn end_termination(&mut self) {
         self.desired = DesiredPod::of(&self.object, &self.allocated, false);
     }
@@ -342,13 +349,13 @@ impl ManagedPod {
         self.allocated.status = serde_json::from_value(status.clone()).ok();
     }
 
-    /// Shows the pod and its containers to the kubelet's server.
+    /// Shows the pod and its containers to the server, eviction and statistics.
     pub(super) fn publish(&self, state: &State) {
         self.shared.node.running.publish(&self.object, state, Arc::clone(&self.runtime));
     }
 
-    /// An event about one container of the pod.
-    pub(crate) fn container_event(
+    /// Emits an event about one container of the pod.
+    pub(super) fn container_event(
         &self,
         container: &str,
         severity: Severity,
@@ -364,7 +371,7 @@ impl ManagedPod {
         self.event_at(&format!("spec.{list}{{{container}}}"), severity, reason, message);
     }
 
-    /// An event about the pod as a whole.
+    /// Emits an event about the pod as a whole.
     pub(super) fn event(&self, severity: Severity, reason: &str, message: String) {
         self.event_at("", severity, reason, message);
     }

@@ -48,8 +48,11 @@ impl Mirror {
         self.retry_ms
     }
 
+    /// Makes a pending retry due at once.
     pub(super) fn end_backoff(&mut self) {
-        self.retry_ms = self.retry_ms.map(|_| 0);
+        if self.retry_ms.is_some() {
+            self.retry_ms = Some(0);
+        }
     }
 
     /// Brings the mirror pod up to date with `status`, unless it is, or has just been refused.
@@ -68,6 +71,7 @@ impl Mirror {
             let text = format!("Failed creating a mirror pod for {}: {error}", pod.key());
             node::warn(pod.shared(), "FailedMirrorPod", text);
         }
+
         let pause = base::backoff::delay(RETRY_MIN, RETRY_MAX, self.failures);
         self.failures = self.failures.saturating_add(1);
         self.retry_ms = Some(now_ms() + as_ms(pause));
@@ -79,6 +83,7 @@ impl Mirror {
         if !std::mem::take(self).stale {
             return;
         }
+
         if let Ok(Some(mirror)) = pod.shared().backend().find(&POD, pod.key()).await
             && mirrors(&mirror, pod.object())
             && !mirror.is_deleting()
@@ -92,7 +97,10 @@ impl Mirror {
 async fn write_status(pod: &ManagedPod, mut status: Value) -> Result<(), Status> {
     let uid = ensure_mirror(pod).await?.uid().to_owned();
     // The class cannot be changed, and admission may have given the mirror pod other resources.
-    status.as_object_mut().map(|fields| fields.remove("qosClass"));
+    if let Some(fields) = status.as_object_mut() {
+        fields.remove("qosClass");
+    }
+
     let change = |mirror: &mut Object| {
         if mirror.uid() != uid {
             return Err(Status::modified(&POD, mirror.name()));
@@ -105,6 +113,7 @@ async fn write_status(pod: &ManagedPod, mut status: Value) -> Result<(), Status>
     backend.modify(actor, &POD, pod.key(), Subresource::Status, change).await.map(drop)
 }
 
+/// Returns the pod's mirror pod, after creating a missing one or replacing an outdated one.
 async fn ensure_mirror(pod: &ManagedPod) -> Result<Object, Status> {
     let backend = pod.shared().backend();
     let actor = &pod.shared().cluster.actor;
@@ -112,6 +121,7 @@ async fn ensure_mirror(pod: &ManagedPod) -> Result<Object, Status> {
     let has_ended = |object: &Object| POD.scheme().terminal_phase(object).is_some();
     let is_ours =
         |mirror: &Object| is_mirror(mirror) && mirror.text("/spec/nodeName") == Some(node_name);
+
     // Another pod of that name is left alone, and makes the creation fail.
     if let Some(mirror) = backend.find(&POD, pod.key()).await?.filter(is_ours) {
         let outdated = has_ended(&mirror) && !has_ended(pod.object());
@@ -120,12 +130,14 @@ async fn ensure_mirror(pod: &ManagedPod) -> Result<Object, Status> {
         }
         delete_mirror(pod, &mirror, 0).await?;
     }
+
     let node = backend.get(&NODE, &Key::cluster(node_name)).await?;
     let mut mirror = mirror_of(pod.object(), &node);
     let refusal = match backend.create(actor, &POD, mirror.clone()).await {
         Err(refusal) if refusal.code == 403 && mirror.labels().next().is_some() => refusal,
         created => return created,
     };
+
     // Labels would put the pod behind Services, which a node may not be allowed to do.
     mirror.remove("/metadata/labels");
     let created = backend.create(actor, &POD, mirror).await?;
@@ -141,12 +153,8 @@ async fn delete_mirror(
 ) -> Result<(), Status> {
     let grace_period_seconds = Some(grace_seconds);
     let options = DeleteOptions { grace_period_seconds, ..uid_precondition(mirror.uid()) };
-    match pod
-        .shared()
-        .backend()
-        .delete(&pod.shared().cluster.actor, &POD, pod.key(), &options)
-        .await
-    {
+    let shared = pod.shared();
+    match shared.backend().delete(&shared.cluster.actor, &POD, pod.key(), &options).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }

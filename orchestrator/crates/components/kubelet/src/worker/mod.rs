@@ -56,6 +56,7 @@ use disk::DiskMonitor;
 use hooks::{HookType, Hooks};
 use image::ImagePuller;
 use links::LogLinks;
+use managed_pod::ManagedPod;
 use pod_spec::container::id;
 use pod_spec::storage::EVICTED;
 use probing::{ProbeContext, Probes};
@@ -67,7 +68,7 @@ use volume_manager::VolumeManager;
 
 pub(super) use disk::remove_all;
 pub(super) use links::{links_dir, remove_links};
-pub(super) use managed_pod::{ManagedPod, PodUpdate};
+pub(super) use managed_pod::PodUpdate;
 pub(super) use offline::RunningPod;
 pub(super) use record::{HISTORY_FILES, read_record};
 
@@ -87,6 +88,7 @@ pub(super) enum WorkerExit {
 
 /// What follows one plan.
 enum Next {
+    /// Plan again at once.
     Plan,
     /// Wait for a change, at most until this time.
     Wait(Option<i64>),
@@ -141,6 +143,7 @@ impl Worker {
         // For the metrics, a sync lasts from one wait to the next, however many plans it takes.
         let mut began = Instant::now();
         let mut cause = "create";
+
         self.apply_update();
         self.adopt().await;
         // The pod may have been killed while no kubelet ran.
@@ -149,6 +152,7 @@ impl Worker {
         {
             Box::pin(self.evict_for_node(failure)).await;
         }
+
         loop {
             let wake_ms = match self.sync_pod().await {
                 Next::Plan => continue,
@@ -157,6 +161,7 @@ impl Worker {
                 Next::Exit(exit) => return exit,
             };
             self.time_sync(if self.pod.is_terminating() { "kill" } else { cause }, began);
+
             let generation = self.pod.generation();
             if let Some(exit) = self.wait_for_change(wake_ms).await {
                 return exit;
@@ -164,6 +169,7 @@ impl Worker {
             began = Instant::now();
             cause = if self.pod.generation() == generation { "sync" } else { "update" };
         }
+
         self.time_sync("terminated", began);
         self.pod.shared().node.running.forget(self.pod.key(), self.pod.uid());
         WorkerExit::Removed
@@ -181,12 +187,14 @@ impl Worker {
         if !pod.dir().exists() {
             return;
         }
+
         if self.sandbox.adopt(pod, &mut self.plan_state).await {
             self.resizer.resume(pod, self.sandbox.state(), self.status.written());
             self.volumes.adopt(pod, &self.sandbox, &mut self.plan_state).await;
         } else {
             self.sandbox.recover_from_disk(pod, &self.plan_state, self.status.written()).await;
         }
+
         if read_record(pod.dir()).is_none() {
             record::restore_record(pod).await;
         }
@@ -196,6 +204,7 @@ impl Worker {
     /// Plans, and executes the actions. If there are none, writes the status.
     async fn sync_pod(&mut self) -> Next {
         self.volumes.run_due(&self.pod, &self.sandbox, &mut self.plan_state).await;
+
         let never_ran = !self.sandbox.has_containers() && !self.sandbox.is_up();
         if never_ran && !self.pod.is_terminating() {
             if let Some(refusal) = refusal::check(&self.pod, self.status.written()).await {
@@ -205,11 +214,13 @@ impl Worker {
             }
             Box::pin(self.recover_history()).await;
         }
+
         Box::pin(self.resize()).await;
         let now = self.follow_clock();
         let observed = self.observe();
         let planned =
             plan(self.pod.desired(), self.sandbox.state(), &observed, &mut self.plan_state, now);
+
         let acted = !planned.actions.is_empty();
         for action in planned.actions {
             if let Some(exit) = self.execute(action).await {
@@ -220,6 +231,7 @@ impl Worker {
         if acted {
             return Next::Plan;
         }
+
         if self.pod.node_is_stopping() && !any_running(self.sandbox.state()) {
             // The update may be newer than the plan.
             self.apply_update();
@@ -228,6 +240,7 @@ impl Worker {
         if Box::pin(self.sandbox.await_exit_report(&self.pod, &self.plan_state)).await {
             return Next::Plan;
         }
+
         if !self.sandbox.is_up() && (self.plan_state.failed.is_some() || self.is_finished()) {
             self.pod.shared().devices.release(self.pod.uid());
         }
@@ -250,6 +263,7 @@ impl Worker {
             self.resizer = Resizer::default();
             return;
         }
+
         if self.resizer.allocate(&mut self.pod, self.sandbox.state()).await {
             // The downward API shows resources.
             self.refresh_volumes().await;
@@ -270,6 +284,7 @@ impl Worker {
     fn follow_clock(&mut self) -> i64 {
         let (now, jump) = self.clock.read();
         let Some(jump) = jump else { return now };
+
         self.plan_state.follow_clock(i64::try_from(jump.as_millis()).unwrap_or(0), now);
         self.images.end_backoffs();
         self.volumes.follow_clock(jump);
@@ -279,6 +294,7 @@ impl Worker {
         now
     }
 
+    /// Collects what the planner needs to know besides the containers' states.
     fn observe(&self) -> Observed {
         Observed {
             sandbox_ms: self.sandbox.up_since_ms(),
@@ -300,6 +316,7 @@ impl Worker {
         times.into_iter().flatten().min()
     }
 
+    /// Executes one action of the plan. Returns how the worker ends, if the action ends it.
     async fn execute(&mut self, action: Action) -> Option<WorkerExit> {
         let pod = &self.pod;
         match action {
@@ -334,13 +351,16 @@ impl Worker {
         None
     }
 
+    /// Starts an attempt of a container, and its `postStart` hook if it then runs.
     async fn start(&mut self, name: &str, attempt: u32) {
         Box::pin(self.publish_exit(name)).await;
+
         let Self { pod, sandbox, images, volumes, plan_state, .. } = self;
         let Some(container) = pod.container(name) else { return };
         let start =
             ContainerStart { pod, container, attempt, sandbox, images, volumes, plan_state };
         Box::pin(start.run()).await;
+
         self.begin_hook(&id(name, attempt), HookType::PostStart);
     }
 
@@ -367,10 +387,12 @@ impl Worker {
         }
     }
 
+    /// Removes an old attempt from the runtime, with its files and the link to its log.
     async fn forget(&mut self, id: &str) {
         let pod = &self.pod;
         kept_logs::announce(pod, self.sandbox.state());
         let Some(container) = self.sandbox.state().containers.get(id).cloned() else { return };
+
         // First: the link's name has the id that the runtime is about to forget.
         self.log_links.forget(pod, id, &container);
         let answer = self.sandbox.forget(pod, id).await;
@@ -396,6 +418,7 @@ impl Worker {
         if !self.sandbox.has_containers() || has_ended {
             return;
         }
+
         self.pod.end_termination();
         self.sync_derived_state();
         if self.plan_state.failed.is_none() && self.build_status()["phase"] == "Failed" {
@@ -410,12 +433,14 @@ impl Worker {
         self.write_status().await;
     }
 
-    /// Removes the pod's sandbox, volumes and files, then deletes its object.
+    /// Removes the pod's sandbox, volumes and files, then deletes its object. `None`, after a
+    /// pause, if that has to be tried again.
     async fn remove(&mut self) -> Option<WorkerExit> {
         self.probes = Probes::default();
         self.hooks = Hooks::default();
         self.sandbox.release(&self.pod).await;
         self.pod.shared().devices.release(self.pod.uid());
+
         // The final container states belong in the status, since others may keep the object. Write
         // it before removing the files: without them, the next kubelet would know less than the
         // status.
@@ -423,12 +448,15 @@ impl Worker {
             self.sync_derived_state();
             self.write_status().await;
         }
+
         let pod = &self.pod;
         // The pod holds its claims until drivers have unmounted them.
-        if !pod.shared().volumes.csi.release(|uid| uid == pod.uid()) && !pod.is_gone() {
+        let is_unmounted = pod.shared().volumes.csi.release(|uid| uid == pod.uid());
+        if !is_unmounted && !pod.is_gone() {
             tokio::time::sleep(REMOVE_RETRY).await;
-            return pod.node_is_stopping().then_some(WorkerExit::Stopped);
+            return if pod.node_is_stopping() { Some(WorkerExit::Stopped) } else { None };
         }
+
         if let Err(message) = disk::remove_pod(pod, self.sandbox.state()).await {
             logging::warn!(pod = %pod.key(), message, "the pod cannot be removed yet");
             tokio::time::sleep(REMOVE_RETRY).await;
@@ -465,6 +493,7 @@ impl Worker {
         status
     }
 
+    /// Writes the status. A static pod whose manifest is gone marks its mirror pod instead.
     async fn write_status(&mut self) {
         if !self.pod.is_gone() {
             let new = self.build_status();
@@ -487,6 +516,7 @@ impl Worker {
                 let old = self.pod.allocated().metadata.clone();
                 self.apply_update();
                 let new = &self.pod.allocated().metadata;
+                // The downward API shows labels and annotations.
                 if old.labels != new.labels || old.annotations != new.annotations {
                     self.refresh_volumes().await;
                 }
@@ -523,11 +553,13 @@ impl Worker {
         None
     }
 
+    /// Passes the latest version of the pod to each part of the worker.
     fn apply_update(&mut self) {
         if let Some(mirror) = self.status.mirror() {
             // A static pod never changes, so the update is about its mirror pod.
             mirror.invalidate();
         }
+
         if let Some(change) = self.pod.apply_update() {
             self.resizer.set_desired(change.resize);
             if change.has_new_references {
@@ -536,6 +568,7 @@ impl Worker {
         }
         self.pod.update_desired(self.sandbox.state(), self.resizer.restarting());
         self.images.follow_spec(&self.pod, &mut self.plan_state);
+
         // Another writer may have set the phase to Failed, which is final.
         if self.plan_state.failed.is_none() {
             self.plan_state.failed = self.pod.reported_failure();
@@ -546,11 +579,13 @@ impl Worker {
         self.volumes.refresh(&self.pod, &self.sandbox, &mut self.plan_state).await;
     }
 
+    /// Fails the pod with an `Evicted` event. The next plan stops its containers.
     fn evict(&mut self, failure: PodFailure) {
         self.pod.event(Severity::Warning, EVICTED, failure.message.clone());
         self.plan_state.failed = Some(failure);
     }
 
+    /// Evicts the pod because the node is under pressure.
     async fn evict_for_node(&mut self, failure: PodFailure) {
         self.status.set_disruption(&failure);
         self.evict(failure);

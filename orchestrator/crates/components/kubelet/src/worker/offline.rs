@@ -33,7 +33,7 @@ pub(crate) struct RunningPod {
     record: Object,
     pod: Pod,
     desired_pod: DesiredPod,
-    /// Where its HTTP hooks are sent.
+    /// Where the pod's HTTP hooks are sent.
     address: IpAddr,
     watch: Box<dyn StateWatch>,
     state: State,
@@ -45,9 +45,11 @@ impl RunningPod {
         let runtime = recorded_pod(data_dir, uid);
         let followed = timeout(RUNTIME_TIMEOUT, runtime.follow()).await.ok()?;
         let (state, watch) = followed.filter(|(state, _)| any_running(state))?;
+
         let record = read_record(&data_dir.join("pods").join(uid))?;
         let pod = schema::typed(&POD.definition, &record).ok()?;
         let desired_pod = DesiredPod::of(&record, &pod, true);
+
         let node = || record.text("/status/hostIP")?.parse().ok();
         let address = runtime.recorded_address().map(IpAddr::V4).or_else(node);
         let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -62,8 +64,8 @@ impl RunningPod {
         Duration::from_millis(self.desired_pod.grace_ms.unsigned_abs())
     }
 
-    /// Returns when no container runs, or when the grace period, cut to `limit`, is over. The caller
-    /// kills what is left.
+    /// Stops the pod. Returns when no container runs, or when the grace period, cut to `limit`, is
+    /// over. The caller kills what is left.
     pub(crate) async fn stop(mut self, limit: Option<Duration>) {
         let grace = self.grace_period().min(limit.unwrap_or(Duration::MAX));
         self.desired_pod.deleting = i64::try_from(grace.as_millis()).ok();
@@ -79,11 +81,16 @@ impl RunningPod {
             let observed = Observed { hooked: hooks.hooked(), ..Observed::default() };
             let now = steady_ms();
             let planned = plan(&self.desired_pod, &self.state, &observed, &mut plan_state, now);
-            let pause =
-                planned.wake_ms.filter(|_| planned.actions.is_empty()).map_or(0, |at| at - now);
+
+            // After an action, plan again at once.
+            let pause = match planned.wake_ms {
+                Some(at) if planned.actions.is_empty() => at - now,
+                _ => 0,
+            };
             for action in planned.actions {
                 self.execute(action, &mut hooks).await;
             }
+
             tokio::select! {
                 state = self.watch.changed() => match state {
                     Some(state) => self.state = state,

@@ -124,6 +124,7 @@ impl Probes {
             }
             keep
         });
+
         for (id, (state, container)) in running {
             let probes = self.containers.entry(id.clone()).or_insert_with(|| {
                 let container_id = context.pod.reported_container_id(context.status, id);
@@ -137,6 +138,7 @@ impl Probes {
                 }
                 keep
             });
+
             let Some(address) = context.sandbox.pod_ip(context.pod) else { continue };
             for probe_type in active {
                 if probes.tasks.contains_key(&probe_type) {
@@ -146,6 +148,7 @@ impl Probes {
                 else {
                     continue;
                 };
+
                 let target = ProbeTarget {
                     id: id.clone(),
                     container: container.clone(),
@@ -158,6 +161,7 @@ impl Probes {
                 probes.tasks.insert(probe_type, self.tasks.spawn(probing));
             }
         }
+
         // Reap what ended or was aborted.
         while self.tasks.try_join_next().is_some() {}
     }
@@ -200,6 +204,7 @@ impl Probes {
             else {
                 continue;
             };
+
             probes.record(&update);
             return Some(update);
         }
@@ -234,6 +239,7 @@ impl ContainerProbes {
         active.iter().copied().filter(|probe_type| of(container, *probe_type).is_some()).collect()
     }
 
+    /// The schedule of a container's probe, if it has one of this type.
     fn schedule(
         &self,
         container: &Container,
@@ -244,6 +250,7 @@ impl ContainerProbes {
         // Probes run on the monotonic clock, so that a jump neither hastens nor silences them.
         let now = steady_ms();
         let started_ms = now - (now_ms() - started_ms).max(0);
+
         // A container not known to be ready is probed at once: traffic waits for it.
         let known = self.resumed && (self.ready || probe_type != ProbeType::Readiness);
         Some(if known {
@@ -275,6 +282,7 @@ fn reported_readiness(status: &Value, id: &str) -> (bool, bool) {
     let Some(container) = containers.find(|container| container["containerID"] == id) else {
         return (false, false);
     };
+
     // The node controller may have marked the whole pod not ready after missed heartbeats.
     let pod_ready = list("conditions")
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
@@ -308,9 +316,12 @@ async fn probe(
     loop {
         let pause = u64::try_from(schedule.next_ms() - steady_ms()).unwrap_or(0);
         tokio::time::sleep(Duration::from_millis(pause)).await;
+
+        // A pod that is frozen for the copy of a volume cannot answer, which is no failure.
         let run = || run_probe_with_retries(probe, &target);
         let result = shared.copies.frozen.outside_pauses(&uid, run).await;
         shared.node.running.count_probe(&pod, &target.container.name, probe_type, &result);
+
         let recorded = match &result {
             ProbeResult::Success | ProbeResult::Warning(_) => schedule.record(true, steady_ms()),
             ProbeResult::Failure(_) => schedule.record(false, steady_ms()),
@@ -324,6 +335,7 @@ async fn probe(
                 return;
             }
         }
+
         match (probe_type, recorded.verdict) {
             (ProbeType::Startup, Some(_)) | (ProbeType::Liveness, Some(false)) => return,
             _ => {}

@@ -25,7 +25,7 @@ pub(super) async fn logins(pod: &ManagedPod, image: &Reference) -> Vec<Login> {
     let mut missing = Vec::new();
     for name in pull_secrets(pod).await {
         if let Err(error) = add_secret(pod, &mut keyring, &name).await {
-            logging::info!(pod = %pod.key(), secret = name, error, "a pull secret is of no use");
+            logging::info!(pod = %pod.key(), secret = name, error, "cannot use a pull secret");
             missing.push(name);
         }
     }
@@ -37,6 +37,7 @@ pub(super) async fn logins(pod: &ManagedPod, image: &Reference) -> Vec<Login> {
         );
         pod.event(Severity::Warning, "FailedToRetrieveImagePullSecret", text);
     }
+
     let node = Keyring::of_user().unwrap_or_else(|error| {
         logging::warn!(error, "the node's own credentials cannot be read");
         Keyring::default()
@@ -57,6 +58,7 @@ async fn pull_secrets(pod: &ManagedPod) -> Vec<String> {
     if !own.is_empty() || is_static(pod.object()) {
         return own;
     }
+
     let account = pod.spec().service_account_name.as_deref();
     let key = pod.namespaced_key(account.unwrap_or("default"));
     match pod.last_known().get(&SERVICE_ACCOUNT, &key).await {
@@ -71,14 +73,15 @@ async fn add_secret(pod: &ManagedPod, keyring: &mut Keyring, name: &str) -> Resu
     let object = pod.last_known().get(&SECRET, &pod.namespaced_key(name)).await;
     let object = object.map_err(|error| error.to_string())?;
     let secret: Secret = object.typed().map_err(|error| error.to_string())?;
+
     let data = secret.data.unwrap_or_default();
     match secret.type_.as_deref() {
         Some("kubernetes.io/dockerconfigjson") => {
-            keyring.add_config(&data.get(".dockerconfigjson").ok_or("is empty")?.0)
+            keyring.add_config(&data.get(".dockerconfigjson").ok_or("it has no Docker config")?.0)
         }
         Some("kubernetes.io/dockercfg") => {
-            keyring.add_old_config(&data.get(".dockercfg").ok_or("is empty")?.0)
+            keyring.add_old_config(&data.get(".dockercfg").ok_or("it has no Docker config")?.0)
         }
-        other => Err(format!("is of type {other:?}")),
+        other => Err(format!("its type {:?} is not for registries", other.unwrap_or_default())),
     }
 }

@@ -11,7 +11,7 @@ use pod_spec::support::unsupported;
 /// How a pod that cannot run is reported.
 pub(super) struct Refusal {
     pub(super) status: Value,
-    /// For the event.
+    /// The reason and the message of the event.
     pub(super) rejection: Rejection,
     /// The pod's RuntimeClass could not be read, so the answer may change.
     pub(super) is_transient: bool,
@@ -27,6 +27,7 @@ pub(super) async fn check(pod: &ManagedPod, written: &Value) -> Option<Refusal> 
         Ok(handler) => pod.shared().runtime.unsupported(pod.spec(), handler.as_deref()),
         Err(status) => vec![status.message.clone()],
     });
+
     let (phase, prefix, rejection) = if let Some(rejection) = rejection {
         ("Failed", "Pod was rejected: ", rejection)
     } else if unknown.is_empty() {
@@ -35,6 +36,7 @@ pub(super) async fn check(pod: &ManagedPod, written: &Value) -> Option<Refusal> 
         let message = format!("this node does not honour yet: {}", unknown.join(", "));
         ("Pending", "", Rejection { reason: "UnsupportedFields".to_owned(), message })
     };
+
     let message = format!("{prefix}{}", rejection.message);
     let generation = pod.object().generation();
     Some(Refusal {

@@ -48,6 +48,7 @@ pub(super) struct Resizer {
     in_progress: Option<Condition>,
 }
 
+/// The content of the pod condition `PodResizePending` or `PodResizeInProgress`.
 #[derive(Default, PartialEq, Eq)]
 struct Condition {
     generation: i64,
@@ -56,11 +57,13 @@ struct Condition {
 }
 
 impl Resizer {
+    /// When to try an unfinished resize again. A deferred one waits for [`Self::room`] instead.
     pub(super) fn retry_ms(&self) -> Option<i64> {
-        (self.in_progress.is_some() || (self.desired.is_some() && self.pending.is_none()))
-            .then(|| now_ms() + RETRY_MS)
+        let is_unrecorded = self.desired.is_some() && self.pending.is_none();
+        if self.in_progress.is_some() || is_unrecorded { Some(now_ms() + RETRY_MS) } else { None }
     }
 
+    /// The containers that the planner has to stop for their resize.
     pub(super) fn to_restart(&self) -> impl Iterator<Item = (String, Unhealthy)> {
         let why = Unhealthy { why: "resize requires restart".to_owned(), grace_ms: None };
         self.restarting.iter().map(move |id| (id.clone(), why.clone()))
@@ -91,11 +94,16 @@ impl Resizer {
             let resources = Some(resize::reported(status, &container_id)?);
             let reported = Container { resources, ..Container::default() };
             let actuated = with_pod_limits(&reported, Some(&of_pod)).resources?;
-            (Some(&actuated) != allocated.resources.as_ref()).then(|| (id.clone(), actuated))
+            if Some(&actuated) == allocated.resources.as_ref() {
+                return None;
+            }
+            Some((id.clone(), actuated))
         });
         self.actuated = behind.collect();
+
         let is_behind = spec.resources.as_ref().is_some_and(|allocated| *allocated != of_pod);
-        self.actuated_pod = (is_behind && any_running(state)).then_some(of_pod);
+        self.actuated_pod = if is_behind && any_running(state) { Some(of_pod) } else { None };
+
         if !self.actuated.is_empty()
             || self.actuated_pod.is_some()
             || pod.object().condition(IN_PROGRESS).is_some()
@@ -111,6 +119,8 @@ impl Resizer {
         let generation = pod.generation();
         self.room = None;
         let Some(desired) = self.desired.clone() else { return false };
+
+        // Subscribe before the attempt, so that no room that is freed after it is missed.
         let room = pod.shared().node.allocations.changes();
         let wanted = PodResources::from(&desired).requests();
         let admitted =
@@ -126,10 +136,13 @@ impl Resizer {
             self.room = Some(room);
             return false;
         }
+
         if let Err(error) = write_record(pod, &desired).await {
             logging::warn!(pod = %pod.key(), error, "the pod's new resources cannot be recorded");
             return false;
         }
+
+        // The cgroups still have the old resources, or those from before an unfinished resize.
         let old = resize::effective(pod.spec());
         if desired.resources != old.resources && self.actuated_pod.is_none() {
             self.actuated_pod = Some(old.resources.clone().unwrap_or_default());
@@ -140,6 +153,7 @@ impl Resizer {
             .collect();
         actuated.append(&mut self.actuated);
         self.actuated = actuated;
+
         self.in_progress = Some(Condition { generation, ..Condition::default() });
         pod.event(
             Severity::Normal,
@@ -157,6 +171,7 @@ impl Resizer {
         let spec = pod.spec().clone();
         let effective = Box::new(resize::effective(&spec));
         let generation = last.generation;
+
         self.in_progress = match self.try_actuate(pod, sandbox, &effective).await {
             Ok(()) if self.restarting.is_empty() => {
                 pod.event(
@@ -180,7 +195,8 @@ impl Resizer {
         };
     }
 
-    /// The pod's cgroup has room for the old and the new limits until every container has the new.
+    /// Resizes containers in place, or marks them for a restart. The pod's cgroup has room for the
+    /// old and the new limits until every container has the new.
     async fn try_actuate(
         &mut self,
         pod: &mut ManagedPod,
@@ -198,6 +214,7 @@ impl Resizer {
         let latest = |name: &str| Some(latest_attempt(state, name)?.0);
         restarting
             .retain(|id| containers(spec).any(|container| latest(&container.name) == Some(id)));
+
         let mut old = spec.clone();
         resize::assign(&mut old, |name| actuated.get(latest(name)?).cloned());
         let mut in_place = Vec::new();
@@ -214,6 +231,7 @@ impl Resizer {
             self.actuated_pod = None;
             return Ok(());
         }
+
         old.resources = self.actuated_pod.clone().or_else(|| spec.resources.clone());
         // A container may have a higher limit than the pod, from a resize that was overtaken.
         let before = containers(&old)
@@ -223,6 +241,7 @@ impl Resizer {
         if !self.actuated.is_empty() {
             limit_pod(pod, after.widened(before)).await?;
         }
+
         for (id, new) in in_place {
             let group = pod.container_cgroup(&id);
             let limits = PodLimits::of_container(new);
@@ -233,6 +252,7 @@ impl Resizer {
             resized.map_err(|error| error.to_string())?;
             self.actuated.remove(&id);
         }
+
         if self.actuated.is_empty() {
             limit_pod(pod, after).await?;
             self.actuated_pod = None;
@@ -255,6 +275,7 @@ impl Resizer {
                 }
             }
         }
+
         let Some(conditions) = status["conditions"].as_array_mut() else { return };
         for (kind, own) in [(PENDING, &self.pending), (IN_PROGRESS, &self.in_progress)] {
             let old = conditions.extract_if(.., |condition| condition["type"] == kind).last();
@@ -268,7 +289,8 @@ impl Resizer {
                 "lastProbeTime": since, "lastTransitionTime": since,
             });
             if !reason.is_empty() {
-                (new["reason"], new["message"]) = (json!(reason), json!(message));
+                new["reason"] = json!(reason);
+                new["message"] = json!(message);
             }
             conditions.push(new);
         }
@@ -285,6 +307,7 @@ fn running_containers<'a>(
     })
 }
 
+/// Sets the limits of the pod's cgroup.
 async fn limit_pod(pod: &ManagedPod, limits: PodLimits) -> Result<(), String> {
     let group = pod.cgroup().to_owned();
     let shared = Arc::clone(pod.shared());

@@ -45,14 +45,14 @@ pub(super) struct Sandbox {
     state: State,
     up_since_ms: Option<i64>,
     address: Option<Ipv4Addr>,
-    /// Another pod may have it by now.
+    /// The address that the pod had last, for its status. Another pod may have it by now.
     freed_address: Option<Ipv4Addr>,
     nfs: Mounter,
 }
 
 /// What [`Sandbox::next`] waits for.
 pub(super) enum SandboxEvent {
-    /// For [`Sandbox::update_state`].
+    /// The containers' new states, or `None` if the sandbox has ended.
     State(Option<State>),
     /// The attempt to mount an NFS share has ended.
     Mount,
@@ -92,7 +92,7 @@ impl Sandbox {
         })
     }
 
-    /// Since when it runs and the network is up.
+    /// Since when the sandbox runs and its network is up.
     pub(super) fn up_since_ms(&self) -> Option<i64> {
         self.up_since_ms
     }
@@ -119,11 +119,13 @@ impl Sandbox {
         let Some((state, watch)) = pod.runtime().follow().await else { return false };
         logging::info!(pod = %pod.key(), "adopted");
         self.state = state;
+
         let adopted = pod.launcher().adopt(&pod.runtime_config(), &self.state).await;
         for (container, why) in adopted.unfiltered {
             let text = format!("The container may have access to the node's devices: {why}");
             pod.container_event(&container, Severity::Warning, "FailedDeviceFilter", text);
         }
+
         self.address = adopted.address;
         self.watch = Some(watch);
         self.up_since_ms = Some(created_ms(pod));
@@ -132,6 +134,7 @@ impl Sandbox {
         true
     }
 
+    /// Checks the network of an adopted sandbox, and stops a sandbox that was never connected.
     async fn check_network(&mut self, pod: &ManagedPod) {
         if pod.host_network() {
             return;
@@ -177,12 +180,14 @@ impl Sandbox {
             let text = "Pod sandbox changed, it will be killed and re-created.".to_owned();
             pod.event(Severity::Normal, "SandboxChanged", text);
         }
+
         let began = Instant::now();
         let outcome = self.try_create(pod, plan_state).await;
         pod.shared().metrics.runtime_operation("run_podsandbox", began, outcome.is_ok());
         if pod.spec().host_users == Some(false) {
             pod.shared().metrics.user_namespaced_pod(outcome.is_ok());
         }
+
         match outcome {
             Ok(()) => {
                 plan_state.waits.remove(SANDBOX);
@@ -206,10 +211,12 @@ impl Sandbox {
     ) -> Result<(), String> {
         let spec = pod.spec();
         let host_network = pod.host_network();
+
         // First, so that a later kubelet finds the pod whose address it has to free.
         record::write_record(pod, spec).await?;
         // The pod may have been admitted under other settings.
         sysctls::check(pod.object(), &pod.shared().config.pods.allowed_unsafe_sysctls)?;
+
         // A plugin names the address only when it connects the pod.
         let address = if host_network || pod.shared().network.has_plugin() {
             None
@@ -219,15 +226,19 @@ impl Sandbox {
             let assigned = run_blocking(move || shared.network.address(&uid)).await;
             Some(assigned.map_err(|error| error.to_string())?)
         };
-        self.bequeath_containers(pod, plan_state).await?;
-        for warning in write_files(pod, address).await? {
+
+        self.record_inherited(pod, plan_state).await?;
+        for warning in prepare_cgroup_and_etc(pod, address).await? {
             pod.event(Severity::Warning, warning.reason, warning.message);
         }
+
         let handler = Box::pin(pod.runtime_handler());
         self.address = pod.launcher().run_sandbox(&pod.runtime_config(), handler).await?;
+        // `/etc/hosts` has the pod's address.
         if self.address != address {
-            write_files(pod, self.address).await?;
+            prepare_cgroup_and_etc(pod, self.address).await?;
         }
+
         let (state, watch) = pod.runtime().follow().await.ok_or("the sandbox ended at once")?;
         self.state = state;
         self.watch = Some(watch);
@@ -236,7 +247,7 @@ impl Sandbox {
 
     /// Records the containers so far: for the next sandbox, which carries their history on, and for
     /// the planner, which runs init containers again in the new sandbox.
-    async fn bequeath_containers(
+    async fn record_inherited(
         &self,
         pod: &ManagedPod,
         plan_state: &mut PlanState,
@@ -244,6 +255,7 @@ impl Sandbox {
         let inherited: BTreeSet<String> = self.state.containers.keys().cloned().collect();
         record::write_inherited(pod, &inherited).await?;
         plan_state.inherited = Some(inherited);
+
         let recorded = container_runtime::recorded_state(pod.dir());
         let is_outdated = self.state.containers.iter().any(|(id, known)| {
             recorded.containers.get(id).is_none_or(|recorded| {
@@ -283,6 +295,7 @@ impl Sandbox {
         if outcome.is_err() && pod.spec().host_users == Some(false) {
             pod.shared().metrics.user_namespaced_error();
         }
+
         // Fetch the state directly: the watch may lag.
         match pod.runtime().containers().await {
             Ok(state) => self.state = state,
@@ -298,6 +311,7 @@ impl Sandbox {
         self.signalled(pod, plan_state, began, outcome).await;
     }
 
+    /// Records the outcome of a signal in the metrics, and handles its failure.
     async fn signalled(
         &mut self,
         pod: &ManagedPod,
@@ -320,6 +334,7 @@ impl Sandbox {
         if cgroup::is_v2() {
             return;
         }
+
         let group = pod.container_cgroup(id);
         let killed = run_blocking(move || cgroup::kill_all(&group, Duration::from_secs(1))).await;
         if let Err(error) = killed {
@@ -356,8 +371,11 @@ impl Sandbox {
         pod: &ManagedPod,
         plan_state: &PlanState,
     ) -> bool {
-        let unreported = self.state.containers.values().any(has_unreported_exit);
-        let Some(watch) = self.watch.as_mut().filter(|_| unreported) else { return false };
+        if !self.state.containers.values().any(has_unreported_exit) {
+            return false;
+        }
+
+        let Some(watch) = self.watch.as_mut() else { return false };
         let Ok(state) = tokio::time::timeout(REPORT_TIMEOUT, watch.changed()).await else {
             return false;
         };
@@ -400,9 +418,10 @@ impl Sandbox {
         self.watch = None;
         self.up_since_ms = None;
         if let Err(error) = pod.runtime().clean_up().await {
-            logging::warn!(pod = %pod.key(), %error, "a dead sandbox is left");
+            logging::warn!(pod = %pod.key(), %error, "a dead sandbox cannot be removed");
         }
         clear_folder(pod).await;
+
         mark_lost(&mut self.state);
         let group = pod.cgroup().to_owned();
         let outcome = run_blocking(move || {
@@ -410,8 +429,9 @@ impl Sandbox {
         })
         .await;
         if let Err(error) = outcome {
-            logging::warn!(pod = %pod.key(), %error, "orphans of a dead sandbox are left");
+            logging::warn!(pod = %pod.key(), %error, "a dead sandbox's cgroup cannot be removed");
         }
+
         // A finished pod gets no new sandbox whose release would free these.
         if plan_state.failed.is_some() || is_finished(pod.desired(), &self.state) {
             self.free_address_and_volumes(pod).await;
@@ -429,11 +449,12 @@ impl Sandbox {
         pod.shared().volumes.csi.release(|uid| uid == pod.uid());
         pod.shared().volumes.metrics.release(pod.uid());
         pod.shared().volumes.exclusive_claims.release(pod.uid());
+
         self.freed_address = self.address.take().or(self.freed_address);
         if !pod.host_network()
             && let Err(error) = pod.shared().network.detach(pod.uid()).await
         {
-            logging::warn!(pod = %pod.key(), %error, "the pod's network is left");
+            logging::warn!(pod = %pod.key(), %error, "the pod's network cannot be torn down");
         }
     }
 
@@ -444,7 +465,7 @@ impl Sandbox {
         if !pod.host_network()
             && let Err(error) = pod.shared().network.disconnect(pod.uid()).await
         {
-            logging::warn!(pod = %pod.key(), %error, "the pod's network is left");
+            logging::warn!(pod = %pod.key(), %error, "the pod's network cannot be torn down");
         }
     }
 
@@ -452,11 +473,13 @@ impl Sandbox {
     async fn stop(&mut self, pod: &ManagedPod) {
         self.nfs = Mounter::default();
         self.watch = None;
+
         let began = Instant::now();
         let stopped = pod.runtime().stop_sandbox(&self.state).await.is_ok();
         if self.up_since_ms.take().is_some() {
             pod.shared().metrics.runtime_operation("stop_podsandbox", began, stopped);
         }
+
         self.remove_cgroup(pod).await;
         clear_folder(pod).await;
     }
@@ -475,7 +498,7 @@ impl Sandbox {
         })
         .await;
         if let Err(error) = outcome {
-            logging::warn!(pod = %pod.key(), %error, "the pod's cgroup is left");
+            logging::warn!(pod = %pod.key(), %error, "the pod's cgroup cannot be removed");
         }
     }
 }
@@ -488,10 +511,14 @@ fn created_ms(pod: &ManagedPod) -> i64 {
     since.and_then(|since| i64::try_from(since.as_millis()).ok()).unwrap_or(0)
 }
 
-/// Makes the pod wait if it needs the pod network, and the node has none yet.
+/// Whether the pod needs the pod network and the node has none yet. If so, makes the pod wait.
 fn lacks_network(pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
     let problem = pod.shared().runtime.problem().borrow().clone();
-    let Some(problem) = problem.filter(|_| !pod.host_network()) else { return false };
+    let Some(problem) = problem else { return false };
+    if pod.host_network() {
+        return false;
+    }
+
     let text = format!("network is not ready: {problem}");
     if plan_state.waits.get(SANDBOX).is_none_or(|wait| wait.message != text) {
         pod.event(Severity::Warning, "NetworkNotReady", text.clone());
@@ -502,7 +529,7 @@ fn lacks_network(pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
 }
 
 /// Writes the pod's `/etc` files and creates its cgroup.
-async fn write_files(
+async fn prepare_cgroup_and_etc(
     pod: &ManagedPod,
     address: Option<Ipv4Addr>,
 ) -> Result<Vec<pod_volumes::Warning>, String> {
@@ -515,6 +542,7 @@ async fn write_files(
     let pod = pod.allocated().clone();
     let address = address.map_or(shared.config.node_ip, IpAddr::from).to_string();
     let resolv_conf = shared.network.resolv_conf();
+
     run_blocking(move || {
         let made = shared.metrics.cgroup_operation("create", || cgroup::create(&group, &limits));
         let made = made.and_then(|()| cgroup::limit_huge_pages(&group, &pages));
@@ -529,7 +557,7 @@ async fn write_files(
 async fn clear_folder(pod: &ManagedPod) {
     let folder = pod.shared().volumes.csi.root.pod_folder(pod.uid());
     if let Err(error) = run_blocking(move || pod_folder::clear(&folder)).await {
-        logging::warn!(pod = %pod.key(), %error, "the pod's folder is left");
+        logging::warn!(pod = %pod.key(), %error, "cannot clean up in /var/lib/kubelet/pods");
     }
 }
 

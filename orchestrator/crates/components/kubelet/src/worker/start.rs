@@ -34,6 +34,7 @@ impl ContainerStart<'_> {
     /// Starts the container, or records what it waits for.
     pub(super) async fn run(mut self) {
         let Err(failure) = self.try_start().await else { return };
+
         let name = &self.container.name;
         let known = self.plan_state.waits.get(name);
         let changed = known.is_none_or(|wait| wait.message != failure.message);
@@ -63,35 +64,39 @@ impl ContainerStart<'_> {
         self.pod.container_event(&self.container.name, severity, reason, message);
     }
 
-    /// Succeeds if the attempt counts, even if its program could not be run. Also while the
-    /// container waits for its image, which the puller records.
+    /// Runs the steps of a start. Succeeds if the attempt counts, even if its program could not be
+    /// run, and also while the container waits for its image, which the puller records.
     async fn try_start(&mut self) -> Result<(), StartError> {
         let name = &self.container.name;
         self.check_ephemeral()?;
+
         let context = self.volumes.pod_context(self.pod, self.sandbox).await?;
         self.pod.shared().volumes.csi.prepare_for(self.pod.spec()).map_err(create_error)?;
         volume_manager::set_up(self.pod, self.sandbox, &context).await?;
         let spec = self.volumes.mount_claims(self.pod, self.sandbox).await?;
         let spec = self.pod.shared().config.pods.with_seccomp_default(spec);
-        let mut grant = self
-            .pod
-            .shared()
-            .devices
+
+        let devices = &self.pod.shared().devices;
+        let mut grant = devices
             .allocate(self.pod.uid(), self.pod.spec(), self.container)
             .await
             .map_err(ConfigError)?;
         grant.edits.device_nodes.extend(block::device_nodes(&spec, self.container)?);
+
         // After volumes and devices, or each of their retries would ask the registry again.
         let found = self
             .images
             .ensure(self.pod, self.sandbox.state(), self.plan_state, self.container)
             .await;
         let Some((reference, image)) = found else { return Ok(()) };
+
+        // Until the container runs, no copy may pause or fill its volumes.
         let _volumes =
             copies::begin_start(&self.pod.shared().copies, self.pod.dir(), &spec).await?;
         let _folders = self.pod.shared().volumes.csi.lock_to_start(self.pod.spec()).await;
         let config = Box::pin(self.config(spec, &reference, image, &context, grant)).await?;
         let outcome = self.sandbox.start_container(self.pod, self.plan_state, &config).await;
+
         let phase = self.sandbox.state().containers.get(&config.id).map(|created| &created.phase);
         if phase.is_some() {
             self.report_unknown_capabilities();
@@ -107,16 +112,19 @@ impl ContainerStart<'_> {
             Err(RuntimeError::Config(error)) => return Err(error.into()),
             Err(error) => return Err(create_error(error)),
         }
+
         self.plan_state.waits.remove(name);
         self.images.started(name);
         Ok(())
     }
 
-    /// The pod was checked for unsupported fields before it had ephemeral containers.
+    /// Refuses an ephemeral container with unsupported fields. The pod itself was checked before it
+    /// had any such container.
     fn check_ephemeral(&self) -> Result<(), ConfigError> {
         if !self.pod.is_ephemeral(self.container) {
             return Ok(());
         }
+
         let found = unsupported(
             &serde_json::json!({"containers": [self.container]}),
             self.pod.shared().node.selinux,
@@ -137,11 +145,11 @@ impl ContainerStart<'_> {
             .flatten()
             .find(|listed| listed.name == self.container.name);
         let target = ephemeral.and_then(|ephemeral| ephemeral.target_container_name.as_deref());
-        let Some(target) =
-            target.filter(|name| !name.is_empty() && spec.share_process_namespace != Some(true))
-        else {
+        let Some(target) = target else { return Ok(None) };
+        if target.is_empty() || spec.share_process_namespace == Some(true) {
             return Ok(None);
-        };
+        }
+
         match latest_attempt(self.sandbox.state(), target) {
             Some((id, latest)) if latest.phase == ContainerPhase::Running => Ok(Some(id.clone())),
             _ => Err(ConfigError(format!("unable to find target container {target}"))),
@@ -169,6 +177,7 @@ impl ContainerStart<'_> {
         Ok(use_files)
     }
 
+    /// The container's environment variables, with those that come from files in its volumes.
     async fn environment(
         &self,
         context: &PodContext,
@@ -180,6 +189,7 @@ impl ContainerStart<'_> {
         environment(pod.allocated(), &container, context)
     }
 
+    /// Prepares the container's environment, devices and mounts, and describes it for the runtime.
     async fn config(
         &mut self,
         spec: PodSpec,
@@ -192,9 +202,11 @@ impl ContainerStart<'_> {
         let attempt = self.attempt;
         let id = id(&container.name, attempt);
         let volume_use_files = self.mount_images().await?;
+
         let environment = Box::pin(self.environment(context)).await?;
         Box::pin(devices::prepare(self.pod, container, &environment, &mut grant)).await?;
         let environment = grant.environment(environment);
+
         let input = Box::new(pod_volumes::MountInput {
             spec: spec.clone(),
             container: container.clone(),
@@ -208,6 +220,7 @@ impl ContainerStart<'_> {
             pod_volumes::container_mounts(&input).map_err(StartError::from)
         };
         let mounts = run_blocking(mount).await?;
+
         Ok(ContainerConfig {
             id,
             attempt,

@@ -60,6 +60,7 @@ impl From<VolumeError> for StartError {
     }
 }
 
+/// A failure with the reason `CreateContainerError`.
 pub(super) fn create_error(message: impl ToString) -> StartError {
     StartError {
         reason: "CreateContainerError",

@@ -42,9 +42,10 @@ pub(super) struct StatusManager {
     messages: BTreeMap<String, String>,
     /// The message of the condition `DisruptionTarget`, if the pod is to have it.
     disruption: Option<String>,
-    /// Set for a static pod.
+    /// The state of the mirror pod, if this is a static pod.
     mirror: Option<Mirror>,
-    /// For the metric of the pod's start, until it runs. None if an earlier kubelet has seen it.
+    /// When this worker first saw the pod, for the metric of its start. `None` once the pod runs,
+    /// or if an earlier kubelet has seen it.
     first_seen: Option<Instant>,
 }
 
@@ -57,8 +58,8 @@ impl StatusManager {
             corrected: None,
             messages: BTreeMap::new(),
             disruption: None,
-            mirror: pod.is_static().then(Mirror::default),
-            first_seen: (!pod.dir().exists()).then(Instant::now),
+            mirror: if pod.is_static() { Some(Mirror::default()) } else { None },
+            first_seen: if pod.dir().exists() { None } else { Some(Instant::now()) },
         }
     }
 
@@ -111,7 +112,7 @@ impl StatusManager {
 
     /// When to write again after a failure.
     pub(super) fn retry_ms(&self, now: i64) -> Option<i64> {
-        let retry_ms = self.needs_retry.then(|| now + as_ms(self.write_pause()));
+        let retry_ms = if self.needs_retry { Some(now + as_ms(self.write_pause())) } else { None };
         retry_ms.into_iter().chain(self.mirror.as_ref().and_then(Mirror::retry_ms)).min()
     }
 
@@ -125,7 +126,7 @@ impl StatusManager {
         hooks: &Hooks,
     ) -> Value {
         let state = sandbox.state();
-        // One that was stopped for a new image stays ready until its successor runs.
+        // A container that was stopped for a new image stays ready until its successor runs.
         let exited = |id: &str| {
             state.containers.get(id).is_some_and(|container| {
                 has_unreported_exit(container) && !image_changed(pod, state, &container.name)
@@ -140,6 +141,7 @@ impl StatusManager {
             .filter(|(_, text)| !text.is_empty())
             .map(|(id, text)| (id.clone(), text.clone()))
             .collect();
+
         let input = StatusInput {
             uid: pod.uid(),
             name: &name,
@@ -157,6 +159,7 @@ impl StatusManager {
             generation: pod.generation(),
             now_ms: now_ms(),
         };
+
         // Others write conditions too, readiness gates among them.
         let mut last = self.written.clone();
         last["conditions"] = pod.object().items("/status/conditions").into();
@@ -184,11 +187,16 @@ impl StatusManager {
         resized: &BTreeSet<String>,
         new: Value,
     ) {
-        if let Some(seen) = self.first_seen.take_if(|_| new["phase"] == "Running") {
+        if new["phase"] == "Running"
+            && let Some(seen) = self.first_seen.take()
+        {
             pod.shared().metrics.pod_start.observe(seen.elapsed().as_secs_f64());
         }
+
         self.needs_retry = false;
         let Some(mirror) = &mut self.mirror else { return self.write_to_api(pod, new).await };
+
+        // A static pod keeps its own status, and its mirror pod gets a copy.
         if new != self.written {
             pod.set_static_status(&new);
             self.written = new;
@@ -200,6 +208,7 @@ impl StatusManager {
         Box::pin(mirror.sync(pod, &self.written)).await;
     }
 
+    /// Writes the status of an ordinary pod, if it has changed or somebody has overwritten it.
     async fn write_to_api(&mut self, pod: &mut ManagedPod, new: Value) {
         // The node controller marks the pods of an unresponsive node not ready, and only their
         // kubelet undoes that.
@@ -219,6 +228,7 @@ impl StatusManager {
             }
             self.corrected = Some(Instant::now());
         }
+
         let change = |object: &mut Object| {
             if object.uid() != pod.uid() {
                 return Err(Status::not_found(&POD, object.name()));
@@ -235,6 +245,7 @@ impl StatusManager {
             written = backend.modify(&shared.cluster.actor, &POD, pod.key(), Subresource::Status, change) => written,
             () = shared.shutdown_write_timeout() => Err(Status::timeout("the node is shutting down")),
         };
+
         match written {
             Ok(object) => {
                 self.written = new;
@@ -256,6 +267,7 @@ impl StatusManager {
         if pod.is_gone() {
             return Some(WorkerExit::Removed);
         }
+
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
             preconditions: Preconditions {
@@ -264,18 +276,14 @@ impl StatusManager {
             },
             ..DeleteOptions::default()
         };
-        match pod
-            .shared()
-            .backend()
-            .delete(&pod.shared().cluster.actor, &POD, pod.key(), &options)
-            .await
-        {
+        let shared = pod.shared();
+        match shared.backend().delete(&shared.cluster.actor, &POD, pod.key(), &options).await {
             Ok(_) => Some(WorkerExit::Removed),
             Err(error) if error.is_not_found() || error.is_conflict() => Some(WorkerExit::Removed),
             // A webhook may have stopped with the node. The next kubelet deletes the object.
             Err(_) if pod.node_is_stopping() => Some(WorkerExit::Stopped),
             Err(error) => {
-                self.write_failed(pod, &error, "the pod's end cannot be confirmed yet");
+                self.write_failed(pod, &error, "the stopped pod cannot be deleted yet");
                 tokio::time::sleep(self.write_pause()).await;
                 None
             }
@@ -304,6 +312,7 @@ pub(super) fn merge_status(pod: &mut Object, new: &Value) {
     for stale in ["reason", "message"].into_iter().filter(|name| new.get(name).is_none()) {
         pod.remove(&format!("/status/{stale}"));
     }
+
     for (name, value) in new.as_object().into_iter().flatten() {
         if name == "conditions" {
             merge_conditions(pod, list(value));
@@ -313,6 +322,7 @@ pub(super) fn merge_status(pod: &mut Object, new: &Value) {
     }
 }
 
+/// Sets the condition `DisruptionTarget`, unless it is true already.
 fn mark_disruption(pod: &mut Object, message: &str) {
     if pod.condition("DisruptionTarget").is_none_or(|known| known["status"] != "True") {
         pod.set_condition(json!({

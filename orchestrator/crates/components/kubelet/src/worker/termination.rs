@@ -27,6 +27,7 @@ pub(super) fn termination_message(
 ) -> String {
     let file = pod_volumes::message_file(pod.dir(), id);
     let text = File::open(file).and_then(|file| tail(file, MESSAGE_BYTES)).unwrap_or_default();
+
     let policy = pod
         .container(&ended.name)
         .and_then(|container| container.termination_message_policy.as_deref());
@@ -50,6 +51,7 @@ fn tail(mut file: File, max: u64) -> io::Result<Vec<u8>> {
 fn log_tail(path: &Path) -> String {
     let file = LogFolder::of(path).and_then(|folder| folder.open(path)).ok().flatten();
     let bytes = file.and_then(|file| tail(file, LOG_READ_BYTES).ok()).unwrap_or_default();
+
     let mut text = String::new();
     for line in bytes.split(|byte| *byte == b'\n') {
         if let Some(entry) = entries::entry(line) {
@@ -59,6 +61,7 @@ fn log_tail(path: &Path) -> String {
             }
         }
     }
+
     let before = text.rmatch_indices('\n').nth(LOG_TAIL_LINES).map_or(0, |(at, _)| at + 1);
     let mut from = text.len().saturating_sub(LOG_TAIL_BYTES).max(before);
     while !text.is_char_boundary(from) {

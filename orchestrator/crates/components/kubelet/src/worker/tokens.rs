@@ -18,6 +18,7 @@ const RETRY_MS: i64 = 5_000;
 #[derive(Default)]
 pub(super) struct Tokens(BTreeMap<Token, Held>);
 
+/// A token, or why it could not be fetched, with its times.
 struct Held {
     token: Result<String, String>,
     renew_ms: i64,
@@ -25,7 +26,7 @@ struct Held {
 }
 
 impl Tokens {
-    /// When the first of them is to be renewed.
+    /// When the next token is to be renewed.
     pub(super) fn due_ms(&self) -> Option<i64> {
         self.0.values().map(|held| held.renew_ms).min()
     }
@@ -44,12 +45,14 @@ impl Tokens {
         self.0.get(wanted).is_none_or(|held| held.token.is_err() || held.renew_ms <= now)
     }
 
-    /// A token is renewed after four fifths of its life. If that is refused, it serves to its end.
-    /// While no master answers it stays even longer, so that the pod's containers can restart.
+    /// Stores the outcome of a request. A token is renewed after four fifths of its life. If that
+    /// is refused, it serves to its end. While no master answers it stays even longer, so that the
+    /// pod's containers can restart.
     fn record(&mut self, wanted: Token, token: Result<String, Status>, now: i64) {
         let life = wanted.seconds.saturating_mul(1000);
         let is_outage = token.as_ref().is_err_and(|status| status.code >= 500);
         let token = token.map_err(|status| format!("failed to fetch token: {status}"));
+
         let held = match (&token, self.0.remove(&wanted)) {
             (Ok(_), _) => {
                 let renew_ms = now + (life / 5 * 4).clamp(RETRY_MS, AGE_MAX_MS);

@@ -51,6 +51,7 @@ pub(super) struct VolumeManager {
     published: Option<watch::Receiver<()>>,
     /// Notifies when the pod needs its folder for node agents.
     folder_wanted: Option<watch::Receiver<bool>>,
+    /// The pod's folder in `/var/lib/kubelet/pods` shows all its volumes.
     has_folder: bool,
     /// When volumes that could not be brought up to date are tried again.
     refresh_ms: Option<i64>,
@@ -70,11 +71,13 @@ impl VolumeManager {
             self.references =
                 Some(pod.shared().cluster.configs.follow(pod.namespace(), all).await?);
         }
+
         self.token_key.get_or_insert_with(|| pod.shared().config.rotated.token_key.subscribe());
         self.tokens.renew(pod).await;
         let due_ms = self.certificates.renew(pod).await;
         self.refresh_ms = self.refresh_ms.into_iter().chain(due_ms).min();
         let trust_bundles = self.follow_trust_bundles(pod).await?;
+
         let config = &pod.shared().config;
         let allocatable = pod.shared().allocatable();
         let of_node = |name: &str| allocatable.get(name).copied().unwrap_or(Quantity::ZERO);
@@ -105,6 +108,7 @@ impl VolumeManager {
         if projections(pod.spec()).all(|projection| projection.cluster_trust_bundle.is_none()) {
             return Ok(Vec::new());
         }
+
         let cache = pod.shared().cluster.context.caches.get::<ClusterTrustBundle>();
         self.trust_bundles = Some(cache.revisions());
         let bundles = as_of_pod(pod, None).await;
@@ -117,12 +121,15 @@ impl VolumeManager {
         pod: &ManagedPod,
         sandbox: &mut Sandbox,
     ) -> Result<PodSpec, VolumeError> {
+        // The subscription stays only if a volume is not ready: its driver then wakes the worker.
         self.published = Some(pod.shared().volumes.csi.changes());
         let claimed =
             persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object()).await?;
         self.published = None;
+
         sandbox.mount_shares(pod, persistent::shares(&claimed))?;
         self.has_folder = fill_folder(pod, sandbox.mounts(pod), &claimed).await;
+
         let spec = pod.spec().clone();
         let dir = pod.dir().to_owned();
         let uid = pod.uid().to_owned();
@@ -146,6 +153,7 @@ impl VolumeManager {
         if let Err(error) = pod.shared().volumes.csi.prepare_for(pod.spec()) {
             logging::warn!(pod = %pod.key(), %error, "the kubelet's directory cannot be prepared");
         }
+
         // Drivers go on expanding and republishing. A failure shows when a container starts.
         let claimed = persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object());
         let claimed = claimed.await.unwrap_or_default();
@@ -157,6 +165,7 @@ impl VolumeManager {
             namespace,
             &pod.shared().volumes.metrics,
         );
+
         // ConfigMaps and Secrets may have changed while no kubelet ran.
         self.refresh(pod, sandbox, plan_state).await;
     }
@@ -173,6 +182,7 @@ impl VolumeManager {
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             () = references => {}
             Some(()) = self.certificates.changed() => {}
@@ -195,7 +205,9 @@ impl VolumeManager {
         if jump.is_negative() {
             self.certificates.make_all_due();
         }
-        self.refresh_ms = self.refresh_ms.map(|_| 0);
+        if self.refresh_ms.is_some() {
+            self.refresh_ms = Some(0);
+        }
     }
 
     /// When [`Self::run_due`] has work.
@@ -224,6 +236,7 @@ impl VolumeManager {
             self.tokens = Tokens::default();
             return;
         }
+
         let before = self.tokens.current();
         self.tokens.renew(pod).await;
         if self.tokens.current() != before {
@@ -244,17 +257,20 @@ impl VolumeManager {
         for wait in waits.filter(|wait| [FAILED_MOUNT, CONFIG_ERROR].contains(&wait.reason)) {
             wait.until_ms = 0;
         }
+
         if sandbox.is_up() && !pod.is_terminating() {
             self.update(pod, sandbox).await;
             Box::pin(self.catch_up_folder(pod, sandbox.mounts(pod))).await;
         }
     }
 
-    /// Gives its folder to a pod that started before any was wanted.
+    /// Fills the folder in `/var/lib/kubelet/pods` of a pod that started before any node agent
+    /// needed it.
     async fn catch_up_folder(&mut self, pod: &ManagedPod, namespace: MountNamespace) {
         if self.has_folder || !is_folder_wanted(pod) {
             return;
         }
+
         let claimed =
             persistent::resolve(&pod.shared().volumes, pod.last_known(), pod.object()).await;
         let is_filled = fill_folder(pod, namespace, claimed.as_deref().unwrap_or_default()).await;
@@ -274,6 +290,7 @@ impl VolumeManager {
                 return;
             }
         };
+
         if let Err(error) = set_up(pod, sandbox, &context).await {
             pod.event(Severity::Warning, FAILED_MOUNT, error.to_string());
             self.refresh_ms = Some(now_ms() + SET_UP_RETRY_MS);
@@ -305,10 +322,12 @@ async fn fill_folder(pod: &ManagedPod, namespace: MountNamespace, claimed: &[Cla
     if !is_folder_wanted(pod) {
         return false;
     }
+
     let mut entries = pod_folder::own_entries(pod.spec());
     entries.extend(persistent::entries(claimed));
     let folder = pod.shared().volumes.csi.root.pod_folder(pod.uid());
     let dir = pod.dir().to_owned();
+
     let _folders = pod.shared().volumes.csi.lock_to_fill().await;
     let filled = run_blocking(move || pod_folder::fill(&folder, &entries, &dir, namespace)).await;
     if let Err(error) = &filled {
@@ -338,11 +357,16 @@ async fn service_variables(pod: &ManagedPod) -> Result<Vec<(String, String)>, St
         Some(false) => Some(Vec::new()),
         _ => as_of_pod::<Service>(pod, Some(pod.namespace())).await,
     };
-    // A static pod starts without a master.
-    let mut visible = own.or_else(|| pod.is_static().then(Vec::new)).ok_or_else(|| {
-        let message = "services have not yet been read at least once, cannot construct envvars";
-        Status::unavailable(message)
-    })?;
+    let mut visible = match own {
+        Some(services) => services,
+        // A static pod starts without a master.
+        None if pod.is_static() => Vec::new(),
+        None => {
+            let message = "services have not yet been read at least once, cannot construct envvars";
+            return Err(Status::unavailable(message));
+        }
+    };
+
     let (home, name) = API_SERVICE;
     if !visible.iter().any(|service| service.meta.name == name) {
         let api = cache.get(&Key::namespaced(home, name));

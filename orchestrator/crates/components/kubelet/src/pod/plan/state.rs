@@ -14,7 +14,7 @@ pub struct StartFailure {
     pub reason: &'static str,
     /// The message for the container's status.
     pub message: String,
-    /// When it failed.
+    /// When the start first failed in this way.
     pub failed_ms: i64,
     /// When to try again.
     pub until_ms: i64,
@@ -27,7 +27,7 @@ pub struct CrashBackoff {
     pub attempt: u32,
     /// The length of the backoff.
     pub delay_ms: i64,
-    /// When it is over.
+    /// When the backoff is over.
     pub until_ms: i64,
 }
 
@@ -51,6 +51,7 @@ pub struct PlanState {
     pub crashes: BTreeMap<String, CrashBackoff>,
     /// Set once the kubelet has decided to fail the pod.
     pub failed: Option<PodFailure>,
+    /// The terminations in progress, by container id.
     pub(in crate::pod) stops: BTreeMap<String, Stop>,
     /// When the termination of the whole pod began.
     pub(in crate::pod) stopping_ms: Option<i64>,
@@ -69,6 +70,7 @@ impl PlanState {
     pub(crate) fn follow_clock(&mut self, jump_ms: i64, now: i64) {
         self.stopping_ms = self.stopping_ms.map(|since| since + jump_ms);
         self.stops.values_mut().for_each(|stop| stop.shift(jump_ms));
+
         let crashes = self.crashes.values_mut().map(|crash| &mut crash.until_ms);
         let waits = self.waits.values_mut().map(|wait| &mut wait.until_ms);
         // A container whose image is being pulled waits for the pull, not for a time.
