@@ -42,12 +42,15 @@ impl Allocations {
         capacity: &ResourceList,
     ) -> Result<(), Rejection> {
         requests.insert("pods".to_owned(), Quantity::from_units(1));
+
         let mut rejection = None;
         self.0.send_if_modified(|pods| {
             let mut used = ResourceList::new();
             for (_, other) in pods.iter().filter(|(other, _)| *other != uid) {
                 resources::add(&mut used, other);
             }
+
+            // A resource of which the pod asks no more than it has is never short.
             let grows = |name: &&str| {
                 scalar(&requests, name) > pods.get(uid).map_or(0, |had| scalar(had, name))
             };
@@ -56,7 +59,8 @@ impl Allocations {
             rejection = names
                 .filter(|name| capacity.contains_key(counted_with(name)))
                 .filter(grows)
-                .find_map(|name| shortage(name, [&requests, &used, capacity]));
+                .find_map(|name| shortage(name, &requests, &used, capacity));
+
             if rejection.is_none() {
                 pods.insert(uid.to_owned(), requests);
             }
@@ -65,6 +69,7 @@ impl Allocations {
         rejection.map_or(Ok(()), Err)
     }
 
+    /// Frees the resources that are allocated to a pod.
     pub(super) fn release(&self, uid: &str) {
         self.0.send_if_modified(|pods| pods.remove(uid).is_some());
     }
@@ -99,11 +104,13 @@ pub(super) fn check_ports(
             .map(|pod| pod.requested_ports())
             .unwrap_or_default()
     };
+
     let wanted = ports(pod);
     let mut held = others.flat_map(|other| ports(&other));
     if wanted.is_empty() || !held.any(|port| wanted.iter().any(|wanted| wanted.conflicts(&port))) {
         return Ok(());
     }
+
     let why = "node(s) didn't have free ports for the requested pod ports";
     Err(Rejection {
         reason: "NodePorts".into(),
@@ -126,10 +133,12 @@ pub(super) fn check_pressure(
         PodResources::of(pod).qos_class() != QosClass::BestEffort
             || pod.items("/spec/tolerations").iter().any(tolerates)
     };
+
     let only_memory = pressures.iter().all(|pressure| *pressure == Pressure::Memory);
     if pressures.is_empty() || is_critical(pod) || (only_memory && bears_memory_pressure()) {
         return Ok(());
     }
+
     let conditions: Vec<&str> = pressures.iter().map(|pressure| pressure.condition()).collect();
     Err(Rejection {
         reason: EVICTED.to_owned(),
@@ -137,14 +146,27 @@ pub(super) fn check_pressure(
     })
 }
 
-/// A node that counts memory also counts the sizes of huge pages that it lacks.
+/// The entry of the capacity whose presence means that `resource` is counted. Huge pages go by
+/// `memory`, so a size of page that the node lacks rejects the pod.
 fn counted_with(resource: &str) -> &str {
     if resource.starts_with(huge_pages::PREFIX) { "memory" } else { resource }
 }
 
-fn shortage(resource: &str, amounts: [&ResourceList; 3]) -> Option<Rejection> {
-    let [requested, used, capacity] = amounts.map(|amounts| scalar(amounts, resource));
-    (requested > capacity.saturating_sub(used)).then(|| Rejection {
+/// The rejection of a pod that requests more of `resource` than is left.
+fn shortage(
+    resource: &str,
+    requests: &ResourceList,
+    used: &ResourceList,
+    capacity: &ResourceList,
+) -> Option<Rejection> {
+    let requested = scalar(requests, resource);
+    let used = scalar(used, resource);
+    let capacity = scalar(capacity, resource);
+    if requested <= capacity.saturating_sub(used) {
+        return None;
+    }
+
+    Some(Rejection {
         reason: format!("OutOf{resource}"),
         message: format!(
             "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, \

@@ -22,9 +22,9 @@ pub struct Config {
     pub node_name: String,
     /// This node's address, as others reach it.
     pub node_ip: IpAddr,
-    /// Below it: `pods`, `images`, `kubelet`.
+    /// The directory that holds `pods`, `images` and `kubelet`.
     pub data_dir: PathBuf,
-    /// `/var/log/pods`.
+    /// The directory of the containers' logs, usually `/var/log/pods`.
     pub log_dir: PathBuf,
     /// The parent cgroup of this kubelet's pods, shared with no other kubelet.
     pub cgroup_root: String,
@@ -52,21 +52,22 @@ pub struct Config {
     pub pods: PodOptions,
     /// How much of the containers' logs is kept beyond rotation and the life of their pods.
     pub log_retention: pod_logs::archive::Retention,
-    /// Where they are shipped.
+    /// Where the containers' logs are shipped.
     pub log_sinks: pod_logs::sink::Options,
-    /// For the metrics about certificates.
+    /// The state of the node's client certificate, for the metrics.
     pub credentials: CredentialStatus,
-    /// Replaces its credentials while it runs.
+    /// The handle by which the credentials of the running kubelet are replaced.
     pub rotated: Rotated,
-    /// Serves pushed images, and the layers of other nodes.
+    /// The client by which pushed images, and the layers of other nodes, are fetched.
     pub masters: Option<component_client::Client>,
-    /// On a master with an ingress proxy.
+    /// The source of `/stats/routes`, on a master with an ingress proxy.
     pub routes: Option<Arc<dyn RouteUsage>>,
     /// On a master: the free bytes that its store needs on the disk of this data directory.
     pub store_reserve: Option<fn(&std::path::Path) -> u64>,
 }
 
 impl Config {
+    /// The server's certificates after the latest rotation.
     pub(crate) fn current_tls(&self) -> ServerTls {
         self.rotated.tls.borrow().as_ref().unwrap_or(&self.tls).clone()
     }
@@ -148,7 +149,8 @@ impl Config {
 /// The higher of a signal's hard and soft thresholds; 0 if it has none.
 fn highest_threshold(policy: &Policy, signal: Signal, capacity: u64) -> u64 {
     let soft = policy.soft.get(&signal).map(|(amount, _)| amount);
-    let amounts = policy.hard.get(&signal).into_iter().chain(soft).filter(|it| !it.is_off());
+    let hard = policy.hard.get(&signal);
+    let amounts = hard.into_iter().chain(soft).filter(|amount| !amount.is_off());
     amounts.map(|amount| amount.of(capacity.cast_signed()).unsigned_abs()).max().unwrap_or(0)
 }
 
@@ -184,11 +186,13 @@ pub trait RouteUsage: std::fmt::Debug + Send + Sync {
 }
 
 impl PodOptions {
+    /// Applies the node's limit of process ids and its choice on CPU quotas to a pod's limits.
     pub(crate) fn pod_limits(&self, limits: PodLimits) -> PodLimits {
         let cpu_quota_us = if self.disable_cpu_cfs_quota { None } else { limits.cpu_quota_us };
         PodLimits { pids: self.pod_max_pids.unwrap_or(NO_PIDS_LIMIT), cpu_quota_us, ..limits }
     }
 
+    /// Applies [`Self::seccomp_default`] to a spec.
     pub(crate) fn with_seccomp_default(&self, mut spec: PodSpec) -> PodSpec {
         if self.seccomp_default {
             let profile =

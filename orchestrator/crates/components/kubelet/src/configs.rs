@@ -39,7 +39,7 @@ pub(super) struct Configs {
 }
 
 struct Entries {
-    /// By namespace and reference.
+    /// The watched objects, by namespace and reference.
     objects: BTreeMap<(String, Reference), Weak<Object>>,
     prune_at: usize,
 }
@@ -70,6 +70,7 @@ impl Snapshot {
         if snapshot.as_of <= self.as_of {
             return false;
         }
+
         let changed = snapshot.written != self.written;
         if changed {
             *self = snapshot.clone();
@@ -195,11 +196,13 @@ impl Configs {
         if let Some(object) = present.filter(|object| object.accepts(&snapshot)) {
             return object;
         }
+
         let latest = watch::Sender::new(snapshot);
         let mut tasks = JoinSet::new();
         tasks.spawn(source.keep_synced(latest.clone()));
         let object = Arc::new(Object { latest, _watch: tasks });
         entries.objects.insert(name, Arc::downgrade(&object));
+
         if entries.objects.len() >= entries.prune_at {
             entries.objects.retain(|_, object| object.strong_count() > 0);
             entries.prune_at = PRUNE_AT.max(entries.objects.len() * 2);
@@ -228,6 +231,7 @@ impl References {
         if changes.is_empty() {
             return std::future::pending().await;
         }
+
         // An error would mean that the sender is gone, but the object is held here.
         let _ = select_all(changes).await;
     }

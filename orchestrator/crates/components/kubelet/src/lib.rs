@@ -1,10 +1,16 @@
 //! The kubelet: runs the pods that are bound to this node.
 //!
-//! It watches them, and `pod_workers` admits each and gives it a `worker`. That loops: [`pod`]
-//! decides (pure), the worker acts and writes the status. `static_pods` adds pods from files,
-//! [`eviction`] ends pods when the node runs short, and `shutdown` stops all with the node. `configs`
-//! watches the ConfigMaps and Secrets that pods refer to, `node` maintains the Node and its Lease,
-//! and `server` serves the API server.
+//! The life of a pod, in reading order:
+//!
+//! 1. [`run`] watches the pods of this node, and `static_pods` adds those from files.
+//! 2. `pod_workers` asks `admission` whether a new pod fits, and starts a `worker` for it.
+//! 3. The worker loops: [`pod`] plans the next actions, the worker executes them and writes the
+//!    status. It runs the [`probes`], and gets ConfigMaps and Secrets from `configs`.
+//! 4. The pod finishes or is deleted; or [`eviction`] ends it when the node runs short; or
+//!    `shutdown` stops it with the node.
+//!
+//! Beside the pods, `node` maintains the Node and its Lease, and `server` answers the API server's
+//! requests for logs, `exec` and statistics.
 //!
 //! The work on the machine is done by libraries, which `shared` opens: [`container_runtime`],
 //! [`pod_network`], [`pod_volumes`] and [`pod_devices`]. [`pod_stats`] measures the result.
@@ -83,22 +89,22 @@ pub enum KubeletError {
          run the node elsewhere"
     )]
     NoCgroups,
-    /// The image store.
+    /// The image store cannot be opened.
     #[error(transparent)]
     Images(#[from] ImageError),
-    /// The pod network.
+    /// The pod network cannot be set up.
     #[error(transparent)]
     Network(#[from] NetworkError),
-    /// A directory.
+    /// A directory, or the socket of the container runtime, cannot be used.
     #[error("{path}: {source}")]
     Directory {
-        /// Its path.
+        /// The directory or the socket.
         path: PathBuf,
         /// The I/O error.
         #[source]
         source: std::io::Error,
     },
-    /// Certificates of the server.
+    /// The server's certificate, key or client CA is invalid.
     #[error("{0}")]
     Tls(String),
 }
@@ -117,7 +123,7 @@ impl ShutdownHandle {
         self.stop_pods.send_replace(true);
     }
 
-    /// Makes the shutdown that of the machine: pods stop within [`Config::shutdown`].
+    /// Announces that the machine shuts down, so pods must stop within [`Config::shutdown`].
     pub fn shut_down_node(&self) {
         self.machine.send_replace(true);
     }
@@ -139,14 +145,14 @@ pub async fn run(
     shutdown: ShutdownHandle,
 ) -> Result<(), KubeletError> {
     // Only the wait for a CRI runtime is long enough to be given up.
-    let give_up =
-        config.pods.container_runtime_endpoint.as_ref().map(|_| stop.clone()).unwrap_or_default();
-    let prepared = give_up.run_until_cancelled(Box::pin(Shared::open(context, config))).await;
-    let Some(shared) = prepared.transpose()?.map(Arc::new) else { return Ok(()) };
+    let has_cri = config.pods.container_runtime_endpoint.is_some();
+    let give_up = if has_cri { stop.clone() } else { CancellationToken::new() };
+    let opened = give_up.run_until_cancelled(Box::pin(Shared::open(context, config))).await;
+    let Some(shared) = opened.transpose()?.map(Arc::new) else { return Ok(()) };
 
-    let measured = shared.config.for_stats(shared.runtime.images().folder());
-    let usage = Arc::new(Usage::load(measured.clone()));
-    let stats = Stats::new(measured, shared.node.running.clone(), Arc::clone(&shared.volumes));
+    let stats_config = shared.config.for_stats(shared.runtime.images().folder());
+    let usage = Arc::new(Usage::load(stats_config.clone()));
+    let stats = Stats::new(stats_config, shared.node.running.clone(), Arc::clone(&shared.volumes));
     let server =
         Server::new(Arc::clone(&shared), stats, Arc::clone(&usage)).map_err(KubeletError::Tls)?;
     let port = listener.local_addr().map_or(10250, |address| address.port());
@@ -185,6 +191,7 @@ pub async fn run(
             ),
         );
     };
+
     let pods = async {
         PodWorkers::new(Arc::clone(&shared)).run(changes, &stop, &shutdown).await;
         background_stop.cancel();

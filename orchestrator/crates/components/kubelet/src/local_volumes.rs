@@ -1,5 +1,5 @@
-//! Carries out the controller's orders ([`controller_runtime::local_path`]), empties the trash in
-//! time, and shows in the Node what the trash holds.
+//! The node's part of local volumes: carries out the orders that the controller writes into the
+//! Node ([`controller_runtime::local_path`]), expires the trash, and lists its claims in the Node.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use pod_volumes::local_path::trash::{self, FirstSeen, Trash};
 use pod_volumes::local_path::{carry_out, name_of};
 use tasks::run_blocking;
 
-/// Between two looks at the disk, while the trash holds something.
+/// The time between two checks of the disk, while the trash holds something.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Tells the controller where this node keeps volumes.
@@ -41,11 +41,13 @@ pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
         data_dir: config.data_dir.clone(),
         trash_changed: Notify::new(),
     };
+
     let work = WorkQueue::default();
     let queue = work.clone();
     shared.cluster.nodes.subscribe(move |change| {
         change.new.into_iter().flat_map(|node| Task::all(node)).for_each(|task| queue.add(task));
     });
+
     let api = shared.cluster.context.api(Directories::NAME);
     tokio::join!(
         controller::run(&directories, &work, &api, stop.clone()),
@@ -53,10 +55,12 @@ pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
     );
 }
 
+/// A key of the work queue.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Task {
-    /// The order for the volume of this name.
+    /// Carries out the order for the volume of this name.
     Order(String),
+    /// Moves this directory into the trash.
     Retire(PathBuf),
     /// Shows the trash's claims in the Node.
     Publish,
@@ -69,6 +73,7 @@ impl Task {
     }
 }
 
+/// The controller of the volumes' directories on this node.
 struct Directories {
     node: Key,
     nodes: Cache<Node>,
@@ -95,11 +100,13 @@ impl Controller<Api> for Directories {
 }
 
 impl Directories {
+    /// Carries out a volume's open order, and writes the outcome into the Node.
     async fn answer(&self, volume: &str, api: &Api) -> Result<(), Error> {
         // Not from the cache, which may still show a removal that has been called off.
         let node = api.get(&NODE, &self.node).await?;
         let open = node.and_then(|node| Order::read(&node, volume)).filter(Order::is_open);
         let Some(order) = open else { return Ok(()) };
+
         let data_dir = self.data_dir.clone();
         let name = volume.to_owned();
         let mut answer = order.clone();
@@ -111,6 +118,7 @@ impl Directories {
         })
         .await;
         self.trash_changed.notify_one();
+
         let write = |node: &mut Object| {
             if Order::read(node, volume).as_ref() == Some(&order) {
                 Order::write(Some(&answer), node, volume);
@@ -123,6 +131,7 @@ impl Directories {
         answer.error.map_or(Ok(()), |why| Err(Status::internal(why).into()))
     }
 
+    /// Moves a directory into the trash if the Node still asks for that, and confirms it there.
     async fn retire(&self, path: &Path, api: &Api) -> Result<(), Error> {
         // Not from the cache: once the request is answered, the directory may be filled again.
         let Some(node) = api.get(&NODE, &self.node).await? else { return Ok(()) };
@@ -130,11 +139,13 @@ impl Directories {
         if retiring(&node.meta).all(|asked| asked != path) {
             return Ok(());
         }
+
         let data_dir = self.data_dir.clone();
         let name = name_of(path).unwrap_or_default().to_owned();
         let put = run_blocking(move || Trash(&data_dir).put(&name, None, trash::now())).await;
         put.map_err(|error| Status::internal(format!("{}: {error}", path.display())))?;
         self.trash_changed.notify_one();
+
         let write = |node: &mut Object| {
             set_retired(node, path);
             Ok(())
@@ -142,15 +153,19 @@ impl Directories {
         api.modify(&NODE, &self.node, Subresource::Main, write).await.map(drop)
     }
 
+    /// Brings the Node's list of deleted claims in line with the trash.
     async fn publish(&self, api: &Api) -> Result<(), Error> {
         let Some(node) = self.nodes.get(&self.node) else { return Ok(()) };
         let data_dir = self.data_dir.clone();
         let claims = run_blocking(move || Trash(&data_dir).claims()).await;
+
+        // Striking off the trash's claims leaves those that only the Node still lists.
         let mut gone = BTreeSet::from_iter(DeletedClaim::uids(&node.meta));
         let added = claims.iter().filter(|claim| !gone.remove(claim.uid.as_str())).count();
         if added == 0 && gone.is_empty() {
             return Ok(());
         }
+
         let write = |node: &mut Object| {
             gone.iter().for_each(|uid| DeletedClaim::remove(uid, node));
             DeletedClaim::add(&claims, node);
@@ -162,12 +177,12 @@ impl Directories {
     /// Empties the trash as time passes and the disk fills. This needs no master.
     async fn expire(&self, shared: &Arc<Shared>, work: &WorkQueue<Task>) {
         let first_seen = Arc::new(Mutex::new(FirstSeen::new()));
-        let mut before = 0;
+        let mut had_failed = false;
         loop {
             let kept = self.nodes.get(&self.node).and_then(|node| retention(&node.meta));
             let own = Arc::clone(shared);
             let first_seen = Arc::clone(&first_seen);
-            let left = run_blocking(move || {
+            let expired = run_blocking(move || {
                 let config = &own.config;
                 let is_short = || {
                     let disk = Disk::of(&config.data_dir.join(ROOT));
@@ -180,24 +195,25 @@ impl Directories {
                     &is_short,
                 )
             });
-            let left = left.await.unwrap_or_else(|error| {
-                if before != usize::MAX {
-                    logging::warn!(%error, "the trash of volumes cannot be emptied");
-                }
-                usize::MAX
-            });
+            let left = expired.await;
+
+            if !had_failed && let Err(error) = &left {
+                logging::warn!(%error, "the trash of volumes cannot be emptied");
+            }
+            had_failed = left.is_err();
+            let is_empty = left.is_ok_and(|count| count == 0);
             work.add(Task::Publish);
-            before = left;
+
             tokio::select! {
                 () = self.trash_changed.notified() => {}
-                () = tokio::time::sleep(INTERVAL), if left > 0 => {}
+                () = tokio::time::sleep(INTERVAL), if !is_empty => {}
             }
         }
     }
 }
 
-/// Whether a disk is near the point where pods are evicted. The distance is the default threshold,
-/// which also stands in for a lower one.
+/// Whether a disk's free room is below its eviction threshold plus a margin. The default threshold
+/// is that margin, and also replaces a configured threshold that is lower.
 fn is_near_eviction(disk: &Disk, eviction: &Policy) -> bool {
     let is_low = |free: u64, all: u64, signals: [Signal; 2]| {
         let threshold = |policy: &Policy| {

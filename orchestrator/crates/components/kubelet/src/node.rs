@@ -51,7 +51,8 @@ pub(super) async fn run(shared: &Shared, port: u16, stop: CancellationToken) {
     stop.run_until_cancelled(work).await;
 }
 
-/// Emits an event about the node. Its uid there is its name, which `kubectl describe` looks for.
+/// Emits an event about the node. It gives the node's name as the uid, which is what
+/// `kubectl describe` looks for.
 pub(super) fn event(shared: &Shared, severity: Severity, reason: &str, message: String) {
     let name = &shared.config.node_name;
     let about =
@@ -66,6 +67,7 @@ pub(super) fn warn(shared: &Shared, reason: &str, message: String) {
     event(shared, Severity::Warning, reason, message);
 }
 
+/// Renews the node's Lease at every heartbeat.
 async fn keep_lease(shared: &Shared) {
     let lease = NodeLease::new(&shared.config.node_name);
     loop {
@@ -91,7 +93,7 @@ async fn retry<F: Future<Output = Result<(), Status>>>(failure: &str, write: imp
     }
 }
 
-/// Writes the Node again whenever it is out of date. `images` are those that it lists.
+/// Writes the Node again whenever it is out of date. `images` is its present `status.images`.
 async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
     let key = Key::cluster(&shared.config.node_name);
     let mut nodes = shared.cluster.nodes.revisions();
@@ -101,9 +103,12 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
     let mut ticks = tokio::time::interval(HEARTBEAT);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     shared.cluster.nodes.synced().await;
+
     loop {
         // The cache needs a moment to show the last write.
         tokio::time::sleep(RETRY).await;
+
+        // Wait for a reason to write.
         let due = Instant::now() + STATUS_EVERY;
         loop {
             let shutting_down = shared.node.shutting_down.is_cancelled();
@@ -124,6 +129,7 @@ async fn keep_status(shared: &Shared, port: u16, mut images: Value) {
                 },
             }
         }
+
         images = Box::pin(register(shared, port)).await;
     }
 }
@@ -143,6 +149,7 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     let devices = shared.devices.counts();
     let mut usable = node.status.capacity.clone();
     usable.extend(devices.healthy);
+
     node.status.allocatable == allocatable(&shared.config.node, usable)
         && devices.all.iter().all(|(name, count)| node.status.capacity.get(name) == Some(count))
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
@@ -153,9 +160,10 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
 
 /// Why the node is not ready, if so.
 fn not_ready(shared: &Shared) -> Option<String> {
-    let shutdown =
-        shared.node.shutting_down.is_cancelled().then(|| "node is shutting down".to_owned());
-    shutdown.or_else(|| shared.runtime.problem().borrow().clone())
+    if shared.node.shutting_down.is_cancelled() {
+        return Some("node is shutting down".to_owned());
+    }
+    shared.runtime.problem().borrow().clone()
 }
 
 /// Writes the Node and its status, however long that takes. Returns the images that it lists.
@@ -168,14 +176,16 @@ async fn register(shared: &Shared, port: u16) -> Value {
 /// Writes the Node's metadata and spec. A node that has joined may not set every label, nor change
 /// its taints: what is refused is reported, and does not keep the node from running pods.
 async fn write_spec(shared: &Shared) -> Result<(), Status> {
-    match describe(shared, &[Mark::Labels, Mark::Taints]).await {
-        Err(refusal) if refusal.code == 403 => describe(shared, &[]).await?,
+    match create_or_update(shared, &[Mark::Labels, Mark::Taints]).await {
+        Err(refusal) if refusal.code == 403 => create_or_update(shared, &[]).await?,
         written => return written,
     }
+
+    // Something was refused: try labels and taints apart, to apply whichever is allowed.
     for (mark, flag, verb) in
         [(Mark::Labels, "--node-label", "label"), (Mark::Taints, "--node-taint", "taint")]
     {
-        match describe(shared, &[mark]).await {
+        match create_or_update(shared, &[mark]).await {
             Err(refusal) if refusal.code == 403 => {
                 let text = format!("{flag} is not applied: {refusal}; use `kubectl {verb} node`");
                 warn(shared, "FailedNodeFlags", text);
@@ -187,7 +197,7 @@ async fn write_spec(shared: &Shared) -> Result<(), Status> {
 }
 
 /// Creates the Node, or adopts the one that a master or an earlier kubelet has made.
-async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
+async fn create_or_update(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
     let backend = shared.backend();
     let actor = &shared.cluster.actor;
     let name = &shared.config.node_name;
@@ -208,6 +218,7 @@ async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
         }
         Ok(())
     };
+
     match backend.modify(actor, &NODE, &key, Subresource::Main, describe).await {
         Err(error) if error.is_not_found() => {
             let mut node = Object::new(&NODE, &key);
@@ -218,8 +229,10 @@ async fn describe(shared: &Shared, marks: &[Mark]) -> Result<(), Status> {
     }
 }
 
+/// Makes one attempt to write the Node's spec, and then its status.
 async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), Status> {
     Box::pin(write_spec(shared)).await?;
+
     let name = &shared.config.node_name;
     let update = |node: &mut Object| {
         let pressures = shared.node.evictions.pressures.borrow().clone();
@@ -227,6 +240,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         let not_ready = not_ready(shared);
         let conditions = conditions(old, &pressures, not_ready.as_deref(), Timestamp::now());
         node.set("/status/conditions", conditions);
+
         allocatable::report(
             node,
             &shared.config.node,
@@ -244,6 +258,7 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
         node.set("/status/images", images.clone());
         Ok(())
     };
+
     let key = Key::cluster(name);
     shared
         .backend()
@@ -274,6 +289,7 @@ fn labels(name: &str) -> [(&'static str, &str); 5] {
     ]
 }
 
+/// The machine's architecture, by Go's name for it.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -301,6 +317,7 @@ fn conditions(
             "message": message, "lastHeartbeatTime": now, "lastTransitionTime": since,
         })
     };
+
     let mut own = Vec::from(Pressure::ALL.map(|pressure| {
         let holds = pressures.contains(&pressure);
         condition(pressure.condition(), holds, pressure.describe(holds))
@@ -310,6 +327,7 @@ fn conditions(
     } else {
         condition("Ready", true, ("Ready", "kubelet is posting ready status"))
     });
+
     let others = old.iter().filter(|other| own.iter().all(|own| other["type"] != own["type"]));
     own.iter().chain(others).cloned().collect()
 }
@@ -327,8 +345,11 @@ fn images(named: &BTreeMap<String, Image>) -> Value {
         if let Ok(reference) = images::Reference::parse(name) {
             digests.insert(format!("{}@{}", reference.name(), image.digest()));
         }
-        tags.extend(Some(name).filter(|name| !name.contains('@')).cloned());
+        if !name.contains('@') {
+            tags.push(name.clone());
+        }
     }
+
     let mut all: Vec<_> = by_id.into_values().collect();
     all.sort_by_key(|(size, ..)| std::cmp::Reverse(*size));
     let entries = all.into_iter().take(IMAGES_MAX).map(|(size, digests, tags)| {
@@ -338,6 +359,7 @@ fn images(named: &BTreeMap<String, Image>) -> Value {
     entries.collect()
 }
 
+/// The Node's `status.nodeInfo`.
 fn node_info(runtime: &str) -> Value {
     let read = |path: &str| {
         std::fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
@@ -347,6 +369,7 @@ fn node_info(runtime: &str) -> Value {
         .lines()
         .find_map(|line| line.strip_prefix("PRETTY_NAME="))
         .map_or("Linux", |name| name.trim_matches('"'));
+
     json!({
         "machineID": read("/etc/machine-id"),
         "systemUUID": read("/sys/class/dmi/id/product_uuid"),

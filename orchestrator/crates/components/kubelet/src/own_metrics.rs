@@ -23,7 +23,7 @@ const POD_START_BUCKETS: [f64; 25] = [
     300.0, 360.0, 480.0, 600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
 ];
 
-/// What the kubelet reports of the credentials of a node that has joined. Others renew them.
+/// The credentials of a node that has joined, for the metrics. The kubelet does not renew them.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct CredentialStatus {
@@ -43,7 +43,7 @@ pub(crate) struct Metrics {
     cgroup_manager: HistogramVec<1>,
     user_namespaced_pods: Counter,
     user_namespaced_errors: Counter,
-    /// Counters, but their name does not end in `_total`.
+    /// Evictions by signal. They are gauges only because a counter's name would get `_total`.
     pub(crate) evictions: GaugeVec<1>,
     pub(crate) checks: Checks,
 }
@@ -58,6 +58,7 @@ impl Default for Metrics {
             evictions.with([signal]);
         }
         checks.record("ping", "healthz", true);
+
         Self {
             pod_start: Histogram::new(POD_START_BUCKETS),
             pod_worker: HistogramVec::new(OPERATION, DEFAULT_BUCKETS),
@@ -74,7 +75,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Records a call of the shim or the image store, by the name of the CRI's call for it.
+    /// Records a call of the runtime or the image store, under the name that the CRI has for it.
     pub(crate) fn runtime_operation(&self, name: &'static str, began: Instant, succeeded: bool) {
         self.runtime_operations.with([name]).inc();
         self.runtime_errors.with([name]).inc_by((!succeeded).into());
@@ -113,12 +114,14 @@ impl Metrics {
         );
         let name = "kubelet_started_user_namespaced_pods_errors";
         page.include(name, "Failed starts of such pods", self.user_namespaced_errors.clone());
+
         for (name, help, counters) in [
             ("kubelet_runtime_operations", "Calls of the runtime", &self.runtime_operations),
             ("kubelet_runtime_operations_errors", "Failed calls", &self.runtime_errors),
         ] {
             page.include(name, help, counters.clone());
         }
+
         for (name, help, histograms) in [
             ("kubelet_pod_worker_duration_seconds", "Time to sync a pod", &self.pod_worker),
             (
@@ -137,6 +140,7 @@ impl Metrics {
     }
 }
 
+/// The text of `/metrics`.
 pub(crate) async fn page(shared: &Shared) -> String {
     let mut page = Page::of_component();
     let node = [("node", shared.config.node_name.as_str())];
@@ -149,29 +153,33 @@ pub(crate) async fn page(shared: &Shared) -> String {
     page.into_text()
 }
 
+/// Adds the numbers of running pods and of containers.
 fn running(page: &mut Page, shared: &Shared) {
     let mut pods = 0;
-    let mut containers = [("created", 0), ("running", 0), ("exited", 0)];
+    let mut created = 0;
+    let mut running = 0;
+    let mut exited = 0;
     for PodView { state, .. } in shared.node.running.states() {
         let phases = || state.containers.values().map(|container| &container.phase);
         pods += i32::from(phases().any(|phase| *phase == ContainerPhase::Running));
         for phase in phases() {
-            let nth = match phase {
-                ContainerPhase::Starting => 0,
-                ContainerPhase::Running => 1,
-                _ => 2,
-            };
-            containers[nth].1 += 1;
+            match phase {
+                ContainerPhase::Starting => created += 1,
+                ContainerPhase::Running => running += 1,
+                _ => exited += 1,
+            }
         }
     }
+
     page.sample("kubelet_running_pods", "Pods with a running container.", &[], pods.into());
-    for (state, count) in containers {
+    for (state, count) in [("created", created), ("running", running), ("exited", exited)] {
         let labels = [("container_state", state)];
         page.sample("kubelet_running_containers", "Containers by state.", &labels, count.into());
     }
 }
 
-/// The kubelet of a master has no client certificate. A node renews both of its own in one request.
+/// Adds the certificates' remaining lifetimes and failed renewals. The kubelet of a master has no
+/// client certificate.
 fn certificates(page: &mut Page, shared: &Shared) {
     let CredentialStatus { client_certificate, renew_errors } = &shared.config.credentials;
     let help = "Time until the certificate expires; infinite if there is none.";
@@ -185,6 +193,8 @@ fn certificates(page: &mut Page, shared: &Shared) {
         let left = pem.and_then(|pem| not_after(pem)).map(|end| end - Timestamp::now().as_second());
         page.sample(name, help, &[], left.map_or(f64::INFINITY, |seconds| seconds as f64));
     }
+
+    // A node renews both certificates in one request, so both series have the same count.
     for name in [
         "kubelet_certificate_manager_client_expiration_renew_errors",
         "kubelet_server_expiration_renew_errors",
@@ -193,11 +203,13 @@ fn certificates(page: &mut Page, shared: &Shared) {
     }
 }
 
+/// When the first certificate in `pem` expires, in Unix seconds.
 fn not_after(pem: &str) -> Option<i64> {
     let blocks = x509::blocks(pem.as_bytes()).ok()?;
     Some(x509::certificate(&blocks.first()?.contents)?.validity().not_after.timestamp())
 }
 
+/// The text of `/metrics/probes`.
 pub(crate) fn probes(shared: &Shared) -> String {
     let mut page = Page::with_start_time();
     for (pod, counts) in shared.node.running.probe_counts() {

@@ -21,9 +21,10 @@ use pod_network::{ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, R
 
 const LABEL: &str = "orchestrator.local/pod-network";
 const VXLAN: &str = "vxlan";
-/// No controller taints or evicts for it: the fault may as well be at the other end.
+/// The Node's condition while peers are out of reach. No controller taints or evicts for it: the
+/// fault may as well be at the other end.
 const CONDITION: &str = "PeersUnreachable";
-/// The same for the nodes of other clusters.
+/// The Node's condition while nodes of other clusters are out of reach.
 const CLUSTER_SET_CONDITION: &str = "ClusterSetUnreachable";
 
 /// The label that this node must have.
@@ -52,6 +53,7 @@ pub(super) async fn run(shared: &Shared) {
         cluster_cidr: shared.config.network.cluster_cidr,
         has_vxlan: options.vxlan.is_some(),
     };
+
     let nodes = shared.cluster.context.caches.summaries::<Node>();
     let peers = Peers::default();
     let handle = peers.clone();
@@ -61,6 +63,7 @@ pub(super) async fn run(shared: &Shared) {
             handle.set(&change.key.name, peer(change.new));
         }
     });
+
     // While no master answers, the routes of the last run stay.
     nodes.synced().await;
     tokio::join!(
@@ -83,6 +86,8 @@ async fn connect_clusters(shared: &Shared, address: Ipv4Addr) {
             report(shared, CLUSTER_SET_CONDITION, &options, &peers),
         );
     };
+
+    // Each change of the set drops the running connection, and starts a new one.
     let follow = async {
         loop {
             let set = current.borrow_and_update().clone();
@@ -105,6 +110,7 @@ async fn read_cluster_set(shared: &Shared, current: &watch::Sender<Option<Cluste
         if !update.is_list && update.items.is_empty() {
             continue;
         }
+
         let map = update.items.last().and_then(Option::as_ref);
         let text = map.and_then(|map| map.get("/data")?[ClusterSet::DATA_KEY].as_str());
         match serde_json::from_str::<ClusterSet>(text.unwrap_or("{}")) {
@@ -125,7 +131,8 @@ struct OwnNode {
 }
 
 impl OwnNode {
-    /// `None` for a node that has no range or address yet, or one whose route would do harm here.
+    /// The peer for a Node; `None` if it has no range or address yet, or if its route would do harm
+    /// here.
     fn peer(&self, node: &Node) -> Option<Peer> {
         let pod_cidr: Cidr = node.spec.pod_cidr.parse().ok()?;
         let address = address_of(node)?;
@@ -133,8 +140,12 @@ impl OwnNode {
         let is_routable = !self.cluster_cidr.contains(address) && !address.is_loopback();
         // A range that holds the cluster's also overlaps ours.
         let fits = self.cluster_cidr.overlaps(pod_cidr) && !self.pod_cidr.overlaps(pod_cidr);
+        if !(is_other && is_routable && fits) {
+            return None;
+        }
+
         let transport = node.meta.labels.get(LABEL);
-        (is_other && is_routable && fits).then(|| Peer {
+        Some(Peer {
             pod_cidr,
             address,
             is_encapsulated: self.has_vxlan
@@ -144,11 +155,13 @@ impl OwnNode {
     }
 }
 
-/// Keeps a condition. A node that has never had a fault does not have it.
+/// Probes the peers, and keeps the Node's condition `kind` up to date. A node that has never had a
+/// fault does not have the condition.
 async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peers: &Peers) {
     if shared.network.has_plugin() {
         return;
     }
+
     let key = Key::cluster(&shared.config.node_name);
     let api = shared.cluster.context.separate().api("kubelet");
     let mut prober = Prober::new(&key.name, options, peers.clone());
@@ -161,6 +174,7 @@ async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peer
         if report == written && is_shown == report.is_some() {
             continue;
         }
+
         let (status, reason, message) = match &report {
             Some(report) => ("True", report.reason, report.message.as_str()),
             None => {
@@ -175,6 +189,7 @@ async fn report(shared: &Shared, kind: &'static str, options: &MeshOptions, peer
             logging::warn!(%error, message, "the node's condition cannot be written");
             continue;
         }
+
         if let Some(report) = &report {
             super::node::warn(shared, report.reason, report.message.clone());
         }

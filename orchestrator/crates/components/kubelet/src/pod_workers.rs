@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use crate::admission::Rejection;
 use crate::pod::static_pod::is_static;
 use crate::static_pods::StaticPods;
 use crate::worker::{self, PodUpdate, Worker, WorkerExit};
@@ -34,6 +35,7 @@ impl PodWorkers {
         Self { shared, updates: BTreeMap::new(), workers: JoinSet::new(), static_pods }
     }
 
+    /// Passes the changes of pods to their workers until `stop`, and then shuts down.
     pub(crate) async fn run(
         mut self,
         mut changes: mpsc::Receiver<Change>,
@@ -42,8 +44,9 @@ impl PodWorkers {
     ) {
         let nodes = self.shared.cluster.nodes.clone();
         // Collect the initial list, so that pods already on this node are admitted before new ones.
-        let mut first = Some(Vec::new());
+        let mut initial = Some(Vec::new());
         let mut static_pods_resumed = false;
+
         loop {
             let change = async {
                 // Admission needs the extended resources.
@@ -58,8 +61,9 @@ impl PodWorkers {
                 }
                 () = self.static_pods.scan_due() => {
                     self.read_manifests().await;
-                    // No master answers. Only one can say whether the other pods may still run.
-                    if first.is_some() && !static_pods_resumed {
+                    // No master has answered yet. Static pods need none, but only a master can say
+                    // whether the other pods may still run.
+                    if initial.is_some() && !static_pods_resumed {
                         static_pods_resumed = true;
                         self.resume_static_pods();
                         self.clear_orphans(|pod| pod.is_some_and(is_static));
@@ -67,38 +71,43 @@ impl PodWorkers {
                     self.sync_static_pods();
                 }
                 change = change => match change {
-                    Some(Change::Now(object)) => match &mut first {
-                        Some(first) => first.push(object),
+                    Some(Change::Now(object)) => match &mut initial {
+                        Some(initial) => initial.push(object),
                         None => self.update_pod(object),
                     },
-                    Some(Change::Gone(key)) => match &mut first {
-                        Some(first) => first.retain(|object| object.key() != key),
+                    Some(Change::Gone(key)) => match &mut initial {
+                        Some(initial) => initial.retain(|object| object.key() != key),
                         None => self.pod_removed(&key),
                     },
                     Some(Change::Synced) => {
-                        if let Some(first) = first.take() {
+                        if let Some(initial) = initial.take() {
                             self.read_manifests().await;
-                            self.sync_initial_pods(first);
+                            self.sync_initial_pods(initial);
                         }
                     }
                     None => break,
                 },
             }
         }
+
         self.shut_down(shutdown).await;
         // This stops the workers, not the pods: their shims hold them.
         self.workers.shutdown().await;
     }
 
+    /// Starts the workers for the first list of pods, and cleans up after pods that it lacks.
     fn sync_initial_pods(&mut self, mut pods: Vec<Arc<Object>>) {
+        // Pods that already have a directory come first, then the oldest.
         pods.sort_by_key(|pod| {
             (!self.shared.pod_dir(pod.uid()).exists(), pod.creation_timestamp())
         });
         let (mirrors, pods): (Vec<_>, Vec<_>) = pods.into_iter().partition(|pod| is_mirror(pod));
         self.static_pods.set_mirrors(mirrors);
+
         // Before their workers run: a deferred resize would take the room of a pod not yet counted.
         pods.iter().for_each(|pod| self.restore_allocation(pod));
         pods.iter().for_each(|pod| self.shared.volumes.exclusive_claims.restore(pod));
+
         self.resume_static_pods();
         pods.into_iter().for_each(|pod| self.update_pod(pod));
         self.clear_orphans(|_| true);
@@ -120,6 +129,7 @@ impl PodWorkers {
     /// Sends a pod to its worker, which is started if there is none.
     fn update_pod(&mut self, object: Arc<Object>) {
         let uid = object.uid().to_owned();
+
         // A known pod of the same name but another uid has been replaced.
         let key = object.key();
         let replaced: Vec<String> = self
@@ -133,9 +143,11 @@ impl PodWorkers {
             self.shared.node.allocations.release(&known);
             self.updates[&known].send_modify(|update| update.gone = true);
         }
+
         if is_mirror(&object) {
             return self.update_mirror(&key, Some(object));
         }
+
         // Free a terminal pod's resources before admitting the pods scheduled in its place.
         if POD.scheme().terminal_phase(&object).is_some() {
             self.shared.node.allocations.release(&uid);
@@ -149,6 +161,8 @@ impl PodWorkers {
         }
     }
 
+    /// Admits a pod and starts its worker. A rejected pod gets one too, which reports the
+    /// rejection.
     pub(crate) fn start_worker(&mut self, mut update: PodUpdate) {
         let uid = update.object.uid().to_owned();
         let directory = self.shared.pod_dir(&uid);
@@ -159,24 +173,11 @@ impl PodWorkers {
         if new && ended {
             return;
         }
+
         let allocated =
             worker::read_record(&directory).map_or_else(|| Arc::clone(&update.object), Arc::new);
         if new {
-            let others = self.updates.values().map(|other| other.borrow().clone());
-            let others = others.filter(|other| !other.gone && other.rejection.is_none());
-            let others = others.filter(|other| !is_mirror(&other.object));
-            let pressures = self.shared.node.evictions.pressures.borrow().clone();
-            let sysctls = &self.shared.config.pods.allowed_unsafe_sysctls;
-            update.rejection = admission::check_spec(&update.object, sysctls)
-                .and_then(|()| admission::check_pressure(&update.object, &pressures))
-                .and_then(|()| {
-                    admission::check_ports(&update.object, others.map(|other| other.object))
-                })
-                .err();
-        }
-        if new && update.rejection.is_none() {
-            let reject = |message| admission::Rejection { reason: "AppArmor".to_owned(), message };
-            update.rejection = apparmor::admit(&update.object).err().map(reject);
+            update.rejection = self.check_new_pod(&update.object).err();
         }
         if runs && !ended && update.rejection.is_none() {
             // A pod admitted by an earlier kubelet stays, whatever the capacity is now. A static
@@ -186,25 +187,43 @@ impl PodWorkers {
             let requests = PodResources::of(&allocated).requests();
             update.rejection = self.shared.node.allocations.admit(&uid, requests, &capacity).err();
         }
+
         let (sender, receiver) = watch::channel(update);
         match Worker::new(Arc::clone(&self.shared), receiver, &allocated) {
             Ok(worker) => {
                 self.updates.insert(uid.clone(), sender);
                 self.workers.spawn(async move { (uid, Box::pin(worker.run()).await) });
             }
-            Err(error) => logging::error!(%error, "a pod bound here is no readable pod"),
+            Err(error) => logging::error!(%error, "a pod of this node cannot be decoded"),
         }
     }
 
+    /// Runs the checks of admission, except whether the pod's resources fit.
+    fn check_new_pod(&self, pod: &Object) -> Result<(), Rejection> {
+        admission::check_spec(pod, &self.shared.config.pods.allowed_unsafe_sysctls)?;
+
+        let pressures = self.shared.node.evictions.pressures.borrow().clone();
+        admission::check_pressure(pod, &pressures)?;
+
+        let others = self.updates.values().map(|other| other.borrow().clone());
+        let others = others.filter(|other| !other.gone && other.rejection.is_none());
+        let others = others.filter(|other| !is_mirror(&other.object));
+        admission::check_ports(pod, others.map(|other| other.object))?;
+
+        apparmor::admit(pod).map_err(|message| Rejection { reason: "AppArmor".to_owned(), message })
+    }
+
+    /// Tells a pod's worker that the pod is gone from the API.
     fn pod_removed(&mut self, key: &Key) {
         self.update_mirror(key, None);
-        let is_it = |object: &Object| object.key() == *key && !is_static(object);
-        for update in self.updates.values().filter(|update| is_it(&update.borrow().object)) {
+        let is_removed = |object: &Object| object.key() == *key && !is_static(object);
+        for update in self.updates.values().filter(|update| is_removed(&update.borrow().object)) {
             self.shared.node.allocations.release(update.borrow().object.uid());
             update.send_modify(|update| update.gone = true);
         }
     }
 
+    /// Forgets a worker that has ended, and frees what its pod held.
     pub(crate) fn worker_exited(
         &mut self,
         ended: Result<(String, WorkerExit), tokio::task::JoinError>,

@@ -17,7 +17,7 @@ impl Rotated {
         self.tls.send_replace(Some(tls));
     }
 
-    /// Names the key that signs tokens. If it is another one, all pods get new tokens.
+    /// Names the key that signs tokens. If the key has changed, all pods get new tokens.
     pub fn set_token_key(&self, id: &str) {
         self.token_key.send_if_modified(|known| std::mem::replace(known, id.to_owned()) != id);
     }

@@ -1,6 +1,6 @@
 //! A shared view of the pods and containers on this node, readable without involving their workers.
 //!
-//! Workers publish; the server and the shutdown read. Short sections under one lock.
+//! Workers publish their pods here. The server, eviction, statistics and volume copies read them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +24,7 @@ use shim::{ContainerPhase, Output, State};
 #[derive(Debug, Default)]
 pub(super) struct Running {
     pods: Mutex<BTreeMap<Key, Entry>>,
+    /// Notified when a container has started.
     started: Notify,
 }
 
@@ -53,9 +54,9 @@ pub(super) struct Attempt {
     pub(super) uid: String,
     /// The latest attempt that was started.
     pub(super) latest: Option<u32>,
-    /// The one that the status shows as `lastState`.
+    /// The attempt that the status shows as `lastState`.
     pub(super) previous: Option<u32>,
-    /// Why none was started.
+    /// Why the container waits, if no attempt was started.
     pub(super) waiting: String,
 }
 
@@ -74,20 +75,20 @@ impl Running {
             let known = &entry.object;
             known.uid() != object.uid() && known.resource_version() > object.resource_version()
         });
-        if !replaced {
-            let before = pods.remove(&key).filter(|entry| entry.object.uid() == object.uid());
-            let ran = |id| {
-                before.iter().any(|entry| running_ids(&entry.state).any(|running| running == id))
-            };
-            if !running_ids(state).all(ran) {
-                self.started.notify_one();
-            }
-            let probes = before.map(|entry| entry.probes).unwrap_or_default();
-            pods.insert(
-                key,
-                Entry { object: Arc::clone(object), state: state.clone(), runtime, probes },
-            );
+        if replaced {
+            return;
         }
+
+        let before = pods.remove(&key).filter(|entry| entry.object.uid() == object.uid());
+        let ran =
+            |id| before.iter().any(|entry| running_ids(&entry.state).any(|running| running == id));
+        if !running_ids(state).all(ran) {
+            self.started.notify_one();
+        }
+
+        let probes = before.map(|entry| entry.probes).unwrap_or_default();
+        let entry = Entry { object: Arc::clone(object), state: state.clone(), runtime, probes };
+        pods.insert(key, entry);
     }
 
     /// The uids of the pods that have neither succeeded nor failed.
@@ -150,6 +151,7 @@ impl Running {
         {
             return None;
         }
+
         let waiting = [
             "/status/containerStatuses",
             "/status/initContainerStatuses",
@@ -160,9 +162,16 @@ impl Running {
         .find(|status| status.get("name").and_then(Value::as_str) == Some(container))
         .and_then(|status| status.pointer("/state/waiting/reason"))
         .and_then(Value::as_str);
+
+        // While a container waits to restart, `lastState` shows its latest attempt.
         let latest = latest_attempt(&entry.state, container).map(|(_, latest)| latest);
-        let awaits_restart =
-            latest.and_then(|latest| exit_status(&latest.phase)).and(waiting).is_some();
+        let has_exited = latest.is_some_and(|latest| exit_status(&latest.phase).is_some());
+        let previous = match latest {
+            Some(latest) if has_exited && waiting.is_some() => Some(latest.attempt),
+            Some(latest) => latest.attempt.checked_sub(1),
+            None => None,
+        };
+
         let waiting = match waiting.unwrap_or("ContainerCreating") {
             "ErrImagePull" => "image can't be pulled",
             "ImagePullBackOff" => "trying and failing to pull image",
@@ -171,8 +180,7 @@ impl Running {
         Some(Attempt {
             uid: entry.object.uid().to_owned(),
             latest: latest.map(|latest| latest.attempt),
-            previous: latest
-                .and_then(|latest| latest.attempt.checked_sub((!awaits_restart).into())),
+            previous,
             waiting: waiting.to_owned(),
         })
     }
@@ -185,12 +193,14 @@ impl Running {
     ) -> Option<(Arc<dyn PodRuntime>, String)> {
         let pods = self.pods.lock();
         let entry = pods.get(key)?;
-        let (id, one) = latest_attempt(&entry.state, container)?;
-        let runs = one.phase == ContainerPhase::Running;
-        runs.then(|| (Arc::clone(&entry.runtime), id.to_owned()))
+        let (id, latest) = latest_attempt(&entry.state, container)?;
+        if latest.phase != ContainerPhase::Running {
+            return None;
+        }
+        Some((Arc::clone(&entry.runtime), id.to_owned()))
     }
 
-    /// Whether the container's input ends with that of its first client.
+    /// Whether the container has `stdinOnce`: its input closes when its first client leaves.
     pub(super) fn has_stdin_once(&self, key: &Key, container: &str) -> bool {
         self.pods.lock().get(key).is_some_and(|entry| {
             ["/spec/containers", "/spec/initContainers", "/spec/ephemeralContainers"]

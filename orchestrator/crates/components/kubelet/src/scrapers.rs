@@ -25,6 +25,7 @@ type Grant = (Vec<u8>, String);
 pub(crate) struct Scrapers(Mutex<BTreeMap<Grant, Instant>>);
 
 impl Scrapers {
+    /// Locks the grants, without those that have expired.
     fn current(&self, now: Instant) -> MutexGuard<'_, BTreeMap<Grant, Instant>> {
         let mut admitted = self.0.lock();
         admitted.retain(|_, until| now < *until);
@@ -39,7 +40,8 @@ impl Scrapers {
     }
 }
 
-/// The subresources of the node, any of which opens a path. None for what is the apiserver's alone.
+/// The subresources of the node, any of which gives access to `path`. `None` for a path that only
+/// the API server may read.
 pub(crate) fn subresources(path: &str) -> Option<&'static [&'static str]> {
     match path.split('/').nth(1)? {
         "metrics" => Some(&["metrics"]),
@@ -63,10 +65,12 @@ pub(crate) async fn authorize(
     let token =
         headers.get(AUTHORIZATION).and_then(|header| header.to_str().ok()?.strip_prefix("Bearer "));
     let token = token.map(str::trim).filter(|token| !token.is_empty()).ok_or_else(unknown)?;
+
     let grant = (digest(&SHA256, token.as_bytes()).as_ref().to_vec(), subresources.join(" "));
     if scrapers.current(Instant::now()).contains_key(&grant) {
         return Ok(());
     }
+
     let context = &shared.cluster.context;
     let config = &shared.config;
     let user = context.review_token(&config.token_keys, token).await;
@@ -84,6 +88,7 @@ pub(crate) async fn authorize(
             return Ok(());
         }
     }
+
     let what = format!("verb=get, resource=nodes, subresource(s)=[{}]", grant.1);
     Err((StatusCode::FORBIDDEN, format!("Forbidden (user={}, {what})", user.user)))
 }

@@ -45,6 +45,7 @@ use super::scrapers::Scrapers;
 use super::{Shared, kept_logs, node, own_metrics, scrapers};
 use container_runtime::port_forward::{self, Pod};
 use container_runtime::streaming::{self, StreamOptions};
+use node_host::paths;
 use pod_logs::reader::entries::Query;
 use pod_logs::reader::{LogReader, LogReaders};
 use pod_stats::Stats;
@@ -68,7 +69,7 @@ type Body = BoxBody<Bytes, io::Error>;
 pub struct ServerTls {
     /// The server's certificate chain, PEM.
     pub certificate: String,
-    /// Its key, PEM.
+    /// The server's private key, PEM.
     pub key: String,
     /// The CA that vouches for clients, PEM.
     pub client_ca: String,
@@ -97,6 +98,7 @@ impl Security {
             .map_err(|error| format!("the kubelet's certificate: {error}"))?;
         let key = PrivateKeyDer::from_pem_slice(tls.key.as_bytes())
             .map_err(|error| format!("the kubelet's key: {}", base::redact::pem(error)))?;
+
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(tls.client_ca.as_bytes()) {
             root.map_err(|error| error.to_string())
@@ -109,6 +111,7 @@ impl Security {
                 .allow_unauthenticated()
                 .build()
                 .map_err(|error| format!("the client CA: {error}"))?;
+
         let acceptor = Acceptor::new(provider, |provider| {
             ServerConfig::builder_with_provider(provider)
                 .with_safe_default_protocol_versions()?
@@ -120,13 +123,13 @@ impl Security {
     }
 }
 
-/// The server.
+/// The state that all connections share.
 pub(super) struct Server {
     shared: Arc<Shared>,
     stats: Stats,
     usage: Arc<Usage>,
     scrapers: Scrapers,
-    /// By namespace.
+    /// The slots for streams, shared out by namespace.
     streams: Arc<Pool>,
     log_readers: Arc<LogReaders>,
     /// What [`Self::security`] has made last, and the rotations since.
@@ -134,7 +137,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Checks the certificates.
+    /// Creates the server. Fails if its certificates are invalid.
     pub(super) fn new(
         shared: Arc<Shared>,
         stats: Stats,
@@ -142,6 +145,7 @@ impl Server {
     ) -> Result<Self, String> {
         let rotations = shared.config.rotated.tls.subscribe();
         let security = Mutex::new((Some(Security::new(&shared.config.current_tls())?), rotations));
+
         let what = format!(
             "streams that node {:?} serves at once (logs, exec, attach, port-forward)",
             shared.config.node_name
@@ -158,7 +162,8 @@ impl Server {
         })
     }
 
-    /// Made anew after a rotation, so no session is resumed with a certificate that was rotated out.
+    /// The current TLS configuration. It is made anew after a rotation, so no session is resumed
+    /// with a certificate that was rotated out.
     fn security(&self) -> Option<Security> {
         let mut guard = self.security.lock();
         let (security, rotations) = &mut *guard;
@@ -184,16 +189,19 @@ impl Server {
                 }
             }
         };
+
         // One more than there are slots, for the connection that evicts another.
         let tasks_max = UNAUTHENTICATED_MAX + KUBELET_CONNECTIONS_MAX + 1;
         stop.run_until_cancelled(base::accept::serve(&listener, tasks_max, serve)).await;
     }
 
+    /// Serves one connection, until it ends or a rotation makes its client untrusted.
     async fn serve(self: Arc<Self>, stream: TcpStream, slot: Arc<Slot>) {
         // Streams are interactive. A socket that has failed shows in the handshake.
         let _ = stream.set_nodelay(true);
         let mut rotations = self.shared.config.rotated.tls.subscribe();
         let Some(Security { acceptor, .. }) = self.security() else { return };
+
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await;
         let stream = match handshake {
             Ok(Ok(stream)) => stream,
@@ -208,12 +216,13 @@ impl Server {
             }
             Err(_) => return,
         };
+
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let opened = UnixTime::now();
         let is_trusted = || {
-            chain.split_first().zip(self.security()).is_none_or(|((own, between), now)| {
-                now.verifier.verify_client_cert(own, between, opened).is_ok()
-            })
+            let Some(security) = self.security() else { return true };
+            let Some((leaf, intermediates)) = chain.split_first() else { return true };
+            security.verifier.verify_client_cert(leaf, intermediates, opened).is_ok()
         };
         tokio::select! {
             () = Arc::clone(&self).serve_http(stream, slot) => {}
@@ -231,12 +240,14 @@ impl Server {
         if admitted {
             slot.promote();
         }
-        let afterwards = UpgradeSlot::default();
-        let later = afterwards.clone();
+
+        // A handler that upgrades the connection leaves the work on its stream here.
+        let upgrade = UpgradeSlot::default();
+        let for_requests = upgrade.clone();
         let service = service_fn(move |mut request: Request<Incoming>| {
             let server = Arc::clone(&self);
             let slot = Arc::clone(&slot);
-            request.extensions_mut().insert(later.clone());
+            request.extensions_mut().insert(for_requests.clone());
             async move {
                 Ok::<_, std::convert::Infallible>(if admitted {
                     server.handle_apiserver(request, &slot).await
@@ -245,15 +256,15 @@ impl Server {
                 })
             }
         });
+
         let connection = hyper::server::conn::http1::Builder::new()
             .keep_alive(admitted)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
+        let limit = if admitted { Duration::MAX } else { SCRAPE_TIMEOUT };
         // A client that disconnects during a response is not the server's error.
-        let _ =
-            tokio::time::timeout(if admitted { Duration::MAX } else { SCRAPE_TIMEOUT }, connection)
-                .await;
-        afterwards.run().await;
+        let _ = tokio::time::timeout(limit, connection).await;
+        upgrade.run().await;
     }
 
     async fn handle_apiserver(&self, request: Request<Incoming>, slot: &Slot) -> Response<Body> {
@@ -262,6 +273,7 @@ impl Server {
         {
             return text(StatusCode::TOO_MANY_REQUESTS, refusal.to_string());
         }
+
         if request.method() == http::Method::POST && request.uri() == volume_files::remote::PATH {
             return match copies::accept(&self.shared.copies, &mut request.into_parts().0) {
                 Ok(response) => upgraded(Ok(response)),
@@ -286,17 +298,20 @@ impl Server {
         }
     }
 
+    /// Routes a request that has been authorized.
     async fn handle(&self, request: Request<Incoming>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         if head.method == http::Method::POST && head.uri.path() == "/logSearch" {
             return Box::pin(self.search_logs(&head, body)).await;
         }
+
         let path = head.uri.path().to_owned();
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let streams = matches!(parts[0], "exec" | "attach" | "portForward");
         if head.method != http::Method::GET && !(streams && head.method == http::Method::POST) {
             return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is served");
         }
+
         match parts.as_slice() {
             ["healthz"] => {
                 self.shared.metrics.checks.record("ping", "healthz", true);
@@ -375,13 +390,16 @@ impl Server {
         let Some((runtime, id)) = self.shared.node.running.container(key, container) else {
             return Err(format!("container {container:?} in pod {:?} is not running", key.name));
         };
+
         let mut options = StreamOptions::parse(head.uri.query().unwrap_or(""))?;
         options.stdin_once = self.shared.node.running.has_stdin_once(key, container);
-        if exec == options.command.is_empty() {
-            return Err(
-                if exec { "you must specify a command" } else { "unknown parameter" }.into()
-            );
+        if exec && options.command.is_empty() {
+            return Err("you must specify a command".into());
         }
+        if !exec && !options.command.is_empty() {
+            return Err("unknown parameter".into());
+        }
+
         let upgrade = Upgrade::take(head).ok_or(UPGRADE_REQUIRED)?;
         streaming::accept(runtime, id, options, &head.headers, upgrade)
     }
@@ -398,11 +416,13 @@ impl Server {
 
     fn pods(&self) -> Response<Body> {
         let list = serde_json::json!({
-            "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": self.shared.node.running.objects(),
+            "kind": "PodList", "apiVersion": "v1", "metadata": {},
+            "items": self.shared.node.running.objects(),
         });
         document("application/json", list.to_string())
     }
 
+    /// Streams the log of a container's latest or previous attempt.
     async fn logs(
         &self,
         namespace: &str,
@@ -414,6 +434,7 @@ impl Server {
             Ok(query) => query,
             Err(message) => return text(StatusCode::BAD_REQUEST, message),
         };
+
         let key = Key::namespaced(namespace, pod);
         let Some(attempt) = self.shared.node.running.attempt(&key, container) else {
             let message = format!("container \"{container}\" in pod \"{pod}\" is not on this node");
@@ -431,8 +452,9 @@ impl Server {
             };
             return text(StatusCode::BAD_REQUEST, message);
         };
+
         let directory = self.shared.log_dir(&key, &attempt.uid);
-        let path = directory.join(container).join(format!("{wanted}.log"));
+        let path = paths::log_file(&directory, container, wanted);
         let running = Arc::clone(&self.shared.node.running);
         let container = container.to_owned();
         let reader = LogReader {
@@ -442,6 +464,7 @@ impl Server {
             container: container.clone(),
             is_running: Arc::new(move || running.is_running(&key, &container, wanted)),
         };
+
         let (pieces, stream) = mpsc::channel(4);
         let all = Arc::clone(&self.log_readers);
         // The body drives the reading: it ends with the connection, or with the log.
@@ -458,6 +481,7 @@ impl Server {
         let named = head.headers.get(OWNER_HEADER);
         let owner = named.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
         let owner = owner.unwrap_or(Owner::Cluster);
+
         let (pieces, stream) = mpsc::channel(1);
         match kept_logs::search::accept(Arc::clone(&self.shared), owner, query, pieces).await {
             Ok(produce) => streamed("application/jsonl", produce, stream),
@@ -470,7 +494,7 @@ impl Server {
 fn streaming_namespace(path: &str) -> Option<&str> {
     let mut parts = path.trim_matches('/').split('/');
     let is_stream = matches!(parts.next()?, "containerLogs" | "exec" | "attach" | "portForward");
-    parts.next().filter(|_| is_stream)
+    if is_stream { parts.next() } else { None }
 }
 
 /// A response of what `produce` sends. Its body polls `produce` itself: no task is left behind.

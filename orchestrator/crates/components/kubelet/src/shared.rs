@@ -49,10 +49,10 @@ pub(crate) struct Shared {
 /// The kubelet's access to the cluster's objects.
 pub(crate) struct Cluster {
     pub(crate) context: Context,
-    /// The user in whose name it writes.
+    /// The user in whose name the kubelet writes.
     pub(crate) actor: Actor,
     pub(crate) configs: Configs,
-    /// Holds this node's own Node.
+    /// A cache that holds only this node's own Node.
     pub(crate) nodes: Cache<Node>,
 }
 
@@ -113,6 +113,7 @@ impl Shared {
             config.masters.clone(),
         ));
 
+        // Devices first, since the runtime gives them to containers.
         let devices = Devices::open(config.for_devices()).await;
         let runtime = container_runtime::open(
             config.for_runtime(),
@@ -152,6 +153,7 @@ impl Shared {
             &self.config.node,
             &self.config.data_dir,
         )));
+
         for (name, count) in self.devices.counts().all {
             // Without any device, as just after a start, a pod is not rejected but waits.
             if count.is_zero() {

@@ -61,6 +61,7 @@ impl PodWorkers {
     /// Stops the pods if `shutdown` asks for it.
     pub(crate) async fn shut_down(&mut self, shutdown: &ShutdownHandle) {
         let ShutdownGracePeriods { total, critical } = self.shared.config.shutdown;
+        // The time limit of each group of pods; `None` leaves every pod its own grace period.
         let (ordinary, critical) = if *shutdown.machine.borrow() && !total.is_zero() {
             (Some(total - critical), Some(critical))
         } else if *shutdown.stop_pods.borrow() {
@@ -68,6 +69,7 @@ impl PodWorkers {
         } else {
             return;
         };
+
         let shared = Arc::clone(&self.shared);
         shared.node.shutting_down.cancel();
         let not_ready = async {
@@ -81,6 +83,7 @@ impl PodWorkers {
             };
             while is_ready() && changes.changed().await.is_ok() {}
         };
+
         // Until a master has listed this node's pods, those of the last run have no worker.
         let mut unlisted = uids(&shared.config.data_dir);
         unlisted.retain(|uid| !self.updates.contains_key(uid));
@@ -88,10 +91,12 @@ impl PodWorkers {
             let pods = RunningPods::among(&shared.config.data_dir, &unlisted).await;
             pods.stop(ordinary, &|_| ()).await;
         });
+
         let pods = async {
             self.request_stop(false, ordinary);
             let listed = timeout(ordinary.unwrap_or(Duration::MAX), self.await_stop(shutdown));
             let _ = tokio::join!(listed, unlisted);
+
             self.request_stop(true, critical);
             let limit = critical.map_or(Duration::MAX, |period| period + KILL_TIMEOUT);
             let _ = timeout(limit, self.await_stop(shutdown)).await;
@@ -99,11 +104,15 @@ impl PodWorkers {
         let _ = tokio::join!(timeout(STATUS_TIMEOUT, not_ready), pods);
     }
 
+    /// Asks the workers of the critical pods, or of the others, to stop them within `period`.
     fn request_stop(&self, critical: bool, period: Option<Duration>) {
         let grace_max_ms = period.and_then(|period| i64::try_from(period.as_millis()).ok());
         let updates = self.updates.values();
         for update in updates.filter(|update| is_critical(&update.borrow().object) == critical) {
-            update.send_modify(|update| (update.stop, update.grace_max_ms) = (true, grace_max_ms));
+            update.send_modify(|update| {
+                update.stop = true;
+                update.grace_max_ms = grace_max_ms;
+            });
         }
     }
 

@@ -23,29 +23,29 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct TeardownConfig {
     /// The kubelet's data directory.
     pub data_dir: PathBuf,
-    /// `/var/log/pods`.
+    /// The directory of the containers' logs, usually `/var/log/pods`.
     pub log_dir: PathBuf,
     /// The parent cgroup of this kubelet's pods, shared with no other kubelet.
     pub cgroup_root: String,
-    /// The bridge.
+    /// The name of the pod network's bridge.
     pub bridge: String,
 }
 
 /// The pods of a data directory that still run, reached through their runtime.
 pub struct RunningPods(Vec<RunningPod>);
 
-// As released. Trait objects lack these.
+// The released type has these auto traits, which the trait objects in it lack.
 impl std::panic::UnwindSafe for RunningPods {}
 impl std::panic::RefUnwindSafe for RunningPods {}
 
 impl RunningPods {
-    /// Asks the runtime.
+    /// Asks the runtime which pods of a data directory still run.
     #[tasks::boxed]
     pub async fn find(data_dir: &Path) -> Self {
         Self::among(data_dir, &uids(data_dir)).await
     }
 
-    /// Asks it for the pods with these uids.
+    /// Asks the runtime which of the pods with these uids still run.
     pub(crate) async fn among(data_dir: &Path, uids: &[String]) -> Self {
         let pods = uids.iter().map(|uid| RunningPod::find(data_dir, uid));
         Self(futures_util::future::join_all(pods).await.into_iter().flatten().collect())
@@ -56,12 +56,12 @@ impl RunningPods {
         self.0.len()
     }
 
-    /// The longest of their grace periods.
+    /// The longest grace period of any of the pods.
     pub fn grace_period(&self) -> Duration {
         self.0.iter().map(RunningPod::grace_period).max().unwrap_or_default()
     }
 
-    /// Stops them with their hooks and grace periods, while no kubelet runs. Without a `limit`
+    /// Stops the pods with their hooks and grace periods, while no kubelet runs. Without a `limit`
     /// critical pods stop last; with one, all stop together and none takes longer. `on_progress`
     /// gets the number of pods left.
     #[tasks::boxed]
@@ -86,7 +86,7 @@ impl RunningPods {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Keep {
     Nothing,
-    /// Its logs and usage, and how its containers ended.
+    /// The pod's logs and usage, and how its containers ended.
     History,
 }
 
@@ -106,21 +106,26 @@ pub async fn teardown_keeping_history(config: &TeardownConfig) -> Vec<String> {
 async fn remove_node(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let owned = config.clone();
     let uids = uids(&config.data_dir);
+
     let released = pod_network::release(&config.data_dir.join("kubelet")).await;
     let mut failures = Vec::from_iter(released.iter().map(ToString::to_string));
     failures.extend(cri::teardown(&config.data_dir).await);
+
     let blocking = tokio::task::spawn_blocking(move || remove_pods(&owned, keep)).await;
     failures.extend(blocking.unwrap_or_else(|error| vec![format!("removing the pods: {error}")]));
+
     if let Err(error) = pod_network::remove(&config.bridge, &uids).await {
         failures.push(error.to_string());
     }
     failures
 }
 
+/// Kills all pods, and removes their cgroups, mounts and files. Returns the failures.
 fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
     let mut failures = Vec::new();
     let pods = config.data_dir.join("pods");
     let uids = uids(&config.data_dir);
+
     // Kill the shims first, so that none starts a container meanwhile. Their mounts and network
     // namespaces go with them.
     for directory in uids.iter().map(|uid| pods.join(uid)) {
@@ -134,6 +139,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
             remove_cgroup(&shared, &mut failures);
         }
     }
+
     remove_links(&config.log_dir, &uids);
     if let Err(error) =
         pod_volumes::unmount_below(&Vec::from_iter(uids.iter().map(|uid| pods.join(uid))))
@@ -142,6 +148,7 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
         failures.push(error.to_string());
         return failures;
     }
+
     for uid in &uids {
         if keep == Keep::History {
             remove_all_but(&HISTORY_FILES, &pods.join(uid), &mut failures);
@@ -154,11 +161,13 @@ fn remove_pods(config: &TeardownConfig, keep: Keep) -> Vec<String> {
         remove(&pods, &mut failures);
         remove(&config.data_dir.join(super::kept_logs::DIRECTORY), &mut failures);
     }
+
     failures.extend(
         pod_volumes::csi::Root::of(&config.data_dir).unmount().err().map(|error| error.to_string()),
     );
     failures.extend(pod_volumes::local_path::unmount_all(&config.data_dir));
     remove_kubelet_files(&config.data_dir, keep, &mut failures);
+
     // Only if nobody else's logs are there.
     let _ = std::fs::remove_dir(&config.log_dir);
     let _ = std::fs::remove_dir(links_dir(&config.log_dir));

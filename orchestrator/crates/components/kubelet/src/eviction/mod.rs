@@ -46,7 +46,7 @@ use pod_stats::files::PodFiles;
 use pod_volumes::local_path::trash;
 use tasks::run_blocking;
 
-/// Between two readings of the signals: upstream's interval, and ours near a threshold.
+/// The time between two readings of the signals: upstream's, and a shorter one near a threshold.
 const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_NEAR: Duration = Duration::from_secs(2);
 /// How long an evicted pod may take to free its resources, beyond its grace period.
@@ -90,6 +90,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
         reported: None,
         evicted: BTreeSet::new(),
     };
+
     let work = async {
         // Nothing is reclaimed yet: the pods are not adopted, and their images look unused.
         let mut assessment = manager.assess();
@@ -109,6 +110,7 @@ pub(crate) async fn run(shared: &Arc<Shared>, stop: CancellationToken) {
     stop.run_until_cancelled(work).await;
 }
 
+/// The eviction manager.
 struct Manager<'a> {
     shared: &'a Arc<Shared>,
     tracker: Tracker,
@@ -123,6 +125,7 @@ impl Manager<'_> {
     /// Reads the signals and publishes the pressure conditions.
     fn assess(&mut self) -> Assessment {
         let assessment = self.tracker.update(signals::observe(self.shared), self.started.elapsed());
+
         let pressures = &self.shared.node.evictions.pressures;
         let node = &self.shared.config.node_name;
         let before = pressures.borrow().clone();
@@ -139,7 +142,10 @@ impl Manager<'_> {
         if before != assessment.pressures {
             pressures.send_replace(assessment.pressures.clone());
         }
-        self.reported = self.reported.filter(|_| assessment.shortage.is_some());
+
+        if assessment.shortage.is_none() {
+            self.reported = None;
+        }
         assessment
     }
 
@@ -152,24 +158,18 @@ impl Manager<'_> {
             let text = format!("Attempting to reclaim {}", resource.name());
             node::event(self.shared, Severity::Warning, "EvictionThresholdMet", text);
         }
-        let data_dir = self.shared.config.data_dir.clone();
-        let disk = disk_of(self.shared, signal);
-        let empty_trash = move || trash::free_oldest(&data_dir, &disk);
-        if signal.pressure() == Pressure::Disk && run_blocking(empty_trash).await {
+
+        if signal.pressure() == Pressure::Disk && self.reclaim_disk(signal).await {
             return true;
         }
-        if signal.pressure() == Pressure::Disk && self.remove_images(signal).await {
-            return true;
-        }
-        if signal.pressure() == Pressure::Disk && self.shrink_logs(signal).await {
-            return true;
-        }
+
         let mut pods = self.shared.node.running.states();
         pods.retain(|pod| {
             POD.scheme().terminal_phase(&pod.object).is_none() && !is_critical(&pod.object)
         });
         self.evicted.retain(|uid| pods.iter().any(|pod| pod.object.uid() == uid));
         pods.retain(|pod| !self.evicted.contains(pod.object.uid()));
+
         let shared = Arc::clone(self.shared);
         let measured = run_blocking(move || {
             pods.iter().filter_map(|pod| measure(&shared, signal, pod)).collect()
@@ -179,10 +179,21 @@ impl Manager<'_> {
             self.evicted.clear();
             return false;
         };
+
         let failure = rank::failure(&victim, &shortage, &self.shared.config.node.eviction);
         self.shared.metrics.evictions.with([signal.name()]).inc();
         self.evict(&victim.pod, failure).await;
         true
+    }
+
+    /// Frees disk space without an eviction: from the trash, else images, else kept logs. Returns
+    /// whether anything was freed.
+    async fn reclaim_disk(&self, signal: Signal) -> bool {
+        let data_dir = self.shared.config.data_dir.clone();
+        let disk = disk_of(self.shared, signal);
+        run_blocking(move || trash::free_oldest(&data_dir, &disk)).await
+            || self.remove_images(signal).await
+            || self.shrink_logs(signal).await
     }
 
     /// Removes the unused images that can be pulled again, if they are on the disk that is short.
@@ -192,6 +203,7 @@ impl Manager<'_> {
         {
             return false;
         }
+
         match images.remove_unused().await {
             Ok(removed) if removed.is_empty() => false,
             Ok(removed) => {
@@ -207,9 +219,9 @@ impl Manager<'_> {
 
     /// Removes half of the kept logs, if they are on the disk that is short.
     async fn shrink_logs(&self, signal: Signal) -> bool {
-        let disks = [&disk_of(self.shared, signal), &self.shared.config.data_dir.join(DIRECTORY)];
-        disk_usage::device(disks[0]) == disk_usage::device(disks[1])
-            && self.shared.logs.shrink().await
+        let short_disk = disk_usage::device(&disk_of(self.shared, signal));
+        let logs_disk = disk_usage::device(&self.shared.config.data_dir.join(DIRECTORY));
+        short_disk == logs_disk && self.shared.logs.shrink().await
     }
 
     /// Has the pod's worker fail it, and waits until its resources are free.
@@ -219,10 +231,12 @@ impl Manager<'_> {
             pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(30).saturating_mul(1000);
         let grace_ms = failure.grace_ms.map_or(own_ms, |grace_ms| grace_ms.min(own_ms));
         let patience = Duration::from_millis(grace_ms.unsigned_abs()) + CLEANUP_TIMEOUT;
+
         let victim = &self.shared.node.evictions.victim;
         let began = Instant::now();
         self.evicted.insert(pod.uid().to_owned());
         victim.send_replace(Some((pod.uid().to_owned(), failure)));
+
         let dir = self.shared.pod_dir(pod.uid());
         let mut changes = victim.subscribe();
         while victim.borrow().is_some() && dir.exists() && began.elapsed() < patience {
@@ -243,8 +257,8 @@ fn disk_of(shared: &Shared, signal: Signal) -> PathBuf {
     if is_images { shared.runtime.images().folder() } else { shared.config.data_dir.join("pods") }
 }
 
-/// Btrfs and ZFS count deleted files as free only after their next commit. Without one, every other
-/// pod would be evicted meanwhile.
+/// Syncs the file system of `path`. Btrfs and ZFS count deleted files as free only after their next
+/// commit, and every other pod would be evicted meanwhile.
 async fn sync_disk(path: PathBuf) {
     let sync = run_blocking(move || std::fs::File::open(path).map(nix::unistd::syncfs));
     let _ = tokio::time::timeout(INTERVAL, sync).await;
@@ -253,7 +267,11 @@ async fn sync_disk(path: PathBuf) {
 /// What a pod uses of a signal. A pod without a directory was never started, and is no candidate.
 fn measure(shared: &Shared, signal: Signal, view: &PodView) -> Option<Candidate> {
     let PodView { object: pod, state, runtime } = view;
-    let dir = Some(shared.pod_dir(pod.uid())).filter(|dir| dir.exists())?;
+    let dir = shared.pod_dir(pod.uid());
+    if !dir.exists() {
+        return None;
+    }
+
     let class = PodResources::of(pod).qos_class();
     let group = cgroup::of_pod(&shared.config.cgroup_root, class, pod.uid());
     let files = || {
@@ -262,6 +280,7 @@ fn measure(shared: &Shared, signal: Signal, view: &PodView) -> Option<Candidate>
         let files = PodFiles::new(&dir, &logs, &spec, state).with_layers_of(&**runtime, state);
         Some(files.on_disk_of(&disk_of(shared, signal)))
     };
+
     let (used, containers) = match signal.resource() {
         Resource::Memory => {
             let of = |group: &str| Some(counters::memory(group)?.working_set_bytes);

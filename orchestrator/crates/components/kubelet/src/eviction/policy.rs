@@ -19,11 +19,11 @@ pub enum Signal {
     AllocatableMemory,
     /// Bytes of the disk that holds the pods' files.
     NodeFs,
-    /// Its inodes.
+    /// Inodes of the disk that holds the pods' files.
     NodeFsInodes,
     /// Bytes of the disk that holds the images.
     ImageFs,
-    /// Its inodes.
+    /// Inodes of the disk that holds the images.
     ImageFsInodes,
     /// Process ids.
     Pids,
@@ -49,7 +49,7 @@ pub(crate) enum Pressure {
 /// A quantity, or a share of a signal's capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Amount {
-    /// In thousandths of a percent.
+    /// The share of the capacity, in thousandths of a percent.
     share: Option<i64>,
     /// The quantity; with a share, its upper bound.
     quantity: i64,
@@ -65,7 +65,7 @@ pub struct Policy {
     pub soft: BTreeMap<Signal, (Amount, Duration)>,
     /// How far above its threshold a signal must rise before evictions end.
     pub minimum_reclaim: BTreeMap<Signal, Amount>,
-    /// Bounds a pod's grace period in a soft eviction, in seconds. A negative number does not.
+    /// The longest grace period of a pod in a soft eviction, in seconds. Negative for no limit.
     pub max_pod_grace_period: i64,
     /// How long a pressure condition outlasts its cause.
     pub pressure_transition_period: Duration,
@@ -106,7 +106,7 @@ impl Signal {
         Self::Pids,
     ];
 
-    /// Its name in flags.
+    /// The signal's name in flags.
     pub fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory.available",
@@ -149,7 +149,7 @@ impl FromStr for Signal {
 }
 
 impl Resource {
-    /// Its name in messages and in a pod's requests.
+    /// The resource's name in messages and in a pod's requests.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -159,14 +159,11 @@ impl Resource {
         }
     }
 
-    /// An amount of it, written as a quantity.
+    /// Writes an amount of the resource as a quantity.
     pub(crate) fn text(self, amount: i64) -> String {
         let is_bytes = matches!(self, Self::Memory | Self::Storage);
-        Quantity::from_units(amount).to_text(if is_bytes {
-            Format::Binary
-        } else {
-            Format::Decimal
-        })
+        let format = if is_bytes { Format::Binary } else { Format::Decimal };
+        Quantity::from_units(amount).to_text(format)
     }
 }
 
@@ -233,8 +230,10 @@ impl FromStr for Amount {
                     format!("{text:?} is no quantity such as 500Mi, and no percentage")
                 });
         };
+
+        // A percentage has no suffix such as `k`.
         let is_plain = percent.ends_with(|last: char| last.is_ascii_digit());
-        let share = Quantity::parse(percent).filter(|_| is_plain).map(Quantity::milli);
+        let share = if is_plain { Quantity::parse(percent).map(Quantity::milli) } else { None };
         match share {
             Some(0..=WHOLE) => Ok(Self { share, quantity: i64::MAX }),
             _ => Err(format!("{text:?} is no percentage from 0% to 100%")),

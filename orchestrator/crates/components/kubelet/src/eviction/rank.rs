@@ -21,7 +21,7 @@ pub(super) const LOW_ON_RESOURCE: &str = "The node was low on resource: ";
 pub(super) struct Candidate {
     pub(super) pod: Arc<Object>,
     pub(super) used: i64,
-    /// By container, for memory and storage.
+    /// The usage by container name, for memory and storage.
     pub(super) containers: BTreeMap<String, i64>,
 }
 
@@ -33,7 +33,8 @@ fn priority(pod: &Object) -> i64 {
 pub(super) fn first(resource: Resource, candidates: Vec<Candidate>) -> Option<Candidate> {
     candidates.into_iter().min_by_key(|Candidate { pod, used, .. }| {
         let excess = used - scalar(&PodResources::of(pod).requests(), resource.name());
-        (resource != Resource::Pids && excess <= 0, priority(pod), Reverse(excess))
+        let is_within_request = resource != Resource::Pids && excess <= 0;
+        (is_within_request, priority(pod), Reverse(excess))
     })
 }
 
@@ -41,10 +42,12 @@ pub(super) fn first(resource: Resource, candidates: Vec<Candidate>) -> Option<Ca
 pub(super) fn failure(victim: &Candidate, shortage: &Shortage, policy: &Policy) -> PodFailure {
     let resource = shortage.signal.resource();
     let name = resource.name();
-    let [threshold, available] = [shortage.threshold, shortage.available].map(|n| resource.text(n));
+    let threshold = resource.text(shortage.threshold);
+    let available = resource.text(shortage.available);
     let mut message = format!(
         "{LOW_ON_RESOURCE}{name}. Threshold quantity: {threshold}, available: {available}. "
     );
+
     let lists = ["/spec/containers", "/spec/initContainers"];
     for container in lists.into_iter().flat_map(|list| victim.pod.items(list)) {
         let container_name = container["name"].as_str().unwrap_or_default();
@@ -60,6 +63,7 @@ pub(super) fn failure(victim: &Candidate, shortage: &Shortage, policy: &Policy) 
             );
         }
     }
+
     let grace_ms = match policy.max_pod_grace_period {
         _ if shortage.is_hard => Some(EVICTION_GRACE_MS),
         ..0 => None,

@@ -15,6 +15,7 @@ pub(crate) fn observe(shared: &Shared) -> Observations {
     let data_dir = &shared.config.data_dir;
     let machine = memory();
     let limit = machine.capacity - shared.config.node.reserved("memory").units();
+
     let allocatable = counters::unreclaimable_memory(&shared.config.cgroup_root)
         .map(|used| remainder(limit, used));
     let [node_bytes, node_inodes] = disk(data_dir);
@@ -28,6 +29,7 @@ pub(crate) fn observe(shared: &Shared) -> Observations {
         (Signal::ImageFsInodes, image_inodes),
         (Signal::Pids, Some(pids())),
     ];
+
     // Some file systems, such as btrfs, have no fixed number of inodes and report none.
     let known = |(signal, found): (Signal, Option<Observation>)| {
         Some((signal, found.filter(|found| found.capacity > 0)?))

@@ -43,11 +43,11 @@ pub(super) struct Assessment {
 struct Threshold {
     signal: Signal,
     amount: Amount,
-    /// Zero for a hard threshold.
+    /// How long the threshold must be met before pods are evicted. Zero for a hard threshold.
     grace: Duration,
     minimum_reclaim: Option<Amount>,
     met_since: Option<Duration>,
-    /// Met for the grace period, at the last observation.
+    /// At the last observation the threshold had been met for its grace period.
     is_due: bool,
 }
 
@@ -56,6 +56,7 @@ pub(super) struct Tracker {
     thresholds: Vec<Threshold>,
     transition: Duration,
     last_met: BTreeMap<Pressure, Duration>,
+    /// The time and the observations of the last update.
     previous: (Duration, Observations),
 }
 
@@ -69,6 +70,7 @@ impl Tracker {
                 amounts.entry(Signal::AllocatableMemory).or_insert(amount);
             }
         }
+
         let hard = hard.into_iter().map(|(signal, amount)| (signal, (amount, Duration::ZERO)));
         let all = hard.chain(policy.soft.clone()).map(|(signal, (amount, grace))| Threshold {
             signal,
@@ -80,6 +82,7 @@ impl Tracker {
         });
         let mut thresholds: Vec<Threshold> = all.collect();
         thresholds.sort_by_key(|threshold| (threshold.signal.pressure(), threshold.grace));
+
         Self {
             thresholds,
             transition: policy.pressure_transition_period,
@@ -88,6 +91,7 @@ impl Tracker {
         }
     }
 
+    /// Compares new observations with the thresholds.
     pub(super) fn update(&mut self, observations: Observations, now: Duration) -> Assessment {
         let mut assessment = Assessment::default();
         let (before, previous) = &self.previous;
@@ -96,6 +100,7 @@ impl Tracker {
             let Some(&observed) = observations.get(&signal) else { continue };
             let amount = threshold.amount.of(observed.capacity);
             let available = observed.available;
+
             threshold.update(observed, now);
             if threshold.met_since.is_some() {
                 self.last_met.insert(signal.pressure(), now);
@@ -105,11 +110,14 @@ impl Tracker {
                 let shortage = Shortage { signal, threshold: amount, available, is_hard };
                 assessment.shortage.get_or_insert(shortage);
             }
+
+            // Extend the fall since the last reading to the horizon.
             let fallen = previous.get(&signal).map_or(0, |old| old.available - available);
             let steps = HORIZON.as_secs() / now.saturating_sub(*before).as_secs().max(1);
             let expected = fallen.saturating_mul(steps.cast_signed());
             assessment.is_near |= threshold.is_due || available - amount < expected.max(amount);
         }
+
         self.last_met.retain(|_, at| *at == now || now.saturating_sub(*at) < self.transition);
         assessment.pressures = self.last_met.keys().copied().collect();
         self.previous = (now, observations);
@@ -119,10 +127,14 @@ impl Tracker {
 
 impl Threshold {
     fn update(&mut self, Observation { available, capacity }: Observation, now: Duration) {
-        let reclaim =
-            self.minimum_reclaim.filter(|_| self.is_due).map_or(0, |amount| amount.of(capacity));
+        // Once evictions have begun, they go on until the minimum reclaim is free too.
+        let reclaim = match self.minimum_reclaim {
+            Some(amount) if self.is_due => amount.of(capacity),
+            _ => 0,
+        };
         let is_met = available < self.amount.of(capacity).saturating_add(reclaim);
-        self.met_since = is_met.then(|| self.met_since.unwrap_or(now));
+
+        self.met_since = if is_met { Some(self.met_since.unwrap_or(now)) } else { None };
         self.is_due = self.met_since.is_some_and(|since| now.saturating_sub(since) >= self.grace);
     }
 }

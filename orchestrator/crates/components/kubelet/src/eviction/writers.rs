@@ -21,7 +21,7 @@ use pod_spec::oci::Qos;
 use pod_spec::storage::{EVICTED, EVICTION_GRACE_MS};
 use pod_stats::files::PodFiles;
 
-/// An empty file, which needs no block of the disk.
+/// The file that marks an evicted pod. It is empty, so it needs no block of the disk.
 const MARK: &str = "evicted";
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -40,7 +40,7 @@ struct Writer {
 #[derive(Debug)]
 struct Written {
     files: disk_usage::DiskUsage,
-    /// By its processes to any disk, which covers persistent volumes and host paths.
+    /// What the pod's processes have written to any disk, persistent volumes and host paths too.
     io_bytes: i64,
 }
 
@@ -60,13 +60,15 @@ impl Writers {
     pub fn evict(self, bytes: i64) -> Vec<Key> {
         let mut evicted = Vec::new();
         for (writer, before) in self.0 {
-            let (now, [_, inodes]) = (writer.written(), signals::disk(&writer.dir));
+            let now = writer.written();
+            let [_, inodes] = signals::disk(&writer.dir);
             let grown = (now.files.bytes - before.files.bytes).max(now.io_bytes - before.io_bytes);
             let took_inodes = now.files.inodes > before.files.inodes
                 && inodes.is_some_and(|inodes| inodes.available == 0);
             if grown < bytes && !took_inodes {
                 continue;
             }
+
             if let Err(error) = writer.evict() {
                 logging::warn!(pod = %writer.key, %error, "the pod's eviction is incomplete");
             }

@@ -12,7 +12,7 @@ use tasks::run_blocking;
 
 use super::KeptLogs;
 
-/// The folder, in the data directory.
+/// The folder of the access logs, in the data directory.
 pub const ACCESS_LOG_DIR: &str = "kept-logs/access";
 
 impl KeptLogs {
@@ -24,11 +24,13 @@ impl KeptLogs {
         for folder in run_blocking(move || folders(&dir)).await {
             let name = folder.file_name().and_then(|name| name.to_str()?.split_once('_'));
             let Some((namespace, uid)) = name else { continue };
-            if self.namespaces.get(&Key::cluster(namespace)).is_none_or(|it| it.meta.uid != uid) {
+            let present = self.namespaces.get(&Key::cluster(namespace));
+            if present.is_none_or(|present| present.meta.uid != uid) {
                 self.release(&folder).await;
                 let _ = run_blocking(move || fs::remove_dir_all(folder)).await;
                 continue;
             }
+
             let source = Source {
                 namespace: namespace.to_owned(),
                 pod: INGRESS_SERVICE.to_owned(),

@@ -28,7 +28,7 @@ pub(super) enum Event {
 
 pub(super) struct Inotify {
     file: Option<AsyncFd<File>>,
-    /// By watch descriptor. A watch ends with its directory.
+    /// The watched directories, by watch descriptor. A watch ends with its directory.
     directories: Mutex<BTreeMap<i32, PathBuf>>,
     has_failed: AtomicBool,
 }
@@ -51,7 +51,8 @@ impl Inotify {
 
     /// Watches a directory, if it exists and is not watched yet.
     pub(super) fn watch(&self, directory: &Path) {
-        let (Some(file), mut directories) = (&self.file, self.directories.lock()) else { return };
+        let Some(file) = &self.file else { return };
+        let mut directories = self.directories.lock();
         match add_watch(file.get_ref(), directory) {
             Ok(watch) => drop(directories.insert(watch, directory.to_owned())),
             Err(Errno::ENOENT) => {}
@@ -73,7 +74,9 @@ impl Inotify {
     fn read(&self, mut file: &File) -> io::Result<Vec<Event>> {
         let mut bytes = vec![0; READ_BYTES];
         let length = file.read(&mut bytes)?;
-        let (mut directories, mut rest) = (self.directories.lock(), &bytes[..length]);
+
+        let mut directories = self.directories.lock();
+        let mut rest = &bytes[..length];
         let mut events = Vec::new();
         while let Some((watch, mask, name)) = split_event(&mut rest) {
             let path = directories.get(&watch).map(|directory| directory.join(name));
@@ -85,6 +88,7 @@ impl Inotify {
                 None => {}
             }
         }
+
         if length > READ_BYTES / 2 {
             // A rotation may be far back in the queue.
             events.push(Event::Missed);

@@ -1,4 +1,4 @@
-//! The node's logs beyond the life of their pods: the async side of the crate `log-archive`.
+//! The node's logs beyond the life of their pods: the async side of [`pod_logs::archive`].
 //!
 //! Workers announce their containers and release their logs. One loop learns from inotify which
 //! files the shims write, has the archive catch up, and wakes those who follow. While no container
@@ -34,7 +34,7 @@ pub(crate) const DIRECTORY: &str = "kept-logs";
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long new lines wait for a pass if nobody follows them.
 const PAUSE_UNFOLLOWED: Duration = Duration::from_secs(5);
-/// Between two looks at all files, if inotify is not to be had.
+/// The time between two checks of all files, if inotify is not available.
 const POLL: Duration = Duration::from_secs(1);
 /// The longest sleep: the clock may jump, and the disk may have room again.
 const SLEEP_MAX: Duration = Duration::from_mins(10);
@@ -65,6 +65,7 @@ impl KeptLogs {
         if !config.log_sinks.sinks.is_empty() {
             archive.await_shipping();
         }
+
         Self {
             archive,
             shipped: pod_logs::sink::Metrics::default(),
@@ -86,9 +87,11 @@ impl KeptLogs {
         self.changed.subscribe()
     }
 
-    /// Says who writes the log at `path`.
+    /// Tells the archive which container writes the log at `path`.
     pub(crate) fn announce(&self, path: PathBuf, run: Run) {
-        if let Some(directory) = path.parent().filter(|_| !run.ended) {
+        if !run.ended
+            && let Some(directory) = path.parent()
+        {
             self.inotify.watch(directory);
         }
         self.archive.announce(path, run);
@@ -103,7 +106,7 @@ impl KeptLogs {
         self.due.notify_one();
     }
 
-    /// Gives some room back to a disk that is short. Returns whether there was any to give.
+    /// Removes half of the archive, for a disk that is short. Returns whether anything was removed.
     pub(crate) async fn shrink(&self) -> bool {
         let archive = self.archive.clone();
         let has_shrunk = run_blocking(move || archive.halve()).await;
@@ -141,6 +144,7 @@ impl KeptLogs {
                 notify.notify_one();
             }
         });
+
         self.namespaces.synced().await;
         self.make_access_dir().await;
         loop {
@@ -164,6 +168,7 @@ pub(crate) async fn run(shared: &Shared, stop: CancellationToken) {
     run_blocking(move || archive.flush()).await;
 }
 
+/// Runs a pass whenever logs are written or one is due.
 async fn maintain(shared: &Shared) {
     let logs = &shared.logs;
     let mut due = Instant::now();
@@ -182,7 +187,8 @@ async fn maintain(shared: &Shared) {
     }
 }
 
-/// Returns the time until the next pass, if nothing happens.
+/// Has the archive catch up, and wakes the followers. Returns the time until the next pass, if
+/// nothing happens.
 async fn pass(shared: &Shared) -> Duration {
     let logs = &shared.logs;
     let archive = shared.logs.archive.clone();
@@ -191,8 +197,10 @@ async fn pass(shared: &Shared) -> Duration {
     if is_polling {
         archive.touch_all();
     }
+
     let expiry = run_blocking(move || archive.maintain(Timestamp::now(), may_grow)).await;
     logs.changed.send_replace(());
+
     let left = expiry.map(|at| Timestamp::now().duration_until(at).try_into().unwrap_or_default());
     left.unwrap_or(SLEEP_MAX).min(if is_polling { POLL } else { SLEEP_MAX })
 }
@@ -201,7 +209,7 @@ async fn pass(shared: &Shared) -> Duration {
 pub(crate) async fn ship(shared: &Shared, stop: &CancellationToken) {
     let Shared { config, logs, .. } = shared;
     // As a follower, so that new lines are noticed at once.
-    let _following = (!config.log_sinks.sinks.is_empty()).then(|| logs.changed());
+    let _following = if config.log_sinks.sinks.is_empty() { None } else { Some(logs.changed()) };
     let node = &config.node_name;
     let dir = &config.data_dir;
     pod_logs::sink::run(&config.log_sinks, &logs.archive, node, dir, &logs.shipped, stop).await;

@@ -22,18 +22,19 @@ use tasks::run_blocking;
 
 use crate::Shared;
 
-/// Further searches wait for their turn. A turn lasts until the matches are sent. One team has
-/// two of these turns at most.
+/// The most searches at once; further ones wait for their turn. A turn lasts until the matches are
+/// sent. One team has two of these turns at most.
 const SEARCHES_MAX: usize = 3;
-/// Each holds one of the server's connections, and its pattern.
+/// The most followed searches. Each holds one of the server's connections, and its pattern.
 const FOLLOWERS_MAX: usize = 64;
 const COMPILATIONS_MAX: usize = 2;
 /// So many followers read new lines at a time.
 const READS_MAX: usize = 4;
-/// Of all lines that followers have yet to read. One that finds no room is cut off, and the API
-/// server asks again.
+/// The most bytes of lines that followers have yet to read. A follower that finds no room is cut
+/// off, and the API server asks again.
 const UNREAD_BYTES_MAX: usize = 64 << 20;
-/// So much of a piece is bounded with its connection, so that a quiet follower always works.
+/// The part of each piece that does not count as unread, so that a quiet follower always works. The
+/// limit of connections bounds the sum.
 const UNCOUNTED_BYTES: usize = 64 << 10;
 /// Stored matches are encoded in pieces of about this size.
 const PIECE_BYTES: usize = 256 << 10;
@@ -41,7 +42,7 @@ const PIECE_BYTES: usize = 256 << 10;
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 const QUERY_BYTES_MAX: usize = 4 << 20;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Well within the silence after which the API server gives a node up.
+/// The time between heartbeats: well within the silence after which the API server gives a node up.
 const HEARTBEAT: Duration = Duration::from_secs(3);
 
 type Pieces = Sender<io::Result<Bytes>>;
@@ -90,17 +91,22 @@ pub(crate) async fn accept(
     let body = Limited::new(body, QUERY_BYTES_MAX).collect().await;
     let body = body.map_err(|error| bad(error.to_string()))?.to_bytes();
     let query: Query = serde_json::from_slice(&body).map_err(|error| bad(error.to_string()))?;
+
+    // A follower needs a slot before its pattern is compiled, and then as many as that weighs.
     let limits = &shared.logs.searches;
     let follows = query.follow;
     let mut permit = limits.followers.empty_share(&owner);
-    let mut admit = |weight| match !follows || permit.resize(weight) {
-        true => Ok(()),
-        false => Err((StatusCode::TOO_MANY_REQUESTS, permit.refusal().to_string())),
+    let mut admit = |weight| {
+        if follows && !permit.resize(weight) {
+            return Err((StatusCode::TOO_MANY_REQUESTS, permit.refusal().to_string()));
+        }
+        Ok(())
     };
     admit(1)?;
     let compile = move || Search::new(query);
     let search = in_turn(&limits.compilations, &owner, compile).await.0.map_err(bad)?;
     admit(search.weight())?;
+
     Ok(async move {
         let _permit = permit;
         let filters = search.query().newer_filters();
@@ -115,9 +121,10 @@ pub(crate) async fn accept(
     })
 }
 
-/// `None` if the client has left.
+/// Sends the stored matches, and then new ones if the query follows. Ends when the client leaves.
 async fn answer(shared: &Shared, owner: &Owner, search: Search, pieces: &Pieces) -> Option<()> {
-    let changed = search.query().follow.then(|| shared.logs.changed());
+    // Subscribe before the scan, so that no line is missed.
+    let changed = if search.query().follow { Some(shared.logs.changed()) } else { None };
     let limits = &shared.logs.searches;
     let archive = shared.logs.archive.clone();
     let cancel = Cancel::default();
@@ -125,6 +132,7 @@ async fn answer(shared: &Shared, owner: &Owner, search: Search, pieces: &Pieces)
     let scan = move || archive.search(&search, SEARCH_TIMEOUT, &is_cancelled);
     let (Outcome { found, histogram, problem, follower }, turn) =
         in_turn(&limits.searches, owner, scan).await;
+
     let end = Reply::End { floor: found.floor(), problem };
     let mut piece = Vec::new();
     for one in found.into_matches().into_iter().rev() {
@@ -135,8 +143,10 @@ async fn answer(shared: &Shared, owner: &Owner, search: Search, pieces: &Pieces)
         }
     }
     drop(turn);
+
     piece.extend(lines(histogram.map(Reply::Histogram).into_iter().chain([end])));
     pieces.send(Ok(piece.into())).await.ok()?;
+
     follow(limits, owner, follower, changed?, pieces).await
 }
 
@@ -150,6 +160,7 @@ async fn in_turn<T: Send + 'static>(
     run_blocking(move || (work(), permit)).await
 }
 
+/// Sends new matches as they are written, until the client leaves or falls too far behind.
 async fn follow(
     limits: &Limits,
     owner: &Owner,
@@ -163,6 +174,7 @@ async fn follow(
         }
         // Nothing is read for a client that has not taken the last piece.
         drop(pieces.reserve().await.ok()?);
+
         let read = move || (lines(follower.read().into_iter()), follower);
         let piece;
         (piece, follower) = in_turn(&limits.reads, owner, read).await.0;

@@ -52,6 +52,7 @@ fn binary(bytes: i64) -> String {
 pub(crate) fn allocatable(options: &NodeOptions, mut capacity: ResourceList) -> ResourceList {
     let pools = capacity.iter().filter(|(name, _)| name.starts_with(HUGE_PAGES));
     let in_pools = pools.map(|(_, bytes)| *bytes).fold(Quantity::ZERO, Quantity::plus);
+
     for (name, amount) in &mut capacity {
         let threshold = match name.as_str() {
             "memory" => options.eviction.hard.get(&Signal::Memory),
@@ -68,7 +69,8 @@ pub(crate) fn allocatable(options: &NodeOptions, mut capacity: ResourceList) -> 
     capacity
 }
 
-/// Sets both in the Node's status. Extended resources that others declare are kept.
+/// Sets `capacity` and `allocatable` in the Node's status. Extended resources that others declare
+/// are kept.
 pub(super) fn report(node: &mut Object, options: &NodeOptions, data_dir: &Path, devices: Counts) {
     let mut all = node.get("/status/capacity").cloned().unwrap_or_default();
     json_patch::merge(&mut all, &capacity(options, data_dir));
@@ -76,6 +78,8 @@ pub(super) fn report(node: &mut Object, options: &NodeOptions, data_dir: &Path, 
         all[name] = count.to_text(Format::Decimal).into();
     }
     node.set("/status/capacity", all.clone());
+
+    // An amount of which nothing is subtracted keeps the spelling of the capacity.
     let whole = resources::read(&all);
     let mut usable = whole.clone();
     usable.extend(devices.healthy);
@@ -95,11 +99,12 @@ pub(super) async fn enforce(shared: &Shared) {
     let root = &shared.config.cgroup_root;
     let limit = |name, capacity: i64| {
         let reserved = options.reserved(name).units();
-        (reserved > 0).then_some(capacity - reserved)
+        if reserved > 0 { Some(capacity - reserved) } else { None }
     };
     let cpu = machine::processors() * 1000 - options.reserved("cpu").milli();
     let memory = limit("memory", available::memory().capacity);
     let pids = limit("pid", available::pids().capacity);
+
     let mut reported = false;
     loop {
         // Adopted pods may exceed a new limit. Eviction chooses among them better than the kernel.
@@ -107,7 +112,8 @@ pub(super) async fn enforce(shared: &Shared) {
         let fitting = memory.filter(|limit| used < *limit);
         match cgroup::limit_node(root, cpu, fitting, pids) {
             Ok(()) if fitting == memory => return,
-            Err(error) if !std::mem::replace(&mut reported, true) => {
+            Err(error) if !reported => {
+                reported = true;
                 let text = format!("Failed to update Node Allocatable Limits {root:?}: {error}");
                 super::warn(shared, "FailedNodeAllocatableEnforcement", text);
             }

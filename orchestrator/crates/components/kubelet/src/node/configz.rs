@@ -27,6 +27,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
     let soft = eviction.soft.iter().map(|(signal, (amount, _))| (*signal, *amount)).collect();
     let grace =
         eviction.soft.iter().map(|(signal, (_, grace))| (signal.name(), duration::format(*grace)));
+
     let settings = &shared.config.pods;
     let sysctls = Vec::from_iter(settings.allowed_unsafe_sysctls.iter().map(ToString::to_string));
     let endpoint = settings
@@ -34,6 +35,7 @@ pub(crate) fn configz(shared: &Shared) -> Value {
         .as_ref()
         .map(|socket| format!("unix://{}", socket.display()));
     let log_size = api::Quantity::from_units(settings.log_rotation.max_size.cast_signed());
+
     json!({"kubeletconfig": {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",

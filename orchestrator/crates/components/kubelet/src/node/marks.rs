@@ -23,6 +23,7 @@ pub(super) enum Mark {
     Taints,
 }
 
+/// The content of the annotation: what the flags said last.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct Marks {
@@ -44,6 +45,7 @@ pub(super) fn apply(node: &mut Object, options: &NodeOptions, marks: &[Mark]) {
     if old == new {
         return;
     }
+
     for name in old.labels.keys().filter(|name| !new.labels.contains_key(*name)) {
         node.remove(&format!("/metadata/labels/{}", escape(name)));
     }
@@ -52,6 +54,7 @@ pub(super) fn apply(node: &mut Object, options: &NodeOptions, marks: &[Mark]) {
             node.set_label(name, value);
         }
     }
+
     let dropped = old.taints.iter().filter(|taint| !new.taints.contains(taint));
     let added = new.taints.iter().filter(|taint| !old.taints.contains(taint));
     let mut taints = node.items("/spec/taints").to_vec();
@@ -66,6 +69,7 @@ pub(super) fn apply(node: &mut Object, options: &NodeOptions, marks: &[Mark]) {
     } else {
         node.set("/spec/taints", taints);
     }
+
     node.set_annotation(ANNOTATION, &json!(new).to_string());
 }
 

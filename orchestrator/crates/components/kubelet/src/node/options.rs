@@ -18,9 +18,9 @@ pub struct NodeOptions {
     pub labels: BTreeMap<String, String>,
     /// Taints of the Node.
     pub taints: Vec<Taint>,
-    /// Kept for the operating system: `cpu`, `memory`, `ephemeral-storage` and `pid`.
+    /// The resources kept for the operating system: `cpu`, `memory`, `ephemeral-storage` and `pid`.
     pub system_reserved: ResourceList,
-    /// Kept for the cluster's own processes, likewise.
+    /// The resources kept for the cluster's own processes, by the same names.
     pub kube_reserved: ResourceList,
     /// When pods are evicted.
     pub eviction: Policy,
@@ -54,6 +54,7 @@ impl NodeOptions {
         ];
         let capacity = amounts.map(|(name, units)| (name.to_owned(), Quantity::from_units(units)));
         let left = super::allocatable(self, capacity.into());
+
         match amounts.into_iter().find(|(name, units)| *units > 0 && scalar(&left, name) == 0) {
             Some((name @ "memory", bytes)) => Err(nothing_left(name, Resource::Memory.text(bytes))),
             Some((name, units)) => Err(nothing_left(name, units.to_string())),

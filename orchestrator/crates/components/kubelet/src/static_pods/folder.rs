@@ -29,14 +29,15 @@ pub(super) struct Folder {
 pub(super) struct Scan {
     /// New and changed files, by name; each is to be passed to [`Folder::accept`] if it is valid.
     pub(super) changed: Vec<(String, PathBuf)>,
+    /// The file of some pod has gone.
     pub(super) removed: bool,
     /// A change has been seen only once so far.
     pub(super) unsettled: bool,
 }
 
 impl Folder {
-    /// `running` are the static pods of an earlier kubelet, by file: each stays while its file is
-    /// there but broken.
+    /// A folder that is not scanned yet. `running` are the static pods of an earlier kubelet, by
+    /// file: each stays while its file is there but broken.
     pub(super) fn new(path: PathBuf, running: BTreeMap<String, Arc<Object>>) -> Self {
         Self { path, pods: running, ..Self::default() }
     }
@@ -53,12 +54,15 @@ impl Folder {
             }
         };
         self.failure = None;
+
+        // The first scan needs no second one to confirm it.
         let before = self.seen.replace(listing.clone()).unwrap_or_else(|| listing.clone());
         let is_there = |name: &String| listing.contains_key(name) || before.contains_key(name);
         let count = self.pods.len();
         self.pods.retain(|name, _| is_there(name));
         self.read.retain(|name, _| is_there(name));
         let removed = self.pods.len() < count;
+
         let unsettled = listing != before;
         let mut changed = Vec::new();
         for (name, file) in listing {

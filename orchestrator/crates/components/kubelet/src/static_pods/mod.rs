@@ -10,7 +10,7 @@
 //! one worker running for each. A pod starts only when its predecessor of the same name is removed.
 //! A mirror pod without a static pod gets a worker that deletes it.
 
-pub(crate) mod folder;
+mod folder;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -59,12 +59,14 @@ impl StaticPods {
             let _ = std::fs::create_dir(data_dir.join(FOLDER));
             data_dir.join(FOLDER)
         });
+
         let pods = std::fs::read_dir(data_dir.join("pods")).into_iter().flatten().flatten();
         let running = pods.filter_map(|entry| {
             let mut pod = read_record(&entry.path()).filter(is_static)?;
             pod.set("/status", serde_json::json!({"phase": "Pending"}));
             Some((pod.annotation(FILE)?.to_owned(), Arc::new(pod)))
         });
+
         let folder = Folder::new(path, running.collect());
         Self {
             folder,
@@ -80,10 +82,12 @@ impl StaticPods {
         self.dirty = true;
     }
 
+    /// Waits until the folder is to be scanned again.
     pub(crate) async fn scan_due(&self) {
         tokio::time::sleep_until(self.next_scan).await;
     }
 
+    /// Notes that a pod's worker has ended, which may let a successor of the same name start.
     pub(crate) fn worker_exited(&mut self, pod: &Object) {
         self.dirty |= is_static(pod);
         // The watch may not have reported the removal yet.
@@ -105,6 +109,7 @@ impl PodWorkers {
         self.static_pods.next_scan =
             Instant::now() + if scan.unsettled { SETTLE } else { SCAN_EVERY };
         self.static_pods.dirty |= scan.removed || !scan.changed.is_empty();
+
         for (file, path) in scan.changed {
             let problems = match load(Arc::clone(&self.shared), file.clone(), path.clone()).await {
                 Ok((pod, mut warnings)) => {
@@ -133,6 +138,7 @@ impl PodWorkers {
             if !self.shared.pod_dir(pod.uid()).exists() || self.updates.contains_key(pod.uid()) {
                 continue;
             }
+
             let mirror =
                 self.static_pods.mirrors.get(&pod.key()).filter(|mirror| mirrors(mirror, &pod));
             // Only the node decides that a static pod has ended.
@@ -150,6 +156,7 @@ impl PodWorkers {
         if !std::mem::take(&mut self.static_pods.dirty) {
             return;
         }
+
         let desired = self.static_pods.folder.pods();
         for (uid, update) in &self.updates {
             if is_static(&update.borrow().object) && desired.iter().all(|pod| pod.uid() != uid) {
@@ -157,11 +164,13 @@ impl PodWorkers {
                 update.send_modify(|update| update.gone = true);
             }
         }
+
         for pod in desired {
             if self.static_worker(&pod.key()).is_none() {
                 self.start_worker(PodUpdate::new(pod));
             }
         }
+
         for mirror in Vec::from_iter(self.static_pods.mirrors.values().cloned()) {
             self.remove_if_orphaned(mirror);
         }
@@ -170,6 +179,7 @@ impl PodWorkers {
     /// Takes a change of the mirror pod with this key; `None` if no such pod exists any more.
     pub(crate) fn update_mirror(&mut self, key: &Key, mirror: Option<Arc<Object>>) {
         if let Some(update) = self.static_worker(key) {
+            // Only wakes the worker, which then checks its mirror pod.
             update.send_modify(|_| {});
         }
         match mirror {
@@ -181,6 +191,7 @@ impl PodWorkers {
         }
     }
 
+    /// Starts a worker that deletes a mirror pod, unless a static pod of its name has a worker.
     fn remove_if_orphaned(&mut self, mirror: Arc<Object>) {
         if self.static_worker(&mirror.key()).is_none() && !self.updates.contains_key(mirror.uid()) {
             self.start_worker(PodUpdate::new(mirror));
@@ -195,6 +206,7 @@ impl PodWorkers {
     }
 }
 
+/// Reads a manifest. Returns its pod, with warnings about unknown fields.
 async fn load(
     shared: Arc<Shared>,
     file: String,
