@@ -94,7 +94,7 @@ impl Shared {
             return Err(KubeletError::NoCgroups);
         }
         preflight::prepare(&config.data_dir)
-            .map_err(|finding| failed_at(finding.path.clone(), finding.to_string()))?;
+            .map_err(|error| failed_at(error.path, error.message))?;
         make_directories(&config)?;
 
         // Before anything slow, since it thaws the pods that an earlier kubelet has left frozen.

@@ -9,7 +9,7 @@ use nix::errno::Errno;
 use nix::libc;
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 
-use crate::apparmor;
+use crate::{OpenError, apparmor};
 use pod_volumes::namespace::in_private_namespace;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
@@ -27,7 +27,7 @@ pub struct Finding {
     /// The command or step that mends it.
     pub remedy: String,
     /// The directory at fault.
-    pub path: PathBuf,
+    pub(crate) path: PathBuf,
 }
 
 impl Finding {
@@ -206,10 +206,10 @@ fn apparmor_parser() -> Option<Finding> {
 }
 
 /// Readies the machine for pods; fails with the first fatal finding of [`preflight()`].
-pub fn prepare(data_dir: &Path) -> Result<(), Finding> {
+pub fn prepare(data_dir: &Path) -> Result<(), OpenError> {
     for finding in preflight(data_dir) {
         if finding.fatal {
-            return Err(finding);
+            return Err(OpenError { message: finding.to_string(), path: finding.path });
         }
         logging::warn!("{finding}");
     }

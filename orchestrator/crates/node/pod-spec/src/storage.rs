@@ -33,11 +33,9 @@ pub struct Usage {
     pub files: i64,
 }
 
-impl Usage {
-    /// The bytes that count against the pod's limit.
-    pub fn total(&self) -> i64 {
-        self.containers.values().chain(self.volumes.values()).sum::<i64>() + self.files
-    }
+/// The bytes that count against the pod's limit.
+pub fn total_bytes(usage: &Usage) -> i64 {
+    usage.containers.values().chain(usage.volumes.values()).sum::<i64>() + usage.files
 }
 
 /// The volumes that count as ephemeral storage: each disk-backed `emptyDir`.
@@ -77,7 +75,7 @@ pub fn exceeded_signal(spec: &PodSpec, usage: &Usage) -> Option<(&'static str, S
     }
 
     if let Some(limit) = pod_limit(spec)
-        && usage.total() > limit
+        && total_bytes(usage) > limit
     {
         let why = format!(
             "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",

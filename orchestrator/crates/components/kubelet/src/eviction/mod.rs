@@ -40,7 +40,7 @@ use api::kinds::POD;
 use api::resources::PodResources;
 use controller_runtime::Severity;
 use node_host::{cgroup, counters, disk_usage};
-use pod_spec::storage::EVICTION_GRACE_MS;
+use pod_spec::storage::{EVICTION_GRACE_MS, total_bytes};
 use pod_stats::PodView;
 use pod_stats::files::PodFiles;
 use pod_volumes::local_path::trash;
@@ -291,7 +291,7 @@ fn measure(shared: &Shared, signal: Signal, view: &PodView) -> Option<Candidate>
         }
         Resource::Storage => {
             let usage = files()?.bytes();
-            (usage.total(), usage.containers)
+            (total_bytes(&usage), usage.containers)
         }
         Resource::Inodes => (files()?.inodes(), BTreeMap::new()),
         Resource::Pids => (counters::tasks(&group).unwrap_or(0), BTreeMap::new()),
