@@ -87,8 +87,7 @@ pub fn theirs(name: &str) -> Option<PathBuf> {
 /// # Panics
 /// When the tool is missing.
 pub fn required(name: &str) -> PathBuf {
-    theirs(name)
-        .unwrap_or_else(|| panic!("{name} is missing: run `tests/run --install`"))
+    theirs(name).unwrap_or_else(|| panic!("{name} is missing: run `tests/run --install`"))
 }
 
 /// The library that moves the clock of a program which preloads it, where it is installed.

@@ -320,7 +320,12 @@ fn words_of_the_wire_stay_at_the_edge() {
     forbid(
         &["prost"],
         store,
-        &[rpc, "store/src/image/wire.rs", "store/src/engine/spill_state.rs", "store/src/engine/transfer/"],
+        &[
+            rpc,
+            "store/src/image/wire.rs",
+            "store/src/engine/spill_state.rs",
+            "store/src/engine/transfer/",
+        ],
     );
     forbid(&["redb"], store, &["store/src/engine/", "store/src/fault.rs"]);
     // The log's filter names openraft to quieten it.

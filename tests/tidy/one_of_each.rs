@@ -17,32 +17,16 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
         &["parse::<SignedDuration>", "parse::<jiff::SignedDuration>"],
         &["store/base/src/duration.rs"],
     ),
-    (
-        "base::size",
-        &["\"MiB\"", "\"MB\""],
-        &["store/base/src/size.rs"],
-    ),
-    (
-        "base::text",
-        &["encoding_rs"],
-        &["store/base/src/text.rs"],
-    ),
+    ("base::size", &["\"MiB\"", "\"MB\""], &["store/base/src/size.rs"]),
+    ("base::text", &["encoding_rs"], &["store/base/src/text.rs"]),
     (
         "base::accept",
         &[".accept().await", ".accept() =>"],
         // The store hands its own kind of listener to the loop.
         &["store/base/src/accept.rs", "store/src/socket.rs"],
     ),
-    (
-        "metrics or base::prometheus",
-        &["# HELP", "# TYPE"],
-        &["store/base/src/prometheus.rs"],
-    ),
-    (
-        "linux::mountinfo",
-        &["/mountinfo"],
-        &["node/linux/src/mountinfo.rs"],
-    ),
+    ("metrics or base::prometheus", &["# HELP", "# TYPE"], &["store/base/src/prometheus.rs"]),
+    ("linux::mountinfo", &["/mountinfo"], &["node/linux/src/mountinfo.rs"]),
     (
         "linux::nftables",
         &["NFNL_SUBSYS_NFTABLES", "NFT_MSG_", "NetlinkNetFilter"],

@@ -4,8 +4,11 @@ mod config;
 mod renamed;
 
 pub use ::base::resolv_conf::name_servers;
-pub use ::kubelet::{CredentialStatus, Dns, KubeletError, NodeOptions, RunningPods, ServerTls, ShutdownGracePeriods, ShutdownHandle, TeardownConfig, teardown, teardown_keeping_history};
 pub use ::container_runtime::device_filter::DeviceFilter;
+pub use ::kubelet::{
+    CredentialStatus, Dns, KubeletError, NodeOptions, RunningPods, ServerTls, ShutdownGracePeriods,
+    ShutdownHandle, TeardownConfig, teardown, teardown_keeping_history,
+};
 pub use ::pod_volumes::local_path::locate as locate_volume;
 
 pub use self::config::{KubeletConfig, Options, run, run_with};
@@ -13,7 +16,10 @@ pub use crate::released::kubelet::renamed::{AtEnd, Leftovers};
 
 pub mod cgroup {
     pub use crate::released::kubelet::renamed::{weigh_class, weigh_node};
-    pub use ::node_host::cgroup::{child_names, create, is_mounted, is_v2, keep_from_swap, kill_all, of_pod, oom_kills, processes, remove, set_node_weight, update_qos_weight};
+    pub use ::node_host::cgroup::{
+        child_names, create, is_mounted, is_v2, keep_from_swap, kill_all, of_pod, oom_kills,
+        processes, remove, set_node_weight, update_qos_weight,
+    };
 }
 
 pub mod eviction {
@@ -68,13 +74,18 @@ pub mod pod {
     }
 
     pub mod desired {
-        pub use ::kubelet::pod::desired::{DesiredContainer, DesiredPod, RestartAction, RestartPolicy, millis};
+        pub use ::kubelet::pod::desired::{
+            DesiredContainer, DesiredPod, RestartAction, RestartPolicy, millis,
+        };
         pub use ::pod_spec::container::ephemeral;
     }
 
     pub mod env {
         pub use crate::released::kubelet::renamed::Surroundings;
-        pub use ::pod_spec::env::{ConfigError, PodContext, environment, expand, field_value, find, resource_value, resource_value_of};
+        pub use ::pod_spec::env::{
+            ConfigError, PodContext, environment, expand, field_value, find, resource_value,
+            resource_value_of,
+        };
     }
 
     pub mod fields {
@@ -82,7 +93,9 @@ pub mod pod {
     }
 
     pub mod limits {
-        pub use ::pod_spec::limits::{PodLimits, SHARES_MAX, SHARES_MIN, container_weight, containers, shares, weight};
+        pub use ::pod_spec::limits::{
+            PodLimits, SHARES_MAX, SHARES_MIN, container_weight, containers, shares, weight,
+        };
     }
 
     pub mod oci {
@@ -94,12 +107,17 @@ pub mod pod {
         pub use crate::released::kubelet::renamed::{
             Crash, Failure, Memory, Seen, Wait, ended, newest, over, runs,
         };
-        pub use ::kubelet::pod::plan::{Action, CrashBackoff, FAILED_MOUNT, Observed, Plan, PlanState, PodFailure, SANDBOX, StartFailure, Unhealthy, any_running, is_finished, plan};
+        pub use ::kubelet::pod::plan::{
+            Action, CrashBackoff, FAILED_MOUNT, Observed, Plan, PlanState, PodFailure, SANDBOX,
+            StartFailure, Unhealthy, any_running, is_finished, plan,
+        };
         pub use ::pod_spec::container::{exit_status, id, latest_attempt};
     }
 
     pub mod references {
-        pub use ::pod_spec::references::{Credential, Reference, Token, projections, references, tokens};
+        pub use ::pod_spec::references::{
+            Credential, Reference, Token, projections, references, tokens,
+        };
     }
 
     pub mod resize {
@@ -137,9 +155,11 @@ pub mod pod {
     #[deprecated(note = "renamed to `desired`")]
     pub mod wish {
         pub use crate::released::kubelet::renamed::{Wanted, Wish};
-        pub use ::kubelet::pod::desired::{DesiredContainer, DesiredPod, RestartAction, RestartPolicy, millis};
-        pub use ::pod_spec::container::ephemeral;
+        pub use ::kubelet::pod::desired::{
+            DesiredContainer, DesiredPod, RestartAction, RestartPolicy, millis,
+        };
         pub use ::kubelet::released::Next;
+        pub use ::pod_spec::container::ephemeral;
     }
 }
 

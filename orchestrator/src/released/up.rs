@@ -89,8 +89,8 @@ pub mod local {
 
 /// `orchestrator node`.
 pub mod members {
-    pub use flags::MemberFlags as MemberOptions;
     pub use admin::members::{Command, Remove, run};
+    pub use flags::MemberFlags as MemberOptions;
 }
 
 /// `--expose-metrics`.
@@ -141,8 +141,8 @@ pub mod secrets_encrypt {
 
 /// `orchestrator snapshot` and `cluster-reset`.
 pub mod snapshot {
-    pub use flags::SnapshotFlags as SnapshotOptions;
     pub use admin::backup::{Command, Ls, Reset, Restore, Save, run};
+    pub use flags::SnapshotFlags as SnapshotOptions;
 }
 
 /// `orchestrator status`.

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use pod_spec::limits::PodLimits;
-use pod_spec::oci::Qos;
 use kubelet::{TeardownConfig, teardown};
 use node_host::cgroup;
+use pod_spec::limits::PodLimits;
+use pod_spec::oci::Qos;
 use serde_json::json;
 
 use crate::in_private_network;

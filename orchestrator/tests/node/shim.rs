@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use images::{ImageStore, Reference};
 use k8s_openapi::api::core::v1::PodSpec;
 use node_host::cgroup;
+use orchestrator::kubelet::network::{Network, NetworkConfig};
 use pod_spec::oci::{self, Host, Qos, SpecInput};
 use pod_spec::user;
-use orchestrator::kubelet::network::{Network, NetworkConfig};
 use serde_json::{Value, json};
 use shim::{ContainerPhase, Sandbox, Shim, StartRequest, State};
 

@@ -118,7 +118,10 @@ fn a_namespace_goes_back_and_loses_no_data() {
     std::fs::remove_dir_all(cluster.data_dir().join("storage/.bin")).expect("is there");
     wait_for_trash(&cluster, 0);
     let plan = ours(&cluster, &format!("rewind -n shop --to {with_two_claims} --dry-run"), 0);
-    assert_has(&plan, &["leave  persistentvolumeclaim/v-db-1: it was deleted, and its files are not"]);
+    assert_has(
+        &plan,
+        &["leave  persistentvolumeclaim/v-db-1: it was deleted, and its files are not"],
+    );
 }
 
 const TRASH: &str = "get --raw /orchestrator/v1/bin/namespaces/shop/persistentvolumeclaims";

@@ -5,11 +5,11 @@ use std::io;
 use k8s_openapi::api::core::v1::Probe;
 use shim::{ContainerPhase, ContainerState, State};
 
-use ::node_host::cgroup;
 use ::kubelet::pod::desired::{DesiredContainer, DesiredPod};
 use ::kubelet::pod::{conditions, plan, status};
-use ::pod_spec::{env, oci, container};
 use ::kubelet::probes::{self, ProbeResult, ScheduleUpdate, Target};
+use ::node_host::cgroup;
+use ::pod_spec::{container, env, oci};
 
 #[deprecated(note = "renamed to `ShutdownHandle`")]
 pub type AtEnd = ::kubelet::ShutdownHandle;

@@ -62,7 +62,9 @@ impl HostWatch {
     fn change(&self) -> Option<String> {
         let now = OffsetDateTime::now_utc();
         if now < self.certificates_good_for.start {
-            return Some("the clock was set back, to before the certificates became valid".to_owned());
+            return Some(
+                "the clock was set back, to before the certificates became valid".to_owned(),
+            );
         }
         if now >= self.certificates_good_for.end {
             return Some("the certificates are due for renewal".to_owned());

@@ -178,11 +178,8 @@ impl<'a> Supervisor<'a> {
             });
             self.sync_routes(&mut routes, progress).await;
             if let Some(entry) = newest().filter(|new| Some(new) != published.as_ref()) {
-                let target =
-                    kubeconfig::locate(Some(&kubeconfig.path), &Caller::from_env())?;
-                if let Err(error) =
-                    kubeconfig::refresh(&target, &kubeconfig.context, &entry)
-                {
+                let target = kubeconfig::locate(Some(&kubeconfig.path), &Caller::from_env())?;
+                if let Err(error) = kubeconfig::refresh(&target, &kubeconfig.context, &entry) {
                     progress.warn(&format!("{:#}", anyhow::Error::from(error)));
                 }
                 published = Some(entry);
@@ -300,10 +297,8 @@ impl<'a> Supervisor<'a> {
             cert_pem: read("admin.crt")?,
             key_pem: pki::to_sec1(&key_pem).unwrap_or(key_pem),
         };
-        let target = kubeconfig::locate(
-            self.config.flags.kubeconfig.as_deref(),
-            &Caller::from_env(),
-        )?;
+        let target =
+            kubeconfig::locate(self.config.flags.kubeconfig.as_deref(), &Caller::from_env())?;
         let context = kubeconfig::add(&target, &entry)?;
         let kubeconfig = KubeconfigEntry { path: target.path, context };
 

@@ -73,8 +73,7 @@ impl NodeSetup<'_> {
             kubelet: SocketAddr::new(self.node_ip, port),
             pods: self.membership.pod_cidr,
         };
-        stage
-            .spawn("tunnel", tunnel::run(client.clone(), targets, stage.token()));
+        stage.spawn("tunnel", tunnel::run(client.clone(), targets, stage.token()));
     }
 
     pub(crate) fn dns_server(&self) -> DnsServer<'_> {

@@ -32,7 +32,9 @@ pub(crate) async fn warn_at_start(
     let had = |flag: &&str| before.is_some_and(|before| before.flags.values.contains_key(*flag));
     let ended = security::FLAGS.into_iter().filter(had);
     let ended = ended.filter(|flag| !now.flags.values.contains_key(*flag));
-    lines.extend(ended.map(|flag| format!("--{flag} no longer applies, as no master is started with it")));
+    lines.extend(
+        ended.map(|flag| format!("--{flag} no longer applies, as no master is started with it")),
+    );
     if before.is_none_or(|before| before.security() != security) {
         match registry.pods_below_default(&security.admission.pod_security).await {
             Ok(found) => lines.extend(found),

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use backup_state::archive::Manifest;
 use backup_state::catalog::{Catalog, Content, Entry, Origin, RestoredFrom, Snapshot};
 use backup_state::folder::Output;
+use base::disk::Disk;
 use bucket::Location;
 use flags::snapshots::{Places, Settings, SnapshotFlags};
 use host::data_dir::{self, DataDir};
@@ -20,7 +21,6 @@ use store_client::{Range, Store};
 use tasks::Tasks;
 use volume_copies::backup::{Backups, KnownPlace, Place, Sources};
 use volume_copies::client::Nodes;
-use base::disk::Disk;
 
 use crate::backup::{contents, print};
 use crate::datastore::maintenance::Target;

@@ -224,9 +224,5 @@ fn target(revision: Option<i64>, time: Option<Moment>) -> anyhow::Result<Target>
 }
 
 fn print_summary(moment: &str, dir: &Path, notes: &[String]) -> anyhow::Result<()> {
-    print(&format!(
-        "Restored {moment} into {}.\n{}",
-        dir.display(),
-        notes.join("\n")
-    ))
+    print(&format!("Restored {moment} into {}.\n{}", dir.display(), notes.join("\n")))
 }

@@ -71,13 +71,11 @@ impl Volumes {
             let volume = codec::decode(entry).ok()?;
             let name = volume.name().to_owned();
             let recorded = Path::new(volume.text("/spec/local/path")?);
-            let path =
-                local_path::locate(dir, &name, recorded).unwrap_or_else(|| recorded.into());
+            let path = local_path::locate(dir, &name, recorded).unwrap_or_else(|| recorded.into());
             let claim =
                 volume.text("/spec/claimRef/namespace").zip(volume.text("/spec/claimRef/name"));
-            let is_in_trash = volume
-                .text("/spec/claimRef/uid")
-                .is_some_and(|uid| trash::has_claim(dir, uid));
+            let is_in_trash =
+                volume.text("/spec/claimRef/uid").is_some_and(|uid| trash::has_claim(dir, uid));
             Some(Volume {
                 title: claim.map_or_else(|| name.clone(), |(of, claim)| format!("{of}/{claim}")),
                 is_ours: ours.contains_key(&name),

@@ -241,8 +241,7 @@ pub async fn connect(remote: &flags::Store) -> anyhow::Result<(Store, StoreAcces
         Err(_) => anyhow::bail!("the store at {named} does not answer"),
     };
 
-    let absolute =
-        |path: &Option<PathBuf>| path.as_deref().map(host::absolute).transpose();
+    let absolute = |path: &Option<PathBuf>| path.as_deref().map(host::absolute).transpose();
     let access = StoreAccess {
         endpoints,
         cacert: absolute(&remote.store_cacert)?,

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 
-use store_client::encryption::{Census, Form, KeyFile, Keys, Values};
 use flags::EncryptionFlags;
 use host::data_dir::PKI;
 use host::progress::Progress;
+use store_client::encryption::{Census, Form, KeyFile, Keys, Values};
 use store_client::{Store, Txn};
 
 use crate::datastore::maintenance::{self, Target};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::ensure;
 use jiff::Timestamp;
 
-use store_client::encryption::{Form, KeyFile, Keys};
 use registry::key::ACTIVE_ENCRYPTION_KEY;
+use store_client::encryption::{Form, KeyFile, Keys};
 use store_client::{Entry, Range, Store, StoreError, Txn};
 
 use crate::datastore::backend::changed;

@@ -171,7 +171,8 @@ impl Service {
 
     /// Opens this master's peer port and publishes its URL, which a member that was alone has not.
     async fn become_reachable(&self, port: &PeerPort, roster: &Roster) -> Result<(), Status> {
-        let own = roster.get(roster.own_id).ok_or_else(|| retry_later("this master was removed"))?;
+        let own =
+            roster.get(roster.own_id).ok_or_else(|| retry_later("this master was removed"))?;
         let failed = |why: &str| conflict(&format!("the master {}: {why}", own.name));
         let url = port.url().ok_or_else(|| failed("it has no address; give it --node-ip"))?;
         port.open().await.map_err(|error| failed(&format!("{error:#}")))?;

@@ -36,8 +36,7 @@ pub(crate) async fn all(
     let mut lines = Vec::from_iter(overruled.map(|text| Health::Warning.line(SUBJECT, text)));
     if !flags.has_place() {
         // A cluster that was just started to try things needs no warning.
-        if !local.cluster.is_empty() || !volumes(registry).await?.is_empty()
-        {
+        if !local.cluster.is_empty() || !volumes(registry).await?.is_empty() {
             let text = "backups are off, so all is lost with the machines; `up --backup-url` turns them on";
             lines.push(Health::Warning.line(SUBJECT, text));
         }

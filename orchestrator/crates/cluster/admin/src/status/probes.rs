@@ -101,8 +101,7 @@ async fn stored(
     );
     let pods = within(LIST_TIMEOUT, pods(registry, clocks)).await;
     let sites = within(LIST_TIMEOUT, sites::all(registry, data_dir)).await;
-    let backups =
-        within(LIST_TIMEOUT, backup::all(registry, data_dir, clocks)).await;
+    let backups = within(LIST_TIMEOUT, backup::all(registry, data_dir, clocks)).await;
 
     [
         ("settings", settings),

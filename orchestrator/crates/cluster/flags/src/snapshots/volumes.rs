@@ -102,8 +102,10 @@ impl Places {
     pub fn unused_retention(&self, in_effect: &SnapshotFlags) -> Option<String> {
         let count = in_effect.volume_retention();
         (self.volumes.volume_backup_retention? != count).then(|| {
-            format!("the cluster's --volume-backup-retention {count} stays in effect; only `up` \
-                 changes it")
+            format!(
+                "the cluster's --volume-backup-retention {count} stays in effect; only `up` \
+                 changes it"
+            )
         })
     }
 

@@ -53,7 +53,9 @@ impl<'a> Renewal<'a> {
         let limit = if is_damaged { REPAIR_TIMEOUT } else { START_TIMEOUT };
         match timeout(limit, self.renew()).await.unwrap_or(Ok(None))? {
             Some(_) => progress.done("certificates", ""),
-            None => progress.warn("no master answers; the node starts with its saved certificates and settings"),
+            None => progress.warn(
+                "no master answers; the node starts with its saved certificates and settings",
+            ),
         }
         Ok(())
     }

@@ -142,8 +142,7 @@ impl Kubelet<'_> {
         if config.pods.container_runtime_endpoint.is_some() {
             check_for_cri(&config)?;
         }
-        let run =
-            kubelet::run(context, config, listener, stage.token(), shutdown);
+        let run = kubelet::run(context, config, listener, stage.token(), shutdown);
         stage.spawn("kubelet", run);
         Ok(())
     }

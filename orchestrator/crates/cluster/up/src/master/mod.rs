@@ -484,14 +484,11 @@ impl<'a> Master<'a> {
     /// Writes the kubeconfig; returns its path and context.
     fn write_kubeconfig(&self, pki: &Pki, progress: &Progress) -> anyhow::Result<KubeconfigEntry> {
         let entry = kubeconfig_entry(self.config, pki)?;
-        let target = kubeconfig::locate(
-            self.config.flags.kubeconfig.as_deref(),
-            &Caller::from_env(),
-        );
+        let target =
+            kubeconfig::locate(self.config.flags.kubeconfig.as_deref(), &Caller::from_env());
         if let Some(written) = self.record.kubeconfig.as_ref().filter(|_| self.has_context) {
             // The user may be editing the file, which is no reason to end a running cluster.
-            let refresh =
-                |target| kubeconfig::refresh(&target, &written.context, &entry);
+            let refresh = |target| kubeconfig::refresh(&target, &written.context, &entry);
             if let Err(error) = target.and_then(refresh) {
                 progress.warn(&format!("{:#}", anyhow::Error::from(error)));
             }

@@ -93,8 +93,7 @@ impl Follower<'_> {
             self.loaded = Some(rotation.step());
         }
         // A failure holds up the rotation, or the administrator would be locked out.
-        let target =
-            kubeconfig::locate(Some(&self.kubeconfig.path), &Caller::from_env())?;
+        let target = kubeconfig::locate(Some(&self.kubeconfig.path), &Caller::from_env())?;
         let pki = self.setup.keys.pki.borrow().clone();
         let entry = kubeconfig_entry(self.setup.config, &pki)?;
         Ok(kubeconfig::refresh(&target, &self.kubeconfig.context, &entry)?)

@@ -44,7 +44,9 @@ pub(super) fn client_of_node(
         while pki.changed().await.is_ok() {
             match tls(&pki.borrow()) {
                 Ok(tls) => renewed.set_tls(tls),
-                Err(error) => logging::warn!("the node's tunnel cannot use the renewed certificate: {error:#}"),
+                Err(error) => logging::warn!(
+                    "the node's tunnel cannot use the renewed certificate: {error:#}"
+                ),
             }
         }
     }));

@@ -13,7 +13,8 @@ const TTY_GROUP: u32 = 5;
 /// Names the pod's setting that cannot work in a user namespace, if any: the kernel lets no mount
 /// propagate out of one.
 pub(super) fn unsupported(spec: &PodSpec) -> Option<String> {
-    let mut mounts = containers(spec).flat_map(|container| container.volume_mounts.iter().flatten());
+    let mut mounts =
+        containers(spec).flat_map(|container| container.volume_mounts.iter().flatten());
     let is_shared = mounts.any(|mount| mount.mount_propagation.as_deref() == Some("Bidirectional"));
     if is_shared && spec.host_users == Some(false) {
         return Some("mountPropagation=\"Bidirectional\" with spec.hostUsers=false".to_owned());

@@ -82,7 +82,8 @@ impl Known {
         }
 
         // The pid leads to the pod's network namespace, so any of its processes will do.
-        let running = self.state.containers.values().filter(|state| runs(state)).map(|state| state.pid);
+        let running =
+            self.state.containers.values().filter(|state| runs(state)).map(|state| state.pid);
         let pid =
             self.sandbox.iter().map(|sandbox| sandbox.pid).chain(running).find(|pid| *pid > 0);
         self.state.pid = pid.unwrap_or(0);

@@ -89,7 +89,8 @@ impl Route {
     async fn respond(&self, request: &Request<()>) -> MasterResponse {
         // Digests are compared, so that the time of the comparison reveals nothing.
         let given = request.headers().get(AUTHORIZATION).map_or(&[][..], HeaderValue::as_bytes);
-        let [given, wanted] = [given, self.authorization.as_bytes()].map(|header| digest(&SHA256, header));
+        let [given, wanted] =
+            [given, self.authorization.as_bytes()].map(|header| digest(&SHA256, header));
         if given.as_ref() != wanted.as_ref() {
             let mut refusal = plain(StatusCode::UNAUTHORIZED, String::new());
             let challenge = HeaderValue::from_static("Basic realm=\"kubelet\"");

@@ -81,7 +81,9 @@ impl Query {
                     parsed.since_seconds = Some(seconds);
                 }
                 "sinceTime" => {
-                    let time = value.parse().map_err(|_| format!("{name}={value} is not an RFC 3339 time"))?;
+                    let time = value
+                        .parse()
+                        .map_err(|_| format!("{name}={value} is not an RFC 3339 time"))?;
                     parsed.since = Some(time);
                 }
                 "stream" => match value.as_str() {

@@ -38,7 +38,8 @@ impl Hook {
         let mut names = containers.into_iter().flatten().filter_map(|it| it["name"].as_str());
         let wanted = pod.annotation(CONTAINER);
         let container = names.find(|name| wanted.is_none_or(|wanted| wanted == *name));
-        let container = container.ok_or_else(|| format!("{CONTAINER} names no container of the pod"))?;
+        let container =
+            container.ok_or_else(|| format!("{CONTAINER} names no container of the pod"))?;
 
         let timeout = pod.annotation(TIMEOUT).map_or(Some(TIMEOUT_DEFAULT), base::duration::parse);
         let timeout = timeout.filter(|timeout| !timeout.is_zero() && *timeout <= TIMEOUT_MAX);

@@ -122,7 +122,10 @@ pub fn accept(
         (StatusCode::BAD_REQUEST, format!("this kubelet copies volumes by {}", remote::PROTOCOL))
     })?;
     let permit = Arc::clone(&copies.sessions).try_acquire_owned().map_err(|_| {
-        (StatusCode::TOO_MANY_REQUESTS, format!("the node is busy with {SESSIONS_MAX} copies of volumes"))
+        (
+            StatusCode::TOO_MANY_REQUESTS,
+            format!("the node is busy with {SESSIONS_MAX} copies of volumes"),
+        )
     })?;
 
     let mut response = Response::new(());

@@ -344,7 +344,9 @@ impl Csi {
         };
 
         let published = match &usage.outcome {
-            Some(Ok(done)) if done.republish_at.is_none_or(|at| Instant::now() < at) => done.clone(),
+            Some(Ok(done)) if done.republish_at.is_none_or(|at| Instant::now() < at) => {
+                done.clone()
+            }
             // A failed republish leaves the volume mounted.
             Some(Ok(_)) => Box::pin(operation.publish(user, mount)).await?,
             _ => Box::pin(operation.publish(user, mount))

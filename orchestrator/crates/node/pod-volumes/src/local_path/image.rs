@@ -126,7 +126,8 @@ impl Image {
         fs::create_dir_all(&self.point)?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         let mounted = mount(Some(&device.path), &self.point, Some("ext4"), flags, Some(OPTIONS));
-        mounted.map_err(|errno| io::Error::other(format!("the ext4 image cannot be mounted: {errno}")))
+        mounted
+            .map_err(|errno| io::Error::other(format!("the ext4 image cannot be mounted: {errno}")))
     }
 
     fn is_mounted(&self) -> bool {
@@ -238,9 +239,9 @@ pub fn unmount_all(data_dir: &Path) -> Vec<String> {
 /// Repairs what is safe to repair, as a machine does when it boots.
 fn check(device: &LoopDevice) -> io::Result<()> {
     match execute("e2fsck", &["-p"], &device.path) {
-        Ok((code, text)) if code & UNCORRECTED != 0 => {
-            Err(io::Error::other(format!("the ext4 image is damaged; run e2fsck on this file: {text}")))
-        }
+        Ok((code, text)) if code & UNCORRECTED != 0 => Err(io::Error::other(format!(
+            "the ext4 image is damaged; run e2fsck on this file: {text}"
+        ))),
         // Where `e2fsck` cannot be run, the kernel still replays the journal.
         _ => Ok(()),
     }

@@ -62,7 +62,8 @@ impl LoopDevice {
     pub(super) fn of(image: &Path) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(image)?;
         if file.try_lock().is_err() {
-            let in_use = || io::Error::other("the image is locked, or on a loop device that /dev lacks");
+            let in_use =
+                || io::Error::other("the image is locked, or on a loop device that /dev lacks");
             return Self::find(image).ok_or_else(in_use);
         }
 

@@ -101,7 +101,9 @@ impl Trash<'_> {
         };
         if found.is_file() != is_sized {
             let did = if is_sized { "did not enforce" } else { "enforced" };
-            return Err(io::Error::other(format!("the deleted claim's class {did} its size, unlike the new one's")));
+            return Err(io::Error::other(format!(
+                "the deleted claim's class {did} its size, unlike the new one's"
+            )));
         }
 
         // The note is only for `undelete`, and a full disk must not stop a rewind.

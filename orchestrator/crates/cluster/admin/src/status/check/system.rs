@@ -9,9 +9,9 @@ use nix::sys::resource::{Resource, getrlimit};
 use super::Finding;
 use super::Severity::{Fatal, Note, Warning};
 use super::procfs::{self, Process};
+use base::disk::Disk;
 use base::size;
 use host::root::quote;
-use base::disk::Disk;
 
 /// 2026-01-01, before the first release. Stands in where the program's file has no true date.
 const EARLIEST_BUILD: Timestamp = Timestamp::constant(1_767_225_600, 0);
@@ -103,10 +103,13 @@ impl System {
     }
 
     fn clock(&self, now: Timestamp, built: Timestamp) -> Option<Finding> {
-        let has_time_daemon = self.processes.iter().any(|process| TIME_DAEMONS.contains(&&*process.name));
+        let has_time_daemon =
+            self.processes.iter().any(|process| TIME_DAEMONS.contains(&&*process.name));
         let has_timesyncd = self.has("usr/lib/systemd/systemd-timesyncd");
         let remedy = match INSTALL_CHRONY.iter().find(|(id, _)| self.is_like(id)) {
-            _ if has_time_daemon => "let it reach its time server, or set it with `date -s`".to_owned(),
+            _ if has_time_daemon => {
+                "let it reach its time server, or set it with `date -s`".to_owned()
+            }
             _ if has_timesyncd => "run: timedatectl set-ntp true".to_owned(),
             Some((_, command)) => format!("run: {command}"),
             None => "install an NTP client, such as chrony".to_owned(),

@@ -103,7 +103,9 @@ async fn empty_trash(reserve: &Reserve) -> bool {
     let mut has_freed = false;
     while reserve.is_disk_full() {
         let data_dir = reserve.data_dir().to_owned();
-        let freed = spawn_blocking(move || pod_volumes::local_path::trash::free_oldest(&data_dir, &data_dir));
+        let freed = spawn_blocking(move || {
+            pod_volumes::local_path::trash::free_oldest(&data_dir, &data_dir)
+        });
         if !freed.await.unwrap_or(false) {
             break;
         }

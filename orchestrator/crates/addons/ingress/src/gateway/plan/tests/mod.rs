@@ -25,9 +25,8 @@ const HTTP: &str =
     "{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}";
 const TO_WEB: &str = "rules: [{backendRefs: [{name: web, port: 80}]}]";
 
-static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
-    GATEWAY_API.definitions().map(|it| kinds_of(&it).remove(0)).collect()
-});
+static KINDS: LazyLock<Vec<Kind>> =
+    LazyLock::new(|| GATEWAY_API.definitions().map(|it| kinds_of(&it).remove(0)).collect());
 
 fn yaml(text: &str) -> Value {
     decode::value(format!("{{{text}}}").as_bytes(), Format::Yaml).expect(text).0
