@@ -209,6 +209,7 @@ def failures() -> Iterator[Case]:
         yield Case(f"reply/{reply}", "odd.test", reply=reply)
         yield Case(f"reply/{reply}", "odd.test", method="POST", body=b"once", reply=reply)
     yield Case("backend/refusing", "refusing.test")
+    yield Case("backend/one-of-three", "trio.test")
     for reply in "silent", "stalled":
         yield Case(f"backend/{reply}", "impatient.test", reply=reply)
         yield Case(f"client-leaves/{reply}", reply=reply, client="leaves")

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 from collections import Counter, defaultdict
 from dataclasses import replace
 from pathlib import Path
@@ -12,6 +13,8 @@ import views
 from backends import Backends
 from cases import Case
 from client import Exchange, Pool
+from cluster import NODE_ADDRESS
+from sites import DEAD_PORT, HUNG_PORT
 from views import View
 
 CONCURRENCY = 16
@@ -75,7 +78,15 @@ def judge(cases: list[Case], ours: list[View], nginx: list[View]) -> bool:
 
 
 def run(orchestrator: Path, cases: list[Case]) -> bool:
-    with proxies.started(orchestrator, "differential"):
+    with (
+        proxies.started(orchestrator, "differential") as running,
+        socket.create_server((NODE_ADDRESS, HUNG_PORT)),
+    ):
         seen = asyncio.run(observe(cases))
+        log = running.log.read_text()
     (proxies.LOGS / "views.json").write_text(json.dumps(seen, indent=1))
-    return judge(cases, seen["ours"], seen["nginx"])
+
+    unlogged = [port for port in (DEAD_PORT, HUNG_PORT) if f"{NODE_ADDRESS}:{port}" not in log]
+    for port in unlogged:
+        print(f"WRONG: no warning names the failing endpoint at port {port}")
+    return judge(cases, seen["ours"], seen["nginx"]) and not unlogged

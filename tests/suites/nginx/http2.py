@@ -43,8 +43,8 @@ def literal(text: str) -> bytes:
     return bytes(length) + text.encode("latin-1")
 
 
-def header_frames(stream: int, headers: Headers, *, end: bool) -> bytes:
-    block = b"".join(b"\0" + literal(name) + literal(value) for name, value in headers)
+def header_frames(stream: int, headers: Headers, *, end: bool, encoded: bytes = b"") -> bytes:
+    block = encoded + b"".join(b"\0" + literal(name) + literal(value) for name, value in headers)
     frames = b""
     for start in range(0, len(block), FRAME_BYTES):
         kind, flags = (CONTINUATION, 0) if start else (HEADERS, END_STREAM * end)

@@ -25,7 +25,7 @@ from memory import anonymous_bytes, socket_bytes
 LIMIT_BYTES = 512_000_000
 REQUESTS = 10_000
 MANY_ADDRESSES = 2000
-# So many arrive during each visit: more than the budget has room for, if they are downloads. The
+# So many arrive during each visit: nearly all that the budget has room for, of downloads. The
 # next ones wait for the visit's end, so the pace does not depend on the machine.
 BATCH = 500
 # Connections that the proxy may keep to its backends after a crowd has left.
@@ -148,8 +148,7 @@ def run(orchestrator: Path, names: list[str]) -> bool:
         launcher = ["sh", "-ec", 'echo $$ >"$0"; exec "$@"', str(members)]
         running = undo.enter_context(proxies.started(orchestrator, "overload", *launcher))
         # All namespaces share the machine's memory for TCP, and here it holds both ends of each
-        # connection. These settings apply to this namespace only.
-        Path("/proc/sys/net/ipv4/tcp_rmem").write_text("4096 131072 262144")
+        # connection. This setting applies to this namespace only.
         Path("/proc/sys/net/ipv4/tcp_wmem").write_text("4096 16384 131072")
 
         print(f"{'':28} connected  up MB sockets MB  API s  visitor s")

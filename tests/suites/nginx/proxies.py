@@ -28,6 +28,8 @@ class Proxies:
     api: Api
     # The processes that handle requests, by the keys of ADDRESSES.
     pids: dict[str, int]
+    # The master's own log.
+    log: Path
 
 
 @contextlib.contextmanager
@@ -55,7 +57,8 @@ def started(orchestrator: Path, name: str, *launcher: str) -> Iterator[Proxies]:
         until(f"both proxies serve; see {LOGS}", lambda: all(map(has_sites, ADDRESSES.values())))
 
         worker = int(subprocess.check_output(["pgrep", "--parent", str(nginx.pid)]))
-        yield Proxies(api, {"ours": cluster.process.pid, "nginx": worker})
+        log = next(home.rglob("orchestrator.log"))
+        yield Proxies(api, {"ours": cluster.process.pid, "nginx": worker}, log)
 
 
 def make_network(cluster: Cluster) -> None:

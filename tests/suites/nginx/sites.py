@@ -10,9 +10,12 @@ from cluster import NODE_ADDRESS
 from kubeapi import DEFAULT, Json, manifest
 
 # Nothing listens at "refusing". A call to "goaway" or "watch" must not disturb those to "grpc".
-HTTP1_PORTS = {"web": 9001, "app": 9002, "admin": 9003, "auth": 9004, "odd": 9005}
+HTTP1_PORTS = {"web": 9001, "app": 9002, "admin": 9003, "auth": 9004, "odd": 9005, "trio": 9006}
 HTTP2_PORTS = {"grpc": 9011, "goaway": 9012, "watch": 9013}
 PORTS = {**HTTP1_PORTS, **HTTP2_PORTS, "refusing": 9021}
+# "trio" has two more endpoints: one refuses, and one accepts and is silent.
+DEAD_PORT = 9022
+HUNG_PORT = 9023
 
 AUTH_HOST = "backends.default.svc"
 AUTH = {
@@ -60,6 +63,7 @@ RULES = (
     Rule("large.test", "/private", annotations={"proxy-body-size": "64m", **AUTH}),
     Rule("odd.test", backend="odd"),
     Rule("impatient.test", annotations={"proxy-read-timeout": "2", "proxy-send-timeout": "2"}),
+    Rule("trio.test", "/", "trio", {"proxy-read-timeout": "5"}),
     Rule("refusing.test", backend="refusing"),
     *(Rule(f"{name}.test", "/", name, {"backend-protocol": "GRPC"}) for name in HTTP2_PORTS),
     # The last one: once it is served, all are.
@@ -71,6 +75,8 @@ def objects(home: Path) -> Iterator[tuple[str, Json]]:
     """Each object, after the path of its collection."""
     ports = [{"name": name, "port": port} for name, port in PORTS.items()]
     subsets = [{"addresses": [{"ip": NODE_ADDRESS}], "ports": ports}]
+    for port in DEAD_PORT, HUNG_PORT:
+        subsets.append({**subsets[0], "ports": [{"name": "trio", "port": port}]})
     yield f"{DEFAULT}/services", manifest("Service", "backends", spec={"ports": ports})
     yield f"{DEFAULT}/endpoints", manifest("Endpoints", "backends", subsets=subsets)
 
@@ -138,7 +144,9 @@ def set_headers(module: str, headers: dict[str, str]) -> Iterator[str]:
 def nginx_sites(address: str) -> Iterator[str]:
     """The lines that nginx.conf includes."""
     for name, port in PORTS.items():
-        yield f"upstream {name} {{ server {NODE_ADDRESS}:{port}; keepalive 320; }}"
+        ports = [port, DEAD_PORT, HUNG_PORT] if name == "trio" else [port]
+        servers = " ".join(f"server {NODE_ADDRESS}:{one} max_fails=0;" for one in ports)
+        yield f"upstream {name} {{ {servers} keepalive 320; }}"
     yield f"server {{ listen {address}:80 backlog=4096;"
     yield f"listen {address}:443 ssl http2 backlog=4096;"
     yield "location /h2spec { proxy_pass http://web; } location / { return 404; } }"

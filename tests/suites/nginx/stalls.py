@@ -5,7 +5,7 @@ import ipaddress
 import socket
 import ssl
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
 import http2
@@ -15,6 +15,12 @@ from proxies import CROWD_NETWORK
 from replies import CLOSE
 
 STREAMS = 100
+STREAM_IDS = range(1, 2 * STREAMS, 2)
+# HPACK: two fields that enter the table, and a reference to the newest entry.
+NEW_PATH = b"\x44\x01/"
+NEW_FIELD = b"\x40\x01a\x01b"
+SAME_FIELD = b"\xbe"
+IGNORED_FRAME = http2.frame(0x77, 0, 0, bytes(16_000))
 FIRST_ADDRESS = ipaddress.ip_network(CROWD_NETWORK)[1]
 
 
@@ -29,14 +35,40 @@ class Stall:
     step_read_bytes: int = 0
 
 
-def multiplexed(case: Case, window: int = http2.WINDOW_BYTES) -> Stall:
+def opening(window: int = http2.WINDOW_BYTES) -> bytes:
     data = http2.PREFACE + http2.settings_frame({http2.INITIAL_WINDOW_SIZE: window})
-    data += http2.window_frame(0, window) + http2.frame(http2.SETTINGS, http2.ACK, 0)
-    for stream in range(1, 2 * STREAMS, 2):
+    return data + http2.window_frame(0, window) + http2.frame(http2.SETTINGS, http2.ACK, 0)
+
+
+def multiplexed(case: Case, window: int = http2.WINDOW_BYTES) -> Stall:
+    data = opening(window)
+    for stream in STREAM_IDS:
         data += http2.header_frames(stream, http2_head(case), end=not case.body)
         if case.body:
             data += http2.frame(http2.DATA, 0, stream, case.body[: http2.WINDOW_BYTES // STREAMS])
     return Stall(data, "h2", STREAMS)
+
+
+def unread_bodies(body_frames: Callable[[int], bytes]) -> Stall:
+    """Streams whose bodies wait for the authentication server."""
+    head = http2_head(replace(UNJUDGED, method="POST", framing="given"))
+    streams = (http2.header_frames(one, head, end=False) + body_frames(one) for one in STREAM_IDS)
+    return Stall(opening() + b"".join(streams), "h2", STREAMS)
+
+
+def trailers(count: int) -> Stall:
+    block = NEW_FIELD + SAME_FIELD * (count - 1)
+    flags = http2.END_HEADERS | http2.END_STREAM
+    return unread_bodies(lambda stream: http2.frame(http2.HEADERS, flags, stream, block))
+
+
+def table_entries() -> Stall:
+    """Each entry keeps a read buffer alive inside the library, which only measuring can find."""
+    head = http2_head(Case("", "unknown.test", headers=[("X-Long", "a" * 16_000)]))
+    head = [(name, value) for name, value in head if name != ":path"]
+    streams = (http2.header_frames(one, head, end=True, encoded=NEW_PATH) for one in STREAM_IDS)
+    # Only a fifth of the requests count, so that the crowd is large enough to exceed the limit.
+    return Stall(opening() + b"".join(streams), "h2", STREAMS // 5)
 
 
 GET = Case("")
@@ -44,6 +76,7 @@ DOWNLOAD = Case("", reply="download")
 UPLOAD = Case("", method="POST", body=bytes(1_000_000))
 DEAF_UPLOAD = replace(UPLOAD, host="large.test", body=bytes(2_000_000), reply="deaf")
 UNANSWERED = Case("", reply="silent")
+UNJUDGED = Case("", "auth.test", headers=[("Cookie", "silent")])
 LARGE_HEAD = replace(UNANSWERED, headers=[(f"X-{nth}", "a" * 7500) for nth in range(8)])
 UPGRADE = [("Connection", "upgrade"), ("Upgrade", "websocket")]
 # A record of 16,000 bytes that begins a ClientHello of 60,000.
@@ -64,12 +97,21 @@ KINDS = {
     "unread last page": Stall(http1_head(Case("", headers=[CLOSE], reply="page"))),
     "pipelined requests": Stall(http1_head(UNANSWERED), step_data=http1_head(GET) * 1000),
     "silent backend": Stall(http1_head(UNANSWERED)),
-    "silent auth server": Stall(http1_head(Case("", "auth.test", headers=[("Cookie", "silent")]))),
+    "silent auth server": Stall(http1_head(UNJUDGED)),
     "idle WebSocket": Stall(http1_head(Case("", headers=UPGRADE, reply="websocket"))),
     "HTTP/2 download, no window": multiplexed(DOWNLOAD),
     "HTTP/2 download, unread": multiplexed(DOWNLOAD, window=1 << 30),
     "HTTP/2 stalled upload": multiplexed(UPLOAD),
     "HTTP/2 heads of 60 kB": multiplexed(LARGE_HEAD),
+    "HTTP/2 250 trailers": trailers(250),
+    "HTTP/2 1,900 trailers": trailers(1900),
+    "HTTP/2 frames of one byte": unread_bodies(
+        lambda stream: http2.frame(http2.DATA, 0, stream, b"a") * 50
+    ),
+    "HTTP/2 scattered frames": unread_bodies(
+        lambda stream: (http2.frame(http2.DATA, 0, stream, bytes(100)) + IGNORED_FRAME) * 6
+    ),
+    "HTTP/2 table entries": table_entries(),
     "gRPC quiet stream": multiplexed(replace(CALL, body=b"", reply="stalled")),
     "gRPC unread stream": multiplexed(replace(CALL, body=b"", reply="large")),
 }

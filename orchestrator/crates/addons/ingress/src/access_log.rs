@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::router::Shared;
 use logging::BoundedFile;
 
-/// Of the lines that wait.
+/// The limits for the lines that wait to be written.
 const NAMESPACE_BYTES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 16 << 20;
 /// Lines collect for this long.
@@ -52,6 +52,7 @@ impl AccessLog {
         if *bytes == 0 {
             self.added.notify_one();
         }
+
         let own = match by_namespace.get_mut(namespace) {
             Some(own) if own.len() + record.len() > NAMESPACE_BYTES_MAX => return false,
             Some(own) => own,

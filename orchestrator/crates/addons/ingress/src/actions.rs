@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::annotations::{Affinity, Options};
 use super::basic_auth::BasicAuth;
+use super::failure::CAUSE_BYTES_MAX;
 use super::matching::Handler;
 use super::model::{
     Action, Backend, Filter, Match, Origin, PathModifier, RouteKind, Target, Timeouts,
@@ -12,15 +13,19 @@ use super::table::Route;
 use api::Key;
 
 pub(super) fn compile(route: &Route) -> Handler {
-    let (options, path) = (&route.ingress.options, &route.rule.path);
+    let options = &route.ingress.options;
+    let path = &route.rule.path;
     let mut backends = vec![Backend::new(1, Some(target(route, options)), Vec::new())];
     // A canary has no guards of its own, so it is closed while those of the route are broken.
-    let is_closed =
-        route.ingress.error.is_some() || options.auth.is_some() && route.users.is_none();
-    backends.extend(route.canary.as_deref().filter(|_| !is_closed).map(|canary| Backend {
-        canary: canary.ingress.options.canary.clone(),
-        ..Backend::new(0, Some(target(canary, options)), Vec::new())
-    }));
+    if let Some(canary) = &route.canary
+        && refusal(route).is_none()
+    {
+        backends.push(Backend {
+            canary: canary.ingress.options.canary.clone(),
+            ..Backend::new(0, Some(target(canary, options)), Vec::new())
+        });
+    }
+
     let own = path.text.as_str();
     let cookie_path =
         if options.is_regex(own) || path.is_expression() || own.is_empty() { "/" } else { own };
@@ -40,12 +45,25 @@ pub(super) fn compile(route: &Route) -> Handler {
             ..affinity
         }),
     };
+
     let origin = Origin { kind: RouteKind::Ingress, key: route.ingress.source.meta.key() };
     let condition = Match { path: path.clone(), ..Match::default() };
     Handler {
         is_logged: options.is_logged,
         ..Handler::new(Arc::new(origin), condition, Arc::new(action))
     }
+}
+
+/// Why the route answers 503 in place of its backend.
+fn refusal(route: &Route) -> Option<String> {
+    if route.ingress.options.auth.is_some()
+        && route.users.is_none()
+        && route.ingress.error.is_none()
+    {
+        return Some("the Secret with the passwords is missing or invalid".to_owned());
+    }
+    let error = route.ingress.error.as_ref()?;
+    Some(error[..error.floor_char_boundary(CAUSE_BYTES_MAX)].to_owned())
 }
 
 /// The builder has resolved the Service and its port.
@@ -59,7 +77,8 @@ fn target(route: &Route, options: &Options) -> Target {
 }
 
 fn filters(route: &Route) -> Vec<Filter> {
-    let (options, path) = (&route.ingress.options, &route.rule.path.text);
+    let options = &route.ingress.options;
+    let path = &route.rule.path.text;
     let is_forced = options.force_ssl_redirect;
     let rewrite = options.rewrite.clone().filter(|to| !path.is_empty() && to != path);
     let basic_auth = options.auth.as_ref().zip(route.users.clone());
@@ -79,6 +98,7 @@ fn filters(route: &Route) -> Vec<Filter> {
             Filter::BasicAuth(BasicAuth { users, challenge: auth.challenge.clone() })
         }),
         options.external_auth.clone().map(Filter::ExternalAuth),
+        refusal(route).map(Filter::Unavailable),
     ];
     filters.into_iter().flatten().collect()
 }

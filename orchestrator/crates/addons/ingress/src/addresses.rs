@@ -32,7 +32,9 @@ impl Addresses {
                 of_slices(Duration::ZERO);
             }
         });
-        let (nodes, forwarding) = (self.nodes.clone(), self.forwarding.clone());
+
+        let nodes = self.nodes.clone();
+        let forwarding = self.forwarding.clone();
         self.nodes.subscribe(move |change| {
             if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
                 let [old, new] = [change.old, change.new].map(|node| {
@@ -53,15 +55,19 @@ impl Addresses {
         if servers.iter().any(|server| server.is_ready) {
             servers.retain(|server| server.is_ready);
         }
+
         let ports =
             servers.iter().map(|server| ReservedPorts::name("TCP", server.ports[scheme.name()]));
         let nodes = ports.flat_map(|port| self.forwarding.first(&port, ADDRESSES_MAX));
         let nodes = BTreeSet::from_iter(nodes).into_iter().filter_map(|key| self.nodes.get(&key));
         let others = nodes.filter_map(|node| exposure::address_of(&node).map(IpAddr::from));
+
         let mut all = Vec::new();
         for address in servers.iter().map(|server| server.address).chain(others).take(ADDRESSES_MAX)
         {
-            all.extend((!all.contains(&address)).then_some(address));
+            if !all.contains(&address) {
+                all.push(address);
+            }
         }
         all
     }

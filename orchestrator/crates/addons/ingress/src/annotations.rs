@@ -33,7 +33,7 @@ const RESTRICTING: [&str; 7] =
 pub(super) struct Options {
     regex: bool,
     /// It has annotations that may restrict access.
-    is_guarded: bool,
+    pub(super) is_guarded: bool,
     pub(super) rewrite: Option<String>,
     pub(super) app_root: Option<HeaderValue>,
     pub(super) redirect: Option<(StatusCode, HeaderValue)>,
@@ -158,7 +158,10 @@ impl Options {
     /// In ingress-nginx, `use-regex` of one Ingress applies to all of its host. A guarded path that
     /// relies on this must not be taken only literally: it would guard nothing.
     pub(super) fn may_be_regex(&self, path: &str) -> bool {
-        self.is_guarded && path.contains(['*', '+', '(', '['])
+        // In PCRE, a brace that begins no count is plain text, as in `/users/{id}`.
+        let has_count = path.split('{').skip(1).any(|rest| rest.starts_with(char::is_numeric));
+        self.is_guarded
+            && (has_count || path.contains(['*', '+', '?', '(', '[', '|', '^', '$', '\\']))
     }
 
     pub(super) fn parse(
@@ -207,6 +210,9 @@ impl Options {
         // A canary is behind the guards of its main Ingress, and its own have no effect.
         if options.canary.is_some() {
             options.ignored.extend(guards);
+        } else {
+            let empty = guards.into_iter().filter(|name| annotations[name].trim().is_empty());
+            options.ignored.extend(empty);
         }
         Ok(options)
     }
@@ -324,7 +330,8 @@ impl Affinity {
 
     /// The value of `Set-Cookie` for an endpoint.
     pub(super) fn cookie(&self, id: &str, scheme: Scheme) -> Option<HeaderValue> {
-        let (name, path) = (&self.name, self.path.as_deref().unwrap_or("/"));
+        let name = &self.name;
+        let path = self.path.as_deref().unwrap_or("/");
         let secure = if self.secure || scheme == Scheme::Https { "; Secure" } else { "" };
         format!("{name}={id}; Path={path}{}{secure}; HttpOnly", self.attributes).parse().ok()
     }

@@ -90,6 +90,7 @@ impl Announcer {
             }
             Ok(())
         };
+
         let written = if stored.is_some() {
             self.api.modify(&ENDPOINT_SLICE, &self.key, Subresource::Main, write).await?
         } else {
@@ -141,6 +142,7 @@ impl Announcer {
         if self.server.node.is_empty() {
             return self.announce(&self.server).await;
         }
+
         let unready = |slice: &mut Object| {
             let mut endpoints = slice.items("/endpoints").to_vec();
             endpoints

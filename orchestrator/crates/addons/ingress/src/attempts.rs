@@ -12,9 +12,9 @@ use super::body::{RequestBody, ResponseBody, Watchdog};
 use super::capacity::Account;
 use super::failure::Failure;
 use super::model::{Retry, Timeouts};
-use super::upstream::{ATTEMPTS, Connection, Endpoint, Endpoints, Protocol};
+use super::upstream::{ATTEMPTS, Connection, Endpoint, Endpoints, Protocol, Unanswered};
 
-/// Whatever a rule says.
+/// The most retries that a rule can ask for.
 const RETRIES_MAX: usize = 10;
 /// So many refusals cost no attempt: a healthy backend refuses whenever it recycles a connection.
 const REFUSALS_MAX: usize = 8;
@@ -30,12 +30,21 @@ type Sent = Result<(Response<ResponseBody>, usize), Failure>;
 pub(super) struct Attempts<'a> {
     pub(super) backend: &'a Endpoints,
     pub(super) protocol: Protocol,
+    /// HTTP/2 is tried only because the request looks like gRPC.
+    pub(super) is_protocol_guessed: bool,
     pub(super) account: &'a Arc<Account>,
     /// The index of the endpoint to begin with, in place of the next in turn.
     pub(super) sticky: Option<usize>,
     pub(super) timeouts: Timeouts,
     /// For all attempts together.
     pub(super) deadline: Option<Instant>,
+}
+
+/// How an attempt on an open connection has ended.
+enum Outcome {
+    Answered(Response<ResponseBody>),
+    Unanswered(Unanswered),
+    TimedOut,
 }
 
 impl<'a> Attempts<'a> {
@@ -45,7 +54,15 @@ impl<'a> Attempts<'a> {
         account: &'a Arc<Account>,
     ) -> Self {
         let timeouts = Timeouts::default();
-        Self { backend, protocol, account, sticky: None, timeouts, deadline: None }
+        Self {
+            backend,
+            protocol,
+            is_protocol_guessed: false,
+            account,
+            sticky: None,
+            timeouts,
+            deadline: None,
+        }
     }
 
     /// Repeats a request that was not processed, or is idempotent and has at most a small body.
@@ -57,29 +74,33 @@ impl<'a> Attempts<'a> {
         let mut failure = Failure::new(StatusCode::SERVICE_UNAVAILABLE, "no endpoint is ready");
         let mut attempts = 0;
         let mut refusals = 0;
+        let mut timeouts = 0;
+        let mut is_endpoint_at_fault = false;
 
         while attempts < ATTEMPTS + refusals.min(REFUSALS_MAX)
             && let Some(nth) = next_index.checked_rem(self.backend.endpoints.len())
         {
+            if is_endpoint_at_fault {
+                warn_of_retry(&failure);
+            }
             let endpoint = &self.backend.endpoints[nth];
-            let pooled = if attempts == 0 {
-                endpoint.take_pooled(self.protocol, self.account)
-            } else {
-                None
+            let pooled = match attempts {
+                0 => endpoint.take_pooled(self.protocol, self.account),
+                _ => None,
             };
             attempts += 1;
             // The failure of a pooled connection says nothing about its endpoint, which is tried again.
-            next_index = nth + usize::from(pooled.is_none());
+            is_endpoint_at_fault = pooled.is_none();
+            next_index = nth + usize::from(is_endpoint_at_fault);
 
             let connected = match pooled {
                 Some(pooled) => Ok(pooled),
                 None => Box::pin(self.connect(endpoint, deadline)).await,
             };
-            let mut connection = match connected {
+            let connection = match connected {
                 Ok(connection) => connection,
-                Err(_) if self.account.is_shed() => return Err(Failure::SHED),
                 Err(error) => {
-                    failure = connect_failure(&error).at(endpoint.address);
+                    failure = self.connect_failure(&error)?.at(endpoint.address);
                     if lacks_route(&error) && began.elapsed() < ROUTE_TIMEOUT {
                         attempts -= 1;
                         Box::pin(sleep(ROUTE_PAUSE)).await;
@@ -89,35 +110,63 @@ impl<'a> Attempts<'a> {
             };
 
             let copy = if request.method().is_idempotent() { copy(&request) } else { None };
-            let timer = connection.take_timer();
-            let mut watchdog = Watchdog::new(&request, self.timeouts.idle, deadline, timer);
-            let sent = tokio::select! {
-                biased;
-                sent = connection.send(request, self.account) => sent,
-                () = poll_fn(|cx| watchdog.poll(cx)) => {
-                    return Err(self.timeout_failure(&watchdog).at(endpoint.address));
+            let again = match self.exchange(connection, request, endpoint, deadline).await? {
+                Outcome::Answered(response) => return Ok((response, nth)),
+                Outcome::Unanswered(Unanswered { error, unprocessed }) => {
+                    failure = Failure::bad_gateway("no response", &*error).at(endpoint.address);
+                    refusals += usize::from(unprocessed.is_some());
+                    is_endpoint_at_fault &= unprocessed.is_none();
+                    unprocessed.map(|it| *it).or(copy)
+                }
+                Outcome::TimedOut => {
+                    failure = Failure::SLOW_RESPONSE.at(endpoint.address);
+                    timeouts += 1;
+                    is_endpoint_at_fault = true;
+                    next_index = nth + 1;
+                    let has_other = timeouts < self.backend.endpoints.len();
+                    if has_other && deadline.is_none() { copy } else { None }
                 }
             };
-            let unanswered = match sent {
-                Ok(response) => {
-                    let body = |it| ResponseBody::new(it, endpoint.address, watchdog, self.account);
-                    return Ok((response.map(body), nth));
-                }
-                Err(unanswered) => unanswered,
-            };
-
-            if let Some(of_client) = watchdog.upload_failure() {
-                return Err(of_client);
-            }
-            failure = Failure::bad_gateway("no response", &*unanswered.error).at(endpoint.address);
-            refusals += usize::from(unanswered.unprocessed.is_some());
-            let Some(again) = unanswered.unprocessed.map(|it| *it).or(copy) else { break };
+            let Some(again) = again else { break };
             request = again;
         }
         Err(failure)
     }
 
-    /// Also repeats it as a rule asks.
+    /// Sends the request once, and waits for the response's head. An error is the client's fault.
+    async fn exchange(
+        &self,
+        mut connection: Connection,
+        request: Request<RequestBody>,
+        endpoint: &Endpoint,
+        deadline: Option<Instant>,
+    ) -> Result<Outcome, Failure> {
+        let timer = connection.take_timer();
+        let mut watchdog = Watchdog::new(&request, self.timeouts.idle, deadline, timer);
+        let sent = tokio::select! {
+            biased;
+            sent = connection.send(request, self.account) => Some(sent),
+            () = poll_fn(|cx| watchdog.poll(cx)) => None,
+        };
+
+        match sent {
+            Some(Ok(response)) => {
+                let body = |it| ResponseBody::new(it, endpoint.address, watchdog, self.account);
+                Ok(Outcome::Answered(response.map(body)))
+            }
+            Some(Err(unanswered)) => match watchdog.upload_failure() {
+                Some(of_client) => Err(of_client),
+                None => Ok(Outcome::Unanswered(unanswered)),
+            },
+            // A gRPC client may rightly keep its side open while it waits for the backend.
+            None if watchdog.waits_for_client() && !self.protocol.http2 => {
+                Err(Failure::SLOW_UPLOAD.at(endpoint.address))
+            }
+            None => Ok(Outcome::TimedOut),
+        }
+    }
+
+    /// Like [`Self::send`], and also repeats the request as a rule's `retry` asks.
     pub(super) async fn send_with(&self, mut request: Request<RequestBody>, retry: &Retry) -> Sent {
         let mut retries_left = retry.attempts.min(RETRIES_MAX);
         loop {
@@ -149,21 +198,25 @@ impl<'a> Attempts<'a> {
             .await?
     }
 
-    fn timeout_failure(&self, watchdog: &Watchdog) -> Failure {
-        // A gRPC client may rightly keep its side open while it waits for the backend.
-        if watchdog.waits_for_client() && !self.protocol.http2 {
-            return Failure::SLOW_UPLOAD;
+    /// The endpoint's failure, or an error if the endpoint is not at fault and no other would help.
+    fn connect_failure(&self, error: &io::Error) -> Result<Failure, Failure> {
+        let of_http2 = error.get_ref().and_then(|cause| cause.downcast_ref::<h2::Error>());
+        if self.account.is_shed() {
+            Err(Failure::SHED)
+        } else if self.is_protocol_guessed && of_http2.is_some_and(h2::Error::is_library) {
+            Err(Failure::NO_GRPC)
+        } else if error.kind() == io::ErrorKind::TimedOut {
+            Ok(Failure::new(StatusCode::GATEWAY_TIMEOUT, "timed out connecting"))
+        } else {
+            Ok(Failure::bad_gateway("cannot connect", error))
         }
-        Failure::new(StatusCode::GATEWAY_TIMEOUT, "timed out waiting for the response")
     }
 }
 
-fn connect_failure(error: &io::Error) -> Failure {
-    match error.kind() {
-        io::ErrorKind::TimedOut => {
-            Failure::new(StatusCode::GATEWAY_TIMEOUT, "timed out connecting")
-        }
-        _ => Failure::bad_gateway("cannot connect", error),
+/// A request's record has only its last attempt, which would hide a dead endpoint beside a live one.
+fn warn_of_retry(Failure { endpoint, cause, .. }: &Failure) {
+    if let Some(endpoint) = endpoint {
+        logging::warn!(%endpoint, %cause, "a backend has failed, and the request is sent again");
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use super::capacity::Capacity;
+use super::capacity::{Capacity, Pressure};
 use super::server::has_unsent;
 use super::upstream::Stream;
 
@@ -118,12 +118,14 @@ impl AsyncWrite for BackendSocket {
 }
 
 impl Drop for BackendSocket {
-    /// Resets the connection if the backend has left an upload unread.
+    /// Resets the connection if the backend has left an upload unread, and under high pressure.
+    /// An orderly close keeps its port in TIME_WAIT for a minute, so a flood would use up all ports.
     fn drop(&mut self) {
+        let must_free_port = !self.has_read_ended && self.capacity.pressure() == Pressure::High;
         let stream: &dyn Any = &*self.stream;
         let below_tls = stream.downcast_ref::<TlsStream<TcpStream>>().map(|tls| tls.get_ref().0);
         if let Some(socket) = below_tls.or_else(|| stream.downcast_ref())
-            && has_unsent(socket)
+            && (must_free_port || has_unsent(socket))
         {
             let _ = socket.set_zero_linger();
         }

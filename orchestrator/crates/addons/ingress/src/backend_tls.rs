@@ -20,7 +20,7 @@ use super::model::{BackendTls, SubjectAltName};
 
 pub(super) type Fingerprint = [u8; 32];
 
-/// Equal for equal settings.
+/// A digest that is equal for equal settings.
 pub(super) fn fingerprint(tls: &BackendTls) -> Fingerprint {
     let BackendTls { hostname, authorities, names, client_certificate } = tls;
     let chain = client_certificate.as_ref().map(|own| &own.cert);
@@ -52,10 +52,15 @@ fn config(settings: &BackendTls) -> ClientConfig {
     } else {
         CertificateDer::pem_slice_iter(settings.authorities.as_bytes()).flatten().collect()
     };
-    let (provider, mut roots) = (base::tls::provider(), RootCertStore::empty());
+    let provider = base::tls::provider();
+    let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(trusted.iter().cloned());
+
     let mut names = settings.names.clone();
-    names.extend(names.is_empty().then(|| SubjectAltName::Hostname(settings.hostname.clone())));
+    if names.is_empty() {
+        names.push(SubjectAltName::Hostname(settings.hostname.clone()));
+    }
+
     let algorithms = provider.signature_verification_algorithms;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -90,9 +95,11 @@ impl ServerCertVerifier for Verifier {
         let (_, fields) =
             x509_parser::parse_x509_certificate(own).map_err(|_| CertificateError::BadEncoding)?;
         if !(self.trusted.contains(own) && fields.validity().is_valid()) {
-            let (roots, all) = (&self.roots, self.algorithms.all);
+            let roots = &self.roots;
+            let all = self.algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, all)?;
         }
+
         let extension = fields.subject_alternative_name().ok().flatten();
         let has = |name| extension.iter().any(|all| all.value.general_names.contains(&name));
         let is_named = self.names.iter().any(|name| match name {

@@ -37,6 +37,7 @@ impl Backends {
         if service.spec.kind == "ExternalName" {
             return Err(format!("Service {key} is an ExternalName, which is not supported"));
         }
+
         let wanted = named.port.clone().unwrap_or_default();
         let port = service.spec.ports.iter().find(|port| {
             let by_name = !port.name.is_empty() && wanted.name.as_ref() == Some(&port.name);
@@ -44,11 +45,13 @@ impl Backends {
         });
         let port = port.ok_or_else(|| format!("Service {key} has no such TCP port"))?;
         let protocol = port.app_protocol.as_deref().and_then(Protocol::parse);
+
         let ports = self.used.entry(key.clone()).or_default();
         let known = ports.get(&port.name).and_then(Weak::upgrade);
         if let Some(known) = known.filter(|known| known.current().protocol == protocol) {
             return Ok(known);
         }
+
         let backend = Arc::new(SharedBackend::new(protocol));
         ports.retain(|_, backend| backend.strong_count() > 0);
         ports.insert(port.name.clone(), Arc::downgrade(&backend));

@@ -55,9 +55,11 @@ impl<'a> Choice<'a> {
                 }
             }
         }
+
         if let [only] = &action.backends[..] {
-            return Self::of(only).filter(|_| only.weight > 0);
+            return if only.weight > 0 { Self::of(only) } else { None };
         }
+
         let takes =
             |it: &&Backend| it.canary.as_ref().is_some_and(|it| it.takes(headers, random()));
         let mut canaries = action.backends.iter().filter(takes).filter_map(Self::of);

@@ -57,11 +57,13 @@ impl Users {
         let Some((user, password)) = authorization.and_then(|value| self.find(&value)) else {
             return false;
         };
+
         let quick: [u8; 32] =
             Sha256::new_with_prefix(&user.hash).chain_update(&password).finalize().into();
         if user.verified.get() == Some(&quick) {
             return true;
         }
+
         let permit = HASHING.acquire().await;
         let checked = tokio::task::spawn_blocking(move || {
             let _permit = permit;
@@ -78,7 +80,8 @@ impl Users {
         let (scheme, encoded) = authorization.to_str().ok()?.split_once(' ')?;
         let pair = bytes::decode(encoded.trim()).ok()?;
         let mut parts = pair.splitn(2, |byte| *byte == b':');
-        let (user, password) = (self.0.get(parts.next()?)?, parts.next()?);
+        let user = self.0.get(parts.next()?)?;
+        let password = parts.next()?;
         let valid = scheme.eq_ignore_ascii_case("basic") && password.len() <= PASSWORD_BYTES_MAX;
         valid.then(|| (Arc::clone(user), password.to_vec()))
     }
@@ -101,10 +104,12 @@ fn apr1(password: &[u8], salt: &[u8]) -> String {
     const DIGITS: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     const ORDER: [usize; 16] = [11, 4, 10, 5, 3, 9, 15, 2, 8, 14, 1, 7, 13, 0, 6, 12];
     let md5 = |parts: &[&[u8]]| md5::compute(parts.concat()).0;
+
     let mut input = [password, b"$apr1$", salt].concat();
     input.extend(md5(&[password, salt, password]).iter().cycle().take(password.len()));
     let bits = (0..).map(|shift| password.len() >> shift).take_while(|rest: &usize| *rest > 0);
     input.extend(bits.map(|rest| if rest & 1 == 1 { 0 } else { password[0] }));
+
     let mut sum = md5(&[&input]);
     for round in 0..1000 {
         let (first, last) =
@@ -112,6 +117,7 @@ fn apr1(password: &[u8], salt: &[u8]) -> String {
         let salt = if round % 3 == 0 { &[] } else { salt };
         sum = md5(&[first, salt, if round % 7 == 0 { &[] } else { password }, last]);
     }
+
     let number = u128::from_be_bytes(ORDER.map(|nth| sum[nth]));
     (0..22).map(|nth| char::from(DIGITS[((number >> (6 * nth)) & 63) as usize])).collect()
 }

@@ -46,11 +46,19 @@ impl Budget {
         let old = self.by_ingress.remove(key).unwrap_or(0);
         let new = used.map_or(0, |used| used.spent.min(used.limit));
         let sum = self.by_namespace.remove(namespace(key)).unwrap_or(0) - old + new;
-        self.by_ingress.extend((new > 0).then(|| (key.clone(), new)));
-        self.by_namespace.extend((sum > 0).then(|| (namespace(key).to_owned(), sum)));
+        if new > 0 {
+            self.by_ingress.insert(key.clone(), new);
+        }
+        if sum > 0 {
+            self.by_namespace.insert(namespace(key).to_owned(), sum);
+        }
         self.total = self.total - old + new;
-        self.exceeded.remove(key);
-        self.exceeded.extend(used.filter(|used| used.is_exceeded()).map(|_| key.clone()));
+
+        if used.is_some_and(Allowance::is_exceeded) {
+            self.exceeded.insert(key.clone());
+        } else {
+            self.exceeded.remove(key);
+        }
     }
 
     /// The Ingresses that exceeded their allowances, and would get more now.
@@ -59,6 +67,11 @@ impl Budget {
             |key: &&Key| self.allowance(key).limit > *self.by_ingress.get(key).unwrap_or(&0);
         self.exceeded.iter().filter(has_more).cloned().collect()
     }
+}
+
+/// Why an expression is refused, in one line. The parser's message begins with a drawing of it.
+pub(super) fn reason(error: &Error) -> String {
+    error.to_string().rsplit("\nerror: ").next().unwrap_or_default().to_owned()
 }
 
 fn namespace(key: &Key) -> &str {
@@ -93,7 +106,7 @@ impl Allowance {
         // It is parsed alone first, or a `)` in it could close the group around it.
         let compiled = base::regex::check_syntax(expression)
             .and_then(|()| self.spend(|| Regex::for_bytes(&format!("^(?:{expression})$"))));
-        compiled.map_err(|why| format!("regular expression {expression:?}: {why}"))
+        compiled.map_err(|why| format!("regular expression {expression:?}: {}", reason(&why)))
     }
 
     /// Whether `other` would compile more of the same Ingress.

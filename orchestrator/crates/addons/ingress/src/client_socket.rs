@@ -10,17 +10,21 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use http::HeaderMap;
+use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::capacity::{Account, Charge, Cost, costs};
+use super::capacity::{Account, Charge, Cost, Pressure, costs};
 use super::headers::HEAD_BYTES_MAX;
 use super::server::has_unsent;
 
-/// The HTTP/2 window that all uploads of one connection share.
-pub(super) const UPLOAD_WINDOW: u32 = 1 << 20;
+/// The kernel's first receive buffer, which it enlarges while a client sends fast.
+const RECEIVE_BYTES: usize = 128 << 10;
+/// The receive buffer under high pressure. It still holds the window of the TCP handshake.
+const RECEIVE_BYTES_SMALL: usize = 96 << 10;
 /// For how long input is discarded so that a client can finish sending and read its answer.
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);
 const LINGER_SILENCE: Duration = Duration::from_secs(1);
@@ -39,10 +43,8 @@ struct Buffers {
     unparsed: usize,
     /// The peak of `unparsed`. A read buffer doubles as it grows, and does not shrink.
     unparsed_peak: usize,
-    /// Read, and not passed on as payload. Heads and framing stay in it.
-    unconsumed: usize,
-    /// The remaining lengths of the uploads that nobody reads just now.
-    paused_uploads: usize,
+    /// By how much the kernel has enlarged the receive buffer.
+    receive_growth: usize,
     /// Waiting for the socket to become writable.
     unsent: usize,
 }
@@ -57,35 +59,26 @@ impl Meter {
         self.update(|buffers| buffers.protocol = cost.bytes);
     }
 
-    pub(super) fn note_request(&self, protocol: Cost, head_bytes: usize) {
+    pub(super) fn note_request(&self, head_bytes: usize) {
         self.account.note_head();
         self.update(|buffers| {
-            buffers.protocol = protocol.bytes;
             buffers.unparsed = 0;
             buffers.unparsed_peak = buffers.unparsed_peak.max(head_bytes);
         });
     }
 
-    /// HTTP/2 queues the heads of responses while the socket is blocked.
-    pub(super) fn note_response(&self) {
+    /// HTTP/2 queues heads and trailers while the socket is blocked.
+    pub(super) fn note_fields_sent(&self, fields: &HeaderMap) {
         self.update(|buffers| {
             if buffers.unsent > 0 {
-                buffers.unsent += costs::STREAM.bytes;
+                buffers.unsent += costs::STREAM.bytes + costs::field_bytes(fields);
             }
         });
     }
 
     pub(super) fn note_payload(&self, bytes: usize) {
         self.account.note_progress(bytes);
-        self.update(|buffers| {
-            buffers.unparsed = 0;
-            buffers.unconsumed = buffers.unconsumed.saturating_sub(bytes);
-        });
-    }
-
-    /// Replaces the number of bytes that may queue up for one upload.
-    pub(super) fn replace_paused(&self, old: usize, new: usize) {
-        self.update(|buffers| buffers.paused_uploads = buffers.paused_uploads - old + new);
+        self.update(|buffers| buffers.unparsed = 0);
     }
 
     /// Marks the input as unfinished, so that the socket lingers when it is closed.
@@ -94,8 +87,8 @@ impl Meter {
     }
 
     fn note_read(&self, bytes: usize) {
+        self.account.note_input(bytes);
         self.update(|buffers| {
-            buffers.unconsumed = buffers.unconsumed.saturating_add(bytes);
             buffers.unparsed = (buffers.unparsed + bytes).min(HEAD_BYTES_MAX as usize);
             buffers.unparsed_peak = buffers.unparsed_peak.max(buffers.unparsed);
         });
@@ -105,18 +98,16 @@ impl Meter {
         let (buffers, charge) = &mut *self.state.lock();
         change(buffers);
 
-        // h2 queues no more than has arrived, than the paused uploads have left, or than its window.
-        let uploads = buffers.unconsumed.min(buffers.paused_uploads).min(UPLOAD_WINDOW as usize);
-        let input = 2 * (buffers.unparsed_peak + uploads);
-        // hyper allocates nothing before the first byte.
-        let protocol = if input > 0 { buffers.protocol } else { 0 };
-        charge.set(Cost::bytes(protocol + input + buffers.unsent));
+        let input = 2 * buffers.unparsed_peak + buffers.receive_growth;
+        charge.set(Cost::bytes(buffers.protocol + input + buffers.unsent));
     }
 }
 
 pub(super) struct ClientSocket {
     stream: TcpStream,
     meter: Arc<Meter>,
+    /// How much may be read before the receive buffer is looked at again.
+    bytes_until_check: usize,
     is_blocked: bool,
     has_yielded: bool,
     is_shut_down: bool,
@@ -126,9 +117,11 @@ pub(super) struct ClientSocket {
 
 impl ClientSocket {
     pub(super) fn new(stream: TcpStream, meter: Arc<Meter>) -> Self {
+        let is_pressed = meter.account.capacity.pressure() == Pressure::High;
         Self {
             stream,
             meter,
+            bytes_until_check: if is_pressed { 0 } else { RECEIVE_BYTES },
             is_blocked: false,
             has_yielded: false,
             is_shut_down: false,
@@ -141,9 +134,28 @@ impl ClientSocket {
         self.stream.readable().await
     }
 
+    /// Charges the growth of the receive buffer, and ends it if the budget has no room for more.
+    fn check_receive_buffer(&mut self) {
+        let size = getsockopt(&self.stream, sockopt::RcvBuf).unwrap_or(RECEIVE_BYTES);
+        self.meter.update(|buffers| buffers.receive_growth = size.saturating_sub(RECEIVE_BYTES));
+        self.bytes_until_check = RECEIVE_BYTES;
+
+        let capacity = &self.meter.account.capacity;
+        let size_max = match capacity.pressure() {
+            Pressure::High => RECEIVE_BYTES_SMALL,
+            _ => RECEIVE_BYTES.max(capacity.limits.budget.bytes / 128),
+        };
+        if size > size_max {
+            // The kernel doubles the given size. What it has queued stays charged until it is read.
+            let _ = setsockopt(&self.stream, sockopt::RcvBuf, &(size_max / 2));
+            self.bytes_until_check = size;
+        }
+    }
+
     fn note_write<T>(&mut self, written: Poll<T>) -> Poll<T> {
         if self.is_blocked != written.is_pending() {
             self.is_blocked = written.is_pending();
+            self.meter.account.set_blocked(self.is_blocked);
             let unsent = if self.is_blocked { costs::UNSENT.bytes } else { 0 };
             self.meter.update(|buffers| buffers.unsent = unsent);
         }
@@ -194,7 +206,13 @@ impl AsyncRead for ClientSocket {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
         self.has_yielded = false;
-        self.meter.note_read(buffer.filled().len() - before);
+        let length = buffer.filled().len() - before;
+        self.meter.note_read(length);
+
+        self.bytes_until_check = self.bytes_until_check.saturating_sub(length);
+        if self.bytes_until_check == 0 {
+            self.check_receive_buffer();
+        }
         Poll::Ready(Ok(()))
     }
 }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::networking::v1::IngressBackend;
+use percent_encoding::percent_decode_str;
 
 use super::annotations::Options;
-use super::budget::Allowance;
+use super::budget::{Allowance, reason};
 use super::path::Pattern;
 use controller_runtime::view::Ingress;
 
@@ -24,7 +25,7 @@ pub(super) struct Compiled {
     pub(super) rules: Vec<Arc<Rule>>,
     /// Why it answers 503.
     pub(super) error: Option<String>,
-    /// With what its expressions have spent.
+    /// The namespace's allowance for expressions, less what this Ingress has spent.
     pub(super) allowance: Allowance,
 }
 
@@ -36,7 +37,9 @@ impl Compiled {
             // Its paths must still match, or a less guarded rule would take their requests.
             Err(why) => (Options::matching_only(annotations), Some(why)),
         };
-        let (mut rules, mut hosts) = (Vec::new(), Vec::new());
+
+        let mut rules = Vec::new();
+        let mut hosts = Vec::new();
         let mut add = |host: &str, path, backend| {
             rules.push(Arc::new(Rule { host: host.to_owned(), path, backend }));
         };
@@ -49,18 +52,29 @@ impl Compiled {
                 let text = path.path.as_deref().unwrap_or_default();
                 let pattern = if path.path_type != "Exact" && options.is_regex(text) {
                     Pattern::regex(text, &mut allowance)
-                } else if path.path_type == "ImplementationSpecific" && options.may_be_regex(text) {
-                    Pattern::regex_or_literal(text, &mut allowance)
+                } else if path.path_type != "Exact" && options.may_be_regex(text) {
+                    Pattern::new(text, &path.path_type).or_regex(text, &mut allowance)
                 } else {
                     Ok(Pattern::new(text, &path.path_type))
                 };
                 let pattern = pattern.unwrap_or_else(|why| {
-                    error = Some(format!("path {text:?}: {why}"));
+                    error = Some(format!("path {text:?}: {}", reason(&why)));
                     Pattern::uncompiled(text)
                 });
                 add(host, pattern, Arc::new(path.backend.clone()));
+
+                // Requests are matched decoded, so a path with escapes would guard nothing.
+                let decoded = percent_decode_str(text).decode_utf8_lossy();
+                if options.is_guarded && decoded != text && !options.is_regex(text) {
+                    add(
+                        host,
+                        Pattern::new(&decoded, &path.path_type),
+                        Arc::new(path.backend.clone()),
+                    );
+                }
             }
         }
+
         if hosts.is_empty() {
             hosts.push("");
         }

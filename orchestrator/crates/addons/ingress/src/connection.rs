@@ -3,21 +3,20 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::tls::Acceptor;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use http::Request;
 use http::request::Parts;
-use http::{Request, Version};
 use hyper::body::Incoming;
-use hyper::rt::Executor;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use rustls::server::Accepted;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -26,19 +25,20 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::server::StartHandshake;
 use tokio_util::sync::CancellationToken;
 
-use super::body::Upload;
+use super::body::{Received, Upload};
 use super::capacity::{Account, Charge, Cost, costs};
-use super::client_socket::{ClientSocket, Meter, UPLOAD_WINDOW};
+use super::client_socket::{ClientSocket, Meter};
 use super::delivery::{Activity, CHECKS_PER_TIMEOUT, Deliveries, Delivery};
+use super::failure::AnyError;
 use super::headers::{HEAD_BYTES_MAX, HEADERS_MAX};
 use super::model::{ListenerProtocol, RouteKind};
 use super::port::{Owner, Port, Prepared};
+use super::preface::HttpStream;
 use super::remote::{self, Remote};
 use super::server::Scheme;
 use super::upstream::Stream;
-use super::{balance, forward, relay};
+use super::{balance, forward, http2, relay};
 
-const STREAMS_MAX: u32 = 128;
 const HELLO_BYTES_MAX: usize = 64 << 10;
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// Encrypted bytes that wait for the socket.
@@ -109,9 +109,7 @@ pub(super) async fn serve(
         tunnel: Mutex::default(),
         deliveries: Mutex::default(),
     });
-    // The costlier protocol is assumed until the first request tells.
-    client.meter.set_protocol(costs::HTTP2);
-    Box::pin(serve_http(stream, &client, closed)).await?;
+    Box::pin(serve_http(stream, &client, closed)).await.map_err(io::Error::other)?;
 
     let Some(tunnel) = client.tunnel.lock().take() else { return Ok(()) };
     client.meter.set_protocol(Cost::NONE);
@@ -177,11 +175,16 @@ fn unserved() -> io::Error {
 
 /// Returns the ClientHello, and all bytes that were read for it.
 async fn read_hello(stream: &mut ClientSocket) -> io::Result<(Accepted, Vec<u8>)> {
-    let (mut acceptor, mut read) = (rustls::server::Acceptor::default(), Vec::new());
+    let mut acceptor = rustls::server::Acceptor::default();
+    let mut read = Vec::new();
     let mut buffer = [0; 4096];
     while read.len() < HELLO_BYTES_MAX {
         let length = stream.read(&mut buffer).await?;
-        let mut new = Some(&buffer[..length]).filter(|_| length > 0).ok_or_else(unserved)?;
+        if length == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+
+        let mut new = &buffer[..length];
         read.extend_from_slice(new);
         while !new.is_empty() && acceptor.read_tls(&mut new)? > 0 {}
         match acceptor.accept() {
@@ -245,44 +248,78 @@ async fn serve_http(
     stream: Box<dyn Stream>,
     client: &Arc<Client>,
     closed: CancellationToken,
-) -> io::Result<()> {
+) -> Result<(), AnyError> {
+    let stream = tokio::select! {
+        biased;
+        stream = HttpStream::detect(stream) => stream?,
+        _ = closed.run_until_cancelled(client.supervise()) => return Ok(()),
+    };
+    if stream.is_http2 {
+        Box::pin(serve_http2(stream, client, closed)).await
+    } else {
+        Box::pin(serve_http1(stream, client, closed)).await
+    }
+}
+
+async fn serve_http1(
+    stream: HttpStream,
+    client: &Arc<Client>,
+    closed: CancellationToken,
+) -> Result<(), AnyError> {
+    client.meter.set_protocol(costs::HTTP1);
     let service = service_fn(|request: Request<Incoming>| {
         let (head, body) = request.into_parts();
         let delivery = client.begin_request(&head);
-        let upload = Upload::new(client, &head, body);
+        let upload = Upload::new(client, &head, Received::Http1(body), &delivery);
         // Boxed, so that its memory is free while the response's body is sent.
         Box::pin(forward::handle(Arc::clone(client), head, upload, delivery))
             .map(Ok::<_, Infallible>)
     });
-    let mut builder = auto::Builder::new(StreamSpawner(Arc::clone(client)));
-    builder.http1().header_read_timeout(None);
-    builder.http1().max_buf_size(HEAD_BYTES_MAX as usize).max_headers(HEADERS_MAX);
-    builder.http2().max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX);
-    builder.http2().initial_connection_window_size(UPLOAD_WINDOW);
-    let mut connection =
-        pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
 
+    let mut builder = http1::Builder::new();
+    builder.header_read_timeout(None);
+    builder.max_buf_size(HEAD_BYTES_MAX as usize).max_headers(HEADERS_MAX);
+    let connection = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+    drive(connection, http1::UpgradeableConnection::graceful_shutdown, client, closed).await
+}
+
+async fn serve_http2(
+    stream: HttpStream,
+    client: &Arc<Client>,
+    closed: CancellationToken,
+) -> Result<(), AnyError> {
+    client.meter.set_protocol(costs::HTTP2);
+    let mut server = timeout(HANDSHAKE, http2::Server::handshake(stream, client)).await??;
+    drive(Pin::new(&mut server), http2::Server::graceful_shutdown, client, closed).await
+}
+
+/// Runs a connection to its end. It is shut down once it is idle or its port is closed.
+async fn drive<C: Future<Output = Result<(), E>>, E: std::error::Error + Send + Sync + 'static>(
+    mut connection: Pin<&mut C>,
+    shut_down: fn(Pin<&mut C>),
+    client: &Client,
+    closed: CancellationToken,
+) -> Result<(), AnyError> {
     // In this set it is polled only when it is woken itself, and not with every request.
     let supervision = closed.child_token().run_until_cancelled_owned(client.supervise());
     let mut supervision = FuturesUnordered::from_iter([supervision]);
     tokio::select! {
         biased;
-        ended = connection.as_mut() => return ended.map_err(io::Error::other),
+        ended = connection.as_mut() => return Ok(ended?),
         outcome = supervision.next() => outcome.flatten().unwrap_or(Ok(()))?,
     }
 
-    connection.as_mut().graceful_shutdown();
+    shut_down(connection.as_mut());
     tokio::select! {
-        ended = connection => ended.map_err(io::Error::other),
-        _ = client.supervise() => Err(io::ErrorKind::TimedOut.into()),
+        ended = connection => Ok(ended?),
+        _ = client.supervise() => Err("timed out shutting down".into()),
     }
 }
 
 impl Client {
-    fn begin_request(&self, head: &Parts) -> Arc<Delivery> {
-        let protocol = if head.version == Version::HTTP_2 { costs::HTTP2 } else { costs::HTTP1 };
+    pub(super) fn begin_request(&self, head: &Parts) -> Arc<Delivery> {
         let head_bytes = costs::head_bytes(head);
-        self.meter.note_request(protocol, head_bytes);
+        self.meter.note_request(head_bytes);
         self.deliveries.lock().begin(&self.meter.account, costs::request(head_bytes))
     }
 
@@ -296,21 +333,6 @@ impl Client {
                 Activity::Idle(IDLE_CHECKS..) => return Ok(()),
                 Activity::Idle(_) | Activity::Busy => {}
             }
-        }
-    }
-}
-
-/// Starts the task of an HTTP/2 stream, which hyper hands over right after the stream's request.
-/// The task ends with its connection at the latest.
-#[derive(Clone)]
-struct StreamSpawner(Arc<Client>);
-
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamSpawner {
-    fn execute(&self, stream: F) {
-        let Self(client) = self;
-        if !client.meter.account.is_shed() {
-            let task = client.port.shared.connections.spawn(stream);
-            client.deliveries.lock().set_task(task.abort_handle());
         }
     }
 }

@@ -27,9 +27,9 @@ pub struct CorsPolicy {
 #[derive(Debug)]
 pub struct Cors {
     origins: Origins,
-    /// For every response to an origin that is allowed.
+    /// The headers of every response to an origin that is allowed.
     headers: Vec<(HeaderName, HeaderValue)>,
-    /// Further ones for a preflight request. Without them, every OPTIONS counts as one.
+    /// Further headers for a preflight request. Without them, every OPTIONS counts as one.
     preflight: Option<[(HeaderName, Allowed); 3]>,
     /// Browsers take `*` literally if there are credentials, so each response lists its headers.
     exposes_each: bool,
@@ -66,6 +66,7 @@ impl Cors {
         };
         let methods = allowed(&policy.methods, header::ACCESS_CONTROL_REQUEST_METHOD)?;
         let names = allowed(&policy.headers, header::ACCESS_CONTROL_REQUEST_HEADERS)?;
+
         let credentials = policy.credentials.then(|| HeaderValue::from_static("true"));
         let headers = [
             credentials.map(|yes| (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, yes)),
@@ -90,6 +91,7 @@ impl Cors {
         if !read.flag("enable-cors", false)? {
             return Ok(None);
         }
+
         let mut headers = Vec::new();
         for (annotation, name, default) in [
             ("cors-allow-methods", header::ACCESS_CONTROL_ALLOW_METHODS, Some(METHODS)),
@@ -104,6 +106,7 @@ impl Cors {
             let yes = HeaderValue::from_static("true");
             headers.push((header::ACCESS_CONTROL_ALLOW_CREDENTIALS, yes));
         }
+
         let restricts = |list: &&str| list.split(',').all(|origin| origin.trim() != "*");
         let origins = read.text("cors-allow-origin").filter(restricts).map(|list| {
             let pattern =
@@ -127,7 +130,7 @@ impl Cors {
                 patterns.iter().any(|pattern| covers(pattern, &origin))
             }
         };
-        origin.filter(|_| is_allowed).cloned()
+        if is_allowed { origin.cloned() } else { None }
     }
 
     /// The headers of the answer, if the request is a preflight that the proxy answers itself.
@@ -135,10 +138,15 @@ impl Cors {
         if head.method != Method::OPTIONS {
             return None;
         }
-        let (request, origin) = (&head.headers, self.origin(&head.headers));
+        let request = &head.headers;
+        let origin = self.origin(&head.headers);
         let Some(preflight) = &self.preflight else { return origin.map(|_| HeaderMap::new()) };
-        request.get(header::ORIGIN)?;
-        request.get(header::ACCESS_CONTROL_REQUEST_METHOD)?;
+        if !request.contains_key(header::ORIGIN)
+            || !request.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
+        {
+            return None;
+        }
+
         let headers = preflight.iter().filter_map(|(name, allowed)| {
             let value = match allowed {
                 Allowed::Listed(value) => value.as_ref(),
@@ -153,6 +161,7 @@ impl Cors {
         if !matches!(self.origins, Origins::Any) {
             response.append(header::VARY, HeaderValue::from_static("Origin"));
         }
+
         let Some(origin) = origin else { return };
         let names = || Vec::from_iter(response.keys().map(HeaderName::as_str)).join(", ");
         let exposed = self.exposes_each.then(names).and_then(|names| names.parse().ok());

@@ -1,6 +1,6 @@
 //! Follows a response until its last byte is written to the client.
 //!
-//! hyper takes chunks from a body ahead of writing them, and does not poll the body of a client that
+//! hyper and h2 take chunks ahead of writing them, and nothing polls the body of a client that
 //! has stopped reading. So each [`Chunk`] reports back when it is written. That paces the reads
 //! from the backend, keeps the queued bytes charged, and shows a stalled client.
 
@@ -8,10 +8,11 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
+use http::HeaderMap;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use super::capacity::{Account, Charge, Cost};
+use super::capacity::{Account, Charge, Cost, costs};
 
 /// A connection is checked so many times within the client timeout.
 pub(super) const CHECKS_PER_TIMEOUT: u32 = 4;
@@ -48,13 +49,6 @@ impl Deliveries {
         self.all.push(Arc::downgrade(&delivery));
         self.idle_checks = 0;
         delivery
-    }
-
-    /// Names the task of the HTTP/2 stream that has begun last.
-    pub(super) fn set_task(&self, task: AbortHandle) {
-        if let Some(delivery) = self.all.last().and_then(Weak::upgrade) {
-            delivery.0.lock().task = Some(task);
-        }
     }
 
     /// Resets the HTTP/2 streams of which the client has read nothing for the whole timeout.
@@ -96,6 +90,18 @@ impl State {
 }
 
 impl Delivery {
+    /// Names the task of an HTTP/2 stream, so that a timeout can end it alone.
+    pub(super) fn set_task(&self, task: AbortHandle) {
+        self.0.lock().task = Some(task);
+    }
+
+    /// Charges the trailers of the request or the response like a head, until both have ended.
+    pub(super) fn charge_trailers(&self, trailers: &HeaderMap) {
+        let state = &mut *self.0.lock();
+        state.request = state.request + costs::request(costs::field_bytes(trailers));
+        state.set_queued(state.queued);
+    }
+
     /// Ready once at most `bytes` wait for the client.
     pub(super) fn poll_drained_to(&self, bytes: usize, cx: &Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();

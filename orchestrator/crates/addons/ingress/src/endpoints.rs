@@ -17,7 +17,8 @@ pub(crate) fn of_port(
     name: &str,
     transport: &str,
 ) -> BTreeSet<SocketAddr> {
-    let (mut ready, mut terminating) = (BTreeSet::new(), BTreeSet::new());
+    let mut ready = BTreeSet::new();
+    let mut terminating = BTreeSet::new();
     for slice in slices.iter().filter(|slice| slice.address_type == "IPv4") {
         for port in port_numbers(slice, name, transport) {
             for endpoint in slice.endpoints.iter() {

@@ -63,9 +63,9 @@ pub struct ExternalAuth {
     /// The path and query, with variables.
     target: String,
     method: Method,
-    /// With variables, and with the parameter for the way back.
+    /// The URL of the sign-in page, with variables and the parameter for the way back.
     signin: Option<String>,
-    /// Copied from the answer to the request. The client's own are dropped.
+    /// The headers that are copied from the answer to the request. The client's own are dropped.
     response_headers: Vec<HeaderName>,
 }
 
@@ -102,6 +102,7 @@ impl ExternalAuth {
             let url = with_query(url.to_owned(), (!has_parameter).then_some(&back));
             has_known_variables(&url).then_some(url)
         })?;
+
         let response_headers = read.with("auth-response-headers", |list| {
             let names = list.split(',').map(str::trim).filter(|name| !name.is_empty());
             names.map(|name| name.parse().ok().filter(headers::is_end_to_end)).collect()
@@ -127,6 +128,7 @@ impl ExternalAuth {
         let endpoint = body.endpoint();
         body.discard().await;
         cookies.extend(answer.headers.get_all(header::SET_COOKIE).iter().cloned());
+
         let copy = |name: &HeaderName, to: &mut HeaderMap| {
             answer
                 .headers
@@ -222,6 +224,7 @@ fn route_to_own_host(
     if target.spelled().path() != head.uri.path() {
         return None;
     }
+
     let handler = routes.find(target.path())?.handler();
     let remote = Remote { scheme: Scheme::Https, ..exchange.remote.clone() };
     let inner = Exchange { remote: &remote, target, ..exchange.clone() };
@@ -264,7 +267,9 @@ impl Named {
     }
 
     fn outside_cluster(&self) -> SharedBackend {
-        let (hostname, authorities, names) = (self.name.clone(), String::new(), Vec::new());
+        let hostname = self.name.clone();
+        let authorities = String::new();
+        let names = Vec::new();
         let tls = BackendTls { hostname, authorities, names, client_certificate: None };
         SharedBackend::with_tls(self.is_tls.then(|| VerifiedTls::new(&tls)))
     }
@@ -285,14 +290,21 @@ fn service_of(name: &str, cluster_domain: &str) -> Option<Key> {
 fn parse_url(url: &str) -> Option<(Server, String)> {
     let (scheme, rest) = url.split_once("://")?;
     let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-    let target =
-        Some(if target.is_empty() { "/" } else { target }).filter(|it| has_known_variables(it))?;
+    let target = if target.is_empty() { "/" } else { target };
+    if !has_known_variables(target) {
+        return None;
+    }
+
     if ["$host", "$http_host", "$best_http_host"].contains(&authority) {
         let is_known = ["http", "https", "$scheme"].contains(&scheme);
         return is_known.then(|| (Server::OwnHost, target.to_owned()));
     }
+
     let scheme = [Scheme::Http, Scheme::Https].into_iter().find(|known| known.name() == scheme)?;
-    let parsed: Uri = Some(authority).filter(|it| !it.contains(['$', '@']))?.parse().ok()?;
+    if authority.contains(['$', '@']) {
+        return None;
+    }
+    let parsed: Uri = authority.parse().ok()?;
     let named = Named {
         authority: authority.parse().ok()?,
         name: parsed.host()?.to_ascii_lowercase(),

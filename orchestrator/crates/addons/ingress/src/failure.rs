@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use http::StatusCode;
 
 /// A backend chooses some of the text, such as the debug data of a GOAWAY.
-const CAUSE_BYTES_MAX: usize = 256;
+pub(super) const CAUSE_BYTES_MAX: usize = 256;
 
 pub(super) type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -25,6 +25,10 @@ impl Failure {
         Self::new(StatusCode::BAD_REQUEST, "the request body is malformed or incomplete");
     pub(super) const SLOW_UPLOAD: Self =
         Self::new(StatusCode::REQUEST_TIMEOUT, "timed out waiting for the request body");
+    pub(super) const SLOW_RESPONSE: Self =
+        Self::new(StatusCode::GATEWAY_TIMEOUT, "timed out waiting for the response");
+    pub(super) const NO_GRPC: Self =
+        Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "a gRPC call to a backend without HTTP/2");
     pub(super) const SHED: Self =
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "closed because the proxy is at its budget");
 

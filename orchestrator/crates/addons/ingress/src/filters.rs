@@ -59,6 +59,11 @@ impl Exchange<'_> {
     ) -> Result<Option<Reply>, StatusCode> {
         match filter {
             Filter::Respond(status) => return Err(*status),
+            Filter::Unavailable(cause) => {
+                let status = StatusCode::SERVICE_UNAVAILABLE;
+                let failure = Failure { status, endpoint: None, cause: cause.clone().into() };
+                return Ok(Some(failed(failure)));
+            }
             Filter::SourceRanges(ranges) if !ranges.admit(self.remote.address) => {
                 return Err(StatusCode::FORBIDDEN);
             }
@@ -100,13 +105,8 @@ impl Exchange<'_> {
                 }
             }
             Filter::ForwardedPrefix(to) => {
-                let prefix = match to.to_str().ok().filter(|to| to.contains('$')) {
-                    Some(to) => {
-                        pattern.rewrite(self.target.path(), to).and_then(|it| it.parse().ok())
-                    }
-                    None => Some(to.clone()),
-                };
-                head.headers.insert("x-forwarded-prefix", prefix.ok_or(BAD)?);
+                let prefix = self.forwarded_prefix(to, pattern).ok_or(BAD)?;
+                head.headers.insert("x-forwarded-prefix", prefix);
             }
             Filter::SourceRanges(_)
             | Filter::HttpsRedirect { .. }
@@ -137,9 +137,14 @@ impl Exchange<'_> {
             let cause = "timed out waiting to check the password";
             return Some(failed(Failure::new(StatusCode::SERVICE_UNAVAILABLE, cause)));
         };
-        let challenge = auth.challenge.clone();
-        (!is_admitted)
-            .then(|| with(plain(StatusCode::UNAUTHORIZED), header::WWW_AUTHENTICATE, challenge))
+        if is_admitted {
+            return None;
+        }
+        Some(with(
+            plain(StatusCode::UNAUTHORIZED),
+            header::WWW_AUTHENTICATE,
+            auth.challenge.clone(),
+        ))
     }
 
     pub(super) fn apply_to_response(&self, filter: &Filter, headers: &mut HeaderMap) {
@@ -155,6 +160,15 @@ impl Exchange<'_> {
                 headers.entry(header::STRICT_TRANSPORT_SECURITY).or_insert(one_year);
             }
             _ => {}
+        }
+    }
+
+    fn forwarded_prefix(&self, template: &HeaderValue, pattern: &Pattern) -> Option<HeaderValue> {
+        match template.to_str() {
+            Ok(text) if text.contains('$') => {
+                pattern.rewrite(self.target.path(), text)?.parse().ok()
+            }
+            _ => Some(template.clone()),
         }
     }
 

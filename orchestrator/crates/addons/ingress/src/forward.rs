@@ -67,9 +67,6 @@ pub(super) async fn handle(
     if is_head && let Some(length) = response.body_mut().omit_text() {
         response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
     }
-    if version == Version::HTTP_2 {
-        client.meter.note_response();
-    }
     // A client that is told to close loses no request, unlike one whose connection is closed.
     if shared.is_draining.load(Ordering::Relaxed)
         && version != Version::HTTP_2
@@ -85,11 +82,14 @@ pub(super) async fn handle(
 
 /// The answer to an ACME challenge of the cluster's own orders.
 fn challenge(client: &Client, head: &Parts) -> Option<Reply> {
-    let token =
-        head.uri.path().strip_prefix(ACME).filter(|_| client.remote.scheme == Scheme::Http)?;
+    let token = head.uri.path().strip_prefix(ACME)?;
+    if client.remote.scheme != Scheme::Http || head.method != Method::GET {
+        return None;
+    }
+
     let challenges = client.port.shared.settings.challenges.as_ref()?;
     let key = (host_name(&host(head)?)?.into_owned(), token.to_owned());
-    let answer = challenges.borrow().get(&key).filter(|_| head.method == Method::GET)?.clone();
+    let answer = challenges.borrow().get(&key)?.clone();
     Some(plain(StatusCode::OK).map(|_| ResponseBody::text(Some(answer.into()))))
 }
 
@@ -111,7 +111,8 @@ fn find<'a>(
             }
             Owner::Ingresses(ingresses) => {
                 let table = ingresses.table.borrow();
-                let (routes, https_port) = (table.routes(&name), table.https_port);
+                let routes = table.routes(&name);
+                let https_port = table.https_port;
                 drop(table);
                 let route = routes.find(target.path()).ok_or(StatusCode::NOT_FOUND)?;
                 let has_tls = routes.has_tls(&route.ingress.source);
@@ -167,9 +168,11 @@ async fn respond(
         Filter::Cors(cors) => Some((cors, cors.origin(&head.headers))),
         _ => None,
     });
+
     let upgrade = headers::upgrade(&head.headers);
     headers::forward(&mut head.headers, exchange);
-    let (mut answer, mut cookies) = (None, Vec::new());
+    let mut answer = None;
+    let mut cookies = Vec::new();
     for filter in filters() {
         answer = match exchange.apply(filter, &handler.condition.path, &mut head) {
             Ok(None) if filter.waits() => {
@@ -182,6 +185,7 @@ async fn respond(
             break;
         }
     }
+
     let mut response = match (answer, &choice) {
         (Some(answer), _) => answer,
         (None, Some(choice)) => {
@@ -191,6 +195,7 @@ async fn respond(
         _ if handler.origin.kind == RouteKind::Grpc => plain(StatusCode::SERVICE_UNAVAILABLE),
         _ => plain(StatusCode::INTERNAL_SERVER_ERROR),
     };
+
     for cookie in cookies {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
@@ -218,6 +223,9 @@ async fn proxy(
     let deadline = deadline(handler, &head);
 
     let mut body = RequestBody::new(body, action.body_bytes_max, account)?;
+    if needs_own_timeout(handler, &head, &body) {
+        body.enable_timeout();
+    }
     if is_buffered(handler, protocol, &body) {
         let buffering = Box::pin(body.buffer(account));
         match deadline {
@@ -228,13 +236,7 @@ async fn proxy(
             head.headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
     }
-    for filter in action.filters.iter().chain(&choice.backend.filters) {
-        if let Filter::Mirror { target, numerator, denominator } = filter
-            && rand::random::<u32>().checked_rem(*denominator).is_some_and(|it| it < *numerator)
-        {
-            mirror::send(&client.port.shared, &handler.origin, target, &head, &mut body);
-        }
-    }
+    send_mirrors(client, handler, choice, &head, &mut body);
 
     let upgrade = if protocol.http2 { None } else { upgrade };
     let upgrade = upgrade.and_then(|wanted| Some((wanted, head.extensions.remove::<OnUpgrade>()?)));
@@ -246,9 +248,14 @@ async fn proxy(
         .ok_or(const { Failure::new(BAD, "HTTP/2 needs a host") })?;
     let request = Request::from_parts(head, body);
 
-    let attempts = Attempts::new(&choice.endpoints, protocol, account);
-    let attempts =
-        Attempts { sticky: choice.sticky, timeouts: action.timeouts, deadline, ..attempts };
+    let declared = choice.target.protocol.or(choice.endpoints.protocol).unwrap_or_default();
+    let attempts = Attempts {
+        is_protocol_guessed: !declared.http2 && handler.origin.kind != RouteKind::Grpc,
+        sticky: choice.sticky,
+        timeouts: action.timeouts,
+        deadline,
+        ..Attempts::new(&choice.endpoints, protocol, account)
+    };
     let (mut response, nth) = match &action.retry {
         Some(retry) => Box::pin(attempts.send_with(request, retry)).await?,
         None => attempts.send(request).await?,
@@ -264,13 +271,30 @@ async fn proxy(
     } else {
         headers::strip(response.headers_mut(), |_| false);
     }
-    if let Some(affinity) = action.affinity.as_ref().filter(|_| choice.sticky != Some(nth))
+    if let Some(affinity) = &action.affinity
+        && choice.sticky != Some(nth)
         && let Some(cookie) =
             affinity.cookie(&choice.endpoints.endpoints[nth].id, exchange.remote.scheme)
     {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
+}
+
+fn send_mirrors(
+    client: &Client,
+    handler: &Handler,
+    choice: &Choice<'_>,
+    head: &Parts,
+    body: &mut RequestBody,
+) {
+    for filter in handler.action.filters.iter().chain(&choice.backend.filters) {
+        if let Filter::Mirror { target, numerator, denominator } = filter
+            && rand::random::<u32>().checked_rem(*denominator).is_some_and(|it| it < *numerator)
+        {
+            mirror::send(&client.port.shared, &handler.origin, target, head, body);
+        }
+    }
 }
 
 /// A GRPCRoute has no timeouts of its own, so the call's deadline applies.
@@ -280,6 +304,13 @@ fn deadline(handler: &Handler, head: &Parts) -> Option<Instant> {
         _ => handler.action.timeouts.request?,
     };
     Instant::now().checked_add(timeout)
+}
+
+/// Whether only the body can notice that its client has stopped. A stream may rightly be quiet, but
+/// a body with a length is none, and neither is one of HTTP/1 on a GRPCRoute.
+fn needs_own_timeout(handler: &Handler, head: &Parts, body: &RequestBody) -> bool {
+    let is_no_call = handler.origin.kind == RouteKind::Grpc && head.version != Version::HTTP_2;
+    handler.action.timeouts.idle.is_none() && (is_no_call || body.size_hint().exact().is_some())
 }
 
 /// Whether the body is read before the backend is asked. gRPC streams both ways at once.
@@ -309,17 +340,20 @@ async fn tunnel(
     })
 }
 
-/// gRPC needs HTTP/2, and a policy for TLS needs TLS, whatever was declared.
+/// A GRPCRoute needs HTTP/2, and a policy for TLS needs TLS, whatever was declared. Any other gRPC
+/// call gets HTTP/2 unless plain HTTP was declared: "HTTPS" names no version.
 pub(super) fn protocol(
     kind: RouteKind,
     declared: Option<Protocol>,
     backend: &Endpoints,
     head: &Parts,
 ) -> Protocol {
-    let mut protocol = declared.or(backend.protocol).unwrap_or_default();
+    let declared = declared.or(backend.protocol);
+    let mut protocol = declared.unwrap_or_default();
     protocol.tls |= backend.tls.is_some();
     protocol.http2 |= kind == RouteKind::Grpc;
     if head.version == Version::HTTP_2
+        && declared != Some(Protocol { tls: false, http2: false })
         && let Some(kind) = head.headers.get(header::CONTENT_TYPE)
     {
         let rest = kind.as_bytes().strip_prefix(b"application/grpc");

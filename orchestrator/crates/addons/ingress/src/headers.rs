@@ -33,6 +33,10 @@ pub(super) fn identify(headers: &mut HeaderMap) {
     }
 }
 
+pub(super) fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
 /// The time that a gRPC client gives its call.
 pub(super) fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let (unit, digits) = headers.get("grpc-timeout")?.as_bytes().split_last()?;
@@ -71,8 +75,10 @@ pub(super) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let wanted = headers.get(UPGRADE)?;
     let requested =
         items(headers, CONNECTION, b',').any(|item| item.eq_ignore_ascii_case("upgrade"));
-    (requested && !wanted.to_str().ok()?.to_ascii_lowercase().contains("h2"))
-        .then(|| wanted.clone())
+    if !requested || wanted.to_str().ok()?.to_ascii_lowercase().contains("h2") {
+        return None;
+    }
+    Some(wanted.clone())
 }
 
 /// Whether a route may set a header. A wrong length would make the peer read a body as a message.
@@ -150,7 +156,8 @@ pub(super) fn for_protocol(
         let mut parts = head.uri.clone().into_parts();
         parts.scheme = Some(if protocol.tls { uri::Scheme::HTTPS } else { uri::Scheme::HTTP });
         parts.authority = head.headers.remove(HOST)?.as_bytes().try_into().ok();
-        (head.version, head.uri) = (Version::HTTP_2, Uri::from_parts(parts).ok()?);
+        head.uri = Uri::from_parts(parts).ok()?;
+        head.version = Version::HTTP_2;
     } else {
         head.version = Version::HTTP_11;
         for_http1(&mut head.headers, body_length);
@@ -167,7 +174,7 @@ fn for_http1(headers: &mut HeaderMap, body_length: Option<u64>) {
     }
 
     match body_length {
-        Some(0) => {}
+        Some(0) if !headers.contains_key(CONTENT_LENGTH) => {}
         Some(length) => _ = headers.insert(CONTENT_LENGTH, length.into()),
         None if headers.contains_key(CONTENT_LENGTH) => {}
         None => _ = headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked")),

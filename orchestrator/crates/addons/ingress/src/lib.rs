@@ -43,6 +43,7 @@ mod matching;
 mod mirror;
 mod port;
 mod port_users;
+mod preface;
 mod router;
 mod targets;
 mod udp;
@@ -148,7 +149,8 @@ pub async fn run(
     router: Router,
     bound: oneshot::Sender<()>,
 ) -> io::Result<()> {
-    let (caches, routed) = (&context.caches, Cache::default());
+    let caches = &context.caches;
+    let routed = Cache::default();
     let backends = Backends::new(caches.get(), caches.get());
     let secrets = Secrets::new(caches.any(&SECRET), context.registry.clone());
     let objects = Classified::new(&context);
@@ -171,10 +173,12 @@ pub async fn run(
         reported: BTreeMap::new(),
     };
     proxy.announcer.server.accepts_relays = proxy.router.shared().settings.accepts_relays;
+
     let stop = context.token();
     if stop.run_until_cancelled(context.caches.synced()).await.is_none() {
         return Ok(());
     }
+
     let publishing = context.lead(Publisher::NAME, |term| {
         let run = Box::pin(Publisher::run(&context, routed.clone(), owners.clone(), term));
         async {
@@ -182,6 +186,7 @@ pub async fn run(
             Ok(())
         }
     });
+
     let drained = CancellationToken::new();
     let logging = access_log::write(proxy.router.shared(), drained.clone()).map(Ok);
     let serving = async {
@@ -238,7 +243,8 @@ impl Drop for Proxy<'_> {
 
 impl Proxy<'_> {
     async fn follow(&mut self, bound: oneshot::Sender<()>) -> Infallible {
-        let (changes, mut bound) = (self.subscribe(), Some(bound));
+        let changes = self.subscribe();
+        let mut bound = Some(bound);
         let mut challenges = self.router.shared().settings.challenges.clone();
         self.router.owners().loaded().await;
         self.router.released().await;
@@ -276,7 +282,8 @@ impl Proxy<'_> {
     fn subscribe(&self) -> Changes {
         let changes = self.router.changes();
         self.builder.subscribe(&changes);
-        let (nodes, own) = (changes.clone(), self.announcer.server.node.clone());
+        let nodes = changes.clone();
+        let own = self.announcer.server.node.clone();
         self.nodes.subscribe(move |change| {
             let [old, new] = [change.old, change.new].map(|node| load_balancers::address_of(node?));
             if old != new {
@@ -299,6 +306,7 @@ impl Proxy<'_> {
             }
         };
         self.unpublished.extend(affected.iter().cloned());
+
         let (announced, mut warnings) = self.listen();
         let has_all_ports = warnings.is_empty();
         warnings.extend(self.announcer.shared_ports_warning());
@@ -307,6 +315,7 @@ impl Proxy<'_> {
             self.port_warnings = warnings;
         }
         affected.into_iter().for_each(|key| self.report(key));
+
         if !self.announce(&announced).await {
             return false;
         }
@@ -321,7 +330,8 @@ impl Proxy<'_> {
 
     /// Opens or closes the ports. Returns what to announce, and why a port is missing from that.
     fn listen(&mut self) -> (IngressServer, Vec<Warning>) {
-        let (mut announced, mut failures) = (self.announcer.server.clone(), Vec::new());
+        let mut announced = self.announcer.server.clone();
+        let mut failures = Vec::new();
         let Config { http_port, https_port, .. } = self.config;
         for (scheme, port) in [(Scheme::Http, http_port), (Scheme::Https, https_port)] {
             let is_needed = self.is_needed(scheme);
@@ -332,9 +342,11 @@ impl Proxy<'_> {
             } else {
                 self.open(scheme, port).err().map(|error| error.to_string())
             };
-            let is_open = self.sockets.contains_key(&scheme);
-            announced.ports.extend(is_open.then(|| (scheme.name().to_owned(), port)));
-            if let Some(why) = failure.filter(|_| is_needed) {
+
+            if self.sockets.contains_key(&scheme) {
+                announced.ports.insert(scheme.name().to_owned(), port);
+            }
+            if is_needed && let Some(why) = failure {
                 let flag = format!("choose another with --ingress-{}-port", scheme.name());
                 failures.push(("PortInUse", format!("Cannot use port {port} ({flag}): {why}")));
             }
@@ -354,28 +366,32 @@ impl Proxy<'_> {
 
     fn is_needed(&self, scheme: Scheme) -> bool {
         let shared = self.router.shared();
-        let challenges = shared.settings.challenges.as_ref().filter(|_| scheme == Scheme::Http);
+        let challenges = shared.settings.challenges.as_ref();
+        let has_challenges = challenges.is_some_and(|challenges| !challenges.borrow().is_empty());
         self.builder.table.borrow().keys().next().is_some()
             || self.router.listeners(scheme).any().is_some()
-            || challenges.is_some_and(|challenges| !challenges.borrow().is_empty())
+            || scheme == Scheme::Http && has_challenges
     }
 
     fn open(&mut self, scheme: Scheme, port: u16) -> io::Result<()> {
         if self.sockets.contains_key(&scheme) {
             return Ok(());
         }
-        let (table, address) = (self.builder.table.subscribe(), (self.config.listen, port).into());
+        let table = self.builder.table.subscribe();
+        let address = (self.config.listen, port).into();
         let socket = self.router.with_server(|server| {
             let acceptor = match &self.acceptor {
                 Some(acceptor) => acceptor.clone(),
                 None => {
-                    let (acceptor, table) = (tls::acceptor(table.clone())?, table.clone());
+                    let acceptor = tls::acceptor(table.clone())?;
+                    let table = table.clone();
                     server.sweep(move || table.borrow().backends());
                     self.acceptor.insert(acceptor).clone()
                 }
             };
             let ingresses = Some(Ingresses { scheme, port_header: port.into(), table, acceptor });
-            let (shared, listeners) = (self.router.shared(), self.router.listeners(scheme).clone());
+            let shared = self.router.shared();
+            let listeners = self.router.listeners(scheme).clone();
             server.listen_tcp(address, Port { shared, ingresses, listeners })
         })?;
         logging::info!(%address, scheme = scheme.name(), "serving Ingresses");
@@ -398,6 +414,7 @@ impl Proxy<'_> {
         let table = self.builder.table.borrow();
         let Some(entry) = table.get(&key) else { return };
         let mut warnings = table.warnings(entry);
+
         warnings.extend(self.port_warnings.iter().cloned());
         for (reason, message) in warnings.difference(&reported) {
             let (events, about) = (&self.context.events, ObjectRef::to(&*entry.ingress.source));

@@ -44,7 +44,8 @@ pub(super) fn send(
     let Mirrors { pool, tasks } = &shared.mirrors;
     let owner = Owner::Namespace(origin.key.namespace.clone().unwrap_or_default());
     let Ok(share) = pool.take(&owner, 1) else { return };
-    let (backend, mut head) = (target.current(), head.clone());
+    let backend = target.current();
+    let mut head = head.clone();
     let protocol = forward::protocol(origin.kind, target.protocol, &backend, &head);
     head.extensions.clear();
     if headers::for_protocol(&mut head, protocol, body.size_hint().exact()).is_none() {

@@ -178,7 +178,8 @@ pub struct Timeouts {
 
 impl Default for Timeouts {
     fn default() -> Self {
-        let (connect, idle) = (Duration::from_secs(5), Some(Duration::from_secs(60)));
+        let connect = Duration::from_secs(5);
+        let idle = Some(Duration::from_secs(60));
         Self { connect, idle, request: None, backend_request: None }
     }
 }
@@ -265,6 +266,8 @@ pub enum Filter {
     Cors(Arc<Cors>),
     /// Answers with this status.
     Respond(StatusCode),
+    /// Answers with 503, and logs this cause.
+    Unavailable(String),
     SourceRanges(SourceRanges),
     /// Redirects plain HTTP: always, or if the host has a certificate.
     HttpsRedirect {

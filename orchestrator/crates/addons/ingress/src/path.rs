@@ -15,9 +15,11 @@ const TARGET_BYTES_MAX: usize = 64 << 10;
 pub(super) const IN_QUERY: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const IN_PATH: &AsciiSet = &{
-    let (mut set, mut plain) = (IN_QUERY.remove(b'@'), b"!$&'()*+,;=:".as_slice());
+    let mut set = IN_QUERY.remove(b'@');
+    let mut plain = b"!$&'()*+,;=:".as_slice();
     while let [first, rest @ ..] = plain {
-        (set, plain) = (set.remove(*first), rest);
+        set = set.remove(*first);
+        plain = rest;
     }
     set
 };
@@ -41,6 +43,7 @@ impl<'a> Normalized<'a> {
         if !decoded.windows(2).any(|pair| pair == b"//" || pair == b"/.") {
             return Some(Self { bytes: decoded, has_dot_dot: false });
         }
+
         let mut bytes = Vec::new();
         let mut has_dot_dot = false;
         let mut directory = false;
@@ -138,10 +141,11 @@ impl Pattern {
         Ok(Self::of(path, Kind::Regex(Arc::new(regex))))
     }
 
-    /// For a path that may be meant either way.
-    pub(super) fn regex_or_literal(path: &str, allowance: &mut Allowance) -> Result<Self, Error> {
-        let either = Self::regex(&format!("{}|{path}", regex::escape(path)), allowance)?;
-        Ok(Self::of(path, either.kind))
+    /// Widens a literal pattern by what its path matches as an expression.
+    pub(super) fn or_regex(self, path: &str, allowance: &mut Allowance) -> Result<Self, Error> {
+        let end = if matches!(self.kind, Kind::Prefix) { "(?:/|$)" } else { "" };
+        let either = Self::regex(&format!("{}{end}|{path}", regex::escape(&self.text)), allowance)?;
+        Ok(Self { kind: either.kind, ..self })
     }
 
     /// Matches all that the expression would, and maybe more.
@@ -211,6 +215,18 @@ impl Pattern {
                 .get(..literal.len())
                 .is_some_and(|start| start.eq_ignore_ascii_case(&text[literal.clone()])),
         }
+    }
+
+    /// Whether a literal pattern matches if the case of letters is ignored.
+    pub(super) fn matches_in_any_case(&self, path: &[u8]) -> bool {
+        let Some((start, rest)) = path.split_at_checked(self.text.len()) else { return false };
+        let is_rest_allowed = match self.kind {
+            Kind::Exact => rest.is_empty(),
+            Kind::Prefix => matches!(rest, [] | [b'/', ..]),
+            Kind::Start => true,
+            Kind::End | Kind::Regex(_) | Kind::Uncompiled(_) => false,
+        };
+        is_rest_allowed && start.eq_ignore_ascii_case(self.text.as_bytes())
     }
 
     /// Substitutes the capture groups of `path` into `target`. `None` if the result contains `..`

@@ -24,7 +24,7 @@ const FIELD_BYTES_MAX: usize = 256;
 /// Whose log has the requests that no route has taken.
 const SYSTEM_NAMESPACE: &str = "kube-system";
 
-/// It is written when it is dropped: with the response's body, or when the client leaves.
+/// A request's record, written when dropped: with the response's body, or when the client leaves.
 pub(super) struct Record {
     client: Arc<Client>,
     began: Instant,
@@ -96,7 +96,8 @@ impl Record {
 impl Drop for Record {
     fn drop(&mut self) {
         let Self { client, status, bytes, .. } = &*self;
-        let (shared, seconds) = (&client.port.shared, self.began.elapsed().as_secs_f64());
+        let shared = &client.port.shared;
+        let seconds = self.began.elapsed().as_secs_f64();
         let time = SystemTime::now();
         let now = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
         let series = self.handler.as_ref().map_or(&shared.settings.traffic.other, |handler| {
@@ -134,7 +135,8 @@ impl Drop for Record {
 fn describe(remote: &Remote, head: &Parts) -> String {
     let header = |name| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
     let host = head.uri.authority().map_or_else(|| header(HOST), |host| host.as_str().as_bytes());
-    let (address, scheme) = (remote.address, remote.scheme.name());
+    let address = remote.address;
+    let scheme = remote.scheme.name();
     let mut line = format!(" client={address} scheme={scheme} protocol={:?}", head.version);
     for (name, value, bytes_max) in [
         ("method", head.method.as_str().as_bytes(), FIELD_BYTES_MAX),

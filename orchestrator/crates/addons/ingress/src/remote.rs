@@ -58,6 +58,7 @@ impl Remote {
                 _ => break,
             }
         }
+
         let named = items("x-forwarded-proto").pop().unwrap_or_default();
         let mut schemes = [Scheme::Http, Scheme::Https].into_iter();
         let scheme = schemes.find(|scheme| named.eq_ignore_ascii_case(scheme.name()));
@@ -87,18 +88,20 @@ pub(super) async fn source(
     Ok(peer.to_canonical())
 }
 
-/// Reads a header of either version, and not a byte more. That of a health check has no source.
+/// Reads a header of either version, and not a byte more. A health check's header has no source.
 async fn read_header(stream: &mut TcpStream) -> io::Result<Option<IpAddr>> {
     let mut header = vec![0; V2.len()];
     stream.read_exact(&mut header).await?;
     let parsed = if header == V2 {
-        let (command, family) = (stream.read_u8().await?, stream.read_u8().await?);
+        let command = stream.read_u8().await?;
+        let family = stream.read_u8().await?;
         let mut addresses = vec![0; stream.read_u16().await?.into()];
         stream.read_exact(&mut addresses).await?;
         parse_v2(command, family, &addresses)
     } else {
         while header.starts_with(V1) && !header.ends_with(b"\n") && header.len() < V1_BYTES_MAX {
-            let (mut rest, left) = ([0; V1_BYTES_MAX], V1_BYTES_MAX - header.len());
+            let mut rest = [0; V1_BYTES_MAX];
+            let left = V1_BYTES_MAX - header.len();
             let arrived = stream.peek(&mut rest[..left]).await?;
             let end = rest[..arrived].iter().position(|byte| *byte == b'\n');
             let rest = &mut rest[..end.map_or_else(|| arrived.max(1), |end| end + 1)];

@@ -33,6 +33,7 @@ impl Secrets {
             Some(_) => self.registry.find(&SECRET, key).await?,
             None => None,
         };
+
         self.forget(key);
         let secret =
             |object| Secret { object, certificate: OnceLock::new(), users: Default::default() };

@@ -20,6 +20,7 @@ use super::port::Port;
 use super::upstream::SharedBackend;
 use super::{connection, udp};
 
+pub(super) const THREAD_NAME: &str = "ingress";
 const BACKLOG: u32 = 4096;
 /// `TCP_USER_TIMEOUT`: the kernel drops a peer that neither reads nor answers keep-alive probes.
 const UNRESPONSIVE_MS: u32 = 120_000;
@@ -69,7 +70,7 @@ pub(super) struct Socket {
 impl Server {
     pub(super) fn start() -> io::Result<Self> {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
-        Ok(Self { runtime: Some(builder.thread_name("ingress").enable_all().build()?) })
+        Ok(Self { runtime: Some(builder.thread_name(THREAD_NAME).enable_all().build()?) })
     }
 
     fn runtime(&self) -> &Runtime {
@@ -97,7 +98,8 @@ impl Server {
         socket.set_reuseaddr(true)?;
         setsockopt(&socket, sockopt::TcpUserTimeout, &UNRESPONSIVE_MS)?;
         socket.bind(address)?;
-        let (address, closed) = (socket.local_addr()?, CancellationToken::new());
+        let address = socket.local_addr()?;
+        let closed = CancellationToken::new();
         self.runtime().spawn(accept(socket.listen(BACKLOG)?, Arc::new(served), closed.clone()));
         Ok(Socket { address, is_udp: false, _closed: closed.drop_guard() })
     }
@@ -106,7 +108,8 @@ impl Server {
         let _entered = self.runtime().enter();
         let socket = std::net::UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
-        let (address, closed) = (socket.local_addr()?, CancellationToken::new());
+        let address = socket.local_addr()?;
+        let closed = CancellationToken::new();
         let serving = udp::serve(UdpSocket::from_std(socket)?, served);
         self.runtime().spawn(closed.clone().run_until_cancelled_owned(serving));
         Ok(Socket { address, is_udp: true, _closed: closed.drop_guard() })

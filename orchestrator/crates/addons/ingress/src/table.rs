@@ -90,7 +90,17 @@ impl Routes {
     }
 
     pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Chosen>> {
-        self.allowed().find(|route| route.rule.path.matches(path)).cloned()
+        // In ingress-nginx, `use-regex` makes all paths of a host ignore case. Guards rely on that.
+        let ignores_case = |host: &str| {
+            let mut of_host = self.allowed().filter(|it| it.rule.host == host);
+            of_host.any(|it| it.ingress.options.is_regex(&it.rule.path.text))
+        };
+        let guards = |Route { ingress, rule, .. }: &Route| {
+            ingress.options.is_guarded
+                && rule.path.matches_in_any_case(path)
+                && ignores_case(&rule.host)
+        };
+        self.allowed().find(|route| route.rule.path.matches(path) || guards(route)).cloned()
     }
 
     /// The length of the most specific key by which an Ingress serves the host.

@@ -60,6 +60,7 @@ impl Targets {
         if let Some(known) = known {
             return known;
         }
+
         let backend = Arc::new(SharedBackend::with_tls(tls.map(VerifiedTls::new)));
         self.fill(&target.service, &id, &backend);
         let ports = self.used.entry(target.service.clone()).or_default();
@@ -94,6 +95,7 @@ impl Targets {
         let port =
             ports.find(|port| port.protocol == id.transport && port.port == i64::from(id.number));
         let Some(port) = port else { return backend.set(None, Default::default()) };
+
         let slices = self.slices.by(Index::Service, &key.to_string());
         let mut addresses = endpoints::of_port(&slices, &port.name, id.transport);
         addresses.retain(|address| is_routable(address.ip()));

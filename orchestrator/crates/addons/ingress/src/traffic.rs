@@ -16,7 +16,7 @@ use super::model::{Origin, RouteKind};
 /// The routes that are counted apart.
 const ROUTES_MAX: usize = 1000;
 const NAMESPACE_ROUTES_MAX: usize = 250;
-/// In seconds.
+/// The upper bounds of the buckets for durations, in seconds.
 const BOUNDS: [f64; 13] =
     [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
@@ -29,7 +29,7 @@ const REPORT_BYTES_MAX: usize = 2 << 20;
 #[derive(Default)]
 pub struct Traffic {
     routes: Mutex<BTreeMap<Origin, Counted>>,
-    /// Those without a route, or of a route beyond the limits.
+    /// The requests without a route, or of a route beyond the limits.
     pub(super) other: Arc<Series>,
     pub(super) capacity: Arc<Capacity>,
     pub(super) lines_dropped: Counter,
@@ -58,7 +58,7 @@ struct Counts {
 #[derive(Default, Clone, Copy)]
 struct Step {
     number: i64,
-    /// Those of 4xx and of 5xx.
+    /// The counts of 4xx and of 5xx.
     errors: [u32; 2],
     by_duration: [u32; BOUNDS.len() + 1],
 }
@@ -76,6 +76,7 @@ impl Series {
         let bucket = BOUNDS.iter().take_while(|bound| seconds > **bound).count();
         let counts = &mut *self.counts.lock();
         counts.by_class[class] += 1;
+
         for (steps, (_, length, count)) in counts.steps.iter_mut().zip(RANGES) {
             let number = now.div_euclid(length);
             // Threads may arrive a step late. More than that means that the clock was set back.
@@ -84,6 +85,7 @@ impl Series {
             if steps.back().is_none_or(|step| step.number < number) {
                 steps.push_back(Step { number, ..Step::default() });
             }
+
             let step = steps.back_mut().expect("it was added");
             let errors = class.checked_sub(3).map(|nth| &mut step.errors[nth]);
             for count in errors.into_iter().chain([&mut step.by_duration[bucket]]) {
@@ -99,6 +101,7 @@ impl Series {
         let steps = self.counts.lock().steps[range].clone();
         let steps = BTreeMap::from_iter(steps.into_iter().map(|step| (step.number, step)));
         steps.range(last + 1 - count..=last).next()?;
+
         let points = |value: &dyn Fn(&Step) -> Option<f64>, is_rate: bool| {
             let point = |number| {
                 let value = value(&steps.get(&number).copied().unwrap_or_default())?;
@@ -130,7 +133,8 @@ impl Step {
             if rank <= count {
                 return Some(lower + (upper - lower) * rank / count);
             }
-            (rank, lower) = (rank - count, upper);
+            rank -= count;
+            lower = upper;
         }
         Some(lower)
     }
@@ -143,6 +147,7 @@ impl Traffic {
         if let Some(known) = routes.remove(origin).filter(|it| it.namespace_uid == namespace_uid) {
             return Arc::clone(&routes.entry(origin.clone()).or_insert(known).series);
         }
+
         let is_full = |routes: &BTreeMap<Origin, Counted>| {
             let own = routes.keys().filter(|other| other.key.namespace == origin.key.namespace);
             routes.len() >= ROUTES_MAX || own.count() >= NAMESPACE_ROUTES_MAX
@@ -154,6 +159,7 @@ impl Traffic {
         if is_full(&routes) {
             return Arc::clone(&self.other);
         }
+
         let series = Arc::<Series>::default();
         let counted = Counted { namespace_uid, created: now, series: Arc::clone(&series) };
         routes.insert(origin.clone(), counted);
@@ -167,9 +173,12 @@ impl Traffic {
         let selects = |name, value: &str| pairs.get(name).is_none_or(|wanted| *wanted == value);
         let range = RANGES.iter().position(|(name, ..)| selects("range", name)).unwrap_or(0);
         let now = pairs.get("now").and_then(|now| now.parse::<u32>().ok()).unwrap_or(0).into();
-        let (routes, mut lines) = (self.routes.lock().clone(), String::new());
+
+        let routes = self.routes.lock().clone();
+        let mut lines = String::new();
         for (Origin { key, kind }, Counted { created, series, .. }) in routes {
-            let (namespace, name) = (key.namespace.unwrap_or_default(), key.name);
+            let namespace = key.namespace.unwrap_or_default();
+            let name = key.name;
             let resource = match kind {
                 RouteKind::Ingress => "ingresses",
                 RouteKind::Grpc => "grpcroutes",
@@ -220,6 +229,7 @@ impl Collect for Traffic {
                 page.histogram("ingress_request_duration_seconds", help, &route, &series.durations);
             }
         }
+
         self.capacity.collect(page);
         let help = "Lines that the access log had no room for";
         page.include("ingress_access_log_dropped_lines", help, self.lines_dropped.clone());

@@ -46,7 +46,8 @@ struct Relay {
 pub(super) async fn serve(socket: UdpSocket, port: Port) {
     let socket = Arc::new(socket);
     let mut relay = Relay { socket, port, flows: HashMap::new(), replies: JoinSet::new() };
-    let (mut buffer, mut periods) = (vec![0; DATAGRAM_BYTES_MAX], interval(IDLE));
+    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+    let mut periods = interval(IDLE);
     loop {
         tokio::select! {
             Some(_) = relay.replies.join_next() => relay.forget_shed_flows(),

@@ -30,7 +30,7 @@ use tokio_rustls::TlsConnector;
 use super::backend_socket::BackendSocket;
 use super::backend_tls::VerifiedTls;
 use super::body::{RequestBody, Source, Timer};
-use super::capacity::{Account, Charge, Cost, Pooled, costs};
+use super::capacity::{Account, Charge, Cost, Pooled, Pressure, costs};
 use super::failure::AnyError;
 use super::headers::{HEAD_BYTES_MAX, HEADERS_MAX};
 use super::{http2, server};
@@ -103,7 +103,8 @@ impl SharedBackend {
                 Err(_) => Arc::new(Endpoint::new(address, tls.clone())),
             };
         let endpoints = addresses.into_iter().map(endpoint).collect();
-        let (tls, next_index) = (tls.clone(), Arc::clone(next_index));
+        let tls = tls.clone();
+        let next_index = Arc::clone(next_index);
         *self.0.lock() = Arc::new(Endpoints { endpoints, protocol, tls, next_index });
     }
 }
@@ -142,7 +143,7 @@ impl Endpoints {
         let protocol = Protocol { tls: self.tls.is_some() && !is_passthrough, http2: false };
         let first = self.next_turn().checked_rem(self.endpoints.len());
         for endpoint in self.endpoints.iter().cycle().skip(first.unwrap_or(0)).take(ATTEMPTS) {
-            let error = match timeout(within, endpoint.dial(protocol)).await {
+            let error = match timeout(within, endpoint.dial(protocol, Some(costs::UNREAD))).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => error,
                 Err(elapsed) => elapsed.into(),
@@ -208,7 +209,8 @@ impl Endpoint {
         let socket_cost = costs::backend_socket(protocol.tls);
         if protocol.http2 {
             let pool = &self.shared[usize::from(protocol.tls)];
-            let slot = pool.open(self.dial(protocol), account, socket_cost + costs::HTTP2).await?;
+            let slot =
+                pool.open(self.dial(protocol, None), account, socket_cost + costs::HTTP2).await?;
             return Ok(Connection::Http2(slot));
         }
 
@@ -220,7 +222,13 @@ impl Endpoint {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
 
-        let socket = BackendSocket::new(self.dial(protocol).await?, Arc::clone(capacity));
+        let receive_buffer = if capacity.pressure() >= Pressure::Medium {
+            costs::UNREAD_SMALL
+        } else {
+            costs::UNREAD
+        };
+        let stream = self.dial(protocol, Some(receive_buffer)).await?;
+        let socket = BackendSocket::new(stream, Arc::clone(capacity));
         let buffer_growth = Arc::clone(&socket.growth);
         let mut builder = http1::Builder::new();
         builder.max_buf_size(HEAD_BYTES_MAX as usize).max_headers(HEADERS_MAX);
@@ -230,6 +238,7 @@ impl Endpoint {
             sender,
             driver: driver.with_upgrades().boxed().fuse(),
             buffer_growth,
+            receive_buffer,
             tls: protocol.tls,
             sweeps: 0,
             timer: None,
@@ -237,13 +246,18 @@ impl Endpoint {
         Ok(Connection::Http1(Lease { endpoint: Arc::clone(self), connection, charge }))
     }
 
-    async fn dial(&self, protocol: Protocol) -> io::Result<Box<dyn Stream>> {
+    async fn dial(
+        &self,
+        protocol: Protocol,
+        receive_buffer: Option<Cost>,
+    ) -> io::Result<Box<dyn Stream>> {
         let socket = server::socket(self.address)?;
         if protocol.http2 {
             setsockopt(&socket, sockopt::TcpUserTimeout, &UNRESPONSIVE_MS)?;
-        } else {
+        }
+        if let Some(buffer) = receive_buffer {
             // Left alone, the buffer grows to megabytes. The kernel doubles the given size.
-            setsockopt(&socket, sockopt::RcvBuf, &(costs::UNREAD.bytes / 2))?;
+            setsockopt(&socket, sockopt::RcvBuf, &(buffer.bytes / 2))?;
         }
         let stream = socket.connect(self.address).await?;
         if !protocol.tls {
@@ -286,6 +300,7 @@ struct Http1 {
     /// Its errors reach the request or the body that they concern.
     driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
     buffer_growth: Arc<AtomicUsize>,
+    receive_buffer: Cost,
     tls: bool,
     sweeps: u8,
     timer: Option<Timer>,
@@ -300,6 +315,16 @@ impl Http1 {
     fn cost(&self) -> Cost {
         let growth = Cost::bytes(self.buffer_growth.load(Ordering::Relaxed));
         costs::backend_socket(self.tls) + costs::HTTP1 + growth
+    }
+
+    /// Whether its buffers have the right size. Between the extremes both sizes do, so that a load
+    /// near one threshold does not replace connections all the time.
+    fn suits(&self, pressure: Pressure) -> bool {
+        match pressure {
+            Pressure::None => self.receive_buffer == costs::UNREAD,
+            Pressure::Low | Pressure::Medium => true,
+            Pressure::High => self.receive_buffer == costs::UNREAD_SMALL,
+        }
     }
 
     fn is_usable(&mut self) -> bool {
@@ -351,6 +376,10 @@ pub(super) struct Lease {
 }
 
 impl Lease {
+    pub(super) fn receive_buffer(&self) -> Cost {
+        self.connection.receive_buffer
+    }
+
     /// Lets the connection read and write.
     pub(super) fn drive(&mut self, cx: &mut Context<'_>) {
         let _ = self.connection.driver.poll_unpin(cx);
@@ -361,7 +390,8 @@ impl Lease {
     pub(super) fn return_to_pool(self, timer: Option<Timer>) {
         let Self { endpoint, mut connection, charge } = self;
         let capacity = &charge.account.capacity;
-        if !capacity.has_room_for_idle() || !connection.is_usable() {
+        let is_wanted = capacity.has_room_for_idle() && connection.suits(capacity.pressure());
+        if !is_wanted || !connection.is_usable() {
             return;
         }
 

@@ -53,8 +53,11 @@ pub(super) fn host_name(host: &HeaderValue) -> Option<Cow<'_, str>> {
     let is_valid = !has_empty_label
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_[:]".contains(&byte))
         && port.strip_prefix(':').unwrap_or(port).bytes().all(|byte| byte.is_ascii_digit());
-    let name = is_valid.then(|| name.trim_end_matches('.'))?;
+    if !is_valid {
+        return None;
+    }
 
+    let name = name.trim_end_matches('.');
     let has_capitals = name.bytes().any(|byte| byte.is_ascii_uppercase());
     Some(if has_capitals { name.to_ascii_lowercase().into() } else { name.into() })
 }

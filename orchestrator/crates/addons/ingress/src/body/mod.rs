@@ -12,5 +12,5 @@ mod watchdog;
 
 pub(super) use self::request::{REPLAY_BYTES_MAX, RequestBody, copy_frame, data_length};
 pub(super) use self::response::{Outgoing, ResponseBody, Source};
-pub(super) use self::upload::Upload;
+pub(super) use self::upload::{Received, Upload};
 pub(super) use self::watchdog::{Timer, Watchdog};

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Upload;
+use super::{Timer, Upload};
 use crate::capacity::{Account, Charge, Cost, costs};
 use crate::failure::Failure;
 
@@ -44,6 +44,9 @@ struct Streamed {
     bytes_max: u64,
     /// For the buffers on both sides, which fill up while the backend does not read.
     backlog: Charge,
+    has_timeout: bool,
+    /// Runs while a body with a timeout waits for its client.
+    silence: Option<Timer>,
     mirrors: Vec<(mpsc::Sender<Copied>, Arc<Account>)>,
 }
 
@@ -116,10 +119,19 @@ impl RequestBody {
         Ok(())
     }
 
+    /// Makes the body fail when its client is silent for the client timeout.
+    pub(crate) fn enable_timeout(&mut self) {
+        if let Some(rest) = &mut self.rest {
+            rest.has_timeout = true;
+        }
+    }
+
     /// A copy, if the body is small and all in memory.
     pub(crate) fn copy(&self) -> Option<Self> {
-        (self.rest.is_none() && self.bytes_ahead() <= REPLAY_BYTES_MAX)
-            .then(|| Self { ahead: self.ahead.iter().map(share_frame).collect(), rest: None })
+        if self.rest.is_some() || self.bytes_ahead() > REPLAY_BYTES_MAX {
+            return None;
+        }
+        Some(Self { ahead: self.ahead.iter().map(share_frame).collect(), rest: None })
     }
 
     /// Puts back the frames that a backend has refused.
@@ -166,6 +178,8 @@ impl Streamed {
             bytes_read: 0,
             bytes_max,
             backlog: account.charge(Cost::NONE),
+            has_timeout: false,
+            silence: None,
             mirrors: Vec::new(),
         }
     }
@@ -176,9 +190,12 @@ impl Streamed {
             Frames::Copies(copies) => copies.poll_recv(cx),
         };
         self.progress.lock().waits_for_client = polled.is_pending();
-        let may_back_up = polled.is_ready() && self.bytes_read > costs::HTTP1.bytes as u64;
-        self.backlog.set(if may_back_up { costs::UNREAD + costs::UNSENT } else { Cost::NONE });
-        let Some(frame) = ready!(polled).ok_or(Failure::BROKEN_UPLOAD)? else {
+        let Poll::Ready(next) = polled else {
+            self.backlog.set(Cost::NONE);
+            return self.poll_silence(cx).map(Err);
+        };
+        self.silence = None;
+        let Some(frame) = next.ok_or(Failure::BROKEN_UPLOAD)? else {
             return Poll::Ready(Ok(None));
         };
 
@@ -187,9 +204,26 @@ impl Streamed {
         if self.bytes_read > self.bytes_max {
             return Poll::Ready(Err(Failure::TOO_LARGE));
         }
+        if self.bytes_read > costs::HTTP1.bytes as u64 {
+            self.backlog.set(match &self.frames {
+                Frames::Client(upload) if upload.has_ended() => Cost::NONE,
+                Frames::Client(upload) => costs::UNSENT_UPLOAD + upload.unread_cost(),
+                Frames::Copies(_) => costs::UNSENT_UPLOAD,
+            });
+        }
+
         self.mirrors
             .retain(|(mirror, account)| mirror.try_send(Some(copy_frame(&frame, account))).is_ok());
         Poll::Ready(Ok(Some(frame)))
+    }
+
+    fn poll_silence(&mut self, cx: &mut Context<'_>) -> Poll<Failure> {
+        if !self.has_timeout {
+            return Poll::Pending;
+        }
+        let limit = self.backlog.account.capacity.limits.client_timeout;
+        ready!(self.silence.get_or_insert_with(|| Box::pin(sleep(limit))).as_mut().poll(cx));
+        Poll::Ready(Failure::SLOW_UPLOAD)
     }
 }
 

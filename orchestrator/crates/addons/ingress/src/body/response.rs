@@ -13,7 +13,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 
 use super::{REPLAY_BYTES_MAX, Watchdog, data_length};
-use crate::capacity::{Account, Charge, Cost, costs};
+use crate::capacity::{Account, Charge, Cost};
 use crate::delivery::{Chunk, QUEUED_BYTES_MAX};
 use crate::failure::{AnyError, Failure};
 use crate::http2;
@@ -59,7 +59,7 @@ impl ResponseBody {
     ) -> Self {
         watchdog.is_waiting = false;
         account.note_head();
-        let backlog = account.charge(Cost::NONE);
+        let backlog = account.backlog();
         let download = Download { source, endpoint, watchdog, backlog, has_ended: false };
         Self { download: Some(Box::new(download)), text: None, failure: None }
     }
@@ -109,7 +109,7 @@ impl ResponseBody {
     fn length(&self) -> Option<u64> {
         match self.download.as_ref().map(|download| &download.source) {
             Some(Source::Http1(body, _)) => body.size_hint().exact(),
-            Some(Source::Http2(body)) => body.bytes_left,
+            Some(Source::Http2(body)) => body.inbox.bytes_left,
             None => Some(self.text.as_ref().map_or(0, Bytes::len) as u64),
         }
     }
@@ -139,7 +139,7 @@ impl Download {
                 }
                 polled.map_err(AnyError::from)
             }
-            Source::Http2(body) => body.poll_frame(cx),
+            Source::Http2(body) => body.inbox.poll_frame(cx),
         };
         let Poll::Ready(frame) = polled else {
             self.backlog.set(Cost::NONE);
@@ -148,9 +148,10 @@ impl Download {
 
         self.watchdog.is_waiting = false;
         self.has_ended = frame.as_ref().is_none_or(|it| it.as_ref().is_ok_and(Frame::is_trailers));
-        if let Source::Http1(body, _) = &self.source {
+        if let Source::Http1(body, lease) = &self.source {
             let left = body.size_hint().upper().and_then(|left| usize::try_from(left).ok());
-            self.backlog.set(Cost::bytes(left.unwrap_or(usize::MAX).min(costs::UNREAD.bytes)));
+            self.backlog
+                .set(Cost::bytes(left.unwrap_or(usize::MAX).min(lease.receive_buffer().bytes)));
         }
         Poll::Ready(frame)
     }
@@ -165,22 +166,27 @@ impl Download {
         self.has_ended
             || match &self.source {
                 Source::Http1(body, _) => body.is_end_stream(),
-                Source::Http2(body) => body.has_ended,
+                Source::Http2(body) => body.inbox.has_ended,
             }
     }
 }
 
-/// The body that hyper sends to the client. Dropping it writes the request's record.
+/// The body that is sent to the client. Dropping it writes the request's record.
 pub(crate) struct Outgoing {
     body: ResponseBody,
     record: Record,
-    /// Held back until the client has what came before it: hyper drops its queue at an error.
+    /// Held back until the client has what came before it: an error drops all that is queued.
     error: Option<AnyError>,
 }
 
 impl Outgoing {
     pub(crate) fn new(body: ResponseBody, record: Record) -> Self {
         Self { body, record, error: None }
+    }
+
+    /// The payload of a frame that only ends the stream.
+    pub(crate) fn empty_chunk(&self) -> Chunk {
+        self.record.delivery.queue(Bytes::new())
     }
 }
 
@@ -206,6 +212,9 @@ impl Body for Outgoing {
             None => Poll::Ready(None),
             Some(Ok(frame)) => {
                 record.bytes += data_length(&frame) as u64;
+                if let Some(trailers) = frame.trailers_ref() {
+                    record.delivery.charge_trailers(trailers);
+                }
                 Poll::Ready(Some(Ok(frame.map_data(|data| record.delivery.queue(data)))))
             }
             Some(Err(cause)) => {

@@ -6,7 +6,7 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,55 +18,82 @@ use tokio::runtime::Handle;
 use tokio::time::timeout;
 
 use super::data_length;
-use crate::capacity::costs;
-use crate::client_socket::{LINGER_MAX, UPLOAD_WINDOW};
+use crate::capacity::{Cost, costs};
+use crate::client_socket::LINGER_MAX;
 use crate::connection::Client;
+use crate::delivery::Delivery;
+use crate::failure::AnyError;
+use crate::http2::Inbox;
 
 /// Discarding ends when the client is silent for so long, as in nginx.
 const DISCARD_SILENCE: Duration = Duration::from_secs(5);
 
+/// A body as the server of its protocol hands it over.
+pub(crate) enum Received {
+    Http1(Incoming),
+    Http2(Inbox),
+}
+
+impl Received {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, AnyError>>> {
+        match self {
+            Self::Http1(body) => Pin::new(body).poll_frame(cx).map_err(AnyError::from),
+            Self::Http2(inbox) => inbox.poll_frame(cx),
+        }
+    }
+
+    fn has_ended(&self) -> bool {
+        match self {
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2(inbox) => inbox.has_ended,
+        }
+    }
+}
+
 pub(crate) struct Upload {
     /// `None` once it has ended or failed.
-    body: Option<Incoming>,
+    body: Option<Received>,
     client: Arc<Client>,
-    /// The bytes that may queue up until the next poll, as the meter knows them.
-    paused_bytes: usize,
+    delivery: Arc<Delivery>,
     /// The client waits for `100 Continue`, which hyper sends at the first poll.
     awaits_continue: bool,
 }
 
 impl Upload {
     /// `None` if the request has no body.
-    pub(crate) fn new(client: &Arc<Client>, head: &Parts, body: Incoming) -> Option<Self> {
-        if body.is_end_stream() {
+    pub(crate) fn new(
+        client: &Arc<Client>,
+        head: &Parts,
+        body: Received,
+        delivery: &Arc<Delivery>,
+    ) -> Option<Self> {
+        if body.has_ended() {
             return None;
         }
         let awaits_continue =
             head.version == Version::HTTP_11 && head.headers.contains_key(header::EXPECT);
         let client = Arc::clone(client);
-        let mut upload = Self { body: Some(body), client, paused_bytes: 0, awaits_continue };
-        upload.set_paused(true);
-        Some(upload)
+        Some(Self { body: Some(body), client, delivery: Arc::clone(delivery), awaits_continue })
     }
 
     pub(super) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<hyper::Result<Option<Frame<Bytes>>>> {
+    ) -> Poll<Result<Option<Frame<Bytes>>, AnyError>> {
         let Some(body) = &mut self.body else { return Poll::Ready(Ok(None)) };
         self.awaits_continue = false;
-        let polled = Pin::new(&mut *body).poll_frame(cx).map(Option::transpose);
-        if let Poll::Ready(Ok(frame)) = &polled {
-            self.client.meter.note_payload(frame.as_ref().map_or(0, data_length));
+        let next = ready!(body.poll_frame(cx)).transpose();
+        let has_more = matches!(&next, Ok(Some(frame)) if frame.is_data() && !body.has_ended());
+        if !has_more {
+            self.body = None;
         }
 
-        match &polled {
-            Poll::Pending => {}
-            Poll::Ready(Ok(Some(frame))) if frame.is_data() && !body.is_end_stream() => {}
-            Poll::Ready(_) => self.body = None,
+        let frame = next?;
+        self.client.meter.note_payload(frame.as_ref().map_or(0, data_length));
+        if let Some(trailers) = frame.as_ref().and_then(Frame::trailers_ref) {
+            self.delivery.charge_trailers(trailers);
         }
-        self.set_paused(polled.is_ready());
-        polled
+        Poll::Ready(Ok(frame))
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -74,23 +101,23 @@ impl Upload {
     }
 
     pub(super) fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Incoming::size_hint)
+        match &self.body {
+            Some(Received::Http1(body)) => body.size_hint(),
+            Some(Received::Http2(inbox)) => {
+                inbox.bytes_left.map(SizeHint::with_exact).unwrap_or_default()
+            }
+            None => SizeHint::with_exact(0),
+        }
     }
 
-    fn set_paused(&mut self, is_paused: bool) {
-        let left = self.size_hint().upper().and_then(|left| u32::try_from(left).ok());
-        let queued_max = left.map_or(UPLOAD_WINDOW, |left| left.min(UPLOAD_WINDOW)) as usize;
-        let new = if is_paused { queued_max } else { 0 };
-        let old = std::mem::replace(&mut self.paused_bytes, new);
-        if old != new {
-            self.client.meter.replace_paused(old, new);
-        }
+    /// What piles up in the client's socket while the body is not read. An inbox charges for itself.
+    pub(super) fn unread_cost(&self) -> Cost {
+        if matches!(self.body, Some(Received::Http1(_))) { costs::UNREAD } else { Cost::NONE }
     }
 }
 
 impl Drop for Upload {
     fn drop(&mut self) {
-        self.set_paused(false);
         let Some(mut body) = self.body.take() else { return };
         let meter = &self.client.meter;
         meter.expect_more_input();
@@ -102,7 +129,7 @@ impl Drop for Upload {
         let charge = meter.account.charge(costs::STREAM);
         let discard = async move {
             let _charge = charge;
-            let mut next = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx));
+            let mut next = poll_fn(|cx| body.poll_frame(cx));
             while let Ok(Some(Ok(_))) = timeout(DISCARD_SILENCE, &mut next).await {}
         };
         let bounded = async { timeout(LINGER_MAX, discard).await };

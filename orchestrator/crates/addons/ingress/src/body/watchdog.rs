@@ -12,7 +12,7 @@ use tokio::time::{Instant, Sleep};
 use super::request::{Progress, RequestBody};
 use crate::failure::Failure;
 
-/// It stays with a pooled connection: to move it to a later time takes no lock, unlike a new one.
+/// A timer. A pooled connection keeps its own: moving one takes no lock, unlike making a new one.
 pub(crate) type Timer = Pin<Box<Sleep>>;
 
 /// Times out a wait for the backend: at the deadline, or if the upload makes no progress either.
@@ -46,6 +46,7 @@ impl Watchdog {
                 (end, _) => *timer = end.map(|end| Box::pin(tokio::time::sleep_until(end))),
             }
         }
+
         let Some(timer) = timer else { return Poll::Pending };
         loop {
             ready!(timer.as_mut().poll(cx));

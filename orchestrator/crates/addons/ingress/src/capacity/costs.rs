@@ -5,6 +5,7 @@
 
 use std::ops::{Add, Div, Sub};
 
+use http::HeaderMap;
 use http::request::Parts;
 
 /// A socket with its task, before any buffer exists.
@@ -17,9 +18,12 @@ pub(crate) const HTTP2: Cost = Cost::bytes(64 << 10);
 pub(crate) const STREAM: Cost = Cost::bytes(8 << 10);
 /// A socket's receive buffer, which fills while the proxy does not read.
 pub(crate) const UNREAD: Cost = Cost::bytes(192 << 10);
-/// What the kernel and TLS hold for a peer that does not read, with the data in flight. Shedding
-/// knows a connection with full buffers by its holding more than one of these two.
-pub(crate) const UNSENT: Cost = UNREAD;
+/// The receive buffer of a backend connection that is opened under pressure.
+pub(crate) const UNREAD_SMALL: Cost = Cost::bytes(48 << 10);
+/// What the kernel and TLS hold for a peer that does not read.
+pub(crate) const UNSENT: Cost = Cost::bytes(80 << 10);
+/// What hyper or h2, and the kernel, hold of an upload that the backend does not read.
+pub(crate) const UNSENT_UPLOAD: Cost = Cost::bytes(192 << 10);
 /// An entry of a header map, without its text.
 const HEADER_ENTRY_BYTES: usize = 128;
 
@@ -31,9 +35,13 @@ pub(crate) struct Cost {
 
 /// The memory of one copy of a request's head.
 pub(crate) fn head_bytes(head: &Parts) -> usize {
-    let texts = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
     let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
-    target + texts.sum::<usize>() + head.headers.len() * HEADER_ENTRY_BYTES
+    target + field_bytes(&head.headers)
+}
+
+/// The memory of one copy of headers or trailers.
+pub(crate) fn field_bytes(fields: &HeaderMap) -> usize {
+    fields.iter().map(|(name, value)| name.as_str().len() + value.len() + HEADER_ENTRY_BYTES).sum()
 }
 
 /// A request's head exists up to three times: parsed, kept for a retry, and encoded for the backend.

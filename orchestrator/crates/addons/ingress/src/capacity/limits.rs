@@ -13,6 +13,8 @@ const BUDGET_MAX: Cost = Cost { bytes: 2 << 30, sockets: 1 << 17 };
 
 pub(crate) struct Limits {
     pub(crate) budget: Cost,
+    /// The resident memory at which the whole process would be ended.
+    pub(crate) resident_bytes: usize,
     /// For how long a client may send nothing of a request, or read nothing of a response.
     pub(crate) client_timeout: Duration,
 }
@@ -20,14 +22,18 @@ pub(crate) struct Limits {
 impl Default for Limits {
     /// A quarter of the memory and half of the file descriptors.
     fn default() -> Self {
-        let memory = [machine_memory(), cgroup_memory(), soft_limit(Resource::RLIMIT_DATA)];
+        let memory = [proc_bytes("/proc/meminfo", "MemTotal:"), cgroup_memory()];
         let memory = memory.into_iter().flatten().min().unwrap_or(usize::MAX);
+        let data = soft_limit(Resource::RLIMIT_DATA).unwrap_or(usize::MAX);
         let descriptors = soft_limit(Resource::RLIMIT_NOFILE).unwrap_or(usize::MAX);
         let budget = Cost {
-            bytes: BUDGET_MAX.bytes.min(memory / 4),
+            bytes: BUDGET_MAX.bytes.min(memory.min(data) / 4),
             sockets: BUDGET_MAX.sockets.min(descriptors / 2),
         };
-        Self { budget, client_timeout: Duration::from_secs(60) }
+
+        // RLIMIT_DATA also counts what is only reserved, for stacks and by the allocator.
+        let resident_bytes = memory.min(data / 3 * 2);
+        Self { budget, resident_bytes, client_timeout: Duration::from_secs(60) }
     }
 }
 
@@ -35,10 +41,11 @@ fn soft_limit(resource: Resource) -> Option<usize> {
     getrlimit(resource).ok()?.0.try_into().ok()
 }
 
-fn machine_memory() -> Option<usize> {
-    let text = read_to_string("/proc/meminfo").ok()?;
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    total.split_whitespace().next()?.parse::<usize>().ok()?.checked_mul(1024)
+/// Reads a line such as `MemTotal: 1024 kB`.
+pub(super) fn proc_bytes(file: &str, label: &str) -> Option<usize> {
+    let text = read_to_string(file).ok()?;
+    let size = text.lines().find_map(|line| line.strip_prefix(label))?;
+    size.split_whitespace().next()?.parse::<usize>().ok()?.checked_mul(1024)
 }
 
 /// The lowest limit of the process's cgroup and its ancestors, in either version of cgroups.

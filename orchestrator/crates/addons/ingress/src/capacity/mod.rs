@@ -6,9 +6,14 @@
 //! gets in, at the expense of a client that holds much and moves little.
 //!
 //! Backend connections that belong to no single client are [`Pooled`].
+//!
+//! Charges are estimates. What they miss is caught by the [`backstop`], which goes by measurements.
 
+mod backstop;
 pub(super) mod costs;
 mod limits;
+mod measuring;
+mod pace;
 mod shedding;
 
 use std::collections::HashMap;
@@ -23,12 +28,28 @@ use tokio::task::AbortHandle;
 
 pub(super) use self::costs::Cost;
 pub(super) use self::limits::Limits;
-use self::shedding::Candidate;
+use self::measuring::Measuring;
+use self::pace::Pace;
+use self::shedding::{Candidate, Kind, Shedding};
 
 /// Mirrored requests, and UDP flows with their forgeable sources, rank together as this client.
 pub(super) const ANONYMOUS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 /// Above this use, small buffers matter more than few system calls.
 const CROWDED_BYTES: usize = 24 << 20;
+/// A connection with TLS, HTTP/2 and an ordinary request holds less than this.
+const LARGE_BYTES: usize = 192 << 10;
+
+/// How much of the budget clients hold, in the scarcer resource.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Pressure {
+    /// Up to an eighth.
+    None,
+    /// Up to a quarter.
+    Low,
+    /// Up to five eighths.
+    Medium,
+    High,
+}
 
 #[derive(Default)]
 pub(super) struct Capacity {
@@ -40,6 +61,10 @@ pub(super) struct Capacity {
     /// Held by accounts that were shed, until their tasks have ended.
     closing: Total,
     accounts: Mutex<HashMap<usize, Arc<Account>>>,
+    shedding: Mutex<Shedding>,
+    measuring: Measuring,
+    /// By how much the backstop has cut the budget.
+    withheld_bytes: AtomicUsize,
     pub(super) shed: Counter,
     pub(super) send_timeouts: Counter,
 }
@@ -77,10 +102,16 @@ impl Capacity {
         cost: Cost,
         spawn: impl FnOnce(Admission) -> AbortHandle,
     ) -> Arc<Account> {
+        let now = Instant::now();
+        self.measure_if_due(now);
+
         let state = Mutex::new(State {
             client,
             held: Cost::NONE,
-            stalled_since: Instant::now(),
+            backlog: Cost::NONE,
+            unexplained_bytes: 0,
+            pace: Pace::new(now),
+            is_blocked: false,
             is_shed: false,
             task: None,
         });
@@ -105,15 +136,34 @@ impl Capacity {
 
     /// Whether a backend connection may stay open without a request.
     pub(super) fn has_room_for_idle(&self) -> bool {
-        !self.pooled.get().exceeds(self.limits.budget / 4)
+        !self.pooled.get().exceeds(self.budget() / 4)
     }
 
     pub(super) fn used(&self) -> Cost {
         self.used.get() + self.closing.get()
     }
 
+    fn budget(&self) -> Cost {
+        self.limits.budget - Cost::bytes(self.withheld_bytes.load(Relaxed))
+    }
+
     pub(super) fn is_crowded(&self) -> bool {
-        self.used.get().bytes.saturating_sub(self.pooled.get().bytes) > CROWDED_BYTES
+        self.used.get().bytes > self.pooled.get().bytes + CROWDED_BYTES
+    }
+
+    pub(super) fn pressure(&self) -> Pressure {
+        let used = self.used.get();
+        let pooled = self.pooled.get();
+        let budget = self.budget();
+        if !used.exceeds(pooled + budget / 8) {
+            Pressure::None
+        } else if !used.exceeds(pooled + budget / 4) {
+            Pressure::Low
+        } else if !used.exceeds(pooled + budget / 2 + budget / 8) {
+            Pressure::Medium
+        } else {
+            Pressure::High
+        }
     }
 
     /// Whether new work should yield, so that the tasks of shed accounts can free what they hold.
@@ -125,7 +175,7 @@ impl Capacity {
     #[cold]
     fn make_room(&self) {
         let accounts = self.accounts.lock();
-        let budget = self.limits.budget;
+        let budget = self.budget();
         let used = self.used.get();
         if !used.exceeds(budget) {
             return;
@@ -133,27 +183,28 @@ impl Capacity {
 
         let lacks_memory = used.bytes > budget.bytes;
         let scarce = |cost: Cost| if lacks_memory { cost.bytes } else { cost.sockets };
-        let now = Instant::now();
-        let candidates = accounts.iter().filter_map(|(&id, account)| {
-            let State { client, held, is_shed, stalled_since, .. } = *account.state.lock();
-            let stall = now.saturating_duration_since(stalled_since);
-            let has_full_buffers = held.bytes > costs::UNREAD.bytes;
-            (!is_shed).then(|| Candidate {
-                id,
-                client,
-                held: scarce(held),
-                has_full_buffers,
-                stall,
-            })
-        });
+        let candidates = candidates(&accounts, |state| scarce(state.held));
         let excess = scarce(used) - scarce(budget - budget / 16);
-        for id in shedding::victims(candidates.collect(), excess) {
+        for id in self.shedding.lock().victims(candidates, excess, Instant::now()) {
             accounts[&id].shed();
         }
         drop(accounts);
 
         let resource = if lacks_memory { "memory" } else { "sockets" };
-        logging::warn!(resource, "the ingress proxy is at its budget and closes stalled clients");
+        logging::warn!(
+            resource,
+            "the ingress proxy is at its budget and closes the slowest clients"
+        );
+    }
+
+    /// Sheds half of what clients hold. The estimate has failed, so unexplained input counts too.
+    fn shed_half(&self) {
+        let accounts = self.accounts.lock();
+        let candidates = candidates(&accounts, |state| state.held.bytes + state.unexplained_bytes);
+        let total: usize = candidates.iter().map(|candidate| candidate.held).sum();
+        for id in self.shedding.lock().victims(candidates, total / 2, Instant::now()) {
+            accounts[&id].shed();
+        }
     }
 
     pub(super) fn collect(&self, page: &mut Page) {
@@ -172,6 +223,36 @@ impl Capacity {
     }
 }
 
+fn candidates(
+    accounts: &HashMap<usize, Arc<Account>>,
+    weigh: impl Fn(&State) -> usize,
+) -> Vec<Candidate> {
+    let now = Instant::now();
+    let mut candidates = Vec::with_capacity(accounts.len());
+    for (&id, account) in accounts {
+        let state = account.state.lock();
+        if state.is_shed {
+            continue;
+        }
+
+        let held = weigh(&state);
+        let kind = if state.pace.is_ahead(now) {
+            Kind::Steady
+        } else if state.is_blocked {
+            Kind::Blocked
+        } else if state.backlog != Cost::NONE {
+            Kind::Download
+        } else if held.max(state.held.bytes) > LARGE_BYTES {
+            Kind::Large
+        } else {
+            Kind::Small
+        };
+        let stall = state.pace.stall(now);
+        candidates.push(Candidate { id, client: state.client, held, kind, stall });
+    }
+    candidates
+}
+
 pub(super) struct Account {
     pub(super) capacity: Arc<Capacity>,
     state: Mutex<State>,
@@ -180,17 +261,31 @@ pub(super) struct Account {
 struct State {
     client: IpAddr,
     held: Cost,
-    /// Progress moves it towards the present.
-    stalled_since: Instant,
+    /// The part of `held` that is for responses which backends send ahead.
+    backlog: Cost,
+    /// Input that no progress has matched. It may sit in a buffer that is not charged.
+    unexplained_bytes: usize,
+    pace: Pace,
+    /// A write waits for the client to read.
+    is_blocked: bool,
     is_shed: bool,
     task: Option<AbortHandle>,
 }
 
 impl Account {
     pub(super) fn charge(self: &Arc<Self>, cost: Cost) -> Charge {
-        let mut charge = Charge { account: Arc::clone(self), cost: Cost::NONE };
+        let mut charge = Charge { account: Arc::clone(self), cost: Cost::NONE, is_backlog: false };
         charge.set(cost);
         charge
+    }
+
+    /// An empty charge for what a backend sends ahead of the client.
+    pub(super) fn backlog(self: &Arc<Self>) -> Charge {
+        Charge { account: Arc::clone(self), cost: Cost::NONE, is_backlog: true }
+    }
+
+    pub(super) fn set_blocked(&self, is_blocked: bool) {
+        self.state.lock().is_blocked = is_blocked;
     }
 
     /// Replaces the peer's address by the one that the PROXY protocol has named.
@@ -198,16 +293,24 @@ impl Account {
         self.state.lock().client = client;
     }
 
+    pub(super) fn note_input(&self, bytes: usize) {
+        self.capacity.measure_if_due(Instant::now());
+        self.state.lock().unexplained_bytes += bytes;
+    }
+
+    /// Bytes of a body or a relay have been passed on, in either direction.
     pub(super) fn note_progress(&self, bytes: usize) {
         let now = Instant::now();
-        let mut state = self.state.lock();
-        let waited = now.saturating_duration_since(state.stalled_since);
-        state.stalled_since = now - shedding::stall(waited, bytes, state.held.bytes);
+        self.capacity.measure_if_due(now);
+        let state = &mut *self.state.lock();
+        state.unexplained_bytes = state.unexplained_bytes.saturating_sub(bytes);
+        state.pace.note_progress(now, bytes, state.held.bytes);
     }
 
     /// A request or its response has begun, so the wait for it is over.
     pub(super) fn note_head(&self) {
-        self.note_progress(shedding::HEAD_PROGRESS_BYTES);
+        let state = &mut *self.state.lock();
+        state.pace.note_head(Instant::now(), state.held.bytes);
     }
 
     pub(super) fn is_shed(&self) -> bool {
@@ -255,6 +358,7 @@ impl Drop for Admission {
 pub(super) struct Charge {
     pub(super) account: Arc<Account>,
     cost: Cost,
+    is_backlog: bool,
 }
 
 impl Charge {
@@ -267,11 +371,14 @@ impl Charge {
         let capacity = &self.account.capacity;
         let mut state = self.account.state.lock();
         state.held = state.held - old + new;
+        if self.is_backlog {
+            state.backlog = state.backlog - old + new;
+        }
         let total = if state.is_shed { &capacity.closing } else { &capacity.used };
         total.replace(old, new);
         drop(state);
 
-        if new.exceeds(old) && capacity.used.get().exceeds(capacity.limits.budget) {
+        if new.exceeds(old) && capacity.used.get().exceeds(capacity.budget()) {
             capacity.make_room();
         }
     }

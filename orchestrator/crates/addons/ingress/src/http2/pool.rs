@@ -9,6 +9,7 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use h2::client::{Builder, SendRequest};
 use h2::{Ping, PingPong};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -41,6 +43,8 @@ pub(crate) struct Pool {
     members: Mutex<Vec<Member>>,
     /// Held while a connection is opened, so that a burst of requests shares it.
     opening: tokio::sync::Mutex<()>,
+    /// Tells a request that waits for `opening` that a stream has ended.
+    slot_freed: Notify,
 }
 
 struct Member {
@@ -83,6 +87,17 @@ impl Pool {
         })
     }
 
+    async fn take_when_free(self: &Arc<Self>) -> Slot {
+        loop {
+            let mut freed = pin!(self.slot_freed.notified());
+            freed.as_mut().enable();
+            if let Some(slot) = self.take() {
+                return slot;
+            }
+            freed.await;
+        }
+    }
+
     /// Opens a connection, unless a slot has become free in the meantime.
     pub(crate) async fn open(
         self: &Arc<Self>,
@@ -90,7 +105,10 @@ impl Pool {
         account: &Arc<Account>,
         cost: Cost,
     ) -> io::Result<Slot> {
-        let _opening = self.opening.lock().await;
+        let _opening = tokio::select! {
+            opening = self.opening.lock() => opening,
+            slot = self.take_when_free() => return Ok(slot),
+        };
         if let Some(slot) = self.take() {
             return Ok(slot);
         }
@@ -149,6 +167,8 @@ impl Drop for Slot {
         members[nth].streams -= 1;
         if members[nth].streams == 0 && !self.connection.capacity.has_room_for_idle() {
             members.remove(nth);
+        } else {
+            self.pool.slot_freed.notify_one();
         }
     }
 }

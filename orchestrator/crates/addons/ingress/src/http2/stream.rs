@@ -6,22 +6,20 @@
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use h2::{FlowControl, Reason, RecvStream, SendStream};
-use http::header::CONTENT_LENGTH;
-use http::{HeaderMap, Method, Request, Response};
+use h2::{Reason, RecvStream, SendStream};
+use http::{Method, Request, Response};
 use http_body::{Body as _, Frame};
-use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::Slot;
+use super::{Inbox, Slot};
 use crate::body::{REPLAY_BYTES_MAX, RequestBody, copy_frame, data_length};
-use crate::capacity::{Account, Charge, Cost, costs};
-use crate::failure::AnyError;
-use crate::upstream::Unanswered;
+use crate::capacity::{Account, Charge, costs};
+use crate::headers;
+use crate::upstream::{Unanswered, without_waker};
 
 const REPLAY_FRAMES_MAX: usize = 32;
 
@@ -49,8 +47,7 @@ pub(crate) async fn send(
 
     match answered {
         Ok(response) => {
-            let declared = response.headers().get(CONTENT_LENGTH);
-            let declared = declared.and_then(|length| length.to_str().ok()?.parse().ok());
+            let declared = headers::content_length(response.headers());
             let length = if head.method == Method::HEAD { Some(0) } else { declared };
             Ok(response.map(|stream| Download::start(slot, sender, stream, length)))
         }
@@ -130,81 +127,25 @@ impl Sender {
 
 /// A response's body. Dropping it resets the stream.
 pub(crate) struct Download {
-    inbox: Arc<Mutex<Inbox>>,
-    window: FlowControl,
-    pub(crate) bytes_left: Option<u64>,
-    pub(crate) has_ended: bool,
+    pub(crate) inbox: Inbox,
     _task: Option<JoinSet<()>>,
+    _charge: Charge,
     _slot: Slot,
 }
 
-/// What has arrived and the client has not taken: at most the stream's window. Left in h2's queue,
-/// each small frame would keep a whole read buffer of the shared connection alive.
-struct Inbox {
-    data: Vec<u8>,
-    /// The trailers, if any, or the stream's error.
-    end: Option<Result<Option<HeaderMap>, h2::Error>>,
-    reader: Waker,
-    charge: Charge,
-}
-
-impl Inbox {
-    /// Ready once the stream has ended.
-    fn poll_fill(&mut self, stream: &mut RecvStream, cx: &mut Context<'_>) -> Poll<()> {
-        while self.end.is_none() {
-            match ready!(stream.poll_data(cx)) {
-                Some(Ok(data)) => self.data.extend_from_slice(&data),
-                Some(Err(error)) => self.end = Some(Err(error)),
-                None => self.end = Some(ready!(stream.poll_trailers(cx))),
-            }
-            self.charge.set(costs::STREAM + Cost::bytes(self.data.capacity()));
-            self.reader.wake_by_ref();
-        }
-        Poll::Ready(())
-    }
-}
-
 impl Download {
-    fn start(slot: Slot, mut sender: Sender, mut stream: RecvStream, length: Option<u64>) -> Self {
-        let has_ended = stream.is_end_stream();
-        let window = stream.flow_control().clone();
+    fn start(slot: Slot, mut sender: Sender, stream: RecvStream, length: Option<u64>) -> Self {
         let charge = sender.account.charge(costs::STREAM);
-        let mut inbox =
-            Inbox { data: Vec::new(), end: None, reader: Waker::noop().clone(), charge };
+        let (inbox, mut feed) = Inbox::new(stream, length, &sender.account);
 
         // A short response has often arrived whole, and needs no task.
-        let filled = inbox.poll_fill(&mut stream, &mut Context::from_waker(Waker::noop()));
-        let inbox = Arc::new(Mutex::new(inbox));
-        let task = filled.is_pending().then(|| {
-            let inbox = Arc::clone(&inbox);
-            JoinSet::from_iter([poll_fn(move |cx| {
+        let mut task = None;
+        if feed.poll(&mut without_waker()).is_pending() {
+            task = Some(JoinSet::from_iter([poll_fn(move |cx| {
                 sender.drive(cx);
-                inbox.lock().poll_fill(&mut stream, cx)
-            })])
-        });
-        Self { inbox, window, bytes_left: length, has_ended, _task: task, _slot: slot }
-    }
-
-    pub(crate) fn poll_frame(
-        &mut self,
-        cx: &Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, AnyError>>> {
-        let mut inbox = self.inbox.lock();
-        if !inbox.data.is_empty() {
-            let data = std::mem::take(&mut inbox.data);
-            inbox.charge.set(costs::STREAM);
-            // It fails only for a stream that has ended.
-            let _ = self.window.release_capacity(data.len());
-            self.bytes_left = self.bytes_left.map(|left| left.saturating_sub(data.len() as u64));
-            self.has_ended = matches!(inbox.end, Some(Ok(None)));
-            return Poll::Ready(Some(Ok(Frame::data(data.into()))));
+                feed.poll(cx)
+            })]));
         }
-
-        let Some(end) = &mut inbox.end else {
-            inbox.reader.clone_from(cx.waker());
-            return Poll::Pending;
-        };
-        let trailers = std::mem::replace(end, Ok(None))?;
-        Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))))
+        Self { inbox, _task: task, _charge: charge, _slot: slot }
     }
 }

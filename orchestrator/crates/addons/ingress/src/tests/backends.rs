@@ -1,11 +1,12 @@
 //! Uploads, failing backends, and the life cycle of HTTP/2 connections to backends.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -13,7 +14,7 @@ use tokio::task::JoinSet;
 
 use super::compile;
 use super::harness::{Harness, action, ask, check, rule, soon};
-use super::peers::{Http2Client, accept, bind, logged, read_body, read_head, send};
+use super::peers::{Http2Client, accept, bind, logged, read_body, read_head, send, until};
 use crate::Settings;
 use crate::model::{ListenerProtocol, Match, RouteKind};
 
@@ -44,6 +45,7 @@ struct Http2Server {
 impl Http2Server {
     async fn accept(backend: &TcpListener, streams_max: u32) -> Self {
         let mut builder = h2::server::Builder::new();
+        builder.initial_connection_window_size(1 << 30);
         let handshake =
             builder.max_concurrent_streams(streams_max).handshake(accept(backend).await);
         let mut connection = handshake.await.expect("a handshake");
@@ -193,4 +195,92 @@ async fn a_failure_is_logged_with_its_endpoint_and_cause() {
         &logged(&proxy, &endpoint).await,
         &["cannot connect: Connection refused", "host=a.test "],
     );
+}
+
+#[tokio::test]
+async fn a_call_takes_a_freed_slot_while_another_connection_is_being_opened() {
+    let (proxy, client, backend) = grpc_route().await;
+    let _first = client.post("");
+    let mut server = Http2Server::accept(&backend, 1).await;
+    let (_, mut held) = server.next().await;
+    let _opener = client.post("opener");
+    let _silent = accept(&backend).await;
+
+    let used = || proxy.router.shared().capacity().used();
+    let before = used();
+    let _waiter = client.post("waiter");
+    until(|| used().exceeds(before)).await;
+    held.send_response(Response::new(()), true).expect("sent");
+    assert_eq!(server.next().await.0, b"waiter");
+    assert!(backend.into_std().expect("open").accept().is_err(), "the opener has not timed out");
+}
+
+#[tokio::test]
+async fn unread_uploads_of_any_frame_size_wait_without_harm_to_their_connection() {
+    let (_proxy, client, backend) = grpc_route().await;
+    let _large = client.post(vec![0; 2 << 20]);
+    let mut server = Http2Server::accept(&backend, 9).await;
+    let mut unread = soon(server.calls.recv()).await.expect("a call");
+    soon(unread.0.body_mut().data()).await;
+
+    let (_response, mut upload) = client.open(&[]);
+    upload.send_data(vec![0; 128 << 10].into(), false).expect("sent");
+    for nth in 1..=3000 {
+        upload.send_data("message".into(), nth == 3000).expect("sent");
+    }
+    let (messages, _responder) = soon(server.calls.recv()).await.expect("a call");
+
+    let response = client.post("hello");
+    server.echo().await;
+    assert_eq!(answer(response).await, b"hello");
+    assert_eq!(read_body(messages.into_body()).await.expect("whole").len(), (128 << 10) + 21_000);
+}
+
+#[tokio::test]
+async fn trailers_are_charged_and_limited() {
+    let (proxy, address, _backend) = ingress(&[]).await;
+    let client = Http2Client::connect(address).await;
+    let post = |count| {
+        let field = (http::header::ETAG, HeaderValue::from_static(""));
+        let (response, mut upload) = client.open(&[]);
+        upload.send_trailers(std::iter::repeat_n(field, count).collect()).expect("sent");
+        response
+    };
+    assert!(answer(post(257)).await.starts_with(b"400"));
+    let _waiting = [256; 10].map(post);
+    until(|| proxy.router.shared().capacity().used().bytes > 1 << 20).await;
+}
+
+#[tokio::test]
+async fn after_a_timeout_only_an_idempotent_request_goes_to_the_other_endpoint() {
+    for (method, attempts) in [("GET", 2), ("POST", 1)] {
+        let proxy = Harness::new();
+        let silent = [bind().await, bind().await];
+        let mut action = action(silent[0].1, Vec::new());
+        action.timeouts.idle = Some(Duration::from_millis(20));
+        let backend = action.backends[0].target.as_ref().and_then(|it| it.resolved.get());
+        backend.expect("resolved").set(None, [silent[0].1, silent[1].1].into());
+
+        check(&ask(proxy.serve(action), &format!("{method} a.test /")).await, &[" 504 "]);
+        let asked = silent.into_iter().flat_map(|(socket, _)| socket.into_std()?.accept());
+        assert_eq!(asked.count(), attempts);
+    }
+}
+
+#[tokio::test]
+async fn a_healthy_backend_is_not_blamed_for_a_stray_call_or_a_broken_guard() {
+    for (declared, status) in [("", 415), ("HTTP", 404)] {
+        let (_proxy, address, backend) = ingress(&[("backend-protocol", declared)]).await;
+        let client = Http2Client::connect(address).await;
+        let (response, mut upload) = client.open(&[("content-type", "application/grpc")]);
+        upload.send_data(Bytes::new(), true).expect("sent");
+        let mut stream = accept(&backend).await;
+        read_head(&mut stream).await;
+        stream.write_all(b"HTTP/1.1 404 No\r\n\r\n").await.expect("written");
+        assert_eq!(soon(response).await.expect("a response").status(), status);
+    }
+
+    let (proxy, address, _backend) = ingress(&[("auth-tls-secret", "ca")]).await;
+    check(&ask(address, "GET a.test /").await, &[" 503 "]);
+    logged(&proxy, "auth-tls-secret is not supported").await;
 }

@@ -1,7 +1,8 @@
 //! Guards and backends see the same request, and a guard that cannot be followed stays closed.
 
-use super::compile;
 use super::harness::{Harness, ask, check};
+use super::{add, compile};
+use crate::table::Table;
 
 #[tokio::test]
 async fn the_authentication_server_judges_the_request_that_the_backend_gets() {
@@ -88,4 +89,40 @@ fn source_ranges_apply_to_both_families_of_addresses() {
         let ranges = ingress.options.source_ranges.as_ref().expect("valid");
         assert_eq!(clients.map(|it| ranges.admit(it.parse().expect("an address"))), admitted);
     }
+}
+
+#[test]
+fn a_guard_beside_an_expression_covers_what_it_does_in_ingress_nginx() {
+    let guard = [("allowlist-source-range", "192.0.2.0/24")];
+    let is_guarded = |table: &Table, path: &str| {
+        table.routes("a").find(path.as_bytes()).is_some_and(|it| it.ingress.options.is_guarded)
+    };
+    for kind in ["Prefix", "ImplementationSpecific"] {
+        let mut table = Table::default();
+        add(&mut table, compile(&guard, "a", kind, "/secret"), &[]);
+        assert!(!is_guarded(&table, "/SECRET"));
+
+        add(&mut table, compile(&[("use-regex", "true")], "a", kind, "/.*"), &[]);
+        assert!(is_guarded(&table, "/SECRET") && !is_guarded(&table, "/other"));
+        for (path, request) in [
+            ("/metrics$", "/metrics"),
+            ("/admins?/", "/admin/"),
+            (r"/v\d/x", "/v1/x"),
+            ("/pre/.*", "/pre/a"),
+            ("/x{2}", "/xx"),
+            ("/$batch", "/$batch/a"),
+        ] {
+            add(&mut table, compile(&guard, "a", kind, path), &[]);
+            assert!(is_guarded(&table, request), "{kind} {path}");
+        }
+    }
+
+    assert_eq!(compile(&guard, "", "Prefix", "/{id}").error, None);
+    assert!(compile(&guard, "", "Prefix", "/my%20files").rules[1].path.matches(b"/my files"));
+    check(
+        &compile(&[(guard[0].0, " ")], "", "Prefix", "/").options.ignored.concat(),
+        &[guard[0].0],
+    );
+    let broken = compile(&guard, "", "Prefix", "/(?!a)");
+    check(broken.error.as_ref().expect("refused"), &["look-around", "!\n"]);
 }

@@ -53,7 +53,8 @@ async fn stalled_clients_of_every_kind_make_room_for_a_visitor() {
 
         let mut stalled = Vec::new();
         for _ in 0..40 {
-            let mut stream = send(address, "").await;
+            // Until it has written, it may be the longest stalled, and shed before this returns.
+            let Ok(mut stream) = TcpStream::connect(address).await else { continue };
             let _ = stream.write_all(request.as_bytes()).await;
             stalled.push(stream);
         }
@@ -120,4 +121,15 @@ async fn every_stall_of_a_client_times_out() {
         soon(stream.read_u8()).await.expect_err("it is closed");
     }
     until(|| capacity.used() == Cost::NONE).await;
+}
+
+#[tokio::test]
+async fn a_body_with_a_length_times_out_on_a_route_without_timeouts() {
+    let client_timeout = Duration::from_millis(400);
+    let (mut proxy, _) = limited(Limits { client_timeout, ..Limits::default() });
+    let mut action = action(proxy.backend("web").await, Vec::new());
+    action.timeouts.idle = None;
+    proxy.route(RouteKind::Grpc, "calls", ["", ""], vec![rule(Match::default(), action)]);
+    let address = proxy.listen(vec![("", ListenerProtocol::Http)]);
+    check(&read_head(&mut send(address, HALF_UPLOAD).await).await, &[" 408 "]);
 }

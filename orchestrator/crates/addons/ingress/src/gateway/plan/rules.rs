@@ -47,7 +47,8 @@ impl<'r, 'a> Rules<'r, 'a> {
         allowance: &'r mut Allowance,
         client_certificate: ClientCertificate,
     ) -> Self {
-        let (unresolved, policies) = (None, BTreeSet::new());
+        let unresolved = None;
+        let policies = BTreeSet::new();
         Self { reader, route, allowance, client_certificate, widened: None, unresolved, policies }
     }
 
@@ -109,6 +110,7 @@ impl<'r, 'a> Rules<'r, 'a> {
             };
             matcher.method = spec["method"].as_str().and_then(|name| self.condition(parsed(name)));
         }
+
         for header in list(&spec["headers"]) {
             // Of names that differ only in case, the first counts.
             let Some(name) = self.condition::<HeaderName>(parsed(text(header, "name"))) else {
@@ -148,7 +150,7 @@ impl<'r, 'a> Rules<'r, 'a> {
         self.condition(compiled).unwrap_or(Text::Any)
     }
 
-    /// Those of a rule or of a backend.
+    /// The filters of a rule or of a backend.
     fn filters(&mut self, owner: &Value) -> Result<Vec<Filter>, String> {
         let mut filters = Vec::new();
         for spec in list(&owner["filters"]) {
@@ -209,6 +211,7 @@ impl<'r, 'a> Rules<'r, 'a> {
                 "is an ExternalName, which is not supported. Give it an EndpointSlice instead",
             ));
         }
+
         let number = super::port(reference).unwrap_or_default();
         let protocol = if self.route.kind == ObjectKind::UdpRoute { "UDP" } else { "TCP" };
         let mut ports = service.spec.ports.iter();
@@ -229,6 +232,7 @@ impl<'r, 'a> Rules<'r, 'a> {
         let policies = self.reader.policies(service);
         self.policies.extend(policies.naming(service).cloned());
         let Some((key, policy)) = policies.of_port(service, port) else { return Ok(None) };
+
         let invalid = |what: &str| {
             let why = format!(
                 "Service {service} needs TLS, and {what} is not valid. Its status says why."

@@ -1,0 +1,79 @@
+//! Measures the process while there is traffic, and cuts the budget when the [`Backstop`] says so.
+
+use std::fs::{read_dir, read_to_string};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::Capacity;
+use super::backstop::{Backstop, Faults};
+use super::limits::proc_bytes;
+use crate::server::THREAD_NAME;
+
+const PERIOD_MS: u64 = 20;
+/// For how long the budget stays cut: until the allocator has given freed memory back.
+const CUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Measuring {
+    start: Instant,
+    /// The time of the next measurement, from `start`.
+    due_ms: AtomicU64,
+    /// With the end of the last cut.
+    backstop: Mutex<(Backstop, Instant)>,
+}
+
+impl Default for Measuring {
+    fn default() -> Self {
+        let start = Instant::now();
+        let backstop = Mutex::new((Backstop::default(), start));
+        Self { start, due_ms: AtomicU64::new(0), backstop }
+    }
+}
+
+impl Capacity {
+    /// Traffic calls this itself, since a timer's task would wait in line behind a flood.
+    pub(super) fn measure_if_due(&self, now: Instant) {
+        let Measuring { start, due_ms, .. } = &self.measuring;
+        let now_ms = now.saturating_duration_since(*start).as_millis().try_into().unwrap_or(0);
+        if now_ms >= due_ms.load(Relaxed) {
+            due_ms.store(now_ms + PERIOD_MS, Relaxed);
+            self.measure(now);
+        }
+    }
+
+    #[cold]
+    fn measure(&self, now: Instant) {
+        let (backstop, cut_end) = &mut *self.measuring.backstop.lock();
+        if now > *cut_end {
+            self.withheld_bytes.store(0, Relaxed);
+        }
+        let Some(resident) = proc_bytes("/proc/self/status", "RssAnon:") else { return };
+        let estimate = self.used().bytes;
+        if !backstop.is_alarmed(resident, estimate, self.limits.resident_bytes, count_faults) {
+            return;
+        }
+
+        // Without the cut, the next clients would take the same memory again.
+        self.shed_half();
+        let budget = self.used.get().bytes.max(self.budget().bytes / 2);
+        self.withheld_bytes.store(self.limits.budget.bytes.saturating_sub(budget), Relaxed);
+        *cut_end = now + CUT;
+        logging::warn!(resident, estimate, "memory is short, so the ingress proxy cuts its budget");
+    }
+}
+
+fn count_faults() -> Faults {
+    let name = format!("({THREAD_NAME})");
+    let threads = read_dir("/proc/self/task").into_iter().flatten().flatten();
+    let stats = threads.filter_map(|thread| read_to_string(thread.path().join("stat")).ok());
+    let of_proxy = stats.filter(|stat| stat.contains(&name)).map(|stat| minor_faults(&stat)).sum();
+    let of_process = minor_faults(&read_to_string("/proc/self/stat").unwrap_or_default());
+    Faults { of_process, of_proxy }
+}
+
+/// The field `minflt` of proc_pid_stat(5), which is the eighth after the name.
+fn minor_faults(stat: &str) -> usize {
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    after_name.split_whitespace().nth(7).and_then(|count| count.parse().ok()).unwrap_or(0)
+}
