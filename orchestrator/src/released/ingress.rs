@@ -28,6 +28,7 @@ impl Config {
             http_port: self.http_port,
             https_port: self.https_port,
             node_name: options.node_name,
+            ..::ingress::Config::default()
         }
     }
 }
@@ -44,9 +45,7 @@ pub async fn run_with(
     options: Options,
     bound: oneshot::Sender<()>,
 ) -> io::Result<()> {
-    let context = context.for_master();
-    let router = ::ingress::Router::new(&context, ::ingress::Settings::default());
-    ::ingress::run(context, config.with(options), router, bound).await
+    ::ingress::run(context.for_master(), config.with(options), bound).await
 }
 
 #[tasks::boxed]
@@ -64,5 +63,5 @@ pub async fn withdraw_with(
     config: Config,
     options: Options,
 ) -> Result<(), controller_runtime::Error> {
-    ::ingress::withdraw(&context.for_master(), config.with(options)).await
+    ::ingress::withdraw(&context.for_master(), &config.with(options)).await
 }

@@ -84,12 +84,12 @@ pub(super) async fn write(shared: Arc<Shared>, stop: CancellationToken) {
 
 fn flush(shared: &Shared) {
     for (namespace, records) in shared.access_log.take() {
-        let root = shared.settings.access_log_dir.as_ref();
+        let root = shared.config.access_log_dir.as_ref();
         let Some((root, uid)) = root.zip(shared.namespace_uid(&namespace)) else { continue };
         if let Err(error) = append(&root.join(format!("{namespace}_{uid}")), &records) {
             logging::warn!(%error, "cannot write the access log");
             let lines = records.split_inclusive(|byte| *byte == b'\n').count();
-            shared.settings.traffic.lines_dropped.inc_by(lines as u64);
+            shared.config.traffic.lines_dropped.inc_by(lines as u64);
         }
     }
 }

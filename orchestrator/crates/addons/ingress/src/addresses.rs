@@ -12,7 +12,7 @@ use controller_runtime::view::Node;
 use controller_runtime::view::discovery::EndpointSlice;
 
 /// The addresses at which the host ports of the proxies are reached.
-pub struct Addresses {
+pub(crate) struct Addresses {
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
     /// The ready nodes, by the ports that they forward to the proxies.
@@ -20,12 +20,12 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    pub fn new(slices: Cache<EndpointSlice>, nodes: Cache<Node>) -> Self {
+    pub(crate) fn new(slices: Cache<EndpointSlice>, nodes: Cache<Node>) -> Self {
         Self { slices, nodes, forwarding: KeyIndex::default() }
     }
 
     /// Follows the proxies and the nodes. `changed` is told how long to wait for further changes.
-    pub fn subscribe(&self, changed: impl Fn(Duration) + Clone + Send + Sync + 'static) {
+    pub(crate) fn subscribe(&self, changed: impl Fn(Duration) + Clone + Send + Sync + 'static) {
         let of_slices = changed.clone();
         self.slices.subscribe(move |change| {
             if change.sides().any(|slice| IngressServer::depend_on(slice)) {
@@ -49,7 +49,7 @@ impl Addresses {
 
     /// The addresses of the proxies that listen for a scheme, then those of the nodes that lead to
     /// them. While no proxy is ready, as during the restart of the only one, all of them count.
-    pub fn of(&self, scheme: Scheme) -> Vec<IpAddr> {
+    pub(crate) fn of(&self, scheme: Scheme) -> Vec<IpAddr> {
         let mut servers = IngressServer::all(&self.slices, &self.nodes);
         servers.retain(|server| server.ports.contains_key(scheme.name()));
         if servers.iter().any(|server| server.is_ready) {

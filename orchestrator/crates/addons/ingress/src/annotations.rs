@@ -51,7 +51,7 @@ pub(super) struct Options {
     pub(super) source_ranges: Option<SourceRanges>,
     pub(super) auth: Option<Auth>,
     pub(super) external_auth: Option<Arc<ExternalAuth>>,
-    /// `None` leaves it to the settings.
+    /// `None` leaves it to `Config::logs_by_default`.
     pub(super) is_logged: Option<bool>,
     pub(super) cors: Option<Arc<Cors>>,
     pub(super) affinity: Option<Affinity>,
@@ -62,7 +62,7 @@ pub(super) struct Options {
 
 /// The clients that are admitted.
 #[derive(Debug, Clone)]
-pub struct SourceRanges {
+pub(crate) struct SourceRanges {
     allowed: Option<Arc<[IpNet]>>,
     denied: Option<Arc<[IpNet]>>,
 }
@@ -78,7 +78,7 @@ pub(super) struct Auth {
 
 /// The cookie that keeps a client at its endpoint.
 #[derive(Debug, Clone)]
-pub struct Affinity {
+pub(crate) struct Affinity {
     pub(super) name: String,
     pub(super) path: Option<String>,
     pub(super) attributes: String,

@@ -74,11 +74,12 @@ impl<'a> Attempts<'a> {
         let mut failure = Failure::new(StatusCode::SERVICE_UNAVAILABLE, "no endpoint is ready");
         let mut attempts = 0;
         let mut refusals = 0;
-        let mut timeouts = 0;
+        let mut timed_out = Vec::new();
         let mut is_endpoint_at_fault = false;
 
         while attempts < ATTEMPTS + refusals.min(REFUSALS_MAX)
             && let Some(nth) = next_index.checked_rem(self.backend.endpoints.len())
+            && !timed_out.contains(&nth)
         {
             if is_endpoint_at_fault {
                 warn_of_retry(&failure);
@@ -120,11 +121,10 @@ impl<'a> Attempts<'a> {
                 }
                 Outcome::TimedOut => {
                     failure = Failure::SLOW_RESPONSE.at(endpoint.address);
-                    timeouts += 1;
+                    timed_out.push(nth);
                     is_endpoint_at_fault = true;
                     next_index = nth + 1;
-                    let has_other = timeouts < self.backend.endpoints.len();
-                    if has_other && deadline.is_none() { copy } else { None }
+                    if deadline.is_none() { copy } else { None }
                 }
             };
             let Some(again) = again else { break };

@@ -17,7 +17,7 @@ const PASSWORD_BYTES_MAX: usize = 255;
 static HASHING: Semaphore = Semaphore::const_new(2);
 
 /// Admits the requests that have the password of a user.
-pub struct BasicAuth {
+pub(crate) struct BasicAuth {
     pub(super) users: Arc<Users>,
     pub(super) challenge: HeaderValue,
 }

@@ -22,7 +22,7 @@ const TOO_LARGE_BYTES: usize = 4 << 20;
 
 /// What each Ingress has spent.
 #[derive(Default)]
-pub struct Budget {
+pub(crate) struct Budget {
     by_ingress: BTreeMap<Key, usize>,
     by_namespace: BTreeMap<String, usize>,
     total: usize,
@@ -31,7 +31,7 @@ pub struct Budget {
 
 impl Budget {
     /// What an Ingress may spend in place of what it has.
-    pub fn allowance(&self, key: &Key) -> Allowance {
+    pub(crate) fn allowance(&self, key: &Key) -> Allowance {
         let own = self.by_ingress.get(key).unwrap_or(&0);
         let neighbours = self.by_namespace.get(namespace(key)).unwrap_or(&0) - own;
         let shared = TOTAL_BYTES_MAX.saturating_sub(self.total - own);
@@ -42,7 +42,7 @@ impl Budget {
     }
 
     /// Replaces the charge of an Ingress; `None` if it is gone.
-    pub fn record(&mut self, key: &Key, used: Option<&Allowance>) {
+    pub(crate) fn record(&mut self, key: &Key, used: Option<&Allowance>) {
         let old = self.by_ingress.remove(key).unwrap_or(0);
         let new = used.map_or(0, |used| used.spent.min(used.limit));
         let sum = self.by_namespace.remove(namespace(key)).unwrap_or(0) - old + new;
@@ -62,7 +62,7 @@ impl Budget {
     }
 
     /// The Ingresses that exceeded their allowances, and would get more now.
-    pub fn with_more_room(&self) -> Vec<Key> {
+    pub(crate) fn with_more_room(&self) -> Vec<Key> {
         let has_more =
             |key: &&Key| self.allowance(key).limit > *self.by_ingress.get(key).unwrap_or(&0);
         self.exceeded.iter().filter(has_more).cloned().collect()
@@ -79,7 +79,7 @@ fn namespace(key: &Key) -> &str {
 }
 
 /// The memory for the expressions of one Ingress.
-pub struct Allowance {
+pub(crate) struct Allowance {
     limit: usize,
     /// Whose limit that is.
     scope: &'static str,
@@ -115,7 +115,7 @@ impl Allowance {
     }
 
     /// Why not all expressions were compiled.
-    pub fn error(&self) -> Option<String> {
+    pub(crate) fn error(&self) -> Option<String> {
         let advice = "use fewer of them, or lower counts in {n,m}";
         self.is_exceeded().then(|| {
             format!("the regular expressions of {} take too much memory; {advice}", self.scope)

@@ -16,12 +16,12 @@ const REPORTED_MAX: usize = 5;
 
 /// Whether a rule only answers ACME challenges, as those of cert-manager do. Such a rule takes no
 /// host from a wider rule or a Gateway.
-pub fn is_challenge_path(path: &str) -> bool {
+pub(crate) fn is_challenge_path(path: &str) -> bool {
     path.starts_with(ACME) || path == ACME.trim_end_matches('/')
 }
 
 /// The hosts whose requests an Ingress routes; the empty one stands for any.
-pub fn routed_hosts(ingress: &Ingress) -> BTreeSet<String> {
+pub(crate) fn routed_hosts(ingress: &Ingress) -> BTreeSet<String> {
     let spec = &ingress.spec;
     let rules = spec.rules.as_deref().unwrap_or_default();
     let mut hosts = BTreeSet::new();

@@ -12,18 +12,18 @@ pub(super) const CONTROLLER: &str = "orchestrator.local/ingress";
 
 /// The Ingresses of the cluster, and their classes.
 #[derive(Clone, Default)]
-pub struct Classified {
+pub(crate) struct Classified {
     pub(super) ingresses: Cache<Ingress>,
     pub(super) classes: Cache<IngressClass>,
 }
 
 impl Classified {
-    pub fn new(context: &Context) -> Self {
+    pub(crate) fn new(context: &Context) -> Self {
         Self { ingresses: context.caches.get(), classes: context.caches.get() }
     }
 
     /// The Ingress of this name, if it is of one of our classes.
-    pub fn ours(&self, key: &Key) -> Option<Arc<Ingress>> {
+    pub(crate) fn ours(&self, key: &Key) -> Option<Arc<Ingress>> {
         let ingress = self.ingresses.get_well_formed(key)?;
         let is_taken = match class_of(&ingress) {
             Some(name) => {

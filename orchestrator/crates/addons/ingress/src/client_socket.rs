@@ -11,20 +11,16 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use http::HeaderMap;
-use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::capacity::{Account, Charge, Cost, Pressure, costs};
+use super::capacity::{Account, Charge, Cost, costs};
 use super::headers::HEAD_BYTES_MAX;
+use super::receive_buffer::ReceiveBuffer;
 use super::server::has_unsent;
 
-/// The kernel's first receive buffer, which it enlarges while a client sends fast.
-const RECEIVE_BYTES: usize = 128 << 10;
-/// The receive buffer under high pressure. It still holds the window of the TCP handshake.
-const RECEIVE_BYTES_SMALL: usize = 96 << 10;
 /// For how long input is discarded so that a client can finish sending and read its answer.
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);
 const LINGER_SILENCE: Duration = Duration::from_secs(1);
@@ -43,8 +39,6 @@ struct Buffers {
     unparsed: usize,
     /// The peak of `unparsed`. A read buffer doubles as it grows, and does not shrink.
     unparsed_peak: usize,
-    /// By how much the kernel has enlarged the receive buffer.
-    receive_growth: usize,
     /// Waiting for the socket to become writable.
     unsent: usize,
 }
@@ -98,7 +92,7 @@ impl Meter {
         let (buffers, charge) = &mut *self.state.lock();
         change(buffers);
 
-        let input = 2 * buffers.unparsed_peak + buffers.receive_growth;
+        let input = 2 * buffers.unparsed_peak;
         charge.set(Cost::bytes(buffers.protocol + input + buffers.unsent));
     }
 }
@@ -106,8 +100,7 @@ impl Meter {
 pub(super) struct ClientSocket {
     stream: TcpStream,
     meter: Arc<Meter>,
-    /// How much may be read before the receive buffer is looked at again.
-    bytes_until_check: usize,
+    receive_buffer: ReceiveBuffer,
     is_blocked: bool,
     has_yielded: bool,
     is_shut_down: bool,
@@ -117,11 +110,10 @@ pub(super) struct ClientSocket {
 
 impl ClientSocket {
     pub(super) fn new(stream: TcpStream, meter: Arc<Meter>) -> Self {
-        let is_pressed = meter.account.capacity.pressure() == Pressure::High;
         Self {
             stream,
+            receive_buffer: ReceiveBuffer::new(&meter.account),
             meter,
-            bytes_until_check: if is_pressed { 0 } else { RECEIVE_BYTES },
             is_blocked: false,
             has_yielded: false,
             is_shut_down: false,
@@ -132,24 +124,6 @@ impl ClientSocket {
     /// Waits for input without a buffer.
     pub(super) async fn readable(&self) -> io::Result<()> {
         self.stream.readable().await
-    }
-
-    /// Charges the growth of the receive buffer, and ends it if the budget has no room for more.
-    fn check_receive_buffer(&mut self) {
-        let size = getsockopt(&self.stream, sockopt::RcvBuf).unwrap_or(RECEIVE_BYTES);
-        self.meter.update(|buffers| buffers.receive_growth = size.saturating_sub(RECEIVE_BYTES));
-        self.bytes_until_check = RECEIVE_BYTES;
-
-        let capacity = &self.meter.account.capacity;
-        let size_max = match capacity.pressure() {
-            Pressure::High => RECEIVE_BYTES_SMALL,
-            _ => RECEIVE_BYTES.max(capacity.limits.budget.bytes / 128),
-        };
-        if size > size_max {
-            // The kernel doubles the given size. What it has queued stays charged until it is read.
-            let _ = setsockopt(&self.stream, sockopt::RcvBuf, &(size_max / 2));
-            self.bytes_until_check = size;
-        }
     }
 
     fn note_write<T>(&mut self, written: Poll<T>) -> Poll<T> {
@@ -203,16 +177,17 @@ impl AsyncRead for ClientSocket {
             return Poll::Pending;
         }
 
+        let Self { stream, meter, receive_buffer, has_yielded, .. } = &mut *self;
         let before = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        self.has_yielded = false;
-        let length = buffer.filled().len() - before;
-        self.meter.note_read(length);
-
-        self.bytes_until_check = self.bytes_until_check.saturating_sub(length);
-        if self.bytes_until_check == 0 {
-            self.check_receive_buffer();
+        if Pin::new(&mut *stream).poll_read(cx, buffer)?.is_pending() {
+            receive_buffer.note_waiting(stream, cx);
+            return Poll::Pending;
         }
+
+        *has_yielded = false;
+        let length = buffer.filled().len() - before;
+        meter.note_read(length);
+        receive_buffer.note_read(stream, length);
         Poll::Ready(Ok(()))
     }
 }

@@ -50,27 +50,28 @@ impl Compiled {
             }
             for path in rule.http.iter().flat_map(|http| &http.paths) {
                 let text = path.path.as_deref().unwrap_or_default();
-                let pattern = if path.path_type != "Exact" && options.is_regex(text) {
-                    Pattern::regex(text, &mut allowance)
-                } else if path.path_type != "Exact" && options.may_be_regex(text) {
-                    Pattern::new(text, &path.path_type).or_regex(text, &mut allowance)
-                } else {
-                    Ok(Pattern::new(text, &path.path_type))
+                let is_exact = path.path_type == "Exact";
+                let mut add_spelling = |literal: &str, expression: &str| {
+                    let plain = Pattern::new(literal, &path.path_type);
+                    let pattern = if !is_exact && options.is_regex(text) {
+                        Pattern::regex(expression, &mut allowance).map(|it| it.ranked_as(literal))
+                    } else if !is_exact && options.may_be_regex(text) {
+                        plain.or_regex(expression, &mut allowance)
+                    } else {
+                        Ok(plain)
+                    };
+                    let pattern = pattern.unwrap_or_else(|why| {
+                        error = Some(format!("path {text:?}: {}", reason(&why)));
+                        Pattern::uncompiled(text)
+                    });
+                    add(host, pattern, Arc::new(path.backend.clone()));
                 };
-                let pattern = pattern.unwrap_or_else(|why| {
-                    error = Some(format!("path {text:?}: {}", reason(&why)));
-                    Pattern::uncompiled(text)
-                });
-                add(host, pattern, Arc::new(path.backend.clone()));
+                add_spelling(text, text);
 
                 // Requests are matched decoded, so a path with escapes would guard nothing.
                 let decoded = percent_decode_str(text).decode_utf8_lossy();
-                if options.is_guarded && decoded != text && !options.is_regex(text) {
-                    add(
-                        host,
-                        Pattern::new(&decoded, &path.path_type),
-                        Arc::new(path.backend.clone()),
-                    );
+                if options.is_guarded && decoded != text {
+                    add_spelling(&decoded, &decode_expression(text));
                 }
             }
         }
@@ -83,4 +84,21 @@ impl Compiled {
         }
         Self { source, options, rules, error: allowance.error().or(error), allowance }
     }
+}
+
+/// Turns each `%2E` of an expression into `\x2E`, which matches that byte and is never an operator.
+fn decode_expression(expression: &str) -> String {
+    let mut parts = expression.split('%');
+    let mut decoded = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_escape = part.bytes().take_while(u8::is_ascii_hexdigit).count() >= 2;
+        let has_backslash = decoded.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1;
+        decoded.push_str(match (is_escape, has_backslash) {
+            (true, false) => r"\x",
+            (true, true) => "x",
+            (false, _) => "%",
+        });
+        decoded.push_str(part);
+    }
+    decoded
 }

@@ -101,7 +101,7 @@ pub(super) async fn serve(
     };
 
     let client = Arc::new(Client {
-        is_trusted: port.shared.settings.trusts(address),
+        is_trusted: port.shared.config.trusts(address),
         port,
         listener,
         remote: Remote::new(address, scheme),

@@ -13,19 +13,19 @@ const HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Si
 
 /// The filter of the Gateway API. In each list, `*` allows all.
 #[derive(Debug, Clone, Default)]
-pub struct CorsPolicy {
+pub(crate) struct CorsPolicy {
     /// Such as `https://*.example.com:8443`.
-    pub origins: Vec<String>,
-    pub methods: Vec<String>,
-    pub headers: Vec<String>,
-    pub expose: Vec<String>,
-    pub credentials: bool,
+    pub(crate) origins: Vec<String>,
+    pub(crate) methods: Vec<String>,
+    pub(crate) headers: Vec<String>,
+    pub(crate) expose: Vec<String>,
+    pub(crate) credentials: bool,
     /// In seconds.
-    pub max_age: u32,
+    pub(crate) max_age: u32,
 }
 
 #[derive(Debug)]
-pub struct Cors {
+pub(crate) struct Cors {
     origins: Origins,
     /// The headers of every response to an origin that is allowed.
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -51,7 +51,7 @@ enum Allowed {
 }
 
 impl Cors {
-    pub fn new(policy: &CorsPolicy) -> Result<Self, String> {
+    pub(crate) fn new(policy: &CorsPolicy) -> Result<Self, String> {
         let has_wildcard = |list: &[String]| list.iter().any(|item| item == "*");
         let joined = |list: &[String]| {
             let value = (!list.is_empty()).then(|| HeaderValue::try_from(list.join(", ")));

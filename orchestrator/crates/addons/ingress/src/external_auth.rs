@@ -58,7 +58,7 @@ const LOOKUP_RETRY: Duration = Duration::from_secs(1);
 /// For how long the addresses of a name are used.
 const LOOKUP_PERIOD: Duration = Duration::from_secs(30);
 
-pub struct ExternalAuth {
+pub(crate) struct ExternalAuth {
     server: Server,
     /// The path and query, with variables.
     target: String,
@@ -241,7 +241,7 @@ impl Named {
         let shared = &exchange.client.port.shared;
         let mut known = self.backend.lock().await;
         let (backend, next_lookup) = known.get_or_insert_with(|| {
-            match service_of(&self.name, &shared.settings.cluster_domain) {
+            match service_of(&self.name, &shared.config.cluster_domain) {
                 Some(service) => {
                     let target = Target::new(service, self.port, None);
                     (shared.targets.lock().resolve(&target, "TCP"), None)

@@ -43,7 +43,7 @@ pub(super) async fn handle(
     delivery: Arc<Delivery>,
 ) -> Response<Outgoing> {
     let shared = &client.port.shared;
-    let behind = client.is_trusted.then(|| client.remote.behind(&head.headers, &shared.settings));
+    let behind = client.is_trusted.then(|| client.remote.behind(&head.headers, &shared.config));
     let remote = behind.as_ref().unwrap_or(&client.remote);
     let (handler, found) = match challenge(&client, &head) {
         Some(answer) => (None, Err(answer)),
@@ -87,7 +87,7 @@ fn challenge(client: &Client, head: &Parts) -> Option<Reply> {
         return None;
     }
 
-    let challenges = client.port.shared.settings.challenges.as_ref()?;
+    let challenges = client.port.shared.challenges.as_ref()?;
     let key = (host_name(&host(head)?)?.into_owned(), token.to_owned());
     let answer = challenges.borrow().get(&key)?.clone();
     Some(plain(StatusCode::OK).map(|_| ResponseBody::text(Some(answer.into()))))

@@ -1,86 +1,108 @@
-//! The built-in reverse proxy, which Ingresses and Gateways configure.
+//! The built-in reverse proxy, with the controllers of Ingresses, Gateways and their certificates.
 //!
 //! ```text
 //! Ingresses ── builder ──▶ table ── actions ──┐
-//! Gateways ─── router ───▶ attached ──────────┤ model
+//! Gateways ─── gateway ──▶ router, attached ──┤ model
 //!                                             ▼
 //!    client ──▶ server ──▶ connection ──▶ forward, filters ──▶ upstream ──▶ pod
 //! ```
 //!
-//! All that traffic holds on this way is charged to one budget, the `capacity`.
+//! [`run`] has three tasks. Its own follows the Ingresses and holds the machine's two ports,
+//! `gateway` follows the Gateway API, and `acme` orders certificates for both. All three ask
+//! `host_owners` which namespace may use a host name.
 //!
-//! A change replaces the routes of the Ingresses that it concerns; connections on both sides stay.
-//! Ports are bound only while an object needs them, and the proxy's threads start with the first one.
+//! A change replaces the routes that it concerns; connections on both sides stay. Ports are bound
+//! only while an object needs them, and the proxy's threads start with the first one. All that
+//! traffic holds is charged to one budget, the `capacity`.
 //!
 //! Every master runs a proxy, and `announce`s where it listens. The other nodes have no TLS keys:
 //! their Service proxies forward the ports to the masters. One elected master `publish`es.
 
-pub mod model;
-
-mod addresses;
-mod access_log;
-mod actions;
-mod external_auth;
-mod record;
-mod remote;
-mod traffic;
-mod attached;
-mod attempts;
-mod backend_tls;
-mod backend_socket;
-mod balance;
-mod capacity;
-mod client_socket;
-mod delivery;
-mod failure;
-mod http2;
-mod relay;
-mod request_target;
-mod validation;
-mod connection;
-mod filters;
-mod matching;
-mod mirror;
-mod port;
-mod port_users;
-mod preface;
+// What all parts share.
+mod config;
+mod host_owners;
+mod model;
 mod router;
-mod targets;
-mod udp;
+
+// The controller of Ingresses: from objects to the routing table.
+mod actions;
 mod annotations;
-mod announce;
 mod backends;
-mod basic_auth;
-mod body;
 mod budget;
 mod builder;
 mod changes;
 mod claims;
 mod classes;
 mod compiled;
+mod secrets;
+mod table;
+
+// The machine's ports, and the addresses that are published.
+mod addresses;
+mod announce;
+mod load_balancers;
+mod port_users;
+mod publish;
+
+// The controller of Gateways, and its routes in the proxy.
+mod attached;
+mod gateway;
+mod targets;
+
+// The controller of certificates.
+mod acme;
+
+// The proxy: a client's connection.
+mod client_socket;
+mod connection;
+mod http2;
+mod port;
+mod preface;
+mod receive_buffer;
+mod relay;
+mod remote;
+mod server;
+mod tls;
+mod udp;
+
+// The proxy: a request, its rule and its guards.
+mod basic_auth;
+mod body;
 mod cors;
-mod endpoints;
+mod delivery;
+mod external_auth;
+mod filters;
 mod forward;
 mod headers;
-mod load_balancers;
+mod matching;
 mod path;
-mod publish;
-mod secrets;
-mod server;
-mod simulation;
-mod table;
-mod tls;
+mod request_target;
+mod validation;
+
+// The proxy: the way to a backend.
+mod attempts;
+mod backend_socket;
+mod backend_tls;
+mod balance;
+mod endpoints;
+mod failure;
+mod mirror;
 mod upstream;
-pub mod gateway;
-pub mod acme;
-pub mod host_owners;
+
+// What traffic holds, and what is recorded of it.
+mod access_log;
+mod capacity;
+mod record;
+mod traffic;
+
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use base::tls::Acceptor;
@@ -94,6 +116,7 @@ use api::kinds::SECRET;
 use backends::Backends;
 use builder::Builder;
 use changes::{Changed, Changes};
+use classes::Classified;
 use controller_runtime::exposure::IngressServer;
 use controller_runtime::view::{Ingress, Node, ObjectRef};
 use controller_runtime::{Cache, Controller as _, Severity};
@@ -101,25 +124,20 @@ use load_balancers::LoadBalancers;
 use master_runtime::Context;
 use port::{Ingresses, Port};
 use publish::Publisher;
+use router::Router;
 use secrets::Secrets;
 use server::{Scheme, Socket};
 use table::{Table, Warning};
+use tasks::Tasks;
 
-pub use addresses::Addresses;
-pub use claims::{is_challenge_path, routed_hosts};
-pub use classes::Classified;
-pub use port::SharedListener;
-pub use router::{Challenges, Hold, Router, Settings};
-
-pub use crate::host_owners::Owners;
-#[doc(hidden)]
-pub use simulation::Simulation;
+pub use acme::Config as AcmeConfig;
+pub use config::Config;
 pub use traffic::Traffic;
 
 /// Bounds of the delay between two updates, which batches the changes in between.
 const BATCH: Duration = Duration::from_millis(2);
 const BATCH_MAX: Duration = Duration::from_millis(200);
-/// Pause before a port in use, or a Secret that could not be read, is tried again.
+/// Pause before a port in use, or a failed request to the store, is tried again.
 const RETRY: Duration = Duration::from_secs(1);
 /// How long a proxy that stops tries to tell the nodes.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -128,22 +146,49 @@ const LINGER: Duration = Duration::from_secs(2);
 /// How long the requests under way then get. A component has 10 s to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where the proxy listens.
-#[derive(Debug, Clone)]
-pub struct Config {
-    /// The address to bind.
-    pub listen: IpAddr,
-    /// The address in the status of Ingresses.
-    pub advertise: IpAddr,
-    pub http_port: u16,
-    pub https_port: u16,
-    /// The node that it runs on. The other nodes forward to it only while that one is ready.
-    pub node_name: Option<String>,
-}
-
 /// Serves until the context stops. `bound` is dropped after the first attempt to bind the ports.
 #[tasks::boxed]
-pub async fn run(
+pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
+    let challenges = config.acme.is_some().then(|| acme::follow_challenges(&context));
+    let router = Router::new(&context, config.clone(), challenges);
+    if !config.is_master {
+        return serve(context, config, router, bound).await;
+    }
+
+    let controllers = start_controllers(&context, &config, &router);
+    serve(context, config, router, bound).await?;
+
+    // The caller limits the time for stopping.
+    controllers.stop();
+    controllers.wait(Duration::MAX).await.map_err(io::Error::other)
+}
+
+/// Starts the controllers of certificates and of Gateways, which stop with the context.
+fn start_controllers(context: &Context, config: &Config, router: &Router) -> Tasks {
+    let tasks = Tasks::new();
+    if let Some(issuer) = config.acme.clone() {
+        let run = acme::run(context.clone(), issuer, router.owners().clone());
+        tasks.spawn_until(context.token(), "acme", &tasks, run);
+    } else {
+        tasks.spawn_transient(Box::pin(acme::withdraw_with_retries(context.separate())));
+    }
+    if let Some(config) = gateway::Config::of(config) {
+        let run = gateway::run(context.separate(), config, router.clone(), router.hold());
+        tasks.spawn_until(context.token(), "gateway", &tasks, run);
+    }
+
+    // A failure stops the process through the context, so that the proxy still drains.
+    let watched = tasks.clone();
+    context.spawn_unfenced("ingress", async move {
+        watched.stopping().await;
+        watched.take_failure_with_cause().map_or(Ok(()), Err)
+    });
+    tasks
+}
+
+/// Runs the proxy and the controller of Ingresses, until the context stops.
+#[tasks::boxed]
+async fn serve(
     context: Context,
     config: Config,
     router: Router,
@@ -172,7 +217,7 @@ pub async fn run(
         port_warnings: Vec::new(),
         reported: BTreeMap::new(),
     };
-    proxy.announcer.server.accepts_relays = proxy.router.shared().settings.accepts_relays;
+    proxy.announcer.server.accepts_relays = proxy.config.accepts_relays;
 
     let stop = context.token();
     if stop.run_until_cancelled(context.caches.synced()).await.is_none() {
@@ -202,8 +247,24 @@ pub async fn run(
 /// Removes what an earlier run has published. The class and the status of Ingresses are left to
 /// the other proxies, if there are any.
 #[tasks::boxed]
-pub async fn withdraw(context: &Context, config: Config) -> Result<(), controller_runtime::Error> {
-    let announcer = Announcer::new(context.api(Publisher::NAME), &config);
+pub async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
+    if let Some(config) = gateway::Config::of(config) {
+        gateway::withdraw(context, &config).await?;
+    }
+    withdraw_ingresses(context, config).await?;
+
+    // While the cluster has an issuer, other masters keep the statuses of certificates.
+    if config.is_master && config.acme.is_none() {
+        acme::withdraw(context).await?;
+    }
+    Ok(())
+}
+
+async fn withdraw_ingresses(
+    context: &Context,
+    config: &Config,
+) -> Result<(), controller_runtime::Error> {
+    let announcer = Announcer::new(context.api(Publisher::NAME), config);
     let objects = Classified::new(context);
     context.caches.synced().await;
     announcer.announce(&announcer.server).await?;
@@ -245,7 +306,7 @@ impl Proxy<'_> {
     async fn follow(&mut self, bound: oneshot::Sender<()>) -> Infallible {
         let changes = self.subscribe();
         let mut bound = Some(bound);
-        let mut challenges = self.router.shared().settings.challenges.clone();
+        let mut challenges = self.router.shared().challenges.clone();
         self.router.owners().loaded().await;
         self.router.released().await;
         loop {
@@ -366,7 +427,7 @@ impl Proxy<'_> {
 
     fn is_needed(&self, scheme: Scheme) -> bool {
         let shared = self.router.shared();
-        let challenges = shared.settings.challenges.as_ref();
+        let challenges = shared.challenges.as_ref();
         let has_challenges = challenges.is_some_and(|challenges| !challenges.borrow().is_empty());
         self.builder.table.borrow().keys().next().is_some()
             || self.router.listeners(scheme).any().is_some()
@@ -417,10 +478,10 @@ impl Proxy<'_> {
 
         warnings.extend(self.port_warnings.iter().cloned());
         for (reason, message) in warnings.difference(&reported) {
-            let (events, about) = (&self.context.events, ObjectRef::to(&*entry.ingress.source));
+            let about = ObjectRef::to(&*entry.ingress.source);
             let severity =
                 if *reason == table::HOST_SHARED { Severity::Normal } else { Severity::Warning };
-            events.report(Publisher::NAME, &about, severity, reason, message.clone());
+            self.context.events.report(Publisher::NAME, &about, severity, reason, message.clone());
         }
         self.reported.insert(key, warnings);
     }

@@ -13,7 +13,7 @@ pub(super) struct Handler {
     pub(super) origin: Arc<Origin>,
     pub(super) condition: Match,
     pub(super) action: Arc<Action>,
-    /// `None` leaves it to the settings.
+    /// `None` leaves it to `Config::logs_by_default`.
     pub(super) is_logged: Option<bool>,
     /// Found when its first request ends.
     pub(super) series: OnceLock<Arc<Series>>,

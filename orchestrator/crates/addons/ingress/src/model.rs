@@ -17,31 +17,31 @@ use rustls::sign::CertifiedKey;
 
 use crate::annotations::{Affinity, Canary, SourceRanges};
 use crate::basic_auth::BasicAuth;
-pub use crate::budget::{Allowance, Budget};
-pub use crate::cors::{Cors, CorsPolicy};
+pub(crate) use crate::budget::{Allowance, Budget};
+pub(crate) use crate::cors::{Cors, CorsPolicy};
 use crate::external_auth::ExternalAuth;
-pub use crate::path::Pattern;
-pub use crate::server::Scheme;
-pub use crate::tls::certificate;
+pub(crate) use crate::path::Pattern;
+pub(crate) use crate::server::Scheme;
+pub(crate) use crate::tls::certificate;
 use crate::upstream::{Protocol, SharedBackend};
 use api::Key;
 
 /// Names a listener among those of all Gateways.
-pub type ListenerId = Arc<str>;
+pub(crate) type ListenerId = Arc<str>;
 
 /// Takes those connections or requests of a socket for which its host name is the most specific.
 #[derive(Debug, Clone)]
-pub struct Listener {
-    pub id: ListenerId,
+pub(crate) struct Listener {
+    pub(crate) id: ListenerId,
     /// The port that clients use, for redirects and `X-Forwarded-Port`.
-    pub port: u16,
-    pub hostname: String,
-    pub protocol: ListenerProtocol,
+    pub(crate) port: u16,
+    pub(crate) hostname: String,
+    pub(crate) protocol: ListenerProtocol,
 }
 
 /// One socket has listeners of `Http` only, of the three kinds of TLS, one of `Tcp`, or one of `Udp`.
 #[derive(Debug, Clone)]
-pub enum ListenerProtocol {
+pub(crate) enum ListenerProtocol {
     Http,
     Https(Termination),
     TlsTerminate(Termination),
@@ -52,30 +52,30 @@ pub enum ListenerProtocol {
 
 /// How a listener ends TLS.
 #[derive(Debug, Clone)]
-pub struct Termination {
+pub(crate) struct Termination {
     /// A client gets the first that is valid for its server name, or else the first.
-    pub certificates: Vec<Arc<CertifiedKey>>,
-    pub clients: Option<ClientValidation>,
+    pub(crate) certificates: Vec<Arc<CertifiedKey>>,
+    pub(crate) clients: Option<ClientValidation>,
 }
 
 /// Asks clients for certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ClientValidation {
+pub(crate) struct ClientValidation {
     /// In PEM.
-    pub authorities: String,
+    pub(crate) authorities: String,
     /// Admits a client without a valid certificate too.
-    pub is_optional: bool,
+    pub(crate) is_optional: bool,
 }
 
 /// The object that a rule comes from.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Origin {
-    pub key: Key,
-    pub kind: RouteKind,
+pub(crate) struct Origin {
+    pub(crate) key: Key,
+    pub(crate) kind: RouteKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RouteKind {
+pub(crate) enum RouteKind {
     Ingress,
     Http,
     Grpc,
@@ -86,7 +86,7 @@ pub enum RouteKind {
 
 impl RouteKind {
     /// The `kind` of the object.
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ingress => "Ingress",
             Self::Http => "HTTPRoute",
@@ -100,34 +100,34 @@ impl RouteKind {
 
 /// What one route object adds to some listeners.
 #[derive(Debug)]
-pub struct Route {
+pub(crate) struct Route {
     /// In seconds. Of two equal matches, that of the older route wins.
-    pub created: i64,
+    pub(crate) created: i64,
     /// Each listener with one host name that both it and the route accept.
-    pub hosts: Vec<(ListenerId, String)>,
+    pub(crate) hosts: Vec<(ListenerId, String)>,
     /// A route for connections or datagrams has one rule, of which only the backends count.
-    pub rules: Vec<Rule>,
+    pub(crate) rules: Vec<Rule>,
 }
 
 #[derive(Debug)]
-pub struct Rule {
+pub(crate) struct Rule {
     /// Any of them selects the rule. An empty list matches all.
-    pub matches: Vec<Match>,
-    pub action: Action,
+    pub(crate) matches: Vec<Match>,
+    pub(crate) action: Action,
 }
 
 /// Conditions that must all hold. The default matches every request.
 #[derive(Debug, Default)]
-pub struct Match {
-    pub path: Pattern,
-    pub method: Option<Method>,
-    pub headers: Vec<(HeaderName, Text)>,
-    pub query: Vec<(String, Text)>,
+pub(crate) struct Match {
+    pub(crate) path: Pattern,
+    pub(crate) method: Option<Method>,
+    pub(crate) headers: Vec<(HeaderName, Text)>,
+    pub(crate) query: Vec<(String, Text)>,
 }
 
 /// The value of a header or of a query parameter.
 #[derive(Debug)]
-pub enum Text {
+pub(crate) enum Text {
     Exact(String),
     Regex(Box<Regex>),
     /// Stands in for an expression that could not be compiled.
@@ -136,28 +136,28 @@ pub enum Text {
 
 impl Text {
     /// An expression that must match the whole value.
-    pub fn regex(expression: &str, allowance: &mut Allowance) -> Result<Self, String> {
+    pub(crate) fn regex(expression: &str, allowance: &mut Allowance) -> Result<Self, String> {
         allowance.whole_regex(expression).map(|regex| Self::Regex(Box::new(regex)))
     }
 }
 
 /// What happens to the requests of a rule.
 #[derive(Debug, Default)]
-pub struct Action {
+pub(crate) struct Action {
     /// Applied in this order, until one answers the request.
-    pub filters: Vec<Filter>,
+    pub(crate) filters: Vec<Filter>,
     /// Without any of positive weight, the answer is 500.
-    pub backends: Vec<Backend>,
-    pub timeouts: Timeouts,
-    pub retry: Option<Retry>,
-    pub body_bytes_max: Option<u64>,
-    pub buffering: Buffering,
-    pub affinity: Option<Affinity>,
+    pub(crate) backends: Vec<Backend>,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) retry: Option<Retry>,
+    pub(crate) body_bytes_max: Option<u64>,
+    pub(crate) buffering: Buffering,
+    pub(crate) affinity: Option<Affinity>,
 }
 
 /// Which request bodies are read before a backend of HTTP/1 is asked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Buffering {
+pub(crate) enum Buffering {
     /// A body without a length may be a stream that waits for the response.
     #[default]
     KnownLength,
@@ -166,14 +166,14 @@ pub enum Buffering {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Timeouts {
-    pub connect: Duration,
+pub(crate) struct Timeouts {
+    pub(crate) connect: Duration,
     /// For how long an exchange may make no progress in either direction.
-    pub idle: Option<Duration>,
+    pub(crate) idle: Option<Duration>,
     /// For a request with all its attempts, until the response has ended.
-    pub request: Option<Duration>,
+    pub(crate) request: Option<Duration>,
     /// For one attempt, until the response has ended.
-    pub backend_request: Option<Duration>,
+    pub(crate) backend_request: Option<Duration>,
 }
 
 impl Default for Timeouts {
@@ -186,27 +186,27 @@ impl Default for Timeouts {
 
 /// Repeats a request after a failure, a timeout or one of the `codes`, if its body is small.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Retry {
-    pub codes: Vec<StatusCode>,
+pub(crate) struct Retry {
+    pub(crate) codes: Vec<StatusCode>,
     /// Not counting the first.
-    pub attempts: usize,
-    pub backoff: Duration,
+    pub(crate) attempts: usize,
+    pub(crate) backoff: Duration,
 }
 
 #[derive(Debug)]
-pub struct Backend {
-    pub weight: u32,
+pub(crate) struct Backend {
+    pub(crate) weight: u32,
     /// `None` for an invalid reference: its share of the requests is answered with 500, and its
     /// connections are closed.
-    pub target: Option<Target>,
+    pub(crate) target: Option<Target>,
     /// Applied after those of the rule.
-    pub filters: Vec<Filter>,
+    pub(crate) filters: Vec<Filter>,
     /// Selects this backend in place of its weight.
     pub(crate) canary: Option<Arc<Canary>>,
 }
 
 impl Backend {
-    pub fn new(weight: u32, target: Option<Target>, filters: Vec<Filter>) -> Self {
+    pub(crate) fn new(weight: u32, target: Option<Target>, filters: Vec<Filter>) -> Self {
         Self { weight, target, filters, canary: None }
     }
 }
@@ -214,10 +214,10 @@ impl Backend {
 /// A port of a Service. The proxy follows its endpoints and its `appProtocol`, and answers 503
 /// while there is no endpoint.
 #[derive(Debug)]
-pub struct Target {
-    pub service: Key,
-    pub port: u16,
-    pub tls: Option<Arc<BackendTls>>,
+pub(crate) struct Target {
+    pub(crate) service: Key,
+    pub(crate) port: u16,
+    pub(crate) tls: Option<Arc<BackendTls>>,
     /// Overrides the `appProtocol`.
     pub(crate) protocol: Option<Protocol>,
     /// Set before the first request.
@@ -225,31 +225,31 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn new(service: Key, port: u16, tls: Option<Arc<BackendTls>>) -> Self {
+    pub(crate) fn new(service: Key, port: u16, tls: Option<Arc<BackendTls>>) -> Self {
         Self { service, port, tls, protocol: None, resolved: OnceLock::new() }
     }
 }
 
 /// TLS to a backend whose certificate is verified.
 #[derive(Debug, Clone)]
-pub struct BackendTls {
+pub(crate) struct BackendTls {
     /// The server name to send. The certificate must be valid for it, unless `names` has others.
-    pub hostname: String,
+    pub(crate) hostname: String,
     /// In PEM. If it is empty, those of the system are trusted.
-    pub authorities: String,
+    pub(crate) authorities: String,
     /// The certificate must have one of them.
-    pub names: Vec<SubjectAltName>,
-    pub client_certificate: Option<Arc<CertifiedKey>>,
+    pub(crate) names: Vec<SubjectAltName>,
+    pub(crate) client_certificate: Option<Arc<CertifiedKey>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum SubjectAltName {
+pub(crate) enum SubjectAltName {
     Hostname(String),
     Uri(String),
 }
 
 #[derive(Debug)]
-pub enum Filter {
+pub(crate) enum Filter {
     RequestHeaders(HeaderModifier),
     ResponseHeaders(HeaderModifier),
     Redirect(Redirect),
@@ -287,24 +287,24 @@ pub enum Filter {
 
 /// It leaves alone the headers that frame a message or belong to one connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HeaderModifier {
-    pub set: Vec<(HeaderName, HeaderValue)>,
-    pub add: Vec<(HeaderName, HeaderValue)>,
-    pub remove: Vec<HeaderName>,
+pub(crate) struct HeaderModifier {
+    pub(crate) set: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) add: Vec<(HeaderName, HeaderValue)>,
+    pub(crate) remove: Vec<HeaderName>,
 }
 
 /// What is `None` stays as in the request. A scheme without a port implies its usual one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Redirect {
-    pub status: StatusCode,
-    pub scheme: Option<Scheme>,
-    pub hostname: Option<String>,
-    pub port: Option<u16>,
-    pub path: Option<PathModifier>,
+pub(crate) struct Redirect {
+    pub(crate) status: StatusCode,
+    pub(crate) scheme: Option<Scheme>,
+    pub(crate) hostname: Option<String>,
+    pub(crate) port: Option<u16>,
+    pub(crate) path: Option<PathModifier>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PathModifier {
+pub(crate) enum PathModifier {
     Full(String),
     /// Replaces the prefix that has matched.
     Prefix(String),

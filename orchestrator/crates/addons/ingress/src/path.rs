@@ -72,7 +72,7 @@ pub(super) type Precedence = (bool, usize, String);
 
 /// The path of a rule.
 #[derive(Debug, Clone)]
-pub struct Pattern {
+pub(crate) struct Pattern {
     pub(super) text: String,
     kind: Kind,
 }
@@ -99,22 +99,22 @@ impl Default for Pattern {
 
 impl Pattern {
     /// `path` may have escapes, as that of a request.
-    pub fn exact(path: &str) -> Self {
+    pub(crate) fn exact(path: &str) -> Self {
         Self::new(&percent_decode_str(path).decode_utf8_lossy(), "Exact")
     }
 
     /// Matches by whole segments.
-    pub fn prefix(path: &str) -> Self {
+    pub(crate) fn prefix(path: &str) -> Self {
         Self::new(&percent_decode_str(path).decode_utf8_lossy(), "Prefix")
     }
 
     /// An expression that must match the whole path.
-    pub fn whole_regex(expression: &str, allowance: &mut Allowance) -> Result<Self, String> {
+    pub(crate) fn whole_regex(expression: &str, allowance: &mut Allowance) -> Result<Self, String> {
         Ok(Self::of(expression, Kind::Regex(Arc::new(allowance.whole_regex(expression)?))))
     }
 
     /// The paths of gRPC calls. `None` stands for any.
-    pub fn grpc(service: Option<&str>, method: Option<&str>) -> Self {
+    pub(crate) fn grpc(service: Option<&str>, method: Option<&str>) -> Self {
         match (service, method) {
             (Some(service), Some(method)) => Self::exact(&format!("/{service}/{method}")),
             (None, Some(method)) => Self::of(&format!("/{method}"), Kind::End),
@@ -141,6 +141,11 @@ impl Pattern {
         Ok(Self::of(path, Kind::Regex(Arc::new(regex))))
     }
 
+    /// Gives a compiled expression the precedence of another spelling of its path.
+    pub(super) fn ranked_as(self, path: &str) -> Self {
+        Self::of(path, self.kind)
+    }
+
     /// Widens a literal pattern by what its path matches as an expression.
     pub(super) fn or_regex(self, path: &str, allowance: &mut Allowance) -> Result<Self, Error> {
         let end = if matches!(self.kind, Kind::Prefix) { "(?:/|$)" } else { "" };
@@ -149,7 +154,7 @@ impl Pattern {
     }
 
     /// Matches all that the expression would, and maybe more.
-    pub fn uncompiled(path: &str) -> Self {
+    pub(crate) fn uncompiled(path: &str) -> Self {
         let start = usize::from(path.starts_with('^'));
         Self::of(path, Kind::Uncompiled(start..start + literal_start(&path[start..])))
     }
@@ -217,13 +222,12 @@ impl Pattern {
         }
     }
 
-    /// Whether a literal pattern matches if the case of letters is ignored.
-    pub(super) fn matches_in_any_case(&self, path: &[u8]) -> bool {
+    /// Whether a literal pattern matches if case is ignored, and a prefix may end within a segment.
+    pub(super) fn matches_loosely(&self, path: &[u8]) -> bool {
         let Some((start, rest)) = path.split_at_checked(self.text.len()) else { return false };
         let is_rest_allowed = match self.kind {
             Kind::Exact => rest.is_empty(),
-            Kind::Prefix => matches!(rest, [] | [b'/', ..]),
-            Kind::Start => true,
+            Kind::Prefix | Kind::Start => true,
             Kind::End | Kind::Regex(_) | Kind::Uncompiled(_) => false,
         };
         is_rest_allowed && start.eq_ignore_ascii_case(self.text.as_bytes())

@@ -112,7 +112,7 @@ impl Port {
     /// On a Gateway's own socket, only its `allowedRoutes` decide who takes part.
     fn access(&self, host: &str) -> Access {
         match self.ingresses {
-            Some(_) => self.shared.settings.owners.access(host),
+            Some(_) => self.shared.owners.access(host),
             None => Access::default(),
         }
     }
@@ -138,12 +138,12 @@ impl Port {
 }
 
 /// A listener on a port that all Gateways share.
-pub struct SharedListener {
-    pub listener: Listener,
+pub(crate) struct SharedListener {
+    pub(crate) listener: Listener,
     /// The namespace of the Gateway or ListenerSet that declares it.
-    pub namespace: String,
+    pub(crate) namespace: String,
     /// A number that only the listeners of one Gateway have in common.
-    pub gateway: usize,
+    pub(crate) gateway: usize,
 }
 
 impl From<Listener> for SharedListener {

@@ -49,7 +49,7 @@ impl Record {
         delivery: Arc<Delivery>,
     ) -> Self {
         let is_logged = handler.as_ref().and_then(|handler| handler.is_logged);
-        let is_logged = is_logged.unwrap_or(client.port.shared.settings.logs_by_default);
+        let is_logged = is_logged.unwrap_or(client.port.shared.config.logs_by_default);
         Self {
             client: Arc::clone(client),
             began: Instant::now(),
@@ -100,7 +100,7 @@ impl Drop for Record {
         let seconds = self.began.elapsed().as_secs_f64();
         let time = SystemTime::now();
         let now = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
-        let series = self.handler.as_ref().map_or(&shared.settings.traffic.other, |handler| {
+        let series = self.handler.as_ref().map_or(&shared.config.traffic.other, |handler| {
             handler.series.get_or_init(|| shared.series(&handler.origin, now))
         });
         series.observe(now, *status, seconds);
@@ -126,7 +126,7 @@ impl Drop for Record {
         line += request;
         let namespace = origin.and_then(|origin| origin.key.namespace.as_deref());
         if !shared.access_log.add(namespace.unwrap_or(SYSTEM_NAMESPACE), time, &line) {
-            shared.settings.traffic.lines_dropped.inc();
+            shared.config.traffic.lines_dropped.inc();
         }
     }
 }

@@ -3,7 +3,7 @@
 //! | peer | says it by |
 //! |---|---|
 //! | a node that relays the host's ports | a header of the PROXY protocol |
-//! | a trusted proxy | such a header, if the settings ask for it; `X-Forwarded-*` |
+//! | a trusted proxy | such a header, if the flags ask for it; `X-Forwarded-*` |
 //!
 //! They may follow each other in this order. What any other peer says is ignored.
 
@@ -15,7 +15,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
 use super::headers;
-use super::router::{Settings, Shared};
+use super::Config;
+use super::router::Shared;
 use super::server::Scheme;
 
 const V1: &[u8] = b"PROXY ";
@@ -32,7 +33,7 @@ pub(super) struct Remote {
     pub(super) port: Option<u16>,
 }
 
-impl Settings {
+impl Config {
     pub(super) fn trusts(&self, peer: IpAddr) -> bool {
         matches!(peer, IpAddr::V4(v4) if self.trusted_proxies.iter().any(|range| range.contains(v4)))
     }
@@ -46,7 +47,7 @@ impl Remote {
 
     /// The client of this trusted proxy: the last address in `X-Forwarded-For` that is not trusted.
     /// Those before it may be invented.
-    pub(super) fn behind(&self, headers: &HeaderMap, settings: &Settings) -> Self {
+    pub(super) fn behind(&self, headers: &HeaderMap, config: &Config) -> Self {
         let items = |name| {
             Vec::from_iter(headers::items(headers, http::HeaderName::from_static(name), b','))
         };
@@ -54,7 +55,7 @@ impl Remote {
         for item in items("x-forwarded-for").into_iter().rev() {
             let hop = item.parse().or_else(|_| item.parse().map(|hop: SocketAddr| hop.ip()));
             match hop {
-                Ok(hop) if settings.trusts(address) => address = IpAddr::to_canonical(&hop),
+                Ok(hop) if config.trusts(address) => address = IpAddr::to_canonical(&hop),
                 _ => break,
             }
         }
@@ -82,7 +83,7 @@ pub(super) async fn source(
             peer = read_header(stream).await?.unwrap_or(peer);
         }
     }
-    if shared.settings.proxy_protocol && shared.settings.trusts(peer) {
+    if shared.config.proxy_protocol && shared.config.trusts(peer) {
         peer = read_header(stream).await?.unwrap_or(peer);
     }
     Ok(peer.to_canonical())

@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use api::{Cidr, Key};
+use api::Key;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Namespace, Node};
 use controller_runtime::{Cache, exposure};
@@ -29,7 +27,9 @@ use super::model::{Listener, ListenerProtocol, Origin, Route};
 use super::port::{Listeners, Port, SharedListener};
 use super::server::{Scheme, Server, Socket};
 use super::targets::Targets;
-use super::traffic::{Series, Traffic};
+use super::traffic::Series;
+use crate::Config;
+use crate::acme::Answers;
 use crate::host_owners::Owners;
 
 /// The most sockets that all Gateways have together.
@@ -38,31 +38,13 @@ const SOCKETS_MAX: usize = 1024;
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
 /// The answers to ACME's HTTP-01 challenges, by host and token.
-pub type Challenges = watch::Receiver<BTreeMap<(String, String), String>>;
-
-/// What applies to all routes.
-#[derive(Clone, Default)]
-pub struct Settings {
-    pub challenges: Option<Challenges>,
-    pub owners: Owners,
-    /// The proxies that may say who their client is.
-    pub trusted_proxies: Vec<Cidr>,
-    /// The trusted proxies begin connections to the host's ports with a PROXY protocol header.
-    pub proxy_protocol: bool,
-    /// The other nodes relay connections with the client's address, in place of translating them.
-    pub accepts_relays: bool,
-    /// Where the kubelet finds the access log. Without it there is none.
-    pub access_log_dir: Option<PathBuf>,
-    /// Requests are logged unless their Ingress says otherwise.
-    pub logs_by_default: bool,
-    /// The DNS domain of Services, such as `cluster.local`.
-    pub cluster_domain: String,
-    pub traffic: Arc<Traffic>,
-}
+pub(crate) type Challenges = watch::Receiver<Answers>;
 
 /// What the connections of all sockets use.
 pub(super) struct Shared {
-    pub(super) settings: Settings,
+    pub(super) config: Config,
+    pub(super) owners: Owners,
+    pub(super) challenges: Option<Challenges>,
     pub(super) attached: RwLock<Attached>,
     pub(super) targets: Mutex<Targets>,
     pub(super) access_log: AccessLog,
@@ -76,11 +58,11 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn capacity(&self) -> &Arc<Capacity> {
-        &self.settings.traffic.capacity
+        &self.config.traffic.capacity
     }
 
     pub(super) fn is_node(&self, peer: IpAddr) -> bool {
-        self.settings.accepts_relays
+        self.config.accepts_relays
             && matches!(peer, IpAddr::V4(v4) if !self.relays.first(&v4, 1).is_empty())
     }
 
@@ -90,17 +72,16 @@ impl Shared {
 
     pub(super) fn series(&self, origin: &Origin, now: i64) -> Arc<Series> {
         let uid = origin.key.namespace.as_ref().and_then(|name| self.namespace_uid(name));
-        self.settings.traffic.series(origin, uid.unwrap_or_default(), now)
+        self.config.traffic.series(origin, uid.unwrap_or_default(), now)
     }
 }
 
 /// Changes take effect at once and close no connection. Clones share everything.
 #[derive(Clone)]
-pub struct Router(Arc<Inner>);
+pub(crate) struct Router(Arc<Inner>);
 
 struct Inner {
     shared: Arc<Shared>,
-    draining: CancellationToken,
     server: Mutex<State>,
     sockets: Mutex<BTreeMap<String, (Socket, Listeners)>>,
     /// The listeners on the host's ports for HTTP and for HTTPS.
@@ -116,18 +97,20 @@ enum State {
 }
 
 /// Keeps a proxy that has just started from opening the host's ports.
-pub struct Hold {
+pub(crate) struct Hold {
     _token: TaskTrackerToken,
 }
 
 impl Router {
-    pub fn new(context: &Context, settings: Settings) -> Self {
+    pub(crate) fn new(context: &Context, config: Config, challenges: Option<Challenges>) -> Self {
         let caches = &context.caches;
         Self::with_caches(
             Targets::new(caches.get(), caches.get()),
             &caches.get(),
             caches.get(),
-            settings,
+            config,
+            Owners::default(),
+            challenges,
         )
     }
 
@@ -135,15 +118,19 @@ impl Router {
         targets: Targets,
         nodes: &Cache<Node>,
         namespaces: Cache<Namespace>,
-        settings: Settings,
+        config: Config,
+        owners: Owners,
+        challenges: Option<Challenges>,
     ) -> Self {
         let shared = Shared {
-            relays: if settings.accepts_relays {
+            relays: if config.accepts_relays {
                 KeyIndex::of(nodes, exposure::relay_address)
             } else {
                 KeyIndex::default()
             },
-            settings,
+            config,
+            owners,
+            challenges,
             targets: Mutex::new(targets),
             access_log: AccessLog::default(),
             namespaces,
@@ -154,7 +141,6 @@ impl Router {
         };
         Self(Arc::new(Inner {
             shared: Arc::new(shared),
-            draining: CancellationToken::new(),
             server: Mutex::new(State::Unused),
             sockets: Mutex::default(),
             beside_ingresses: Default::default(),
@@ -164,7 +150,7 @@ impl Router {
     }
 
     /// Adds, replaces or removes a route. One over a limit answers 500, and the error names the limit.
-    pub fn set_route(&self, origin: &Origin, route: Option<Route>) -> Result<(), String> {
+    pub(crate) fn set_route(&self, origin: &Origin, route: Option<Route>) -> Result<(), String> {
         for rule in route.iter().flat_map(|route| &route.rules) {
             self.0.shared.targets.lock().resolve_all(&rule.action, origin.kind);
         }
@@ -175,7 +161,7 @@ impl Router {
     /// Opens the socket of this name, or replaces its listeners, and returns its port. With port 0
     /// it keeps the one it has, or gets any that is free. For UDP the address must be specific, or
     /// replies may come from another than the client has sent to.
-    pub fn listen(
+    pub(crate) fn listen(
         &self,
         name: &str,
         address: SocketAddr,
@@ -213,32 +199,27 @@ impl Router {
     }
 
     /// Frees the port of a socket. Requests under way are finished.
-    pub fn close(&self, name: &str) {
+    pub(crate) fn close(&self, name: &str) {
         self.0.sockets.lock().remove(name);
     }
 
     /// Sets the listeners that are served beside the Ingresses, on the host's port for a scheme.
     /// The oldest comes first.
-    pub fn share(&self, scheme: Scheme, listeners: Vec<SharedListener>) {
+    pub(crate) fn share(&self, scheme: Scheme, listeners: Vec<SharedListener>) {
         if let Err(error) = self.listeners(scheme).replace_shared(listeners) {
             logging::warn!(%error, "cannot set up TLS");
         }
         self.0.changes.add(Changed::Ports);
     }
 
-    /// To be taken before `run`, and dropped once all listeners and routes are handed over.
-    pub fn hold(&self) -> Hold {
+    /// To be taken before the proxy starts, and dropped once all listeners and routes are handed over.
+    pub(crate) fn hold(&self) -> Hold {
         self.owners().expect_gateways();
         Hold { _token: self.0.holds.token() }
     }
 
-    pub fn owners(&self) -> &Owners {
-        &self.0.shared.settings.owners
-    }
-
-    /// A token that is cancelled when the proxy begins to stop, a moment before its ports close.
-    pub fn draining(&self) -> CancellationToken {
-        self.0.draining.child_token()
+    pub(crate) fn owners(&self) -> &Owners {
+        &self.0.shared.owners
     }
 
     /// Waits until every [`Hold`] is dropped, for at most [`HOLD_MAX`].
@@ -286,7 +267,6 @@ impl Router {
     /// From now on, each response asks its client to close the connection.
     pub(super) fn begin_draining(&self) {
         self.0.shared.is_draining.store(true, Ordering::Relaxed);
-        self.0.draining.cancel();
     }
 
     pub(super) fn has_sockets(&self) -> bool {

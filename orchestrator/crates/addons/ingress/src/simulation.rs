@@ -13,26 +13,27 @@ use super::budget::Budget;
 use super::compiled::Compiled;
 use super::model::Origin;
 use super::port::{Ingresses, Owner, Port};
+use super::router::Router;
 use super::server::Scheme;
 use super::table::{Entry, Route, Table};
 use super::targets::Targets;
-use super::{Router, Settings, builder, claims, tls};
+use super::{Config, builder, claims, tls};
 use crate::host_owners::Owners;
 
 /// A proxy whose Ingresses have no backends. A Secret's name is the host name in its certificate.
-pub struct Simulation {
-    pub router: Router,
+pub(crate) struct Simulation {
+    pub(crate) router: Router,
     table: watch::Sender<Table>,
     /// For HTTP and for HTTPS.
     ports: [Port; 2],
 }
 
 impl Simulation {
-    pub fn new(owners: Owners) -> io::Result<Self> {
+    pub(crate) fn new(owners: Owners) -> io::Result<Self> {
         let table = watch::Sender::new(Table::new(owners.clone(), 443));
         let targets = Targets::new(Cache::default(), Cache::default());
-        let settings = Settings { owners, ..Settings::default() };
-        let router = Router::with_caches(targets, &Cache::default(), Cache::default(), settings);
+        let config = Config::default();
+        let router = Router::with_caches(targets, &Cache::default(), Cache::default(), config, owners, None);
 
         let acceptor = tls::acceptor(table.subscribe())?;
         let ports = [Scheme::Http, Scheme::Https].map(|scheme| Port {
@@ -49,7 +50,7 @@ impl Simulation {
     }
 
     /// Adds, replaces or removes an Ingress. One that names a class is another controller's.
-    pub fn set_ingress(&self, key: &Key, mut ingress: Option<Ingress>) {
+    pub(crate) fn set_ingress(&self, key: &Key, mut ingress: Option<Ingress>) {
         let unserved = ingress.take_if(|it| it.spec.ingress_class_name.is_some());
         claims::set_detached(self.router.owners(), key, unserved.as_ref());
 
@@ -74,7 +75,7 @@ impl Simulation {
     }
 
     /// Names the Ingress or the listener whose certificate a client gets; `None` for the default.
-    pub fn certificate(&self, host: &str) -> Option<String> {
+    pub(crate) fn certificate(&self, host: &str) -> Option<String> {
         let [_, https] = &self.ports;
         if let Owner::Listener(prepared) = https.owner_of_handshake(host)? {
             return Some(prepared.listener.id.to_string());
@@ -88,7 +89,7 @@ impl Simulation {
     }
 
     /// Names the Ingress, or the listener and the route, that a request reaches.
-    pub fn resolve(&self, scheme: Scheme, host: &str, path: &str) -> Option<String> {
+    pub(crate) fn resolve(&self, scheme: Scheme, host: &str, path: &str) -> Option<String> {
         let port = &self.ports[usize::from(scheme == Scheme::Https)];
         let path = path.as_bytes();
         match port.owner_of_request(host, path)? {

@@ -90,15 +90,15 @@ impl Routes {
     }
 
     pub(super) fn find(&self, path: &[u8]) -> Option<Arc<Chosen>> {
-        // In ingress-nginx, `use-regex` makes all paths of a host ignore case. Guards rely on that.
-        let ignores_case = |host: &str| {
+        // In ingress-nginx, `use-regex` makes expressions of all paths of a host. Guards rely on that.
+        let has_expression = |host: &str| {
             let mut of_host = self.allowed().filter(|it| it.rule.host == host);
             of_host.any(|it| it.ingress.options.is_regex(&it.rule.path.text))
         };
         let guards = |Route { ingress, rule, .. }: &Route| {
             ingress.options.is_guarded
-                && rule.path.matches_in_any_case(path)
-                && ignores_case(&rule.host)
+                && rule.path.matches_loosely(path)
+                && has_expression(&rule.host)
         };
         self.allowed().find(|route| route.rule.path.matches(path) || guards(route)).cloned()
     }

@@ -44,7 +44,7 @@ pub(super) fn is_valid_for(certificate: &CertifiedKey, host: &str) -> bool {
 }
 
 /// Reads a chain and its key from PEM, and checks that they belong together.
-pub fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
+pub(crate) fn certificate(chain: &str, key: &str) -> Result<Arc<CertifiedKey>, String> {
     let chain: Result<_, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
     // The parser's errors may quote the Secret.
     let chain = chain.map_err(|_| "tls.crt is not PEM")?;

@@ -27,7 +27,7 @@ use tasks::Tasks;
 
 use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{
-    Controllers, Ingress, start_cloud_controller, start_scheduler,
+    Controllers, ingress_config, start_cloud_controller, start_ingress, start_scheduler,
 };
 use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy};
 use crate::components::{self, Stage};
@@ -230,18 +230,10 @@ pub fn dns(args: &flags::Dns) -> anyhow::Result<()> {
 /// Runs the ingress controller alone.
 pub fn ingress(args: &flags::Ingress) -> anyhow::Result<()> {
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
-    let ingress = Ingress {
-        ports: args.ports,
-        node_ip: node_address(ranges, None)?,
-        node_name: None,
-        acme: flags::AcmeFlags::default(),
-        settings: ingress::Settings {
-            cluster_domain: flags::ResolverFlags::default().cluster_domain,
-            ..ingress::Settings::default()
-        },
-    };
+    let domain = flags::ResolverFlags::default().cluster_domain;
+    let config = ingress_config(args.ports, node_address(ranges, None)?, domain);
     run(&args.component, Some(ranges), MetricsFlags::default(), async |process| {
-        drop(ingress.start(&process.stage, process.leader_elected()?));
+        drop(start_ingress(&process.stage, process.leader_elected()?, config));
         Ok(())
     })
 }

@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use crate::acme::secrets::{CHALLENGES, ledger_of};
 
 /// For a host and a token, the body of `http://HOST/.well-known/acme-challenge/TOKEN`.
-pub type Answers = BTreeMap<(String, String), String>;
+pub(crate) type Answers = BTreeMap<(String, String), String>;
 
 /// The answers in the ledgers, for as long as the context's caches run.
-pub fn follow_challenges(context: &Context) -> watch::Receiver<Answers> {
+pub(crate) fn follow_challenges(context: &Context) -> watch::Receiver<Answers> {
     let (sender, receiver) = watch::channel(Answers::new());
     context.caches.any(&SECRET).subscribe_meta(Box::new(move |old, new| {
         let old = answers(old);

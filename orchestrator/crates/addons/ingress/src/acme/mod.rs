@@ -32,8 +32,8 @@ use std::convert::Infallible;
 use master_runtime::Context;
 use sha2::{Digest as _, Sha256};
 
-pub use self::challenges::{Answers, follow_challenges};
-pub use self::status::withdraw;
+pub(crate) use self::challenges::{Answers, follow_challenges};
+pub(crate) use self::status::{withdraw, withdraw_with_retries};
 use crate::host_owners::Owners;
 
 /// The name of the component in elections and events.
@@ -54,7 +54,7 @@ pub struct Config {
 
 /// Orders and renews certificates while this master is elected, until the context stops.
 #[tasks::boxed]
-pub async fn run(context: Context, config: Config, owners: Owners) -> Result<(), Infallible> {
+pub(crate) async fn run(context: Context, config: Config, owners: Owners) -> Result<(), Infallible> {
     let lead = |term| {
         let run = Box::pin(controller::run(&context, &config, &owners, term));
         async {

@@ -11,6 +11,7 @@ use controller_runtime::{Api, Error, Severity};
 use master_runtime::Context;
 use serde_json::json;
 
+use crate::RETRY;
 use crate::acme::plan::{Reason, Status};
 use crate::acme::secrets::{self, SYSTEM};
 use crate::acme::source::{Role, STATUS, Source};
@@ -60,7 +61,7 @@ async fn annotate(kind: &Kind, key: &Key, text: Option<&str>, api: &Api) {
 /// Removes the statuses that were written while the cluster had an issuer. Only a namespace with a
 /// ledger can have any.
 #[tasks::boxed]
-pub async fn withdraw(context: &Context) -> Result<(), Error> {
+pub(crate) async fn withdraw(context: &Context) -> Result<(), Error> {
     let cache = context.caches.any(&SECRET);
     let api = context.api(COMPONENT);
     cache.synced().await;
@@ -76,4 +77,12 @@ pub async fn withdraw(context: &Context) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Repeats [`withdraw`] until it succeeds.
+pub(crate) async fn withdraw_with_retries(context: Context) {
+    while let Err(error) = withdraw(&context).await {
+        logging::warn!(%error, "cannot clean up after a controller that is switched off");
+        tokio::time::sleep(RETRY).await;
+    }
 }

@@ -50,16 +50,30 @@ impl Capacity {
         }
         let Some(resident) = proc_bytes("/proc/self/status", "RssAnon:") else { return };
         let estimate = self.used().bytes;
-        if !backstop.is_alarmed(resident, estimate, self.limits.resident_bytes, count_faults) {
+        let limit = self.resident_limit(resident, proc_bytes("/proc/meminfo", "MemAvailable:"));
+        if !backstop.is_alarmed(resident, estimate, limit, count_faults) {
             return;
         }
 
         // Without the cut, the next clients would take the same memory again.
         self.shed_half();
-        let budget = self.used.get().bytes.max(self.budget().bytes / 2);
-        self.withheld_bytes.store(self.limits.budget.bytes.saturating_sub(budget), Relaxed);
+        self.cut_budget();
         *cut_end = now + CUT;
         logging::warn!(resident, estimate, "memory is short, so the ingress proxy cuts its budget");
+    }
+
+    /// How large the process can become. Pods may leave it less of the machine than its limit.
+    fn resident_limit(&self, resident: usize, available: Option<usize>) -> usize {
+        let reachable = available.map_or(usize::MAX, |available| resident + available);
+        self.limits.resident_bytes.min(reachable)
+    }
+
+    /// Halves the budget, but leaves room for newcomers beside the pools, which cannot be shed.
+    fn cut_budget(&self) {
+        let whole = self.limits.budget.bytes;
+        let floor = self.pooled.get().bytes + whole / 16;
+        let budget = (self.budget().bytes / 2).max(self.used.get().bytes).max(floor);
+        self.withheld_bytes.store(whole.saturating_sub(budget), Relaxed);
     }
 }
 
@@ -76,4 +90,29 @@ fn count_faults() -> Faults {
 fn minor_faults(stat: &str) -> usize {
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     after_name.split_whitespace().nth(7).and_then(|count| count.parse().ok()).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::capacity::{Capacity, Cost, Limits};
+
+    #[test]
+    fn a_full_machine_lowers_the_limit() {
+        let capacity = Capacity::new(Limits { resident_bytes: 1000, ..Limits::default() });
+        let limits = [Some(100), Some(5000), None].map(|free| capacity.resident_limit(300, free));
+        assert_eq!(limits, [400, 1000, 1000]);
+    }
+
+    #[test]
+    fn repeated_cuts_leave_room_beside_the_pools() {
+        let limits = Limits { budget: Cost::bytes(1600), ..Limits::default() };
+        let capacity = Arc::new(Capacity::new(limits));
+        let _pooled = capacity.pool(Cost::bytes(200));
+        for budget in [800, 400, 300, 300] {
+            capacity.cut_budget();
+            assert_eq!(capacity.budget().bytes, budget);
+        }
+    }
 }

@@ -15,6 +15,7 @@ mod limits;
 mod measuring;
 mod pace;
 mod shedding;
+mod unexplained;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -31,6 +32,7 @@ pub(super) use self::limits::Limits;
 use self::measuring::Measuring;
 use self::pace::Pace;
 use self::shedding::{Candidate, Kind, Shedding};
+use self::unexplained::Unexplained;
 
 /// Mirrored requests, and UDP flows with their forgeable sources, rank together as this client.
 pub(super) const ANONYMOUS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -109,7 +111,7 @@ impl Capacity {
             client,
             held: Cost::NONE,
             backlog: Cost::NONE,
-            unexplained_bytes: 0,
+            unexplained: Unexplained::new(now),
             pace: Pace::new(now),
             is_blocked: false,
             is_shed: false,
@@ -200,9 +202,11 @@ impl Capacity {
     /// Sheds half of what clients hold. The estimate has failed, so unexplained input counts too.
     fn shed_half(&self) {
         let accounts = self.accounts.lock();
-        let candidates = candidates(&accounts, |state| state.held.bytes + state.unexplained_bytes);
+        let now = Instant::now();
+        let candidates =
+            candidates(&accounts, |state| state.held.bytes + state.unexplained.bytes(now));
         let total: usize = candidates.iter().map(|candidate| candidate.held).sum();
-        for id in self.shedding.lock().victims(candidates, total / 2, Instant::now()) {
+        for id in self.shedding.lock().victims(candidates, total / 2, now) {
             accounts[&id].shed();
         }
     }
@@ -225,17 +229,17 @@ impl Capacity {
 
 fn candidates(
     accounts: &HashMap<usize, Arc<Account>>,
-    weigh: impl Fn(&State) -> usize,
+    weigh: impl Fn(&mut State) -> usize,
 ) -> Vec<Candidate> {
     let now = Instant::now();
     let mut candidates = Vec::with_capacity(accounts.len());
     for (&id, account) in accounts {
-        let state = account.state.lock();
+        let mut state = account.state.lock();
         if state.is_shed {
             continue;
         }
 
-        let held = weigh(&state);
+        let held = weigh(&mut state);
         let kind = if state.pace.is_ahead(now) {
             Kind::Steady
         } else if state.is_blocked {
@@ -263,8 +267,7 @@ struct State {
     held: Cost,
     /// The part of `held` that is for responses which backends send ahead.
     backlog: Cost,
-    /// Input that no progress has matched. It may sit in a buffer that is not charged.
-    unexplained_bytes: usize,
+    unexplained: Unexplained,
     pace: Pace,
     /// A write waits for the client to read.
     is_blocked: bool,
@@ -273,6 +276,14 @@ struct State {
 }
 
 impl Account {
+    /// An account that has a budget to itself, and is never shed.
+    #[cfg(test)]
+    pub(super) fn with_budget(bytes: usize) -> Arc<Self> {
+        let limits = Limits { budget: Cost::bytes(bytes), ..Limits::default() };
+        let mut tasks = tokio::task::JoinSet::new();
+        Arc::new(Capacity::new(limits)).admit(ANONYMOUS, Cost::NONE, |_| tasks.spawn(async {}))
+    }
+
     pub(super) fn charge(self: &Arc<Self>, cost: Cost) -> Charge {
         let mut charge = Charge { account: Arc::clone(self), cost: Cost::NONE, is_backlog: false };
         charge.set(cost);
@@ -294,8 +305,9 @@ impl Account {
     }
 
     pub(super) fn note_input(&self, bytes: usize) {
-        self.capacity.measure_if_due(Instant::now());
-        self.state.lock().unexplained_bytes += bytes;
+        let now = Instant::now();
+        self.capacity.measure_if_due(now);
+        self.state.lock().unexplained.add(now, bytes);
     }
 
     /// Bytes of a body or a relay have been passed on, in either direction.
@@ -303,7 +315,7 @@ impl Account {
         let now = Instant::now();
         self.capacity.measure_if_due(now);
         let state = &mut *self.state.lock();
-        state.unexplained_bytes = state.unexplained_bytes.saturating_sub(bytes);
+        state.unexplained.subtract(bytes);
         state.pace.note_progress(now, bytes, state.held.bytes);
     }
 

@@ -27,7 +27,7 @@ use publish::Publisher;
 use serve::Server;
 use slices::Slices;
 
-use crate::{Hold, Router};
+use crate::router::{Hold, Router};
 
 /// The `controllerName` of its GatewayClasses.
 const CONTROLLER: &str = "orchestrator.local/gateway";
@@ -38,17 +38,31 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What the controller knows of its master.
 #[derive(Debug, Clone)]
-pub struct Config {
-    pub node_name: String,
+pub(crate) struct Config {
+    pub(crate) node_name: String,
     /// Where the nodes reach the sockets of Gateways.
-    pub address: IpAddr,
+    pub(crate) address: IpAddr,
     /// The ports of Ingresses for HTTP and for HTTPS.
-    pub shared_ports: [u16; 2],
+    pub(crate) shared_ports: [u16; 2],
+}
+
+impl Config {
+    /// `None` if this proxy serves no Gateways.
+    pub(crate) fn of(proxy: &crate::Config) -> Option<Self> {
+        if !proxy.is_master {
+            return None;
+        }
+        Some(Self {
+            node_name: proxy.node_name.clone()?,
+            address: proxy.advertise,
+            shared_ports: [proxy.http_port, proxy.https_port],
+        })
+    }
 }
 
 /// Runs until the context stops. `hold` is dropped once the router has all listeners and routes.
 #[tasks::boxed]
-pub async fn run(
+pub(crate) async fn run(
     context: Context,
     config: Config,
     router: Router,
@@ -76,7 +90,7 @@ pub async fn run(
 
 /// Takes a master that no longer runs the controller out of the Services of Gateways.
 #[tasks::boxed]
-pub async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
+pub(crate) async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
     let slices = Slices::new(context, config);
     let api = context.api(Slices::NAME);
     context.caches.synced().await;

@@ -19,7 +19,7 @@ use controller_runtime::{Cache, Controller, Error, Next, WorkQueue, controller};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
-use crate::Addresses;
+use crate::addresses::Addresses;
 use crate::gateway::objects::{Id, ObjectKind, Version};
 use crate::gateway::plan::{
     DesiredService, DesiredStatus, Exposure, Gateway, gateway_of, service_key,

@@ -19,6 +19,8 @@ use controller_runtime::reflector::Update;
 use controller_runtime::view::Ingress;
 use master_runtime::Context;
 
+use crate::claims::routed_hosts;
+use crate::classes::Classified;
 use crate::gateway::Config;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
 use crate::gateway::plan::{Cluster, Input, Plan};
@@ -27,7 +29,7 @@ use crate::gateway::slices::Slices;
 use crate::gateway::sockets::Sockets;
 use crate::host_owners::Source;
 use crate::model::Scheme;
-use crate::{Classified, Router, routed_hosts};
+use crate::router::Router;
 
 /// Routes that are compiled before other tasks get their turn, and updates that are taken together.
 const BATCH: usize = 100;

@@ -11,7 +11,7 @@ use controller_runtime::backend::{Record, Scope};
 use controller_runtime::view::Pod;
 use master_runtime::Context;
 
-use crate::Router;
+use crate::router::Router;
 use crate::gateway::Config;
 use crate::gateway::plan::{Gateway, PORTS_MAX, Plan, Port, digest};
 use crate::gateway::slices::Slices;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Lists the other namespaces that may use the object's hosts, or is `*`.
-pub const SHARE: &str = "orchestrator.local/share-hosts-with";
+pub(crate) const SHARE: &str = "orchestrator.local/share-hosts-with";
 /// Admits namespaces like [`SHARE`], but does not end inherited use.
 const ACME_SHARE: &str = "orchestrator.local/acme-share-with";
 /// These two bound what an annotation adds to a record.
@@ -19,24 +19,24 @@ pub(crate) type Namespaces = BTreeSet<String>;
 
 /// An object names a host. Claims sort by host, and then by their precedence for a free host.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Claim {
+pub(crate) struct Claim {
     pub(crate) key: String,
     /// For a route: the namespace of its listener, if that has the same name. The listener's
     /// `allowedRoutes` then says whose routes share the host.
-    pub invited_by: Option<String>,
+    pub(crate) invited_by: Option<String>,
     pub(crate) claimant: Arc<Claimant>,
     /// The namespaces of the Gateway and the ListenerSet through which the host is served.
-    pub parents: Vec<String>,
+    pub(crate) parents: Vec<String>,
     /// The ID of the listener that makes the claim, or that the route is attached to.
-    pub listener: Option<Arc<str>>,
-    pub usage: Usage,
+    pub(crate) listener: Option<Arc<str>>,
+    pub(crate) usage: Usage,
     /// For an Ingress: its certificate for the host has that name, even if it is self-signed.
-    pub has_certificate: bool,
+    pub(crate) has_certificate: bool,
 }
 
 /// What an object does with a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Usage {
+pub(crate) enum Usage {
     /// It routes the host's requests on the ports that all namespaces share.
     #[default]
     Routed,
@@ -49,7 +49,7 @@ pub enum Usage {
 
 /// What a namespace asks to do with a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Right {
+pub(crate) enum Right {
     /// To serve it by a route on the listener of an admitted namespace.
     Attach,
     /// To serve it by any object, and to renew a certificate for it.
@@ -60,35 +60,35 @@ pub enum Right {
 
 /// An Ingress, a Gateway, a ListenerSet or a route.
 #[derive(Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Claimant {
+pub(crate) struct Claimant {
     /// In seconds since 1970. It only decides between claims that arrive together or have waited.
-    pub created: i64,
-    pub namespace: String,
-    pub kind: &'static str,
-    pub name: String,
-    pub sharing: Sharing,
+    pub(crate) created: i64,
+    pub(crate) namespace: String,
+    pub(crate) kind: &'static str,
+    pub(crate) name: String,
+    pub(crate) sharing: Sharing,
 }
 
 /// The namespaces that an object's annotations admit to its hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Sharing {
+pub(crate) struct Sharing {
     pub(crate) hosts: Option<Namespaces>,
     pub(crate) acme: Namespaces,
 }
 
 impl Claim {
     /// The empty host stands for all. It never has an owner.
-    pub fn new(host: &str, claimant: &Arc<Claimant>) -> Self {
+    pub(crate) fn new(host: &str, claimant: &Arc<Claimant>) -> Self {
         Self { key: host_key(host).to_owned(), claimant: Arc::clone(claimant), ..Self::default() }
     }
 
     #[must_use]
-    pub fn with_usage(self, usage: Usage) -> Self {
+    pub(crate) fn with_usage(self, usage: Usage) -> Self {
         Self { usage, ..self }
     }
 
     /// The [`host_key`] of the claimed host.
-    pub fn key(&self) -> &str {
+    pub(crate) fn key(&self) -> &str {
         &self.key
     }
 
@@ -106,7 +106,7 @@ impl Claim {
 }
 
 impl Sharing {
-    pub fn from_annotations<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Self {
+    pub(crate) fn from_annotations<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Self {
         let acme = annotation(ACME_SHARE).map(parse_list).unwrap_or_default();
         Self { hosts: annotation(SHARE).map(parse_list), acme }
     }
@@ -120,7 +120,7 @@ fn parse_list(list: &str) -> Namespaces {
 
 /// A wildcard is keyed without its `*`. So of two keys that cover a host, the longer is the more
 /// specific.
-pub fn host_key(host: &str) -> &str {
+pub(crate) fn host_key(host: &str) -> &str {
     host.trim_start_matches('*')
 }
 
@@ -130,7 +130,7 @@ pub(crate) fn certificate_key(host: &str) -> String {
 }
 
 /// The keys of a host, of all wildcards that cover it, and of any host: the most specific first.
-pub fn covering_keys(host: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn covering_keys(host: &str) -> impl Iterator<Item = &str> {
     let wildcards = host.match_indices('.').map(|(dot, _)| &host[dot..]);
     [host].into_iter().chain(wildcards).filter(|key| key.len() <= NAME_BYTES_MAX).chain([""])
 }

@@ -15,24 +15,26 @@ mod plan;
 mod record;
 mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 pub(crate) use self::claim::certificate_key;
-pub use self::claim::{Claim, Claimant, Right, SHARE, Sharing, Usage, covering_keys, host_key};
+pub(crate) use self::claim::{Claim, Claimant, Right, SHARE, Sharing, Usage, covering_keys, host_key};
 use self::plan::Plan;
-pub use self::plan::{RELEASE_SECONDS, Source};
-pub use self::record::Access;
-pub use self::store::run;
+#[cfg(test)]
+pub(crate) use self::plan::RELEASE_SECONDS;
+pub(crate) use self::plan::Source;
+pub(crate) use self::record::Access;
+pub(crate) use self::store::run;
 
 type Subscriber = Box<dyn Fn(&str) + Send + Sync>;
 
 /// The claims and the owners as this process knows them. Clones share everything.
 #[derive(Clone, Default)]
-pub struct Owners(Arc<Inner>);
+pub(crate) struct Owners(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -43,39 +45,39 @@ struct Inner {
 
 impl Owners {
     /// Which namespaces may answer a request for this host.
-    pub fn access(&self, host: &str) -> Access {
+    pub(crate) fn access(&self, host: &str) -> Access {
         self.0.plan.read().access(host)
     }
 
     /// Why a namespace may not serve a name or a wildcard, with the remedy.
-    pub fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
+    pub(crate) fn refusal(&self, host: &str, namespace: &str) -> Option<String> {
         self.refusal_of(Right::Serve, host, namespace)
     }
 
     /// Why a namespace lacks a right to a name or a wildcard, with the remedy.
-    pub fn refusal_of(&self, right: Right, host: &str, namespace: &str) -> Option<String> {
+    pub(crate) fn refusal_of(&self, right: Right, host: &str, namespace: &str) -> Option<String> {
         self.0.plan.read().refusal(right, host, namespace)
     }
 
     /// The namespace that owns this very name or wildcard.
-    pub fn owner(&self, host: &str) -> Option<String> {
+    pub(crate) fn owner(&self, host: &str) -> Option<String> {
         self.0.plan.read().owner(host).map(str::to_owned)
     }
 
     /// Replaces the claims of an object. They take effect with [`Self::settle`].
-    pub fn set_claims(&self, kind: &str, object: &impl std::fmt::Display, claims: Vec<Claim>) {
+    pub(crate) fn set_claims(&self, kind: &str, object: &impl std::fmt::Display, claims: Vec<Claim>) {
         self.0.plan.write().set_claims(format!("{kind} {object}"), claims);
     }
 
     /// Names the listeners that overlap one of an older Gateway. A release without records did not
     /// serve them, so their claims and those of their routes count as new after an upgrade.
-    pub fn set_overlapping_listeners(&self, listeners: BTreeSet<Arc<str>>) {
+    pub(crate) fn set_overlapping_listeners(&self, listeners: BTreeSet<Arc<str>>) {
         self.0.plan.write().overlapping_listeners = listeners;
     }
 
     /// Decides the hosts whose claims or records have changed. Returns whether it has called the
     /// subscribers.
-    pub fn settle(&self) -> bool {
+    pub(crate) fn settle(&self) -> bool {
         let Some(changed) = self.0.plan.write().settle() else { return false };
         for subscriber in self.0.subscribers.lock().iter() {
             changed.iter().for_each(|key| subscriber(key));
@@ -86,17 +88,17 @@ impl Owners {
 
     /// Calls `subscriber` with the [`host_key`] of each host for which a claimant's
     /// [`Self::refusal`] may have changed.
-    pub fn subscribe(&self, subscriber: impl Fn(&str) + Send + Sync + 'static) {
+    pub(crate) fn subscribe(&self, subscriber: impl Fn(&str) + Send + Sync + 'static) {
         self.0.subscribers.lock().push(Box::new(subscriber));
     }
 
     /// Declares that this process serves Gateways, so that decisions wait for their claims.
-    pub fn expect_gateways(&self) {
+    pub(crate) fn expect_gateways(&self) {
         self.0.plan.write().sees_gateways = true;
     }
 
     /// Notes that a source has delivered its initial list. Nothing is decided before all have.
-    pub fn mark_listed(&self, source: Source) {
+    pub(crate) fn mark_listed(&self, source: Source) {
         if self.0.plan.write().listed.insert(source) {
             self.0.settled.send_replace(());
         }
@@ -104,26 +106,26 @@ impl Owners {
 
     /// Returns once the stored records are in force.
     #[tasks::boxed]
-    pub async fn loaded(&self) {
+    pub(crate) async fn loaded(&self) {
         self.wait_for(&|plan| plan.listed.contains(&Source::Store)).await;
     }
 
     /// Returns once the hosts of all existing objects are decided.
     #[tasks::boxed]
-    pub async fn decided(&self) {
+    pub(crate) async fn decided(&self) {
         self.wait_for(&Plan::has_started).await;
     }
 
     /// Counts one second for the hosts that their owners no longer name.
-    pub fn tick(&self) {
+    pub(crate) fn tick(&self) {
         self.0.plan.write().tick();
         self.settle();
     }
 
     /// For simulations: the state of a new process that has loaded this one's records.
-    #[must_use]
-    pub fn restarted(&self) -> Self {
-        let stored = BTreeMap::from_iter(self.0.plan.read().encoded());
+    #[cfg(test)]
+    pub(crate) fn restarted(&self) -> Self {
+        let stored = self.0.plan.read().encoded().collect();
         let restarted = Self::default();
         restarted.0.plan.write().replace_stored(stored);
         restarted.mark_listed(Source::Store);

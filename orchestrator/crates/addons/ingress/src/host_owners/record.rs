@@ -141,7 +141,7 @@ fn bounded<'a>(names: impl Iterator<Item = &'a String>) -> Namespaces {
 
 /// Which namespaces may answer the requests for one host. By default all may.
 #[derive(Default)]
-pub struct Access {
+pub(crate) struct Access {
     /// The most specific routed record that covers the host, after the length of its key.
     pub(crate) routed: Option<(usize, Arc<Record>)>,
     /// The records that are more specific than that. Each decides only about its very name.
@@ -151,12 +151,12 @@ pub struct Access {
 impl Access {
     /// Whether an Ingress, listener or certificate of this namespace applies. `name` is its own
     /// host name, wildcard or key.
-    pub fn allows(&self, namespace: &str, name: &str) -> bool {
+    pub(crate) fn allows(&self, namespace: &str, name: &str) -> bool {
         self.grants(Right::Serve, namespace, name)
     }
 
     /// Like [`Self::allows`], for a route on a listener that is allowed.
-    pub fn allows_route(&self, namespace: &str, name: &str) -> bool {
+    pub(crate) fn allows_route(&self, namespace: &str, name: &str) -> bool {
         self.grants(Right::Attach, namespace, name)
     }
 

@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Follows the stored records, and writes them while elected, until the context stops.
 #[tasks::boxed]
-pub async fn run(context: &Context, owners: &Owners) {
+pub(crate) async fn run(context: &Context, owners: &Owners) {
     let following = async {
         loop {
             if let Err(error) = follow(context.registry.store(), owners).await {

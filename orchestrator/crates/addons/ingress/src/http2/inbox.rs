@@ -20,7 +20,7 @@ use crate::headers::HEADERS_MAX;
 /// Frames are joined up to this size.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
 
-/// The reading end. Dropping it gives up the stream.
+/// The reading end. Dropping it gives up the stream, unless a [`FeedGuard`] is left.
 pub(crate) struct Inbox {
     state: Arc<Mutex<State>>,
     pub(crate) bytes_left: Option<u64>,
@@ -32,6 +32,12 @@ pub(super) struct Feed {
     state: Weak<Mutex<State>>,
     /// How many frames the last poll has found in h2's queue.
     pub(super) frames: usize,
+}
+
+/// Keeps the feed running without a reader. h2 queues trailers for as long as a stream lives, and
+/// nothing else would charge them.
+pub(super) struct FeedGuard {
+    _state: Arc<Mutex<State>>,
 }
 
 struct State {
@@ -57,6 +63,10 @@ impl Inbox {
         (Self { state, bytes_left: length, has_ended }, feed)
     }
 
+    pub(super) fn feed_guard(&self) -> FeedGuard {
+        FeedGuard { _state: Arc::clone(&self.state) }
+    }
+
     pub(crate) fn poll_frame(
         &mut self,
         cx: &Context<'_>,
@@ -76,12 +86,13 @@ impl Inbox {
             return Poll::Pending;
         };
         let trailers = std::mem::replace(end, Ok(None))?;
+        state.update_charge();
         Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))))
     }
 }
 
 impl Feed {
-    /// Empties h2's queue. Ready once the body has ended, or its inbox is gone.
+    /// Empties h2's queue. Ready once the body has ended, or its inbox and guard are gone.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.frames = 0;
         let Some(state) = self.state.upgrade() else { return Poll::Ready(()) };
@@ -139,5 +150,41 @@ impl State {
         if let Some(reader) = self.reader.take() {
             reader.wake();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use http::{HeaderValue, Request, header};
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn trailers_that_arrive_after_the_reader_has_left_are_charged() {
+        let (near, far) = tokio::io::duplex(64 << 10);
+        let (mut client, driver) = h2::client::handshake(near).await.expect("a handshake");
+        let _driver = JoinSet::from_iter([driver]);
+        let request = Request::post("http://a.test/").body(()).expect("valid");
+        let (_response, mut upload) = client.send_request(request, false).expect("sent");
+        let mut server = h2::server::handshake(far).await.expect("a handshake");
+        let (request, _responder) = server.accept().await.expect("open").expect("a request");
+
+        let account = Account::with_budget(1 << 20);
+        let (inbox, mut feed) = Inbox::new(request.into_body(), None, &account);
+        let guard = inbox.feed_guard();
+        drop(inbox);
+
+        let trailers = HeaderMap::from_iter([(header::ETAG, HeaderValue::from_static("late"))]);
+        upload.send_trailers(trailers.clone()).expect("sent");
+        tokio::select! {
+            () = poll_fn(|cx| feed.poll(cx)) => {}
+            _ = server.accept() => panic!("the connection has ended"),
+        }
+        assert_eq!(account.capacity.used().bytes, costs::field_bytes(&trailers));
+        drop(guard);
+        assert_eq!(account.capacity.used(), Cost::NONE);
     }
 }

@@ -14,6 +14,7 @@ use http_body::{Body as _, Frame};
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimePrinter;
 
+use super::inbox::FeedGuard;
 use crate::body::Outgoing;
 use crate::client_socket::Meter;
 use crate::delivery::Chunk;
@@ -24,6 +25,7 @@ pub(super) async fn send(
     handling: impl Future<Output = Response<Outgoing>>,
     mut responder: SendResponse<Chunk>,
     meter: Arc<Meter>,
+    _feed_guard: Option<FeedGuard>,
 ) {
     let (mut head, mut body) = tokio::select! {
         biased;

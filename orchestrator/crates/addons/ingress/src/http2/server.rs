@@ -77,17 +77,19 @@ impl Server {
         }
 
         let mut upload = None;
+        let mut feed_guard = None;
         if !body.is_end_stream() {
             let length = headers::content_length(&head.headers);
             let (inbox, feed) = Inbox::new(body, length, &client.meter.account);
             self.uploads.push(feed);
+            feed_guard = Some(inbox.feed_guard());
             upload = Upload::new(client, &head, Received::Http2(inbox), &delivery);
         }
 
         // Boxed, so that its memory is free while the response's body is sent.
         let handling =
             Box::pin(forward::handle(Arc::clone(client), head, upload, Arc::clone(&delivery)));
-        let sending = response::send(handling, responder, Arc::clone(&client.meter));
+        let sending = response::send(handling, responder, Arc::clone(&client.meter), feed_guard);
         delivery.set_task(client.port.shared.connections.spawn(sending).abort_handle());
     }
 

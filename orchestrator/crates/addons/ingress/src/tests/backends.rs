@@ -8,19 +8,19 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderValue, Request, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::compile;
-use super::harness::{Harness, action, ask, check, rule, soon};
+use super::harness::{ANY_PORT, Harness, action, ask, check, rule, soon};
 use super::peers::{Http2Client, accept, bind, logged, read_body, read_head, send, until};
-use crate::Settings;
+use crate::Config;
 use crate::model::{ListenerProtocol, Match, RouteKind};
 
 /// A proxy with an Ingress, its address, and the socket of its backend.
 async fn ingress(annotations: &[(&str, &str)]) -> (Harness, SocketAddr, TcpListener) {
-    let mut proxy = Harness::with(Settings { logs_by_default: true, ..Settings::default() });
+    let mut proxy = Harness::with(Config { logs_by_default: true, ..Config::default() });
     let (backend, endpoint) = bind().await;
     proxy.add_ingress(compile(annotations, "a.test", "Prefix", "/"), endpoint);
     let address = proxy.listen_for_ingresses();
@@ -265,6 +265,26 @@ async fn after_a_timeout_only_an_idempotent_request_goes_to_the_other_endpoint()
         let asked = silent.into_iter().flat_map(|(socket, _)| socket.into_std()?.accept());
         assert_eq!(asked.count(), attempts);
     }
+}
+
+#[tokio::test]
+async fn a_request_does_not_return_to_an_endpoint_that_has_timed_out() {
+    let proxy = Harness::new();
+    let (silent, silent_address) = bind().await;
+    let refusing = TcpSocket::new_v4().expect("a socket");
+    refusing.bind(ANY_PORT.into()).expect("a free port");
+    let endpoints = [silent_address, refusing.local_addr().expect("bound")];
+    let mut action = action(silent_address, Vec::new());
+    action.timeouts.idle = Some(Duration::from_millis(20));
+    let backend = action.backends[0].target.as_ref().and_then(|it| it.resolved.get());
+    backend.expect("resolved").set(None, endpoints.into());
+
+    // One request begins at each endpoint.
+    let address = proxy.serve(action);
+    for _ in endpoints {
+        check(&ask(address, "GET a.test /").await, &[" 502 "]);
+    }
+    assert_eq!(silent.into_std().expect("open").incoming().map_while(Result::ok).count(), 2);
 }
 
 #[tokio::test]

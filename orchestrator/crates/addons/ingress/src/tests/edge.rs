@@ -11,11 +11,11 @@ use tokio::net::TcpStream;
 use super::compile;
 use super::harness::{Harness, ask, ask_on, check, origin, soon};
 use crate::model::RouteKind;
-use crate::{Settings, Traffic, access_log};
+use crate::{Config, Traffic, access_log};
 
 fn trusting(ranges: &[&str], proxy_protocol: bool) -> Harness {
     let trusted_proxies = ranges.iter().map(|range| range.parse().expect("a range")).collect();
-    Harness::with(Settings { trusted_proxies, proxy_protocol, ..Settings::default() })
+    Harness::with(Config { trusted_proxies, proxy_protocol, ..Config::default() })
 }
 
 /// The port of Ingresses, with one for all paths of `a.test`.
@@ -112,7 +112,7 @@ async fn an_external_server_is_never_one_that_only_the_master_may_reach() {
 
 #[tokio::test]
 async fn a_request_leaves_one_line_in_its_namespace_and_is_counted() {
-    let mut proxy = Harness::with(Settings { logs_by_default: true, ..Settings::default() });
+    let mut proxy = Harness::with(Config { logs_by_default: true, ..Config::default() });
     let (address, quiet) = (serve(&mut proxy, &[]).await, proxy.backend("quiet").await);
     proxy.add_ingress(compile(&[("enable-access-log", "false")], "b.test", "Prefix", "/"), quiet);
     for request in
@@ -132,7 +132,7 @@ async fn a_request_leaves_one_line_in_its_namespace_and_is_counted() {
     check(of_system, &["status=404", "bytes=14", "!route="]);
 
     let mut page = metrics::Page::default();
-    shared.settings.traffic.collect(&mut page);
+    shared.config.traffic.collect(&mut page);
     let counts = [r#"route="a.test Prefix /",code="5xx"} 1"#, r#"route="",code="4xx"} 1"#];
     check(&page.into_text(), &counts);
 }

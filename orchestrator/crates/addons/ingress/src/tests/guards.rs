@@ -101,9 +101,11 @@ fn a_guard_beside_an_expression_covers_what_it_does_in_ingress_nginx() {
         let mut table = Table::default();
         add(&mut table, compile(&guard, "a", kind, "/secret"), &[]);
         assert!(!is_guarded(&table, "/SECRET"));
+        assert_eq!(is_guarded(&table, "/secret.json"), kind != "Prefix");
 
         add(&mut table, compile(&[("use-regex", "true")], "a", kind, "/.*"), &[]);
         assert!(is_guarded(&table, "/SECRET") && !is_guarded(&table, "/other"));
+        assert!(is_guarded(&table, "/secret.json") && is_guarded(&table, "/secret;x"));
         for (path, request) in [
             ("/metrics$", "/metrics"),
             ("/admins?/", "/admin/"),
@@ -125,4 +127,22 @@ fn a_guard_beside_an_expression_covers_what_it_does_in_ingress_nginx() {
     );
     let broken = compile(&guard, "", "Prefix", "/(?!a)");
     check(broken.error.as_ref().expect("refused"), &["look-around", "!\n"]);
+}
+
+#[test]
+fn a_guarded_expression_with_escapes_also_matches_decoded() {
+    let guard = ("allowlist-source-range", "192.0.2.0/24");
+    for other in [("use-regex", "true"), ("use-regex", "false"), ("rewrite-target", "/")] {
+        for (kind, path, request, is_guarded) in [
+            ("Exact", "/my%20files", "/my files", true),
+            ("Prefix", "/my%20files", "/my files/a", true),
+            ("Prefix", "/my%20files/.*", "/my files/a", true),
+            ("Prefix", r"/caf%C3%A9\%28/.*", "/café(/a", true),
+            ("Prefix", "/a%2Eb/.*", "/axb/c", false),
+        ] {
+            let ingress = compile(&[guard, other], "", kind, path);
+            assert_eq!(ingress.error, None);
+            assert_eq!(ingress.rules[1].path.matches(request.as_bytes()), is_guarded, "{path}");
+        }
+    }
 }

@@ -17,17 +17,19 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
+use crate::Config;
 use crate::compiled::Compiled;
+use crate::host_owners::Owners;
 use crate::model::{
     Action, Backend, Filter, Listener, ListenerProtocol, Match, Origin, Route, RouteKind, Rule,
     Target,
 };
 use crate::port::{Ingresses, Port};
+use crate::router::{Challenges, Router};
 use crate::server::{Scheme, Socket};
 use crate::table::{self, Entry, Table};
 use crate::targets::Targets;
 use crate::upstream::{SharedBackend, Stream};
-use crate::{Router, Settings};
 use api::Key;
 use controller_runtime::Cache;
 
@@ -52,12 +54,17 @@ impl Drop for Harness {
 
 impl Harness {
     pub(super) fn new() -> Self {
-        Self::with(Settings::default())
+        Self::with(Config::default())
     }
 
-    pub(super) fn with(settings: Settings) -> Self {
+    pub(super) fn with(config: Config) -> Self {
+        Self::with_challenges(config, None)
+    }
+
+    pub(super) fn with_challenges(config: Config, challenges: Option<Challenges>) -> Self {
+        let owners = Owners::default();
         let targets = Targets::new(Cache::default(), Cache::default());
-        let router = Router::with_caches(targets, &Cache::default(), Cache::default(), settings);
+        let router = Router::with_caches(targets, &Cache::default(), Cache::default(), config, owners, challenges);
         let (tasks, seen, table) = Default::default();
         Self { router, tasks, seen, table, socket: None }
     }

@@ -14,7 +14,7 @@ use super::harness::{ANY_PORT, Harness, action, ask_on, check, rule, soon};
 use super::peers::{Http2Client, bind, logged, read_body, read_head, send, until};
 use crate::capacity::{Capacity, Cost, Limits};
 use crate::model::{ListenerProtocol, Match, RouteKind};
-use crate::{Settings, Traffic};
+use crate::{Config, Traffic};
 
 const DOWNLOAD: &str = "GET / HTTP/1.1\r\nhost: a.test\r\n\r\n";
 const HALF_UPLOAD: &str = "PUT / HTTP/1.1\r\nhost: a.test\r\ncontent-length: 9\r\n\r\nhalf";
@@ -24,9 +24,9 @@ fn limited(limits: Limits) -> (Harness, Arc<Capacity>) {
     let mut traffic = Traffic::default();
     let capacity = Arc::new(Capacity::new(limits));
     traffic.capacity = Arc::clone(&capacity);
-    let settings =
-        Settings { traffic: traffic.into(), logs_by_default: true, ..Settings::default() };
-    (Harness::with(settings), capacity)
+    let config =
+        Config { traffic: traffic.into(), logs_by_default: true, ..Config::default() };
+    (Harness::with(config), capacity)
 }
 
 /// Serves `a.test` from a backend whose responses never end.

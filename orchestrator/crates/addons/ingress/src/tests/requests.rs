@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::allowance;
 use super::harness::{Harness, action, ask, check, origin, rule, target};
-use crate::Settings;
+use crate::Config;
 use crate::balance::by_weight;
 use crate::model::{
     Action, Backend, Cors, CorsPolicy, Filter, HeaderModifier, ListenerProtocol, Match,
@@ -270,7 +270,7 @@ async fn a_request_is_retried_with_its_body_until_the_attempts_or_the_time_end()
 async fn a_known_acme_token_is_answered_before_any_route() {
     let known = (("a.test".to_owned(), "token".to_owned()), "token.key".to_owned());
     let challenges = Some(watch::channel([known].into()).1);
-    let proxy = Harness::with(Settings { challenges, ..Settings::default() });
+    let proxy = Harness::with_challenges(Config::default(), challenges);
     let address = proxy.serve(answering(460, Match::default()).action);
     for (host, token, wanted) in [
         ("A.test:80", "token", "\r\n\r\ntoken.key"),

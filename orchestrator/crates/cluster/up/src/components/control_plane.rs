@@ -9,8 +9,7 @@ use tokio::sync::oneshot;
 use api::Cidr;
 use controllers::GracePeriods;
 use flags::monitoring::{CONTROLLERS, SCHEDULER};
-use flags::{AcmeFlags, ControllerFlags, HistoryFlags, IngressPorts, SigningFlags};
-use ingress::{acme, gateway};
+use flags::{ControllerFlags, HistoryFlags, IngressPorts, SigningFlags};
 use master_runtime::Context;
 use pki::jwt::SigningKeys;
 
@@ -61,18 +60,6 @@ impl Controllers<'_> {
     }
 }
 
-/// What the ingress controller is started with.
-#[derive(Clone)]
-pub(crate) struct Ingress {
-    pub(crate) ports: IngressPorts,
-    pub(crate) node_ip: IpAddr,
-    /// `None` if it runs alone.
-    pub(crate) node_name: Option<String>,
-    pub(crate) acme: AcmeFlags,
-    /// Without the answers to challenges.
-    pub(crate) settings: ingress::Settings,
-}
-
 /// Lets the kubelet report what the ingress proxy has counted.
 pub(crate) struct RouteUsage(pub(crate) Arc<ingress::Traffic>);
 
@@ -88,63 +75,32 @@ impl kubelet::RouteUsage for RouteUsage {
     }
 }
 
-impl Ingress {
-    /// The receiver resolves once it holds the ports that the present Ingresses need.
-    pub(crate) fn start(&self, stage: &Stage, context: Context) -> oneshot::Receiver<()> {
-        let (bound, has_ports) = oneshot::channel();
-        let challenges = start_acme(stage, &context, &self.acme, &self.settings.owners);
-        let settings = ingress::Settings { challenges, ..self.settings.clone() };
-        let router = ingress::Router::new(&context, settings);
-        if let Some(config) = self.gateway_config() {
-            let (router, hold) = (router.clone(), router.hold());
-            stage.spawn("gateway", gateway::run(context.separate(), config, router, hold));
-        }
-        stage.spawn("ingress", ingress::run(context, self.config(), router, bound));
-        has_ports
-    }
-
-    /// Withdraws the addresses that it has published in an earlier run.
-    pub(crate) async fn withdraw(&self, context: &Context) -> anyhow::Result<()> {
-        if let Some(config) = self.gateway_config() {
-            gateway::withdraw(context, &config).await?;
-        }
-        Ok(ingress::withdraw(context, self.config()).await?)
-    }
-
-    /// Only a master serves Gateways.
-    fn gateway_config(&self) -> Option<gateway::Config> {
-        let ingress::Config { advertise, http_port, https_port, node_name, .. } = self.config();
-        let shared_ports = [http_port, https_port];
-        Some(gateway::Config { node_name: node_name?, address: advertise, shared_ports })
-    }
-
-    fn config(&self) -> ingress::Config {
-        let listen = self.ports.ingress_address;
-        ingress::Config {
-            listen,
-            advertise: if listen.is_unspecified() { self.node_ip } else { listen },
-            http_port: self.ports.ingress_http_port.get(),
-            https_port: self.ports.ingress_https_port.get(),
-            node_name: self.node_name.clone(),
-        }
+/// The configuration of an ingress controller that runs alone. A master adds to it.
+pub(crate) fn ingress_config(
+    ports: IngressPorts,
+    node_ip: IpAddr,
+    cluster_domain: String,
+) -> ingress::Config {
+    let listen = ports.ingress_address;
+    ingress::Config {
+        listen,
+        advertise: if listen.is_unspecified() { node_ip } else { listen },
+        http_port: ports.ingress_http_port.get(),
+        https_port: ports.ingress_https_port.get(),
+        cluster_domain,
+        ..ingress::Config::default()
     }
 }
 
-/// Orders certificates if the flags name an issuer. Returns the answers to its challenges.
-fn start_acme(
+/// The receiver resolves once the proxy holds the ports that the present Ingresses need.
+pub(crate) fn start_ingress(
     stage: &Stage,
-    context: &Context,
-    flags: &AcmeFlags,
-    owners: &ingress::Owners,
-) -> Option<ingress::Challenges> {
-    let config = acme::Config {
-        email: flags.acme_email.clone()?,
-        directory: flags.directory().to_owned(),
-        ca: flags.ca.clone(),
-        namespace_limit: flags.namespace_limit(),
-    };
-    stage.spawn("acme", acme::run(context.clone(), config, owners.clone()));
-    Some(acme::follow_challenges(context))
+    context: Context,
+    config: ingress::Config,
+) -> oneshot::Receiver<()> {
+    let (bound, has_ports) = oneshot::channel();
+    stage.spawn("ingress", ingress::run(context, config, bound));
+    has_ports
 }
 
 /// Starts the cloud controller for the pod range `pods`, once `ready` has resolved.

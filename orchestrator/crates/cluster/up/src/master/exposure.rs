@@ -1,6 +1,7 @@
 //! The components that open ports of this machine for objects: ingress controller and cloud controller.
 
 use std::convert::Infallible;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,9 @@ use registry::Registry;
 
 use super::start::Setup;
 use crate::components::Stage;
-use crate::components::control_plane::{Ingress, RouteUsage, start_cloud_controller};
+use crate::components::control_plane::{
+    RouteUsage, ingress_config, start_cloud_controller, start_ingress,
+};
 
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -39,23 +42,20 @@ pub(super) fn start(
     traffic: Arc<ingress::Traffic>,
 ) -> Arc<RouteUsage> {
     let flags = setup.config.flags.exposure;
-    let ingress = Ingress {
-        ports: flags.ingress,
-        node_ip: setup.node_ip,
-        node_name: Some(setup.config.node_name.clone()),
-        acme: setup.config.flags.acme.clone(),
-        settings: ingress_settings(setup, Arc::clone(&traffic)),
-    };
-    let ingress_has_ports = (!flags.no_ingress).then(|| ingress.start(stage, context.separate()));
+    let ingress = master_ingress_config(setup, Arc::clone(&traffic));
+    let ingress_has_ports =
+        (!flags.no_ingress).then(|| start_ingress(stage, context.separate(), ingress.clone()));
     start_load_balancers(setup, context, stage, async move {
         // A restart must not hand the ports of Ingresses to a Service that waits for them.
         if let Some(has_ports) = ingress_has_ports {
             let _ = has_ports.await;
         }
     });
+
     let context = context.separate();
+    let node_ip = setup.node_ip;
     let cleanup = async move {
-        while let Err(error) = Box::pin(withdraw(&context, flags, &ingress)).await {
+        while let Err(error) = Box::pin(withdraw(&context, flags, &ingress, node_ip)).await {
             logging::warn!(%error, "cannot clean up after a controller that is switched off");
             tokio::time::sleep(RETRY).await;
         }
@@ -69,7 +69,7 @@ pub(super) fn start(
     Arc::new(RouteUsage(traffic))
 }
 
-fn ingress_settings(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingress::Settings {
+fn master_ingress_config(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingress::Config {
     let flags = &setup.config.flags.ingress_clients;
     let cluster = &setup.membership.settings;
     // A plugin may give a pod the address that the masters would trust.
@@ -77,17 +77,29 @@ fn ingress_settings(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> ingres
     if flags.ingress_preserve_client_ip && has_plugin {
         logging::warn!("--ingress-preserve-client-ip has no effect with a CNI plugin");
     }
-    ingress::Settings {
-        challenges: None,
-        owners: ingress::Owners::default(),
+
+    ingress::Config {
+        node_name: Some(setup.config.node_name.clone()),
+        is_master: true,
+        acme: acme_config(&setup.config.flags.acme),
         trusted_proxies: flags.ingress_trusted_proxies.clone(),
         proxy_protocol: flags.ingress_proxy_protocol,
         accepts_relays: flags.ingress_preserve_client_ip && !has_plugin,
         access_log_dir: Some(setup.config.data_dir.join(kubelet::ACCESS_LOG_DIR)),
         logs_by_default: flags.ingress_access_log,
-        cluster_domain: cluster.domain.clone(),
         traffic,
+        ..ingress_config(setup.config.flags.exposure.ingress, setup.node_ip, cluster.domain.clone())
     }
+}
+
+/// `None` unless the flags name an issuer.
+fn acme_config(flags: &flags::AcmeFlags) -> Option<ingress::AcmeConfig> {
+    Some(ingress::AcmeConfig {
+        email: flags.acme_email.clone()?,
+        directory: flags.directory().to_owned(),
+        ca: flags.ca.clone(),
+        namespace_limit: flags.namespace_limit(),
+    })
 }
 
 /// On a master that is no node: what other nodes need of it, from the first of them on. It runs no
@@ -135,15 +147,14 @@ fn start_load_balancers(
 async fn withdraw(
     context: &Context,
     flags: flags::Exposure,
-    ingress: &Ingress,
+    ingress: &ingress::Config,
+    node_ip: IpAddr,
 ) -> anyhow::Result<()> {
     if flags.no_ingress {
-        ingress.withdraw(context).await?;
-    } else if ingress.acme.acme_email.is_none() {
-        ingress::acme::withdraw(context).await?;
+        ingress::withdraw(context, ingress).await?;
     }
     if flags.no_cloud_controller {
-        cloud::withdraw(context, ingress.node_ip).await?;
+        cloud::withdraw(context, node_ip).await?;
     }
     Ok(())
 }

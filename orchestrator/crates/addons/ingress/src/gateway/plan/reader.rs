@@ -20,7 +20,7 @@ use controller_runtime::view::{Namespace, Service};
 use super::Fault;
 use super::gateway::Parent;
 use super::policy::Policies;
-use crate::Classified;
+use crate::classes::Classified;
 use crate::gateway::objects::{GROUP, Id, ObjectKind, Stored};
 use crate::host_owners::{Owners, Right, host_key};
 use crate::model::certificate;

@@ -15,7 +15,7 @@ use super::reader::Reader;
 use super::rules::Rules;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
 use crate::host_owners::{Claim, Claimant, Right, Usage};
-use crate::is_challenge_path;
+use crate::claims::is_challenge_path;
 use crate::model::{self, Allowance, ListenerId};
 
 /// The most host names of one route, counting each on each of its listeners.

@@ -18,13 +18,13 @@ use crate::host_owners::claim::{Claim, Namespaces, Right, SHARE, Usage, host_key
 use crate::host_owners::record::Record;
 
 /// An owner can delete and create its objects within this time without losing their hosts.
-pub const RELEASE_SECONDS: u32 = 30;
+pub(crate) const RELEASE_SECONDS: u32 = 30;
 /// Bounds a namespace's records in the store. Its further names are served without an owner.
 const NAMESPACE_HOSTS_MAX: usize = 10_000;
 
 /// An input of the decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Source {
+pub(crate) enum Source {
     Store,
     Ingresses,
     Gateways,
@@ -371,6 +371,7 @@ impl Plan {
     }
 
     /// The records in force, as another process would read them from the store.
+    #[cfg(test)]
     pub(crate) fn encoded(&self) -> impl Iterator<Item = (String, Stored)> {
         self.records.iter().map(|(key, record)| (key.clone(), Stored::decode(1, &encode(record))))
     }

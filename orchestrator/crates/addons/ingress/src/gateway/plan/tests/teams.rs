@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::Simulation;
+use crate::simulation::Simulation;
 use crate::host_owners::{Owners, RELEASE_SECONDS, Right, SHARE, Source};
 
 const SEEDS: u64 = 40;
