@@ -25,9 +25,9 @@ from memory import anonymous_bytes, socket_bytes
 LIMIT_BYTES = 512_000_000
 REQUESTS = 10_000
 MANY_ADDRESSES = 2000
-# So many arrive during each visit: nearly all that the budget has room for, of downloads. The
+# So many arrive during each visit: more downloads than the budget has room for. The
 # next ones wait for the visit's end, so the pace does not depend on the machine.
-BATCH = 500
+BATCH = 1000
 # Connections that the proxy may keep to its backends after a crowd has left.
 IDLE_DESCRIPTORS_MAX = 1000
 ADDRESS = proxies.ADDRESSES["ours"]
@@ -110,9 +110,15 @@ def descriptors(pid: int) -> int:
     return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
 
 
+def alarms(running: proxies.Proxies) -> int:
+    """How often the proxy has logged that it measures too much memory."""
+    return running.log.read_bytes().count(b"memory is short")
+
+
 def withstands(running: proxies.Proxies, name: str, mix: list[stalls.Stall], sources: int) -> bool:
     pid = running.pids["ours"]
     probes = Probes(running)
+    earlier_alarms = alarms(running)
     with (
         backends.in_another_process(),
         stalls.crowd(ADDRESS, sources) as crowd,
@@ -136,6 +142,14 @@ def withstands(running: proxies.Proxies, name: str, mix: list[stalls.Stall], sou
     # cgroup v2 charges the sockets' queues to the limit, and v1 does not.
     if probes.peak_bytes + kernel_bytes > LIMIT_BYTES:
         probes.failures.append("the process and its sockets together exceed the limit")
+
+    # Measuring must not hide a charge that is missing.
+    has_alarm = alarms(running) > earlier_alarms
+    if has_alarm and stalls.KINDS[stalls.UNCHARGED_KIND] not in mix:
+        probes.failures.append("the estimate has missed memory that measuring has found")
+    if not has_alarm and name == stalls.UNCHARGED_KIND:
+        probes.failures.append("measuring has not found the memory that the estimate misses")
+
     for failure in sorted(set(probes.failures)):
         print(f"  WRONG, {probes.failures.count(failure)} times: {failure}")
     until("the crowd's connections are closed", lambda: descriptors(pid) < IDLE_DESCRIPTORS_MAX)

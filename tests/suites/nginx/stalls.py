@@ -82,6 +82,7 @@ UPGRADE = [("Connection", "upgrade"), ("Upgrade", "websocket")]
 # A record of 16,000 bytes that begins a ClientHello of 60,000.
 HALF_HELLO = b"\x16\x03\x01\x3e\x80\x01\x00\xea\x60" + bytes(15_000)
 
+UNCHARGED_KIND = "HTTP/2 table entries"
 KINDS = {
     "silent client": Stall(b""),
     "half a ClientHello": Stall(HALF_HELLO, "handshake"),
@@ -111,9 +112,10 @@ KINDS = {
     "HTTP/2 scattered frames": unread_bodies(
         lambda stream: (http2.frame(http2.DATA, 0, stream, bytes(100)) + IGNORED_FRAME) * 6
     ),
-    "HTTP/2 table entries": table_entries(),
     "gRPC quiet stream": multiplexed(replace(CALL, body=b"", reply="stalled")),
     "gRPC unread stream": multiplexed(replace(CALL, body=b"", reply="large")),
+    # Last, so that its memory and its warnings are not taken for those of another kind.
+    UNCHARGED_KIND: table_entries(),
 }
 
 
