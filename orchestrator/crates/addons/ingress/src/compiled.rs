@@ -92,7 +92,8 @@ fn decode_expression(expression: &str) -> String {
     let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let is_escape = part.bytes().take_while(u8::is_ascii_hexdigit).count() >= 2;
-        let has_backslash = decoded.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1;
+        let has_backslash =
+            decoded.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1;
         decoded.push_str(match (is_escape, has_backslash) {
             (true, false) => r"\x",
             (true, true) => "x",

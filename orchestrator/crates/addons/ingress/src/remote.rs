@@ -14,8 +14,8 @@ use http::{HeaderMap, HeaderValue};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
-use super::headers;
 use super::Config;
+use super::headers;
 use super::router::Shared;
 use super::server::Scheme;
 

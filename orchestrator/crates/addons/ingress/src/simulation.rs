@@ -33,7 +33,8 @@ impl Simulation {
         let table = watch::Sender::new(Table::new(owners.clone(), 443));
         let targets = Targets::new(Cache::default(), Cache::default());
         let config = Config::default();
-        let router = Router::with_caches(targets, &Cache::default(), Cache::default(), config, owners, None);
+        let router =
+            Router::with_caches(targets, &Cache::default(), Cache::default(), config, owners, None);
 
         let acceptor = tls::acceptor(table.subscribe())?;
         let ports = [Scheme::Http, Scheme::Https].map(|scheme| Port {

@@ -54,7 +54,11 @@ pub struct Config {
 
 /// Orders and renews certificates while this master is elected, until the context stops.
 #[tasks::boxed]
-pub(crate) async fn run(context: Context, config: Config, owners: Owners) -> Result<(), Infallible> {
+pub(crate) async fn run(
+    context: Context,
+    config: Config,
+    owners: Owners,
+) -> Result<(), Infallible> {
     let lead = |term| {
         let run = Box::pin(controller::run(&context, &config, &owners, term));
         async {

@@ -90,7 +90,10 @@ pub(crate) async fn run(
 
 /// Takes a master that no longer runs the controller out of the Services of Gateways.
 #[tasks::boxed]
-pub(crate) async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
+pub(crate) async fn withdraw(
+    context: &Context,
+    config: &Config,
+) -> Result<(), controller_runtime::Error> {
     let slices = Slices::new(context, config);
     let api = context.api(Slices::NAME);
     context.caches.synced().await;

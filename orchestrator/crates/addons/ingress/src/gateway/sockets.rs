@@ -11,11 +11,11 @@ use controller_runtime::backend::{Record, Scope};
 use controller_runtime::view::Pod;
 use master_runtime::Context;
 
-use crate::router::Router;
 use crate::gateway::Config;
 use crate::gateway::plan::{Gateway, PORTS_MAX, Plan, Port, digest};
 use crate::gateway::slices::Slices;
 use crate::model::Listener;
+use crate::router::Router;
 
 /// A fixed range, which a firewall can open. It lies below the node ports.
 const RANGE: Range<u16> = 29_000..29_000 + PORTS_MAX;

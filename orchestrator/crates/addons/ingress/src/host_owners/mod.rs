@@ -22,7 +22,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 pub(crate) use self::claim::certificate_key;
-pub(crate) use self::claim::{Claim, Claimant, Right, SHARE, Sharing, Usage, covering_keys, host_key};
+pub(crate) use self::claim::{
+    Claim, Claimant, Right, SHARE, Sharing, Usage, covering_keys, host_key,
+};
 use self::plan::Plan;
 #[cfg(test)]
 pub(crate) use self::plan::RELEASE_SECONDS;
@@ -65,7 +67,12 @@ impl Owners {
     }
 
     /// Replaces the claims of an object. They take effect with [`Self::settle`].
-    pub(crate) fn set_claims(&self, kind: &str, object: &impl std::fmt::Display, claims: Vec<Claim>) {
+    pub(crate) fn set_claims(
+        &self,
+        kind: &str,
+        object: &impl std::fmt::Display,
+        claims: Vec<Claim>,
+    ) {
         self.0.plan.write().set_claims(format!("{kind} {object}"), claims);
     }
 

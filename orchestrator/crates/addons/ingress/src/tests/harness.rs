@@ -64,7 +64,14 @@ impl Harness {
     pub(super) fn with_challenges(config: Config, challenges: Option<Challenges>) -> Self {
         let owners = Owners::default();
         let targets = Targets::new(Cache::default(), Cache::default());
-        let router = Router::with_caches(targets, &Cache::default(), Cache::default(), config, owners, challenges);
+        let router = Router::with_caches(
+            targets,
+            &Cache::default(),
+            Cache::default(),
+            config,
+            owners,
+            challenges,
+        );
         let (tasks, seen, table) = Default::default();
         Self { router, tasks, seen, table, socket: None }
     }

@@ -24,8 +24,7 @@ fn limited(limits: Limits) -> (Harness, Arc<Capacity>) {
     let mut traffic = Traffic::default();
     let capacity = Arc::new(Capacity::new(limits));
     traffic.capacity = Arc::clone(&capacity);
-    let config =
-        Config { traffic: traffic.into(), logs_by_default: true, ..Config::default() };
+    let config = Config { traffic: traffic.into(), logs_by_default: true, ..Config::default() };
     (Harness::with(config), capacity)
 }
 

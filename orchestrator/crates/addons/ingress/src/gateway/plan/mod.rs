@@ -42,10 +42,10 @@ use self::reader::{Dependencies, Reader, Sources};
 use self::route::Route;
 pub(crate) use self::services::{DesiredService, digest, gateway_of, service_key};
 pub(crate) use self::status::Exposure;
-use crate::port::SharedListener;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
 use crate::host_owners::{Claim, Usage};
 use crate::model::{self, Budget, ListenerId, Origin, Scheme};
+use crate::port::SharedListener;
 
 /// The reason and the message of a condition that reports a problem.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,9 +13,9 @@ use super::gateway::{ClientCertificate, Parent};
 use super::listener::Section;
 use super::reader::Reader;
 use super::rules::Rules;
+use crate::claims::is_challenge_path;
 use crate::gateway::objects::{Id, ObjectKind, Stored};
 use crate::host_owners::{Claim, Claimant, Right, Usage};
-use crate::claims::is_challenge_path;
 use crate::model::{self, Allowance, ListenerId};
 
 /// The most host names of one route, counting each on each of its listeners.

@@ -4,8 +4,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::simulation::Simulation;
 use crate::host_owners::{Owners, RELEASE_SECONDS, Right, SHARE, Source};
+use crate::simulation::Simulation;
 
 const SEEDS: u64 = 40;
 const SHOP: &str = "shop.bank.test";
