@@ -288,7 +288,7 @@ mod tests {
             ("--backup-url=d --backup-s3-region=r", "need --backup-url s3://"),
             ("--backup-url=False", "or none"),
             ("--backup-url=gs://b/f", "is neither a directory nor"),
-            ("--backup-url=s3:///f", "is no bucket's name"),
+            ("--backup-url=s3:///f", "is not a valid bucket name"),
             ("--backup-url=s3://b --backup-s3-endpoint=ftp://h", "is no HTTP or HTTPS URL"),
             ("--backup-url=d --backup-interval=0", "must be more than 0"),
         ] {

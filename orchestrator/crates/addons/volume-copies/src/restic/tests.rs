@@ -218,7 +218,7 @@ async fn a_version_comes_back_as_it_was_and_the_next_adds_only_what_has_changed(
 #[tokio::test]
 async fn the_golden_repository_still_opens() -> Result<()> {
     let dir = tempdir()?;
-    tar::Archive::new(&fs::read("src/golden.tar")?[..]).unpack(dir.path())?;
+    tar::Archive::new(&fs::read("src/restic/golden.tar")?[..]).unpack(dir.path())?;
     for password in [PASSWORD, "restic"] {
         let opened = Repository::open(Location::folder(dir.path()), password).await?;
         let repository = opened.context("it is there")?;
