@@ -59,11 +59,7 @@ impl Setup<'_> {
     ) -> anyhow::Result<()> {
         let config = self.config;
         let registry = &Registry::new(store, registry_config(self.ranges));
-        let security = self.membership.settings.security();
-        if let Some(summary) = security.summary() {
-            progress.done("security", &summary);
-        }
-        registry.set_admission(security.admission);
+        self.apply_security(registry, progress);
         let node = config.has_node().then_some((&*config.node_name, self.membership.pod_cidr));
         if Box::pin(range_change::apply(registry, self.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
@@ -91,11 +87,13 @@ impl Setup<'_> {
         // The queues of the federation are measured with those of the controllers.
         let of_controllers = context.with_own_metrics();
         controllers.start(control, &of_controllers)?;
+
         // The node's heartbeat is an object in this namespace, which the API server makes.
         let namespaces: Cache<Namespace> = context.caches.get();
         let lease_namespace = Key::cluster(api::NODE_LEASE_NAMESPACE);
         wait_until(&namespaces, || namespaces.get(&lease_namespace).is_some()).await;
         progress.done("control plane", &format!("https://{}", config.api));
+
         let local = self.backups.apply_flags(progress).await?;
         control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
         let pods = self.ranges.cluster;
@@ -112,6 +110,7 @@ impl Setup<'_> {
         control
             .spawn("volume mover", volume_copies::mover::run(of_controllers.separate(), backups));
         federating::start_agent(self, api, &of_controllers, control);
+
         let Some(listener) = &listeners.kubelet else {
             return exposure::start_for_other_nodes(self, &context, control);
         };
@@ -131,6 +130,15 @@ impl Setup<'_> {
         let state = Box::pin(node.start(stages, &edge, share(listener)?)).await?;
         progress.done("node", &state);
         Ok(())
+    }
+
+    /// Gives the registry the admission settings of the cluster.
+    fn apply_security(&self, registry: &Registry, progress: &mut Progress) {
+        let security = self.membership.settings.security();
+        if let Some(summary) = security.summary() {
+            progress.done("security", &summary);
+        }
+        registry.set_admission(security.admission);
     }
 
     /// Starts the API server, and what leads to it.
