@@ -1,4 +1,4 @@
-//! Measures the process while there is traffic, and cuts the budget when the [`Backstop`] says so.
+//! Measures the process while there is traffic, and acts on the alarms of the [`Backstop`].
 
 use std::fs::{read_dir, read_to_string};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,12 +14,14 @@ use crate::server::THREAD_NAME;
 const PERIOD_MS: u64 = 20;
 /// For how long the budget stays cut: until the allocator has given freed memory back.
 const CUT: Duration = Duration::from_secs(10);
+/// For how long after an alarm unexplained input is charged.
+const SURCHARGE: Duration = Duration::from_mins(1);
 
 pub(super) struct Measuring {
     start: Instant,
     /// The time of the next measurement, from `start`.
     due_ms: AtomicU64,
-    /// With the end of the last cut.
+    /// The backstop, and the time of its last alarm.
     backstop: Mutex<(Backstop, Instant)>,
 }
 
@@ -44,10 +46,14 @@ impl Capacity {
 
     #[cold]
     fn measure(&self, now: Instant) {
-        let (backstop, cut_end) = &mut *self.measuring.backstop.lock();
-        if now > *cut_end {
+        let (backstop, last_alarm) = &mut *self.measuring.backstop.lock();
+        if now > *last_alarm + CUT {
             self.withheld_bytes.store(0, Relaxed);
         }
+        if now > *last_alarm + SURCHARGE {
+            self.set_surcharging(false, now);
+        }
+
         let Some(resident) = proc_bytes("/proc/self/status", "RssAnon:") else { return };
         let estimate = self.used().bytes;
         let limit = self.resident_limit(resident, proc_bytes("/proc/meminfo", "MemAvailable:"));
@@ -55,11 +61,19 @@ impl Capacity {
             return;
         }
 
-        // Without the cut, the next clients would take the same memory again.
+        self.relieve(now);
+        *last_alarm = now;
+        logging::warn!(resident, estimate, "memory is short, so the ingress proxy closes clients");
+    }
+
+    /// Frees memory, and keeps the next clients from taking it again. The surcharge falls on those
+    /// that cause the shortage. A smaller budget harms all, so it follows only if that has not helped.
+    fn relieve(&self, now: Instant) {
+        let was_surcharging = self.set_surcharging(true, now);
         self.shed_half();
-        self.cut_budget();
-        *cut_end = now + CUT;
-        logging::warn!(resident, estimate, "memory is short, so the ingress proxy cuts its budget");
+        if was_surcharging {
+            self.cut_budget();
+        }
     }
 
     /// How large the process can become. Pods may leave it less of the machine than its limit.
@@ -95,6 +109,7 @@ fn minor_faults(stat: &str) -> usize {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Instant;
 
     use crate::capacity::{Capacity, Cost, Limits};
 
@@ -103,6 +118,31 @@ mod tests {
         let capacity = Capacity::new(Limits { resident_bytes: 1000, ..Limits::default() });
         let limits = [Some(100), Some(5000), None].map(|free| capacity.resident_limit(300, free));
         assert_eq!(limits, [400, 1000, 1000]);
+    }
+
+    #[tokio::test]
+    async fn the_first_alarm_charges_unexplained_input_and_only_the_second_cuts_the_budget() {
+        let budget = Cost::bytes(1 << 20);
+        let capacity = Arc::new(Capacity::new(Limits { budget, ..Limits::default() }));
+        let mut admissions = Vec::new();
+        let [visitor, early, late] = [1, 2, 3].map(|last| {
+            capacity.admit([192, 0, 2, last].into(), Cost::bytes(1000), |admission| {
+                admissions.push(admission);
+                tokio::spawn(async {}).abort_handle()
+            })
+        });
+
+        early.note_input(budget.bytes);
+        assert_eq!(capacity.used().bytes, 3000);
+        capacity.relieve(Instant::now());
+        late.note_input(budget.bytes);
+        assert!(early.is_shed() && late.is_shed() && !visitor.is_shed());
+        assert_eq!(capacity.budget(), budget);
+
+        capacity.relieve(Instant::now());
+        assert_eq!(capacity.budget(), budget / 2);
+        drop((visitor, early, late, admissions));
+        assert_eq!(capacity.used(), Cost::NONE);
     }
 
     #[test]

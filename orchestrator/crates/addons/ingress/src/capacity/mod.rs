@@ -20,7 +20,7 @@ mod unexplained;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 
 use metrics::{Counter, Page};
@@ -67,6 +67,8 @@ pub(super) struct Capacity {
     measuring: Measuring,
     /// By how much the backstop has cut the budget.
     withheld_bytes: AtomicUsize,
+    /// The estimate has failed lately, so accounts pay for their [`Unexplained`] input too.
+    is_surcharging: AtomicBool,
     pub(super) shed: Counter,
     pub(super) send_timeouts: Counter,
 }
@@ -112,6 +114,7 @@ impl Capacity {
             held: Cost::NONE,
             backlog: Cost::NONE,
             unexplained: Unexplained::new(now),
+            surcharge: Cost::NONE,
             pace: Pace::new(now),
             is_blocked: false,
             is_shed: false,
@@ -199,12 +202,22 @@ impl Capacity {
         );
     }
 
-    /// Sheds half of what clients hold. The estimate has failed, so unexplained input counts too.
+    /// Begins or ends the surcharge of all accounts. Returns whether they were paying it before.
+    fn set_surcharging(&self, is_surcharging: bool, now: Instant) -> bool {
+        let was_surcharging = self.is_surcharging.swap(is_surcharging, Relaxed);
+        if was_surcharging != is_surcharging {
+            for account in self.accounts.lock().values() {
+                account.update_surcharge(&mut account.state.lock(), now);
+            }
+        }
+        was_surcharging
+    }
+
+    /// Sheds half of what clients hold.
     fn shed_half(&self) {
         let accounts = self.accounts.lock();
         let now = Instant::now();
-        let candidates =
-            candidates(&accounts, |state| state.held.bytes + state.unexplained.bytes(now));
+        let candidates = candidates(&accounts, |state| state.held.bytes);
         let total: usize = candidates.iter().map(|candidate| candidate.held).sum();
         for id in self.shedding.lock().victims(candidates, total / 2, now) {
             accounts[&id].shed();
@@ -229,24 +242,24 @@ impl Capacity {
 
 fn candidates(
     accounts: &HashMap<usize, Arc<Account>>,
-    weigh: impl Fn(&mut State) -> usize,
+    weigh: impl Fn(&State) -> usize,
 ) -> Vec<Candidate> {
     let now = Instant::now();
     let mut candidates = Vec::with_capacity(accounts.len());
     for (&id, account) in accounts {
-        let mut state = account.state.lock();
+        let state = account.state.lock();
         if state.is_shed {
             continue;
         }
 
-        let held = weigh(&mut state);
+        let held = weigh(&state);
         let kind = if state.pace.is_ahead(now) {
             Kind::Steady
         } else if state.is_blocked {
             Kind::Blocked
         } else if state.backlog != Cost::NONE {
             Kind::Download
-        } else if held.max(state.held.bytes) > LARGE_BYTES {
+        } else if state.held.bytes > LARGE_BYTES {
             Kind::Large
         } else {
             Kind::Small
@@ -268,6 +281,8 @@ struct State {
     /// The part of `held` that is for responses which backends send ahead.
     backlog: Cost,
     unexplained: Unexplained,
+    /// The part of `held` that is for unexplained input.
+    surcharge: Cost,
     pace: Pace,
     /// A write waits for the client to read.
     is_blocked: bool,
@@ -307,7 +322,28 @@ impl Account {
     pub(super) fn note_input(&self, bytes: usize) {
         let now = Instant::now();
         self.capacity.measure_if_due(now);
-        self.state.lock().unexplained.add(now, bytes);
+
+        let mut state = self.state.lock();
+        state.unexplained.add(now, bytes);
+        if self.capacity.is_surcharging.load(Relaxed) {
+            self.update_surcharge(&mut state, now);
+            drop(state);
+            self.capacity.make_room();
+        }
+    }
+
+    fn update_surcharge(&self, state: &mut State, now: Instant) {
+        let is_due = self.capacity.is_surcharging.load(Relaxed);
+        let new = if is_due { Cost::bytes(state.unexplained.bytes(now)) } else { Cost::NONE };
+        let old = std::mem::replace(&mut state.surcharge, new);
+        self.replace_cost(state, old, new);
+    }
+
+    /// Changes what this account holds, and with it the total.
+    fn replace_cost(&self, state: &mut State, old: Cost, new: Cost) {
+        state.held = state.held - old + new;
+        let total = if state.is_shed { &self.capacity.closing } else { &self.capacity.used };
+        total.replace(old, new);
     }
 
     /// Bytes of a body or a relay have been passed on, in either direction.
@@ -351,6 +387,14 @@ impl Account {
     }
 }
 
+impl Drop for Account {
+    fn drop(&mut self) {
+        let mut state = self.state.lock();
+        let surcharge = state.surcharge;
+        self.replace_cost(&mut state, surcharge, Cost::NONE);
+    }
+}
+
 /// Keeps an account among those that can be shed.
 pub(super) struct Admission(Charge);
 
@@ -382,12 +426,10 @@ impl Charge {
 
         let capacity = &self.account.capacity;
         let mut state = self.account.state.lock();
-        state.held = state.held - old + new;
+        self.account.replace_cost(&mut state, old, new);
         if self.is_backlog {
             state.backlog = state.backlog - old + new;
         }
-        let total = if state.is_shed { &capacity.closing } else { &capacity.used };
-        total.replace(old, new);
         drop(state);
 
         if new.exceeds(old) && capacity.used.get().exceeds(capacity.budget()) {
