@@ -1,5 +1,6 @@
 //! Snapshots, restores and encrypted Secrets.
 
+mod damage;
 mod encryption;
 mod restore;
 mod schedule;

@@ -14,8 +14,8 @@ use api::kinds::{self, Kind};
 use component_client::TlsConfig;
 use host::data_dir::{self, HUB_FILE};
 use host::record::{Record, StoreAccess};
-use registry::{ListOptions, Registry};
-use store_client::{Store, Tls};
+use registry::{ListOptions, Registry, codec, key};
+use store_client::{Range, Store, Tls};
 
 use crate::status::clocks::Clocks;
 use crate::status::masters::Masters;
@@ -287,7 +287,7 @@ async fn volumes(registry: &Registry) -> anyhow::Result<Vec<Line>> {
 
 async fn webhooks(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     let mut served = BTreeSet::new();
-    let mut lines = Vec::new();
+    let mut lines = undecodable_guards(registry).await?;
     let mut note = |object: Object| served.extend(objects::served_service(&object));
     each(registry, &kinds::ENDPOINT_SLICE, &mut note).await?;
     each(registry, &kinds::SERVICE, &mut note).await?;
@@ -295,6 +295,25 @@ async fn webhooks(registry: &Registry) -> anyhow::Result<Vec<Line>> {
     for kind in [&kinds::MUTATING_WEBHOOK_CONFIGURATION, &kinds::VALIDATING_WEBHOOK_CONFIGURATION] {
         each(registry, kind, |object| lines.extend(objects::webhooks(kind, &object, &served)))
             .await?;
+    }
+    Ok(lines)
+}
+
+/// The admission policies and webhooks that cannot be decoded. Each makes the API refuse writes.
+async fn undecodable_guards(registry: &Registry) -> anyhow::Result<Vec<Line>> {
+    let served = registry.catalog().now();
+    let mut lines = Vec::new();
+    for kind in served.iter().filter(|kind| kind.group == kinds::ADMISSION_GROUP) {
+        // A list of objects would leave them out.
+        let stored = registry.store().range(&Range::prefix(key::prefix(kind, None))).await?;
+        let damaged = stored.entries.iter().filter(|entry| codec::decode(entry).is_err());
+        for key in damaged.filter_map(|entry| key::parse(kind, &entry.key)) {
+            let text = format!(
+                "{} {key} cannot be decoded, so writes are refused; run: orchestrator delete {} {key}",
+                kind.kind, kind.plural
+            );
+            lines.push(Health::Problem.line("webhooks", text));
+        }
     }
     Ok(lines)
 }
