@@ -75,6 +75,8 @@ pub(super) type Precedence = (bool, usize, String);
 pub(crate) struct Pattern {
     pub(super) text: String,
     kind: Kind,
+    /// The rule spelled its path with a final `/`, which the `text` of a prefix lacks.
+    has_final_slash: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -124,7 +126,7 @@ impl Pattern {
 
     /// The pattern of a default backend: it matches every path, and is tried last.
     pub(super) fn any() -> Self {
-        Self { text: String::new(), kind: Kind::Start }
+        Self { text: String::new(), kind: Kind::Start, has_final_slash: false }
     }
 
     pub(super) fn new(path: &str, path_type: &str) -> Self {
@@ -133,7 +135,7 @@ impl Pattern {
             "Prefix" => (path.trim_end_matches('/'), Kind::Prefix),
             _ => (path, Kind::Start),
         };
-        Self::of(text, kind)
+        Self { has_final_slash: path.ends_with('/'), ..Self::of(text, kind) }
     }
 
     pub(super) fn regex(path: &str, allowance: &mut Allowance) -> Result<Self, Error> {
@@ -160,7 +162,8 @@ impl Pattern {
     }
 
     fn of(text: &str, kind: Kind) -> Self {
-        Self { text: if text.is_empty() { "/" } else { text }.to_owned(), kind }
+        let text = if text.is_empty() { "/" } else { text };
+        Self { text: text.to_owned(), kind, has_final_slash: false }
     }
 
     pub(super) fn is_expression(&self) -> bool {
@@ -222,11 +225,15 @@ impl Pattern {
         }
     }
 
-    /// Whether a literal pattern matches if case is ignored, and a prefix may end within a segment.
+    /// Whether a literal pattern matches if case is ignored. A prefix without a final `/` may end
+    /// within a segment.
     pub(super) fn matches_loosely(&self, path: &[u8]) -> bool {
         let Some((start, rest)) = path.split_at_checked(self.text.len()) else { return false };
         let is_rest_allowed = match self.kind {
             Kind::Exact => rest.is_empty(),
+            Kind::Prefix if self.has_final_slash && self.text != "/" => {
+                matches!(rest, [] | [b'/', ..])
+            }
             Kind::Prefix | Kind::Start => true,
             Kind::End | Kind::Regex(_) | Kind::Uncompiled(_) => false,
         };

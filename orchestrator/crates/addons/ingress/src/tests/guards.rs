@@ -106,6 +106,8 @@ fn a_guard_beside_an_expression_covers_what_it_does_in_ingress_nginx() {
         add(&mut table, compile(&[("use-regex", "true")], "a", kind, "/.*"), &[]);
         assert!(is_guarded(&table, "/SECRET") && !is_guarded(&table, "/other"));
         assert!(is_guarded(&table, "/secret.json") && is_guarded(&table, "/secret;x"));
+        add(&mut table, compile(&guard, "a", kind, "/hook/"), &[]);
+        assert!(is_guarded(&table, "/HOOK/a") && !is_guarded(&table, "/hooks-admin"));
         for (path, request) in [
             ("/metrics$", "/metrics"),
             ("/admins?/", "/admin/"),
