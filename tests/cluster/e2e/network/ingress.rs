@@ -222,8 +222,14 @@ fn ports_are_taken_on_demand_and_left_to_others() {
     answers(&second, "second.test", &["503 Service Unavailable"]);
     second.purge();
 
+    // The proxy has listened before, so a Service that takes its port meanwhile does not keep it.
+    let spec = json!({"externalIPs": [NODE], "ports": [{"port": 80}]});
+    apply(first, "Service", json!({"name": "meanwhile"}), spec);
     ingress(first, "first --rule=first.test/*=none:80", "");
     has_address(first, "ingress/first", NODE);
+    shows(first, "events --for service/meanwhile", "belongs to the ingress controller");
+    first.kubectl("delete service meanwhile");
+
     first.kubectl("create service loadbalancer other --tcp=80");
     shows(first, "events --for service/other", "Address already in use");
     apply(first, "IngressClass", json!({"name": "other"}), json!({"controller": "a.test/other"}));

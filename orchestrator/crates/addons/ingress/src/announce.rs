@@ -91,6 +91,7 @@ impl Announcer {
             Ok(())
         };
 
+        port_users::save(&self.api.context().registry, &earlier).await?;
         let written = if stored.is_some() {
             self.api.modify(&ENDPOINT_SLICE, &self.key, Subresource::Main, write).await?
         } else {
@@ -108,13 +109,16 @@ impl Announcer {
         if let Some(recorded) = self.recorded_port_users() {
             return Ok(recorded);
         }
+        let registry = &self.api.context().registry;
+        if let Some(saved) = port_users::saved(registry).await? {
+            return Ok(saved);
+        }
 
         let mut addresses = BTreeSet::from([self.server.address.to_string()]);
         for node in self.nodes.list() {
             let own = node.status.addresses.iter().filter_map(|entry| entry["address"].as_str());
             addresses.extend(own.map(str::to_owned));
         }
-        let registry = &self.api.context().registry;
         Ok(port_users::current(registry, self.configured_ports, &addresses).await?)
     }
 

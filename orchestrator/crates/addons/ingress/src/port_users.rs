@@ -12,12 +12,15 @@ use super::table::Warning;
 use api::kinds::{POD, SERVICE};
 use api::validate::error::list;
 use api::{Object, Status};
-use registry::{ListOptions, Registry};
+use registry::{ListOptions, Registry, codec};
+use store_client::Txn;
 
 /// On an IngressClass, the administrator's list. On a proxy's slice, the whole list for the nodes.
 pub(super) const SHARE_PORTS: &str = "orchestrator.local/share-ports-with";
 /// On a proxy's slice: the result of [`current`] when the first proxy opened its ports.
 pub(super) const EARLIER_USERS: &str = "orchestrator.local/earlier-port-users";
+/// The store's copy of [`EARLIER_USERS`], which outlasts the slices.
+const SAVED_KEY: &str = "/orchestrator/earlier-port-users";
 const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
 /// Keeps the annotations within the size that an object may have.
 const NAMESPACES_MAX: usize = 1000;
@@ -105,6 +108,18 @@ fn uses(pod_or_service: &Object, ports: [u16; 2], addresses: &BTreeSet<String>) 
 
     let mut external = list(&spec["externalIPs"]).iter().filter_map(Value::as_str);
     external.any(|address| addresses.contains(address)) && has_port(spec, "port")
+}
+
+/// The earlier users that a proxy last announced. `None` if no proxy has ever listened.
+pub(super) async fn saved(registry: &Registry) -> Result<Option<Namespaces>, Status> {
+    let entry =
+        registry.store().get(SAVED_KEY).await.map_err(|error| codec::store_error(&error))?;
+    Ok(entry.map(|entry| parse(&String::from_utf8_lossy(&entry.value))))
+}
+
+pub(super) async fn save(registry: &Registry, earlier: &Namespaces) -> Result<(), Status> {
+    let put = Txn::new().put(SAVED_KEY, join(earlier));
+    registry.store().txn(put).await.map(drop).map_err(|error| codec::store_error(&error))
 }
 
 #[cfg(test)]
