@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::Config;
@@ -25,6 +26,8 @@ pub(super) struct Announcer {
     nodes: Cache<Node>,
     objects: Classified,
     configured_ports: [u16; 2],
+    /// The earlier users of the ports, as this process last saved them.
+    saved_port_users: Mutex<Option<Namespaces>>,
     /// This proxy, without ports.
     pub(super) server: IngressServer,
 }
@@ -44,6 +47,7 @@ impl Announcer {
             nodes: api.context().caches.get(),
             objects: Classified::new(api.context()),
             configured_ports: [config.http_port, config.https_port],
+            saved_port_users: Mutex::default(),
             api,
         }
     }
@@ -59,6 +63,7 @@ impl Announcer {
         }
 
         let earlier = self.earlier_port_users().await?;
+        self.save_port_users(&earlier).await?;
         let all = &earlier | &port_users::chosen(&self.objects);
         let annotations =
             [(EARLIER_USERS, port_users::join(&earlier)), (SHARE_PORTS, port_users::join(&all))];
@@ -91,7 +96,6 @@ impl Announcer {
             Ok(())
         };
 
-        port_users::save(&self.api.context().registry, &earlier).await?;
         let written = if stored.is_some() {
             self.api.modify(&ENDPOINT_SLICE, &self.key, Subresource::Main, write).await?
         } else {
@@ -120,6 +124,16 @@ impl Announcer {
             addresses.extend(own.map(str::to_owned));
         }
         Ok(port_users::current(registry, self.configured_ports, &addresses).await?)
+    }
+
+    /// Saves each change. A master whose cache lags saves again once it has caught up.
+    async fn save_port_users(&self, earlier: &Namespaces) -> Result<(), Error> {
+        let is_saved = self.saved_port_users.lock().as_ref() == Some(earlier);
+        if !is_saved {
+            port_users::save(&self.api.context().registry, earlier).await?;
+            *self.saved_port_users.lock() = Some(earlier.clone());
+        }
+        Ok(())
     }
 
     fn recorded_port_users(&self) -> Option<Namespaces> {

@@ -40,6 +40,8 @@ pub(super) const ANONYMOUS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const CROWDED_BYTES: usize = 24 << 20;
 /// A connection with TLS, HTTP/2 and an ordinary request holds less than this.
 const LARGE_BYTES: usize = 192 << 10;
+/// The input that each head explains, so that many small requests do not add up to a surcharge.
+const ORDINARY_HEAD_BYTES: usize = 1 << 10;
 
 /// How much of the budget clients hold, in the scarcer resource.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -205,7 +207,7 @@ impl Capacity {
     /// Begins or ends the surcharge of all accounts. Returns whether they were paying it before.
     fn set_surcharging(&self, is_surcharging: bool, now: Instant) -> bool {
         let was_surcharging = self.is_surcharging.swap(is_surcharging, Relaxed);
-        if was_surcharging != is_surcharging {
+        if was_surcharging || is_surcharging {
             for account in self.accounts.lock().values() {
                 account.update_surcharge(&mut account.state.lock(), now);
             }
@@ -328,7 +330,9 @@ impl Account {
         if self.capacity.is_surcharging.load(Relaxed) {
             self.update_surcharge(&mut state, now);
             drop(state);
-            self.capacity.make_room();
+            if self.capacity.used.get().exceeds(self.capacity.budget()) {
+                self.capacity.make_room();
+            }
         }
     }
 
@@ -352,13 +356,17 @@ impl Account {
         self.capacity.measure_if_due(now);
         let state = &mut *self.state.lock();
         state.unexplained.subtract(bytes);
-        state.pace.note_progress(now, bytes, state.held.bytes);
+        if state.surcharge != Cost::NONE {
+            self.update_surcharge(state, now);
+        }
+        state.pace.note_progress(now, bytes, (state.held - state.surcharge).bytes);
     }
 
     /// A request or its response has begun, so the wait for it is over.
     pub(super) fn note_head(&self) {
         let state = &mut *self.state.lock();
-        state.pace.note_head(Instant::now(), state.held.bytes);
+        state.unexplained.subtract(ORDINARY_HEAD_BYTES);
+        state.pace.note_head(Instant::now(), (state.held - state.surcharge).bytes);
     }
 
     pub(super) fn is_shed(&self) -> bool {
