@@ -119,7 +119,7 @@ impl Trash<'_> {
             return Ok(());
         }
         let record = entry.record.unwrap_or(Record { since: now, claim: None });
-        self.put(name, record.claim.as_ref(), record.since)
+        self.put(name, record.claim.as_ref(), record.since.min(now))
     }
 
     /// The deleted claims whose files are here.
