@@ -1,4 +1,4 @@
-/** The overview of a hub, in the midst of the scenario in `tests/machines/federation/placement.rs`. */
+/** The overview of a hub, in the midst of the scenario in `tests/cluster/machines/federation/placement.rs`. */
 
 import { inspect, misses, sees, test } from "./browser.js";
 import { confirm, openTab, press } from "./objects.js";

@@ -33,6 +33,8 @@ fn crates() -> Crates {
         let path = path.strip_prefix("orchestrator/crates").ok()?.parent()?.to_string_lossy();
         let (folder, name) = path.split_once('/').expect("each crate lies in a folder");
 
+        let has_other_table = manifest.contains("[dependencies.") || manifest.contains("[target.");
+        assert!(!has_other_table, "{path}: these rules read only the table [dependencies]");
         let tables = manifest.split("\n[").filter(|table| table.starts_with("dependencies]"));
         let lines = tables.flat_map(|table| table.lines().skip(1));
         let names = lines.filter_map(|line| line.split(['.', ' ']).next());

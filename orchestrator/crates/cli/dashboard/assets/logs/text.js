@@ -76,7 +76,7 @@ export function fieldsOf(text) {
 
 /**
  * The message of a JSON line, then its other fields as `key=value`. The nodes search in the same form,
- * which `log-archive/src/fields.rs` makes.
+ * which `pod-logs/src/archive/fields.rs` makes.
  * @param {Record<string, unknown>} fields
  * @returns {Piece[]}
  */

@@ -309,7 +309,8 @@ async fn undecodable_guards(registry: &Registry) -> anyhow::Result<Vec<Line>> {
         let damaged = stored.entries.iter().filter(|entry| codec::decode(entry).is_err());
         for key in damaged.filter_map(|entry| key::parse(kind, &entry.key)) {
             let text = format!(
-                "{} {key} cannot be decoded, so writes are refused; run: orchestrator delete {} {key}",
+                "{} {key} cannot be decoded, so writes are refused; run \
+                 `orchestrator delete {} {key}` and create it again",
                 kind.kind, kind.plural
             );
             lines.push(Health::Problem.line("webhooks", text));
