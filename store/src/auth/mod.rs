@@ -49,7 +49,7 @@ pub(crate) enum Denied {
     #[error("too many logins are in progress")]
     Busy,
     /// This member can check tokens and cannot make any.
-    #[error("this member cannot sign tokens: --auth-token has no priv-key")]
+    #[error("this member cannot sign tokens, because it has no private key")]
     VerifyOnly,
     /// Tokens are turned off.
     #[error("tokens are turned off")]
