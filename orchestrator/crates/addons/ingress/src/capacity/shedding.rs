@@ -15,6 +15,8 @@ use std::time::{Duration, Instant};
 const GRACE: Duration = Duration::from_secs(3);
 /// The members of a kind that are within the grace may hold so many times more than stalled ones.
 const GRACE_WEIGHT: usize = 4;
+/// The same factor for small connections after the grace, whose backend may be what is slow.
+const WAITING_WEIGHT: usize = 2;
 /// A small connection counts as stalled for so much less than the others of its address. A newcomer
 /// would else rank behind all downloads that are just filling their buffers.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -111,7 +113,15 @@ fn ranks(candidates: &[Candidate]) -> Vec<(usize, usize)> {
         let of_kind = &mut by_kind[candidate.kind as usize];
         *of_client += candidate.held;
         *of_kind += candidate.held;
-        let weight = if candidate.stall < GRACE { GRACE_WEIGHT } else { 1 };
+
+        // A flood of downloads first waits for its backend, as a visitor does. It shows itself by
+        // not reading, so those members must go first, however young they are.
+        let weight = match candidate.kind {
+            Kind::Blocked => 1,
+            _ if candidate.stall < GRACE => GRACE_WEIGHT,
+            Kind::Small => WAITING_WEIGHT,
+            _ => 1,
+        };
         ranks.push((*of_client + *of_kind / weight, nth));
     }
     ranks.sort_unstable();
@@ -165,6 +175,15 @@ mod tests {
                 let all = beside_downloads(client, kind, stall_s);
                 assert!(!Shedding::default().victims(all, 20_000, Instant::now()).contains(&0));
             }
+        }
+    }
+
+    #[test]
+    fn a_visitor_outlasts_a_new_flood_that_still_waits_for_the_same_backend() {
+        for stall_s in [2, 9] {
+            let mut all = beside_downloads("2001:db8:N::1", Kind::Small, stall_s);
+            all.extend((1000..1700).map(|id| candidate(id, "2001:db8:N::1", 200, 1)));
+            assert!(!Shedding::default().victims(all, 20_000, Instant::now()).contains(&0));
         }
     }
 
