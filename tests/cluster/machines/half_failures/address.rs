@@ -172,7 +172,7 @@ fn a_machine_takes_the_link_on_which_the_masters_answer() {
     has(closed, "198.51.100.3");
     let token = cluster.token(&["--master"]);
     second.spawn(&mut second.up_command(&["--join=198.51.100.1", "--token", &token]));
-    second.wait_for("the wrong link, start it with --node-ip");
+    second.wait_for("interface, start it with --node-ip");
 
     first.kill();
     first.start(&["--node-ip=198.51.100.1"]);
