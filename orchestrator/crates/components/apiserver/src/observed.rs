@@ -178,8 +178,10 @@ async fn warnings(server: &Server, target: &Target) -> Result<Observed<IngressWa
     Ok(all)
 }
 
-/// Of an object that the user may not get, only the namespace is told, as a refused claim to its
-/// host would tell it.
+/// Asks the proxies which listener and rule would serve a URL.
+///
+/// A listener that the user may not read is left out, and such a rule keeps only its namespace. The
+/// namespace is no secret: an Ingress that claims the same host is refused with that name.
 async fn routing(
     server: &Server,
     request: &AuthorizedRequest,

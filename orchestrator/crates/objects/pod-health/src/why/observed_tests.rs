@@ -89,7 +89,7 @@ fn a_policy_is_an_obstacle_only_if_it_leaves_no_client() {
         let mut related = Related {
             pods: Some(vec![pod("db")]),
             network: Some(network(&format!("policyTypes: [Ingress], ingress: [{rules}]"))),
-            clients: vec![pod("web"), pod("stranger")].into(),
+            clients: vec![pod("web"), pod("unrelated")].into(),
             ..Related::default()
         };
         says(&related::explain(Subject::Service, &service(), &related, NOW), level, part);
