@@ -18,6 +18,7 @@ test("a user who may only view one namespace gets it, and no action", async ({ v
   const page = await visit(await dashboard("--kubeconfig", kubeconfig));
 
   await page.getByRole("button", { name: `Namespace: ${ns}` }).waitFor();
+  await sees(page, /Not examined: .*nodes \(forbidden\)/);
   await inspect(page, "one-namespace");
   await follow(page.getByRole("navigation", { name: "Main" }), "Pods");
   await follow(page.getByRole("main"), name);

@@ -7,6 +7,7 @@ import { session } from "../../orchestrator/crates/cli/dashboard/assets/core/api
 import { explain } from "../../orchestrator/crates/cli/dashboard/assets/overview/diagnose.js";
 import { PodFindings } from "../../orchestrator/crates/cli/dashboard/assets/overview/pod-findings.js";
 import { Problems } from "../../orchestrator/crates/cli/dashboard/assets/overview/problems.js";
+import { Surveys } from "../../orchestrator/crates/cli/dashboard/assets/overview/surveys.js";
 
 const NOW = Date.parse("2026-06-01T12:00:00Z");
 const ago = (seconds) => new Date(NOW - seconds * 1000).toISOString();
@@ -97,9 +98,9 @@ function problemsOf(t, ...objects) {
   const findings = new PodFindings(new AbortController().signal, () => server.now, t.mock.fn());
   const problems = new Problems(findings);
   for (const each of objects) problems.setObject(each.metadata.uid, each, NOW);
-  const list = async () => {
+  const list = async (explanations, namespace) => {
     await findings.pending;
-    return problems.list([]);
+    return problems.list([], explanations, namespace);
   };
   return { problems, findings, server, list };
 }
@@ -111,18 +112,26 @@ const ownedBy = (name, kind, owner) => ({
   ownerReferences: [{ kind, name: owner, uid: owner, controller: true }],
 });
 
+/** What the mock server's `why` says about an object. */
+const explained = (source, cause, more) => ({
+  source,
+  findings: [{ cause, details: [], remedies: [] }],
+  text: cause,
+  isFault: true,
+  ...more,
+});
+
 test("the pods of a workload are one problem, behind that of a node", async (t) => {
   const { list } = problemsOf(
     t,
-    object("Deployment", "web", condition("Progressing", "False", "ProgressDeadlineExceeded")),
     pod("Error", ownedBy("web-b", "ReplicaSet", "web-5d4f")),
     pod("Error", ownedBy("web-a", "ReplicaSet", "web-5d4f")),
     pod("Evicted", ownedBy("web-c", "ReplicaSet", "web-5d4f"), "Failed"),
     object("Node", "n1", condition("Ready", "False")),
   );
-  const [node, web, ...rest] = await list();
+  const [node, web, ...rest] = await list([explained(object("Deployment", "web"), "It is stuck.")]);
   assert.deepEqual([node.subject.name, web.key, web.pods, rest], ["n1", "Deployment/shop/web", 2, []]);
-  assert.deepEqual([web.source.metadata.name, web.consequence.why], ["web-a", "The roll-out is stuck."]);
+  assert.deepEqual([web.source.metadata.name, web.consequence.why], ["web-a", "It is stuck."]);
 });
 
 test("an event or time alone makes and ends a problem", async (t) => {
@@ -133,17 +142,19 @@ test("an event or time alone makes and ends a problem", async (t) => {
   problems.setEvent("e", undefined, NOW);
   assert.deepEqual(await reasons(), []);
   server.now += 120_000;
-  problems.review(server.now);
+  problems.review();
   assert.deepEqual(await reasons(), ["Pending"]);
   problems.setObject("web", undefined, NOW);
   assert.deepEqual(await reasons(), []);
 });
 
-test("a failed run of a CronJob counts until a later one has ended", (t) => {
+test("a failed run of a CronJob counts until a later one has ended", async (t) => {
   const run = (name, age, status) =>
     object("Job", name, status, { ...ownedBy(name, "CronJob", "nightly"), creationTimestamp: ago(age) });
   const failed = run("first", 200, condition("Failed", "True"));
-  const count = (...jobs) => problemsOf(t, ...jobs).problems.list(jobs).length;
+  const { problems, findings } = problemsOf(t, pod("Error", ownedBy("first-a", "Job", "first"), "Failed"));
+  await findings.pending;
+  const count = (...jobs) => problems.list(jobs).length;
   assert.equal(count(failed, run("second", 100, { active: 1 })), 1);
   assert.equal(
     count(failed, run("second", 100, { ...condition("Complete", "True"), completionTime: ago(1) })),
@@ -161,8 +172,47 @@ test("pods are asked about in batches, again after a failure, and not without ne
   server.isAway = false;
   for (let round = 0; round < 2; round++) {
     problems.setObject("p0", failing[0], NOW);
-    problems.review(NOW);
+    problems.review();
     assert.equal((await list())[0].pods, 450);
   }
   assert.deepEqual([server.requests, findings.error, findings.isBehind], [[200, 200, 50], null, false]);
+});
+
+test("`why` adds the problems of ready pods, but not of those that are starting", async (t) => {
+  const { list } = problemsOf(t, pod("Error", ownedBy("db-0", "StatefulSet", "db")));
+  const podOf = (owner, name) => pod(null, ownedBy(name, "StatefulSet", owner));
+  const explanations = [
+    explained(podOf("web", "web-0"), "Dropped."),
+    explained(podOf("web", "web-1"), "Dropped."),
+    explained(podOf("db", "db-0"), "No Role.", { isPodDown: true }),
+    explained(podOf("new", "new-0"), "Starting.", { isPodDown: true }),
+  ];
+  const rows = (await list(explanations)).map((it) => `${it.subject.name} ${it.finding.reason} ${it.report}`);
+  assert.deepEqual(rows, ["db Error No Role.", "web Broken Dropped."]);
+  assert.equal((await list(explanations, "other")).length, 3, "no watch reports on another namespace's pod");
+});
+
+test("namespaces take turns with pauses, and what was not examined is said", async (t) => {
+  let now = 0;
+  let asked = "";
+  t.mock.method(performance, "now", () => now);
+  t.mock.method(session, "key", () => null);
+  t.mock.method(globalThis, "fetch", async (_, { body }) => {
+    now += 1000;
+    asked += JSON.parse(body).namespace;
+    if (asked.endsWith("c")) return new Response("busy", { status: 429 });
+    return Response.json({ problems: [], gaps: ["logs (forbidden)"], unchecked: [], isIncomplete: false });
+  });
+  const surveys = new Surveys({ signal: new AbortController().signal }, () => ["a", "b", "c"], t.mock.fn());
+  const after = async (ms) => {
+    now += ms;
+    await surveys.refresh();
+    assert.ok(surveys.total().isIncomplete);
+    return [asked, ...surveys.total().gaps];
+  };
+
+  assert.deepEqual(await after(0), ["ab", "1 namespace (not reached yet)", "logs (forbidden)"]);
+  assert.equal((await after(7999))[0], "ab");
+  assert.deepEqual(await after(1), ["abca", "namespace c (busy)", "logs (forbidden)"]);
+  assert.match((await after(120_000))[1], /^some changes of the last 2m/);
 });

@@ -72,7 +72,7 @@ test("the overview says what is wrong and why, until it is mended", async ({ pag
   await kubectl(`delete namespace ${ns} --wait=false`);
 });
 
-test("the overview finds a Service, an Ingress and an autoscaler that lead nowhere", async ({ page }) => {
+test("the overview finds what `why` finds, also in ready pods and in the past", async ({ page }) => {
   const ns = await namespace("nowhere");
   await kubectl(`-n ${ns} create service clusterip typo --tcp=80`);
   await apply(pod(ns, "deaf", [await script("c", "sleep 999")]));
@@ -81,6 +81,16 @@ test("the overview finds a Service, an Ingress and an autoscaler that lead nowhe
   await kubectl(
     `-n ${ns} create ingress door --rule=shop.example/cart*=gone:80,tls --rule=*.shop.example/=typo:80`,
   );
+  const caller = await script("c", "echo 'ERROR cannot load the basket'; sleep 999", {
+    env: [{ name: "BACKEND_URL", value: "http://deaf:80" }],
+    ports: [{ containerPort: 8080, hostPort: 18462 }],
+  });
+  await apply(pod(ns, "caller", [caller]), {
+    apiVersion: "networking.k8s.io/v1",
+    kind: "NetworkPolicy",
+    metadata: { namespace: ns, name: "wall" },
+    spec: { podSelector: { matchLabels: { app: "caller" } }, policyTypes: ["Egress"] },
+  });
   await apply({
     apiVersion: "autoscaling/v2",
     kind: "HorizontalPodAutoscaler",
@@ -102,5 +112,16 @@ test("the overview finds a Service, an Ingress and an autoscaler that lead nowhe
   await sees(problems, "The Service gone, for port 80, does not exist");
   await sees(problems, "the replicas of Deployment gone");
   await sees(problems, "Pod deaf listens on no port");
+  const row = problems.getByRole("listitem").filter({ has: page.getByRole("heading", { name: "caller" }) });
+  await sees(row, "Its host port 18462 leads to TCP port 8080");
+  await sees(row, /NetworkPolicy \S*wall/);
+  await row.getByText("Causes and remedies").click();
+  await sees(row.locator("pre"), "cannot load the basket");
+
+  const { now } = JSON.parse(await kubectl("get --raw /orchestrator/v1/history"));
+  await kubectl(`-n ${ns} delete service typo`);
+  await page.goto(`/?ns=${ns}&at=${now}`);
+  await sees(problems, "Its selector app=typo matches no running pod");
+  await sees(page, "only examined in the present");
   await kubectl(`delete namespace ${ns} --wait=false`);
 });

@@ -1,66 +1,30 @@
-//! Says what is wrong with the pods, Services, routes and autoscalers that a page holds. Pure.
+//! Says what is wrong with the pods that a page holds. Pure.
 //!
-//! The page sends objects and events that it has read with the user's rights, and nothing else is
+//! The page sends pods and events that it has read with the user's rights, and nothing else is
 //! read. So the answer reveals nothing new, and is as good for a moment in the past.
 
 use jiff::Timestamp;
 use object_model::{Object, Status};
 use pod_health::Facts;
 use pod_health::card::{self, Answer};
-use pod_health::why::related::{self, Related, Subject};
-use pod_health::why::{Level, Network};
 use serde_json::{Value, json};
 
 const QUESTIONS_MAX: usize = 200;
 
 /// For `{now, pods: [{pod, events}]}`, a list with `{finding, isSettled}` for each pod. `now` is in
-/// milliseconds. For `{now, objects: [{object, events, …}]}`, a list with the findings of
-/// `orchestrator why` for each object. The other fields are `policies` and those of [`Related`].
+/// milliseconds.
 pub(crate) fn answer(mut request: Value) -> Result<Value, Status> {
     let now = request["now"].as_i64().and_then(|now| Timestamp::from_millisecond(now).ok());
-    let (list, examine): (_, fn(&mut Value, Timestamp) -> Option<Value>) =
-        if request["objects"].is_null() { ("pods", of_pod) } else { ("objects", of_object) };
-    let questions = request.get_mut(list).and_then(Value::as_array_mut);
+    let questions = request.get_mut("pods").and_then(Value::as_array_mut);
     let answers = match (now, questions) {
         (Some(now), Some(questions)) if questions.len() <= QUESTIONS_MAX => {
-            questions.iter_mut().map(|question| examine(question, now)).collect()
+            questions.iter_mut().map(|question| of_pod(question, now)).collect()
         }
         _ => None,
     };
     answers.ok_or_else(|| {
-        Status::bad_request(format!("expected a time and up to {QUESTIONS_MAX} {list}"))
+        Status::bad_request(format!("expected a time and up to {QUESTIONS_MAX} pods"))
     })
-}
-
-fn of_object(question: &mut Value, now: Timestamp) -> Option<Value> {
-    let object = Object::from_value(question.get_mut("object")?.take())?;
-    let lists = ["pods", "services", "slices", "policies", "routes"];
-    let [pods, services, slices, policies, routes] = lists.map(|name| {
-        let list = std::mem::take(question.get_mut(name)?.as_array_mut()?);
-        Some(Vec::from_iter(list.into_iter().filter_map(Object::from_value)))
-    });
-    let events = std::mem::take(question["events"].as_array_mut()?);
-    let related = Related {
-        events,
-        pods,
-        slices,
-        services,
-        network: policies.map(|policies| Network { policies, ..Network::default() }),
-        routes: routes.unwrap_or_default(),
-        sockets: serde_json::from_value(question["sockets"].take()).unwrap_or_default(),
-        failures: serde_json::from_value(question["failures"].take()).ok(),
-        warnings: serde_json::from_value(question["warnings"].take()).ok(),
-        ..Related::default()
-    };
-
-    let subject = Subject::of(object.api_version(), object.kind())?;
-    let explanation = related::explain(subject, &object, &related, now);
-    let findings = explanation.findings.iter().filter(|it| it.level >= Level::Doubt);
-    Some(
-        findings
-            .map(|it| json!({"cause": it.cause, "details": it.details, "remedies": it.remedies}))
-            .collect(),
-    )
 }
 
 fn of_pod(question: &mut Value, now: Timestamp) -> Option<Value> {
@@ -117,17 +81,5 @@ mod tests {
         {
             assert!(ask(bad).is_err());
         }
-    }
-
-    #[test]
-    fn a_service_has_a_finding_only_if_it_selects_no_pod() {
-        let service =
-            json!({"apiVersion": "v1", "kind": "Service", "spec": {"selector": {"a": "b"}}});
-        let question = |label: &str| json!({"object": service, "events": [], "pods": [{"metadata": {"labels": {"a": label}}}]});
-        let ask = |questions: Value| answer(json!({"now": 0, "objects": questions}));
-        let answers = ask(json!([question("b"), question("c")])).expect("answers");
-        assert_eq!(answers[0], json!([]));
-        assert_eq!(answers[1][0]["details"], json!(["Pods have a: c."]));
-        assert!(ask(json!([{"object": {"kind": "Secret"}, "events": []}])).is_err());
     }
 }

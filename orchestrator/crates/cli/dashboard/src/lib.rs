@@ -20,6 +20,7 @@ mod rewinds;
 mod routes;
 mod screen;
 mod socket;
+mod surveys;
 mod terminal;
 mod upstream;
 
@@ -55,6 +56,8 @@ const CONNECTIONS_MAX: usize = 512;
 const UNAUTHENTICATED_MAX: usize = 256;
 /// Rewinds that are planned or written at once. Each holds a namespace's objects twice.
 const REWINDS_MAX: usize = 4;
+/// Namespaces that are examined for overviews at once. Others wait.
+const SURVEYS_MAX: usize = 4;
 const UPLOAD_BYTES_MAX: usize = 96 << 20;
 
 const EXAMPLES: &str = "\
@@ -111,6 +114,7 @@ impl Args {
             contexts,
             forwards: Forwards::default(),
             rewinds: Pool::new(REWINDS_MAX, "rewinds that the dashboard runs at once"),
+            surveys: Pool::new(SURVEYS_MAX, "namespaces that the dashboard examines at once"),
             logins: (!self.token_login).then(Logins::default),
             assets: self.assets.map_or(Assets::Embedded, Assets::Folder),
             connections: Pool::new(

@@ -10,7 +10,8 @@
 //! | `/-/socket` | the WebSocket of [`crate::socket`] |
 //! | `/-/yaml`, `/-/parse`, `/-/diff` | an object as YAML; the objects of a text; the difference of two objects |
 //! | `/-/why` | why a pod waits, as `orchestrator why` says it |
-//! | `/-/diagnose` | what is wrong with a page's objects, by [`crate::diagnose`] |
+//! | `/-/diagnose` | what is wrong with a page's pods, by [`crate::diagnose`] |
+//! | `/-/survey` | what is wrong in a namespace, by [`crate::surveys`] |
 //! | `/-/forwards` | lists, starts and stops [`crate::forwards`] |
 //! | `/-/rewind` | shows or writes the steps of [`crate::rewinds`] |
 //! | `/-/drain` | the plan or one round of [`crate::drains`] |
@@ -45,16 +46,18 @@ use crate::contexts::Contexts;
 use crate::forwards::Forwards;
 use crate::login::{Holder, Logins};
 use crate::upstream::{Link, Upstream};
-use crate::{diagnose, diff, drains, guard, rewinds, socket};
+use crate::{diagnose, diff, drains, guard, rewinds, socket, surveys};
 use streams::local::Peer;
 
 /// The largest object, twice.
 const BODY_BYTES_MAX: usize = 8 << 20;
 /// A body of this size is passed on before its sender's token is checked.
 pub(crate) const UNVERIFIED_BYTES_MAX: usize = 64 << 10;
-/// A login, or the parameters of a forward or a rewind.
+/// A login, or the parameters of a forward, a rewind or a survey.
 const SMALL_BYTES_MAX: usize = 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a survey waits for its turn.
+const TURN_TIMEOUT: Duration = Duration::from_secs(30);
 const PROTOCOL: &str = "dashboard.v1";
 /// A browser cannot give a WebSocket headers, so the key follows this as a second sub-protocol.
 const KEY_PROTOCOL: &str = "base64url.bearer.authorization.k8s.io.";
@@ -70,6 +73,7 @@ pub(crate) struct Server {
     pub(crate) connections: Arc<Pool>,
     pub(crate) uploads: Arc<Pool>,
     pub(crate) rewinds: Arc<Pool>,
+    pub(crate) surveys: Arc<Pool>,
     pub(crate) tasks: Tasks,
 }
 
@@ -269,6 +273,9 @@ impl User {
             }
             ("POST", "parse", _) => parse(&read(request.into_body(), BODY_BYTES_MAX).await?)?,
             ("POST", "why", _) => self.why(read_json(request, BODY_BYTES_MAX).await?).await?,
+            ("POST", "survey", _) => {
+                self.survey(read_json(request, SMALL_BYTES_MAX).await?).await?
+            }
             ("POST", "diagnose", _) => diagnose::answer(read_json(request, BODY_BYTES_MAX).await?)?,
             ("POST", "diff", _) => diff::of_objects(read_json(request, BODY_BYTES_MAX).await?),
             _ => return Err(Status::no_such_path().into()),
@@ -289,6 +296,15 @@ impl User {
         };
         let why = link.unless_lost(explained).await?;
         Ok(json!({"waits": why.level >= Level::Doubt, "text": why.text}))
+    }
+
+    async fn survey(&self, request: Value) -> Result<Value, Error> {
+        let pool = &self.server.surveys;
+        let turn = tokio::time::timeout(TURN_TIMEOUT, pool.wait(&self.owner, 1)).await;
+        let _share = turn.map_err(|_| too_many(pool.refusal(&self.owner)))?;
+
+        let link = self.link();
+        link.unless_lost(surveys::answer(&link.client, &request)).await
     }
 
     async fn forwards(&self, request: Request<Incoming>) -> Result<Value, Error> {

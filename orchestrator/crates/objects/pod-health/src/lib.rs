@@ -6,7 +6,7 @@
 //!
 //! | module | for | says |
 //! |---|---|---|
-//! | [`why`] | `orchestrator why` | every cause, each with a remedy |
+//! | [`why`] | `orchestrator why`, the dashboard's overview | every cause, each with a remedy |
 //! | [`summary`] | `orchestrator status` | the main cause in one line, if it needs attention |
 //! | [`card`] | the dashboard | the same in a sentence, with a hint and the log to read |
 

@@ -95,6 +95,8 @@ function reuse(old, node) {
     if (old.nodeValue !== node.nodeValue) old.nodeValue = node.nodeValue;
     return old;
   }
+  // What the user has unfolded stays so.
+  if (old instanceof HTMLDetailsElement) node.toggleAttribute("open", old.open);
   for (const name of old.getAttributeNames()) if (!node.hasAttribute(name)) old.removeAttribute(name);
   for (const { name, value } of node.attributes) {
     if (old.getAttribute(name) === value) continue;

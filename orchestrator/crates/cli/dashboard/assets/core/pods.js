@@ -14,14 +14,13 @@ import { amountsOf, sum } from "./usage.js";
  */
 export function trimPod(pod) {
   /** @param {any} container */
-  const trim = ({ name, resources, restartPolicy, ports }) => ({ name, resources, restartPolicy, ports });
+  const trim = ({ name, resources, restartPolicy }) => ({ name, resources, restartPolicy });
   const { nodeName, restartPolicy, readinessGates, containers = [], initContainers = [] } = pod.spec ?? {};
   return {
     kind: "Pod",
     metadata: essentials(pod.metadata),
     spec: {
       nodeName,
-      hostNetwork: pod.spec?.hostNetwork,
       restartPolicy,
       readinessGates,
       containers: containers.map(trim),

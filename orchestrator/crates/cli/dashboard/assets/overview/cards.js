@@ -43,7 +43,7 @@ function link(subject, label, query) {
 }
 
 /** @param {Problem} problem @param {string} excerpt of the log */
-export function problemRow({ key, subject, finding, consequence, source, pods }, excerpt) {
+export function problemRow({ key, subject, finding, consequence, source, pods, report }, excerpt) {
   const { tone, reason, why, message, hint, container, previous } = finding;
   const affected = subject.kind !== "Pod" && pods > 0 && counted(pods, "pod");
   const where = [subject.kind, subject.namespace, affected].filter(Boolean).join(" · ");
@@ -81,6 +81,13 @@ export function problemRow({ key, subject, finding, consequence, source, pods },
       h("p", null, [why, consequence?.why].filter(Boolean).join(" "), hint && h("span", "muted", ` ${hint}`)),
       message && h("p", "problem-message", message),
       excerpt && h("pre", "code", excerpt),
+      report &&
+        h(
+          "details",
+          { "data-key": "report" },
+          h("summary", "muted", "Causes and remedies"),
+          h("pre", "code", report),
+        ),
     ),
   );
 }

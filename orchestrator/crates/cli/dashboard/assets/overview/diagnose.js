@@ -2,6 +2,7 @@
  * @file Says what is wrong with one object and why, from its status and its Warning events.
  *
  * What is merely on its way is no finding. The rules for pods are the server's: see `pod-findings.js`.
+ * The overview takes only the rules for nodes from here: see `surveys.js`.
  */
 
 import { bytes, percent } from "../core/format.js";

@@ -3,7 +3,6 @@
 import { button } from "../components/button.js";
 import { errorState, loadingState, notice } from "../components/states.js";
 import { messageOf } from "../core/api.js";
-import { CLAIMS, pollClaims } from "../core/claims.js";
 import { builtIn } from "../core/discovery.js";
 import { fill, h, patch } from "../core/dom.js";
 import { count, counted, pluralKind } from "../core/format.js";
@@ -14,20 +13,22 @@ import { setQuery } from "../core/router.js";
 import { every, oncePerFrame } from "../core/timers.js";
 import { MAX_MEASURED_PODS, pollUsage } from "../core/usage.js";
 import { capacityCard, card, podsCard, problemRow, trimEvent, warningsCard, workloadsCard } from "./cards.js";
-import { DeadEnds } from "./dead-ends.js";
 import { Excerpts } from "./excerpts.js";
 import { PodFindings } from "./pod-findings.js";
 import { Problems } from "./problems.js";
+import { Surveys } from "./surveys.js";
 
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { View } from "../core/router.js" */
 /** @import { Amounts } from "../core/usage.js" */
 /** @import { Problem } from "./problems.js" */
+/** @import { Survey } from "./surveys.js" */
 
 const WORKLOADS = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
-const EXAMINED = ["pods", "nodes", ...WORKLOADS, "jobs.batch", CLAIMS];
+const WATCHED = ["pods", "nodes", ...WORKLOADS, "jobs.batch"];
 const PROBLEMS_AT_ONCE = 8;
 const MAX_PROBLEMS = 200;
+const MAX_GAPS = 8;
 const REVIEW_MS = 5000;
 
 /** @param {View} view */
@@ -45,6 +46,12 @@ function trim(object) {
   return { ...object, metadata: essentials(object.metadata), spec, status };
 }
 
+/** @param {string[]} gaps */
+function listed(gaps) {
+  const rest = gaps.length > MAX_GAPS ? `; and ${count(gaps.length - MAX_GAPS)} more` : "";
+  return gaps.slice(0, MAX_GAPS).join("; ") + rest;
+}
+
 class Overview {
   #main = h("div", "stack");
   #side = h("div", "stack");
@@ -53,12 +60,11 @@ class Overview {
   /** @type {Map<string, Amounts> | null} */
   #usage = null;
   #isMeasured = false;
-  #areClaimsMeasured = false;
   /** All objects have been listed and examined once. */
   #isExamined = false;
   #podFindings;
   #problems;
-  #deadEnds;
+  #surveys;
   #view;
   #shown;
   #events;
@@ -73,13 +79,13 @@ class Overview {
     this.#podFindings = new PodFindings(view.signal, () => this.#now(), this.#redraw);
     this.#problems = new Problems(this.#podFindings);
     this.#excerpts = new Excerpts(view, this.#redraw);
-    for (const id of EXAMINED) {
+    for (const id of view.namespace ? WATCHED : [...WATCHED, "namespaces"]) {
       this.#lists[id] = new LiveList({ ...view, resource: builtIn(id), trim }, (changed) => {
         for (const uid of changed) this.#problems.setObject(uid, this.#lists[id].items.get(uid), this.#now());
         this.#redraw();
       });
     }
-    this.#deadEnds = new DeadEnds(view, this.#lists.pods, this.#redraw);
+    this.#surveys = new Surveys(view, () => this.#namespaces(), this.#redraw);
     const warnings = { ...view, resource: builtIn("events"), fieldSelector: "type=Warning", trim: trimEvent };
     this.#events = new LiveList(warnings, (changed) => {
       for (const uid of changed) this.#problems.setEvent(uid, this.#events.items.get(uid), this.#now());
@@ -92,10 +98,21 @@ class Overview {
       h("div", "page-body", h("div", "overview", this.#main, this.#side)),
     );
     void every(REVIEW_MS, view.signal, () => {
-      this.#problems.review(this.#now());
+      this.#problems.review();
       this.#redraw();
     });
     this.loaded = Promise.all(Object.values(this.#lists).map((list) => list.loaded)).then(() => this.#draw());
+    void this.loaded.then(() => this.#surveys.start());
+  }
+
+  /** A user who may not list namespaces gets those that have pods. */
+  #namespaces() {
+    const { pods, namespaces } = this.#lists;
+    if (pods.state === "failed") return [];
+    if (this.#view.namespace) return [this.#view.namespace];
+    const names = [...namespaces.items.values()].map(({ metadata }) => metadata.name);
+    const withPods = [...pods.items.values()].flatMap(({ metadata }) => metadata.namespace ?? []);
+    return [...new Set([...withPods, ...names])];
   }
 
   #now() {
@@ -110,28 +127,20 @@ class Overview {
       return patch(this.#side);
     }
     this.#measure();
-    this.#measureClaims();
-    const problems = [
-      ...this.#problems.list(this.#lists["jobs.batch"].items.values()),
-      ...this.#deadEnds.problems,
-    ];
+    const survey = this.#surveys.total();
+    const jobs = this.#lists["jobs.batch"].items.values();
+    const problems = this.#problems.list(jobs, survey.problems, namespace);
     const workloads = WORKLOADS.flatMap((id) => [...this.#lists[id].items.values()]);
     const hasWorkloads = workloads.length > 0 || WORKLOADS.every((id) => this.#lists[id].state === "ready");
     const hasPods = pods.state === "ready" || pods.items.size > 0;
     const visibleNodes = nodes.state === "failed" ? null : [...nodes.items.values()];
     const { error } = this.#podFindings;
-    const { gaps } = this.#deadEnds.observed;
     patch(
       this.#main,
-      this.#problemsCard(problems),
+      this.#problemsCard(problems, survey),
       this.#gaps(),
       !!error && notice("neutral", `Some pods are not checked: ${messageOf(error)}`),
-      !!this.#deadEnds.error &&
-        notice(
-          "neutral",
-          `Services, routes and autoscalers are not checked: ${messageOf(this.#deadEnds.error)}`,
-        ),
-      gaps.length > 0 && notice("neutral", `Not fully checked: ${gaps.join(", ")}.`),
+      survey.gaps.length > 0 && notice("neutral", `Not examined: ${listed(survey.gaps)}.`),
       hasWorkloads && workloadsCard(workloads, problems, this.#view),
     );
     patch(
@@ -156,27 +165,16 @@ class Overview {
     });
   }
 
-  /** Every node is asked, so not before there is a claim. */
-  #measureClaims() {
-    if (this.#areClaimsMeasured || this.#lists[CLAIMS].items.size === 0) return;
-    this.#areClaimsMeasured = true;
-    pollClaims(this.#view, (usage) => {
-      this.#problems.claimUsage = usage;
-      this.#problems.review(this.#now());
-      this.#redraw();
-    });
-  }
-
-  /** @param {Problem[]} problems */
-  #problemsCard(problems) {
+  /** @param {Problem[]} problems @param {Survey} survey */
+  #problemsCard(problems, survey) {
     const shown = problems.slice(0, this.#shown);
     this.#excerpts.keep(shown);
     const isLoading = Object.values(this.#lists).some((list) => list.state === "loading");
     this.#isExamined = !isLoading && (this.#isExamined || !this.#podFindings.isBehind);
     if (problems.length === 0) {
       if (this.#podFindings.error) return null;
-      return this.#isExamined && this.#deadEnds.isExamined
-        ? this.#allIsWell()
+      return this.#isExamined && this.#surveys.isExamined
+        ? this.#allIsWell(survey)
         : h("div", "card", loadingState());
     }
     const showMore = () => {
@@ -204,7 +202,10 @@ class Overview {
     );
   }
 
-  #allIsWell() {
+  /** @param {Survey} survey */
+  #allIsWell({ isIncomplete, unchecked }) {
+    if (isIncomplete) return notice("neutral", "No problem was found, but not everything was examined.");
+
     const { pods, nodes } = this.#lists;
     const checked = [
       counted(pods.items.size, "pod"),
@@ -215,18 +216,19 @@ class Overview {
       "muted",
       `Checked ${checked.filter(Boolean).join(" and ")}, with roll-outs, jobs, volume claims, Services, routes and autoscalers.`,
     );
+    const limits = unchecked.length > 0 && h("p", "muted", `Not checked: ${listed(unchecked)}.`);
     const mark = h("span", "state-icon", icon("ok"));
     return h(
       "section",
       "card all-well tone-ok",
       mark,
-      h("div", null, h("h2", null, "Nothing needs attention"), text),
+      h("div", null, h("h2", null, "Nothing needs attention"), text, limits),
     );
   }
 
   /** Names the kinds that could not be checked. Nodes are not the business of a namespace's user. */
   #gaps() {
-    const lists = { ...this.#lists, ...this.#deadEnds.lists };
+    const lists = this.#lists;
     const failed = Object.keys(lists).filter(
       (id) => lists[id].state === "failed" && (id !== "nodes" || !this.#view.namespace),
     );

@@ -1,17 +1,17 @@
 /**
  * @file The cluster's problems, one for each workload however many of its pods are affected.
  *
- * A change examines only the object concerned. Time alone can make or end a finding, so `review` examines
- * all objects again.
+ * Pods and nodes are examined as they change. Time alone can make or end a pod's finding, so `review` asks
+ * again. All other findings are those of `surveys.js`.
  */
 
 import { hasEnded, workloadOf } from "../core/pods.js";
 import { explain } from "./diagnose.js";
 
-/** @import { ClaimUsage } from "../core/claims.js" */
 /** @import { KubeObject } from "../core/paths.js" */
 /** @import { Finding } from "./diagnose.js" */
 /** @import { PodFindings } from "./pod-findings.js" */
+/** @import { Explanation } from "./surveys.js" */
 
 /** @typedef {{apiVersion: string, kind: string, namespace?: string, name: string}} Subject */
 
@@ -22,7 +22,8 @@ import { explain } from "./diagnose.js";
  * @property {Finding} finding the most telling one: a pod's, if there is any
  * @property {KubeObject} source the object that has this finding
  * @property {Finding} [consequence] the workload's own finding, beside its pod's
- * @property {number} pods how many are affected
+ * @property {number} pods how many are affected; 0 if they were not counted
+ * @property {string} [report] the text of `orchestrator why`
  */
 
 /** @param {Pick<Subject, "kind" | "namespace" | "name">} subject */
@@ -45,8 +46,6 @@ export class Problems {
   #findings = new Map();
   /** The UID of the object that each event is about. @type {Map<string, string>} */
   #involved = new Map();
-  /** By the UID of each claim, for the next `review`. @type {Map<string, ClaimUsage>} */
-  claimUsage = new Map();
   #pods;
 
   /** @param {PodFindings} pods holds the findings of pods */
@@ -76,10 +75,8 @@ export class Problems {
     this.#examine(involved, now);
   }
 
-  /** @param {number} now */
-  review(now) {
+  review() {
     this.#pods.review();
-    for (const [uid, { kind }] of this.#objects) if (kind !== "Pod") this.#examine(uid, now);
   }
 
   /** @param {string} uid @param {number} now */
@@ -88,7 +85,7 @@ export class Problems {
     const events = [...(this.#eventsAbout.get(uid)?.values() ?? [])];
     if (source?.kind === "Pod") return this.#pods.set(source, events);
     if (!source) this.#pods.delete(uid);
-    const finding = source && explain(source, events, now, this.claimUsage.get(uid));
+    const finding = source?.kind === "Node" && explain(source, events, now);
     if (finding) this.#findings.set(uid, finding);
     else this.#findings.delete(uid);
   }
@@ -96,14 +93,14 @@ export class Problems {
   /**
    * The problems, nodes first as they may cause the others, then the severe ones.
    * @param {Iterable<KubeObject>} jobs all of them, to leave out failures that a later run has made good
+   * @param {Explanation[]} explanations
+   * @param {string} namespace whose pods are watched; empty for all
    * @returns {Problem[]}
    */
-  list(jobs) {
+  list(jobs, explanations = [], namespace = "") {
     const settled = settledJobs(jobs);
     /** @type {Map<string, Problem>} */
     const problems = new Map();
-    /** @type {Map<string, Finding>} */
-    const ofWorkloads = new Map();
     for (const uid of [...this.#findings.keys(), ...this.#pods.uids()]) {
       const finding = this.#findings.get(uid) ?? this.#pods.get(uid);
       const source = this.#objects.get(uid);
@@ -116,15 +113,49 @@ export class Problems {
       const problem = problems.get(key) ?? { key, subject, finding, source, pods: 0 };
       problems.set(key, problem);
       if (source.kind === "Pod") problem.pods++;
-      else ofWorkloads.set(key, finding);
       if (tellsMore({ finding, source }, problem)) Object.assign(problem, { finding, source });
     }
-    for (const problem of problems.values()) {
-      if (problem.pods > 0) problem.consequence = ofWorkloads.get(problem.key);
-    }
+
+    addExplanations(problems, explanations, namespace);
     return [...problems.values()].sort((a, b) => urgency(b) - urgency(a) || (a.key < b.key ? -1 : 1));
   }
 }
+
+/**
+ * Adds each explanation to the problem of its workload, or makes it a new problem.
+ * @param {Map<string, Problem>} problems
+ * @param {Explanation[]} explanations
+ * @param {string} namespace whose pods are watched; empty for all
+ */
+function addExplanations(problems, explanations, namespace) {
+  const seen = new Set();
+  for (const explanation of [...explanations].sort((a, b) => Number(b.isFault) - Number(a.isFault))) {
+    const { source, text, isPodDown } = explanation;
+    const subject = subjectOf(source);
+    const key = keyOf(subject);
+    const finding = findingOf(explanation);
+    // The watch knows better whether a pod is still down, and has been for too long.
+    const isWatched = !namespace || namespace === subject.namespace;
+    if (isPodDown && isWatched && !problems.has(key)) continue;
+    // The pods of a workload mostly fail alike.
+    if (seen.has(`${key} ${finding.why}`)) continue;
+    seen.add(`${key} ${finding.why}`);
+
+    const problem = problems.get(key) ?? { key, subject, finding, source, pods: 0 };
+    problems.set(key, problem);
+    if (problem.source.kind === "Pod" && source.kind !== "Pod") problem.consequence = finding;
+    problem.report = problem.report ? `${problem.report}\n${text}` : text;
+  }
+}
+
+/** @param {Explanation} explanation @returns {Finding} */
+const findingOf = ({ findings, isFault }) => ({
+  tone: isFault ? "bad" : "warn",
+  reason: isFault ? "Broken" : "Uncertain",
+  why: findings.map(({ cause }) => cause).join(" "),
+  message: findings.flatMap(({ details }) => details).join(" "),
+  hint: findings[0].remedies[0],
+});
 
 /** @param {Problem} problem */
 const urgency = ({ subject, finding }) =>
@@ -132,9 +163,8 @@ const urgency = ({ subject, finding }) =>
 
 /** @typedef {Pick<Problem, "finding" | "source">} Evidence */
 
-/** A pod before its workload, severe before mild, and else by name to stay the same. @param {Evidence} a @param {Evidence} b */
+/** Severe before mild, and else by name to stay the same. @param {Evidence} a @param {Evidence} b */
 function tellsMore(a, b) {
-  if (a.source.kind !== b.source.kind) return a.source.kind === "Pod";
   if (a.finding.tone !== b.finding.tone) return a.finding.tone === "bad";
   return a.source.metadata.name < b.source.metadata.name;
 }

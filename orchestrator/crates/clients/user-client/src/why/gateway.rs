@@ -34,6 +34,9 @@ pub(super) async fn read_ingress(reader: &mut Reader, ingress: &Object, related:
         reader.gaps.insert("requests and certificates (another controller serves them)".to_owned());
         return;
     }
+    if !reader.can_observe() {
+        return;
+    }
 
     read_certificates(reader, ingress, related).await;
     related.failures = failures(reader, "ingresses", &ingress.key()).await;
@@ -53,7 +56,9 @@ pub(super) async fn read_gateway(reader: &mut Reader, gateway: &Object, related:
     related.gateway_classes = reader.list("gatewayclasses", "").await.map(|it| it.to_vec());
     related.missing_secrets =
         missing_secrets(reader, gateway, related::listener_secrets(gateway)).await;
-    read_certificates(reader, gateway, related).await;
+    if reader.can_observe() {
+        read_certificates(reader, gateway, related).await;
+    }
 }
 
 pub(super) async fn read_route(reader: &mut Reader, route: &Object, related: &mut Related) {
@@ -83,7 +88,7 @@ pub(super) async fn failures(
     resource: &str,
     route: &Key,
 ) -> Option<Vec<RouteFailure>> {
-    if !ROUTE_RESOURCES.contains(&resource) {
+    if !ROUTE_RESOURCES.contains(&resource) || !reader.can_observe() {
         return None;
     }
     let scope = Scope::Object { namespace: route.namespace.as_deref()?, name: &route.name };

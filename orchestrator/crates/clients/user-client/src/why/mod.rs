@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use object_model::{Key, Object, Status};
 use pod_health::why::related::Subject;
-use pod_health::why::{Question, Report};
+use pod_health::why::{Explanation, Question, Report};
 
-pub use self::namespace::explain_namespace;
+pub use self::namespace::{explain_namespace, survey_namespace};
 use self::reader::Reader;
 pub use self::url::explain_url;
 use crate::{Client, Error, Resource};
@@ -99,25 +99,17 @@ impl Walk {
             objects.into_iter().rev().map(|object| (object, None)).collect();
 
         while let Some((object, caller)) = pending.pop() {
-            let part = object.get("/spec/ports").or_else(|| object.get("/spec/listeners"));
-            let part = part.map(ToString::to_string).unwrap_or_default();
-            if !self.visited.insert((object.uid().to_owned(), part)) {
+            if !self.visit(&object) {
                 continue;
             }
-            let is_at_limit = self.visited.len() > OBJECTS_MAX || self.began.elapsed() > TIME_MAX;
-            if is_at_limit || self.reader.is_cut_off {
+            if self.must_stop(TIME_MAX) {
                 let examined = self.visited.len() - 1;
                 self.reader.gaps.insert(format!("the objects after the first {examined}"));
                 self.reader.is_incomplete = true;
                 return;
             }
 
-            let mut explanation = match Subject::of(object.api_version(), object.kind()) {
-                Some(subject) => {
-                    Box::pin(related::explain(&mut self.reader, subject, &object)).await
-                }
-                None => Box::pin(pod::explain(&mut self.reader, &object)).await,
-            };
+            let mut explanation = self.examine(&object).await;
             while let Some(callee) = explanation.callees.pop() {
                 pending.push((callee, Some(format!("{} {}", object.kind(), object.key()))));
             }
@@ -127,6 +119,26 @@ impl Walk {
                 }
             }
             self.report.add(&object, explanation, caller.as_deref());
+        }
+    }
+
+    /// Marks an object as visited. Returns whether this is its first visit.
+    fn visit(&mut self, object: &Object) -> bool {
+        let part = object.get("/spec/ports").or_else(|| object.get("/spec/listeners"));
+        let part = part.map(ToString::to_string).unwrap_or_default();
+        self.visited.insert((object.uid().to_owned(), part))
+    }
+
+    fn must_stop(&self, time_max: Duration) -> bool {
+        let is_at_limit = self.visited.len() > OBJECTS_MAX || self.began.elapsed() > time_max;
+        is_at_limit || self.reader.is_cut_off
+    }
+
+    /// Reads the facts around one object, and applies the rules of its kind.
+    async fn examine(&mut self, object: &Object) -> Explanation {
+        match Subject::of(object.api_version(), object.kind()) {
+            Some(subject) => Box::pin(related::explain(&mut self.reader, subject, object)).await,
+            None => Box::pin(pod::explain(&mut self.reader, object)).await,
         }
     }
 

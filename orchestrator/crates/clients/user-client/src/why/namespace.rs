@@ -1,13 +1,19 @@
 //! Examines all that runs in a namespace.
 
+use std::collections::VecDeque;
+use std::time::Duration;
+
 use jiff::Timestamp;
 use object_model::{Key, Object};
 use pod_health::why::related::Subject;
-use pod_health::why::{Answer, Question};
+use pod_health::why::{Answer, Question, Survey};
 
-use super::reader::{is_not_found, path};
+use super::reader::{Reader, is_not_found, path};
 use super::{Walk, check_name, gateway};
 use crate::{Client, Error};
+
+/// After this time a survey examines no further object, since other namespaces wait for theirs.
+const SURVEY_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Beside pods and routes. Causes mostly lie in workloads, so those come first.
 const RESOURCES: [&str; 12] = [
@@ -30,26 +36,76 @@ const RESOURCES: [&str; 12] = [
 pub async fn explain_namespace(client: &Client, name: &str) -> Result<Answer, Error> {
     check_name(name)?;
     let mut walk = Walk::new(client, Question::Namespace(name.to_owned())).await;
+    let pods = walk.reader.try_list(path("pods", name)).await?;
+    let roots = read_roots(&mut walk.reader, name, &pods).await?;
+    walk.follow(roots).await;
+    Ok(walk.finish())
+}
+
+/// The findings of [`explain_namespace`] as a list, for the present or a time in the past.
+#[tasks::boxed]
+pub async fn survey_namespace(
+    client: &Client,
+    name: &str,
+    at: Option<Timestamp>,
+) -> Result<Survey, Error> {
+    check_name(name)?;
+    let mut walk = Walk::new(client, Question::Namespace(name.to_owned())).await;
+    walk.reader.at = at;
+    let pods = walk.reader.list("pods", name).await;
+    walk.reader.is_incomplete |= pods.is_none();
+    let mut roots = read_roots(&mut walk.reader, name, &pods.unwrap_or_default()).await?;
+
+    // Breadth first, with pods last: they cost the most, so a limit should leave out only them.
+    roots.sort_by_key(|root| root.kind() == "Pod");
+    let mut pending = VecDeque::from(roots);
+    let mut survey = Survey::default();
+    while let Some(object) = pending.pop_front() {
+        let is_past_pod = object.kind() == "Pod" && !walk.reader.can_observe();
+        if is_past_pod || !walk.visit(&object) {
+            continue;
+        }
+        if walk.must_stop(SURVEY_TIME_MAX) {
+            let examined = walk.visited.len() - 1;
+            walk.reader.gaps.insert(format!("all but {examined} objects of namespace {name}"));
+            walk.reader.is_incomplete = true;
+            break;
+        }
+
+        let explanation = walk.examine(&object).await;
+        pending.extend(explanation.blockers.iter().chain(&explanation.callees).cloned());
+        survey.add(object, explanation, walk.reader.now());
+    }
+
+    survey.is_incomplete = walk.reader.is_incomplete || walk.reader.is_cut_off;
+    survey.gaps = walk.reader.gaps;
+    Ok(survey)
+}
+
+/// The objects with which a walk through a namespace begins.
+async fn read_roots(
+    reader: &mut Reader,
+    name: &str,
+    pods: &[Object],
+) -> Result<Vec<Object>, Error> {
     let mut roots = Vec::new();
-    match walk.reader.try_get("namespaces", &Key::cluster(name)).await {
+    match reader.try_get("namespaces", &Key::cluster(name)).await {
         Ok(namespace) if namespace.is_deleting() => roots.push(namespace),
         Err(error) if is_not_found(&error) => return Err(error),
         _ => {}
     }
 
-    let pods = walk.reader.try_list(path("pods", name)).await?;
-    let others = walk.reader.list_each(&RESOURCES, name).await;
-    let routes = walk.reader.list_each(&gateway::ROUTES, name).await;
+    let others = reader.list_each(&RESOURCES, name).await;
+    let routes = reader.list_each(&gateway::ROUTES, name).await;
     // Pods are reached through their workloads, and sockets through Services.
     for resource in ["deployments", "statefulsets", "daemonsets", "cronjobs", "jobs", "services"] {
-        let list = walk.reader.list(resource, name).await;
-        walk.reader.is_incomplete |= list.is_none();
+        let list = reader.list(resource, name).await;
+        reader.is_incomplete |= list.is_none();
     }
 
-    let now = walk.reader.now();
+    let now = reader.now();
     roots.extend(pods.iter().chain(&others).chain(&routes).filter(|it| is_root(it, now)).cloned());
-    walk.follow(roots).await;
-    Ok(walk.finish())
+    Ok(roots)
 }
 
 /// Whether an object is examined for its own sake, and not only if its controller leads to it.

@@ -25,6 +25,8 @@ pub(super) struct Reader {
     pub(super) client: Client,
     /// How far the API server's clock is ahead of this machine's.
     pub(super) skew: SignedDuration,
+    /// The time in the past at which objects are read, or `None` for the present.
+    pub(super) at: Option<Timestamp>,
     objects: BTreeMap<String, Result<Object, Error>>,
     lists: BTreeMap<String, Result<List, Error>>,
     /// What could not be read, and why.
@@ -66,6 +68,7 @@ impl Reader {
         Self {
             client: client.clone().with_default_timeout(TIMEOUT),
             skew: SignedDuration::ZERO,
+            at: None,
             objects: BTreeMap::new(),
             lists: BTreeMap::new(),
             gaps: BTreeSet::new(),
@@ -74,9 +77,18 @@ impl Reader {
         }
     }
 
-    /// The time by the API server's clock.
+    /// The time of the objects, by the API server's clock.
     pub(super) fn now(&self) -> Timestamp {
-        Timestamp::now().checked_add(self.skew).unwrap_or(Timestamp::MAX)
+        self.at.unwrap_or_else(|| Timestamp::now().checked_add(self.skew).unwrap_or(Timestamp::MAX))
+    }
+
+    /// Whether kubelets and proxies can be asked. They report on the present, so the past has a gap.
+    pub(super) fn can_observe(&mut self) -> bool {
+        if self.at.is_some() {
+            let what = "logs, calls, sockets, requests, served certificates and volume usage";
+            self.gaps.insert(format!("{what} (only examined in the present)"));
+        }
+        self.at.is_none()
     }
 
     /// Notes a failure as a gap, unless the object does not exist.
@@ -93,7 +105,7 @@ impl Reader {
     /// Leaves no gap. Of a Secret, only the metadata is read.
     pub(super) async fn try_get(&mut self, resource: &str, key: &Key) -> Result<Object, Error> {
         let list = path(resource, key.namespace.as_deref().unwrap_or_default());
-        let path = format!("{list}/{}", escape(&key.name));
+        let path = pages::path_at(&format!("{list}/{}", escape(&key.name)), self.at);
         if let Some(known) = self.objects.get(&path) {
             return known.clone();
         }
@@ -159,7 +171,7 @@ impl Reader {
         if let Some(known) = self.lists.get(&path) {
             return known.clone();
         }
-        let result = read_pages(&self.client, &path).await;
+        let result = read_pages(&self.client, &pages::path_at(&path, self.at)).await;
         self.is_cut_off |= matches!(result, Err(Error::Unreachable { .. }));
         self.lists.insert(path, result.clone());
         result

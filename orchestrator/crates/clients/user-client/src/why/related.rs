@@ -90,9 +90,11 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
         return;
     }
 
-    let answer = observed::sockets(&reader.client, Scope::Namespace(home), &selector).await;
-    for pod in reader.observed("sockets", answer).unwrap_or_default() {
-        related.sockets.insert(pod.uid, pod.sockets);
+    if reader.can_observe() {
+        let answer = observed::sockets(&reader.client, Scope::Namespace(home), &selector).await;
+        for pod in reader.observed("sockets", answer).unwrap_or_default() {
+            related.sockets.insert(pod.uid, pod.sockets);
+        }
     }
 
     related.network = calls::network(reader, vec![home.to_owned()]).await;
@@ -111,6 +113,9 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
 async fn read_claim(reader: &mut Reader, claim: &Object, related: &mut Related) {
     if claim.is_deleting() || claim.text("/status/phase") != Some("Bound") {
         related.pods = Some(reader.list_each(&["pods"], namespace(claim)).await);
+        return;
+    }
+    if !reader.can_observe() {
         return;
     }
 

@@ -117,6 +117,11 @@ impl Explanation {
         self.passed.push((step, result.into()));
     }
 
+    /// Whether the object is a claim that may rightly wait for its first pod.
+    pub(super) fn is_of_idle_claim(&self, object: &Object) -> bool {
+        object.kind() == "PersistentVolumeClaim" && self.waits && self.level() < Level::Fault
+    }
+
     /// An object that waits without a cause of its own is held up by its blockers.
     pub fn level(&self) -> Level {
         let worst = self.findings.iter().map(|finding| finding.level).max().unwrap_or_default();

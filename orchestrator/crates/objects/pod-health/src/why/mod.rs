@@ -2,11 +2,13 @@
 //!
 //! [`explain`] judges one pod, [`related`] any other object, and [`url`] the first steps of a
 //! request. Each [`Explanation`] names the objects to go on with, and a [`Report`] joins them all.
+//! A [`Survey`] lists them for the dashboard.
 
 // Findings, and the answer that they add up to.
 mod explanation;
 mod remedy;
 mod report;
+mod survey;
 
 // A pod that does not run.
 mod unscheduled;
@@ -49,6 +51,7 @@ pub use self::nodes::largest_first;
 pub use self::policy::Network;
 pub use self::report::{Answer, Question, Report};
 pub use self::running::{read_before_change, settings_read_at_start};
+pub use self::survey::{Problem, Survey};
 pub use self::unscheduled::claim_names;
 use crate::container::{self, Fault};
 pub use crate::messages::scheduler::{Reason, reasons};

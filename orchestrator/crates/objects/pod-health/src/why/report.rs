@@ -70,9 +70,7 @@ impl Report {
         let is_survey = matches!(self.question, Question::Namespace(_));
         let kind = object.kind();
         self.examined.entry(kind.to_owned()).or_default().insert(object.key().to_string());
-        // A claim may rightly wait for a first pod.
-        if is_survey && kind == "PersistentVolumeClaim" && explanation.waits && level < Level::Fault
-        {
+        if is_survey && explanation.is_of_idle_claim(object) {
             return;
         }
         self.add_steps(&explanation, caller.is_some() && !is_survey);
