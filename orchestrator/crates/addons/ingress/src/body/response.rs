@@ -58,7 +58,7 @@ impl ResponseBody {
         account: &Arc<Account>,
     ) -> Self {
         watchdog.is_waiting = false;
-        account.note_head();
+        account.note_response();
         let backlog = account.backlog();
         let download = Download { source, endpoint, watchdog, backlog, has_ended: false };
         Self { download: Some(Box::new(download)), text: None, failure: None }

@@ -40,6 +40,10 @@ pub(super) const ANONYMOUS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const CROWDED_BYTES: usize = 24 << 20;
 /// A connection with TLS, HTTP/2 and an ordinary request holds less than this.
 const LARGE_BYTES: usize = 192 << 10;
+/// A handshake, a head with cookies and a form together are less than this.
+const UPLOAD_INPUT_BYTES: usize = 32 << 10;
+/// A quiet relay holds less than this, however much its client has sent.
+const UPLOAD_HELD_BYTES: usize = 80 << 10;
 /// The input that each head explains, so that many small requests do not add up to a surcharge.
 const ORDINARY_HEAD_BYTES: usize = 1 << 10;
 
@@ -115,6 +119,7 @@ impl Capacity {
             client,
             held: Cost::NONE,
             backlog: Cost::NONE,
+            unanswered_bytes: 0,
             unexplained: Unexplained::new(now),
             surcharge: Cost::NONE,
             pace: Pace::new(now),
@@ -255,17 +260,7 @@ fn candidates(
         }
 
         let held = weigh(&state);
-        let kind = if state.pace.is_ahead(now) {
-            Kind::Steady
-        } else if state.is_blocked {
-            Kind::Blocked
-        } else if state.backlog != Cost::NONE {
-            Kind::Download
-        } else if state.held.bytes > LARGE_BYTES {
-            Kind::Large
-        } else {
-            Kind::Small
-        };
+        let kind = state.kind(now);
         let stall = state.pace.stall(now);
         candidates.push(Candidate { id, client: state.client, held, kind, stall });
     }
@@ -282,6 +277,8 @@ struct State {
     held: Cost,
     /// The part of `held` that is for responses which backends send ahead.
     backlog: Cost,
+    /// What the client has sent since the last response began.
+    unanswered_bytes: usize,
     unexplained: Unexplained,
     /// The part of `held` that is for unexplained input.
     surcharge: Cost,
@@ -290,6 +287,25 @@ struct State {
     is_blocked: bool,
     is_shed: bool,
     task: Option<AbortHandle>,
+}
+
+impl State {
+    fn kind(&self, now: Instant) -> Kind {
+        let has_sent_much = self.unanswered_bytes > UPLOAD_INPUT_BYTES;
+        if self.pace.is_ahead(now) {
+            Kind::Steady
+        } else if self.is_blocked {
+            Kind::Blocked
+        } else if self.backlog != Cost::NONE {
+            Kind::Download
+        } else if has_sent_much && self.held.bytes > UPLOAD_HELD_BYTES {
+            Kind::Upload
+        } else if self.held.bytes > LARGE_BYTES {
+            Kind::Large
+        } else {
+            Kind::Small
+        }
+    }
 }
 
 impl Account {
@@ -326,6 +342,7 @@ impl Account {
         self.capacity.measure_if_due(now);
 
         let mut state = self.state.lock();
+        state.unanswered_bytes = state.unanswered_bytes.saturating_add(bytes);
         state.unexplained.add(now, bytes);
         if self.capacity.is_surcharging.load(Relaxed) {
             self.update_surcharge(&mut state, now);
@@ -367,6 +384,11 @@ impl Account {
         let state = &mut *self.state.lock();
         state.unexplained.subtract(ORDINARY_HEAD_BYTES);
         state.pace.note_head(Instant::now(), (state.held - state.surcharge).bytes);
+    }
+
+    pub(super) fn note_response(&self) {
+        self.note_head();
+        self.state.lock().unanswered_bytes = 0;
     }
 
     pub(super) fn is_shed(&self) -> bool {

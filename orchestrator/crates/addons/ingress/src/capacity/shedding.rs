@@ -33,7 +33,9 @@ pub(super) enum Kind {
     Blocked,
     /// A backend is ahead of the client.
     Download,
-    /// It holds large heads or bodies, or many streams.
+    /// Its client has sent large heads or bodies, and has no answer yet.
+    Upload,
+    /// It holds many streams, or buffers that have grown.
     Large,
     /// It is idle, or waits with an ordinary request.
     Small,

@@ -71,6 +71,30 @@ async fn stalled_clients_of_every_kind_make_room_for_a_visitor() {
 }
 
 #[tokio::test]
+async fn a_visitor_who_waits_for_a_backend_outlasts_newer_uploads_of_the_same_cost() {
+    let budget = Cost::bytes(8 << 20);
+    let capacity = Arc::new(Capacity::new(Limits { budget, ..Limits::default() }));
+    let mut admissions = Vec::new();
+    let mut connect = |nth: u8, sent_bytes| {
+        let account =
+            capacity.admit([192, 0, 2, nth].into(), Cost::bytes(130 << 10), |admission| {
+                admissions.push(admission);
+                tokio::spawn(async {}).abort_handle()
+            });
+        account.note_input(sent_bytes);
+        account
+    };
+
+    let visitor = connect(0, 2_000);
+    for nth in 1..=200 {
+        connect(nth, 70_000);
+    }
+
+    assert!(capacity.shed.get() > 100);
+    assert!(!visitor.is_shed());
+}
+
+#[tokio::test]
 async fn the_streams_of_one_connection_count_against_the_budget() {
     let budget = Cost { bytes: 1 << 20, sockets: 1000 };
     let (mut proxy, capacity) = limited(Limits { budget, ..Limits::default() });
