@@ -46,7 +46,8 @@ class Cluster:
     def up(self, *flags: str, command: str = "up") -> None:
         self.process = self.start(self.log, self.orchestrator, *command.split(), self.kubeconfig, *flags, self.data)
         deadline = time.monotonic() + 120
-        while "is ready" not in self.log.read_text():
+        # The second text says that a container runtime is down.
+        while not any(text in self.log.read_text() for text in ("is ready", "has started after")):
             if self.process.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"the cluster does not start: see {self.log}")
             if self.meanwhile:

@@ -62,10 +62,21 @@ impl Progress {
         let _ = out.flush();
     }
 
+    /// Prints commands, each with what it is for.
+    pub fn suggest(&self, commands: &[(String, &str)]) {
+        self.print(suggestions(commands).trim_end());
+    }
+
     /// Time since the start.
     pub fn total(&self) -> String {
         short(self.started.elapsed())
     }
+}
+
+fn suggestions(commands: &[(String, &str)]) -> String {
+    let rows =
+        commands.iter().map(|(command, purpose)| [format!("  {command}"), (*purpose).to_owned()]);
+    base::table::render_separated(rows, "    ", usize::MAX)
 }
 
 /// A duration for people: `812 ms`, `1.3 s`.
@@ -79,6 +90,12 @@ fn short(duration: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_purposes_of_commands_are_aligned() {
+        let commands = [("get -n a".to_owned(), "one"), ("env".to_owned(), "two")];
+        assert_eq!(suggestions(&commands), "  get -n a    one\n  env         two\n");
+    }
 
     #[test]
     fn durations_are_short() {

@@ -165,7 +165,7 @@ impl<'a> Supervisor<'a> {
 
         let lacks_runtime = self.started.borrow().iter().any(|started| started.lacks_runtime);
         let headline = if lacks_runtime {
-            "Only part of the cluster is ready"
+            "Only part of the cluster has started"
         } else {
             "The cluster is ready"
         };
@@ -379,14 +379,13 @@ fn print_ready(
     if notify::is_service() {
         return progress.print(&format!("{headline} after {total}; its kubeconfig is {path}."));
     }
-    progress.print(&format!(
-        "{headline} after {total}. In a second terminal:\n  \
-         {:22}    or kubectl; context \"{context}\" in {path} is current\n  \
-         {:22}    the cluster in a browser\n  \
-         {:23}   the machines, which you can stop, start and enter\n\
-         Ctrl-C stops the pods and this process; pressed twice, the pods stay.",
-        advice::command!("get nodes"),
-        advice::command!("dashboard"),
-        advice::command!("machine ls")
-    ));
+
+    progress.print(&format!("{headline} after {total}. In a second terminal:"));
+    let or_kubectl = format!("or kubectl; context \"{context}\" in {path} is current");
+    progress.suggest(&[
+        (advice::command!("get nodes"), or_kubectl.as_str()),
+        (advice::command!("dashboard"), "the cluster in a browser"),
+        (advice::command!("machine ls"), "the machines, which you can stop, start and enter"),
+    ]);
+    progress.print("Ctrl-C stops the pods and this process; pressed twice, the pods stay.");
 }

@@ -613,23 +613,23 @@ fn print_ready(ready: Ready, progress: &Progress, kubeconfig: &KubeconfigEntry, 
     if setup.is_hub {
         let total = progress.total();
         let path = path.display();
-        return progress.print(&format!(
-            "The hub is ready after {total}; context \"{context}\" in {path} is current.\n  \
-             {:30}    lets clusters join\n  \
-             {:30}    the members, and what runs where\n\
-             Ctrl-C stops this process; the members go on without it.",
-            advice::command!("federation token"),
-            advice::command!("federation status")
+        progress.print(&format!(
+            "The hub is ready after {total}; context \"{context}\" in {path} is current."
         ));
+        progress.suggest(&[
+            (advice::command!("federation token"), "lets clusters join"),
+            (advice::command!("federation status"), "the members, and what runs where"),
+        ]);
+        return progress.print("Ctrl-C stops this process; the members go on without it.");
     }
+
     progress.print(&format!("{headline} after {}. In a second terminal:", progress.total()));
-    progress.print(&format!(
-        "  {}    or kubectl; context \"{context}\" in {} is current",
-        advice::command!("get nodes"),
-        path.display()
-    ));
-    progress.print(&format!("  {:22}    the cluster in a browser", advice::command!("dashboard")));
-    progress.print(&format!("  {:22}    variables for etcdctl", advice::command!("env")));
+    let or_kubectl = format!("or kubectl; context \"{context}\" in {} is current", path.display());
+    progress.suggest(&[
+        (advice::command!("get nodes"), or_kubectl.as_str()),
+        (advice::command!("dashboard"), "the cluster in a browser"),
+        (advice::command!("env"), "variables for etcdctl"),
+    ]);
     progress.print(if setup.config.has_node() {
         "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     } else {

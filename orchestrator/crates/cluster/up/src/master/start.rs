@@ -41,7 +41,7 @@ impl Ready {
     pub(super) fn headline(self) -> &'static str {
         match self {
             Self::Cluster => "The cluster is ready",
-            Self::ControlPlane => "Only the control plane is ready",
+            Self::ControlPlane => "Only the control plane has started",
         }
     }
 }
