@@ -206,7 +206,8 @@ impl System {
         ensure!(
             Path::new("/run/systemd/system").is_dir(),
             "{action} needs systemd, which is not this machine's init system; have the init \
-             system run `orchestrator up`, and stop it by SIGTERM to that process alone"
+             system run `{}`, and stop it by SIGTERM to that process alone",
+            advice::elsewhere!("up")
         );
         host::root::require(action)
     }

@@ -146,13 +146,9 @@ impl Publisher {
             return;
         }
 
-        let class = json!({
-            "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
-            "metadata": {"name": name}, "spec": {"controller": CONTROLLER},
-        });
         let message = format!(
             "There is no IngressClass {name:?}. Install its controller, or let the built-in one \
-             serve that class: echo '{class}' | orchestrator apply -f -"
+             serve that class: create it with spec.controller: {CONTROLLER}"
         );
         api.report(&ObjectRef::to(ingress), Severity::Warning, "IngressClassNotFound", message);
     }

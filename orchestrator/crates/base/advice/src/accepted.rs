@@ -55,13 +55,6 @@ pub(crate) fn is_for_one_machine(command: &str) -> bool {
     is_among(command, ON_FILES) || is_among(command, "up --join, federation up")
 }
 
-/// Whether the reader of a server's message runs this command where the message arrives. Commands
-/// about machines and federations are mostly meant for a master or the hub.
-pub(crate) fn runs_at_reader(command: &str) -> bool {
-    let is_client = flags(command).contains(&"--server") && !is_among(command, "delete node");
-    is_client || is_among(command, "snapshot save, volume")
-}
-
 pub(crate) fn is_destructive(command: &str) -> bool {
     is_among(command, DESTRUCTIVE)
 }

@@ -10,12 +10,13 @@
 //! [`Selection::command`] builds them all, and `accepted` says which flags a sub-command takes. The
 //! process [`select`]s its cluster when it has read its flags or its kubeconfig.
 //!
-//! These flags mean nothing on another machine. So a command to be run there, and any text that is
-//! stored in an object or sent to a client, uses [`elsewhere!`] or [`without_flags`]. The client
-//! prints a server's errors and warnings [`with_missing_flags`].
+//! These flags mean nothing on another machine. So a command to be run there uses [`elsewhere!`] or
+//! [`without_flags`]. A server suggests a command to its client with [`for_client!`], and the client
+//! prints the server's errors, warnings, events and statuses [`with_missing_flags`].
 
 mod selection;
 mod accepted;
+mod relayed;
 
 use parking_lot::Mutex;
 
@@ -38,6 +39,13 @@ macro_rules! command {
 #[macro_export]
 macro_rules! elsewhere {
     ($($arguments:tt)+) => { $crate::command_for!($crate::Selection::default(), $($arguments)+) };
+}
+
+/// [`command!`] in a text that a server stores or sends. The client adds its own flags, if the
+/// command stands between backticks. The module `relayed` must list the template.
+#[macro_export]
+macro_rules! for_client {
+    ($($arguments:tt)+) => { $crate::elsewhere!($($arguments)+) };
 }
 
 #[doc(hidden)]
@@ -70,13 +78,15 @@ pub fn without_flags<T>(build: impl FnOnce() -> T) -> T {
     OF_TASK.sync_scope(Selection::default(), build)
 }
 
-/// `text`, and a hint if it quotes commands that lack the flags of the selected cluster. The hint
-/// stays on the same line, since scripts read the cause of an error from the last one.
+/// Builds a command that needs more rights than the caller has, so it drops `--as` and `--user`.
+pub fn for_administrator<T>(build: impl FnOnce() -> T) -> T {
+    OF_TASK.sync_scope(selection().without_identity(), build)
+}
+
+/// A server's message for people, with the selected cluster's flags in the commands of
+/// [`for_client!`]. Not for logs of pods, users' data, or output that programs read.
 pub fn with_missing_flags(text: &str) -> String {
-    match selection().missing_flags(text) {
-        Some(hint) => format!("{}. {hint}", text.trim_end_matches('.')),
-        None => text.to_owned(),
-    }
+    relayed::with_flags(text, &selection())
 }
 
 #[cfg(test)]

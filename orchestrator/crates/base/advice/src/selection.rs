@@ -45,26 +45,10 @@ impl Selection {
         format!("{variable}orchestrator {own}{flags}{passed_on}")
     }
 
-    /// A line with the flags that the commands in `text` lack, if they lack any.
-    pub(crate) fn missing_flags(&self, text: &str) -> Option<String> {
-        // A cluster that was selected by default needs no line.
-        let explicit = Self { only_context: None, ..self.clone() };
-        let quoted = text.split("`orchestrator ").skip(1).filter_map(|rest| rest.split_once('`'));
-
-        let mut parts = Vec::new();
-        for (command, _) in quoted.filter(|(command, _)| accepted::runs_at_reader(command)) {
-            let (variable, flags) = explicit.variable_and_flags(split_passed_on(command).0);
-            let missing = format!("{variable}{}", flags.trim_start());
-            let name = Vec::from_iter(command.split(' ').take(2)).join(" ");
-            let part = format!("`{name}` with {}", missing.trim_end());
-            if !missing.is_empty() && !parts.contains(&part) {
-                parts.push(part);
-            }
-        }
-        if parts.is_empty() {
-            return None;
-        }
-        Some(format!("To act on the same cluster, run {}", parts.join(" and ")))
+    /// The same cluster, without the flags that say who the caller is.
+    pub(crate) fn without_identity(mut self) -> Self {
+        self.flags.retain(|(flag, _)| !["--as", "--as-group", "--user"].contains(&flag.as_str()));
+        self
     }
 
     /// What goes before and behind the command `own`, each with its space.

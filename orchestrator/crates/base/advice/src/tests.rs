@@ -1,6 +1,6 @@
 //! Templates and selections, and the lines that they give.
 
-use crate::{Selection, select, without_flags};
+use crate::{OF_TASK, Selection, for_administrator, relayed, select, without_flags};
 
 fn with_flags(flags: &[(&str, &str)]) -> Selection {
     let mut selection = Selection::default();
@@ -71,21 +71,41 @@ fn texts_for_other_machines_get_no_flags() {
 }
 
 #[test]
-fn the_flags_that_a_servers_command_lacks_are_named() {
-    let selection = with_flags(&[("-n", "shop"), ("--context", "a"), ("--data-dir", "/d")]);
-    for (command, expected) in [
-        ("volume recover", Some("`volume recover` with -n shop --context a")),
-        ("label namespace shop a=b", Some("`label namespace` with --context a")),
-        ("snapshot save --begin-anew", Some("`snapshot save` with --data-dir /d")),
-        ("logs p -n shop --context a", None),
-        ("token create", None),
-        ("federation token", None),
+fn a_servers_command_gets_the_readers_flags_once() {
+    let selection =
+        with_flags(&[("-n", "own"), ("--context", "a"), ("--as", "me"), ("--data-dir", "/d")]);
+    for (command, flags) in [
+        ("describe service web -n shop", "--context a --as me"),
+        ("label namespace shop pod-security.kubernetes.io/enforce=baseline", "--context a"),
+        ("snapshot save --begin-anew", "--data-dir /d"),
     ] {
-        let text = format!("use `orchestrator {command}`; ").repeat(2);
-        let expected = expected.map(|rest| format!("To act on the same cluster, run {rest}"));
-        assert_eq!(selection.missing_flags(&text), expected);
+        let text = format!("a stray `; use `orchestrator {command}`. ").repeat(2);
+        let expected = text.replace(command, &format!("{command} {flags}"));
+        assert_eq!(relayed::with_flags(&text, &selection), expected);
+        assert_eq!(relayed::with_flags(&expected, &selection), expected);
     }
+}
 
-    let default = Selection { only_context: Some("a".into()), ..Selection::default() };
-    assert_eq!(default.missing_flags("use `orchestrator volume recover`"), None);
+#[test]
+fn other_commands_in_a_servers_text_stay_text() {
+    let selection = with_flags(&[("--context", "a"), ("--data-dir", "/d")]);
+    for text in [
+        "",
+        "`orchestrator delete namespace shop`",
+        "`orchestrator token create` on a master",
+        "`orchestrator volume recover --node n --yes`",
+        "`orchestrator volume recover --node --yes`",
+        "`orchestrator volume recover --node $(id)`",
+        "`orchestrator volume recover --node cut-sho",
+    ] {
+        assert_eq!(relayed::with_flags(text, &selection), text);
+    }
+}
+
+#[test]
+fn an_administrator_gets_the_cluster_but_not_the_callers_identity() {
+    let selection =
+        with_flags(&[("--context", "a"), ("--as", "me"), ("--as-group", "g"), ("--user", "u")]);
+    let command = OF_TASK.sync_scope(selection, || for_administrator(|| command!("get pods")));
+    assert_eq!(command, "orchestrator get pods --context a");
 }

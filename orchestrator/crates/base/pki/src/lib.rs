@@ -145,7 +145,7 @@ pub enum Error {
     Authority { path: PathBuf, reason: String },
     #[error("cannot make the certificate {name}: {reason}")]
     Issue { name: &'static str, reason: String },
-    #[error("{} is missing; `orchestrator up` makes it", .0.display())]
+    #[error("{} is missing; a master makes it when it starts", .0.display())]
     Missing(PathBuf),
     #[error("{} must hold P-256 keys in PKCS #8; without the file a new key is made", .0.display())]
     TokenKeys(PathBuf),

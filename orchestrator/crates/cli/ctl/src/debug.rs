@@ -243,7 +243,8 @@ impl Args {
             ensure!(!is_finished(&pod), "pod {} has ended before {name} could start", pod.name());
             let obstacle = text(&state["waiting"]["message"]);
             if !self.quiet && !obstacle.is_empty() && obstacle != reported {
-                print::note(&format!("Warning: container {name}: {obstacle}"));
+                let shown = advice::with_missing_flags(obstacle);
+                print::note(&format!("Warning: container {name}: {shown}"));
                 obstacle.clone_into(&mut reported);
             }
         }

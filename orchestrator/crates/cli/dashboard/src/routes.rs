@@ -164,7 +164,12 @@ impl Server {
         };
         let value = match (method.as_str(), route, &self.logins) {
             ("GET", "config", Some(_)) => json!({"login": "code"}),
-            ("GET", "config", None) => json!({"login": "token"}),
+            ("GET", "config", None) => {
+                // Users who log in with a token have their own kubeconfigs.
+                let command =
+                    advice::elsewhere!("create token NAME -n NAMESPACE --context CONTEXT");
+                json!({"login": "token", "command": command})
+            }
             ("POST", "login", Some(logins)) => {
                 let body = read_json(request, SMALL_BYTES_MAX).await?;
                 let code = body["code"].as_str().unwrap_or_default();

@@ -203,7 +203,7 @@ async fn write_spec(shared: &Shared) -> Result<(), Status> {
     {
         match create_or_update(shared, &[mark]).await {
             Err(refusal) if refusal.code == 403 => {
-                let text = format!("{flag} is not applied: {refusal}; use `kubectl {verb} node`");
+                let text = format!("{flag} is not applied: {refusal}; {verb} the node yourself");
                 warn(shared, "FailedNodeFlags", text);
             }
             written => written?,

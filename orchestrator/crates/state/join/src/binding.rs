@@ -239,8 +239,9 @@ async fn free_range(
         }
     }
     Err(Status::forbidden_path(format!(
-        "every /24 of the pod range {cluster} is given to a machine; retire one with \
-             `orchestrator node remove`"
+        "every /24 of the pod range {cluster} is given to a machine; retire one with `{}` on a \
+         master",
+        advice::elsewhere!("node remove NAME")
     )))
 }
 
@@ -330,7 +331,8 @@ impl State {
             Some(other) if other.key != *key && self.master_with(key).is_some() => {
                 Err(Status::forbidden_path(format!(
                     "the name {name} belongs to another master; choose one with --node-name, or, \
-                     if that machine is gone, run `orchestrator node remove {name}`"
+                     if that machine is gone, run `{}` on a running master",
+                    advice::elsewhere!("node remove {}", name)
                 )))
             }
             _ => Ok(own),

@@ -193,19 +193,21 @@ async fn check(registry: &Registry, request: &Request) -> Result<(), Status> {
 /// Whether a joining machine may have its name.
 fn decide(state: &State, machine: &Machine<'_>) -> Result<Decision, Status> {
     let Machine { name, role, key, .. } = machine;
-    let in_use = |holder, remedy| {
+    let in_use = |holder: &str, remedy: String| {
         Err(Status::forbidden_path(format!(
             "the name {name} belongs to another {holder}; choose one with --node-name, or, if that \
-             machine is gone, run `{remedy} {name}`"
+             machine is gone, run `{remedy}` on a master"
         )))
     };
     match state.bindings.get(*name) {
         Some(bound) if bound.key == *key && bound.role == *role => {
             Ok(Decision::AlreadyBound(bound.clone()))
         }
-        Some(bound) if bound.role == Role::Master => in_use("master", "orchestrator node remove"),
-        Some(_) => in_use("node", "orchestrator delete node"),
-        None if state.has_node => in_use("node", "orchestrator delete node"),
+        Some(bound) if bound.role == Role::Master => {
+            in_use("master", advice::elsewhere!("node remove {}", name))
+        }
+        Some(_) => in_use("node", advice::elsewhere!("delete node {}", name)),
+        None if state.has_node => in_use("node", advice::elsewhere!("delete node {}", name)),
         // It is about to take the first range.
         None if state.is_first => Err(starting()),
         None => Ok(Decision::FreeRange),

@@ -42,7 +42,7 @@ impl fmt::Display for Token {
 
 impl FromStr for Token {
     /// It does not quote the text.
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
@@ -55,10 +55,13 @@ impl FromStr for Token {
                 bootstrap: BootstrapToken::parse(bootstrap)?,
             })
         };
-        parse().ok_or(
-            "it is not a whole token, which looks like node:PIN:ID.SECRET; `orchestrator token \
-             create` on a master prints one",
-        )
+        parse().ok_or_else(|| {
+            format!(
+                "it is not a whole token, which looks like node:PIN:ID.SECRET; `{}` on a master \
+                 prints one",
+                advice::elsewhere!("token create")
+            )
+        })
     }
 }
 
@@ -140,10 +143,11 @@ impl BootstrapToken {
             Some(info) if info.role != role => format!("is not for a {role}"),
             Some(_) => return Ok(()),
         };
-        let flag = if role == Role::Master { " --master" } else { "" };
-        Err(format!(
-            "the token {id} {why}; `orchestrator token create{flag}` on a master makes a new one"
-        ))
+        let create = match role {
+            Role::Master => advice::elsewhere!("token create --master"),
+            Role::Node => advice::elsewhere!("token create"),
+        };
+        Err(format!("the token {id} {why}; `{create}` on a master makes a new one"))
     }
 }
 

@@ -181,7 +181,8 @@ impl Versions {
         };
         Err(format!(
             "this master has version {own}, which is too {relation} for master {name} with {other}: \
-             {remedy}; if {name} is gone for good, run `orchestrator node remove {name}`"
+             {remedy}; if {name} is gone for good, run `{}` on a running master",
+            advice::elsewhere!("node remove {}", name)
         ))
     }
 

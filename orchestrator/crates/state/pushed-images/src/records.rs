@@ -52,8 +52,9 @@ impl Namespace {
             return Ok(());
         }
         Err(Error::denied(format!(
-            "namespace {} has too many images: remove some with `orchestrator image pushed rm`",
-            self.name
+            "namespace {} has too many images: remove some with `{}`",
+            self.name,
+            advice::for_client!("image pushed rm NAME -n {}", self.name)
         )))
     }
 
@@ -64,10 +65,11 @@ impl Namespace {
             return Ok(());
         }
         Err(Error::denied(format!(
-            "the images of namespace {} would exceed {}: remove some with `orchestrator image \
-             pushed rm`, or have the namespace annotated with a higher {BYTES_ANNOTATION}",
+            "the images of namespace {} would exceed {}: have the namespace annotated with a \
+             higher {BYTES_ANNOTATION}, or remove some with `{}`",
             self.name,
-            size::binary(limit)
+            size::binary(limit),
+            advice::for_client!("image pushed rm NAME -n {}", self.name)
         )))
     }
 }

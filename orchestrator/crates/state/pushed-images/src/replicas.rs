@@ -171,8 +171,9 @@ impl ImageRegistry {
                 failures.sort();
                 return Err(Error::unavailable(format!(
                     "{majority} of {masters} masters must store an image ({}); one that is gone for \
-                     good counts until `orchestrator node remove`",
-                    failures.join("; ")
+                     good counts until you run `{}` on a master",
+                    failures.join("; "),
+                    advice::elsewhere!("node remove NAME")
                 )));
             }
         }

@@ -197,14 +197,16 @@ impl Registry {
             logging::warn!(
                 user = text(claims, "sub"),
                 "a token has expired by this master's clock; if it is a fresh one, compare the \
-                 masters' clocks with `orchestrator status`"
+                 masters' clocks with `{}`",
+                advice::command!("status")
             );
             return Err("service account token has expired".into());
         }
         if claims["nbf"].as_i64().is_some_and(|start| start > now + LEEWAY_SECONDS) {
             logging::warn!(
                 "a token is not valid yet: this master's clock is behind that of the master that \
-                 issued it; `orchestrator status` compares them"
+                 issued it; `{}` compares them",
+                advice::command!("status")
             );
             return Err("service account token is not valid yet".into());
         }

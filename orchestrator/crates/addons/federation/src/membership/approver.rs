@@ -129,7 +129,8 @@ impl Applicant {
             Some(bound) if bound == self.key_hash => Verdict::Approve,
             Some(_) => Verdict::Deny(format!(
                 "the name {name} is taken; choose another, or remove that member on the hub with \
-                 `orchestrator federation remove {name}`"
+                 `{}`",
+                advice::elsewhere!("federation remove {}", name)
             )),
             None if self.has_token => Verdict::Bind,
             None => Verdict::Deny(format!("{name} has been removed; join again with a token")),

@@ -47,7 +47,7 @@ impl fmt::Display for Token {
 
 impl FromStr for Token {
     /// It does not quote the text.
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
@@ -55,9 +55,11 @@ impl FromStr for Token {
             let pin = pin.to_owned().try_into().ok()?;
             Some(Self { pin, bootstrap: BootstrapToken::parse(bootstrap)? })
         };
-        parse().ok_or(
-            "the token must look like member:PIN:ID.SECRET; `orchestrator federation token` on the \
-             hub prints one",
-        )
+        parse().ok_or_else(|| {
+            format!(
+                "the token must look like member:PIN:ID.SECRET; `{}` on the hub prints one",
+                advice::elsewhere!("federation token")
+            )
+        })
     }
 }

@@ -197,7 +197,8 @@ impl Backups {
         {
             return Err(Refused(format!(
                 "{url} has lost its backups; mount its disk again, or if they are gone for good, \
-                 run `orchestrator snapshot save --begin-anew`"
+                 run `{}`",
+                advice::for_client!("snapshot save --begin-anew")
             ))
             .into());
         }

@@ -87,7 +87,8 @@ impl Backups {
 
             ensure!(
                 !volume.is_in_transfer,
-                "it is being moved or restored; see `orchestrator volume ls -A`"
+                "it is being moved or restored; see `{}`",
+                advice::for_client!("volume ls -A")
             );
             let copied = self.copy_volume(catalog, &volume, origin).await;
 
@@ -229,7 +230,8 @@ impl Backups {
             }
             Err(error) => {
                 let cause = format!("{error:#}");
-                logging::warn!(volume = volume.title(), "a backup failed: {cause}");
+                let shown = advice::with_missing_flags(&cause);
+                logging::warn!(volume = volume.title(), "a backup failed: {shown}");
                 report(Severity::Warning, "BackupFailed", cause.clone());
                 let now = Timestamp::now();
                 self.annotate(volume, &|object| volume::record_failure(object, now, &cause)).await;

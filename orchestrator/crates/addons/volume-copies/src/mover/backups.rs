@@ -140,14 +140,15 @@ impl Mover {
             Err(why) => {
                 let master = self.context.identity().unwrap_or_default();
                 let mut text = format!("master {master} finds {why} for claim {claim}");
+                let namespace = claim.namespace.as_deref().unwrap_or("NAMESPACE");
                 if catalog::versions(entries).any(|(_, files)| files.claim == title) {
-                    text.push_str(
-                        "; `orchestrator volume backups` lists others for `volume restore`",
-                    );
+                    let list = advice::elsewhere!("volume backups -n {}", namespace);
+                    text += &format!("; `{list}` on a master lists others for `volume restore`");
                 } else if !is_restore {
-                    text.push_str(
-                        "; to start it empty, delete it and its pod, and then `orchestrator volume \
-                         recover` any other claim of that pod",
+                    text += &format!(
+                        "; to start it empty, delete it and its pod, and then run `{}` for any \
+                         other claim of that pod",
+                        advice::for_client!("volume recover CLAIM -n {}", namespace)
                     );
                 }
                 Err(text)

@@ -133,7 +133,8 @@ impl Mover {
                 Err(_) => {
                     outcome = Err(Outcome::Waiting(format!(
                         "node {node} may have its newest files, and does not answer; if it is gone \
-                         for good, use `orchestrator node remove {node}`"
+                         for good, use `{}` on a master",
+                        advice::elsewhere!("node remove {}", node)
                     )));
                 }
             }
@@ -173,8 +174,8 @@ impl Mover {
             Err(error) => {
                 logging::debug!(volume = volume.name, "{error}");
                 Err(Outcome::Waiting(format!(
-                    "node {node} does not answer; if it is gone for good, use `orchestrator volume \
-                     recover --node {node}`"
+                    "node {node} does not answer; if it is gone for good, use `{}`",
+                    advice::for_client!("volume recover --node {}", node)
                 )))
             }
         }

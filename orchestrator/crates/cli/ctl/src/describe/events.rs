@@ -63,6 +63,6 @@ fn row(page: &Page, event: &Value) -> String {
     };
     let source = or(text(&event["source"]["component"]), text(&event["reportingComponent"]));
     let part = page.text(event, "{involvedObject.fieldPath?}: ");
-    let message = text(&event["message"]).trim();
+    let message = advice::with_missing_flags(text(&event["message"]).trim());
     format!("{}\t{age}\t{source}\t{part}{message}", page.text(event, "  {type}\t{reason}"))
 }

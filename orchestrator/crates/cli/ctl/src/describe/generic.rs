@@ -13,7 +13,22 @@ pub(super) fn describe(page: &mut Page, object: &Value) {
             metadata.remove(field);
         }
     }
+    if let Some(status) = rest.get_mut("status") {
+        add_flags_to_messages(status);
+    }
     fields(page, &rest, "");
+}
+
+/// The conditions of a Gateway, at any depth of its status, may suggest commands.
+fn add_flags_to_messages(status: &mut Value) {
+    if let Some(Value::String(message)) = status.get_mut("message") {
+        *message = advice::with_missing_flags(message);
+    }
+    match status {
+        Value::Object(fields) => fields.values_mut().for_each(add_flags_to_messages),
+        Value::Array(items) => items.iter_mut().for_each(add_flags_to_messages),
+        _ => {}
+    }
 }
 
 fn fields(page: &mut Page, map: &Value, indent: &str) {

@@ -84,6 +84,7 @@ impl TablePrinter {
             let cell = if value.is_null() { String::new() } else { plain(value) };
             cells.push(match kind.take_if(|_| column["format"] == "name") {
                 Some(kind) => format!("{kind}/{cell}"),
+                None if column["name"] == "Message" => advice::with_missing_flags(&cell),
                 None => cell,
             });
         }

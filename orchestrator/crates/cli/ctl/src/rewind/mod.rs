@@ -148,7 +148,8 @@ async fn review(client: &Client, contents: &Contents, steps: &[Step<'_>]) -> Str
     for step in steps {
         text += &describe(step);
         if let Err(error) = writer.write(step).await {
-            text += &format!("  ! A dry run fails: {}\n", error.message());
+            let message = advice::with_missing_flags(&error.message());
+            text += &format!("  ! A dry run fails: {message}\n");
         }
     }
     text

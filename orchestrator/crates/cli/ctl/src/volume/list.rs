@@ -44,7 +44,7 @@ impl Args {
                 or_none(one.volume.node()),
                 or_none(one.object.text("/spec/capacity/storage").unwrap_or_default()),
                 or_none(&age.unwrap_or_default()),
-                state(one, &all, nodes.as_deref()),
+                advice::with_missing_flags(&state(one, &all, nodes.as_deref())),
             ]
         }));
         if rows.len() == 1 {

@@ -58,15 +58,13 @@ const METHODS = {
     submit: redeem,
     label: "Login link",
     type: "text",
-    hint: "A login link works once. For a new one, press Enter where the dashboard runs, or start it with:",
-    command: "orchestrator dashboard",
+    hint: "A login link works once. For a new one, press Enter where the dashboard runs, or start it again.",
   },
   token: {
     submit: useToken,
     label: "Token",
     type: "password",
     hint: "Give a bearer token of the cluster; you will have its rights. To get one for a service account:",
-    command: "orchestrator create token NAME",
   },
 };
 
@@ -77,8 +75,8 @@ const METHODS = {
  * @returns {Promise<void>}
  */
 export async function askToLogIn(root, reason) {
-  const { login } = await (await request("/-/config")).json();
-  const { submit, label, type, hint, command } = login === "token" ? METHODS.token : METHODS.code;
+  const { login, command } = await (await request("/-/config")).json();
+  const { submit, label, type, hint } = login === "token" ? METHODS.token : METHODS.code;
   const input = h("input", {
     class: "input",
     type,
@@ -94,7 +92,7 @@ export async function askToLogIn(root, reason) {
     h("h1", null, "Log in to the cluster"),
     failure,
     h("p", "muted", hint),
-    h("pre", "code", command),
+    command && h("pre", "code", command),
     h("label", "field", label, input),
     h("button", "button primary", "Log in"),
   );

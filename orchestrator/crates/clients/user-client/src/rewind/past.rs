@@ -374,7 +374,7 @@ impl Contents {
             lines.push(format!(
                 "Left out: objects outside the namespace that you may not list. An administrator \
                  can check its cluster-wide bindings, CRDs and classes with `{}`.",
-                self.command(self.at)
+                advice::for_administrator(|| self.command(self.at))
             ));
         }
         if *is_old_server {

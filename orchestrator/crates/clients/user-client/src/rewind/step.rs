@@ -116,7 +116,9 @@ impl Remedy {
             Self::SameTeam => {
                 ("If the team is the same", format!("{} --same-team", contents.command(*at)))
             }
-            Self::AskAdministrator => ("An administrator can run", contents.command(*at)),
+            Self::AskAdministrator => {
+                ("An administrator can run", advice::for_administrator(|| contents.command(*at)))
+            }
             Self::Delete => ("To delete it", advice::command!("delete {} -n {}", name, namespace)),
             Self::RestoreBackup if versions.live.is_some() => (
                 "To restore its backup beside it",

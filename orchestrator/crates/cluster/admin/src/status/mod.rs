@@ -119,7 +119,7 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
         Some(_) if is_well => ("is well", ExitCode::SUCCESS),
         Some(_) => ("is not well", ExitCode::FAILURE),
     };
-    let table = table(&lines);
+    let table = advice::with_missing_flags(&table(&lines));
     let log = files::log(&data_dir, is_well);
     let headline = headline(&data_dir, as_node.map_or(Role::Master, |node| node.role), verdict);
     print(&format!("{headline}\n{table}{log}"))?;

@@ -99,9 +99,9 @@ impl ImageService for Images {
     async fn pull(&self, reference: &Reference, logins: Vec<Login>) -> Result<Image, String> {
         self.puller.pull(reference, logins, Arc::default()).await.map_err(|error| {
             if error.cause() == Cause::Unreachable {
-                let push = advice::elsewhere!("image push NAME -n NAMESPACE");
+                let push = advice::for_client!("image push NAME -n NAMESPACE");
                 let import = self.import_hint();
-                format!("{error}; an image of your own needs no registry: {push}, or {import}")
+                format!("{error}; an image of your own needs no registry: `{push}`, or {import}")
             } else {
                 error.to_string()
             }

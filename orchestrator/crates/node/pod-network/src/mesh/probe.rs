@@ -144,7 +144,8 @@ fn report(
     let names = Vec::from_iter(named.map(|(name, peer, _)| format!("{name} ({})", peer.address)));
     let more = if unreachable.len() == ROUND_MAX { " and perhaps more" } else { "" };
     let pods = format!("the pods of {}{more}", names.join(", "));
-    let first = if may_be_down { "start `orchestrator up` there; if it runs, " } else { "" };
+    let start = format!("start `{}` there; if it runs, ", advice::elsewhere!("up"));
+    let first = if may_be_down { start.as_str() } else { "" };
     let (reason, message) = match vxlan.filter(|_| is_encapsulated) {
         _ if is_size => (
             "LargePacketsLost",

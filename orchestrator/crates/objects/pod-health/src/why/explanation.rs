@@ -160,7 +160,13 @@ impl Finding {
     }
 
     pub(super) fn with(mut self, details: impl IntoIterator<Item = impl Into<String>>) -> Self {
-        self.details.extend(details.into_iter().map(Into::into));
+        for detail in details {
+            let detail: String = detail.into();
+            let is_containers_output = detail.starts_with('|');
+            let shown =
+                if is_containers_output { detail } else { advice::with_missing_flags(&detail) };
+            self.details.push(shown);
+        }
         self
     }
 

@@ -226,16 +226,23 @@ fn strictest_level(pod: (&Value, &Value)) -> Level {
 }
 
 fn remedy(namespace: &str, level: Level) -> String {
-    let (level, risk) = match level {
-        Level::Baseline => ("baseline", ""),
-        _ => {
-            ("privileged", ", which gives root on the nodes to everybody who can create pods there")
-        }
+    let (label, risk) = match level {
+        Level::Baseline => (
+            advice::for_client!(
+                "label namespace {} pod-security.kubernetes.io/enforce=baseline",
+                namespace
+            ),
+            "",
+        ),
+        _ => (
+            advice::for_client!(
+                "label namespace {} pod-security.kubernetes.io/enforce=privileged",
+                namespace
+            ),
+            ", which gives root on the nodes to everybody who can create pods there",
+        ),
     };
-    format!(
-        "an administrator can allow such pods with `orchestrator label namespace {namespace} \
-         {ENFORCE}={level}`{risk}"
-    )
+    format!("an administrator can allow such pods with `{label}`{risk}")
 }
 
 /// One debug container is no reason to lower a namespace's level.

@@ -130,7 +130,7 @@ fn undecodable(kind: &Kind, stored_key: &[u8]) -> String {
     let name = key::parse(kind, stored_key).map(|key| key.name).unwrap_or_default();
     format!(
         "the stored {} {name:?} cannot be decoded, so no write is admitted; an administrator can \
-         run `orchestrator delete {} {name}` and then create it again",
+         delete {} {name} and then create it again",
         kind.kind, kind.plural
     )
 }

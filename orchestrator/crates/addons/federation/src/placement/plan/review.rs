@@ -71,7 +71,7 @@ impl Snapshot {
         }
         let selected = Vec::from_iter(self.members.iter().filter(|member| policy.selects(member)));
         if selected.is_empty() {
-            let why = "it selects no member; `orchestrator federation status` lists their labels";
+            let why = "it selects no member; compare it with the members' names and labels";
             findings.push(("NoMember", why.to_owned()));
         } else if selected.iter().all(|member| placement.weights.get(&member.name) == Some(&0)) {
             findings.push(("NoMember", "each member that it selects has the weight 0".to_owned()));

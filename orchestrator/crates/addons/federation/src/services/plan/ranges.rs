@@ -109,7 +109,9 @@ fn refusal(new: &ClusterNetwork, checks_nodes: bool, admitted: &Networks) -> Opt
         let free = free_range(new, admitted).map_or_else(|| "RANGE".to_owned(), String::from);
         return Some(format!(
             "the pod range {pods} {problem}; to share Services, give this cluster another, as with \
-             `orchestrator down` and `orchestrator up --cluster-cidr {free}`"
+             `{}` and `{}` on its machines",
+            advice::elsewhere!("down"),
+            advice::elsewhere!("up --cluster-cidr {}", free)
         ));
     }
     admitted.iter().find_map(|(name, other)| {

@@ -294,7 +294,12 @@ impl<'a> Reader<'a> {
         let found =
             self.content(Input::Secret(secret.clone()), self.sources.certificates.get(secret));
         found.cloned().map_err(|why| {
-            let remedy = "Create it with `orchestrator create secret tls`, or have it issued.";
+            let create = advice::for_client!(
+                "create secret tls {} -n {} --cert FILE --key FILE",
+                secret.name,
+                secret.namespace.as_deref().unwrap_or_default()
+            );
+            let remedy = format!("Create it with `{create}`, or have it issued.");
             Fault::new(invalid, format!("Secret {secret} cannot be used: {why}. {remedy}"))
         })
     }

@@ -84,7 +84,9 @@ impl Exposure {
                 let why = self.errors.get(&Some(port)).cloned().unwrap_or_else(|| {
                     let Key { namespace, name } = service_key(gateway, Some(port));
                     let namespace = namespace.unwrap_or_default();
-                    format!("`orchestrator describe service {name} -n {namespace}` says why.")
+                    let describe =
+                        advice::for_client!("describe service {} -n {}", name, namespace);
+                    format!("`{describe}` says why.")
                 });
                 (self.load_balancers.get(&port), why)
             }

@@ -295,15 +295,16 @@ fn refusal(facts: &Facts, request: &Request) -> Option<String> {
         }
         (Action::Move | Action::Restore, _) if !node.is_empty() && !is_ready(facts, node) => {
             format!(
-                "node {node} is not ready; if it is gone for good, use `orchestrator volume recover`"
+                "node {node} is not ready; if it is gone for good, use `{}`",
+                advice::for_client!("volume recover CLAIM -n {}", "NAMESPACE")
             )
         }
         (Action::Restore, _) if !node.is_empty() && request.to.is_some() => {
             "a volume is restored on its own node".to_owned()
         }
-        (Action::Recover, _) if is_ready(facts, node) => format!(
-            "node {node} is ready; use `orchestrator volume move` or `orchestrator volume restore`"
-        ),
+        (Action::Recover, _) if is_ready(facts, node) => {
+            format!("node {node} is ready; move or restore the volume instead")
+        }
         (_, Some(pod)) => format!(
             "pod {} has no controller, so nothing would make it again; --force deletes it",
             pod.name

@@ -175,7 +175,8 @@ impl Service {
             match self.prepare(local, context).await {
                 Ok(run) => run.run().await,
                 Err(error) => {
-                    logging::warn!("cannot start the backups: {error:#}");
+                    let cause = advice::with_missing_flags(&format!("{error:#}"));
+                    logging::warn!("cannot start the backups: {cause}");
                     sleep(RETRY_MIN).await;
                 }
             }

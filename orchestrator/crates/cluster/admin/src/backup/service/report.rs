@@ -27,7 +27,7 @@ impl Service {
             return;
         };
         if !failures.contains_key(activity) {
-            logging::warn!("cannot {activity}: {cause}");
+            logging::warn!("cannot {activity}: {}", advice::with_missing_flags(&cause));
         }
         failures.insert(activity.to_owned(), cause);
     }

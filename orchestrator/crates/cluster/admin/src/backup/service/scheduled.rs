@@ -87,7 +87,8 @@ impl Snapshotter<'_> {
 
             let mut pause = SLEEP_MAX;
             if let Err(error) = turn {
-                logging::error!("a scheduled snapshot failed: {error:#}");
+                let cause = advice::with_missing_flags(&format!("{error:#}"));
+                logging::error!("a scheduled snapshot failed: {cause}");
                 self.report(Severity::Warning, "SnapshotFailed", format!("{error:#}"));
                 pause = backoff.next_exact();
             } else {
