@@ -3,7 +3,10 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use apiserver::{ExtensionTrust, extension_trust};
+use registry::{Config, Registry};
 use serde_json::{Value, json};
+use store_client::Store;
 
 use super::hook::{Hook, SERVICE};
 use super::{Api, pki, tls};
@@ -82,7 +85,22 @@ async fn requests_are_authorized_and_proxied_with_their_user() {
         .await;
     assert!(echoed.contains("system:masters") && !echoed.contains("claimed"), "{echoed}");
     api.kubectl(&["get", "echoes", "moved"]).await.failed("attempted to redirect");
+    a_handshake_shows_which_ca_is_trusted(&api, &authority, &pki.ca_pem).await;
     api.end().await;
+}
+
+async fn a_handshake_shows_which_ca_is_trusted(api: &Api, trusted: &str, other: &str) {
+    let registry = Registry::new(Store::from_channel(api.node.connect()), Config::default());
+    for (cas, expected) in [
+        ([other, trusted], ExtensionTrust::NewCa),
+        ([trusted, other], ExtensionTrust::OnlyOldCa),
+        ([other, other], ExtensionTrust::Unknown),
+    ] {
+        let cas = cas.map(str::trim).join("\n");
+        let replicas = Box::pin(extension_trust(&registry, &cas)).await.expect("listed");
+        let hook = replicas.iter().find(|(name, _)| name.contains("127.0.0.1"));
+        assert_eq!(hook.map(|(_, trust)| *trust), Some(expected));
+    }
 }
 
 /// What [`keep`] has, by path below `namespaces/`. An object called `held` has a finalizer.

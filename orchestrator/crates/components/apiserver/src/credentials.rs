@@ -10,6 +10,8 @@ use base::tls::Acceptor;
 use rustls::client::ResolvesClientCert;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::identity::Authenticator;
 use super::{BadTls, Config, FrontProxy, Pem, tls};
@@ -32,6 +34,14 @@ pub(crate) struct Loaded {
     pub(crate) joined_kubelets: Option<TlsConnector>,
     pub(crate) front_proxy: Arc<dyn ResolvesClientCert>,
     pub(crate) texts: Texts,
+    connections: Connections,
+}
+
+/// Counts the open connections by the credentials that they were last checked against.
+#[derive(Default)]
+struct Connections {
+    present: TaskTracker,
+    earlier: Vec<TaskTracker>,
 }
 
 /// The certificates, keys and token digests from which [`Loaded`] is made.
@@ -70,6 +80,11 @@ impl Credentials {
         })?)
     }
 
+    /// Whether a connection is still open that has passed only earlier credentials.
+    pub fn is_draining(&self) -> bool {
+        self.0.borrow().as_ref().is_some_and(|loaded| loaded.connections.is_draining())
+    }
+
     /// The credentials that a server starts with.
     pub(crate) fn of(config: &Config) -> Result<Self, BadTls> {
         let credentials = config.credentials.clone();
@@ -93,14 +108,22 @@ impl Credentials {
     fn load(&self, texts: Texts) -> Result<(), BadTls> {
         let authenticator = tls::authenticator(&texts.ca)?.with_admin_ids(&texts.rotated.admin_ids);
         let kubelets = |ca: &str| tls::kubelets(&texts.kubelet_client, ca);
-        self.0.send_replace(Some(Arc::new(Loaded {
+        let mut loaded = Loaded {
             acceptor: tls::acceptor(&texts.identity, &texts.rotated, &authenticator)?,
             authenticator,
             kubelets: kubelets(&texts.ca)?,
             joined_kubelets: texts.kubelet_ca.as_deref().map(kubelets).transpose()?,
             front_proxy: tls::client_certificate(&texts.front_proxy, "front proxy's certificate")?,
             texts,
-        })));
+            connections: Connections::default(),
+        };
+
+        self.0.send_modify(|current| {
+            if let Some(former) = current.as_ref() {
+                loaded.connections = former.connections.successor();
+            }
+            *current = Some(Arc::new(loaded));
+        });
         Ok(())
     }
 
@@ -115,13 +138,20 @@ impl Credentials {
         self.now()
     }
 
-    /// Waits for credentials after `known` that pass `test`.
-    pub(crate) async fn until(&self, mut known: Arc<Loaded>, test: impl Fn(&Loaded) -> bool) {
+    /// Waits for credentials after `known` that distrust a connection. Until then, it moves the
+    /// connection's [`Loaded::track`] token on to each that it has passed.
+    pub(crate) async fn until_distrusted(
+        &self,
+        mut known: Arc<Loaded>,
+        tracked: &mut TaskTrackerToken,
+        is_distrusted: impl Fn(&Loaded) -> bool,
+    ) {
         loop {
             known = self.after(&known).await;
-            if test(&known) {
+            if is_distrusted(&known) {
                 return;
             }
+            *tracked = known.track();
         }
     }
 
@@ -137,7 +167,26 @@ impl Credentials {
     }
 }
 
+impl Connections {
+    /// The counts for the next credentials, which no connection has passed yet.
+    fn successor(&self) -> Self {
+        let mut earlier = self.earlier.clone();
+        earlier.retain(|connections| !connections.is_empty());
+        earlier.push(self.present.clone());
+        Self { present: TaskTracker::new(), earlier }
+    }
+
+    fn is_draining(&self) -> bool {
+        self.earlier.iter().any(|connections| !connections.is_empty())
+    }
+}
+
 impl Loaded {
+    /// Counts a connection as checked against these credentials, until the token is dropped.
+    pub(crate) fn track(&self) -> TaskTrackerToken {
+        self.connections.present.token()
+    }
+
     /// A token's trust anchor, if a rotation can take that away: the digest of an administrator's
     /// token, or the id of the key that signed the token.
     pub(crate) fn anchor_of(&self, token: &str) -> Option<Arc<str>> {
@@ -149,5 +198,22 @@ impl Loaded {
     pub(crate) fn has_anchor(&self, id: &str) -> bool {
         self.texts.admin_tokens.contains(id)
             || self.texts.token_keys.public().iter().any(|key| key["kid"] == id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drain_lasts_until_the_connections_of_all_earlier_credentials_end() {
+        let first = Connections::default();
+        let old = first.present.token();
+        let third = first.successor().successor();
+        let _new = third.present.token();
+        assert!(third.is_draining());
+
+        drop(old);
+        assert!(!third.is_draining());
     }
 }

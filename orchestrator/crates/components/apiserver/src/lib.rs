@@ -92,7 +92,7 @@ use registry::{ClaimError, Registry, Validator};
 use tasks::{Failure, Tasks};
 
 pub use self::admin::AdminPath;
-pub use self::aggregator::FrontProxy;
+pub use self::aggregator::{ExtensionTrust, FrontProxy, extension_trust};
 pub use self::audit::Audit;
 pub use self::bearer::StaticToken;
 pub use self::credentials::Credentials;

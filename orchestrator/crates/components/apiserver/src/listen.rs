@@ -132,6 +132,7 @@ impl<H: Handler> ConnectionServer<H> {
         // The client's certificate is verified once, for all requests of the connection.
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let known = self.credentials.now();
+        let mut tracked = known.track();
         let opened = UnixTime::now();
         let mut client_cert = known.authenticator.certificate(&chain, opened);
         let node = Box::pin(self.machines.check(&mut client_cert, &chain)).await;
@@ -151,9 +152,8 @@ impl<H: Handler> ConnectionServer<H> {
             |new: &Loaded| !peer.token_anchors.lock().iter().all(|id| new.has_anchor(id));
         let stop = stop.child_token();
         let rotated_out = async {
-            self.credentials
-                .until(known, |new| has_old_certificate(new) || has_old_token(new))
-                .await;
+            let is_old = |new: &Loaded| has_old_certificate(new) || has_old_token(new);
+            self.credentials.until_distrusted(known, &mut tracked, is_old).await;
             // A pod's running requests may have its new token.
             if !has_old_certificate(&self.credentials.now()) {
                 stop.cancel();

@@ -100,6 +100,9 @@ pub struct Report {
     pub error: Option<String>,
     /// Its API server, where other masters get the new keys.
     pub server: SocketAddr,
+    /// Whether connections of the old credentials may still be open, in the last phase. `None` from
+    /// a master of an earlier release.
+    pub is_draining: Option<bool>,
 }
 
 /// The masters' reports, by name.

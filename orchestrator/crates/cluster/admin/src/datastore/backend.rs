@@ -172,8 +172,14 @@ impl Backend {
     }
 
     /// Has the embedded store's clients and peers connect again, and show their certificates.
-    pub fn drain_tls_connections(&self) {
-        self.embedded.iter().for_each(store::Node::drain_tls_connections);
+    /// Returns the time within which their present connections end.
+    pub fn drain_tls_connections(&self) -> Duration {
+        /// Four election timeouts. The store promises this deadline, and does not report the end.
+        const DEADLINE: Duration = Duration::from_secs(4);
+
+        let Some(node) = &self.embedded else { return Duration::ZERO };
+        node.drain_tls_connections();
+        DEADLINE
     }
 
     /// Stops the embedded store.

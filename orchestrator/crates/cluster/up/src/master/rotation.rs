@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
+use tokio::time::Instant;
 
 use admin::datastore::backend::{Backend, changed};
 use admin::datastore::maintenance;
@@ -18,6 +19,7 @@ use super::kubeconfig_entry;
 use super::start::Setup;
 
 const RETRY: Duration = Duration::from_millis(500);
+const DRAIN_POLL: Duration = Duration::from_millis(250);
 
 /// Follows the rotation in the store.
 pub(super) async fn follow(
@@ -25,10 +27,14 @@ pub(super) async fn follow(
     backend: &Backend,
     kubeconfig: &KubeconfigEntry,
 ) -> Infallible {
-    let mut follower = Follower { setup, backend, kubeconfig, loaded: None };
+    let mut follower =
+        Follower { setup, backend, kubeconfig, loaded: None, store_drained_at: Instant::now() };
     loop {
         match Box::pin(follower.catch_up()).await {
-            Ok(revision) => changed(&backend.store, &Range::key(key::ROTATION), revision).await,
+            Ok(Some(revision)) => {
+                changed(&backend.store, &Range::key(key::ROTATION), revision).await;
+            }
+            Ok(None) => tokio::time::sleep(DRAIN_POLL).await,
             Err(error) => {
                 // The command shows it, from the report.
                 logging::debug!("cannot follow the rotation of the keys: {error:#}");
@@ -44,11 +50,13 @@ struct Follower<'a> {
     kubeconfig: &'a KubeconfigEntry,
     /// The step whose keys are in use. A retry must not close the store's connections again.
     loaded: Option<String>,
+    /// When the embedded store has closed the connections of old certificates.
+    store_drained_at: Instant,
 }
 
 impl Follower<'_> {
-    /// Returns the revision that it has caught up with.
-    async fn catch_up(&mut self) -> anyhow::Result<i64> {
+    /// Returns the revision that it has caught up with; `None` while old connections are open.
+    async fn catch_up(&mut self) -> anyhow::Result<Option<i64>> {
         let setup = self.setup;
         let backend = self.backend;
         let store = &backend.store;
@@ -59,11 +67,19 @@ impl Follower<'_> {
                 let _lock = self.lock(None).await?;
                 Pending::remove(dir)?;
             }
-            return Ok(revision);
+            return Ok(Some(revision));
         };
         let applied = self.apply(&rotation).await;
         let error = applied.as_ref().err().map(|error| format!("{error:#}"));
-        let report = Report { step: rotation.step(), error, server: self.setup.api_for_machines() };
+        let is_draining = rotation.phase == Phase::Drop
+            && (setup.keys.api_server.is_draining() || Instant::now() < self.store_drained_at);
+
+        let report = Report {
+            step: rotation.step(),
+            error,
+            server: setup.api_for_machines(),
+            is_draining: Some(is_draining),
+        };
         let name = &self.setup.config.node_name;
         if rotation::reports(store).await?.get(name) != Some(&report) {
             let txn = Txn::new().when_value(key::ROTATION, serde_json::to_vec(&rotation)?);
@@ -76,7 +92,8 @@ impl Follower<'_> {
                 )
                 .await?;
         }
-        applied.map(|()| revision)
+        applied?;
+        Ok(if is_draining { None } else { Some(revision) })
     }
 
     /// Keeps snapshots and the command out. The command may have begun another rotation meanwhile.
@@ -100,7 +117,7 @@ impl Follower<'_> {
     }
 
     /// Writes the files of this phase, and has the components use them.
-    async fn load(&self, rotation: &Rotation) -> anyhow::Result<()> {
+    async fn load(&mut self, rotation: &Rotation) -> anyhow::Result<()> {
         let dir = self.setup.pki.dir().to_owned();
         let pending = match Pending::read(&dir)?.filter(|own| own.keys.id() == rotation.id) {
             // A store that was restored must not bring old keys back.
@@ -110,7 +127,7 @@ impl Follower<'_> {
         let _lock = self.lock(Some(rotation)).await?;
         self.setup.keys.reload(move |_| pending.write(&dir)).await?;
         if (rotation.scope, rotation.phase) == (Scope::Ca, Phase::Drop) {
-            self.backend.drain_tls_connections();
+            self.store_drained_at = Instant::now() + self.backend.drain_tls_connections();
         }
         logging::info!(scope = ?rotation.scope, phase = ?rotation.phase, "the keys are being rotated");
         Ok(())

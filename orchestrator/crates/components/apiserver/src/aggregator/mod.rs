@@ -5,6 +5,7 @@
 //! proxy's client certificate.
 
 mod controller;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 pub(super) use self::controller::run;
+pub use self::trust::{ExtensionTrust, extension_trust};
 use super::backend::Exchange;
 use super::dispatch::Server;
 use super::proxy;

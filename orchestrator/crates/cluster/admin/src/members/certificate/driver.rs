@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use apiserver::ExtensionTrust;
 use host::data_dir::PKI;
 use host::progress::Progress;
 use join::rotation::{Rotation, former_ca_warning};
@@ -19,15 +20,15 @@ const POLL: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The least time that one attempt at a step gets.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
-/// The time for extension API servers to see the new CAs in their ConfigMap. Whether they have shows
-/// only in the next phase, when the API server presents its new certificate.
-const PUBLISH: Duration = Duration::from_secs(2);
+/// The longest wait for extension API servers. One that reads its CAs only at its start never follows.
+const EXTENSION_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The time for an extension API server to read the new CAs, if its handshake does not show that.
+const EXTENSION_GRACE: Duration = Duration::from_secs(2);
 /// The default grace period if pods get new tokens. client-go rereads its token within a minute.
 const GRACE_FOR_PODS: Duration = Duration::from_secs(60);
 const GRACE: Duration = Duration::from_secs(5);
-/// Outlasts the deadlines at which API servers and stores cut the connections of old credentials.
-/// These run from before a master confirms the last phase.
-const DRAIN: Duration = Duration::from_secs(4);
+/// The least wait for old connections to close, since their running requests may finish first.
+const DRAIN_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// How many machines a message names.
 const NAMED_MAX: usize = 20;
 
@@ -83,9 +84,18 @@ pub(super) async fn run(scope: Scope, flags: &Flags) -> anyhow::Result<()> {
 /// A line for each holder of a credential that the finished rotation has not reached.
 async fn left_behind(scope: Scope, flags: &Flags) -> anyhow::Result<Vec<String>> {
     let cluster = Cluster::connect(flags).await?;
+    let deadline = Instant::now() + PATIENCE;
+    let root_cas = loop {
+        let stale = Box::pin(cluster.stale_root_cas(scope)).await?;
+        if stale.is_empty() || Instant::now() >= deadline {
+            break stale;
+        }
+        sleep(POLL).await;
+    };
     let followers = cluster.followers(scope).await?.wait(PATIENCE).await;
 
-    let mut lines = Box::pin(cluster.left_behind(scope)).await?;
+    let mut lines = Box::pin(cluster.nodes_left_behind(scope)).await?;
+    lines.extend(root_cas);
     lines.extend(followers);
     Ok(lines)
 }
@@ -133,6 +143,7 @@ impl Driver<'_> {
         let Rotation { scope, phase, .. } = self.rotation;
         // Masters first: the others get their certificates and tokens from any of them.
         self.wait(Step::Masters).await?;
+        let masters_confirmed = Instant::now();
         if scope.includes(Scope::TokenKey) {
             self.wait(Step::Nodes).await?;
         }
@@ -147,8 +158,10 @@ impl Driver<'_> {
                 progress.done("share", &format!("the masters are {}", masters.join(", ")));
             }
             Phase::Trust => {
-                if scope == Scope::Ca {
-                    sleep(PUBLISH).await;
+                if scope == Scope::Ca
+                    && let Err(error) = Box::pin(self.await_extensions(progress)).await
+                {
+                    progress.warn(&format!("cannot check the extension API servers: {error:#}"));
                 }
                 progress.done("trust", "old and new credentials are accepted");
             }
@@ -167,7 +180,7 @@ impl Driver<'_> {
                 sleep(self.grace).await;
             }
             Phase::Drop => {
-                sleep(DRAIN).await;
+                self.wait(Step::Drained(masters_confirmed)).await?;
                 if scope.includes(Scope::Admin) {
                     self.wait(Step::JoinTokens).await?;
                 }
@@ -175,6 +188,31 @@ impl Driver<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Holds the API servers' new certificate back until extension API servers accept its CA.
+    async fn await_extensions(&self, progress: &Progress) -> anyhow::Result<()> {
+        let cluster = Cluster::connect(self.flags).await?;
+        let began = Instant::now();
+        loop {
+            let mut replicas = timeout(EXTENSION_WAIT_MAX, cluster.extension_trust()).await??;
+            if replicas.values().any(|trust| *trust == ExtensionTrust::Unknown) {
+                sleep_until(began + EXTENSION_GRACE).await;
+            }
+
+            replicas.retain(|_, trust| *trust == ExtensionTrust::OnlyOldCa);
+            if replicas.is_empty() {
+                return Ok(());
+            }
+            if began.elapsed() >= EXTENSION_WAIT_MAX {
+                progress.warn(&format!(
+                    "these extension API servers have not read the new CA; restart them:\n  {}",
+                    listed(replicas.into_keys().collect())
+                ));
+                return Ok(());
+            }
+            sleep(POLL).await;
+        }
     }
 
     /// Holds the grace period back until pods have their new tokens, but only for `--timeout`.
@@ -196,6 +234,10 @@ impl Driver<'_> {
     /// Repeats a step until it waits for nothing.
     async fn wait(&self, step: Step) -> anyhow::Result<()> {
         let began = Instant::now();
+        let limit = match step {
+            Step::Drained(_) => self.flags.timeout.max(DRAIN_TIMEOUT_MIN),
+            _ => self.flags.timeout,
+        };
         let mut has_explained = false;
         loop {
             let waiting = match self.attempt(step).await {
@@ -206,7 +248,7 @@ impl Driver<'_> {
             };
 
             let lines = listed(waiting);
-            if began.elapsed() >= self.flags.timeout {
+            if began.elapsed() >= limit {
                 bail!("gave up waiting for\n  {lines}");
             }
             if began.elapsed() >= PATIENCE && !has_explained {

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `driver` | the order of the steps, and the waiting |
 //! | `steps` | each step; all can be repeated |
-//! | `waiting` | why a node holds up a step |
+//! | `waiting` | why a machine holds up a step |
 //! | `followers` | whether pods and extension API servers have the new keys |
 
 mod driver;

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, ensure};
+use tokio::time::Instant;
 
 use api::kinds::secret::{ACCOUNT_NAME, ACCOUNT_TOKEN, ACCOUNT_UID};
 use api::kinds::{CONFIG_MAP, LEASE, NODE, POD, SECRET, SERVICE_ACCOUNT};
 use api::{Key, Kind, NODE_LEASE_NAMESPACE, Object, Status, bytes};
+use apiserver::ExtensionTrust;
 use host::data_dir::{HUB_FILE, PKI};
 use host::progress::Progress;
 use join::rotation::{
@@ -37,6 +39,9 @@ pub(super) enum Step {
     ExtensionCas,
     /// The Secrets of service accounts have tokens of the new key.
     TokenSecrets,
+    /// The masters, which had confirmed the last phase at this time, have closed the connections of
+    /// old credentials.
+    Drained(Instant),
     /// No bootstrap token is left.
     JoinTokens,
     /// The stored rotation is in this phase.
@@ -130,6 +135,7 @@ impl<'a> Cluster<'a> {
             Step::Masters => return Box::pin(self.masters(rotation)).await,
             Step::Nodes => return Box::pin(self.nodes(rotation)).await,
             Step::Members => return Box::pin(self.members()).await,
+            Step::Drained(confirmed) => return Box::pin(self.draining_masters(confirmed)).await,
             Step::ExtensionCas => Box::pin(self.publish_extension_cas()).await?,
             Step::TokenSecrets => Box::pin(self.renew_token_secrets()).await?,
             Step::JoinTokens => Box::pin(self.revoke_join_tokens()).await?,
@@ -191,6 +197,15 @@ impl<'a> Cluster<'a> {
             ))
         });
         Ok(waiting.collect())
+    }
+
+    async fn draining_masters(&self, confirmed: Instant) -> anyhow::Result<Vec<String>> {
+        let masters = self.machines(Role::Master).await?;
+        let reports = join::rotation::reports(&self.store).await?;
+        let lines = masters.keys().filter_map(|name| {
+            waiting::draining_master(name, reports.get(name)?.is_draining, confirmed.elapsed())
+        });
+        Ok(lines.collect())
     }
 
     /// Asks the nodes to enter the phase, and returns a line for each that has not confirmed it.
@@ -271,9 +286,8 @@ impl<'a> Cluster<'a> {
         Ok(nodes.iter().map(|(name, loss)| waiting::unmanaged_node(name, loss)).collect())
     }
 
-    /// A line for each node and namespace that a finished rotation has not reached. A namespace is
-    /// not waited for, or its users could keep the old keys valid.
-    pub(super) async fn left_behind(&self, scope: Scope) -> anyhow::Result<Vec<String>> {
+    /// A line for each node that a finished rotation has not reached.
+    pub(super) async fn nodes_left_behind(&self, scope: Scope) -> anyhow::Result<Vec<String>> {
         let nodes = self.unmanaged_nodes(scope).await?;
         let mut lines =
             Vec::from_iter(nodes.iter().map(|(name, loss)| format!("the node {name} {loss}")));
@@ -281,6 +295,13 @@ impl<'a> Cluster<'a> {
         for name in not_ready {
             lines.push(format!("the pods on {name} are not checked: the node is not Ready"));
         }
+        Ok(lines)
+    }
+
+    /// A line for each namespace whose pods still get the old CA. That holds up no phase, or its
+    /// users could keep the old keys valid.
+    pub(super) async fn stale_root_cas(&self, scope: Scope) -> anyhow::Result<Vec<String>> {
+        let mut lines = Vec::new();
         if !matches!(scope, Scope::Ca | Scope::FormerCa) {
             return Ok(lines);
         }
@@ -327,13 +348,8 @@ impl<'a> Cluster<'a> {
 
     /// The API servers write the same, but later, and not while a webhook refuses it.
     async fn publish_extension_cas(&self) -> anyhow::Result<()> {
-        let read = |name: &str| {
-            let path = self.data_dir.join(PKI).join(name);
-            std::fs::read_to_string(&path)
-                .with_context(|| format!("cannot read {}", path.display()))
-        };
-        let client_ca = read("ca.crt")?;
-        let front_proxy_ca = read("front-proxy-ca.crt")?;
+        let client_ca = self.read_pki("ca.crt")?;
+        let front_proxy_ca = self.read_pki("front-proxy-ca.crt")?;
 
         let publish = |map: &mut Object| {
             map.set("/data/client-ca-file", client_ca.clone());
@@ -344,6 +360,17 @@ impl<'a> Cluster<'a> {
             Err(status) if status.is_not_found() => Ok(()),
             published => Ok(published?),
         }
+    }
+
+    /// What each replica of an extension API server accepts, in the phase `Trust`.
+    pub(super) async fn extension_trust(&self) -> anyhow::Result<BTreeMap<String, ExtensionTrust>> {
+        let cas = self.read_pki("front-proxy-ca.crt")?;
+        Ok(Box::pin(apiserver::extension_trust(&self.registry, &cas)).await?)
+    }
+
+    fn read_pki(&self, name: &str) -> anyhow::Result<String> {
+        let path = self.data_dir.join(PKI).join(name);
+        std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
     }
 
     async fn renew_token_secrets(&self) -> anyhow::Result<()> {

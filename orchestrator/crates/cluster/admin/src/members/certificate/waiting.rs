@@ -1,9 +1,31 @@
-//! Why a rotation waits for a node or a member of a federation, and the remedy. Pure.
+//! Why a rotation waits for a machine or a member of a federation, and the remedy. Pure.
+
+use std::time::Duration;
 
 use api::Object;
 use controller_runtime::view::Node;
 use join::rotation::FAILED;
 use pki::rotation::Scope;
+
+/// Outlasts the deadlines at which a master cuts the connections of old credentials. A master of an
+/// earlier release does not report when it has.
+const UNREPORTED_DRAIN: Duration = Duration::from_secs(4);
+
+/// The line for a master that may still have connections of old credentials, by its report and the
+/// time since it has confirmed the last phase.
+pub(super) fn draining_master(
+    name: &str,
+    is_draining: Option<bool>,
+    elapsed: Duration,
+) -> Option<String> {
+    let is_draining = is_draining.unwrap_or(elapsed < UNREPORTED_DRAIN);
+    is_draining.then(|| {
+        format!(
+            "the master {name}: it has not closed the connections of old credentials; \
+             if it is down, start it"
+        )
+    })
+}
 
 /// The line for a joined node that has not confirmed `step`. Its Lease may have the reason.
 pub(super) fn unconfirmed_node(name: &str, lease: Option<&Object>, step: &str) -> String {
@@ -58,6 +80,13 @@ mod tests {
         let line = |step| unconfirmed_node("n1", Some(&lease), step);
         assert_eq!(line("1f/Share"), "the node n1: failed calling webhook; mend that");
         assert!(line("1f/Trust").ends_with("--skip n1"));
+    }
+
+    #[test]
+    fn time_ends_the_drain_only_of_a_master_that_does_not_report_it() {
+        let waits = |report, elapsed| draining_master("m1", report, elapsed).is_some();
+        assert!(waits(Some(true), Duration::MAX) && !waits(Some(false), Duration::ZERO));
+        assert!(waits(None, Duration::ZERO) && !waits(None, UNREPORTED_DRAIN));
     }
 
     #[test]
