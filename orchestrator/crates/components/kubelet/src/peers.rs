@@ -6,20 +6,25 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::Shared;
 use api::kinds::{CONFIG_MAP, NODE};
 use api::lifecycle::Subresource;
+use api::object::escape;
 use api::{Cidr, Key, Object};
 use controller_runtime::backend::Scope;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::exposure::{address_of, is_ready};
 use controller_runtime::view::Node;
-use pod_network::{ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, Report};
+use pod_network::{
+    ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, ROUTED_RANGES, Report,
+    TRANSPORT_LABEL, routed_ranges,
+};
 
-const LABEL: &str = "orchestrator.local/pod-network";
+const CONFIRM_RETRY: Duration = Duration::from_secs(2);
 const VXLAN: &str = "vxlan";
 /// The Node's condition while peers are out of reach. No controller taints or evicts for it: the
 /// fault may as well be at the other end.
@@ -34,7 +39,7 @@ pub(super) fn label(network: &NetworkConfig) -> Option<(&'static str, &'static s
         Some(_) => VXLAN,
         None => "direct",
     };
-    Some((LABEL, value))
+    Some((TRANSPORT_LABEL, value))
 }
 
 /// Whether the Node has its [`label`].
@@ -84,6 +89,7 @@ async fn connect_clusters(shared: &Shared, address: Ipv4Addr) {
         tokio::join!(
             shared.network.connect_clusters(&options, &set, &peers),
             report(shared, CLUSTER_SET_CONDITION, &options, &peers),
+            confirm_routes(shared, &set, &peers),
         );
     };
 
@@ -98,6 +104,35 @@ async fn connect_clusters(shared: &Shared, address: Ipv4Addr) {
         }
     };
     tokio::join!(follow, read_cluster_set(shared, &sender));
+}
+
+/// Confirms on the Node that its routes are those of `set`. The federation's agent waits for that
+/// before it imports a cluster's endpoints.
+async fn confirm_routes(shared: &Shared, set: &ClusterSet, peers: &Peers) {
+    peers.clusters_routed().await;
+
+    let ranges = routed_ranges(set);
+    let key = Key::cluster(&shared.config.node_name);
+    let cached = shared.cluster.nodes.get(&key);
+    let confirmed = cached.as_ref().and_then(|node| node.meta.annotation(ROUTED_RANGES));
+    if confirmed.unwrap_or_default() == ranges {
+        return;
+    }
+
+    let api = shared.cluster.context.separate().api("kubelet");
+    let confirm = |node: &mut Object| {
+        if ranges.is_empty() {
+            node.remove(&format!("/metadata/annotations/{}", escape(ROUTED_RANGES)));
+        } else {
+            node.set_annotation(ROUTED_RANGES, &ranges);
+        }
+        Ok(())
+    };
+    while let Err(error) = api.modify(&NODE, &key, Subresource::Main, confirm).await {
+        // The agent names this node, and goes on without it.
+        logging::debug!(%error, "cannot confirm the routes to other clusters");
+        tokio::time::sleep(CONFIRM_RETRY).await;
+    }
 }
 
 /// Keeps `current` as the ConfigMap has it. Never returns.
@@ -144,7 +179,7 @@ impl OwnNode {
             return None;
         }
 
-        let transport = node.meta.labels.get(LABEL);
+        let transport = node.meta.labels.get(TRANSPORT_LABEL);
         Some(Peer {
             pod_cidr,
             address,
@@ -226,7 +261,7 @@ mod tests {
             ("b", "", "192.0.2.2", None, "True", None),
         ] {
             let node = json!({
-                "metadata": {"name": name, "labels": label.map(|value| json!({LABEL: value}))},
+                "metadata": {"name": name, "labels": label.map(|value| json!({TRANSPORT_LABEL: value}))},
                 "spec": {"podCIDR": range},
                 "status": {"addresses": [{"type": "InternalIP", "address": address}],
                     "conditions": [{"type": "Ready", "status": ready}]},

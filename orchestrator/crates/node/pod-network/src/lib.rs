@@ -53,8 +53,8 @@ use tokio::sync::watch;
 
 pub use cni::{CniOptions, plugin_address};
 pub use ipam::Pool;
-pub use mesh::cluster_set::{ClusterNetwork, ClusterSet};
-pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, Vxlan};
+pub use mesh::cluster_set::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
+pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, TRANSPORT_LABEL, Vxlan};
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, remove_route_via, route_via};
 

@@ -49,6 +49,9 @@ use crate::link::with_netlink;
 use crate::monitor::Monitor;
 use crate::{Network, NetworkError, blocking, firewalld, kernel};
 
+/// The label by which a Node announces how it connects its pods.
+pub const TRANSPORT_LABEL: &str = "orchestrator.local/pod-network";
+
 /// A repair waits this long for the rest of a burst of changes.
 const SETTLE: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(5);
@@ -112,6 +115,7 @@ impl std::panic::UnwindSafe for Peers {}
 struct SharedPeers {
     wanted: Mutex<Wanted>,
     changed: Notify,
+    clusters_routed: Notify,
     /// The largest packet that should reach a peer; 0 before the first sync.
     mtu: AtomicU32,
 }
@@ -124,6 +128,12 @@ struct Wanted {
 }
 
 impl Peers {
+    /// Waits until [`Network::connect_clusters`] has written its routes and rules.
+    #[doc(hidden)]
+    pub async fn clusters_routed(&self) {
+        self.0.clusters_routed.notified().await;
+    }
+
     /// Adds, changes or removes a peer.
     pub fn set(&self, name: &str, peer: Option<Peer>) {
         let mut wanted = self.0.wanted.lock();

@@ -1,6 +1,7 @@
 //! A member's part: three controllers, for its `network`, its `exports` and its `imports`.
 
 mod exports;
+mod followers;
 mod imports;
 mod local;
 mod network;

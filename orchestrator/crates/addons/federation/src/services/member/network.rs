@@ -5,9 +5,8 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
-use super::Shared;
+use super::{Shared, followers};
 use crate::agent::{Agent, PodNetwork};
 use crate::connection::other;
 use crate::names::{FIELD_MANAGER, NODE};
@@ -20,9 +19,6 @@ use controller_runtime::projection::Projection;
 use pod_network::{ClusterNetwork, ClusterSet};
 use user_client::with_query;
 
-/// The nodes get this long to add a cluster's routes before its endpoints come, and to drop its
-/// endpoints before its routes go. Otherwise packets for its pods would take the default route.
-const NODES_FOLLOW: Duration = Duration::from_secs(1);
 /// Changes of nodes are collected for this long.
 const NODE_BATCH: Duration = Duration::from_millis(200);
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -121,7 +117,9 @@ async fn connect(shared: &Shared<'_>, maps: &Projection<ClusterSet>) -> Reconcil
     kept.retain(|name, range| after.get(name) == Some(range));
     if kept != before {
         publish(shared, &kept);
-        sleep(NODES_FOLLOW).await;
+        let mut leaving = Vec::from_iter(before.keys().map(String::as_str));
+        leaving.retain(|name| !kept.contains_key(*name));
+        followers::await_endpoints_gone(&shared.agent.local, &leaving).await?;
     }
     if *present != wanted {
         if shared.agent.local.get(&CONFIG_MAP.path(&key)).await?.is_some_and(|map| !is_ours(&map)) {
@@ -135,7 +133,7 @@ async fn connect(shared: &Shared<'_>, maps: &Projection<ClusterSet>) -> Reconcil
         shared.agent.local.apply(&CONFIG_MAP.path(&key), &CONFIG_MAP.object(&key, fields)).await?;
     }
     if kept != after {
-        sleep(NODES_FOLLOW).await;
+        followers::await_routes(&shared.agent.local, &wanted).await;
     }
     publish(shared, &after);
     Ok(None)

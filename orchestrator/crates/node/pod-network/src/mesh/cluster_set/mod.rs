@@ -22,7 +22,7 @@ use rtnetlink::Handle;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-pub use self::plan::{ClusterNetwork, ClusterSet};
+pub use self::plan::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
 use super::filter::{self, AddressSets, Filter};
 use super::links::{self, CLUSTER_SET_PROTOCOL, Links};
 use super::{MeshOptions, Peer, Peers, RETRY, SETTLE, events};
@@ -107,6 +107,7 @@ impl ClusterMesh<'_> {
         }
         if self.set.clusters.is_empty() {
             remove(&self.network.config.bridge).await?;
+            self.probed.0.clusters_routed.notify_one();
             return std::future::pending().await;
         }
         let failed = || kernel("watching the host's network");
@@ -117,6 +118,7 @@ impl ClusterMesh<'_> {
             let (filter, sets) = self.table.clone();
             write_table(move || filter.ensure(&sets, afresh)).await?;
             self.sync_routes().await?;
+            self.probed.0.clusters_routed.notify_one();
             afresh = false;
             let routes =
                 |kind, body: &[u8]| events::concerns_clusters(kind, body, &self.links, own);

@@ -9,6 +9,9 @@ use crate::bridge::is_cluster_bridge;
 use crate::{Peer, Route, Vxlan};
 use object_model::{Cidr, Key};
 
+/// The annotation by which a Node confirms its routes to other clusters: see [`routed_ranges`].
+pub const ROUTED_RANGES: &str = "orchestrator.local/cluster-set-ranges";
+
 /// What the nodes of a cluster know of the other members of its federation.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -119,6 +122,11 @@ impl ClusterSet {
         }
         routes
     }
+}
+
+/// The value of [`ROUTED_RANGES`] on a node that has applied `set`: the pod range of each cluster.
+pub fn routed_ranges(set: &ClusterSet) -> String {
+    Vec::from_iter(set.clusters.values().map(|cluster| cluster.cluster_cidr.to_string())).join(",")
 }
 
 /// The device by which a cluster takes the packets of others. Pod ranges are disjoint and no
