@@ -17,6 +17,7 @@
 //! | `plan`, `scheduler`, `save` | decides what is due, and saves it |
 //! | `prune`, `audit` | deletes what has expired; notices what has vanished |
 //! | `sources` | finds and reads versions for a restore |
+//! | `last_backup` | corrects the time that a volume shows, after a change of the place |
 
 pub mod volume;
 pub mod images;
@@ -34,6 +35,7 @@ mod save;
 mod prune;
 mod audit;
 mod sources;
+mod last_backup;
 #[cfg(test)]
 mod tests;
 

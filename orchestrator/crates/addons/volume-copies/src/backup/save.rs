@@ -26,7 +26,8 @@ const SNAPSHOT_BYTES_MIN: u64 = 64 << 20;
 /// How often a volume is copied if it keeps being moved or restored during the copy.
 const ATTEMPTS_MAX: usize = 3;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// The time for a prune that is still alive to finish its step, and find its lock broken.
+/// The time for a prune that is still alive to finish its step, and find its lock broken. It
+/// cannot be asked: it is dead or cut off from the store, and its last deletion may be in flight.
 const PRUNE_STEP: Duration = Duration::from_secs(15);
 
 /// A new version.

@@ -28,6 +28,8 @@ pub struct Volume {
     pub is_bound: bool,
     /// Whether backups skip the volume: its claim opts out, or its files are about to be deleted.
     pub is_excluded: bool,
+    /// The value of its annotation [`LAST_BACKUP`].
+    pub(crate) last_backup: Option<String>,
     /// When and why its last backup has failed.
     pub(crate) failure: Option<(Timestamp, String)>,
     pub(crate) created: Timestamp,
@@ -75,6 +77,7 @@ impl Volume {
             claim: volume.claim(),
             is_bound: claim.is_some(),
             is_excluded: is_doomed || annotation(ENABLED) == Some("false"),
+            last_backup: volume.meta.annotation(LAST_BACKUP).map(str::to_owned),
             failure: failure.map(|(time, cause)| (time, cause.to_owned())),
             created: volume.meta.created.unwrap_or_default(),
             has_request,
@@ -109,6 +112,17 @@ fn parse_failure(annotation: &str) -> Option<(Timestamp, &str)> {
 pub(crate) fn record_success(volume: &mut Object, time: Timestamp) {
     volume.set_annotation(LAST_BACKUP, &api::time::seconds(time));
     clear_failure(volume);
+}
+
+/// Replaces the time that was `shown`, unless a backup has been recorded since.
+pub(crate) fn correct_last_backup(volume: &mut Object, shown: Option<&str>, actual: Option<&str>) {
+    if volume.annotation(LAST_BACKUP) != shown {
+        return;
+    }
+    match actual {
+        Some(time) => volume.set_annotation(LAST_BACKUP, time),
+        None => _ = volume.remove(&format!("/metadata/annotations/{}", escape(LAST_BACKUP))),
+    }
 }
 
 pub(crate) fn record_failure(volume: &mut Object, time: Timestamp, cause: &str) {
@@ -161,6 +175,17 @@ pub(crate) mod tests {
     fn a_volume_without_its_claim_is_backed_up_if_it_is_retained() {
         assert!(volume("Delete", None).is_excluded && !volume("Retain", None).is_excluded);
         assert!(!volume("Retain", Some(("2", json!({ENABLED: "false"})))).is_excluded);
+    }
+
+    #[test]
+    fn a_backup_of_a_former_place_is_forgotten_but_not_one_that_was_just_made() {
+        let mut object = Object::from_value(json!({"metadata": {"name": "pvc-1"}})).expect("JSON");
+        correct_last_backup(&mut object, None, Some("new"));
+        correct_last_backup(&mut object, Some("old"), None);
+        assert_eq!(object.annotation(LAST_BACKUP), Some("new"));
+
+        correct_last_backup(&mut object, Some("new"), None);
+        assert_eq!(object.annotation(LAST_BACKUP), None);
     }
 
     #[test]

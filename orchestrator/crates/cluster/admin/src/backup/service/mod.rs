@@ -303,7 +303,14 @@ impl Run<'_> {
                 let catalog = timeline.borrow_and_update().clone();
                 let work = async {
                     let Some(catalog) = &catalog else { return pending().await };
-                    self.write_timeline(backups, catalog).await
+                    let correct = async {
+                        backups.correct_last_backups(&self.sources).await;
+                        pending::<Infallible>().await
+                    };
+                    tokio::select! {
+                        never = self.write_timeline(backups, catalog) => never,
+                        never = correct => never,
+                    }
                 };
                 tokio::select! {
                     never = work => return never,
