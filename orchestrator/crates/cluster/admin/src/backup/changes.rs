@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use anyhow::anyhow;
+use anyhow::bail;
 
 use bucket::Location;
 use store::backup::{self, Bump, Error, Point, Restore, Timeline, Verified};
@@ -14,7 +14,7 @@ use crate::datastore::continuous::FOLDER;
 pub(crate) use store::backup::Target;
 
 pub(crate) const HOW_TO_CHOOSE: &str =
-    "Name it with --timeline, or for `up` with --restore-timeline";
+    "Name a timeline with --timeline, or for `up` with --restore-timeline";
 
 /// The moment that is asked for.
 #[derive(Debug, Clone, Default)]
@@ -58,7 +58,7 @@ pub(crate) async fn restore(
     let location = location(place)?;
     let progress = &mut print_progress;
     let restored = store::offline::restore_backup(&location, &request, dir, token, progress).await;
-    Ok(restored.map_err(with_remedy)?.point)
+    Ok(with_remedy(restored, &location, wanted.timeline.as_deref()).await?.point)
 }
 
 /// Replays all of a timeline in a folder below `scratch`.
@@ -68,20 +68,27 @@ pub(crate) async fn verify(
     scratch: &Path,
 ) -> anyhow::Result<Verified> {
     let location = location(place)?;
-    backup::verify(&location, timeline, scratch, &mut print_progress).await.map_err(with_remedy)
+    let verified = backup::verify(&location, timeline, scratch, &mut print_progress).await;
+    with_remedy(verified, &location, timeline).await
 }
 
 fn location(place: &Place) -> anyhow::Result<Location> {
     Ok(place.location.below(FOLDER).encrypted(place.reading_passphrase()?))
 }
 
-fn with_remedy(error: Error) -> anyhow::Error {
-    match &error {
-        Error::Target(text) if text.contains("choose a timeline") => {
-            anyhow!("{error}\n{HOW_TO_CHOOSE}")
-        }
-        _ => error.into(),
+/// Adds how to name a timeline, if the target is refused and none of several was `named`.
+async fn with_remedy<T>(
+    result: Result<T, Error>,
+    location: &Location,
+    named: Option<&str>,
+) -> anyhow::Result<T> {
+    if let Err(error @ Error::Target(_)) = &result
+        && named.is_none()
+        && backup::list(location).await.is_ok_and(|timelines| timelines.len() > 1)
+    {
+        bail!("{error}\n{HOW_TO_CHOOSE}");
     }
+    Ok(result?)
 }
 
 fn print_progress(line: &str) {
