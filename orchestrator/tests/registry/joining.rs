@@ -9,6 +9,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use join::{BootstrapToken, IsDeclared, Registrar, Role, Settings};
 use pki::machine::PublicKey;
+use registry::key::{ADOPTED_ENCRYPTION_KEYS, FAILING_TASKS};
+use store_client::Txn;
 
 use super::*;
 
@@ -99,6 +101,16 @@ async fn no_range_is_given_twice_and_a_join_reads_as_much_among_ten_times_the_ma
     world.delete(&kinds::NODE, &Key::cluster(name), &DeleteOptions::default()).await;
     admit(51).await;
     assert_eq!(join::bindings(registry.store()).await.expect("read")["51"].pod_cidr, preferred);
+
+    let store = registry.store();
+    let reports = [FAILING_TASKS, ADOPTED_ENCRYPTION_KEYS].map(|prefix| format!("{prefix}master"));
+    for report in &reports {
+        store.txn(Txn::new().put(report.clone(), "")).await.expect("written");
+    }
+    assert_eq!(join::forget(&registry, "master").await, Ok(true));
+    for report in reports {
+        assert!(store.get(report).await.expect("read").is_none(), "a removed master's report");
+    }
     drop(registry);
     world.end().await;
 }

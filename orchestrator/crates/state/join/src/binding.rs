@@ -92,10 +92,17 @@ pub async fn bound_name(store: &Store, data_dir: &Path) -> Result<Option<String>
 /// Ends the binding of a name, which frees its pod range. Returns whether there was one.
 #[tasks::boxed]
 pub async fn forget(registry: &Registry, name: &str) -> Result<bool, Status> {
-    let [node, master] = Role::ALL.map(|role| store_key(role, name));
-    let txn = Txn::new().delete(node).delete(master).delete(key::master_version(name));
+    let txn = delete_master(Txn::new().delete(store_key(Role::Node, name)), name);
     let done = registry.store().txn(txn).await;
     Ok(done.map_err(store_error)?.deleted > 0)
+}
+
+/// Adds the deletion of a master's binding, and of what it has reported under that name.
+fn delete_master(txn: Txn, name: &str) -> Txn {
+    txn.delete(key::master_binding(name))
+        .delete(key::master_version(name))
+        .delete(format!("{}{name}", key::FAILING_TASKS))
+        .delete(format!("{}{name}", key::ADOPTED_ENCRYPTION_KEYS))
 }
 
 /// Refuses a name that [`register_master`] would refuse, and writes nothing to the store.
@@ -308,7 +315,7 @@ impl State {
         if let Some((former, _)) =
             self.master_with(&binding.key).filter(|(former, _)| *former != name)
         {
-            txn = txn.delete(key::master_binding(former)).delete(key::master_version(former));
+            txn = delete_master(txn, former);
         }
         Ok(txn)
     }
