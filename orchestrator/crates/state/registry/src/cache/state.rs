@@ -4,133 +4,22 @@
 //! them. The changes of each watched [`Topic`] are also kept apart, so that a watcher reads no
 //! others, and does not fall out of the history while only others happen.
 
-use std::collections::btree_map::{Entry, Range};
+mod change;
+mod range;
+
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
-use std::ops::Bound;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::change::Change;
 use super::Topic;
-use crate::{Encoded, Event, Item, key};
-use api::Selector;
+use crate::Encoded;
 use api::limits::HISTORY_BYTES_MAX;
-use store_client::prefix_end;
 
 type Objects = BTreeMap<Bytes, Arc<Encoded>>;
 type Changes<'a> = std::collections::vec_deque::Iter<'a, Arc<Change>>;
-/// Entries of a map, in the order of their keys.
-type Entries<'a, T> = Box<dyn Iterator<Item = (&'a Bytes, &'a T)> + 'a>;
-
-/// One change of one object.
-#[derive(Debug)]
-pub(crate) struct Change {
-    revision: i64,
-    key: Bytes,
-    pub(crate) old: Option<Arc<Encoded>>,
-    pub(crate) new: Option<Arc<Encoded>>,
-    /// The old object with the revision of the change, for watchers that get a `DELETED` event.
-    last: OnceLock<Arc<Encoded>>,
-}
-
-impl Change {
-    pub(super) fn new(
-        revision: i64,
-        key: Bytes,
-        old: Option<Arc<Encoded>>,
-        new: Option<Arc<Encoded>>,
-    ) -> Self {
-        Self { revision, key, old, new, last: OnceLock::new() }
-    }
-
-    /// The event, if any, for a watcher of this prefix and topic. Its selector is left out if the
-    /// topic [implies](Topic::implies) it.
-    pub(crate) fn to_event(
-        &self,
-        prefix: &str,
-        topic: &Topic,
-        selector: Option<&Selector>,
-    ) -> Option<Event<Item>> {
-        if !self.key.starts_with(prefix.as_bytes()) {
-            return None;
-        }
-
-        let selected = |encoded: &&Arc<Encoded>| match selector {
-            Some(selector) => encoded.matches(selector),
-            None => belongs(&self.key, encoded, topic),
-        };
-        let item = |encoded: &Arc<Encoded>| Item::Encoded(Arc::clone(encoded));
-        match (self.old.as_ref().filter(selected), self.new.as_ref().filter(selected)) {
-            (None, None) => None,
-            (None, Some(new)) => Some(Event::Added(item(new))),
-            (Some(_), Some(new)) => Some(Event::Modified(item(new))),
-            (Some(old), None) => {
-                Some(Event::Deleted(item(self.last.get_or_init(|| old.at(self.revision)))))
-            }
-        }
-    }
-
-    fn objects(&self) -> impl Iterator<Item = &Arc<Encoded>> {
-        self.old.iter().chain(&self.new)
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.objects().map(|encoded| encoded.bytes()).sum()
-    }
-
-    /// The topics, other than [`Topic::All`], that the change may belong to.
-    fn topics(&self) -> impl Iterator<Item = Topic> {
-        let (prefix, name) = key::split_name(&self.key);
-        let by_key = [
-            Topic::Namespace(self.key.slice_ref(prefix)),
-            Topic::Key(self.key.clone()),
-            Topic::Name(self.key.slice_ref(name)),
-            Topic::Summaries,
-        ];
-        self.values().map(|value| Topic::Field(value.into())).chain(by_key)
-    }
-
-    /// The distinct indexed values before and after the change.
-    fn values(&self) -> impl Iterator<Item = &str> {
-        let [old, new] = [&self.old, &self.new].map(|side| side.as_ref()?.indexed.as_deref());
-        let distinct_new = if new == old { None } else { new };
-        old.into_iter().chain(distinct_new)
-    }
-
-    /// The change as the watchers of a topic get it, if it concerns them.
-    fn within(self: &Arc<Self>, topic: &Topic) -> Option<Arc<Self>> {
-        if *topic == Topic::Summaries {
-            return self.summarized();
-        }
-
-        let concerns_topic = self.objects().any(|encoded| belongs(&self.key, encoded, topic));
-        if concerns_topic { Some(Arc::clone(self)) } else { None }
-    }
-
-    /// The change of the object's summary; `None` if the summary stays the same.
-    fn summarized(&self) -> Option<Arc<Self>> {
-        let [old, new] =
-            [&self.old, &self.new].map(|side| side.as_ref().map(|encoded| encoded.summary()));
-        if let (Some(old), Some(new)) = (&old, &new)
-            && !old.differs(new)
-        {
-            return None;
-        }
-        Some(Arc::new(Self::new(self.revision, self.key.clone(), old, new)))
-    }
-}
-
-fn belongs(key: &Bytes, object: &Encoded, topic: &Topic) -> bool {
-    #[cfg(test)]
-    tests::visit();
-    match topic {
-        Topic::All | Topic::Summaries => true,
-        Topic::Namespace(prefix) => key::split_name(key).0 == &prefix[..],
-        Topic::Key(wanted) => key == wanted,
-        Topic::Name(name) => key::split_name(key).1 == &name[..],
-        Topic::Field(value) => object.indexed.as_ref() == Some(value),
-    }
-}
 
 /// All changes of a topic after `oldest`.
 #[derive(Debug, Default)]
@@ -390,79 +279,6 @@ impl State {
         let changes = changes.take_while(|change| change.revision <= until);
         Some((changes.cloned().collect(), until.max(after)))
     }
-
-    /// The objects of a topic from one key up to another as they were at a revision, in the order
-    /// of their keys.
-    pub(crate) fn range<'a>(
-        &'a self,
-        keys: (&'a [u8], &'a [u8]),
-        topic: &'a Topic,
-        revision: i64,
-    ) -> Option<impl Iterator<Item = (&'a Bytes, &'a Arc<Encoded>)>> {
-        let later = self.candidates(topic, revision)?;
-        if revision > self.revision {
-            return None;
-        }
-
-        // The current objects, and the histories of the keys that may have changed since.
-        let (now, changed): (Entries<'a, Arc<Encoded>>, Entries<'a, History>) = match topic {
-            Topic::Field(value) => {
-                let now = self.by_field.get(value).into_iter();
-                let changed: BTreeMap<_, _> = later
-                    .filter(|change| (keys.0..keys.1).contains(&&*change.key))
-                    .filter_map(|change| self.by_key.get_key_value(&change.key))
-                    .collect();
-                (
-                    Box::new(now.flat_map(move |entries| between(entries, keys))),
-                    Box::new(changed.into_iter()),
-                )
-            }
-            _ => (seek(&self.objects, keys, topic), seek(&self.by_key, keys, topic)),
-        };
-
-        // Merge the two by key. The inner `None` is for a key that had no object of the topic.
-        let mut now = now.peekable();
-        let mut changed = changed.peekable();
-        let merged = std::iter::from_fn(move || {
-            #[cfg(test)]
-            tests::visit();
-            let next = changed.next_if(|(key, _)| now.peek().is_none_or(|(next, _)| key <= next));
-            let Some((key, history)) = next else { return now.next().map(Some) };
-
-            // The first change after `revision` has the object as it was then.
-            let current = now.next_if(|(next, _)| *next == key);
-            let Some(undone) = history.since(revision)?.next() else { return Some(current) };
-            Some(undone.old.as_ref().filter(|old| belongs(key, old, topic)).map(|old| (key, old)))
-        });
-        Some(merged.flatten())
-    }
-}
-
-/// The entries between two keys whose keys belong to a topic.
-fn seek<'a, T>(
-    map: &'a BTreeMap<Bytes, T>,
-    (from, to): (&'a [u8], &'a [u8]),
-    topic: &'a Topic,
-) -> Entries<'a, T> {
-    let get = move |key: &[u8]| if from <= key && key < to { map.get_key_value(key) } else { None };
-    match topic {
-        Topic::All | Topic::Summaries | Topic::Field(_) => Box::new(between(map, (from, to))),
-        Topic::Namespace(prefix) => {
-            let end = prefix_end(prefix);
-            Box::new(between(map, (from.max(&prefix[..]), to.min(&end[..]))))
-        }
-        Topic::Key(key) => Box::new(get(key).into_iter()),
-        // Two lookups for each namespace, and no memory for an index.
-        Topic::Name(name) => {
-            let first = move |at: &[u8]| Some(key::split_name(between(map, (at, to)).next()?.0).0);
-            let prefixes = std::iter::successors(first(from), move |last| first(&prefix_end(last)));
-            Box::new(prefixes.filter_map(move |prefix| get(&[prefix, &name[..]].concat())))
-        }
-    }
-}
-
-fn between<'a, T>(map: &'a BTreeMap<Bytes, T>, (from, to): (&[u8], &[u8])) -> Range<'a, Bytes, T> {
-    map.range::<[u8], _>((Bound::Included(from.min(to)), Bound::Excluded(to)))
 }
 
 #[cfg(test)]
@@ -472,10 +288,13 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
+    use super::range::between;
     use super::*;
     use crate::item::tests::entry;
+    use crate::key;
     use api::kinds::{ENDPOINT_SLICE, EVENT, POD};
-    use api::{FieldSelector, Key, Kind, Object};
+    use api::{FieldSelector, Key, Kind, Object, Selector};
+    use store_client::prefix_end;
 
     const NODE: &str = "/spec/nodeName";
     const ALL_KEYS: (&[u8], &[u8]) = (b"/", b"0");
