@@ -123,16 +123,22 @@ fn install(system: &System, flags: Option<Vec<String>>) -> anyhow::Result<()> {
     }
     if system.root.is_none() {
         print_line("Starting; `systemctl status orchestrator` shows the progress.");
-        system.systemctl(&["daemon-reload"])?;
-        system
-            .systemctl(&["restart", NAME])
-            .context("the service did not start; for the cause, run: journalctl -u orchestrator")?;
-        // `up` has told systemd how much of the cluster is ready. It runs even if this fails.
-        let _ = system.systemctl(&["--no-pager", "show", "--property=StatusText", "--value", NAME]);
+        restart(|arguments| system.systemctl(arguments))?;
         print_line("Unless the settings name another kubeconfig, run as root:");
         print_line(&format!("  {}", advice::command!("dashboard --kubeconfig {}", KUBECONFIG)));
         print_line(&format!("  {}", advice::command!("get nodes --kubeconfig {}", KUBECONFIG)));
     }
+    Ok(())
+}
+
+/// Starts the service anew, and shows what `up` has told systemd about the cluster's readiness.
+fn restart(systemctl: impl Fn(&[&str]) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    systemctl(&["daemon-reload"])?;
+    systemctl(&["restart", NAME])
+        .context("the service did not start; for the cause, run: journalctl -u orchestrator")?;
+
+    // The service runs, even if its status cannot be shown.
+    let _ = systemctl(&["--no-pager", "show", "--property=StatusText", "--value", NAME]);
     Ok(())
 }
 
@@ -274,4 +280,20 @@ impl System {
 /// A closed pipe is no reason to stop half way.
 fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_that_cannot_be_shown_fails_no_start() {
+        for (failing, succeeds) in [("daemon-reload", false), ("restart", false), ("show", true)] {
+            let result = restart(|arguments| {
+                ensure!(!arguments.contains(&failing), "{failing} failed");
+                Ok(())
+            });
+            assert_eq!(result.is_ok(), succeeds, "{failing}");
+        }
+    }
 }

@@ -48,11 +48,15 @@ async fn preview(drain: &Drain<'_>, node: &str) -> Result<Value, Error> {
         "force": refused_by(Filter { force: false, ..Filter::PERMISSIVE }),
         "deleteEmptyDirData": refused_by(Filter { delete_emptydir_data: false, ..Filter::PERMISSIVE }),
     });
-    let move_command = advice::command!("drain {} --ignore-daemonsets --move-volumes", node);
     Ok(json!({
         "leaving": plan.leaving.len(), "staying": plan.staying.len(), "needs": needs,
-        "data": data, "moveCommand": move_command,
+        "data": data, "moveCommand": move_command(node),
     }))
+}
+
+/// Like the dashboard's own drain, the command leaves the pods of DaemonSets.
+fn move_command(node: &str) -> String {
+    advice::command!("drain {} --ignore-daemonsets --move-volumes", node)
 }
 
 async fn cordon(drain: &Drain<'_>) -> Result<Value, Error> {
@@ -94,4 +98,15 @@ fn cause(error: &Error) -> String {
     status["details"]["causes"][0]["message"]
         .as_str()
         .map_or_else(|| error.message(), str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advised_drain_passes_daemon_sets_and_gives_up_no_data() {
+        let command = advice::without_flags(|| move_command("n1"));
+        assert_eq!(command, "orchestrator drain n1 --ignore-daemonsets --move-volumes");
+    }
 }

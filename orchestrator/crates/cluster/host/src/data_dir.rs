@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 /// The folder of the embedded store.
@@ -181,8 +181,7 @@ fn unless_mounted(removed: io::Result<()>) -> io::Result<()> {
 }
 
 fn terminate(pid: Pid, path: &Path) -> Result<(), Error> {
-    // A process that was stopped, as by Ctrl-Z, handles no signal until it is continued.
-    match kill(pid, Signal::SIGTERM).and_then(|()| kill(pid, Signal::SIGCONT)) {
+    match crate::signals::send_and_resume(pid, Signal::SIGTERM) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
         Err(errno) => Err(Error::File { path: path.to_owned(), source: errno.into() }),
     }
@@ -309,6 +308,8 @@ pub fn api_address(data_dir: &Path) -> Option<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use nix::sys::signal::kill;
+
     use super::*;
 
     #[test]

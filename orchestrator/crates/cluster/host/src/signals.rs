@@ -11,6 +11,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use nix::sys::signal::{SIGCONT, kill};
+use nix::unistd::Pid;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Exists if systemd runs the machine: sd_booted(3).
@@ -42,6 +44,14 @@ impl ShutdownMode {
             Self::ShutDownNode => "The node is shutting down.",
         }
     }
+}
+
+/// Sends a signal, and resumes the process: while suspended, as by Ctrl-Z, it would not handle it.
+pub fn send_and_resume(pid: Pid, signal: nix::sys::signal::Signal) -> nix::Result<()> {
+    kill(pid, signal)?;
+    // The process may have ended already.
+    let _ = kill(pid, SIGCONT);
+    Ok(())
 }
 
 /// The signals, from now on.

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 
 use crate::layout::Layout;
 use crate::machine::{self, Machine, POLL};
@@ -74,9 +74,7 @@ async fn interrupt_up(layout: &Layout, progress: &mut Progress) -> anyhow::Resul
     let lock = layout.data_dir.join("lock");
     let Some(up) = machine::owner(&lock) else { return Ok(()) };
     progress.begin(&format!("stopping process {up}, and with it the pods"));
-    kill(up, Signal::SIGINT)?;
-    // It may be suspended, as by Ctrl-Z.
-    let _ = kill(up, Signal::SIGCONT);
+    host::signals::send_and_resume(up, Signal::SIGINT)?;
 
     // Nodes stop before masters, and on each ordinary pods before critical ones.
     let limit = (grace_period * 2 + STOP_TIMEOUT) * 2;

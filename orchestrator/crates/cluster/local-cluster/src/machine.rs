@@ -220,8 +220,7 @@ impl Machine {
 
     /// Sends a signal to its `up`, also to one that is frozen. False if none runs.
     pub(crate) fn signal(&self, signal: Signal) -> bool {
-        self.up()
-            .is_some_and(|up| kill(up, signal).and_then(|()| kill(up, Signal::SIGCONT)).is_ok())
+        self.up().is_some_and(|up| host::signals::send_and_resume(up, signal).is_ok())
     }
 
     /// Whether its `up` or a pod runs. They do so on a machine that is off if the holder was killed.

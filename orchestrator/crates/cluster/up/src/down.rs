@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 
 use crate::components::node;
@@ -73,11 +73,9 @@ async fn interrupt_up(data_dir: &Path, progress: &mut Progress) {
         _ => None,
     };
     let Some(pid) = (pods.count() > 0).then(holder).flatten() else { return };
-    if kill(Pid::from_raw(pid), Signal::SIGINT).is_err() {
+    if host::signals::send_and_resume(Pid::from_raw(pid), Signal::SIGINT).is_err() {
         return;
     }
-    // A process that is suspended, as by Ctrl-Z, handles the signal only once it continues.
-    let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
 
     progress.begin(&format!("stopping process {pid}"));
     announce(&pods, None, progress);

@@ -8,7 +8,7 @@ use tokio::net::TcpListener;
 
 use api::Key;
 use component_client::tunnel;
-use controller_runtime::view::{Lease, Node};
+use controller_runtime::view::{Condition, Lease, Node};
 use controller_runtime::{Cache, Context};
 use flags::config::{Config, StoreConfig};
 use host::footprint::Footprint;
@@ -19,13 +19,14 @@ use pod_network::{MeshOptions, Vxlan};
 
 use crate::components::node::{DnsServer, Kubelet, NodeKeys, Proxy, dns_service};
 use crate::components::stages::Stages;
-use crate::components::{Stage, wait_until};
+use crate::components::{Stage, changes, wait_until};
 use crate::disk_guard::DiskGuard;
 
 /// How long a start waits for a CRI runtime, before it goes on with a node that is not ready.
 const RUNTIME_PATIENCE: Duration = Duration::from_secs(30);
 /// The state that a start reports after [`RUNTIME_PATIENCE`].
 pub(crate) const LACKS_RUNTIME: &str = "NotReady until its container runtime works";
+const LACKS_PLUGIN: &str = "NotReady until it has a CNI plugin";
 
 /// The settings that a node's components are started with.
 pub(crate) struct NodeSetup<'a> {
@@ -175,21 +176,23 @@ impl NodeSetup<'_> {
 
         let has_cni = self.membership.settings.transport == Transport::Cni;
         let has_cri = self.config.flags.node.pods.container_runtime_socket().is_some();
-        let is_node_ready = || nodes.get(&node_key).is_some_and(|node| is_ready(&node));
-        // A CNI plugin is usually installed after the start.
-        let lacks_plugin =
-            || has_cni && nodes.get(&node_key).is_some_and(|node| !has_cri || lacks_network(&node));
-
+        let ready = || nodes.get(&node_key).and_then(|node| node.condition("Ready").cloned());
+        let settled = || settled_state(&ready()?, has_cni, has_cri);
         let patience = if has_cri { RUNTIME_PATIENCE } else { Duration::MAX };
-        let settled = wait_until(&nodes, || is_node_ready() || lacks_plugin());
-        if tokio::time::timeout(patience, settled).await.is_ok() {
-            if has_cni && !is_node_ready() {
-                return "NotReady until it has a CNI plugin".to_owned();
+        let changed = changes(&nodes);
+        let wait = async {
+            loop {
+                if let Some(state) = settled() {
+                    return state;
+                }
+                changed.notified().await;
             }
-            return "Ready".to_owned();
+        };
+        if let Ok(state) = tokio::time::timeout(patience, wait).await {
+            return state.to_owned();
         }
-        let why =
-            nodes.get(&node_key).and_then(|node| Some(node.condition("Ready")?.message.clone()));
+
+        let why = ready().map(|ready| ready.message);
         let state = format!("{LACKS_RUNTIME}: {}", why.unwrap_or_default());
         Report::LacksRuntime(state.clone()).send();
         state
@@ -204,12 +207,38 @@ impl NodeSetup<'_> {
     }
 }
 
-fn is_ready(node: &Node) -> bool {
-    let conditions = &node.status.conditions;
-    conditions.iter().any(|condition| condition.kind == "Ready" && condition.status == "True")
+/// The state to report for a Node with this Ready condition; `None` if the start should wait on.
+fn settled_state(ready: &Condition, has_cni: bool, has_cri: bool) -> Option<&'static str> {
+    // A CRI runtime reports on its network only once it answers.
+    let runtime_answers = !has_cri || ready.message.contains("NetworkReady=false");
+    match ready.status.as_str() {
+        "True" => Some("Ready"),
+        // A CNI plugin is usually installed after the start.
+        "False" if has_cni && runtime_answers => Some(LACKS_PLUGIN),
+        _ => None,
+    }
 }
 
-/// Whether the container runtime answers, and says that its network is not ready.
-fn lacks_network(node: &Node) -> bool {
-    node.condition("Ready").is_some_and(|ready| ready.message.contains("NetworkReady=false"))
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cni_plugin_is_blamed_only_if_kubelet_and_runtime_answer() {
+        for (status, message, has_cni, has_cri, expected) in [
+            ("True", "", true, true, Some("Ready")),
+            ("False", "NetworkReady=false", true, false, Some(LACKS_PLUGIN)),
+            ("False", "NetworkReady=false", true, true, Some(LACKS_PLUGIN)),
+            ("False", "NetworkReady=false", false, true, None),
+            ("False", "connection refused", true, true, None),
+            ("Unknown", "", true, false, None),
+        ] {
+            let ready = Condition {
+                status: status.into(),
+                message: message.into(),
+                ..Condition::default()
+            };
+            assert_eq!(settled_state(&ready, has_cni, has_cri), expected, "{ready:?}");
+        }
+    }
 }

@@ -33,12 +33,12 @@ enum Health {
 
 impl Health {
     fn of(unfinished: String, answer: Answer) -> Self {
-        if answer.has_problems {
-            Self::Problems(unfinished + &answer.text)
-        } else if !unfinished.is_empty() {
-            Self::Problems(unfinished)
-        } else if answer.level == Level::Doubt {
-            Self::Doubts(answer.text)
+        let has_findings = answer.has_problems || answer.level == Level::Doubt;
+        let findings = if has_findings { answer.text } else { String::new() };
+        if answer.has_problems || !unfinished.is_empty() {
+            Self::Problems(unfinished + &findings)
+        } else if has_findings {
+            Self::Doubts(findings)
         } else {
             Self::Clear
         }
@@ -159,7 +159,8 @@ mod tests {
             ("", Level::Note, false, Health::Clear),
             ("", Level::Doubt, false, Health::Doubts("why".into())),
             ("", Level::Doubt, true, Health::Problems("why".into())),
-            ("web", Level::Doubt, false, Health::Problems("web".into())),
+            ("web", Level::Note, false, Health::Problems("web".into())),
+            ("web ", Level::Doubt, false, Health::Problems("web why".into())),
         ] {
             let answer = Answer { level, text: "why".into(), has_problems };
             assert_eq!(Health::of(unfinished.into(), answer), expected);

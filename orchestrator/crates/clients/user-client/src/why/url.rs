@@ -37,7 +37,9 @@ struct Target {
     query: String,
     /// Its port is `None` if neither the text nor its scheme has one.
     address: Address,
-    is_port_explicit: bool,
+    /// `example.com` is far more likely a site than a Service in the namespace `com`, unless it
+    /// comes with a port or with a scheme such as `postgres`.
+    looks_like_site: bool,
 }
 
 impl Target {
@@ -64,8 +66,9 @@ impl Target {
             path: uri.path().to_owned(),
         };
         let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-        let is_port_explicit = uri.port_u16().is_some();
-        Some(Self { url, query, address: Address { host, port }, is_port_explicit })
+        let is_web = scheme.is_empty() || default.is_some();
+        let looks_like_site = is_web && host.contains('.') && uri.port_u16().is_none();
+        Some(Self { url, query, address: Address { host, port }, looks_like_site })
     }
 }
 
@@ -74,7 +77,7 @@ async fn first_steps(
     home: &str,
     target: Target,
 ) -> Result<Explanation, Error> {
-    let Target { mut url, query, address, is_port_explicit } = target;
+    let Target { mut url, query, address, looks_like_site } = target;
     let whole = format!("{url}{query}");
     let answer = match observed::routing(&reader.client, home, &whole).await {
         Err(error) if !matches!(error.code(), Some(403 | 404)) => return Err(error),
@@ -114,8 +117,7 @@ async fn first_steps(
     }
 
     let mut facts = read_facts(reader, home, routing, routes).await;
-    // Without a port, `example.com` is far more likely a site than a Service in the namespace `com`.
-    if !is_claimed && is_port_explicit {
+    if !is_claimed && !looks_like_site {
         facts.hidden_service = calls::hidden_service(reader, home, &address).await;
     }
     let mut explanation = url::explain(&url, &facts, reader.now());
@@ -225,9 +227,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_port_of_a_scheme_is_not_explicit() {
-        assert!(!Target::parse("https://example.com").expect("a URL").is_port_explicit);
-        assert!(Target::parse("web.shop:80").expect("a URL").is_port_explicit);
+    fn only_a_web_address_with_a_domain_and_no_port_looks_like_a_site() {
+        for (text, expected) in [
+            ("https://example.com", true),
+            ("example.com/cart", true),
+            ("web.shop:80", false),
+            ("http://web", false),
+            ("postgres://db.shop/orders", false),
+        ] {
+            assert_eq!(Target::parse(text).expect("a URL").looks_like_site, expected, "{text}");
+        }
     }
 
     #[test]
