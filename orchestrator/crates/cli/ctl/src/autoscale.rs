@@ -4,11 +4,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
-use user_client::{Client, Options};
 
-use crate::change::{Selected, Selection, WriteFlags, for_each, unless_empty};
+use crate::change::{Selected, Sources, unless_empty};
 use crate::create::object;
-use crate::files::Files;
 use crate::flags::DryRun;
 
 const EXAMPLES: &str = "\
@@ -20,9 +18,6 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// TYPE NAME or TYPE/NAME
-    #[arg(value_name = "WHAT")]
-    words: Vec<String>,
     /// The maximum number of pods
     #[arg(long, value_name = "COUNT")]
     max: u32,
@@ -43,11 +38,7 @@ pub struct Args {
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
-    files: Files,
-    #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    options: Options,
+    sources: Sources,
 }
 
 impl Args {
@@ -64,21 +55,11 @@ impl Args {
         for (resource, target, unit) in [("cpu", &cpu, "m"), ("memory", &self.memory, "Mi")] {
             metrics.extend(target.as_deref().map(|it| metric(resource, it, unit)).transpose()?);
         }
-        let printer = self.flags.printer()?;
-        let verb = if self.flags.dry_run == DryRun::Client { "created" } else { "autoscaled" };
-        let client = Client::connect(&self.options).await?;
-        let words = self.words.clone();
-        let files = self.files.clone();
-        let selection = Selection { words, files, ..Selection::default() };
-        for_each(selection.find(&client, &self.options).await?, async |selected| {
-            let mut autoscaler = self.autoscaler(&selected, &metrics)?;
-            // An object of a file may name its own namespace.
-            let namespace = selected.object.namespace().filter(|own| *own != client.namespace());
-            autoscaler["metadata"]["namespace"] = json!(namespace);
-            let created = self.flags.create(&self.options, "kubectl-autoscale", autoscaler).await?;
-            printer.print(&created, verb)
-        })
-        .await
+
+        let is_sent = self.sources.write.flags.dry_run != DryRun::Client;
+        let verb = if is_sent { "autoscaled" } else { "created" };
+        let build = |workload: &Selected| self.autoscaler(workload, &metrics);
+        self.sources.create_for_each("kubectl-autoscale", verb, build).await
     }
 
     fn autoscaler(&self, selected: &Selected, metrics: &[Value]) -> Result<Value> {

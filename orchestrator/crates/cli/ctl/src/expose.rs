@@ -4,11 +4,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
-use user_client::{Client, Options};
 
-use crate::change::{Selected, Selection, WriteFlags, for_each, label_map, unless_empty};
+use crate::change::{Selected, Sources, label_map, unless_empty};
 use crate::create::object;
-use crate::files::Files;
 use crate::print::items;
 use crate::set::pod_spec;
 
@@ -24,9 +22,6 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// TYPE NAME or TYPE/NAME
-    #[arg(value_name = "WHAT")]
-    words: Vec<String>,
     /// The Service's name [default: the object's]
     #[arg(long)]
     name: Option<String>,
@@ -58,29 +53,14 @@ pub struct Args {
     #[arg(short, long, value_name = "KEY=VALUE,...")]
     labels: Option<String>,
     #[command(flatten)]
-    files: Files,
-    #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    options: Options,
+    sources: Sources,
 }
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
-        let printer = self.flags.printer()?;
-        let client = Client::connect(&self.options).await?;
-        let words = self.words.clone();
-        let files = self.files.clone();
-        let selection = Selection { words, files, ..Selection::default() };
-        for_each(selection.find(&client, &self.options).await?, async |selected| {
-            let mut service = self.service(&selected)?;
-            // An object of a file may name its own namespace.
-            let namespace = selected.object.namespace().filter(|own| *own != client.namespace());
-            service["metadata"]["namespace"] = json!(namespace);
-            let created = self.flags.create(&self.options, "kubectl-expose", service).await?;
-            printer.print(&created, "exposed")
-        })
-        .await
+        self.sources
+            .create_for_each("kubectl-expose", "exposed", |source| self.service(source))
+            .await
     }
 
     fn service(&self, selected: &Selected) -> Result<Value> {

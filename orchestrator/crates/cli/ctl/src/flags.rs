@@ -34,6 +34,34 @@ impl DryRun {
     }
 }
 
+/// `--validate`.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct ValidateFlag {
+    /// What the server does about unknown fields
+    #[arg(long, value_name = "HOW", default_value = "strict", optional_value("strict"))]
+    validate: Validation,
+}
+
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum Validation {
+    #[value(alias = "true")]
+    Strict,
+    Warn,
+    #[value(alias = "false")]
+    Ignore,
+}
+
+impl ValidateFlag {
+    /// The value of the query's `fieldValidation`.
+    pub(crate) fn parameter(self) -> &'static str {
+        match self.validate {
+            Validation::Strict => "Strict",
+            Validation::Warn => "Warn",
+            Validation::Ignore => "Ignore",
+        }
+    }
+}
+
 /// For `#[arg(..)]`.
 pub(crate) trait GoFlag {
     /// `--flag=VALUE`, and `--flag` for the value `bare`.

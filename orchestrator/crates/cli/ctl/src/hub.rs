@@ -60,7 +60,9 @@ fn need_of_operation(operation: &mut Operation) -> Option<(&mut Options, Need)> 
         Operation::Debug(args) => Some((&mut args.options, Need::Containers)),
         Operation::Top(args) => Some((&mut args.options, Need::Containers)),
         // A pod that nobody attaches to is a template like any other.
-        Operation::Run(args) => args.attaches().then_some((&mut args.options, Need::Containers)),
+        Operation::Run(args) => {
+            args.attaches().then_some((&mut args.write.options, Need::Containers))
+        }
         Operation::Rollout(args) => {
             args.reads_revisions().then_some((&mut args.options, Need::Revisions))
         }
@@ -68,7 +70,7 @@ fn need_of_operation(operation: &mut Operation) -> Option<(&mut Options, Need)> 
         Operation::Cordon(nodes) | Operation::Uncordon(nodes) => {
             Some((&mut nodes.options, Need::Nodes))
         }
-        Operation::Taint(args) => Some((&mut args.options, Need::Nodes)),
+        Operation::Taint(args) => Some((&mut args.write.options, Need::Nodes)),
         Operation::Volume(args) => Some((&mut args.options, Need::Nodes)),
         Operation::Create(_)
         | Operation::Replace(_)

@@ -5,9 +5,8 @@ use std::process::ExitCode;
 use anyhow::{Result, bail, ensure};
 use api::patch::Patch;
 use serde_json::{Map, Value, json};
-use user_client::Options;
 
-use crate::change::{Selected, Selection, WriteFlags, Writer, for_each, print_result};
+use crate::change::{Selected, Selection, WriteArgs, Writer, for_each, print_result};
 use crate::flags::{DryRun, GoFlag as _};
 use crate::print::{self, text};
 
@@ -35,9 +34,7 @@ pub struct Args {
     #[command(flatten)]
     selection: Selection,
     #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    options: Options,
+    write: WriteArgs,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -55,15 +52,15 @@ impl Args {
         let changes = field.parse(&self.selection.take_changes(noun)?)?;
         ensure!(self.list || !changes.is_empty(), "at least one {noun} update is required");
         ensure!(
-            !self.list || self.flags.output.is_none(),
+            !self.list || self.write.flags.output.is_none(),
             "--list and --output may not be specified together"
         );
         if self.list {
-            self.flags.dry_run = DryRun::Client;
+            self.write.flags.dry_run = DryRun::Client;
         }
         let manager = if field == Field::Labels { "kubectl-label" } else { "kubectl-annotate" };
-        let writer = self.flags.writer(&self.options, manager).await?;
-        let objects = self.selection.find_or_say(&writer.client, &self.options).await?;
+        let writer = self.write.writer(manager).await?;
+        let objects = self.selection.find_or_say(&writer.client, &self.write.options).await?;
         let is_single = objects.len() == 1;
         let change = async |selected| {
             self.change(&writer, selected, field, changes.clone(), is_single).await

@@ -6,10 +6,9 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api::decode::{self, Format};
 use api::patch::Patch;
-use user_client::Options;
 
 use crate::apply::write::definition_of;
-use crate::change::{Selected, Selection, WriteFlags, Writer, for_each};
+use crate::change::{Selected, Selection, WriteArgs, Writer, for_each};
 use crate::flags::DryRun;
 
 const EXAMPLES: &str = r#"Examples:
@@ -36,9 +35,7 @@ pub struct Args {
     #[command(flatten)]
     selection: Selection,
     #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    options: Options,
+    write: WriteArgs,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -52,11 +49,11 @@ impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         let patch = self.read()?;
         ensure!(
-            self.subresource.is_none() || self.flags.dry_run != DryRun::Client,
+            self.subresource.is_none() || self.write.flags.dry_run != DryRun::Client,
             "only the server can patch a subresource: use --dry-run=server"
         );
-        let writer = self.flags.writer(&self.options, "kubectl-patch").await?;
-        let objects = self.selection.find(&writer.client, &self.options).await?;
+        let writer = self.write.writer("kubectl-patch").await?;
+        let objects = self.selection.find(&writer.client, &self.write.options).await?;
         ensure!(!objects.is_empty(), "no objects passed to patch");
         for_each(objects, async |selected| self.apply(&writer, &selected, &patch).await).await
     }

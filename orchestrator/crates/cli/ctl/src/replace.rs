@@ -6,13 +6,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use http::Method;
 use serde_json::json;
-use user_client::{Client, Discovery, Options};
+use user_client::{Client, Discovery};
 
+use crate::apply::Resources;
 use crate::apply::write::{Desired, Writer};
-use crate::apply::{Resources, Validation};
-use crate::change::{Printer, WriteFlags, report};
+use crate::change::{Printer, WriteArgs, report};
 use crate::files::{FileObject, Files};
-use crate::flags::{DryRun, GoFlag as _, WAIT_MAX, duration};
+use crate::flags::{DryRun, GoFlag as _, ValidateFlag, WAIT_MAX, duration};
 use crate::print;
 use crate::watch::Watch;
 
@@ -36,33 +36,31 @@ pub struct Args {
     /// How long --force waits until an object is gone; 0 for no limit
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     timeout: Duration,
-    /// What the server does about unknown fields
-    #[arg(long, value_name = "HOW", default_value = "strict", optional_value("strict"))]
-    validate: Validation,
+    #[command(flatten)]
+    validate: ValidateFlag,
     #[command(flatten)]
     files: Files,
     #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    options: Options,
+    write: WriteArgs,
 }
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
         ensure!(
-            !self.force || self.flags.dry_run == DryRun::None,
+            !self.force || self.write.flags.dry_run == DryRun::None,
             "--force has no dry run: leave out one of the two flags"
         );
-        let printer = self.flags.printer()?;
+        let printer = self.write.flags.printer()?;
         let objects = self.files.read(None).await?;
         ensure!(!objects.is_empty(), "no objects passed to replace");
 
-        let client = Client::connect(&self.options).await?;
-        let writer = Writer::new(&client, MANAGER, self.flags.dry_run, self.validate.parameter());
+        let client = Client::connect(&self.write.options).await?;
+        let writer =
+            Writer::new(&client, MANAGER, self.write.flags.dry_run, self.validate.parameter());
         let discovery = Discovery::fetch(&client).await?;
         let locate = |declared: Result<FileObject>| -> Result<Desired> {
             let declared = declared?;
-            let target = declared.target(&discovery, &client, &self.options)?;
+            let target = declared.target(&discovery, &client, &self.write.options)?;
             Desired::new(target, declared)
         };
         let objects = Vec::from_iter(objects.into_iter().map(locate));

@@ -8,10 +8,10 @@ use api::Object;
 use api::patch::Patch;
 use http::Method;
 use serde_json::{Map, Value, json};
-use user_client::{Client, Options};
+use user_client::Client;
 
 use crate::apply::write::object_of;
-use crate::change::{WriteFlags, label_map, print_result, unless_empty};
+use crate::change::{WriteArgs, label_map, print_result, unless_empty};
 use crate::create::object;
 use crate::exec::{Container, choose};
 use crate::flags::{DryRun, GoFlag as _, duration};
@@ -84,9 +84,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
     pod_running_timeout: Duration,
     #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    pub(crate) options: Options,
+    pub(crate) write: WriteArgs,
 }
 
 impl Args {
@@ -102,20 +100,20 @@ impl Args {
         );
         ensure!(attaches || !self.rm, "--rm should only be used for attached containers");
         ensure!(
-            !attaches || self.flags.dry_run == DryRun::None,
+            !attaches || self.write.flags.dry_run == DryRun::None,
             "--dry-run=[server|client] can't be used with attached containers options (--attach, \
              --stdin, or --tty)"
         );
         ensure!(
-            !attaches || self.flags.output.is_none(),
+            !attaches || self.write.flags.output.is_none(),
             "an attached pod is not printed: leave out -o"
         );
-        let printer = self.flags.printer()?;
-        let pod = self.flags.create(&self.options, "kubectl-run", self.pod()?).await?;
+        let printer = self.write.flags.printer()?;
+        let pod = self.write.create("kubectl-run", self.pod()?).await?;
         if !attaches {
             return printer.print(&pod, "created").map(|()| ExitCode::SUCCESS);
         }
-        let client = Client::connect(&self.options).await?;
+        let client = Client::connect(&self.write.options).await?;
         let pod = object_of(pod)?;
         let namespace = pod.namespace().unwrap_or_default();
         let target = Target::named(&choose::pods(), namespace, pod.name())?;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use api::patch::Patch;
 use serde_json::{Value, json};
-use user_client::{Client, JSON, Options};
+use user_client::{Client, JSON};
 
 use crate::apply::write::CONFLICT_RETRIES;
-use crate::change::{Selected, Selection, WriteFlags, Writer, for_each};
+use crate::change::{Selected, Selection, WriteArgs, Writer, for_each};
 use crate::flags::{DryRun, duration};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,15 +35,13 @@ pub struct Args {
     #[command(flatten)]
     selection: Selection,
     #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    options: Options,
+    write: WriteArgs,
 }
 
 impl Args {
     pub(crate) async fn run(self) -> Result<ExitCode> {
-        let writer = self.flags.writer(&self.options, "kubectl").await?;
-        let objects = self.selection.find(&writer.client, &self.options).await?;
+        let writer = self.write.writer("kubectl").await?;
+        let objects = self.selection.find(&writer.client, &self.write.options).await?;
         ensure!(!objects.is_empty(), "no objects passed to scale");
         for_each(objects, async |selected| self.scale(&writer, selected).await).await
     }
@@ -55,7 +53,7 @@ impl Args {
     ) -> Result<()> {
         let path = target.path() + "/scale";
         if writer.dry_run != DryRun::Client {
-            self.write(writer, &path).await?;
+            self.set_replicas(writer, &path).await?;
         }
         let timeout = self.timeout.filter(|timeout| !timeout.is_zero());
         if let (Some(timeout), DryRun::None) = (timeout, writer.dry_run) {
@@ -71,7 +69,7 @@ impl Args {
         writer.printer.print(object.as_value(), "scaled")
     }
 
-    async fn write(&self, writer: &Writer, path: &str) -> Result<()> {
+    async fn set_replicas(&self, writer: &Writer, path: &str) -> Result<()> {
         let mut retries = 0;
         loop {
             let mut patch = json!({"spec": {"replicas": self.replicas}});

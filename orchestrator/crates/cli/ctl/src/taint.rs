@@ -5,9 +5,8 @@ use std::process::ExitCode;
 use anyhow::{Result, bail, ensure};
 use api::patch::Patch;
 use serde_json::{Value, json};
-use user_client::Options;
 
-use crate::change::{Selected, Selection, WriteFlags, Writer, for_each, unless_empty};
+use crate::change::{Selected, Selection, WriteArgs, Writer, for_each, unless_empty};
 use crate::flags::GoFlag as _;
 use crate::print::text;
 
@@ -31,9 +30,7 @@ pub struct Args {
     #[command(flatten)]
     selection: Selection,
     #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    pub(crate) options: Options,
+    pub(crate) write: WriteArgs,
 }
 
 #[derive(Default)]
@@ -53,8 +50,8 @@ impl Args {
             bail!("all resources must be specified before taint changes: {word}");
         }
         let changes = Changes::parse(&changes)?;
-        let writer = self.flags.writer(&self.options, "kubectl-taint").await?;
-        let nodes = self.selection.find_or_say(&writer.client, &self.options).await?;
+        let writer = self.write.writer("kubectl-taint").await?;
+        let nodes = self.selection.find_or_say(&writer.client, &self.write.options).await?;
         for_each(nodes, async |node| self.taint(&writer, &node, &changes).await).await
     }
 

@@ -19,7 +19,7 @@ use user_client::{Client, Discovery, Options};
 
 use self::write::{Desired, Input, Writer};
 use crate::files::FileObject;
-use crate::flags::{DryRun, GoFlag as _};
+use crate::flags::{DryRun, GoFlag as _, ValidateFlag};
 use crate::{print, print_error};
 
 /// How long a server may take to serve the kind of a new CustomResourceDefinition.
@@ -45,9 +45,8 @@ pub struct Args {
     /// Store nothing: `client` only computes the change, `server` has it checked too
     #[arg(long, value_name = "WHERE", default_value = "none", optional_value("client"))]
     dry_run: DryRun,
-    /// What the server does about unknown fields
-    #[arg(long, value_name = "HOW", default_value = "strict", optional_value("strict"))]
-    validate: Validation,
+    #[command(flatten)]
+    validate: ValidateFlag,
     /// Print the objects, and not what happened to them
     #[arg(short, long, value_name = "FORMAT")]
     output: Option<Output>,
@@ -56,15 +55,6 @@ pub struct Args {
     show_managed_fields: bool,
     #[command(flatten)]
     options: Options,
-}
-
-#[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub(crate) enum Validation {
-    #[value(alias = "true")]
-    Strict,
-    Warn,
-    #[value(alias = "false")]
-    Ignore,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -166,17 +156,6 @@ impl Args {
             _ => {
                 format(&json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items}))
             }
-        }
-    }
-}
-
-impl Validation {
-    /// The value of the query's `fieldValidation`.
-    pub(crate) fn parameter(self) -> &'static str {
-        match self {
-            Self::Strict => "Strict",
-            Self::Warn => "Warn",
-            Self::Ignore => "Ignore",
         }
     }
 }

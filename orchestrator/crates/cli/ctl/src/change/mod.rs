@@ -4,6 +4,7 @@
 //! honours `--dry-run`. A [`Printer`] prints `deployment.apps/web scaled`, or what `-o` asks for.
 
 mod selection;
+mod sources;
 
 use std::cell::RefCell;
 use std::io::ErrorKind;
@@ -17,6 +18,7 @@ use serde_json::{Map, Value, json};
 use user_client::{Client, Error, Options, Resource, with_query};
 
 pub(crate) use self::selection::{Selected, Selection, fetch};
+pub(crate) use self::sources::Sources;
 use crate::apply::write::{definition_of, object_of, remove_nulls};
 use crate::apply::{is_unreachable, three_way};
 use crate::flags::{DryRun, GoFlag as _};
@@ -33,6 +35,15 @@ pub(crate) struct WriteFlags {
     /// Print the objects, and not what happened to them: name, yaml, json or jsonpath=TEMPLATE
     #[arg(short, long, value_name = "FORMAT")]
     pub(crate) output: Option<String>,
+}
+
+/// The flags that end a command that writes: how it writes, and to which cluster.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WriteArgs {
+    #[command(flatten)]
+    pub(crate) flags: WriteFlags,
+    #[command(flatten)]
+    pub(crate) options: Options,
 }
 
 /// Reports what has happened to objects.
@@ -89,6 +100,17 @@ impl WriteFlags {
         let own = object["metadata"]["namespace"].as_str().filter(|name| !name.is_empty());
         let path = resource.path(Some(own.unwrap_or_else(|| client.namespace())), None);
         client.json(Method::POST, &query(&path, manager, self.dry_run), Some(&object)).await
+    }
+}
+
+impl WriteArgs {
+    pub(crate) async fn writer(&self, manager: &'static str) -> Result<Writer> {
+        self.flags.writer(&self.options, manager).await
+    }
+
+    /// See [`WriteFlags::create`].
+    pub(crate) async fn create(&self, manager: &str, object: Value) -> Result<Value, Error> {
+        self.flags.create(&self.options, manager, object).await
     }
 }
 

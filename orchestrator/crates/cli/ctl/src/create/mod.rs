@@ -19,11 +19,11 @@ use http::Method;
 use serde_json::{Value, json};
 use user_client::{Client, Discovery, Options, escape};
 
+use crate::apply::Resources;
 use crate::apply::write::{Desired, Writer};
-use crate::apply::{Resources, Validation};
-use crate::change::{Printer, WriteFlags, print_result, report};
+use crate::change::{Printer, WriteArgs, print_result, report};
 use crate::files::{FileObject, Files};
-use crate::flags::{DryRun, GoFlag as _, duration};
+use crate::flags::{DryRun, ValidateFlag, duration};
 use crate::print::text;
 
 const MANAGER: &str = "kubectl-create";
@@ -39,22 +39,19 @@ Examples:
 
 /// Make an object of a few flags, or the objects of files; it is an error if one exists
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES, mut_args(inherited_or_for_files))]
+#[command(after_help = EXAMPLES, mut_args(inherited_or_for_files), mut_args(with_own_help))]
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
     /// Only the objects of the files that have these labels
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
-    /// What the server does about unknown fields in the files
-    #[arg(long, value_name = "HOW", default_value = "strict", optional_value("strict"))]
-    validate: Validation,
+    #[command(flatten)]
+    validate: ValidateFlag,
     #[command(flatten)]
     files: Files,
     #[command(flatten)]
-    flags: WriteFlags,
-    #[command(flatten)]
-    options: Options,
+    write: WriteArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -121,14 +118,23 @@ fn inherited_or_for_files(arg: clap::Arg) -> clap::Arg {
     }
 }
 
+/// Says that `--validate` does not apply to the sub-commands.
+fn with_own_help(arg: clap::Arg) -> clap::Arg {
+    if arg.get_id().as_str() == "validate" {
+        arg.help("What the server does about unknown fields in the files")
+    } else {
+        arg
+    }
+}
+
 impl Args {
     pub(crate) async fn run(mut self) -> Result<ExitCode> {
-        let printer = self.flags.printer()?;
+        let printer = self.write.flags.printer()?;
         let Some(command) = &self.command else { return self.create_from_files(&printer).await };
         ensure!(self.files.is_empty(), "with -f the files name the objects: leave out the kind");
         if matches!(command, Command::Rolebinding(_) | Command::Clusterrolebinding(_)) {
             // Their `--user` names a subject, and clap has given its value to both flags.
-            self.options.user = None;
+            self.write.options.user = None;
         }
         let object = match command {
             Command::Namespace { name } => {
@@ -137,20 +143,20 @@ impl Args {
             Command::Secret(secret) => secret.build()?,
             Command::Configmap(sources) => sources.config_map()?,
             Command::Deployment(deployment) => deployment.build()?,
-            Command::Job(job) => job.build(&self.options).await?,
+            Command::Job(job) => job.build(&self.write.options).await?,
             Command::Cronjob(cron_job) => cron_job.build(),
             Command::Serviceaccount { name } => object("v1", "ServiceAccount", name, json!({})),
             Command::Ingress(ingress) => ingress.build()?,
             Command::Quota(quota) => quota.build()?,
-            Command::Role(role) => role.build(&self.options).await?,
-            Command::Clusterrole(role) => role.build(&self.options).await?,
+            Command::Role(role) => role.build(&self.write.options).await?,
+            Command::Clusterrole(role) => role.build(&self.write.options).await?,
             Command::Rolebinding(binding) => binding.build()?,
             Command::Clusterrolebinding(binding) => binding.build_for_cluster()?,
             Command::Token(token) => return self.request_token(token, &printer).await,
         };
         ensure!(object["metadata"]["name"] != "", "name must be specified");
         let kind = text(&object["kind"]).to_lowercase().replace("resourcequota", "quota");
-        let created = match self.flags.create(&self.options, MANAGER, object).await {
+        let created = match self.write.create(MANAGER, object).await {
             Ok(created) => created,
             Err(error) if matches!(&*kind, "namespace" | "role" | "clusterrole") => {
                 return Err(error.into());
@@ -166,8 +172,9 @@ impl Args {
         ensure!(!self.files.is_empty(), "name a kind, as in `orchestrator create job`, or give -f");
         let objects = self.files.read(self.selector.as_deref()).await?;
         ensure!(!objects.is_empty(), "no objects passed to create");
-        let client = Client::connect(&self.options).await?;
-        let writer = Writer::new(&client, MANAGER, self.flags.dry_run, self.validate.parameter());
+        let client = Client::connect(&self.write.options).await?;
+        let writer =
+            Writer::new(&client, MANAGER, self.write.flags.dry_run, self.validate.parameter());
         let mut resources = Resources::new(Discovery::fetch(&client).await?);
         let mut code = ExitCode::SUCCESS;
         for declared in objects {
@@ -185,24 +192,27 @@ impl Args {
     ) -> Result<Value> {
         let declared = declared?;
         resources.wait_for(writer.client, &declared.object).await?;
-        let list = declared.collection(&resources.discovery, writer.client, &self.options)?;
+        let list = declared.collection(&resources.discovery, writer.client, &self.write.options)?;
         let desired = Desired::new(list, declared)?;
         let created = writer.create(&desired, desired.object.clone()).await?;
-        if self.flags.dry_run == DryRun::None {
+        if self.write.flags.dry_run == DryRun::None {
             resources.expect_kinds_of(&created);
         }
         Ok(created.into_value())
     }
 
     async fn request_token(&self, token: &Token, printer: &Printer) -> Result<ExitCode> {
-        ensure!(self.flags.dry_run == DryRun::None, "a token is not stored: leave out --dry-run");
+        ensure!(
+            self.write.flags.dry_run == DryRun::None,
+            "a token is not stored: leave out --dry-run"
+        );
         let lifetime = token.duration.filter(|lifetime| !lifetime.is_zero());
         ensure!(
             lifetime.is_none_or(|lifetime| lifetime.subsec_nanos() == 0),
             "--duration cannot be expressed in units less than seconds"
         );
         ensure!(!token.name.is_empty(), "service account name is required");
-        let client = Client::connect(&self.options).await?;
+        let client = Client::connect(&self.write.options).await?;
         let namespace = escape(client.namespace());
         let name = escape(&token.name);
         let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{name}/token");
@@ -215,7 +225,7 @@ impl Args {
         let answer = client.json(Method::POST, &path, Some(&request)).await;
         let answer =
             answer.map_err(|error| anyhow!("failed to create token: {}", error.message()))?;
-        if self.flags.output.is_some() {
+        if self.write.flags.output.is_some() {
             printer.print(&answer, "created")?;
         } else {
             // A file gets the token and nothing else.
