@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 
-use clap::Subcommand as _;
 use clap::error::{ContextKind, ErrorKind};
+use clap::{Args as _, Subcommand as _};
 
 /// The commands of kubectl that we do not have.
 const COMMANDS: &str = "api-versions attach events explain kustomize";
@@ -12,6 +12,10 @@ const COMMANDS: &str = "api-versions attach events explain kustomize";
 const LEADING_SWITCHES: [&str; 2] = ["-A", "--all-namespaces"];
 /// Words that keep their place before the command.
 const OF_PROGRAM: [&str; 5] = ["-h", "--help", "-V", "--version", "--"];
+
+/// Commands that read no kubeconfig and act on no cluster.
+const WITHOUT_CLUSTER: [&str; 9] =
+    ["compile", "completion", "help", "man", "version", "-h", "--help", "-V", "--version"];
 
 /// Commands whose sub-commands have flags of their own.
 const GROUPS: [&str; 8] =
@@ -35,12 +39,11 @@ pub(super) fn put_command_first(words: &mut Vec<OsString>) {
     }
 
     let Some(command) = word_at(index) else { return };
-    if !has_client_flags(command) && !is_only_in_kubectl(command) && command != "version" {
-        return;
-    }
-
     let below = |depth: usize| word_at(index + depth).filter(|word| !word.starts_with('-'));
+    let takes_flags =
+        has_client_flags(command) || is_only_in_kubectl(command) || command == "version";
     let moved = match (command, below(1), below(2)) {
+        _ if !takes_flags => 0,
         ("image", Some("pushed"), Some(_)) => 3,
         (_, Some(_), _) if GROUPS.contains(&command) => 2,
         _ => 1,
@@ -55,16 +58,28 @@ pub(super) fn put_command_first(words: &mut Vec<OsString>) {
     words.splice(1..index + moved, ordered);
 }
 
-/// Whether a flag selects a cluster or a namespace for a command that asks no cluster.
+/// Whether a flag selects a cluster, a user or a namespace for a command that asks no cluster.
 fn is_irrelevant(flag: &str, command: &str, sub_command: Option<&str>) -> bool {
-    let name = flag.split_once('=').map_or(flag, |(name, _)| name);
-    let is_namespace = name == "--namespace" || name.starts_with("-n");
-    match (command, sub_command) {
-        ("config", Some("set-context")) => false,
-        ("config", _) => is_namespace || name == "--context",
-        ("version", _) => is_namespace || matches!(name, "--context" | "--kubeconfig"),
-        _ => false,
-    }
+    let relevant: &[&str] = match (command, sub_command) {
+        ("config", Some("set-context")) => {
+            &["kubeconfig", "context", "namespace", "cluster", "user"]
+        }
+        ("config", _) => &["kubeconfig"],
+        _ if WITHOUT_CLUSTER.contains(&command) => &[],
+        _ => return false,
+    };
+    connection_flag(flag).is_some_and(|long| !relevant.contains(&long.as_str()))
+}
+
+/// The long name of a word such as `-nshop` or `--as=jane`, if it is a flag of the connection.
+fn connection_flag(word: &str) -> Option<String> {
+    let name = word.split_once('=').map_or(word, |(name, _)| name);
+    let grammar = user_client::Options::augment_args(clap::Command::new(""));
+    let flag = grammar.get_arguments().find(|flag| match name.strip_prefix("--") {
+        Some(long) => flag.get_long() == Some(long),
+        None => flag.get_short().is_some_and(|letter| name.starts_with(&format!("-{letter}"))),
+    })?;
+    flag.get_long().map(str::to_owned)
 }
 
 fn is_only_in_kubectl(command: &str) -> bool {
@@ -139,6 +154,13 @@ mod tests {
             ("o -n a --context=b version", "o version"),
             ("o -na --kubeconfig k --context b config use c", "o config use --kubeconfig k c"),
             ("o -n a --context b config set-context c", "o config set-context -n a --context b c"),
+            ("o --as jane config set-context c", "o config set-context c"),
+            ("o -n a help get", "o help get"),
+            ("o -n a --help", "o --help"),
+            ("o -n a --config f help", "o --config f help"),
+            ("o -n=a --as jane -s https://b completion bash", "o completion bash"),
+            ("o --namespace=a -o json compile f", "o compile -o json f"),
+            ("o --context a down", "o --context a down"),
             ("o -h get logs", "o -h get logs"),
             ("o get pods", "o get pods"),
             ("o --kubeconfig a up", "o --kubeconfig a up"),
