@@ -60,10 +60,14 @@ impl Hook {
         serving.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                if let Ok(stream) = acceptor.accept(stream).await {
+                // Handshakes run side by side: the API server gives each only a few seconds.
+                let handshake = acceptor.accept(stream);
+                let service = service.clone();
+                connections.spawn(async move {
+                    let Ok(stream) = handshake.await else { return };
                     let http = hyper::server::conn::http1::Builder::new();
-                    connections.spawn(http.serve_connection(TokioIo::new(stream), service.clone()));
-                }
+                    let _ = http.serve_connection(TokioIo::new(stream), service).await;
+                });
             }
         });
         Self { port, bundle, seen, _serving: serving }

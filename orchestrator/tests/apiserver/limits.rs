@@ -2,16 +2,22 @@
 
 use api::limits;
 use api::{Object, kinds};
+use futures_util::FutureExt as _;
 use registry::{Actor, Registry, WriteOptions};
 use serde_json::{Value, json};
 use store_client::Store;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
 
 use super::hook::Hook;
 use super::{Api, pki, tls};
 
 /// Uploads at one time: more than there are places for requests that write.
 const UPLOADS: usize = 210;
+/// Writes that dial a webhook at one time. All at once could overflow its listen backlog of 128, and
+/// on a busy machine miss the API server's time limit for connecting.
+const DIALS: usize = 25;
 
 /// Goal: a body that does not come keeps no place from those who have theirs.
 #[tokio::test(flavor = "multi_thread")]
@@ -155,6 +161,27 @@ webhooks:
   timeoutSeconds: 30
 ";
 
+/// Sends a write on each connection, and waits until the silent webhook holds them all.
+async fn send_until_held(connections: &mut [TlsStream<TcpStream>], request: &str, hook: &Hook) {
+    let seen = || hook.seen.lock().expect("no panic").len();
+    let expected = seen() + connections.len();
+    for connection in &mut *connections {
+        connection.write_all(request.as_bytes()).await.expect("sent");
+        connection.flush().await.expect("sent");
+    }
+
+    let deadline = tokio::time::Instant::now() + super::PATIENCE;
+    while seen() < expected {
+        for connection in &mut *connections {
+            let mut answer = Vec::with_capacity(4096);
+            let read = connection.read_buf(&mut answer).now_or_never();
+            assert!(read.is_none(), "a write has ended: {}", String::from_utf8_lossy(&answer));
+        }
+        assert!(tokio::time::Instant::now() < deadline, "only {} writes reach the webhook", seen());
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+}
+
 /// Goal: while a webhook holds all writes, users are told to come back, reads go on, and an
 /// administrator can remove the webhook, also without priority and fairness.
 #[tokio::test(flavor = "multi_thread")]
@@ -173,16 +200,11 @@ async fn an_overloaded_server_says_429_and_can_be_mended() {
     for _ in 0..limits::WRITES_MAX {
         held.push(tls::connect(&pki, api.address).await);
     }
-    for connection in &mut held {
-        connection.write_all(create.as_bytes()).await.expect("sent");
-        connection.flush().await.expect("sent");
+    for batch in held.chunks_mut(DIALS) {
+        send_until_held(batch, &create, &hook).await;
     }
+
     let (jane, absent) = ("Impersonate-User: jane\r\n\r\n", format!("{path}/absent"));
-    let deadline = tokio::time::Instant::now() + super::PATIENCE;
-    while hook.seen.lock().expect("no panic").len() < limits::WRITES_MAX {
-        assert!(tokio::time::Instant::now() < deadline, "the writes do not reach the webhook");
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
     let refused = tls::ask(&pki, api.address, "DELETE", &absent, jane).await;
     assert!(
         refused.starts_with("HTTP/1.1 429 ") && refused.contains("retry-after: 1"),
