@@ -83,10 +83,23 @@ pub fn for_administrator<T>(build: impl FnOnce() -> T) -> T {
     OF_TASK.sync_scope(selection().without_identity(), build)
 }
 
+/// Builds a text for a federation's hub, whose reader must fill in the context of this member.
+pub fn for_hub<T>(build: impl FnOnce() -> T) -> T {
+    let mut member = Selection::default();
+    member.add("--context", "MEMBER");
+    OF_TASK.sync_scope(member, build)
+}
+
 /// A server's message for people, with the selected cluster's flags in the commands of
 /// [`for_client!`]. Not for logs of pods, users' data, or output that programs read.
 pub fn with_missing_flags(text: &str) -> String {
     relayed::with_flags(text, &selection())
+}
+
+/// Each command of [`for_client!`] without and with the selected cluster's flags, for a web page
+/// that does the work of [`with_missing_flags`]. `'{}'` stands for a name.
+pub fn replacements() -> Vec<[String; 2]> {
+    relayed::replacements(&selection())
 }
 
 #[cfg(test)]

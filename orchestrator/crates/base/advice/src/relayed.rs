@@ -34,13 +34,29 @@ pub(crate) fn with_flags(text: &str, selection: &Selection) -> String {
     parts.join("`")
 }
 
+/// Each listed command as a server writes it, and as it is built for `selection`.
+pub(crate) fn replacements(selection: &Selection) -> Vec<[String; 2]> {
+    let pair = |template: &str| {
+        let names = Vec::from_iter(template.matches("{}").map(str::to_owned));
+        [build(template, &names, &Selection::default()), build(template, &names, selection)]
+    };
+    templates().map(pair).collect()
+}
+
+fn templates() -> impl Iterator<Item = &'static str> {
+    FOR_READER.into_iter().chain(FOR_ADMINISTRATOR)
+}
+
+fn build(template: &str, names: &[String], selection: &Selection) -> String {
+    if FOR_ADMINISTRATOR.contains(&template) {
+        return selection.clone().without_identity().command(template, names);
+    }
+    selection.command(template, names)
+}
+
 fn rebuild(command: &str, selection: &Selection) -> Option<String> {
     let words = command.strip_prefix("orchestrator ")?;
-    let build = |templates: &[&str], selection: &Selection| {
-        templates.iter().find_map(|it| Some(selection.command(it, &values(it, words)?)))
-    };
-    build(&FOR_READER, selection)
-        .or_else(|| build(&FOR_ADMINISTRATOR, &selection.clone().without_identity()))
+    templates().find_map(|template| Some(build(template, &values(template, words)?, selection)))
 }
 
 /// The names that turn `template` into `words`, if any do.

@@ -103,6 +103,22 @@ fn other_commands_in_a_servers_text_stay_text() {
 }
 
 #[test]
+fn a_members_command_does_not_get_the_flags_of_the_hub() {
+    let report = crate::for_hub(|| crate::with_missing_flags("`orchestrator volume ls -A`"));
+    assert_eq!(
+        relayed::with_flags(&report, &with_flags(&[("--context", "hub")])),
+        "`orchestrator volume ls -A --context MEMBER`"
+    );
+}
+
+#[test]
+fn a_page_gets_each_command_without_and_with_flags() {
+    let plain = "orchestrator describe service '{}' -n '{}'";
+    let pair = [plain.to_owned(), format!("{plain} --context a")];
+    assert!(relayed::replacements(&with_flags(&[("--context", "a")])).contains(&pair));
+}
+
+#[test]
 fn an_administrator_gets_the_cluster_but_not_the_callers_identity() {
     let selection =
         with_flags(&[("--context", "a"), ("--as", "me"), ("--as-group", "g"), ("--user", "u")]);
