@@ -7,7 +7,7 @@ import { session } from "../../orchestrator/crates/cli/dashboard/assets/core/api
 import { explain } from "../../orchestrator/crates/cli/dashboard/assets/overview/diagnose.js";
 import { PodFindings } from "../../orchestrator/crates/cli/dashboard/assets/overview/pod-findings.js";
 import { Problems } from "../../orchestrator/crates/cli/dashboard/assets/overview/problems.js";
-import { Surveys } from "../../orchestrator/crates/cli/dashboard/assets/overview/surveys.js";
+import { Surveys, pauseAfter } from "../../orchestrator/crates/cli/dashboard/assets/overview/surveys.js";
 
 const NOW = Date.parse("2026-06-01T12:00:00Z");
 const ago = (seconds) => new Date(NOW - seconds * 1000).toISOString();
@@ -215,4 +215,11 @@ test("namespaces take turns with pauses, and what was not examined is said", asy
   assert.equal((await after(7999))[0], "ab");
   assert.deepEqual(await after(1), ["abca", "namespace c (busy)", "logs (forbidden)"]);
   assert.match((await after(120_000))[1], /^some changes of the last 2m/);
+});
+
+test("a page that stays open asks less often, and no pause is endless", () => {
+  const hour = 3_600_000;
+  assert.equal(pauseAfter(50, 5000), 1000);
+  assert.equal(pauseAfter(50, hour), 10_000);
+  assert.equal(pauseAfter(hour, hour), 120_000);
 });

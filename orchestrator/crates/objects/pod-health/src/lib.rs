@@ -54,7 +54,8 @@ fn has_ended(pod: &Object) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-fn is_ready(pod: &Object) -> bool {
+/// Whether a pod's condition `Ready` is true.
+pub fn is_ready(pod: &Object) -> bool {
     pod.condition("Ready").is_some_and(|ready| ready["status"] == "True")
 }
 

@@ -28,18 +28,32 @@ const TICK_MS = 1000;
 const ROUND_MS = 2000;
 /** The pause after a round is so many times as long as the round. */
 const PAUSE_FACTOR = 4;
-const MIN_PAUSE_MS = 4000;
+/** The shortest pause once a page has been open for a while. */
+const SETTLED_PAUSE_MS = 10_000;
+/** A round may seem endless because the computer has slept. */
+const MAX_PAUSE_MS = 120_000;
 /** The age from which answers are said to be old. */
 const STALE_MS = 60_000;
 
 /** @type {Survey} */
 const EMPTY = { problems: [], gaps: [], unchecked: [], isIncomplete: false };
 
+/**
+ * A page is often opened just after a change, so its first pauses may be short.
+ * @param {number} roundMs how long the round took
+ * @param {number} openMs how long the page has been open
+ */
+export function pauseAfter(roundMs, openMs) {
+  const shortest = Math.min(openMs / 5, SETTLED_PAUSE_MS);
+  return Math.min(Math.max(shortest, PAUSE_FACTOR * roundMs), MAX_PAUSE_MS);
+}
+
 export class Surveys {
   /** Whether the first round has ended. */
   isExamined = false;
   /** By namespace; null until its first turn. @type {Map<string, Survey & {readAt: number, hasFailed?: boolean} | null>} */
   #surveys = new Map();
+  #openedAt = performance.now();
   #pausedUntil = 0;
   #view;
   #namespaces;
@@ -76,7 +90,7 @@ export class Surveys {
     }
 
     const ended = performance.now();
-    this.#pausedUntil = ended + Math.max(MIN_PAUSE_MS, PAUSE_FACTOR * (ended - began));
+    this.#pausedUntil = ended + pauseAfter(ended - began, ended - this.#openedAt);
     this.isExamined = true;
     this.#onChange();
   }

@@ -52,6 +52,8 @@ pub async fn survey_namespace(
     check_name(name)?;
     let mut walk = Walk::new(client, Question::Namespace(name.to_owned())).await;
     walk.reader.at = at;
+    walk.reader.is_survey = true;
+
     let pods = walk.reader.list("pods", name).await;
     walk.reader.is_incomplete |= pods.is_none();
     let mut roots = read_roots(&mut walk.reader, name, &pods.unwrap_or_default()).await?;

@@ -15,6 +15,7 @@ use crate::{Client, Error, JSON, escape, pages, with_query};
 const PAGE: &str = "500";
 /// A longer list counts as unreadable: the rules conclude from what a list lacks.
 const PAGES_MAX: usize = 20;
+const SURVEY_PAGES_MAX: usize = 4;
 /// For a request, unless the user has set a limit. The server waits 20 s for kubelets.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const METADATA: &str = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io";
@@ -27,6 +28,8 @@ pub(super) struct Reader {
     pub(super) skew: SignedDuration,
     /// The time in the past at which objects are read, or `None` for the present.
     pub(super) at: Option<Timestamp>,
+    /// A survey is repeated while an overview is open, so it has lower limits.
+    pub(super) is_survey: bool,
     objects: BTreeMap<String, Result<Object, Error>>,
     lists: BTreeMap<String, Result<List, Error>>,
     /// What could not be read, and why.
@@ -69,6 +72,7 @@ impl Reader {
             client: client.clone().with_default_timeout(TIMEOUT),
             skew: SignedDuration::ZERO,
             at: None,
+            is_survey: false,
             objects: BTreeMap::new(),
             lists: BTreeMap::new(),
             gaps: BTreeSet::new(),
@@ -171,7 +175,9 @@ impl Reader {
         if let Some(known) = self.lists.get(&path) {
             return known.clone();
         }
-        let result = read_pages(&self.client, &pages::path_at(&path, self.at)).await;
+
+        let pages_max = if self.is_survey { SURVEY_PAGES_MAX } else { PAGES_MAX };
+        let result = read_pages(&self.client, &pages::path_at(&path, self.at), pages_max).await;
         self.is_cut_off |= matches!(result, Err(Error::Unreachable { .. }));
         self.lists.insert(path, result.clone());
         result
@@ -210,10 +216,10 @@ impl Reader {
     }
 }
 
-async fn read_pages(client: &Client, path: &str) -> Result<List, Error> {
+async fn read_pages(client: &Client, path: &str, pages_max: usize) -> Result<List, Error> {
     let mut all = Vec::new();
     let mut token = String::new();
-    for _ in 0..PAGES_MAX {
+    for _ in 0..pages_max {
         let path = with_query(path, &[("limit", PAGE), ("continue", token.as_str())]);
         let page = client.get(&path, JSON).await?;
         page["metadata"]["continue"].as_str().unwrap_or_default().clone_into(&mut token);

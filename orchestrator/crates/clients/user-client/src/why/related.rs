@@ -12,6 +12,9 @@ use crate::observed::{self, Scope};
 use crate::{JSON, escape, pods, with_query};
 
 const WORKLOADS: [&str; 3] = ["deployments", "statefulsets", "daemonsets"];
+/// Sockets cost a request to each pod's node, so a survey takes a sample of a larger Service.
+const SURVEY_PODS_MAX: usize = 50;
+const SAMPLE_PODS: usize = 3;
 
 pub(super) async fn explain(reader: &mut Reader, subject: Subject, object: &Object) -> Explanation {
     let mut related = Related::default();
@@ -91,9 +94,11 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
     }
 
     if reader.can_observe() {
-        let answer = observed::sockets(&reader.client, Scope::Namespace(home), &selector).await;
-        for pod in reader.observed("sockets", answer).unwrap_or_default() {
-            related.sockets.insert(pod.uid, pod.sockets);
+        for scope in socket_scopes(home, &pods, reader.is_survey) {
+            let answer = observed::sockets(&reader.client, scope, &selector).await;
+            for pod in reader.observed("sockets", answer).unwrap_or_default() {
+                related.sockets.insert(pod.uid, pod.sockets);
+            }
         }
     }
 
@@ -108,6 +113,15 @@ async fn read_service(reader: &mut Reader, service: &Object, related: &mut Relat
         related.routes = gateway::all_routes(reader, home).await;
     }
     related.pods = Some(pods);
+}
+
+/// The requests for the sockets of a Service's pods. The rules name what a sample leaves out.
+fn socket_scopes<'a>(home: &'a str, pods: &'a [Object], is_survey: bool) -> Vec<Scope<'a>> {
+    if !is_survey || pods.len() <= SURVEY_PODS_MAX {
+        return vec![Scope::Namespace(home)];
+    }
+    let sample = pods.iter().filter(|pod| pod_health::is_ready(pod)).take(SAMPLE_PODS);
+    sample.map(|pod| Scope::Object { namespace: home, name: pod.name() }).collect()
 }
 
 async fn read_claim(reader: &mut Reader, claim: &Object, related: &mut Related) {
@@ -133,4 +147,21 @@ async fn read_claim(reader: &mut Reader, claim: &Object, related: &mut Related) 
 fn used_share(series: &Value) -> Option<f64> {
     let latest = |name: &str| series[name].as_array()?.iter().rev().find_map(Value::as_f64);
     Some(latest("disk")? / latest("capacity").filter(|bytes| *bytes > 0.0)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_survey_does_not_ask_every_node_of_a_large_service() {
+        let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        let pods = vec![Object::from_value(ready).expect("an object"); SURVEY_PODS_MAX + 1];
+
+        assert!(matches!(socket_scopes("a", &pods, true)[..], [Scope::Object { .. }, _, _]));
+        assert!(matches!(socket_scopes("a", &pods[1..], true)[..], [Scope::Namespace("a")]));
+        assert!(matches!(socket_scopes("a", &pods, false)[..], [Scope::Namespace("a")]));
+    }
 }

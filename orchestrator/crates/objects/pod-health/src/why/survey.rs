@@ -1,7 +1,7 @@
 //! Lists the explanations of a namespace's objects for the dashboard's overview. Pure.
 //!
 //! Whoever asks `why` has seen a failure, while the overview is also open when all is well. So it
-//! leaves out what is switched off on purpose, or only a moment old.
+//! leaves out what is switched off on purpose, only a moment old, or just being deleted.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,8 @@ use crate::{is_ready, time};
 
 /// Within this time, objects that are applied together arrive, and a program opens its port.
 const PATIENCE: SignedDuration = SignedDuration::from_secs(3);
+/// The time that a deletion may take. A namespace or a claim waits for its pods to stop.
+const DELETION_PATIENCE: SignedDuration = SignedDuration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub struct Survey {
@@ -41,11 +43,14 @@ pub struct Problem {
 impl Survey {
     pub fn add(&mut self, object: Object, explanation: Explanation, now: Timestamp) {
         let is_recent = |moment: Timestamp| now.duration_since(moment) < PATIENCE;
+        let deleting_for = object.deletion_timestamp().map(|since| now.duration_since(since));
         if object.creation_timestamp().is_some_and(is_recent)
+            || deleting_for.is_some_and(|elapsed| elapsed < DELETION_PATIENCE)
             || explanation.is_of_idle_claim(&object)
         {
             return;
         }
+
         let Explanation { mut findings, text, unchecked, blockers, .. } = explanation;
         self.unchecked.extend(unchecked);
 
@@ -101,6 +106,8 @@ mod tests {
             ("CronJob", "spec: {suspend: true}", Level::Fault, 1),
             ("PersistentVolumeClaim", "status: {phase: Pending}", Level::Doubt, 0),
             ("Service", "metadata: {creationTimestamp: '1970-01-01T00:00:00Z'}", Level::Fault, 0),
+            ("Namespace", "metadata: {deletionTimestamp: '1969-12-31T23:59:30Z'}", Level::Fault, 0),
+            ("Namespace", "metadata: {deletionTimestamp: '1969-12-31T23:58:00Z'}", Level::Fault, 1),
             ("Pod", just_ready, Level::Fault, 0),
         ] {
             let finding = Finding::new("Cause.", "Remedy.").rated(level).at(Step::Socket);
