@@ -74,8 +74,7 @@ impl Pods {
         let pod = self.suspect()?;
         let mut facts = Facts::default();
         events.iter().for_each(|event| facts.warnings.add(event.as_value()));
-        // The text goes to the hub.
-        match advice::without_flags(|| summarize(pod, &facts, now)) {
+        match advice::for_hub(|| summarize(pod, &facts, now)) {
             Summary::Fine(_) => None,
             Summary::Suspect(_, why) | Summary::Failing(why) | Summary::Lost(why) => {
                 Some(format!("pod {}: {why}", pod.name()))

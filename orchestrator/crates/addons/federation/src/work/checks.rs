@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::Order;
 use super::cause::{self, History, Pods};
-use super::model::{Phase, bounded};
+use super::model::{Phase, report_message};
 use super::resource::ObjectId;
 use crate::names::{EVENT, POD};
 use crate::reconcile::{Reconciled, Runner};
@@ -92,7 +92,7 @@ impl Checks {
         let has_ended = spec.object.runs_once() && Phase::of(&spec.object, &copy).is_finished();
         let found = self.find(&spec.object, &copy, has_ended).await?;
         if let Some(known) = self.unready.lock().get_mut(&name).filter(|it| it.since == since) {
-            known.history.observe(bounded(&found), Timestamp::now());
+            known.history.observe(report_message(&found), Timestamp::now());
         }
         self.reports.add(name);
         sleep((began.elapsed() * REST_FACTOR).min(PAUSE_MAX)).await;

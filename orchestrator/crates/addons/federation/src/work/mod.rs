@@ -29,7 +29,7 @@ use self::checks::Checks;
 pub(crate) use self::copies::delete_all;
 use self::copies::{Copies, KindWatch};
 use self::decide::{Step, configuration, decide, fingerprint};
-use self::model::{JsonText, Phase, Report, Work, bounded};
+use self::model::{JsonText, Phase, Report, Work, report_message};
 use self::namespaces::{Demand, Namespaces};
 use self::owners::DataOwners;
 use self::resource::{NAMESPACES, ObjectId};
@@ -220,7 +220,7 @@ impl Applier<'_> {
             progress.record(Report {
                 observed_revision: order.work.spec.revision,
                 phase: Phase::Rejected,
-                message: bounded(&error.message()),
+                message: report_message(&error.message()),
                 ..progress.report.clone()
             });
         }

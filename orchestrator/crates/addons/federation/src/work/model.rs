@@ -239,8 +239,9 @@ impl Phase {
     }
 }
 
-/// As much of a message as fits into a report.
-pub(super) fn bounded(message: &str) -> String {
+/// As much of a message as fits into a report. Its commands must not act on the hub.
+pub(super) fn report_message(message: &str) -> String {
+    let message = advice::for_hub(|| advice::with_missing_flags(message));
     message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
