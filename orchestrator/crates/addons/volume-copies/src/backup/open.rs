@@ -197,7 +197,7 @@ impl Backups {
         {
             return Err(Refused(format!(
                 "{url} has lost its backups; mount its disk again, or if they are gone for good, \
-                 run `{}`",
+                 run `{}` on a master",
                 advice::for_client!("snapshot save --begin-anew")
             ))
             .into());
