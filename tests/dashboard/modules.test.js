@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import test from "node:test";
 
+import { setReplacements, withFlags } from "../../orchestrator/crates/cli/dashboard/assets/core/advice.js";
 import * as format from "../../orchestrator/crates/cli/dashboard/assets/core/format.js";
 import * as messages from "../../orchestrator/crates/cli/dashboard/assets/core/messages.js";
 import { apiPath, withQuery } from "../../orchestrator/crates/cli/dashboard/assets/core/paths.js";
@@ -35,6 +36,15 @@ test("quantities are read and written", () => {
   check(format.parseQuantity, ...CASES.notQuantities.map((bad) => [bad, NaN]));
   check(format.bytes, [0, "0 B"], [0.4, "0 B"], [1536, "1.5 KiB"], [300 * 2 ** 20, "300 MiB"]);
   check(format.cores, [0, "0"], [0.0004, "0.4m"], [0.25, "250m"], [0.9999, "1"], [1.5, "1.5"]);
+});
+
+test("a server's command gets the flags of the page's cluster once", () => {
+  const plain = "orchestrator describe service '{}' -n '{}'";
+  setReplacements([[plain, `${plain} --context '$1'`]]);
+  const shown = "see `orchestrator describe service a -n b --context '$1'`";
+  const other = "`orchestrator describe service --all -n b`";
+  check(withFlags, ["see `orchestrator describe service a -n b`", shown], [shown, shown]);
+  check(withFlags, [other, other], [undefined, ""]);
 });
 
 test("the messages of Kubernetes are read", () => {

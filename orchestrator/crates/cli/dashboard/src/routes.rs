@@ -5,12 +5,12 @@
 //! | `/-/config`, `/-/login` | how to log in; the key for a code. All below need the key |
 //! | `/-/contexts`, `/-/code` | the names of the kubeconfig's contexts; a code for another browser |
 //! | `/-/@CONTEXT/…` | any route below, in that context instead of the first |
-//! | `/-/context` | the context, with its server and namespace |
+//! | `/-/context` | the context, with its server, its namespace and the commands for it |
 //! | `/-/k8s/PATH` | the API |
 //! | `/-/socket` | the WebSocket of [`crate::socket`] |
 //! | `/-/yaml`, `/-/parse`, `/-/diff` | an object as YAML; the objects of a text; the difference of two objects |
 //! | `/-/why` | why a pod waits, as `orchestrator why` says it |
-//! | `/-/diagnose` | what is wrong with a page's pods, by [`crate::diagnose`] |
+//! | `/-/diagnose` | what is wrong with a page's objects, by [`crate::diagnose`] |
 //! | `/-/survey` | what is wrong in a namespace, by [`crate::surveys`] |
 //! | `/-/forwards` | lists, starts and stops [`crate::forwards`] |
 //! | `/-/rewind` | shows or writes the steps of [`crate::rewinds`] |
@@ -249,6 +249,7 @@ impl User {
                 json!({
                     "context": context, "namespace": namespace, "server": client.server(),
                     "tokenCommand": advice::command!("federation token"),
+                    "replacements": advice::replacements(),
                 })
             }
             ("GET", "contexts", _) => self.server.contexts.names().into(),

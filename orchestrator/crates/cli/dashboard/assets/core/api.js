@@ -1,5 +1,7 @@
 /** @file Requests to the dashboard's server and, through it, to the Kubernetes API. */
 
+import { withFlags } from "./advice.js";
+
 const KEY = "dashboard.key";
 
 /** The key of this browser. `events` fires `expired` when the server no longer accepts it. */
@@ -103,7 +105,7 @@ async function errorOf(response) {
 }
 
 /** The message of anything that was thrown. @param {unknown} error */
-export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
+export const messageOf = (error) => withFlags(error instanceof Error ? error.message : String(error));
 
 /** The HTTP status of anything that was thrown, if it has one. @param {unknown} error */
 export const codeOf = (error) => (error instanceof ApiError ? error.code : undefined);

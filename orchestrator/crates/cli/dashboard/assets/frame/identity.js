@@ -1,6 +1,7 @@
 /** @file Who the user is, and in which cluster. */
 
 import { mayI } from "../core/access.js";
+import { setReplacements } from "../core/advice.js";
 import { api, request } from "../core/api.js";
 import { listContexts } from "./clusters.js";
 
@@ -18,13 +19,16 @@ import { listContexts } from "./clusters.js";
 /** @returns {Promise<Identity>} */
 export async function loadIdentity() {
   const body = { apiVersion: "authentication.k8s.io/v1", kind: "SelfSubjectReview" };
-  const [{ context, server, namespace }, { login }, review, seesAllNamespaces, contexts] = await Promise.all([
+  const [cluster, { login }, review, seesAllNamespaces, contexts] = await Promise.all([
     request("/-/context").then((response) => response.json()),
     request("/-/config").then((response) => response.json()),
     api("/apis/authentication.k8s.io/v1/selfsubjectreviews", { body }).catch(() => null),
     mayI("list", { group: "", plural: "pods" }),
     listContexts(),
   ]);
+  const { context, server, namespace, replacements } = cluster;
+  setReplacements(replacements);
+
   const user = review?.status.userInfo.username ?? "";
   const ofAccount = /^system:serviceaccount:([^:]+):/.exec(user)?.[1];
   const isChosen = login === "code" && namespace && namespace !== "default";

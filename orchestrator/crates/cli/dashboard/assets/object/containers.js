@@ -1,6 +1,7 @@
 /** @file The containers of a pod or of a template: state, last exit, image, resources and mounts. */
 
 import { badge } from "../components/badge.js";
+import { withFlags } from "../core/advice.js";
 import { h } from "../core/dom.js";
 import { duration } from "../core/format.js";
 import { icon } from "../core/icons.js";
@@ -175,5 +176,5 @@ function mounts({ volumeMounts = [] }, { volumes = [] }, namespace) {
 /** @param {string} message */
 function describeWait(message) {
   const delay = restartDelay(message);
-  return delay ? `Up to ${delay} before it restarts` : message;
+  return delay ? `Up to ${delay} before it restarts` : withFlags(message);
 }

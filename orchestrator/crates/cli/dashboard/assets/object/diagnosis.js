@@ -1,5 +1,6 @@
 /** @file The card that says what is wrong with an object or one of its pods, with the container's last lines. */
 
+import { withFlags } from "../core/advice.js";
 import { apiText } from "../core/api.js";
 import { builtIn } from "../core/discovery.js";
 import { h } from "../core/dom.js";
@@ -84,7 +85,7 @@ export class Diagnosis {
         logs && h("a", { class: "button small", href: logs }, "Read the logs"),
       ),
       pod && h("p", null, "In the pod ", link("pods", view.namespace, pod.metadata.name), "."),
-      message && !output.includes(message.trim()) && h("p", null, message),
+      message && !output.includes(message.trim()) && h("p", null, withFlags(message)),
       output && h("pre", { class: "code", title: "Its last lines" }, drawPieces(ansiPieces(output), null)),
       hint && h("p", "muted", hint),
     );

@@ -2,6 +2,7 @@
 
 import { status } from "../components/badge.js";
 import { emptyState, errorState, loadingState } from "../components/states.js";
+import { withFlags } from "../core/advice.js";
 import { builtIn } from "../core/discovery.js";
 import { h, patch } from "../core/dom.js";
 import { count } from "../core/format.js";
@@ -64,7 +65,7 @@ export class Events {
       const times = event.series?.count ?? event.count;
       return [
         status(event.reason ?? event.type, event.type === "Warning" ? "warn" : "neutral"),
-        [event.message, times > 1 && muted(` ×${count(times)}`)],
+        [withFlags(event.message), times > 1 && muted(` ×${count(times)}`)],
         withSource && muted(event.source?.component ?? event.reportingComponent),
         ago(new Date(lastSeen(event)).toJSON(), this.#subject.view.at),
       ];

@@ -2,6 +2,7 @@
 
 import { status } from "../components/badge.js";
 import { mayI } from "../core/access.js";
+import { withFlags } from "../core/advice.js";
 import { builtIn, isHub } from "../core/discovery.js";
 import { fill, h, patch } from "../core/dom.js";
 import { every, oncePerFrame, sleep } from "../core/timers.js";
@@ -116,7 +117,7 @@ function conditionsCard({ object, view }) {
     return [
       type,
       status(String(value), isGood ? "ok" : reason === "PodCompleted" ? "neutral" : "warn"),
-      message || muted(reason),
+      withFlags(message) || muted(reason),
       ago(lastTransitionTime, view.at),
     ];
   });

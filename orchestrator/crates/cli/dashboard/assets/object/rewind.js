@@ -3,6 +3,7 @@
 import { badge, status } from "../components/badge.js";
 import { confirmDialog, openDialog } from "../components/dialog.js";
 import { loadingState, notice } from "../components/states.js";
+import { withFlags } from "../core/advice.js";
 import { messageOf, request } from "../core/api.js";
 import { h, loadStyles } from "../core/dom.js";
 import { counted, dateTime } from "../core/format.js";
@@ -80,7 +81,7 @@ function drawStep({ name, action, reason, remedy, failure, reconciler, diff }) {
     h("div", "toolbar", badge(label, tone), h("h3", null, name), muted(reason)),
     remedy && notice("neutral", remedy),
     reconciler && notice("warn", `${reconciler} manages it, and may undo this.`),
-    failure && notice("bad", `A dry run fails: ${failure}`),
+    failure && notice("bad", `A dry run fails: ${withFlags(failure)}`),
     diff && drawHunks(diff.hunks),
   );
 }
@@ -89,7 +90,9 @@ function drawStep({ name, action, reason, remedy, failure, reconciler, diff }) {
 function drawResults({ steps, warnings, before }) {
   const rows = steps.map(({ name, action, failure }) => [
     name,
-    failure ? [status("Failed", "bad"), h("p", "muted", failure)] : status(ACTIONS[action].done, "ok"),
+    failure
+      ? [status("Failed", "bad"), h("p", "muted", withFlags(failure))]
+      : status(ACTIONS[action].done, "ok"),
   ]);
   const done = steps.filter(({ failure }) => !failure).length;
   const undo = h("a", { class: "host", href: hrefWith({ at: before }) }, "the moment before");

@@ -3,6 +3,7 @@
 import { badge } from "../components/badge.js";
 import { gauge } from "../components/gauge.js";
 import { emptyState } from "../components/states.js";
+import { withFlags } from "../core/advice.js";
 import { builtIn, resourceOf } from "../core/discovery.js";
 import { h } from "../core/dom.js";
 import { count, counted, duration } from "../core/format.js";
@@ -79,7 +80,7 @@ export function problemRow({ key, subject, finding, consequence, source, pods, r
       "div",
       "problem-text",
       h("p", null, [why, consequence?.why].filter(Boolean).join(" "), hint && h("span", "muted", ` ${hint}`)),
-      message && h("p", "problem-message", message),
+      message && h("p", "problem-message", withFlags(message)),
       excerpt && h("pre", "code", excerpt),
       report &&
         h(
@@ -217,7 +218,7 @@ export function warningsCard(events, now) {
         h("span", "truncate spacer", link(involvedObject, involvedObject.name, { tab: "events" })),
         h("span", "muted numeric", duration(now - seen)),
       ),
-      h("p", { class: "muted", title: message }, message),
+      h("p", { class: "muted", title: withFlags(message) }, withFlags(message)),
     ),
   );
   const all = h("a", { href: tableHref(builtIn("events"), { status: "Warning" }) }, "All warnings");

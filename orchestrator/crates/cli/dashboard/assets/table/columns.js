@@ -1,5 +1,6 @@
 /** @file Turns the columns of a `Table` into what each cell says, how it sorts, and what it means. */
 
+import { withFlags } from "../core/advice.js";
 import { bytes, cores, duration, parseDuration, parseQuantity, percent } from "../core/format.js";
 import { usageKey } from "../core/usage.js";
 import { natural } from "./rows.js";
@@ -82,6 +83,7 @@ function serverColumn(resource, { name, type, format, priority, description }, i
   if (resource.kind === "Event" && name === "Type") return { ...column, role: "status" };
   if (resource.kind === "Event" && name === "Object") return { ...column, role: "object" };
   if (resource.kind === "Ingress" && name === "Hosts") return { ...column, role: "hosts" };
+  if (name === "Message") return { ...column, text: (item) => withFlags(text(item)) };
   if (name === "Restarts") {
     // "3 (5m ago)" would go stale on the screen.
     return { ...column, ...textColumn(name, "number", (item) => text(item).split(" ")[0]) };
