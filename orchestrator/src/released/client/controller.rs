@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use tokio_util::sync::CancellationToken;
 
 use super::{Api, Error};
+use ::controller_runtime::controller::run_described_by;
 pub use ::controller_runtime::controller::{Next, WorkQueue, WorkQueue as Work};
 
 /// Reconciles the actual state with the desired state, one key at a time.
@@ -32,7 +33,9 @@ pub async fn run<C: Controller>(
     api: &Api,
     stop: CancellationToken,
 ) {
-    controller_runtime::controller::run(&Adapter { controller, api }, work, &api.inner, stop).await;
+    // The released trait asks only `Debug` of a key.
+    let describe: fn(&C::Key) -> String = |key| format!("{key:?}");
+    run_described_by(describe, &Adapter { controller, api }, work, &api.inner, stop).await;
 }
 
 struct Adapter<'a, C> {

@@ -1,6 +1,5 @@
 //! How the results of requests to a cluster become retries.
 
-use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
@@ -8,9 +7,9 @@ use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
 use crate::Error;
-use controller_runtime::WorkQueue;
 use controller_runtime::controller::{Finished, Workers, record_failure};
 use controller_runtime::queue::{Outcome, backoff};
+use controller_runtime::{Describe, WorkQueue};
 
 /// The result of a reconcile, with the time after which it must run again without any change.
 pub(crate) type Reconciled = Result<Option<Duration>, Error>;
@@ -21,7 +20,7 @@ pub(crate) struct Runner(pub(crate) metrics::Registry);
 
 impl Runner {
     /// Reconciles up to `count` different keys at a time, until it is dropped.
-    pub(crate) async fn run<'a, K: Ord + Clone + Debug + Send + 'a>(
+    pub(crate) async fn run<'a, K: Ord + Clone + Describe + Send + 'a>(
         &self,
         name: &'static str,
         count: usize,
@@ -42,17 +41,18 @@ impl Runner {
     }
 }
 
-fn outcome(controller: &str, key: &dyn Debug, result: Reconciled) -> Outcome {
+fn outcome(controller: &str, key: &dyn Describe, result: Reconciled) -> Outcome {
     match result {
         Ok(None) => Outcome::Settled,
         Ok(Some(delay)) => Outcome::Again(Instant::now() + delay),
         Err(error) => {
+            let key = key.describe();
             // Lost races are normal, and the reflectors report a server that is out of reach.
             if matches!(error.code(), Some(409 | 503)) {
-                logging::debug!(controller, ?key, %error, "reconcile failed");
+                logging::debug!(controller, %key, %error, "reconcile failed");
             } else {
-                logging::warn!(controller, ?key, %error, "reconcile failed");
-                record_failure(controller, key, &error);
+                logging::warn!(controller, %key, %error, "reconcile failed");
+                record_failure(controller, &key, &error);
             }
             Outcome::Failed(Instant::now())
         }

@@ -15,7 +15,9 @@ use api::validate::names::dns_subdomain;
 use api::{Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::{Ingress, ObjectRef};
-use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue, controller};
+use controller_runtime::{
+    Cache, Controller, Describe, Error, Next, Severity, WorkQueue, controller,
+};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
@@ -38,6 +40,16 @@ pub(super) enum Item {
     Class,
     Addresses,
     Status(Key),
+}
+
+impl Describe for Item {
+    fn describe(&self) -> String {
+        match self {
+            Self::Class => "its IngressClass".to_owned(),
+            Self::Addresses => "the addresses of Ingresses".to_owned(),
+            Self::Status(key) => format!("Ingress {key}"),
+        }
+    }
 }
 
 pub(super) struct Publisher {

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, Error};
+use super::describe::Describe;
 use super::queue::{BACKOFF_MAX, Outcome, Queue};
 use super::queue_metrics::{MeasuredQueue, Series};
 use super::visits;
@@ -177,13 +178,24 @@ fn now() -> std::time::Instant {
 }
 
 /// Runs a controller until `stop`.
-pub async fn run<W: Writer, C: Controller<W>>(
+pub async fn run<W: Writer, C: Controller<W, Key: Describe>>(
     controller: &C,
     work: &WorkQueue<C::Key>,
     writer: &W,
     stop: CancellationToken,
 ) {
-    run_any(&WithWriter { controller, writer }, work, writer.api(), stop).await;
+    run_described_by(<C::Key as Describe>::describe, controller, work, writer, stop).await;
+}
+
+/// As [`run`], for keys that cannot describe themselves.
+pub async fn run_described_by<W: Writer, C: Controller<W>>(
+    describe: fn(&C::Key) -> String,
+    controller: &C,
+    work: &WorkQueue<C::Key>,
+    writer: &W,
+    stop: CancellationToken,
+) {
+    run_any(&WithWriter { controller, writer, describe }, work, writer.api(), stop).await;
 }
 
 /// A [`Controller`] as a trait object, so that the loop is compiled once for each type of key and not
@@ -191,21 +203,27 @@ pub async fn run<W: Writer, C: Controller<W>>(
 trait AnyController<K>: Sync {
     fn name(&self) -> &'static str;
     fn keys(&self) -> Vec<K>;
+    fn describe(&self, key: &K) -> String;
     fn reconcile<'a>(&'a self, key: &'a K, api: &'a Api) -> BoxFuture<'a, Result<Next, Error>>;
 }
 
-struct WithWriter<'a, C, W> {
+struct WithWriter<'a, C, W, K> {
     controller: &'a C,
     writer: &'a W,
+    describe: fn(&K) -> String,
 }
 
-impl<W: Writer, C: Controller<W>> AnyController<C::Key> for WithWriter<'_, C, W> {
+impl<W: Writer, C: Controller<W>> AnyController<C::Key> for WithWriter<'_, C, W, C::Key> {
     fn name(&self) -> &'static str {
         C::NAME
     }
 
     fn keys(&self) -> Vec<C::Key> {
         self.controller.keys()
+    }
+
+    fn describe(&self, key: &C::Key) -> String {
+        (self.describe)(key)
     }
 
     fn reconcile<'a>(
@@ -217,7 +235,7 @@ impl<W: Writer, C: Controller<W>> AnyController<C::Key> for WithWriter<'_, C, W>
     }
 }
 
-async fn run_any<K: Ord + Clone + Debug + Send + Sync>(
+async fn run_any<K: Ord + Clone + Send + Sync>(
     controller: &dyn AnyController<K>,
     work: &WorkQueue<K>,
     api: &Api,
@@ -321,16 +339,19 @@ impl Workers<'_> {
 }
 
 /// Reconciles `key` once, then waits at the revision barrier.
-async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api) -> Finished<K> {
+async fn attempt<K>(controller: &dyn AnyController<K>, key: K, api: &Api) -> Finished<K> {
     let api = api.fresh();
     let mut visited = 0;
     let run = count_visits(controller.reconcile(&key, &api), &mut visited);
     let ended = AssertUnwindSafe(run).catch_unwind().await;
 
     // A run that failed may have written too, so every run waits.
+    let has_caught_up = tokio::time::timeout(BARRIER, api.wait_for_caches()).await.is_ok();
+
+    let described = || controller.describe(&key);
     let controller = controller.name();
-    if tokio::time::timeout(BARRIER, api.wait_for_caches()).await.is_err() {
-        logging::warn!(controller, ?key, "the caches do not show the last writes yet");
+    if !has_caught_up {
+        logging::warn!(controller, key = %described(), "the caches do not show the last writes yet");
     }
 
     let now = Instant::now();
@@ -339,17 +360,17 @@ async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api)
         Ok(Ok(Next::After(wait))) => Outcome::Again((now + wait).into_std()),
         Ok(Err(error)) => {
             if error.is_routine() {
-                logging::debug!(controller, ?key, %error, "running again");
+                logging::debug!(controller, key = %described(), %error, "running again");
             } else {
-                logging::warn!(controller, ?key, %error, "failed, running again");
-                record_failure(controller, &key, &error);
+                logging::warn!(controller, key = %described(), %error, "failed, running again");
+                record_failure(controller, &described(), &error);
             }
             Outcome::Failed(now.into_std())
         }
         Err(_) => {
-            logging::error!(controller, ?key, "panicked, running again");
+            logging::error!(controller, key = %described(), "panicked, running again");
             let summary = format!("the {controller} controller panics");
-            tasks::health::problem(&summary, &format!("on {key:?}"), BACKOFF_MAX);
+            tasks::health::problem(&summary, &format!("on {}", described()), BACKOFF_MAX);
             Outcome::Failed(now.into_std())
         }
     };
@@ -357,8 +378,8 @@ async fn attempt<K: Debug>(controller: &dyn AnyController<K>, key: K, api: &Api)
 }
 
 /// Records a failed run for `status`. It is only a warning, since the object may be at fault.
-pub fn record_failure(controller: &str, key: &dyn Debug, error: &dyn Display) {
-    let summary = format!("the {controller} controller cannot reconcile {key:?}");
+pub fn record_failure(controller: &str, key: &str, error: &dyn Display) {
+    let summary = format!("the {controller} controller cannot reconcile {key}");
     tasks::health::warning(&summary, error, BACKOFF_MAX);
 }
 

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use api::{Cidr, Key};
 use controller_runtime::view::{Node, Service};
-use controller_runtime::{Controller, Error, WorkQueue, controller};
+use controller_runtime::{Controller, Describe, Error, WorkQueue, controller};
 pub use local::Local;
 use master_runtime::{Api, Context};
 pub use service::withdraw;
@@ -131,7 +131,7 @@ async fn lead(
     Ok(())
 }
 
-async fn drive<C: Controller<Api>>(
+async fn drive<C: Controller<Api, Key: Describe>>(
     context: &Context,
     (controller, work): (C, WorkQueue<C::Key>),
     stop: CancellationToken,

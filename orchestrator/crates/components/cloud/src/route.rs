@@ -12,7 +12,7 @@ use api::{Cidr, Key, Object};
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Node, ObjectRef};
-use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Controller, Describe, Error, Next, Severity, WorkQueue};
 use master_runtime::Api;
 
 pub(super) struct RouteController {
@@ -32,6 +32,16 @@ pub(super) enum Item {
     Range(Cidr),
     /// All routes that no node has, at the start and at each resync.
     Stale,
+}
+
+impl Describe for Item {
+    fn describe(&self) -> String {
+        match self {
+            Self::Node(key) => format!("the route to node {key}"),
+            Self::Range(range) => format!("the route to {range}"),
+            Self::Stale => "the routes to former nodes".to_owned(),
+        }
+    }
 }
 
 impl RouteController {

@@ -93,7 +93,7 @@ use tokio_util::sync::CancellationToken;
 
 use api::kinds::{CRON_JOB, DAEMON_SET, DEPLOYMENT, REPLICA_SET, STATEFUL_SET};
 use controller_runtime::view::{ReplicaSet, ReplicationController};
-use controller_runtime::{Controller, Error, WorkQueue, controller};
+use controller_runtime::{Controller, Describe, Error, WorkQueue, controller};
 use master_runtime::election::Term;
 use master_runtime::{Api, Context};
 use pki::Signer;
@@ -244,7 +244,7 @@ fn of_api(context: &Context, config: &Config) -> Vec<Runner> {
 type Runner = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()>>;
 
 /// Makes a controller, with a context of its own.
-fn runner<C: Controller<Api> + Send + 'static>(
+fn runner<C: Controller<Api, Key: Describe> + Send + 'static>(
     context: &Context,
     new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),
 ) -> Runner {
@@ -252,7 +252,7 @@ fn runner<C: Controller<Api> + Send + 'static>(
 }
 
 /// [`runner`] for a controller that runs all its keys again when the CA changes.
-fn resyncing<C: Controller<Api> + Send + 'static>(
+fn resyncing<C: Controller<Api, Key: Describe> + Send + 'static>(
     context: &Context,
     mut rotated: Option<tokio::sync::watch::Receiver<Authority>>,
     new: impl FnOnce(&Context) -> (C, WorkQueue<C::Key>),

@@ -25,7 +25,7 @@ use controller_runtime::api::uid_precondition;
 use controller_runtime::condition::{Condition, set_pod_condition};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Index, Node, Pod};
-use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Controller, Describe, Error, Next, WorkQueue};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
@@ -39,6 +39,16 @@ pub(super) enum Task {
     Node(String),
     Unscheduled(Key),
     Terminated,
+}
+
+impl Describe for Task {
+    fn describe(&self) -> String {
+        match self {
+            Self::Node(name) => format!("the pods of node {name}"),
+            Self::Unscheduled(key) => format!("pod {key}"),
+            Self::Terminated => "the terminated pods".to_owned(),
+        }
+    }
 }
 
 /// Deletes orphaned, stuck and surplus terminated pods.

@@ -12,7 +12,7 @@ use api::{Key, Object, Status, bytes, time};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Meta;
-use controller_runtime::{AnyCache, Controller, Error, Next, WorkQueue};
+use controller_runtime::{AnyCache, Controller, Describe, Error, Next, WorkQueue};
 use master_runtime::{Api, Context};
 use registry::{Subresource, token};
 
@@ -22,6 +22,15 @@ pub(super) enum Task {
     Secret(Key),
     /// A deleted token, and the name and uid of the account that may still list it.
     Deleted(Key, String, String),
+}
+
+impl Describe for Task {
+    fn describe(&self) -> String {
+        match self {
+            Self::Secret(key) => format!("Secret {key}"),
+            Self::Deleted(key, ..) => format!("the deleted Secret {key}"),
+        }
+    }
 }
 
 /// The service account token controller and the bootstrap token cleaner in one.

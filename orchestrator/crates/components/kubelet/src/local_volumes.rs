@@ -18,7 +18,7 @@ use api::{Key, Object, Status};
 use controller_runtime::local_path::trash::{DeletedClaim, retention, retiring, set_retired};
 use controller_runtime::local_path::{Order, ROOT, ROOT_ANNOTATION};
 use controller_runtime::view::Node;
-use controller_runtime::{Api, Cache, Controller, Error, Next, WorkQueue, controller};
+use controller_runtime::{Api, Cache, Controller, Describe, Error, Next, WorkQueue, controller};
 use node_host::counters::Disk;
 use pod_volumes::local_path::trash::{self, FirstSeen, Trash};
 use pod_volumes::local_path::{carry_out, name_of};
@@ -64,6 +64,16 @@ enum Task {
     Retire(PathBuf),
     /// Shows the trash's claims in the Node.
     Publish,
+}
+
+impl Describe for Task {
+    fn describe(&self) -> String {
+        match self {
+            Self::Order(name) => format!("volume {name}"),
+            Self::Retire(path) => format!("directory {}", path.display()),
+            Self::Publish => "the list of claims in the trash".to_owned(),
+        }
+    }
 }
 
 impl Task {

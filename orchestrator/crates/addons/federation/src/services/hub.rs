@@ -22,8 +22,8 @@ use crate::member::Member;
 use crate::names::{Kind, member_namespace, member_of_namespace};
 use crate::reconcile::Reconciled;
 use api::{Key, Object};
-use controller_runtime::WorkQueue;
 use controller_runtime::projection::Projection;
+use controller_runtime::{Describe, WorkQueue};
 use pod_network::ClusterNetwork;
 
 /// A change of one network is written to all members, so changes are collected for this long.
@@ -36,6 +36,15 @@ enum Task {
     Networks,
     /// By its name on the hub.
     Service(String),
+}
+
+impl Describe for Task {
+    fn describe(&self) -> String {
+        match self {
+            Self::Networks => "the members' networks".to_owned(),
+            Self::Service(name) => format!("Service {name}"),
+        }
+    }
 }
 
 struct Controller<'a> {

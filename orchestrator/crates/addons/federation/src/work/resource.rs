@@ -7,6 +7,7 @@ use crate::names::GROUP;
 use api::Object;
 use api::kinds::{built_in, group_version, qualified};
 use api::validate::error::text;
+use controller_runtime::Describe;
 use user_client::escape;
 
 pub(crate) const CRDS: &str = "customresourcedefinitions.apiextensions.k8s.io";
@@ -66,6 +67,17 @@ pub(crate) struct ObjectId {
     /// As [`Resource::name`].
     pub(crate) resource: String,
     pub(crate) name: String,
+}
+
+impl Describe for ObjectId {
+    fn describe(&self) -> String {
+        let Self { namespace, resource, name } = self;
+        if namespace.is_empty() {
+            format!("{resource} {name}")
+        } else {
+            format!("{resource} {namespace}/{name}")
+        }
+    }
 }
 
 impl Resource {

@@ -15,7 +15,7 @@ use api::{Key, Kind, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::view::Service;
 use controller_runtime::view::discovery::EndpointSlice;
-use controller_runtime::{Cache, Controller, Error, Next, WorkQueue, controller};
+use controller_runtime::{Cache, Controller, Describe, Error, Next, WorkQueue, controller};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
@@ -41,6 +41,15 @@ pub(crate) enum Item {
     /// A master or a node has changed, which may concern every Gateway.
     Machines,
     Object(Id),
+}
+
+impl Describe for Item {
+    fn describe(&self) -> String {
+        match self {
+            Self::Machines => "the addresses of Gateways".to_owned(),
+            Self::Object(id) => id.to_string(),
+        }
+    }
 }
 
 impl Item {

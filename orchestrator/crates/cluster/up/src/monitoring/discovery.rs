@@ -51,7 +51,8 @@ pub(super) async fn publish(
     let term = async |term: CancellationToken| {
         let (publisher, work) = Publisher::new(&context, pods, has_store);
         if term.run_until_cancelled(context.caches.synced()).await.is_some() {
-            controller::run(&publisher, &work, &context.api(NAME), term).await;
+            controller::run_described_by(describe, &publisher, &work, &context.api(NAME), term)
+                .await;
         }
         Ok(())
     };
@@ -136,6 +137,10 @@ impl Publisher {
         }
         targets.into_iter().take(TARGETS_MAX).collect()
     }
+}
+
+fn describe(job_index: &usize) -> String {
+    format!("Service {NAMESPACE}/{}", JOBS[*job_index].service)
 }
 
 /// A simulated node serves no metrics.

@@ -19,7 +19,7 @@ use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{
     Index, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
-use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Controller, Describe, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
@@ -35,6 +35,15 @@ pub(crate) enum Task {
     Claim(Key),
     /// Offers this volume to a waiting claim.
     Offer(Key),
+}
+
+impl Describe for Task {
+    fn describe(&self) -> String {
+        match self {
+            Self::Claim(key) => format!("PVC {key}"),
+            Self::Offer(key) => format!("PersistentVolume {key}"),
+        }
+    }
 }
 
 /// The object that an unbound claim names.

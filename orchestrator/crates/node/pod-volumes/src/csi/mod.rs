@@ -28,7 +28,7 @@ use api::kinds::CSI_NODE;
 use api::{Key, Object, Status};
 use controller_runtime::backend::Scope;
 use controller_runtime::view::{CsiVolume, Node};
-use controller_runtime::{Api, Context, Controller, Error, Next, WorkQueue, controller};
+use controller_runtime::{Api, Context, Controller, Describe, Error, Next, WorkQueue, controller};
 use pki::jwt::SigningKeys;
 
 use self::operations::{Operation, Unattached};
@@ -102,6 +102,17 @@ pub enum Item {
     Volume(CsiVolume),
     /// The Node was created anew, and has lost what the drivers and volumes had written there.
     NewNode,
+}
+
+impl Describe for Item {
+    fn describe(&self) -> String {
+        match self {
+            Self::Scan => "the sockets of CSI drivers".to_owned(),
+            Self::Socket(path) => format!("socket {}", path.display()),
+            Self::Volume(volume) => format!("volume {} of {}", volume.volume_handle, volume.driver),
+            Self::NewNode => "the Node's drivers and volumes".to_owned(),
+        }
+    }
 }
 
 /// The CSI volume manager: registered drivers, and the pods that use each volume.

@@ -20,7 +20,7 @@ use api::Key;
 pub(crate) use claim::Source;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Node, PersistentVolume, PersistentVolumeClaim, StorageClass, View};
-use controller_runtime::{Cache, Change};
+use controller_runtime::{Cache, Change, Describe};
 pub(crate) use fill::Outcome;
 
 use crate::snapshots::directory::{Directory, Owner};
@@ -35,6 +35,17 @@ pub(crate) enum Item {
     Source(Key),
     /// The directory of a new snapshot, or of a claim with a data source.
     Fill(Owner),
+}
+
+impl Describe for Item {
+    fn describe(&self) -> String {
+        match self {
+            Self::Snapshot(key) => format!("VolumeSnapshot {key}"),
+            Self::Content(key) => format!("VolumeSnapshotContent {key}"),
+            Self::Source(key) => format!("PVC {key}"),
+            Self::Fill(owner) => format!("the directory of {}", owner.id()),
+        }
+    }
 }
 
 /// The objects that plans read.

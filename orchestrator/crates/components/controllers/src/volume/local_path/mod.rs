@@ -24,7 +24,7 @@ use controller_runtime::local_path::{
 use controller_runtime::view::{
     Node, ObjectRef, PersistentVolume, PersistentVolumeClaim, Pod, StorageClass,
 };
-use controller_runtime::{Cache, Controller, Error, Next, Severity, WorkQueue};
+use controller_runtime::{Cache, Controller, Describe, Error, Next, Severity, WorkQueue};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
@@ -40,6 +40,19 @@ pub(crate) enum Item {
     Retention(Key),
     Claim(Key),
     Directory(Directory),
+}
+
+impl Describe for Item {
+    fn describe(&self) -> String {
+        match self {
+            Self::Class(name) => format!("StorageClass {name}"),
+            Self::Retention(node) => format!("the trash of node {node}"),
+            Self::Claim(key) => format!("PVC {key}"),
+            Self::Directory(Directory { node, volume }) => {
+                format!("volume {volume} on node {node}")
+            }
+        }
+    }
 }
 
 /// The directory of a volume on a node, whether or not it exists.
