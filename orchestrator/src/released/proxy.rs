@@ -54,6 +54,7 @@ pub async fn run_with(
         is_master: options.is_master,
         cluster_ports: ::proxy::ClusterPorts::default(),
     };
+    ::proxy::prepare(&config).await?;
     ::proxy::run(context.for_node(), config, stop).await
 }
 

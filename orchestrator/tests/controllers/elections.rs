@@ -1,5 +1,6 @@
-//! What becomes of a leader that is replaced without its knowing.
+//! What becomes of a leader that is replaced without its knowing, or that panics.
 
+use std::future::{Ready, ready};
 use std::sync::Arc;
 
 use controller_runtime::Error;
@@ -7,8 +8,9 @@ use controller_runtime::view::Pod;
 use master_runtime::Context;
 use registry::{Config, Registry};
 use store_client::{Store, Txn};
-use tasks::Tasks;
+use tasks::{Supervisor, Tasks};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::{Cluster, TIMEOUT};
 
@@ -37,7 +39,7 @@ async fn a_successor_leads_at_once_and_its_predecessor_writes_nothing_more() {
         new.lead("test", lead).await
     };
     let (leads, mut led) = tokio::sync::watch::channel(false);
-    let lead = |term: tokio_util::sync::CancellationToken| {
+    let lead = |term: CancellationToken| {
         let (old, old_tasks, new_tasks, leads) = (&old, &old_tasks, &new_tasks, &leads);
         let held = Arc::clone(&subscriber);
         old.caches.get::<Pod>().subscribe(move |_| drop(Arc::clone(&held)));
@@ -62,5 +64,52 @@ async fn a_successor_leads_at_once_and_its_predecessor_writes_nothing_more() {
     assert_eq!(decision.value, "new");
     old.caches.get::<Pod>().subscribe(|_| ());
     assert_eq!(Arc::strong_count(&subscriber), 1, "the term's subscriber is dropped");
+    cluster.stop().await;
+}
+
+/// Subscribes to a shared cache, and panics as soon as it leads.
+async fn panic_as_leader(
+    context: Context,
+    held: Arc<()>,
+    has_led: CancellationToken,
+) -> anyhow::Result<()> {
+    context.caches.get::<Pod>().subscribe(move |_| drop(Arc::clone(&held)));
+    let lead = move |_: CancellationToken| -> Ready<anyhow::Result<()>> {
+        has_led.cancel();
+        panic!("boom")
+    };
+    context.lead("test", lead).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_panics_leaves_the_election_and_the_caches() {
+    let cluster = Cluster::start(0).await;
+    let tasks = Tasks::new();
+    let broken = process(&cluster, &tasks);
+    let pods = broken.caches.get::<Pod>();
+    let supervisor = Supervisor::new(&tasks);
+    supervisor.allow_restarts();
+
+    let subscriber = Arc::new(());
+    let mut held = Some(Arc::clone(&subscriber));
+    let has_led = CancellationToken::new();
+    let led = has_led.clone();
+    supervisor.spawn(
+        &tasks,
+        "broken",
+        Box::new(move |_| {
+            Box::pin(panic_as_leader(broken.clone(), held.take().unwrap_or_default(), led.clone()))
+        }),
+    );
+    timeout(TIMEOUT, has_led.cancelled()).await.expect("it leads");
+
+    let other = process(&cluster, &tasks).with_leader_election("other");
+    let elected = other.lead("test", |_| ready(Err("elected")));
+    assert_eq!(timeout(TIMEOUT, Box::pin(elected)).await, Ok(Err("elected")));
+    pods.subscribe(|_| ());
+    assert_eq!(Arc::strong_count(&subscriber), 1, "the first run's subscriber is dropped");
+
+    tasks.stop();
+    tasks.wait(TIMEOUT).await.expect("the process has not failed");
     cluster.stop().await;
 }

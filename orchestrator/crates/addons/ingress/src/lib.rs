@@ -130,7 +130,7 @@ use router::Router;
 use secrets::Secrets;
 use server::{Scheme, Socket};
 use table::{Table, Warning};
-use tasks::Tasks;
+use tasks::Run;
 
 pub use acme::Config as AcmeConfig;
 pub use config::Config;
@@ -153,39 +153,27 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn run(context: Context, config: Config, bound: oneshot::Sender<()>) -> io::Result<()> {
     let challenges = config.acme.is_some().then(|| acme::follow_challenges(&context));
     let router = Router::new(&context, config.clone(), challenges);
-    if !config.is_master {
-        return serve(context, config, router, bound).await;
+    if config.is_master {
+        start_controllers(&context, &config, &router);
     }
-
-    let controllers = start_controllers(&context, &config, &router);
-    serve(context, config, router, bound).await?;
-
-    // The caller limits the time for stopping.
-    controllers.stop();
-    controllers.wait(Duration::MAX).await.map_err(io::Error::other)
+    serve(context, config, router, bound).await
 }
 
 /// Starts the controllers of certificates and of Gateways, which stop with the context.
-fn start_controllers(context: &Context, config: &Config, router: &Router) -> Tasks {
-    let tasks = Tasks::new();
+fn start_controllers(context: &Context, config: &Config, router: &Router) {
     if let Some(issuer) = config.acme.clone() {
-        let run = acme::run(context.clone(), issuer, router.owners().clone());
-        tasks.spawn_until(context.token(), "acme", &tasks, run);
+        context.spawn("acme", acme::run(context.clone(), issuer, router.owners().clone()));
     } else {
-        tasks.spawn_transient(Box::pin(acme::withdraw_with_retries(context.separate())));
+        let withdrawal = Box::pin(acme::withdraw_with_retries(context.separate()));
+        context.spawn_unfenced("acme", async {
+            withdrawal.await;
+            std::future::pending::<Result<(), Infallible>>().await
+        });
     }
     if let Some(config) = gateway::Config::of(config) {
         let run = gateway::run(context.separate(), config, router.clone(), router.hold());
-        tasks.spawn_until(context.token(), "gateway", &tasks, run);
+        context.spawn("gateway", run);
     }
-
-    // A failure stops the process through the context, so that the proxy still drains.
-    let watched = tasks.clone();
-    context.spawn_unfenced("ingress", async move {
-        watched.stopping().await;
-        watched.take_failure_with_cause().map_or(Ok(()), Err)
-    });
-    tasks
 }
 
 /// Runs the proxy and the controller of Ingresses, until the context stops.
@@ -331,8 +319,10 @@ impl Proxy<'_> {
     /// Leaves the published addresses, and then lets the connections end.
     async fn shut_down(&mut self) {
         self.router.begin_draining();
-        // After a failure the nodes find out when this one is no longer ready.
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, Box::pin(self.announcer.leave())).await;
+        if !is_restarting() {
+            // After a failure the nodes find out when this one is no longer ready.
+            let _ = tokio::time::timeout(LEAVE_TIMEOUT, Box::pin(self.announcer.leave())).await;
+        }
         let of_ingresses = !self.sockets.is_empty() && self.announcer.has_others();
         if of_ingresses || self.router.has_sockets() && self.nodes.len() > 1 {
             tokio::time::sleep(LINGER).await;
@@ -487,6 +477,12 @@ impl Proxy<'_> {
         }
         present.insert(key, warnings);
     }
+}
+
+/// Whether the component stops because it has failed. Its ports then stay announced for the next
+/// run, so that they do not go to a Service that waits for them.
+fn is_restarting() -> bool {
+    Run::current().is_some_and(|run| run.has_failed())
 }
 
 fn scheme_of(ingress: &Ingress) -> Scheme {

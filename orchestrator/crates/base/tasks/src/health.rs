@@ -5,6 +5,8 @@
 //! with [`succeeded`], or when the next failure is overdue. So a loop whose successful round never
 //! returns needs no second call, and a task that is dropped leaves nothing behind.
 //!
+//! A task that was [`restarted`] is shown for a while even if it has failed only once.
+//!
 //! Like the log, the table belongs to the process. Record nothing that `status` learns otherwise.
 
 use std::collections::BTreeMap;
@@ -20,7 +22,9 @@ const PERSISTENT_AFTER: Duration = Duration::from_secs(60);
 const ATTEMPT_MAX: Duration = Duration::from_secs(35);
 /// A pause may come from a flag, and must not overflow the clock.
 const PAUSE_MAX: Duration = Duration::from_hours(24);
-/// Streaks of each severity, so that warnings about users' objects crowd out no problem.
+/// How long `status` shows a restart.
+const RESTART_SHOWN_FOR: Duration = Duration::from_secs(600);
+/// The most problems, warnings and restarts each, so that users' objects crowd out no problem.
 const STREAKS_MAX: usize = 32;
 const ERROR_CHARS_MAX: usize = 400;
 
@@ -55,12 +59,15 @@ pub struct FailingTask {
     pub error: String,
     /// The time from the first failure to the latest.
     pub seconds: u64,
+    /// The number of restarts, if the streak is one of restarts and not of retries.
+    #[serde(default)]
+    pub restarts: u32,
 }
 
 impl FailingTask {
-    /// Whether the streak is long enough for `status`.
+    /// Whether `status` shows the streak.
     pub fn is_persistent(&self) -> bool {
-        self.seconds >= PERSISTENT_AFTER.as_secs()
+        self.restarts > 0 || self.seconds >= PERSISTENT_AFTER.as_secs()
     }
 }
 
@@ -74,6 +81,14 @@ pub fn problem(summary: &str, error: &dyn Display, pause: Duration) {
 pub fn warning(summary: &str, error: &dyn Display, pause: Duration) {
     let error = format!("{error:#}");
     STREAKS.lock().record(Severity::Warning, summary, &error, pause, Instant::now());
+}
+
+/// Records a restart. It is a warning at once, and also a [`problem`] if the task keeps ending.
+pub fn restarted(task: &str, error: &dyn Display, pause: Duration) {
+    problem(&format!("cannot keep {task} running"), error, pause);
+
+    let error = format!("{error:#}");
+    STREAKS.lock().record_restart(format!("restarted {task}"), &error, Instant::now());
 }
 
 /// Ends a streak at once. Call it where pauses are long, or successes come between failures.
@@ -112,7 +127,7 @@ impl Streaks {
         now: Instant,
     ) {
         self.0.retain(|_, streak| now < streak.expires);
-        let count = self.0.values().filter(|streak| streak.task.severity == severity).count();
+        let count = self.count(|task| task.severity == severity && task.restarts == 0);
         let began = match self.0.get(summary) {
             Some(streak) => streak.began,
             None if count < STREAKS_MAX => now,
@@ -124,9 +139,32 @@ impl Streaks {
             summary: summary.to_owned(),
             error: error.chars().take(ERROR_CHARS_MAX).collect(),
             seconds: now.duration_since(began).as_secs(),
+            restarts: 0,
         };
         let expires = now + pause.min(PAUSE_MAX) + ATTEMPT_MAX;
         self.0.insert(summary.to_owned(), Streak { task, began, expires });
+    }
+
+    fn record_restart(&mut self, summary: String, error: &str, now: Instant) {
+        self.0.retain(|_, streak| now < streak.expires);
+        let (began, restarts) = match self.0.get(&summary) {
+            Some(streak) => (streak.began, streak.task.restarts.saturating_add(1)),
+            None if self.count(|task| task.restarts > 0) < STREAKS_MAX => (now, 1),
+            None => return,
+        };
+
+        let task = FailingTask {
+            severity: Severity::Warning,
+            summary: summary.clone(),
+            error: error.chars().take(ERROR_CHARS_MAX).collect(),
+            seconds: now.duration_since(began).as_secs(),
+            restarts,
+        };
+        self.0.insert(summary, Streak { task, began, expires: now + RESTART_SHOWN_FOR });
+    }
+
+    fn count(&self, condition: impl Fn(&FailingTask) -> bool) -> usize {
+        self.0.values().filter(|streak| condition(&streak.task)).count()
     }
 
     fn failing(&self, now: Instant) -> Vec<FailingTask> {
@@ -167,6 +205,19 @@ mod tests {
         assert!(!is_shown(&[0, 5, 60, 65], 1, 65), "these are two streaks");
         assert!(!is_shown(&[0], 300, 200), "one failure is no streak");
         assert!(is_shown(&[0, 300], 300, 599), "a slow task stays between its attempts");
+    }
+
+    #[test]
+    fn restarts_are_counted_and_shown_for_ten_minutes() {
+        let start = Instant::now();
+        let mut streaks = Streaks::default();
+        for second in [0_u32, 5] {
+            streaks.record_restart("restarted proxy".to_owned(), "boom", start + second * SECOND);
+        }
+        streaks.excuse_recent();
+
+        assert_eq!(streaks.failing(start + 600 * SECOND)[0].restarts, 2);
+        assert!(streaks.failing(start + 605 * SECOND).is_empty());
     }
 
     #[test]

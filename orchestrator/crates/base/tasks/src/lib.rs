@@ -5,10 +5,12 @@
 //! cancellation token; [`Tasks::wait`] returns once the last of them has ended, with the first
 //! failure.
 //!
+//! A [`Supervisor`] gives a component a tree of its own, and starts it again when that has failed.
 //! Within a component, a loop that retries records its failures in [`health`], and a task that
 //! nobody joins runs in [`restart_on_panic`].
 
 pub mod health;
+mod supervisor;
 mod restart;
 mod released;
 
@@ -30,6 +32,7 @@ use tokio_util::task::TaskTracker;
 pub use async_recursion::async_recursion as boxed;
 pub use base::blocking::{join_blocking, run_blocking, try_blocking};
 pub use restart::restart_on_panic;
+pub use supervisor::{Run, Supervisor};
 
 /// A component that ended the tree, and why.
 #[derive(Debug, thiserror::Error)]
@@ -177,6 +180,10 @@ impl Tasks {
 
     fn fail(&self, failure: FailureWithCause) {
         logging::error!("{failure}");
+        self.stop_with(failure);
+    }
+
+    fn stop_with(&self, failure: FailureWithCause) {
         self.first_failure.lock().get_or_insert(failure);
         self.token.cancel();
     }

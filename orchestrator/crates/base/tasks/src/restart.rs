@@ -11,8 +11,8 @@ use base::backoff::Backoff;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Runs the future that `start` makes, and a new one after each panic. Repeated panics show in
-/// [`health`], where `task` begins the summary.
+/// Runs the future that `start` makes, and a new one after each panic. The restarts show in
+/// [`health`], under the name `task`.
 pub async fn restart_on_panic<F: Future>(task: &str, mut start: impl FnMut() -> F) -> F::Output {
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     loop {
@@ -23,7 +23,7 @@ pub async fn restart_on_panic<F: Future>(task: &str, mut start: impl FnMut() -> 
         };
 
         logging::error!(%reason, "{task} panicked, and is restarted");
-        health::problem(&format!("{task} panics"), &reason, PAUSE_MAX);
+        health::restarted(task, &reason, PAUSE_MAX);
         backoff.wait().await;
     }
 }
@@ -45,10 +45,13 @@ mod tests {
         };
         assert_eq!(restart_on_panic("the probe", start).await, 2);
 
-        let recorded =
-            || health::failing().into_iter().find(|task| task.summary == "the probe panics");
+        let recorded = || {
+            health::failing()
+                .into_iter()
+                .find(|task| task.summary == "cannot keep the probe running")
+        };
         assert!(recorded().is_some_and(|task| task.error == "boom" && !task.is_persistent()));
-        health::succeeded("the probe panics");
+        health::succeeded("cannot keep the probe running");
         assert_eq!(recorded(), None);
     }
 }

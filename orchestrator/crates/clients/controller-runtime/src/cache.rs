@@ -31,6 +31,7 @@ use super::term::TermBounds;
 use super::view::{Index, Meta, View};
 use super::{bulk, visits};
 use api::{Key, LabelSelector};
+use tasks::Run;
 
 /// How long a waiter waits before it repeats its progress request: a request that is made while the
 /// watch is being set up is lost.
@@ -60,7 +61,7 @@ impl<T> Change<'_, T> {
 }
 
 type Subscriber<T> = Box<dyn Fn(&Change<'_, T>) + Send + Sync>;
-/// A subscriber, and the end of the term in which it subscribed.
+/// A subscriber, and the end of the term or run in which it subscribed.
 type Subscription<T> = (Subscriber<T>, Option<CancellationToken>);
 
 /// A shared handle on the cached objects of one kind, with their indexes and subscribers.
@@ -259,9 +260,13 @@ impl<T> Cache<T> {
     }
 
     /// Calls `subscriber` for every object there is and then for every change, in order. It must be
-    /// quick and must not subscribe itself. Within a term, it is dropped after that term.
+    /// quick and must not subscribe itself. It is dropped after the current term, or else [`Run`].
     pub fn subscribe(&self, subscriber: impl Fn(&Change<'_, T>) + Send + Sync + 'static) {
-        self.add_subscriber(Box::new(subscriber), TermBounds::current().map(|term| term.ended));
+        let until = match TermBounds::current() {
+            Some(term) => Some(term.ended),
+            None => Run::current().map(|run| run.token()),
+        };
+        self.add_subscriber(Box::new(subscriber), until);
     }
 
     pub(super) fn add_subscriber(

@@ -14,7 +14,7 @@ use api::rbac::Attributes;
 use api::user::Actor;
 use api::{Key, Kind, Status};
 use pki::jwt::SigningKeys;
-use tasks::Tasks;
+use tasks::{Run, Tasks};
 
 use super::api::Api;
 use super::backend::{Backend, Lead, Reply, Scope};
@@ -96,7 +96,17 @@ impl Context {
         &self.metrics
     }
 
-    /// Runs a task that ends with the components, or with the current term. Its writes are not
+    /// Runs a task of the component, which must return when [`Self::token`] is cancelled, and not
+    /// before. Its failure is that of the component.
+    pub fn spawn<E: Display>(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
+        self.spawn_until(self.token(), name, work);
+    }
+
+    /// Runs a task that ends with the component, or with the current term. Its writes are not
     /// fenced, unless `work` inherits that term.
     #[doc(hidden)]
     pub fn spawn_unfenced<E: Display>(
@@ -104,10 +114,22 @@ impl Context {
         name: &'static str,
         work: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        let Inner { tasks, root, .. } = &*self.caches.inner;
-        let stop = TermBounds::current().map_or_else(|| tasks.token(), |term| term.ended);
+        let stop = TermBounds::current().map_or_else(|| self.token(), |term| term.ended);
         let work = stop.clone().run_until_cancelled_owned(work);
-        tasks.spawn_until(stop, name, root, async { work.await.unwrap_or(Ok(())) });
+        self.spawn_until(stop, name, async { work.await.unwrap_or(Ok(())) });
+    }
+
+    fn spawn_until<E: Display>(
+        &self,
+        stop: CancellationToken,
+        name: &'static str,
+        work: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
+        let Inner { tasks, root, .. } = &*self.caches.inner;
+        match Run::current() {
+            Some(run) => run.spawn_until(stop, name, work),
+            None => tasks.spawn_until(stop, name, root, work),
+        }
     }
 
     /// Turns on leader election, for one of several processes with the same components: each
@@ -156,9 +178,9 @@ impl Context {
         self.backend().0.review_access(&self.caches, user, wanted)
     }
 
-    /// The token that tells components to stop.
+    /// The token that tells a component to stop: that of its [`Run`], if it is supervised.
     pub fn token(&self) -> CancellationToken {
-        self.caches.inner.tasks.token()
+        Run::current().map_or_else(|| self.caches.inner.tasks.token(), |run| run.token())
     }
 
     /// A client through which `component` writes.

@@ -104,16 +104,30 @@ async fn stop_pods(data_dir: &Path, limit: Option<Duration>, progress: &mut Prog
     if pods.count() > 0 {
         announce(&pods, limit, progress);
         pods.stop(limit, &|left| show_left(left, progress)).await;
-        report_stop(data_dir, progress).await;
+        match RunningPods::find(data_dir).await.count() {
+            0 => progress.done("pods", "stopped"),
+            left => progress.done("pods", &format!("{left} did not stop, and will be killed")),
+        }
     }
 }
 
-/// Ends the step that stops the pods, with what their runtime says of them now.
-pub(crate) async fn report_stop(data_dir: &Path, progress: &mut Progress) {
-    match RunningPods::find(data_dir).await.count() {
-        0 => progress.done("pods", "stopped"),
-        left => progress.done("pods", &format!("{left} still running")),
-    }
+/// Ends the step of `up` that stops the pods. Fails if their runtime says that some still run.
+pub(crate) async fn confirm_stop(data_dir: &Path, progress: &mut Progress) -> anyhow::Result<()> {
+    ensure_none_left(RunningPods::find(data_dir).await.count())?;
+    progress.done("pods", "stopped");
+    Ok(())
+}
+
+fn ensure_none_left(running: usize) -> anyhow::Result<()> {
+    let pods = match running {
+        0 => return Ok(()),
+        1 => "1 pod is".to_owned(),
+        _ => format!("{running} pods are"),
+    };
+    anyhow::bail!(
+        "the stop has failed: {pods} still running. `{}` tries again, and kills what is left",
+        advice::command!("down")
+    )
 }
 
 fn announce(pods: &RunningPods, limit: Option<Duration>, progress: &mut Progress) {
@@ -186,4 +200,16 @@ fn forget_names(data_dir: &Path, record: Option<&Record>) -> anyhow::Result<()> 
     record
         .write(data_dir)
         .with_context(|| format!("cannot write to data directory {}", data_dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_that_leaves_a_pod_running_has_failed() {
+        assert!(ensure_none_left(0).is_ok());
+        let error = ensure_none_left(1).expect_err("a pod runs").to_string();
+        assert!(error.contains("1 pod is still running") && error.contains(" down"), "{error}");
+    }
 }

@@ -13,7 +13,7 @@ use join::version;
 use registry::ClaimError;
 use registry::codec::store_error;
 use store_client::StoreError;
-use tasks::FailureWithCause;
+use tasks::{Failure, FailureWithCause};
 
 /// The embedded store has stopped while it ran.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +37,28 @@ impl fmt::Display for ComponentFailure {
             None => write!(formatter, "the cluster stopped")?,
         }
         write!(formatter, "; the log is {}", self.log.display())
+    }
+}
+
+/// Describes a failure that is a bug, which a restart may get past. `None` for an error that a
+/// component has returned on purpose, such as the refusal of a cloned disk.
+pub(crate) fn describe_crash(
+    FailureWithCause { failure, cause }: &FailureWithCause,
+) -> Option<String> {
+    match (failure, cause) {
+        (Failure::Failed { .. }, cause) => {
+            match cause.as_ref()?.downcast_ref::<apiserver::Error>()? {
+                // The API server has a tree of tasks of its own.
+                apiserver::Error::Caches(Failure::Panicked { .. } | Failure::Ended { .. }) => {
+                    Some(failure.to_string())
+                }
+                _ => None,
+            }
+        }
+        (Failure::Stuck { .. }, Some(cause)) => {
+            Some(format!("{cause}, and its tasks did not stop"))
+        }
+        _ => Some(failure.to_string()),
     }
 }
 
@@ -144,6 +166,19 @@ mod tests {
             let quoted = anyhow::Error::msg(cause.to_string());
             assert!(!is_for_lack_of_quorum(&quoted) && !is_for_lack_of_space(&quoted));
         }
+    }
+
+    #[test]
+    fn a_panic_is_a_crash_and_a_refusal_is_not() {
+        let panicked = || Failure::Panicked { name: "reflector", reason: "boom".to_owned() };
+        let returned = |cause: anyhow::Error| FailureWithCause {
+            failure: Failure::Failed { name: "component", reason: cause.to_string() },
+            cause: Some(cause),
+        };
+
+        assert!(describe_crash(&FailureWithCause { failure: panicked(), cause: None }).is_some());
+        assert!(describe_crash(&returned(apiserver::Error::Caches(panicked()).into())).is_some());
+        assert_eq!(describe_crash(&returned(anyhow::anyhow!("this disk is a clone"))), None);
     }
 
     #[test]

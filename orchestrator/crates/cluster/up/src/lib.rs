@@ -7,8 +7,8 @@
 //!
 //! Each step is one line on the terminal. Problems with the machine (not root, ports, address
 //! ranges, the data directory) are detected before the store is opened. After that the process
-//! waits for the first of: Ctrl-C, SIGTERM, a component that fails, a change of the machine. After such
-//! a change it starts all components anew, and they adopt the running pods.
+//! waits for Ctrl-C or SIGTERM. Most components that fail are restarted alone ([`tasks::Supervisor`]).
+//! After a crash of another, or a change of the machine, all start anew and adopt the running pods.
 //!
 //! Stopping goes backwards. Ctrl-C first stops the controllers, which would replace a stopping pod,
 //! then the pods, gracefully; their objects stay, so the next `up` starts them again. A second

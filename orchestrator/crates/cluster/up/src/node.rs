@@ -81,7 +81,8 @@ impl NodeSetup<'_> {
             kubelet: SocketAddr::new(self.node_ip, port),
             pods: self.membership.pod_cidr,
         };
-        stage.spawn("tunnel", tunnel::run(client.clone(), targets, stage.token()));
+        let client = client.clone();
+        stage.supervise("tunnel", move |stop| tunnel::run(client.clone(), targets.clone(), stop));
     }
 
     pub(crate) fn dns_server(&self) -> DnsServer<'_> {

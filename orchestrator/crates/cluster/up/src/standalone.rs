@@ -23,7 +23,7 @@ use master_runtime::Context;
 use pki::Pki;
 use registry::Registry;
 use store_client::Store;
-use tasks::Tasks;
+use tasks::{Supervisor, Tasks};
 
 use crate::components::api_server::{ApiServer, OnMaster};
 use crate::components::control_plane::{
@@ -244,9 +244,11 @@ pub fn cloud_controller(args: &flags::CloudController) -> anyhow::Result<()> {
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     root::require("the cloud controller")?;
     let node_name = name_of_node(args.node_name.as_deref(), &args.component)?;
-    let provider = cloud::Local::new(&node_name, node_address(ranges, None)?, footprint.metric);
+    let node_ip = node_address(ranges, None)?;
     let membership = join::Membership::read(&absolute(&args.component.data.data_dir)?)?;
-    let provider = provider.with_routes(membership.is_none());
+    let has_routes = membership.is_none();
+    let provider =
+        move || cloud::Local::new(&node_name, node_ip, footprint.metric).with_routes(has_routes);
     run(&args.component, Some(ranges), MetricsFlags::default(), async |process| {
         let context = process.leader_elected()?;
         start_cloud_controller(&process.stage, context, provider, ranges.cluster, async {});
@@ -270,7 +272,9 @@ fn run(
         let config = ranges.map(components::registry_config).unwrap_or_default();
         let registry = Registry::new(store, config);
         let data_dir = absolute(&args.data.data_dir)?;
-        let stage = Stage { tasks: tasks.clone(), root: tasks.clone(), data_dir, metrics };
+        let supervisor = Supervisor::new(&tasks);
+        let stage =
+            Stage { tasks: tasks.clone(), root: tasks.clone(), supervisor, data_dir, metrics };
         let context = stage.context(&registry);
         let process = Process { stage, registry, context, shutdown: ShutdownHandle::default() };
         start(&process).await?;

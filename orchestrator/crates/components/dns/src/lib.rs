@@ -108,7 +108,8 @@ pub async fn publish(
     context.lead(election, term).await
 }
 
-/// The sockets of a DNS server.
+/// The sockets of a DNS server. A clone keeps them open for the next [`run`].
+#[derive(Clone)]
 pub struct Listener {
     domain: Name,
     sockets: Sockets,

@@ -30,9 +30,10 @@ const BACKLOG: i32 = 128;
 const DATAGRAM_BYTES: usize = 4096;
 
 /// Both sockets of a DNS server.
+#[derive(Clone)]
 pub(super) struct Sockets {
-    datagrams: UdpSocket,
-    streams: TcpListener,
+    datagrams: Arc<UdpSocket>,
+    streams: Arc<TcpListener>,
 }
 
 impl Sockets {
@@ -46,10 +47,10 @@ impl Sockets {
     }
 
     fn at(address: SocketAddrV4) -> io::Result<Self> {
-        let streams = TcpListener::from_std(listener(address)?.into())?;
+        let streams = Arc::new(TcpListener::from_std(listener(address)?.into())?);
         let port = streams.local_addr()?.port();
         let datagrams = bound(SockType::Datagram, SocketAddrV4::new(*address.ip(), port))?;
-        Ok(Self { datagrams: UdpSocket::from_std(datagrams.into())?, streams })
+        Ok(Self { datagrams: Arc::new(UdpSocket::from_std(datagrams.into())?), streams })
     }
 
     /// The port that both sockets listen on.
@@ -59,7 +60,7 @@ impl Sockets {
 
     /// Serves queries. Never returns.
     pub(super) async fn serve(self, responder: Arc<Names>) {
-        let datagrams = serve_datagrams(Arc::new(self.datagrams), &responder);
+        let datagrams = serve_datagrams(self.datagrams, &responder);
         let serve = |stream, _| serve_stream(stream, Arc::clone(&responder));
         tokio::select! {
             () = datagrams => {}

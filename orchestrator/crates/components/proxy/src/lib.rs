@@ -127,14 +127,18 @@ pub fn preflight() -> Result<(), Error> {
     Socket::open().and_then(|mut socket| socket.commit(&table)).map_err(Error::Open)
 }
 
+/// Routes the Service range and checks the kernel. Call it once, before the first [`run`].
+#[tasks::boxed]
+pub async fn prepare(config: &Config) -> Result<(), Error> {
+    install_service_route(config.service_cidr, config.metric).await.map_err(Error::Route)?;
+    let checked = tokio::task::spawn_blocking(preflight).await;
+    checked.map_err(|error| Error::Open(io::Error::other(error).into()))?
+}
+
 /// Keeps the kernel's table in sync with the Services, until `stop`.
 #[tasks::boxed]
 pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
     let ranges = Ranges { cluster: config.cluster_cidr, service: config.service_cidr };
-    install_service_route(ranges.service, config.metric).await.map_err(Error::Route)?;
-    let checked = tokio::task::spawn_blocking(preflight).await;
-    checked.map_err(|error| Error::Open(io::Error::other(error).into()))??;
-
     let route = routes::maintain(ranges.service, config.metric);
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
     // At the node's address, the DNS server would resolve for the whole network.

@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use controller_runtime::term::TermBounds;
 use registry::Registry;
 use store_client::{Fence, Lease, Range, Session, Store, StoreError, Txn, WatchFrom, prefix_end};
+use tasks::Run;
 
 /// Pause after a failure of the store.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -131,6 +132,7 @@ pub(crate) async fn lead<E, F: Future<Output = Result<(), E>>>(
 }
 
 /// This process in an election.
+#[derive(Clone)]
 struct Candidate {
     store: Store,
     session: Arc<Session>,
@@ -182,7 +184,7 @@ impl Candidate {
             let all = self.store.range(&Range::prefix(self.prefix.clone())).await?;
             match all.entries.iter().find(|entry| entry.key == key.as_bytes()) {
                 Some(own) if own.lease == lease.id() => {
-                    self.entered = Some(lease.id());
+                    self.record_entry(lease);
                     if all.entries.iter().all(|entry| entry.create_revision >= own.create_revision)
                     {
                         return Ok((
@@ -197,7 +199,7 @@ impl Candidate {
                     let enter =
                         Txn::new().put_with_lease(key.clone(), self.identity.clone(), lease.id());
                     self.store.txn(enter).await?;
-                    self.entered = Some(lease.id());
+                    self.record_entry(lease);
                     continue;
                 }
             }
@@ -208,6 +210,16 @@ impl Candidate {
                 ..WatchFrom::default()
             };
             self.store.watch(from).await?.recv().await.transpose()?;
+        }
+    }
+
+    /// The lease outlives a component that panics. Its key must not, or a component that keeps
+    /// failing here would never run on another master.
+    fn record_entry(&mut self, lease: &Lease) {
+        self.entered = Some(lease.id());
+        if let Some(run) = Run::current() {
+            let candidate = self.clone();
+            run.after_failure(self.key(), Box::pin(async move { candidate.resign().await }));
         }
     }
 

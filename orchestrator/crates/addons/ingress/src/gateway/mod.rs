@@ -81,8 +81,10 @@ pub(crate) async fn run(
         .lead(Publisher::NAME, |term| Box::pin(Publisher::run(&context, &shared, &slices, term)));
     let announcing = async {
         slices.run(&api, stop.clone()).await;
-        // After a failure, the elected master does it for this one.
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, slices.leave(&api)).await;
+        if !crate::is_restarting() {
+            // After a failure, the elected master does it for this one.
+            let _ = tokio::time::timeout(LEAVE_TIMEOUT, slices.leave(&api)).await;
+        }
     };
     let serving = stop.run_until_cancelled(Box::pin(server.follow()));
     tokio::join!(Box::pin(publishing), Box::pin(announcing), serving).0

@@ -77,13 +77,18 @@ fn judge(machine: &str, report: &[u8], now: Timestamp) -> Vec<Line> {
         return Vec::new();
     }
 
-    let line = |FailingTask { severity, summary, error, seconds }| {
+    let line = |FailingTask { severity, summary, error, seconds, restarts }| {
         let health = match severity {
             Severity::Warning => Health::Warning,
             Severity::Problem => Health::Problem,
         };
         let duration = base::duration::format(Duration::from_secs(seconds));
-        health.line(SUBJECT, format!("{machine}: {summary} (retried for {duration}): {error}"))
+        let extent = match restarts {
+            0 => format!("retried for {duration}"),
+            1 => "once".to_owned(),
+            _ => format!("{restarts} times in {duration}"),
+        };
+        health.line(SUBJECT, format!("{machine}: {summary} ({extent}): {error}"))
     };
     report.tasks.into_iter().filter(FailingTask::is_persistent).map(line).collect()
 }
@@ -106,6 +111,17 @@ mod tests {
         assert_eq!(lines_for("refused", 90, 10), [Health::Problem.line(SUBJECT, text)]);
         assert!(lines_for("refused", 30, 10).is_empty());
         assert!(lines_for("refused", 90, 600).is_empty());
+    }
+
+    #[test]
+    fn a_single_restart_is_a_warning() {
+        let task = json!({
+            "severity": "Warning", "summary": "restarted proxy", "error": "boom",
+            "seconds": 0, "restarts": 1,
+        });
+        let report = json!({"written_at": 0, "tasks": [task]}).to_string();
+        let line = Health::Warning.line(SUBJECT, "n1: restarted proxy (once): boom");
+        assert_eq!(judge("n1", report.as_bytes(), Timestamp::UNIX_EPOCH), [line]);
     }
 
     #[test]

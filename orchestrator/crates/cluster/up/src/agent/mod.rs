@@ -97,7 +97,7 @@ impl<'a> Agent<'a> {
         let credentials = read_credentials(data_dir)?;
         self.claim_ranges(&membership).await?;
 
-        let stages = Stages::new(config);
+        let stages = Stages::new(config, self.was_ready);
         let client = connect(&credentials, &membership, &stages)?;
         let claim = Claim::at(&mut self.claim, config, watch.node_ip);
         let guarded = claim.guard(&client);
@@ -127,6 +127,7 @@ impl<'a> Agent<'a> {
             };
             announce(progress, &state, self.was_ready);
             self.was_ready = true;
+            stages.supervisor.allow_restarts();
             std::future::pending().await
         };
         let contact = std::sync::Arc::clone(&renewal.contact);
@@ -135,14 +136,13 @@ impl<'a> Agent<'a> {
         let outcome = tokio::select! {
             failure = start => failure,
             duplicate = Box::pin(claim.keep(&client, &context)) => Err(duplicate.into()),
-            failure = stages.failed() => Err(failure),
+            outcome = stages.failed() => outcome,
             address = Box::pin(follower.run(&context, &watch)) => Ok(self.move_to(address)),
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             change = Box::pin(renewal.keep(&client, &credentials, &membership)) => match change {
                 Ok(change) => Ok(Outcome::Restart(change.to_owned())),
                 Err(refusal @ join::Error::Revoked { .. }) => {
-                    progress.print(REVOKED);
-                    stages.stop(ShutdownMode::StopPods, &mut self.signals, progress).await;
+                    stop_revoked(&stages, &mut self.signals, progress).await;
                     Err(refusal.into())
                 }
                 Err(refusal) => Err(refusal.into()),
@@ -150,8 +150,7 @@ impl<'a> Agent<'a> {
             never = rotation::follow(&setup, &context, &client) => match never {},
             mode = self.signals.next() => {
                 notify::stopping();
-                stages.stop(mode, &mut self.signals, progress).await;
-                Ok(Outcome::Stopped)
+                stages.stop(mode, &mut self.signals, progress).await.map(|()| Outcome::Stopped)
             }
         };
         stages.abandon().await;
@@ -229,6 +228,14 @@ impl<'a> Agent<'a> {
             record.write(self.data.path()).with_context(|| cannot_write(self.data))?;
         }
         Ok(())
+    }
+}
+
+/// Stops a node that the cluster has removed, with its pods. The removal stays the process's error.
+async fn stop_revoked(stages: &Stages, signals: &mut Signals, progress: &mut Progress) {
+    progress.print(REVOKED);
+    if let Err(error) = stages.stop(ShutdownMode::StopPods, signals, progress).await {
+        progress.warn(&error.to_string());
     }
 }
 

@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
 use api::Cidr;
@@ -19,7 +20,7 @@ use crate::monitoring;
 pub(crate) fn start_scheduler(stage: &Stage, context: &Context) -> anyhow::Result<()> {
     let context = context.with_own_metrics();
     monitoring::expose(stage, &SCHEDULER, &context)?;
-    stage.spawn("scheduler", scheduler::run(context));
+    stage.supervise("scheduler", move |_| scheduler::run(context.clone()));
     Ok(())
 }
 
@@ -55,7 +56,7 @@ impl Controllers<'_> {
             history_retention: history.retention(),
             is_hub,
         };
-        stage.spawn("controllers", controllers::run(context, config));
+        stage.supervise("controllers", move |_| controllers::run(context.clone(), config.clone()));
         Ok(())
     }
 }
@@ -112,7 +113,12 @@ pub(crate) fn start_ingress(
     config: ingress::Config,
 ) -> oneshot::Receiver<()> {
     let (bound, has_ports) = oneshot::channel();
-    stage.spawn("ingress", ingress::run(context, config, bound));
+    let mut bound = Some(bound);
+    stage.supervise("ingress", move |_| {
+        // Nobody waits for the ports of a later run.
+        let bound = bound.take().unwrap_or_else(|| oneshot::channel().0);
+        ingress::run(context.separate(), config.clone(), bound)
+    });
     has_ports
 }
 
@@ -120,14 +126,19 @@ pub(crate) fn start_ingress(
 pub(crate) fn start_cloud_controller(
     stage: &Stage,
     context: Context,
-    provider: cloud::Local,
+    new_provider: impl Fn() -> cloud::Local + Send + 'static,
     pods: Cidr,
     ready: impl Future<Output = ()> + Send + 'static,
 ) {
-    stage.spawn("cloud controller", async move {
-        if context.token().run_until_cancelled(ready).await.is_none() {
-            return Ok(());
+    let ready = ready.boxed().shared();
+    stage.supervise("cloud controller", move |stop| {
+        let ready = ready.clone();
+        let run = cloud::run(context.clone(), Arc::new(new_provider()), pods);
+        async move {
+            if stop.run_until_cancelled(ready).await.is_none() {
+                return Ok(());
+            }
+            run.await
         }
-        cloud::run(context, Arc::new(provider), pods).await
     });
 }

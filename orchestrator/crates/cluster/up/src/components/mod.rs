@@ -12,6 +12,7 @@ pub(crate) mod task_report;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -23,18 +24,35 @@ use host::ranges::Ranges;
 use master_runtime::Context;
 use pki::Identity;
 use registry::Registry;
-use tasks::Tasks;
+use tasks::{Supervisor, Tasks};
 
 /// Components that stop together.
+#[derive(Clone)]
 pub(crate) struct Stage {
     pub(crate) tasks: Tasks,
-    /// Stops when any component of the process fails.
+    /// Stops when a component fails and is not restarted alone.
     pub(crate) root: Tasks,
+    pub(crate) supervisor: Supervisor,
     pub(crate) data_dir: PathBuf,
     pub(crate) metrics: MetricsFlags,
 }
 
 impl Stage {
+    /// Runs a component that can be restarted alone. `start` gets the token that stops one run,
+    /// which a context also returns within that run.
+    pub(crate) fn supervise<E, F>(
+        &self,
+        name: &'static str,
+        mut start: impl FnMut(CancellationToken) -> F + Send + 'static,
+    ) where
+        E: Into<anyhow::Error> + 'static,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        let start = move |stop: CancellationToken| start(stop).err_into::<anyhow::Error>().boxed();
+        self.supervisor.spawn(&self.tasks, name, Box::new(start));
+    }
+
+    /// Runs a component whose failure stops all the others; see [`stages::Stages::failed`].
     pub(crate) fn spawn<E: Into<anyhow::Error>>(
         &self,
         name: &'static str,

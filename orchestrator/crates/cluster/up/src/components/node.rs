@@ -142,6 +142,7 @@ impl Kubelet<'_> {
         if config.pods.container_runtime_endpoint.is_some() {
             check_for_cri(&config)?;
         }
+        // Not supervised: its threads may still mount and unpack beside those of a second run.
         let run = kubelet::run(context, config, listener, stage.token(), shutdown);
         stage.spawn("kubelet", run);
         Ok(())
@@ -192,7 +193,16 @@ impl Proxy<'_> {
             is_master: self.is_master,
             cluster_ports: self.cluster_ports,
         };
-        stage.spawn("proxy", proxy::run(context, config, stage.token()));
+
+        // A kernel that cannot take the table ends the process, even if the node is Ready first.
+        let own_stage = stage.clone();
+        stage.spawn("proxy", async move {
+            proxy::prepare(&config).await?;
+            own_stage
+                .supervise("proxy", move |stop| proxy::run(context.clone(), config.clone(), stop));
+            own_stage.tasks.stopping().await;
+            anyhow::Ok(())
+        });
         Ok(())
     }
 }
@@ -223,10 +233,17 @@ impl DnsServer<'_> {
         monitoring::expose(stage, &DNS, &context)?;
         config.resolv_conf = self.resolver.checked_resolv_conf()?;
         config.custom = self.flags.custom(self.resolver.cluster_domain())?;
-        stage.spawn("cluster DNS", dns::run(context, config.clone(), listener, stage.token()));
+
         if let Some(publisher) = publisher {
-            stage.spawn("kube-dns", dns::publish(publisher, config, Some(address)));
+            let config = config.clone();
+            stage.supervise("kube-dns", move |_| {
+                dns::publish(publisher.clone(), config.clone(), Some(address))
+            });
         }
+        // All runs use the same sockets, since the proxy leads to their port.
+        stage.supervise("cluster DNS", move |stop| {
+            dns::run(context.clone(), config.clone(), listener.clone(), stop)
+        });
         Ok(address)
     }
 

@@ -7,25 +7,31 @@
 //! | `edge` | proxy, DNS, the shared address, the node's caches | last: they serve pods and clients |
 //! | `node` | kubelet | second if the pods stop, else last |
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use super::Stage;
-use crate::failure::ComponentFailure;
+use crate::Outcome;
+use crate::down::confirm_stop;
+use crate::failure::{ComponentFailure, describe_crash};
 use flags::config::Config;
 use host::data_dir::LOG_FILE;
 use host::progress::Progress;
 use host::signals::{ShutdownMode, Signals};
 use kubelet::ShutdownHandle;
-use tasks::Tasks;
+use tasks::{Supervisor, Tasks, health};
 
 /// How long a stage may take to stop.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pods may take as long as their grace periods say; this only keeps the number finite.
 const PODS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// The pause before all components restart after a crash. The store serves meanwhile.
+const CRASH_PAUSE: Duration = Duration::from_secs(2);
 
 /// The running components of a master or a node.
 pub(crate) struct Stages {
     root: Tasks,
+    pub(crate) supervisor: Supervisor,
     pub(crate) front: Stage,
     pub(crate) control: Stage,
     pub(crate) edge: Stage,
@@ -33,15 +39,24 @@ pub(crate) struct Stages {
     pub(crate) shutdown: ShutdownHandle,
     /// Set when this machine is a node.
     has_node: bool,
+    /// Set by `--shutdown-grace-period 0`: the machine's shutdown stops no pod.
+    leaves_pods_to_system: bool,
 }
 
 impl Stages {
-    /// Stages in which nothing runs yet.
-    pub(crate) fn new(config: &Config) -> Self {
+    /// Stages in which nothing runs yet. Until this process `was_ready`, any failure ends it.
+    pub(crate) fn new(config: &Config, was_ready: bool) -> Self {
         let root = Tasks::new();
+        let supervisor = Supervisor::new(&root);
+        if was_ready {
+            supervisor.allow_restarts();
+        }
+
+        let periods = config.flags.node.pods.shutdown_periods();
         let stage = || Stage {
             tasks: root.stage(),
             root: root.clone(),
+            supervisor: supervisor.clone(),
             data_dir: config.data_dir.clone(),
             metrics: config.flags.metrics,
         };
@@ -52,18 +67,26 @@ impl Stages {
             node: stage(),
             shutdown: ShutdownHandle::default(),
             has_node: config.has_node(),
+            leaves_pods_to_system: periods.is_ok_and(|periods| periods.total().is_zero()),
+            supervisor,
             root,
         }
     }
 
-    /// Waits until a component has failed, and returns its error.
-    pub(crate) async fn failed(&self) -> anyhow::Error {
+    /// Waits for a failure that the supervisor does not handle. After a crash all components start
+    /// again, on new threads. Any other failure is returned as an error.
+    pub(crate) async fn failed(&self) -> anyhow::Result<Outcome> {
         self.root.stopping().await;
-        ComponentFailure {
-            failure: self.root.take_failure_with_cause(),
-            log: self.node.data_dir.join(LOG_FILE),
+        let failure = self.root.take_failure_with_cause();
+
+        if self.supervisor.allows_restarts()
+            && let Some(crash) = failure.as_ref().and_then(describe_crash)
+        {
+            health::restarted("all components", &crash, CRASH_PAUSE + STAGE_TIMEOUT);
+            tokio::time::sleep(CRASH_PAUSE).await;
+            return Ok(Outcome::Restart(format!("a component has failed ({crash})")));
         }
-        .into()
+        Err(ComponentFailure { failure, log: self.node.data_dir.join(LOG_FILE) }.into())
     }
 
     /// Stops everything and leaves the pods as they are. Other masters take over the elections,
@@ -80,17 +103,20 @@ impl Stages {
         }
     }
 
-    /// Stops everything in order, including the pods if `mode` says so.
+    /// Stops everything in order, including the pods if `mode` says so. Fails if pods that were
+    /// to stop still run, unless a second signal has asked to leave them.
     pub(crate) async fn stop(
         &self,
         mode: ShutdownMode,
         signals: &mut Signals,
         progress: &mut Progress,
-    ) {
+    ) -> anyhow::Result<()> {
         if mode == ShutdownMode::LeavePods || !self.has_node {
             progress.print(if self.has_node { mode.announcement() } else { "Stopping." });
-            return self.abandon().await;
+            self.abandon().await;
+            return Ok(());
         }
+
         progress.begin(mode.announcement());
         self.control.tasks.stop();
         let _ = self.control.tasks.wait(STAGE_TIMEOUT).await;
@@ -100,19 +126,29 @@ impl Stages {
             self.shutdown.stop_pods();
         }
         self.node.tasks.stop();
-        tokio::select! {
-            _ = self.node.tasks.wait(PODS_TIMEOUT) => {
-                crate::down::report_stop(&self.node.data_dir, progress).await;
-            }
-            () = show_left(&self.shutdown, progress) => {}
-            _ = signals.next() => progress.print("Pods that still run stay."),
-        }
+
+        let has_kubelet_ended = tokio::select! {
+            _ = self.node.tasks.wait(PODS_TIMEOUT) => true,
+            never = show_left(&self.shutdown, progress) => match never {},
+            _ = signals.next() => false,
+        };
+        let stopped = if !has_kubelet_ended {
+            progress.print("Pods that still run stay.");
+            Ok(())
+        } else if mode == ShutdownMode::ShutDownNode && self.leaves_pods_to_system {
+            progress.done("pods", "left to the system, as --shutdown-grace-period is 0");
+            Ok(())
+        } else {
+            confirm_stop(&self.node.data_dir, progress).await
+        };
+
         self.abandon().await;
+        stopped
     }
 }
 
 /// Prints the number of pods still stopping, whenever it changes; never returns.
-async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) {
+async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) -> Infallible {
     let mut left = shutdown.left();
     loop {
         let count = *left.borrow_and_update();

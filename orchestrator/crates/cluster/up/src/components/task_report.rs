@@ -28,6 +28,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const STREAK_SECONDS_MIN: u64 = 20;
 
 /// Where a machine's report goes.
+#[derive(Clone)]
 pub(crate) enum Destination {
     /// A key of the store, since a master may have no Node.
     Store(Store),
@@ -36,11 +37,13 @@ pub(crate) enum Destination {
 }
 
 pub(crate) fn start(stage: &Stage, machine: &str, destination: Destination) {
-    let publishing = Box::pin(keep_publishing(machine.to_owned(), destination));
-    let stop = stage.token();
-    stage.spawn("task report", async move {
-        stop.run_until_cancelled(publishing).await;
-        Ok::<(), Infallible>(())
+    let machine = machine.to_owned();
+    stage.supervise("task report", move |stop| {
+        let publishing = Box::pin(keep_publishing(machine.clone(), destination.clone()));
+        async move {
+            stop.run_until_cancelled(publishing).await;
+            Ok::<(), Infallible>(())
+        }
     });
 }
 
@@ -63,7 +66,7 @@ async fn keep_publishing(machine: String, destination: Destination) {
 /// The report as JSON; `None` if no task keeps failing.
 fn current_report() -> Option<String> {
     let mut tasks = health::failing();
-    tasks.retain(|task| task.seconds >= STREAK_SECONDS_MIN);
+    tasks.retain(|task| task.is_persistent() || task.seconds >= STREAK_SECONDS_MIN);
     if tasks.is_empty() {
         return None;
     }

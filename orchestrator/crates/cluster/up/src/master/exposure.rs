@@ -51,22 +51,7 @@ pub(super) fn start(
 
     let context = context.separate();
     let node_ip = setup.node_ip;
-    let cleanup = async move {
-        while let Err(error) = Box::pin(withdraw(&context, flags, &ingress, node_ip)).await {
-            tasks::retrying!(
-                "cannot clean up after a controller that is switched off",
-                error,
-                RETRY
-            );
-            tokio::time::sleep(RETRY).await;
-        }
-    };
-    let stop = stage.token();
-    stage.spawn("cleanup", async move {
-        stop.run_until_cancelled(cleanup).await;
-        stop.cancelled().await;
-        Ok::<(), Infallible>(())
-    });
+    stage.supervise("cleanup", move |_| clean_up(context.clone(), flags, ingress.clone(), node_ip));
     Arc::new(RouteUsage(traffic))
 }
 
@@ -120,11 +105,15 @@ pub(super) fn start_for_other_nodes(
         }
     });
     start_load_balancers(setup, &context, stage, has_node.clone().cancelled_owned());
-    stage.spawn("kube-dns", async move {
-        if context.token().run_until_cancelled(has_node.cancelled()).await.is_none() {
-            return Ok(());
+    stage.supervise("kube-dns", move |stop| {
+        let has_node = has_node.clone();
+        let publishing = dns::publish(context.separate().into(), dns.clone(), None);
+        async move {
+            if stop.run_until_cancelled(has_node.cancelled()).await.is_none() {
+                return Ok(());
+            }
+            publishing.await
         }
-        dns::publish(context.separate().into(), dns, None).await
     });
     Ok(())
 }
@@ -139,10 +128,35 @@ fn start_load_balancers(
     if setup.config.flags.exposure.no_cloud_controller {
         return;
     }
-    let provider =
-        cloud::Local::new(&setup.config.node_name, setup.node_ip, setup.footprint.metric)
-            .with_routes(false);
+    let name = setup.config.node_name.clone();
+    let node_ip = setup.node_ip;
+    let metric = setup.footprint.metric;
+    let provider = move || cloud::Local::new(&name, node_ip, metric).with_routes(false);
     start_cloud_controller(stage, context.separate(), provider, setup.ranges.cluster, ready);
+}
+
+/// Retries [`withdraw`] until it succeeds, and returns when the context stops.
+async fn clean_up(
+    context: Context,
+    flags: flags::Exposure,
+    ingress: ingress::Config,
+    node_ip: IpAddr,
+) -> Result<(), Infallible> {
+    let attempts = async {
+        while let Err(error) = Box::pin(withdraw(&context, flags, &ingress, node_ip)).await {
+            tasks::retrying!(
+                "cannot clean up after a controller that is switched off",
+                error,
+                RETRY
+            );
+            tokio::time::sleep(RETRY).await;
+        }
+    };
+
+    let stop = context.token();
+    stop.run_until_cancelled(attempts).await;
+    stop.cancelled().await;
+    Ok(())
 }
 
 async fn withdraw(

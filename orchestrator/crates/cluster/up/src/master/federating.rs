@@ -79,7 +79,10 @@ pub(super) async fn start_hub(
     let grace_period = setup.config.flags.hub.member_grace_period.unwrap_or(GRACE_PERIOD);
     let metrics = context.metrics().clone();
     let run = move |api| federation::hub::run(api, grace_period, metrics.clone());
-    stage.spawn("federation hub", lead(context.separate(), "federation-hub", own, run));
+    let context = context.clone();
+    stage.supervise("federation hub", move |_| {
+        lead(context.separate(), "federation-hub", own.clone(), run.clone())
+    });
     Ok(())
 }
 
@@ -102,17 +105,19 @@ pub(super) fn start_agent(
     };
     let own = OwnApi::new(setup, address);
     let context = context.separate();
-    stage.spawn("federation agent", async move {
-        let namespaces = context.caches.get::<Namespace>();
-        let key = Key::cluster(SYSTEM_NAMESPACE);
-        let joined = wait_until(&namespaces, || namespaces.get(&key).is_some());
-        if context.token().run_until_cancelled(joined).await.is_some() {
-            let metrics = context.metrics().clone();
-            let run = move |api| federation::agent::run(api, Some(network), metrics.clone());
-            lead(context, "federation-agent", own, run).await?;
-        }
-        anyhow::Ok(())
-    });
+    stage.supervise("federation agent", move |_| run_agent(context.clone(), own.clone(), network));
+}
+
+async fn run_agent(context: Context, own: OwnApi, network: PodNetwork) -> Result<(), Infallible> {
+    let namespaces = context.caches.get::<Namespace>();
+    let key = Key::cluster(SYSTEM_NAMESPACE);
+    let joined = wait_until(&namespaces, || namespaces.get(&key).is_some());
+    if context.token().run_until_cancelled(joined).await.is_some() {
+        let metrics = context.metrics().clone();
+        let run = move |api| federation::agent::run(api, Some(network), metrics.clone());
+        lead(context, "federation-agent", own, run).await?;
+    }
+    Ok(())
 }
 
 /// Runs `work` anew in each term of this master, and with each new certificate.

@@ -354,7 +354,7 @@ impl<'a> Master<'a> {
             is_hub: self.is_hub,
             backups: &backups,
         };
-        let stages = Stages::new(config);
+        let stages = Stages::new(config, self.was_ready);
         let log = data_dir.join(LOG_FILE);
         let is_ready = Cell::new(false);
         let start = async {
@@ -371,6 +371,7 @@ impl<'a> Master<'a> {
             }
             Report::Ready.send();
             self.was_ready = true;
+            stages.supervisor.allow_restarts();
             shared_flags::end_turn(&backend.store, &config.node_name).await;
             std::future::pending().await
         };
@@ -378,7 +379,7 @@ impl<'a> Master<'a> {
             shared_flags::await_turn(&backend.store, &config.node_name, &membership.settings);
         let outcome = tokio::select! {
             failure = start => failure,
-            failure = stages.failed() => Err(failure),
+            outcome = stages.failed() => outcome,
             failure = run.store_failed(self.data) => Err(failure),
             removal = member.monitor(&backend.store) => Err(removal),
             never = member.discover(backend, false) => match never {},
@@ -390,8 +391,7 @@ impl<'a> Master<'a> {
             mode = self.signals.next() => {
                 notify::stopping();
                 if is_ready.get() {
-                    stages.stop(mode, &mut self.signals, progress).await;
-                    Ok(Outcome::Stopped)
+                    stages.stop(mode, &mut self.signals, progress).await.map(|()| Outcome::Stopped)
                 } else {
                     stages.abandon().await;
                     self.stop_without_components(mode, progress).await
@@ -457,7 +457,7 @@ impl<'a> Master<'a> {
             let pods = RunningPods::find(self.data.path()).await;
             tokio::select! {
                 () = pods.stop(limit, &|_| ()) => {
-                    crate::down::report_stop(self.data.path(), progress).await;
+                    crate::down::confirm_stop(self.data.path(), progress).await?;
                 }
                 _ = self.signals.next() => progress.print("Pods that still run stay."),
             }

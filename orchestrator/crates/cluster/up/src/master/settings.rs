@@ -125,6 +125,7 @@ pub(super) fn api_names(settings: &Settings) -> Vec<String> {
 }
 
 /// Follows the settings in the store, and issues the API server's certificate for new names.
+#[derive(Clone)]
 pub(super) struct Follower {
     store: Store,
     keys: Arc<LiveKeys>,

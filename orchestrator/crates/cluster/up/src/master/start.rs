@@ -115,6 +115,7 @@ impl Setup<'_> {
         progress.done("control plane", &format!("https://{}", config.api));
 
         let local = self.backups.apply_flags(progress).await?;
+        // Not supervised: the service shares its state with the store's continuous backup.
         control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
         let pods = self.ranges.cluster;
         let is_embedded = config.has_embedded_store();
@@ -127,9 +128,7 @@ impl Setup<'_> {
             return Ok(Ready::Cluster);
         }
         super::volume_snapshots::start(control, &of_controllers);
-        let backups = self.backups.sources();
-        control
-            .spawn("volume mover", volume_copies::mover::run(of_controllers.separate(), backups));
+        self.start_volume_mover(control, of_controllers.separate());
         federating::start_agent(self, api, &of_controllers, control);
 
         let Some(listener) = &listeners.kubelet else {
@@ -217,10 +216,19 @@ impl Setup<'_> {
                 resign: stages.control.token(),
                 drained: stages.edge.token(),
             };
-            stages.edge.spawn("shared address", candidate.run());
+            stages.edge.supervise("shared address", move |drained| {
+                vip::Candidate { drained, ..candidate.clone() }.run()
+            });
         }
-        stages.front.spawn("settings", follower.run(stages.front.token()));
+        stages.front.supervise("settings", move |stop| follower.clone().run(stop));
         Ok(())
+    }
+
+    fn start_volume_mover(&self, stage: &Stage, context: Context) {
+        let backups = self.backups.sources();
+        stage.supervise("volume mover", move |_| {
+            volume_copies::mover::run(context.clone(), backups.clone())
+        });
     }
 
     /// Starts applying the manifests folder.
@@ -232,7 +240,8 @@ impl Setup<'_> {
         if self.membership.pod_cidr != self.ranges.pods() {
             config = config.of_master(&self.config.node_name);
         }
-        stage.spawn("manifests", manifests::run(context.separate(), config));
+        let context = context.clone();
+        stage.supervise("manifests", move |_| manifests::run(context.separate(), config.clone()));
         Ok(())
     }
 

@@ -31,6 +31,7 @@ const REFRESH: Duration = Duration::from_secs(1);
 const LIFETIME_S: u32 = 4;
 
 /// A master that can hold the address.
+#[derive(Clone)]
 pub(super) struct Candidate {
     pub(super) store: Store,
     pub(super) name: String,

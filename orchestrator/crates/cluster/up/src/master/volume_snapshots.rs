@@ -16,5 +16,6 @@ pub(super) async fn install_definitions(setup: &Setup<'_>, stage: &Stage, regist
 
 /// Clones need no definition, so it runs without them too.
 pub(super) fn start(stage: &Stage, context: &Context) {
-    stage.spawn("volume snapshots", volume_copies::snapshots::run(context.separate()));
+    let context = context.clone();
+    stage.supervise("volume snapshots", move |_| volume_copies::snapshots::run(context.separate()));
 }

@@ -8,6 +8,7 @@ mod discovery;
 mod server;
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 
@@ -24,10 +25,15 @@ pub(crate) fn expose(stage: &Stage, job: &Job, context: &Context) -> anyhow::Res
     }
     let Job { name, port, port_name, .. } = *job;
     let security = (port_name == HTTPS).then(|| Security::read(&stage.data_dir.join(PKI)));
-    let server = Server::new(context.separate(), security.transpose()?);
+    let security = security.transpose()?;
     let listener = listen(port)
+        .map(Arc::new)
         .with_context(|| format!("--expose-metrics: cannot listen on port {port} for {name}"))?;
-    stage.spawn("metrics", server.run(listener, stage.token()));
+
+    let context = context.separate();
+    stage.supervise("metrics", move |stop| {
+        Server::new(context.clone(), security.clone()).run(Arc::clone(&listener), stop)
+    });
     Ok(())
 }
 
@@ -39,9 +45,11 @@ pub(crate) fn start_discovery(
     has_embedded_store: bool,
 ) {
     if stage.metrics.expose_metrics {
-        stage.spawn("discovery of metrics", discovery::publish(context, pods, has_embedded_store));
+        stage.supervise("discovery of metrics", move |_| {
+            discovery::publish(context.clone(), pods, has_embedded_store)
+        });
     } else {
-        stage.spawn("discovery of metrics", discovery::withdraw_all(context));
+        stage.supervise("discovery of metrics", move |_| discovery::withdraw_all(context.clone()));
     }
 }
 

@@ -112,7 +112,7 @@ impl Server {
     /// Serves until `stop`.
     pub(super) async fn run(
         self,
-        listener: TcpListener,
+        listener: Arc<TcpListener>,
         stop: CancellationToken,
     ) -> Result<(), Infallible> {
         let server = Arc::new(self);
