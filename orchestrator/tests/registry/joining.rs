@@ -9,7 +9,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use join::{BootstrapToken, IsDeclared, Registrar, Role, Settings};
 use pki::machine::PublicKey;
-use registry::key::{ADOPTED_ENCRYPTION_KEYS, FAILING_TASKS};
+use registry::key::{
+    ADOPTED_ENCRYPTION_KEYS, BACKUP_REPORTS, CONTINUOUS_BACKUP_REPORTS, FAILING_TASKS,
+};
 use store_client::Txn;
 
 use super::*;
@@ -103,7 +105,9 @@ async fn no_range_is_given_twice_and_a_join_reads_as_much_among_ten_times_the_ma
     assert_eq!(join::bindings(registry.store()).await.expect("read")["51"].pod_cidr, preferred);
 
     let store = registry.store();
-    let reports = [FAILING_TASKS, ADOPTED_ENCRYPTION_KEYS].map(|prefix| format!("{prefix}master"));
+    let reports =
+        [FAILING_TASKS, ADOPTED_ENCRYPTION_KEYS, BACKUP_REPORTS, CONTINUOUS_BACKUP_REPORTS]
+            .map(|prefix| format!("{prefix}master"));
     for report in &reports {
         store.txn(Txn::new().put(report.clone(), "")).await.expect("written");
     }

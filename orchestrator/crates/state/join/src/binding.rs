@@ -103,6 +103,8 @@ fn delete_master(txn: Txn, name: &str) -> Txn {
         .delete(key::master_version(name))
         .delete(format!("{}{name}", key::FAILING_TASKS))
         .delete(format!("{}{name}", key::ADOPTED_ENCRYPTION_KEYS))
+        .delete(format!("{}{name}", key::BACKUP_REPORTS))
+        .delete(format!("{}{name}", key::CONTINUOUS_BACKUP_REPORTS))
 }
 
 /// Refuses a name that [`register_master`] would refuse, and writes nothing to the store.

@@ -51,6 +51,10 @@ pub const ROTATION: &str = "/orchestrator/rotation/state";
 pub const ROTATION_REPORTS: &str = "/orchestrator/rotation/masters/";
 /// The background tasks that keep failing on each master, by its name.
 pub const FAILING_TASKS: &str = "/orchestrator/failing-tasks/";
+/// How the backups go on each master, by its name.
+pub const BACKUP_REPORTS: &str = "/orchestrator/backups/masters/";
+/// How the embedded store's continuous backup goes on each master, by its name.
+pub const CONTINUOUS_BACKUP_REPORTS: &str = "/orchestrator/continuous-backup/";
 /// The key by which API servers agree who compacts: upstream's own.
 pub const COMPACT: &str = "compact_rev_key";
 /// Root of the bindings of machines' names.

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use api::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
 use api::{Key, Object};
 use backup_state::catalog::{self, Entry, Files, Heartbeat, IMAGES, Stored};
-use backup_state::records::{self, ROOT};
+use backup_state::records;
 use controller_runtime::view::PersistentVolume;
+use registry::key::BACKUP_REPORTS;
 use registry::{ListOptions, Registry};
 use store_client::{Store, Txn};
 
@@ -133,7 +134,7 @@ impl Report {
     /// Writes the report of `master`, if it differs from the stored one. An empty one is deleted.
     #[tasks::boxed]
     pub async fn publish(&self, store: &Store, master: &str) -> anyhow::Result<()> {
-        let key = format!("{ROOT}masters/{master}");
+        let key = format!("{BACKUP_REPORTS}{master}");
         if records::get::<Self>(store, &key).await?.0.unwrap_or_default() == *self {
             return Ok(());
         }
@@ -145,9 +146,9 @@ impl Report {
         records::put(store, &key, self).await
     }
 
-    /// All reports by the names of their masters, also of those that have left.
+    /// All reports by the names of their masters. Earlier releases kept those of removed masters.
     #[tasks::boxed]
     pub async fn read_all(store: &Store) -> anyhow::Result<BTreeMap<String, Self>> {
-        records::list(store, &format!("{ROOT}masters/")).await
+        records::list(store, BACKUP_REPORTS).await
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use bucket::Location;
+use registry::key::CONTINUOUS_BACKUP_REPORTS as REPORTS;
 use store::config::BackupConfig;
 use store_client::{Range, Store, Txn};
 
@@ -18,7 +19,6 @@ pub(crate) const FOLDER: &str = "store";
 pub(crate) const LAG_NORMAL: Duration = Duration::from_secs(5);
 /// A backup that is slow, and does not fail, may be so far behind before that is a problem.
 pub(crate) const LAG_MAX: Duration = Duration::from_secs(30);
-const REPORTS: &str = "/orchestrator/continuous-backup/";
 
 /// What the cluster's settings ask for.
 #[derive(Debug, Clone)]
@@ -71,7 +71,7 @@ impl Report {
         Ok(())
     }
 
-    /// All reports by the names of their masters, also of those that have left.
+    /// All reports by the names of their masters. Earlier releases kept those of removed masters.
     #[tasks::boxed]
     pub(crate) async fn read_all(store: &Store) -> anyhow::Result<BTreeMap<String, Self>> {
         let mut reports = BTreeMap::new();
