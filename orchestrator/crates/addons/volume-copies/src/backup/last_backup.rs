@@ -1,13 +1,19 @@
-//! Makes the last backup that each volume shows one that can be restored. After a change of the
-//! backup place, its annotation still has the time of a version in the former place.
+//! Corrects the last backup that each volume shows. After a change of the backup place, its
+//! annotation still has the time of a version in the former place.
+//!
+//! A recovery refuses a version that is older than the annotation. So the time is changed only when
+//! the catalogs of all masters are known, or a recovery could pass over the newest version.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 
 use backup_state::catalog::{self, Entry, Stored};
 use backup_state::restored::Restored;
+use registry::key;
+use store_client::Range;
 
 use crate::backup::{Backups, Report, Sources, facts, volume};
 
@@ -18,45 +24,80 @@ impl Backups {
     #[tasks::boxed]
     pub async fn correct_last_backups(&self, sources: &Sources) {
         while let Err(error) = self.try_correct_last_backups(sources).await {
-            // `status` names a store or a place that is away.
-            logging::debug!("cannot check the last backups of volumes: {error:#}");
+            // `status` names a store, a place or a master that is away.
+            logging::debug!("cannot correct the last backups of volumes yet: {error:#}");
             tokio::time::sleep(RETRY).await;
         }
     }
 
     async fn try_correct_last_backups(&self, sources: &Sources) -> anyhow::Result<()> {
-        // A restore is checked against the time that was shown when it was asked for.
         let store = self.registry.store();
-        let is_restoring = Restored::read(store).await?.is_some();
-        let mut volumes = facts::volumes(&self.registry).await?;
-        volumes.retain(|volume| !volume.has_request);
-        if is_restoring || volumes.is_empty() {
+        ensure!(Restored::read(store).await?.is_none(), "the cluster is being restored");
+        let masters = self.other_masters().await?;
+        let reports = Report::read_all(store).await?;
+        let places = separate_places(&masters, &reports, self.policy.is_place_shared)?;
+
+        // The volumes come first: a backup is in its catalog before its volume shows it.
+        let volumes = facts::volumes(&self.registry).await?;
+        if volumes.is_empty() {
             return Ok(());
         }
-
-        // Masters with folders of their own have a catalog each.
         let mut catalogs = vec![sources.entries().await?];
-        for (master, report) in Report::read_all(store).await? {
-            if master != self.master
-                && report.place == self.place.url()
-                && let Some(place_id) = &report.place_id
-            {
-                catalogs.push(Stored::new(store, place_id).entries().await?);
-            }
+        for place_id in &places {
+            catalogs.push(Stored::new(store, place_id).entries().await?);
         }
 
         let times = last_times(&catalogs);
+        let mut is_complete = true;
         for one in &volumes {
             let actual = times.get(one.name.as_str()).copied().map(api::time::seconds);
             let actual = actual.as_deref();
             let shown = one.last_backup.as_deref();
-            if shown != actual {
-                self.annotate(one, &|object| volume::correct_last_backup(object, shown, actual))
-                    .await;
+            if shown == actual {
+                continue;
             }
+
+            // A restore is checked against the time that was shown when it was asked for.
+            if one.has_request {
+                is_complete = false;
+                continue;
+            }
+            self.annotate(one, &|object| volume::correct_last_backup(object, shown, actual)).await;
         }
+        ensure!(is_complete, "a volume is being moved or restored");
         Ok(())
     }
+
+    async fn other_masters(&self) -> anyhow::Result<Vec<String>> {
+        let prefix = key::master_binding("");
+        let bindings = self.registry.store().range(&Range::prefix(prefix.clone())).await?;
+
+        let mut names = Vec::new();
+        for binding in bindings.entries {
+            names.push(String::from_utf8_lossy(&binding.key[prefix.len()..]).into_owned());
+        }
+        names.retain(|name| *name != self.master);
+        Ok(names)
+    }
+}
+
+/// The ids of the places that these `masters` may have to themselves, each with a catalog. Fails if
+/// a master may have versions in a place that is not known.
+fn separate_places(
+    masters: &[String],
+    reports: &BTreeMap<String, Report>,
+    is_place_shared: bool,
+) -> anyhow::Result<Vec<String>> {
+    let mut places = Vec::new();
+    for master in masters {
+        // A master of version 0.2.0 has no report, and lists its versions in no catalog.
+        let unknown = || format!("master {master} has not reported its backup place");
+        let report = reports.get(master).with_context(unknown)?;
+        if !is_place_shared {
+            places.push(report.place_id.clone().with_context(unknown)?);
+        }
+    }
+    Ok(places)
 }
 
 /// The time of each volume's last version. Within a catalog the order counts: a clock can jump.
@@ -70,4 +111,26 @@ fn last_times(catalogs: &[Vec<Entry>]) -> BTreeMap<&str, Timestamp> {
         }
     }
     times
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_corrected_while_a_master_may_have_unknown_versions() {
+        let opened = Report { place_id: Some("id".to_owned()), ..Report::default() };
+        let reports = BTreeMap::from([
+            ("running".to_owned(), opened),
+            ("starting".to_owned(), Report::default()),
+        ]);
+        let places = |master: &str, is_shared| {
+            separate_places(&[master.to_owned()], &reports, is_shared).ok().map(|ids| ids.len())
+        };
+
+        assert_eq!(places("running", false), Some(1));
+        assert_eq!(places("starting", false), None);
+        assert_eq!(places("starting", true), Some(0));
+        assert_eq!(places("old", true), None);
+    }
 }
