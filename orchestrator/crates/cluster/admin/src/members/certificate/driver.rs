@@ -20,12 +20,14 @@ const POLL: Duration = Duration::from_millis(250);
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The least time that one attempt at a step gets.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(10);
-/// The longest wait for extension API servers. One that reads its CAs only at its start never follows.
+/// The longest wait for extension API servers: some read their CAs only when they start.
 const EXTENSION_WAIT_MAX: Duration = Duration::from_secs(10);
-/// The time for an extension API server to read the new CAs, if its handshake does not show that.
+/// The time for an extension API server to read the new CAs, if it is out of reach or names no CA
+/// in its handshake. Its trust then shows only in the next phase, when the new CA signs.
 const EXTENSION_GRACE: Duration = Duration::from_secs(2);
 /// The default grace period if pods get new tokens. client-go rereads its token within a minute.
 const GRACE_FOR_PODS: Duration = Duration::from_secs(60);
+/// The default grace period otherwise. Clients do not report when they reread their credentials.
 const GRACE: Duration = Duration::from_secs(5);
 /// The least wait for old connections to close, since their running requests may finish first.
 const DRAIN_TIMEOUT_MIN: Duration = Duration::from_secs(10);
@@ -162,6 +164,7 @@ impl Driver<'_> {
                     && let Err(error) = Box::pin(self.await_extensions(progress)).await
                 {
                     progress.warn(&format!("cannot check the extension API servers: {error:#}"));
+                    sleep(EXTENSION_GRACE).await;
                 }
                 progress.done("trust", "old and new credentials are accepted");
             }

@@ -135,7 +135,9 @@ impl<'a> Cluster<'a> {
             Step::Masters => return Box::pin(self.masters(rotation)).await,
             Step::Nodes => return Box::pin(self.nodes(rotation)).await,
             Step::Members => return Box::pin(self.members()).await,
-            Step::Drained(confirmed) => return Box::pin(self.draining_masters(confirmed)).await,
+            Step::Drained(confirmed) => {
+                return Box::pin(self.draining_masters(rotation, confirmed)).await;
+            }
             Step::ExtensionCas => Box::pin(self.publish_extension_cas()).await?,
             Step::TokenSecrets => Box::pin(self.renew_token_secrets()).await?,
             Step::JoinTokens => Box::pin(self.revoke_join_tokens()).await?,
@@ -199,7 +201,18 @@ impl<'a> Cluster<'a> {
         Ok(waiting.collect())
     }
 
-    async fn draining_masters(&self, confirmed: Instant) -> anyhow::Result<Vec<String>> {
+    /// A line for each master that may still have connections of old credentials.
+    async fn draining_masters(
+        &self,
+        rotation: &Rotation,
+        confirmed: Instant,
+    ) -> anyhow::Result<Vec<String>> {
+        // A master may have failed, or been removed, since it has confirmed the phase.
+        let unconfirmed = self.masters(rotation).await?;
+        if !unconfirmed.is_empty() {
+            return Ok(unconfirmed);
+        }
+
         let masters = self.machines(Role::Master).await?;
         let reports = join::rotation::reports(&self.store).await?;
         let lines = masters.keys().filter_map(|name| {

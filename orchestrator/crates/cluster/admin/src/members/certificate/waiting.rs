@@ -22,7 +22,8 @@ pub(super) fn draining_master(
     is_draining.then(|| {
         format!(
             "the master {name}: it has not closed the connections of old credentials; \
-             if it is down, start it"
+             if it is down, start it, or run `{}`",
+            advice::command!("node remove {}", name)
         )
     })
 }
