@@ -48,7 +48,12 @@ pub(super) async fn await_routes(local: &Api, set: &ClusterSet) {
     }
 
     let nodes = lagging.all();
-    if let Some((node, _)) = nodes.first() {
+    if !lagging.is_synced() {
+        logging::warn!(
+            "the nodes were not listed in time to check their routes to other clusters; the \
+             endpoints are imported anyway"
+        );
+    } else if let Some((node, _)) = nodes.first() {
         let count = nodes.len();
         logging::warn!(
             count,
