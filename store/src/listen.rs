@@ -346,6 +346,7 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
                 };
             };
             let drains = dispatcher.router.member().drains.subscribe();
+            let _counted = drains.borrow().open.token();
             let secured = tokio::select! {
                 secured = tls_handshake(&tls, socket, remote.as_deref(), surface) => secured,
                 () = grace_period(&shutdown.stop) => None,
@@ -362,12 +363,21 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
     }
 }
 
+/// Counts the TLS connections and the links, so that the end of a drain can be seen.
+#[derive(Debug, Default)]
+pub(crate) struct Drains {
+    /// The connections that began after the last drain.
+    pub(crate) open: TaskTracker,
+    /// The connections that the last drain has told to close.
+    pub(crate) closing: TaskTracker,
+}
+
 /// Serves a connection until it ends, or has been drained.
 async fn serve_tls(
     stream: tokio_rustls::server::TlsStream<Stream>,
     dispatcher: Dispatcher,
     shutdown: Shutdown,
-    mut drains: tokio::sync::watch::Receiver<()>,
+    mut drains: tokio::sync::watch::Receiver<Drains>,
 ) {
     let grace = 2 * dispatcher.router.member().election_timeout;
     let stop = shutdown.stop.child_token();

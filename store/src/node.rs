@@ -281,7 +281,13 @@ impl Node {
     /// certificate is checked only in the handshake, so this ends the access of a CA that was removed.
     #[doc(hidden)]
     pub fn drain_tls_connections(&self) {
-        self.member.drains.send_replace(());
+        self.member.drains.send_modify(|drains| drains.closing = std::mem::take(&mut drains.open));
+    }
+
+    /// Whether a connection from before [`Self::drain_tls_connections`] is still open.
+    #[doc(hidden)]
+    pub fn is_draining(&self) -> bool {
+        !self.member.drains.borrow().closing.is_empty()
     }
 
     /// Waits until the member has caught up with a majority that knows its client URLs.

@@ -93,6 +93,7 @@ impl Connection {
         let runtime = self.member.raft.runtime().clone();
         let own = Arc::clone(&self.member);
         let drains = self.member.drains.subscribe();
+        let counted = drains.borrow().open.token();
 
         let _raft_thread = runtime.enter();
         Tasks::new().spawn("link", async move {
@@ -100,7 +101,7 @@ impl Connection {
             let id = self.id;
             let link = Arc::new(Link::new(self.process));
             let Some(inserted) = links.insert(id, &link) else { return };
-            let _open = (open, inserted);
+            let _open = (open, inserted, counted);
 
             let error = tokio::select! {
                 biased;

@@ -11,6 +11,7 @@ use super::caller::Link;
 use super::connection::hello;
 use super::frames::Flush;
 use super::{LinkId, Links};
+use crate::listen::Drains;
 use crate::rpc::Member;
 use proto::peer::{Hello, frame::Body};
 
@@ -22,7 +23,7 @@ pub(super) async fn drained(
     member: &Member,
     id: LinkId,
     link: &Link,
-    mut drains: watch::Receiver<()>,
+    mut drains: watch::Receiver<Drains>,
 ) -> io::Error {
     // The member keeps the sender.
     let _ = drains.changed().await;

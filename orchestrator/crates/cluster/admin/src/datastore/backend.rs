@@ -172,14 +172,13 @@ impl Backend {
     }
 
     /// Has the embedded store's clients and peers connect again, and show their certificates.
-    /// Returns the time within which their present connections end.
-    pub fn drain_tls_connections(&self) -> Duration {
-        /// Four election timeouts. The store promises this deadline, and does not report the end.
-        const DEADLINE: Duration = Duration::from_secs(4);
+    pub fn drain_tls_connections(&self) {
+        self.embedded.iter().for_each(store::Node::drain_tls_connections);
+    }
 
-        let Some(node) = &self.embedded else { return Duration::ZERO };
-        node.drain_tls_connections();
-        DEADLINE
+    /// Whether a connection from before [`Self::drain_tls_connections`] is still open.
+    pub fn is_draining(&self) -> bool {
+        self.embedded.iter().any(store::Node::is_draining)
     }
 
     /// Stops the embedded store.

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{anyhow, ensure};
-use tokio::time::Instant;
 
 use admin::datastore::backend::{Backend, changed};
 use admin::datastore::maintenance;
@@ -27,8 +26,7 @@ pub(super) async fn follow(
     backend: &Backend,
     kubeconfig: &KubeconfigEntry,
 ) -> Infallible {
-    let mut follower =
-        Follower { setup, backend, kubeconfig, loaded: None, store_drained_at: Instant::now() };
+    let mut follower = Follower { setup, backend, kubeconfig, loaded: None };
     loop {
         match Box::pin(follower.catch_up()).await {
             Ok(Some(revision)) => {
@@ -50,8 +48,6 @@ struct Follower<'a> {
     kubeconfig: &'a KubeconfigEntry,
     /// The step whose keys are in use. A retry must not close the store's connections again.
     loaded: Option<String>,
-    /// When the embedded store has closed the connections of old certificates.
-    store_drained_at: Instant,
 }
 
 impl Follower<'_> {
@@ -72,7 +68,7 @@ impl Follower<'_> {
         let applied = self.apply(&rotation).await;
         let error = applied.as_ref().err().map(|error| format!("{error:#}"));
         let is_draining = rotation.phase == Phase::Drop
-            && (setup.keys.api_server.is_draining() || Instant::now() < self.store_drained_at);
+            && (setup.keys.api_server.is_draining() || backend.is_draining());
 
         let report = Report {
             step: rotation.step(),
@@ -127,7 +123,7 @@ impl Follower<'_> {
         let _lock = self.lock(Some(rotation)).await?;
         self.setup.keys.reload(move |_| pending.write(&dir)).await?;
         if (rotation.scope, rotation.phase) == (Scope::Ca, Phase::Drop) {
-            self.store_drained_at = Instant::now() + self.backend.drain_tls_connections();
+            self.backend.drain_tls_connections();
         }
         logging::info!(scope = ?rotation.scope, phase = ?rotation.phase, "the keys are being rotated");
         Ok(())
