@@ -68,7 +68,7 @@ pub fn run(args: flags::Up, local: LocalFlags, flags: Flags) -> anyhow::Result<(
         };
         notify::stopping();
         let mode = *outcome.as_ref().unwrap_or(&ShutdownMode::LeavePods);
-        supervisor.stop(mode, &mut signals, &mut progress).await;
+        supervisor.stop(mode, &mut signals, &mut progress).await?;
         outcome.map(drop)
     }))
 }
@@ -348,10 +348,19 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Ends `up` on every machine: on nodes first, which report their pods' end to the masters.
-    async fn stop(&self, mode: ShutdownMode, signals: &mut Signals, progress: &mut Progress) {
+    /// Fails if a machine's `up` was to stop its pods, and has ended without doing so.
+    async fn stop(
+        &self,
+        mode: ShutdownMode,
+        signals: &mut Signals,
+        progress: &mut Progress,
+    ) -> anyhow::Result<()> {
         let layout = Layout::read(&self.config.data_dir).unwrap_or_else(|_| self.layout.clone());
         let (masters, nodes): (Vec<_>, Vec<_>) =
             layout.machines().into_iter().partition(Machine::is_master);
+        let mut running = layout.machines();
+        running.retain(|machine| machine.up().is_some());
+
         let leaves_pods = mode == ShutdownMode::LeavePods;
         let mut signal = if leaves_pods { Signal::SIGTERM } else { Signal::SIGINT };
         progress.begin(mode.announcement());
@@ -365,8 +374,29 @@ impl<'a> Supervisor<'a> {
                 signal = Signal::SIGTERM;
             }
         }
+
+        if signal == Signal::SIGINT {
+            ensure_no_pod_runs(&running).await?;
+        }
         progress.done("machines", "stopped");
+        Ok(())
     }
+}
+
+async fn ensure_no_pod_runs(machines: &[Machine]) -> anyhow::Result<()> {
+    let mut names = Vec::new();
+    for machine in machines {
+        if machine.has_processes().await {
+            names.push(machine.name.as_str());
+        }
+    }
+    ensure!(
+        names.is_empty(),
+        "the stop has failed: pods still run on {}. `{}` tries again, and kills what is left",
+        names.join(", "),
+        advice::command!("down")
+    );
+    Ok(())
 }
 
 fn print_ready(

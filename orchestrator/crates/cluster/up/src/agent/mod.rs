@@ -136,7 +136,7 @@ impl<'a> Agent<'a> {
         let outcome = tokio::select! {
             failure = start => failure,
             duplicate = Box::pin(claim.keep(&client, &context)) => Err(duplicate.into()),
-            outcome = stages.failed() => outcome,
+            outcome = stages.failed(|| false) => outcome,
             address = Box::pin(follower.run(&context, &watch)) => Ok(self.move_to(address)),
             change = watch.changed(&mut self.overlaps) => Ok(Outcome::Restart(change)),
             change = Box::pin(renewal.keep(&client, &credentials, &membership)) => match change {

@@ -8,7 +8,7 @@
 //! | `node` | kubelet | second if the pods stop, else last |
 
 use std::convert::Infallible;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::Stage;
 use crate::Outcome;
@@ -18,7 +18,7 @@ use flags::config::Config;
 use host::data_dir::LOG_FILE;
 use host::progress::Progress;
 use host::signals::{ShutdownMode, Signals};
-use kubelet::ShutdownHandle;
+use kubelet::{RunningPods, ShutdownHandle};
 use tasks::{Supervisor, Tasks, health};
 
 /// How long a stage may take to stop.
@@ -27,6 +27,10 @@ const STAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const PODS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The pause before all components restart after a crash. The store serves meanwhile.
 const CRASH_PAUSE: Duration = Duration::from_secs(2);
+/// Components that crash this soon after their start will probably do so again.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// The pause after such a crash, if other masters need this store's vote: each restart closes it.
+const CRASH_LOOP_PAUSE: Duration = Duration::from_secs(30);
 
 /// The running components of a master or a node.
 pub(crate) struct Stages {
@@ -39,8 +43,8 @@ pub(crate) struct Stages {
     pub(crate) shutdown: ShutdownHandle,
     /// Set when this machine is a node.
     has_node: bool,
-    /// Set by `--shutdown-grace-period 0`: the machine's shutdown stops no pod.
-    leaves_pods_to_system: bool,
+    /// `--shutdown-grace-period`. With 0, the machine's shutdown stops no pod.
+    shutdown_period: Duration,
 }
 
 impl Stages {
@@ -67,7 +71,7 @@ impl Stages {
             node: stage(),
             shutdown: ShutdownHandle::default(),
             has_node: config.has_node(),
-            leaves_pods_to_system: periods.is_ok_and(|periods| periods.total().is_zero()),
+            shutdown_period: periods.unwrap_or_default().total(),
             supervisor,
             root,
         }
@@ -75,15 +79,22 @@ impl Stages {
 
     /// Waits for a failure that the supervisor does not handle. After a crash all components start
     /// again, on new threads. Any other failure is returned as an error.
-    pub(crate) async fn failed(&self) -> anyhow::Result<Outcome> {
+    pub(crate) async fn failed(
+        &self,
+        store_has_peers: impl FnOnce() -> bool,
+    ) -> anyhow::Result<Outcome> {
+        let began = Instant::now();
         self.root.stopping().await;
         let failure = self.root.take_failure_with_cause();
 
         if self.supervisor.allows_restarts()
             && let Some(crash) = failure.as_ref().and_then(describe_crash)
         {
-            health::restarted("all components", &crash, CRASH_PAUSE + STAGE_TIMEOUT);
-            tokio::time::sleep(CRASH_PAUSE).await;
+            let endangers_quorum = began.elapsed() < STABLE_AFTER && store_has_peers();
+            let pause = if endangers_quorum { CRASH_LOOP_PAUSE } else { CRASH_PAUSE };
+            logging::warn!(%crash, ?pause, "restarting all components after a crash");
+            health::restarted("all components", &crash, pause + STAGE_TIMEOUT);
+            tokio::time::sleep(pause).await;
             return Ok(Outcome::Restart(format!("a component has failed ({crash})")));
         }
         Err(ComponentFailure { failure, log: self.node.data_dir.join(LOG_FILE) }.into())
@@ -127,15 +138,16 @@ impl Stages {
         }
         self.node.tasks.stop();
 
-        let has_kubelet_ended = tokio::select! {
-            _ = self.node.tasks.wait(PODS_TIMEOUT) => true,
+        let limit = (mode == ShutdownMode::ShutDownNode).then_some(self.shutdown_period);
+        let is_interrupted = tokio::select! {
+            () = self.await_pods(limit) => false,
             never = show_left(&self.shutdown, progress) => match never {},
-            _ = signals.next() => false,
+            _ = signals.next() => true,
         };
-        let stopped = if !has_kubelet_ended {
+        let stopped = if is_interrupted {
             progress.print("Pods that still run stay.");
             Ok(())
-        } else if mode == ShutdownMode::ShutDownNode && self.leaves_pods_to_system {
+        } else if limit == Some(Duration::ZERO) {
             progress.done("pods", "left to the system, as --shutdown-grace-period is 0");
             Ok(())
         } else {
@@ -144,6 +156,14 @@ impl Stages {
 
         self.abandon().await;
         stopped
+    }
+
+    /// Waits until the kubelet has stopped the pods. If a crash has ended it, stops them itself.
+    async fn await_pods(&self, limit: Option<Duration>) {
+        let _ = self.node.tasks.wait(PODS_TIMEOUT).await;
+        if self.root.token().is_cancelled() && limit != Some(Duration::ZERO) {
+            RunningPods::find(&self.node.data_dir).await.stop(limit, &|_| ()).await;
+        }
     }
 }
 

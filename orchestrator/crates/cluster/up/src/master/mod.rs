@@ -377,9 +377,10 @@ impl<'a> Master<'a> {
         };
         let turn =
             shared_flags::await_turn(&backend.store, &config.node_name, &membership.settings);
+        let store_has_peers = || config.has_embedded_store() && member.has_others();
         let outcome = tokio::select! {
             failure = start => failure,
-            outcome = stages.failed() => outcome,
+            outcome = stages.failed(store_has_peers) => outcome,
             failure = run.store_failed(self.data) => Err(failure),
             removal = member.monitor(&backend.store) => Err(removal),
             never = member.discover(backend, false) => match never {},
