@@ -10,8 +10,8 @@ use tempfile::TempDir;
 
 use crate::kubectl::Kubectl;
 use crate::process::Process;
-use crate::tools;
 use crate::world::{World, text};
+use crate::{restarts, tools};
 
 /// What `up` prints when the node is Ready.
 const READY: &str = "is ready";
@@ -120,7 +120,8 @@ impl Cluster {
     pub fn purge(&mut self) -> String {
         let config = kubeconfig(self.dir.path());
         let config = config.to_str().expect("temporary paths are text");
-        let output = self.orchestrator(&["down", "--purge", "--kubeconfig", config]);
+        let purge = || self.orchestrator(&["down", "--purge", "--kubeconfig", config]);
+        let output = restarts::check_around(&self.data_dir(), purge);
         assert!(output.status.success(), "down failed: {}", text(&output));
         text(&output)
     }
@@ -159,7 +160,8 @@ impl Drop for Cluster {
         }
         // A test that failed half way leaves containers; `down` knows how to find them all.
         let _ = nix::sys::signal::kill(self.process.pid(), Signal::SIGKILL);
-        let _ = self.orchestrator(&["down", "--purge", "--grace-period", "0"]);
+        let purge = || self.orchestrator(&["down", "--purge", "--grace-period", "0"]);
+        restarts::check_around(&self.data_dir(), purge);
     }
 }
 

@@ -17,6 +17,7 @@ pub mod measure;
 pub mod http;
 mod ports;
 pub mod process;
+pub mod restarts;
 pub mod s3;
 pub mod server;
 pub mod tools;

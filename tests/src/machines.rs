@@ -25,8 +25,8 @@ use tempfile::TempDir;
 
 pub use crate::kubectl::Kubectl;
 use crate::process::{Process, eventually};
-use crate::tools;
 use crate::world::{World, run, text};
+use crate::{restarts, tools};
 
 /// What `up` prints when its machine, or all of its machines, are ready.
 const READY: &str = "is ready";
@@ -45,6 +45,8 @@ pub struct Machines {
     pub masters: Vec<Machine>,
     /// `node-1` and so on.
     pub nodes: Vec<Machine>,
+    /// Whether dropping it fails the test if a component was restarted. True at first.
+    pub forbids_restarts: bool,
     client: Kubectl,
     dir: TempDir,
 }
@@ -81,7 +83,15 @@ impl Machines {
         command.args([format!("--masters={masters}"), format!("--nodes={nodes}")]).args(flags);
         let process = Process::start(&mut command, &dir.path().join("up.log"));
         let client = Kubectl::new(Arc::clone(&world), dir.path());
-        let mut all = Self { world, process, masters: Vec::new(), nodes: Vec::new(), client, dir };
+        let mut all = Self {
+            world,
+            process,
+            masters: Vec::new(),
+            nodes: Vec::new(),
+            forbids_restarts: true,
+            client,
+            dir,
+        };
         all.wait_ready(0);
         all
     }
@@ -221,7 +231,12 @@ impl Drop for Machines {
             self.print_logs();
         }
         self.process.kill();
-        let down = self.orchestrator(&["down", "--purge", "--grace-period", "0"]);
+        let purge = || self.orchestrator(&["down", "--purge", "--grace-period", "0"]);
+        let down = if self.forbids_restarts {
+            restarts::check_around(&self.data_dir(), purge)
+        } else {
+            purge()
+        };
         assert!(down.status.success() || std::thread::panicking(), "down: {}", text(&down));
     }
 }

@@ -3,6 +3,7 @@
 use std::process::Command;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use tests::machines::{Machine, Machines};
 use tests::process::eventually;
 use tests::tools;
@@ -22,6 +23,23 @@ spec:
   volumeClaimTemplates:
   - metadata: {name: data}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+";
+
+const POLICY: &str = "
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: deny}
+spec: {podSelector: {}}
+";
+
+const SLOW_TO_STOP: &str = "
+apiVersion: v1
+kind: Pod
+metadata: {name: slow}
+spec:
+  nodeName: node-1
+  terminationGracePeriodSeconds: 600
+  containers: [{name: c, image: 'testbox:v1', lifecycle: {preStop: {sleep: {seconds: 600}}}}]
 ";
 
 /// Repeats a `status` until it exits with `code` and says all `parts`.
@@ -109,6 +127,51 @@ fn a_task_that_keeps_failing_is_shown_until_it_recovers() {
 
     in_storage_of_both("mv -T .saved .disk-generation.json");
     says(master, 0, &[]);
+}
+
+/// Method: the proxy opens a socket for the first NetworkPolicy, and fails if it gets no descriptor.
+#[test]
+#[ignore = "suite half-failures"]
+fn a_component_that_fails_is_restarted_within_its_process() {
+    if !tests::root("a_component_that_fails_is_restarted_within_its_process") {
+        return;
+    }
+    let mut cluster = Machines::up("status-restart", 1, 1, &[]);
+    cluster.forbids_restarts = false;
+    let node = &cluster.nodes[0];
+    let pid = node.pid().expect("`up` runs");
+    let has_rules = |part: &str| node.sh("nft list ruleset").contains(part).then_some(());
+    let limit_files = |count: u32| node.sh(&format!("prlimit --pid={pid} --nofile={count}:"));
+
+    // A failure of the proxy's first check of the kernel would end the process.
+    eventually("the proxy has written its table", || has_rules("dnat"));
+    limit_files(3);
+    cluster.apply(POLICY);
+    eventually("the log shows a restart", || tests::restarts::first(&cluster.data_dir()));
+    limit_files(1024);
+
+    eventually("the policy is enforced", || has_rules("policy-"));
+    says(&cluster.masters[0], 0, &["node-1: restarted proxy"]);
+    assert_eq!(node.pid(), Some(pid));
+}
+
+#[test]
+#[ignore = "suite half-failures"]
+fn ctrl_c_exits_with_1_if_a_pod_keeps_running() {
+    if !tests::root("ctrl_c_exits_with_1_if_a_pod_keeps_running") {
+        return;
+    }
+    let mut cluster = Machines::up("status-stop", 1, 1, &[]);
+    cluster.apply(SLOW_TO_STOP);
+    cluster.kubectl("wait pod/slow --for=condition=Ready");
+
+    cluster.process.signal(Signal::SIGINT);
+    cluster.nodes[0].wait_for("1 left");
+    cluster.nodes[0].kill();
+
+    let code = cluster.process.wait().code();
+    let output = cluster.process.output();
+    assert!(code == Some(1) && output.contains("pods still run on node-1"), "{code:?}: {output}");
 }
 
 #[test]

@@ -105,7 +105,9 @@ pub fn run_until(options: &Options, stop: &AtomicBool) -> Result<(), String> {
         flags.push("--eviction-pressure-transition-period=5s");
     }
     let name = format!("jepsen-{}", options.seed);
-    let cluster = Machines::up(&name, options.masters, options.nodes, &flags);
+    let mut cluster = Machines::up(&name, options.masters, options.nodes, &flags);
+    // A restart goes into the history instead, while the disks with the logs are still mounted.
+    cluster.forbids_restarts = false;
     let targets = cluster.all().map(|machine| Target::new(&cluster, machine, &options.faults));
     let targets = targets.collect::<Result<Vec<_>, _>>()?;
     cluster.all().for_each(Machine::wait_ready);
@@ -140,7 +142,7 @@ pub fn run_until(options: &Options, stop: &AtomicBool) -> Result<(), String> {
     });
     for machine in cluster.all() {
         let text = machine.output() + &machine.log();
-        // The verdict does not depend on the logs.
+        // The verdict does not depend on these copies.
         let _ = std::fs::write(options.dir.join(format!("{}.log", machine.name())), text);
     }
     outcome
@@ -189,6 +191,9 @@ impl Run<'_> {
             return Err("interrupted".to_owned());
         }
         self.nemeses().iter().for_each(Nemesis::start_those_that_have_ended);
+        if let Some(restart) = crate::restarts::first(&self.cluster.data_dir()) {
+            self.log.failure(restart);
+        }
         self.log.write(&Record::Final(end));
         Ok(())
     }
