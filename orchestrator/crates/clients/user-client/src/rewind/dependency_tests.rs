@@ -1,7 +1,7 @@
 //! The steps for the Secrets, settings, images and cluster-scoped objects that workloads depend on.
 
 use object_model::image_name::pushed::{REGISTRY, RESOLVED_ANNOTATION};
-use object_model::{LabelSelector, Object};
+use object_model::{Key, LabelSelector, Object};
 use serde_json::{Value, json};
 
 use crate::Discovery;
@@ -10,7 +10,7 @@ use crate::rewind::past::{Contents, Data, Versions};
 use crate::rewind::retained::Retained;
 use crate::rewind::step::RESTARTED;
 use crate::rewind::tests::{owned_by, shop, summary, versions};
-use crate::rewind::{Scope, digests, scope, steps};
+use crate::rewind::{Scope, callees, digests, scope, steps};
 
 const BINDING: &str = "rbac.authorization.k8s.io/ClusterRoleBinding";
 const ROLE: &str = "rbac.authorization.k8s.io/ClusterRole";
@@ -272,5 +272,92 @@ fn a_later_namespace_gets_passwords_rights_images_and_volumes_only_if_the_team_i
         assert_eq!(summary(&contents), "Create x");
         contents.may_be_other_team = true;
         assert_eq!(summary(&contents), expected);
+    }
+}
+
+#[test]
+fn a_host_of_another_namespace_is_listed_unless_it_is_shared_or_served() {
+    let ingress = json!({"spec": {"rules": [{"host": "shop.test"}]}});
+    let mut contents = shop([deleted("networking.k8s.io/Ingress", "web", ingress.clone())]);
+    assert_eq!(summary(&contents), "Create web");
+
+    contents.host_owners.by_host.insert("shop.test".into(), "blog".into());
+    assert_eq!(summary(&contents), "Create web, Leave shop.test");
+
+    contents.objects[0].live = contents.objects[0].past.clone();
+    assert_eq!(summary(&contents), "");
+
+    let live = contents.objects[0].live.as_mut().expect("it exists");
+    live.set_annotation("orchestrator.local/refused-hosts", "the host shop.test is taken");
+    assert!(summary(&contents).ends_with("Leave shop.test"));
+
+    let mut theirs = Object::from_value(ingress).expect("an object");
+    theirs.set("/metadata/namespace", "blog");
+    theirs.set_annotation("orchestrator.local/share-hosts-with", "api, shop");
+    contents.host_owners.claimants.push(theirs);
+    assert!(!summary(&contents).contains("Leave"));
+}
+
+#[test]
+fn a_called_service_of_another_namespace_is_listed_if_callers_notice_its_change() {
+    let mut contents = web(json!({"args": ["postgres://db.data.svc/orders", "http://cache"]}));
+    assert_eq!(Vec::from_iter(callees::keys(&contents)), [Key::namespaced("data", "db")]);
+
+    let service = |ports: Value| json!({"spec": {"ports": ports}});
+    for (live, expected) in [
+        (service(json!([{"port": 1}, {"port": 2}])), ""),
+        (service(json!([{"port": 2}])), "Leave db"),
+        (Value::Null, "Leave db"),
+    ] {
+        let db = versions("Service", "db", service(json!([{"port": 1}])), live);
+        contents.callees = vec![Versions { namespace: "data".into(), ..db }];
+        assert_eq!(summary(&contents), expected);
+    }
+    let remedy = steps(&contents)[0].remedy.clone().expect("a remedy");
+    assert!(remedy.contains("rewind service/db -n data"), "{remedy}");
+}
+
+#[test]
+fn a_later_pod_that_may_read_a_rewound_setting_through_the_api_is_listed() {
+    for (account, readable, expected) in [
+        ("app", "settings", "Update settings, Leave web"),
+        ("app", "other", "Update settings"),
+        ("default", "settings", "Update settings"),
+    ] {
+        let rule = json!({"apiGroups": [""], "resources": ["configmaps"], "verbs": ["get"],
+            "resourceNames": [readable]});
+        let binding = json!({"roleRef": {"kind": "ClusterRole", "name": "reader"},
+            "subjects": [{"kind": "ServiceAccount", "name": "app", "namespace": "shop"}]});
+        let mut contents = web(json!({}));
+        contents.objects.extend([
+            settings("good", "bad"),
+            unchanged(ROLE, "reader", json!({"rules": [rule]})),
+            unchanged(BINDING, "reader", binding),
+        ]);
+        let volumes = json!([{"projected": {"sources": [{"serviceAccountToken": {}}]}}]);
+        edit(&mut contents.objects[2], "/spec/volumes", &volumes);
+        edit(&mut contents.objects[2], "/spec/serviceAccountName", &json!(account));
+        assert_eq!(summary(&contents), expected);
+
+        contents.objects[2].past = contents.objects[2].live.clone();
+        assert_eq!(summary(&contents), "Update settings");
+    }
+}
+
+#[test]
+fn a_tag_that_no_pod_ran_is_listed_if_a_restored_workload_pulls_it_anew() {
+    for (image, policy, expected) in [
+        ("report:latest", "Always", "Create nightly, Leave report:latest"),
+        ("report:1", "IfNotPresent", "Create nightly"),
+        ("site:dev", "Always", "Create nightly"),
+    ] {
+        let pod = json!({"spec": {"containers": [{"image": image, "imagePullPolicy": policy}]}});
+        let cron_job = json!({"spec": {"jobTemplate": {"spec": {"template": pod}}}});
+        let mut contents = shop([deleted("batch/CronJob", "nightly", cron_job)]);
+        contents.tags.insert("site:dev".into(), "pushed".into());
+        assert_eq!(summary(&contents), expected);
+
+        contents.objects[0].live = contents.objects[0].past.clone();
+        assert_eq!(summary(&contents), "");
     }
 }

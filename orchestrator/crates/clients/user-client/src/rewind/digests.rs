@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::rewind::images::{rewound_digest, short_name};
 use crate::rewind::past::{Contents, Versions};
+use crate::rewind::references::IMAGE;
 use crate::rewind::scope::goes_back;
 use crate::rewind::step::{Action, Step};
 use crate::rewind::text;
@@ -37,13 +38,43 @@ struct Build<'a> {
 pub(crate) fn add<'a>(contents: &Contents, workloads: &[Workload<'a>], steps: &mut Vec<Step<'a>>) {
     for workload in workloads.iter().filter(|workload| goes_back(workload.versions)) {
         let name = workload.versions.name();
-        let mut own = steps.iter().filter(|step| step.name == name);
-        let gets_new_pods = own
-            .any(|step| step.action == Action::Create || step.restarts || step.changes_template());
+        let own = || steps.iter().filter(|step| step.name == name);
+        let gets_new_pods = own().any(Step::makes_pods);
+        let is_written = own().any(Step::is_write);
         for tagged in tagged_containers(workload) {
-            steps.extend(step(contents, workload, &tagged, gets_new_pods));
+            if tagged.earlier.is_empty() && is_written {
+                steps.extend(unknown_build(contents, workload.versions, tagged.container));
+            } else {
+                steps.extend(step(contents, workload, &tagged, gets_new_pods));
+            }
         }
     }
+}
+
+/// The step for a container that no pod ran then, as that of a CronJob, if it pulls its tag anew.
+fn unknown_build<'a>(
+    contents: &Contents,
+    workload: &'a Versions,
+    container: &Value,
+) -> Option<Step<'a>> {
+    let image = text(&container["image"]);
+    let tag = short_name(image)?;
+    let is_pushed = contents.tags.contains_key(&tag)
+        || contents.objects.iter().any(|other| other.kind() == IMAGE && other.name == tag);
+    if is_pushed || container["imagePullPolicy"] != "Always" {
+        return None;
+    }
+
+    let name = workload.name();
+    Some(Step {
+        name: format!("image/{image}"),
+        reason: Some(format!("this tag may have moved, and no pod of {name} ran it at that time")),
+        remedy: Some(format!(
+            "To run the earlier image, look up its digest in the registry, and name it in {name} \
+             as {image}@DIGEST"
+        )),
+        ..Step::new(workload, Action::Leave)
+    })
 }
 
 fn step<'a>(

@@ -13,6 +13,8 @@ mod trash;
 mod retained;
 mod images;
 mod settings;
+mod hosts;
+mod callees;
 mod rights;
 
 // Planning.
@@ -21,6 +23,7 @@ mod step;
 mod outside;
 mod workloads;
 mod restarts;
+mod api_readers;
 mod digests;
 
 // Writing.
@@ -89,6 +92,8 @@ pub async fn read(client: &Client, request: &Request) -> Result<Contents> {
     trash::find(client, name, &mut contents.objects).await?;
     images::find(client, earlier_uid.as_deref(), &mut contents).await?;
     settings::find(client, &mut contents).await?;
+    hosts::find(client, &discovery, &mut contents).await;
+    callees::find(client, &discovery, &mut contents).await;
     digests::keep_pins(&mut contents.objects);
     contents.denied = rights::denied(client, &contents).await?;
     Ok(contents)

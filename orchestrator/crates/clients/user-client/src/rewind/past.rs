@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use object_model::{Key, Object};
 use serde_json::Value;
 
+use crate::rewind::hosts::Owners;
 use crate::rewind::images::Images;
 use crate::rewind::retained::Retained;
 use crate::rewind::scope::{Part, Scope};
@@ -99,6 +100,9 @@ pub struct Contents {
     pub(crate) tags: BTreeMap<String, String>,
     /// ConfigMaps and Secrets as they were when pods started, by [`Versions::name`] and time.
     pub(crate) settings_at_start: BTreeMap<(String, Timestamp), Option<Object>>,
+    pub(crate) host_owners: Owners,
+    /// The Services of other namespaces that the earlier objects called.
+    pub(crate) callees: Vec<Versions>,
     /// The names of the steps that the user has no right to take.
     pub(crate) denied: BTreeSet<String>,
 }
@@ -112,6 +116,8 @@ pub(crate) struct Unread {
     pub(crate) forbidden_outside: Vec<String>,
     /// The names of CRDs whose objects the server cannot read, each with its error.
     failed: Vec<(String, String)>,
+    /// The dependencies whose look-up has failed, each with its error.
+    pub(crate) unchecked: BTreeMap<&'static str, String>,
     /// The server's release has no history of pushed tags, nor of the objects of deleted CRDs.
     pub(crate) is_old_server: bool,
 }
@@ -365,7 +371,8 @@ impl Contents {
 
     /// A line for each group of objects that could not be compared.
     pub fn omissions(&self) -> Option<String> {
-        let Unread { forbidden, forbidden_outside, failed, is_old_server } = &self.unread;
+        let Unread { forbidden, forbidden_outside, failed, unchecked, is_old_server } =
+            &self.unread;
         let mut lines = Vec::new();
         if !forbidden.is_empty() {
             lines.push(format!("Left out, since you may not list them: {}.", forbidden.join(", ")));
@@ -390,6 +397,9 @@ impl Contents {
                  work; `{restore}` brings a deleted CRD back."
             ));
         }
+        for (subject, error) in unchecked {
+            lines.push(format!("Not checked: {subject} ({error})."));
+        }
         if lines.is_empty() { None } else { Some(lines.join("\n")) }
     }
 }
@@ -399,7 +409,7 @@ pub(crate) fn definition_name(resource: &Resource) -> String {
     format!("{}.{}", resource.plural, resource.group)
 }
 
-async fn list(
+pub(crate) async fn list(
     client: &Client,
     path: &str,
     accept: &str,
@@ -411,7 +421,7 @@ async fn list(
 }
 
 /// The resources that users write, each in its preferred version.
-fn resources(discovery: &Discovery) -> Vec<&Resource> {
+pub(crate) fn resources(discovery: &Discovery) -> Vec<&Resource> {
     let mut seen = BTreeSet::from(RECORDS);
     let mut found = Vec::new();
     for resource in &discovery.resources {

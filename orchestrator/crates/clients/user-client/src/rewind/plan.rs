@@ -18,7 +18,9 @@ use crate::rewind::step::Remedy::{
     AskAdministrator, Delete, Inspect, Push, RestoreBackup, RewindByName, RewindLater, SameTeam,
 };
 use crate::rewind::step::{Action, Decision, Left, OWNERS, Step};
-use crate::rewind::{digests, items, outside, restarts, text, workloads};
+use crate::rewind::{
+    api_readers, callees, digests, hosts, items, outside, restarts, text, workloads,
+};
 
 const VOLUME_SNAPSHOTS: &str = "volumesnapshots.snapshot.storage.k8s.io";
 const OLD_TOKEN: Left = Left("its token of that time is no longer valid", Inspect);
@@ -71,7 +73,10 @@ pub fn steps(contents: &Contents) -> Vec<Step<'_>> {
 
     let workloads = workloads::group(objects);
     restarts::add(contents, &workloads, &mut steps);
+    api_readers::add(contents, &workloads, &mut steps);
     digests::add(contents, &workloads, &mut steps);
+    steps.extend(hosts::steps(contents));
+    steps.extend(contents.callees.iter().filter_map(|service| callees::step(contents, service)));
 
     let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
     let displaced = displaced_services(objects);

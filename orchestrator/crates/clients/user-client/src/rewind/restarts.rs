@@ -180,14 +180,14 @@ fn revision(pod: &Object) -> Option<&str> {
     REVISION_LABELS.into_iter().find_map(|key| pod.label(key))
 }
 
-fn has_token(pod: &Object) -> bool {
+pub(crate) fn has_token(pod: &Object) -> bool {
     let volumes = pod.items("/spec/volumes").iter();
     let mut sources = volumes.flat_map(|volume| items(&volume["projected"]["sources"]));
     sources.any(|source| source.get("serviceAccountToken").is_some())
 }
 
 /// Whether the pod is new, or has a container that it did not have then. This needs no clock.
-fn has_started_since(pod: &LivePod<'_>) -> bool {
+pub(crate) fn has_started_since(pod: &LivePod<'_>) -> bool {
     pod.versions.past.as_ref().is_none_or(|past| {
         past.uid() != pod.object.uid() || container_ids(past) != container_ids(pod.object)
     })
@@ -198,7 +198,7 @@ fn container_ids(pod: &Object) -> BTreeSet<&str> {
 }
 
 /// Whether a change of the template replaces all pods, and no operator changes it back.
-fn rolls_out(workload: &Object) -> bool {
+pub(crate) fn rolls_out(workload: &Object) -> bool {
     matches!(workload.kind(), "Deployment" | "StatefulSet" | "DaemonSet")
         && workload.controller().is_none()
         && !workload.flag("/spec/paused")

@@ -66,6 +66,7 @@ pub(crate) enum Remedy {
     SameTeam,
     AskAdministrator,
     Delete,
+    Restart,
     RestoreBackup,
     Push,
     /// Only the user can judge, from the earlier version.
@@ -80,7 +81,7 @@ pub struct Step<'a> {
     pub action: Action,
     /// Why the object is left or restarted, or what becomes of its data.
     pub reason: Option<String>,
-    /// For an object that is left: a purpose, a colon and a command.
+    /// For an object that is left: a purpose, a colon and a command, or else an instruction.
     pub remedy: Option<String>,
     /// Whether the write also replaces the workload's pods.
     pub(crate) restarts: bool,
@@ -120,6 +121,10 @@ impl Remedy {
                 ("An administrator can run", advice::for_administrator(|| contents.command(*at)))
             }
             Self::Delete => ("To delete it", advice::command!("delete {} -n {}", name, namespace)),
+            Self::Restart => (
+                "If it reads only at its start, run after the rewind",
+                advice::command!("rollout restart {} -n {}", name, namespace),
+            ),
             Self::RestoreBackup if versions.live.is_some() => (
                 "To restore its backup beside it",
                 advice::command!(
@@ -253,6 +258,11 @@ impl<'a> Step<'a> {
     pub(crate) fn changes_template(&self) -> bool {
         let [Some(live), Some(past)] = self.contents() else { return false };
         self.action == Action::Update && !live.same_at(&past, "/spec/template")
+    }
+
+    /// Whether a workload gets new pods by this step.
+    pub(crate) fn makes_pods(&self) -> bool {
+        self.action == Action::Create || self.restarts || self.changes_template()
     }
 
     /// What becomes of the data of a claim or a repository.

@@ -24,7 +24,13 @@ pub(crate) struct LivePod<'a> {
     pub(crate) object: &'a Object,
 }
 
-/// The workloads that had or have pods. Pods that are being deleted do not count.
+impl<'a> Workload<'a> {
+    fn new(versions: &'a Versions) -> Self {
+        Self { versions, past_pods: Vec::new(), live_pods: Vec::new() }
+    }
+}
+
+/// The workloads, also those without pods. Pods that are being deleted do not count.
 pub(crate) fn group(objects: &[Versions]) -> Vec<Workload<'_>> {
     let mut by_uid = BTreeMap::new();
     for versions in objects.iter().filter(|versions| pod_spec(versions).is_some()) {
@@ -36,13 +42,18 @@ pub(crate) fn group(objects: &[Versions]) -> Vec<Workload<'_>> {
         for (is_past, pod) in [(true, &versions.past), (false, &versions.live)] {
             let Some(pod) = pod.as_ref().filter(|pod| !pod.is_deleting()) else { continue };
             let top = top_controller(&by_uid, pod).unwrap_or(versions);
-            let empty = Workload { versions: top, past_pods: Vec::new(), live_pods: Vec::new() };
-            let workload = workloads.entry(top.name()).or_insert(empty);
+            let workload = workloads.entry(top.name()).or_insert_with(|| Workload::new(top));
             if is_past {
                 workload.past_pods.push(pod);
             } else if !matches!(pod.text("/status/phase"), Some("Succeeded" | "Failed")) {
                 workload.live_pods.push(LivePod { versions, object: pod });
             }
+        }
+    }
+
+    for versions in objects {
+        if pod_spec(versions).is_some() && !versions.has_controller() {
+            workloads.entry(versions.name()).or_insert_with(|| Workload::new(versions));
         }
     }
     workloads.into_values().collect()

@@ -1,0 +1,103 @@
+//! The workloads that may have read a later ConfigMap or Secret through the API. Pure.
+//!
+//! Only their rights suggest that, and many such programs watch for changes. So they are listed,
+//! and not restarted.
+
+use serde_json::Value;
+
+use crate::rewind::items;
+use crate::rewind::past::{Contents, Versions};
+use crate::rewind::references::{Target, service_account};
+use crate::rewind::restarts::{has_started_since, has_token, rolls_out};
+use crate::rewind::step::{Action, Remedy, Step};
+use crate::rewind::workloads::{LivePod, Workload};
+
+/// Adds a step for each such workload whose pods outlast `steps`.
+pub(crate) fn add<'a>(contents: &Contents, workloads: &[Workload<'a>], steps: &mut Vec<Step<'a>>) {
+    let settings =
+        Vec::from_iter(steps.iter().filter(|step| changes_values(step)).map(|step| step.versions));
+    if settings.is_empty() {
+        return;
+    }
+
+    for workload in workloads {
+        let name = workload.versions.name();
+        let mut own = steps.iter().filter(|step| step.name == name);
+        if own.any(|step| step.action == Action::Delete || step.makes_pods()) {
+            continue;
+        }
+
+        let can_restart = workload.versions.live.as_ref().is_some_and(rolls_out);
+        for pod in &workload.live_pods {
+            let Some(setting) = readable(contents, pod, &settings) else { continue };
+            let mut reason = format!("it may have read later values of {setting} through the API");
+            if can_restart {
+                steps.push(Step::leave(contents, workload.versions, &reason, Remedy::Restart));
+                break;
+            }
+
+            if pod.object.controller().is_none() {
+                reason += ", and has no controller; delete it and create it again";
+            }
+            if steps.iter().all(|step| step.name != pod.versions.name()) {
+                steps.push(Step::leave(contents, pod.versions, &reason, Remedy::Delete));
+            }
+        }
+    }
+}
+
+/// Whether the step restores the values of a setting. Helm's records of releases are no settings.
+fn changes_values(step: &Step<'_>) -> bool {
+    let Versions { past: Some(past), live, .. } = step.versions else { return false };
+    let is_same = |field: &str| live.as_ref().is_some_and(|live| live.same_at(past, field));
+    step.is_write()
+        && matches!(step.versions.kind(), "ConfigMap" | "Secret")
+        && past.label("owner") != Some("helm")
+        && !(is_same("/data") && is_same("/binaryData"))
+}
+
+/// The name of the first setting that a pod could read at a start after the earlier time.
+fn readable(contents: &Contents, pod: &LivePod<'_>, settings: &[&Versions]) -> Option<String> {
+    if !has_token(pod.object) || !has_started_since(pod) {
+        return None;
+    }
+    let rules = rules(contents, pod.object.text("/spec/serviceAccountName")?);
+    let found = settings.iter().find(|setting| rules.iter().any(|rule| lets_read(rule, setting)));
+    found.map(|setting| setting.name())
+}
+
+/// The rules that hold for a service account within its namespace today.
+fn rules<'a>(contents: &'a Contents, account: &str) -> Vec<&'a Value> {
+    let account = Target::new("ServiceAccount", &contents.namespace, account);
+    let in_reach = || {
+        let live = contents.objects.iter().filter_map(|versions| versions.live.as_ref());
+        live.filter(|object| object.namespace().is_none_or(|home| home == contents.namespace))
+    };
+
+    let mut rules = Vec::new();
+    for binding in in_reach().filter(|object| object.kind().ends_with("RoleBinding")) {
+        let mut subjects = binding.items("/subjects").iter();
+        // In a RoleBinding, an account's namespace may be left out.
+        let is_bound = subjects.any(|subject| match service_account(subject) {
+            Some(subject) => subject == account,
+            None => subject["kind"] == "ServiceAccount" && subject["name"] == account.name,
+        });
+        if is_bound {
+            let wanted = &binding["roleRef"];
+            let roles = in_reach()
+                .filter(|role| wanted["kind"] == role.kind() && wanted["name"] == role.name());
+            rules.extend(roles.flat_map(|role| role.items("/rules")));
+        }
+    }
+    rules
+}
+
+fn lets_read(rule: &Value, setting: &Versions) -> bool {
+    let has = |field: &str, wanted: &str| {
+        items(&rule[field]).iter().any(|entry| entry == wanted || entry == "*")
+    };
+    has("apiGroups", "")
+        && has("resources", &setting.resource.plural)
+        && (has("verbs", "get") || has("verbs", "list"))
+        && (items(&rule["resourceNames"]).is_empty() || has("resourceNames", &setting.name))
+}
