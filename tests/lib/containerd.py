@@ -7,6 +7,7 @@ import contextlib
 import hashlib
 import io
 import json
+import signal
 import subprocess
 import tarfile
 import tempfile
@@ -146,10 +147,22 @@ class Containerd:
         if self.process:
             end(self.process)
 
-    def add_handler(self, name: str) -> None:
+    @contextlib.contextmanager
+    def hung(self) -> Iterator[None]:
+        """Its socket stays open meanwhile, but no call is answered."""
+        assert self.process
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+
+    def add_handler(self, name: str, runc: Path | None = None) -> None:
         """Takes effect at the next start."""
         with (self.folder / "config.toml").open("a") as config:
             config.write(HANDLER.format(folder=self.folder, name=name))
+            if runc:
+                config.write(f'BinaryName = "{runc}"\n')
 
     def ctr(self, *words: str) -> str:
         line = ["ctr", f"--address={self.socket}", "--namespace=k8s.io", *words]

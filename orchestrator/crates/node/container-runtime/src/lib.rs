@@ -98,6 +98,9 @@ pub trait Runtime: Send + Sync {
         watch::channel(true).1
     }
 
+    /// Asks the runtime now, so that [`Self::availability`] shows a hang that has just begun.
+    async fn check_availability(&self) {}
+
     /// The cgroup driver of new sandboxes.
     fn cgroup_driver(&self) -> Driver {
         Driver::Cgroupfs

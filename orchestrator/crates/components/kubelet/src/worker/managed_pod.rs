@@ -284,6 +284,11 @@ impl ManagedPod {
         self.updates.borrow().stop
     }
 
+    /// A second receiver of the updates, for a future that runs beside the worker.
+    pub(super) fn subscribe(&self) -> watch::Receiver<PodUpdate> {
+        self.updates.clone()
+    }
+
     /// Waits for an update. Fails once the kubelet has let go of the pod.
     pub(super) async fn changed(&mut self) -> Result<(), watch::error::RecvError> {
         self.updates.changed().await

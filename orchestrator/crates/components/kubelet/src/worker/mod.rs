@@ -144,8 +144,23 @@ impl Worker {
 
     /// Runs until the pod is gone or the node stops.
     pub(super) async fn run(mut self) -> WorkerExit {
-        if let Some(exit) = Box::pin(self.outage.await_runtime(&mut self.pod)).await {
-            return exit;
+        // A runtime that hangs can hold up any step, so the node's shutdown has to interrupt that.
+        let availability = self.pod.shared().runtime.availability();
+        let updates = self.pod.subscribe();
+        tokio::select! {
+            biased;
+            exit = Box::pin(self.sync_until_exit()) => return exit,
+            () = outage::blocks_shutdown(availability, updates, outage::SHUTDOWN_PATIENCE) => {}
+        }
+
+        outage::stop_without_runtime(&self.pod).await;
+        WorkerExit::Stopped
+    }
+
+    /// Adopts the pod, and syncs it after each change.
+    async fn sync_until_exit(&mut self) -> WorkerExit {
+        if Box::pin(self.outage.await_runtime(&mut self.pod)).await.is_err() {
+            return WorkerExit::Detached;
         }
 
         // For the metrics, a sync lasts from one wait to the next, however many plans it takes.
@@ -213,10 +228,14 @@ impl Worker {
     async fn sync_pod(&mut self) -> Next {
         self.volumes.run_due(&self.pod, &self.sandbox, &mut self.plan_state).await;
 
+        if self.plan_state.has_stop_in_progress(self.sandbox.state()) {
+            self.outage.check_for_hang(&self.pod).await;
+        }
         self.outage.follow(&mut self.plan_state);
         if self.outage.is_ongoing() {
             return Box::pin(self.sync_without_runtime()).await;
         }
+        self.complete_interrupted_starts().await;
 
         let never_ran = !self.sandbox.has_containers() && !self.sandbox.is_up();
         if never_ran && !self.pod.is_terminating() {
@@ -263,11 +282,7 @@ impl Worker {
 
     /// Plans nothing, but keeps the probes, volumes and status of a running pod up to date.
     async fn sync_without_runtime(&mut self) -> Next {
-        if self.pod.node_is_stopping() {
-            return self.outage.await_runtime(&mut self.pod).await.map_or(Next::Plan, Next::Exit);
-        }
-
-        if !self.sandbox.is_up() {
+        if self.pod.node_is_stopping() || !self.sandbox.is_up() {
             return Next::Wait(None);
         }
 
@@ -394,6 +409,17 @@ impl Worker {
         Box::pin(start.run()).await;
 
         self.begin_hook(&id(name, attempt), HookType::PostStart);
+    }
+
+    /// Takes up the containers that the runtime started just before it went away.
+    async fn complete_interrupted_starts(&mut self) {
+        let started = self.sandbox.confirm_starts(&self.pod).await;
+        for id in started {
+            let name = self.sandbox.container_name(&id);
+            self.plan_state.waits.remove(name);
+            self.images.started(name);
+            self.begin_hook(&id, HookType::PostStart);
+        }
     }
 
     /// Publishes a container's exit before it is restarted, which may take long.

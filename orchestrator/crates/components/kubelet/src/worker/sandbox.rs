@@ -48,6 +48,8 @@ pub(super) struct Sandbox {
     /// The address that the pod had last, for its status. Another pod may have it by now.
     freed_address: Option<Ipv4Addr>,
     nfs: Mounter,
+    /// The ids of the attempts that may have started: the runtime went away before it could tell.
+    interrupted_starts: BTreeSet<String>,
 }
 
 /// What [`Sandbox::next`] waits for.
@@ -298,10 +300,30 @@ impl Sandbox {
 
         // Fetch the state directly: the watch may lag.
         match pod.runtime().containers().await {
-            Ok(state) => self.state = state,
-            Err(error) => self.request_failed(pod, plan_state, &error).await,
+            Ok(state) => {
+                self.state = state;
+                self.interrupted_starts.remove(&config.id);
+            }
+            Err(error) => {
+                self.interrupted_starts.insert(config.id.clone());
+                self.request_failed(pod, plan_state, &error).await;
+            }
         }
         outcome
+    }
+
+    /// Asks the runtime what became of interrupted starts. Returns the ids of the attempts that it
+    /// has started.
+    pub(super) async fn confirm_starts(&mut self, pod: &ManagedPod) -> BTreeSet<String> {
+        if self.interrupted_starts.is_empty() || !self.is_up() {
+            return BTreeSet::new();
+        }
+        let Ok(state) = pod.runtime().containers().await else { return BTreeSet::new() };
+        self.state = state;
+
+        let mut started = std::mem::take(&mut self.interrupted_starts);
+        started.retain(|id| self.state.containers.contains_key(id));
+        started
     }
 
     /// Sends a container its stop signal.

@@ -1,6 +1,7 @@
 //! Calls of the runtime, over one connection that is made again when it breaks.
 
 use std::error::Error as _;
+use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
@@ -52,7 +53,8 @@ impl CallError {
         Self { code, message: message.to_string(), is_disconnected: false }
     }
 
-    fn disconnected(message: impl ToString) -> Self {
+    fn disconnected(cause: impl Display) -> Self {
+        let message = format!("the connection to the container runtime failed: {cause}");
         Self { is_disconnected: true, ..Self::new(Code::Unavailable, message) }
     }
 }
@@ -129,12 +131,14 @@ impl Client {
 
         // A healthy runtime also resets a call, if its error is too long for a header. One pod's
         // command can cause that, which must not hold up the other pods.
-        let prober = Self { service: RUNTIME_SERVICE, ..self.within(VERSION_TIMEOUT) };
-        error.is_disconnected = prober.send("Version", Vec::new()).await.is_err();
-        if error.is_disconnected {
-            self.mark_unavailable();
-        }
+        error.is_disconnected = self.ping().await.is_err();
         Err(error)
+    }
+
+    /// Checks that the runtime answers, and marks it unavailable if it is absent or hangs.
+    pub(super) async fn ping(&self) -> Result<(), CallError> {
+        let client = Self { service: RUNTIME_SERVICE, ..self.within(VERSION_TIMEOUT) };
+        client.send("Version", Vec::new()).await.map(drop).inspect_err(|_| self.mark_unavailable())
     }
 
     /// Makes one call with encoded messages. It is not generic, so tonic's client is compiled once.
@@ -208,5 +212,6 @@ mod tests {
         assert!(client.is_available());
         let error = client.of_images().act("RemoveImage", "1").await.expect_err("nobody listens");
         assert!(error.is_disconnected && !client.is_available(), "{error}");
+        assert!(error.to_string().contains("container runtime"), "{error}");
     }
 }

@@ -116,8 +116,8 @@ pub(super) async fn image_folder(client: &Client) -> Result<PathBuf, CallError> 
 
 pub(super) fn down_message(socket: &Path, error: &CallError) -> String {
     format!(
-        "container runtime is down: {}: {error}; start it with CRI v1 turned on, or correct \
-         --container-runtime-endpoint",
+        "container runtime is down: {}: {error}; start or restart it with CRI v1 turned on, or \
+         correct --container-runtime-endpoint",
         socket.display()
     )
 }

@@ -138,6 +138,10 @@ impl Runtime for Cri {
         self.remote.client.availability()
     }
 
+    async fn check_availability(&self) {
+        let _ = self.remote.client.ping().await;
+    }
+
     fn cgroup_driver(&self) -> Driver {
         self.remote.info().cgroup_driver
     }

@@ -56,7 +56,7 @@ impl Record {
 /// Refuses another runtime than the one that has the node's pods, which would be killed as lost.
 pub(crate) async fn check_unchanged(data_dir: &Path, socket: Option<&Path>) -> Result<(), String> {
     let former = match Record::read(data_dir) {
-        Some(record) if Some(record.socket.as_path()) != socket => {
+        Some(record) if !socket.is_some_and(|socket| is_same_path(socket, &record.socket)) => {
             format!("the runtime at {}", record.socket.display())
         }
         None if socket.is_some() && has_shims(data_dir).await => "the built-in runtime".to_owned(),
@@ -66,6 +66,12 @@ pub(crate) async fn check_unchanged(data_dir: &Path, socket: Option<&Path>) -> R
         "this node's pods are in {former}; run `{}` before --container-runtime-endpoint changes",
         advice::command!("down")
     ))
+}
+
+/// Whether two paths lead to one file, as those below `/run` and `/var/run` do.
+fn is_same_path(first: &Path, second: &Path) -> bool {
+    let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    resolve(first) == resolve(second)
 }
 
 async fn has_shims(data_dir: &Path) -> bool {
@@ -90,7 +96,11 @@ pub async fn teardown(data_dir: &Path) -> Vec<String> {
     let client = Client::new(&record.socket);
 
     // Without the runtime, pods are still killed by cgroup, and the next kubelet removes the rest.
-    let sandboxes = client.sandboxes(record.labels()).await.unwrap_or_else(|error| {
+    let listed = match client.ping().await {
+        Ok(()) => client.sandboxes(record.labels()).await,
+        Err(error) => Err(error),
+    };
+    let sandboxes = listed.unwrap_or_else(|error| {
         logging::warn!(%error, "cannot list the sandboxes, so they stay in the container runtime");
         Vec::new()
     });
@@ -103,4 +113,24 @@ pub async fn teardown(data_dir: &Path) -> Vec<String> {
     let plugin = record.plugin.and_then(|plugin| plugin.remove().err());
     let failures = outcomes.into_iter().filter_map(Result::err).map(String::from);
     failures.chain(plugin.map(|error| error.to_string())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_link_to_the_recorded_socket_is_the_same_runtime() {
+        let folder = tempfile::tempdir().expect("a directory");
+        let data_dir = folder.path();
+        let [socket, link, other] = ["socket", "link", "other"].map(|name| data_dir.join(name));
+        std::fs::write(&socket, "").expect("is written");
+        std::os::unix::fs::symlink(&socket, &link).expect("is linked");
+        std::fs::create_dir(data_dir.join("kubelet")).expect("is made");
+        Record { socket, ..Record::default() }.write(data_dir).expect("is written");
+
+        assert_eq!(check_unchanged(data_dir, Some(link.as_path())).await, Ok(()));
+        assert!(check_unchanged(data_dir, Some(other.as_path())).await.is_err());
+        assert!(check_unchanged(data_dir, None).await.is_err());
+    }
 }

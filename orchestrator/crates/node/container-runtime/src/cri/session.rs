@@ -58,6 +58,11 @@ async fn open(
     container_id: String,
     options: StreamOptions,
 ) -> Result<(Sender, Receiver), String> {
+    // A runtime that hangs would keep the user waiting for minutes.
+    if !runtime.is_available() {
+        return Err("the node's container runtime is down".to_owned());
+    }
+
     let StreamOptions { command: cmd, stdin, stdout, stderr, tty, .. } = options;
     let prepared: ExecResponse = if cmd.is_empty() {
         runtime.call("Attach", AttachRequest { container_id, stdin, tty, stdout, stderr }).await?

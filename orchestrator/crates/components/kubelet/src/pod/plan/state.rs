@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::pod::stop::Stop;
+use pod_spec::container::exit_status;
+use shim::State;
 
 /// The waiting reason of a container whose volumes cannot be set up.
 pub const FAILED_MOUNT: &str = "FailedMount";
@@ -64,6 +66,12 @@ impl PlanState {
     /// The initial state, with the failure that an earlier kubelet reported, if any.
     pub fn with_failure(failed: Option<PodFailure>) -> Self {
         Self { failed, ..Self::default() }
+    }
+
+    /// Whether a container is being stopped, and still runs.
+    pub(crate) fn has_stop_in_progress(&self, state: &State) -> bool {
+        let mut containers = self.stops.keys().filter_map(|id| state.containers.get(id));
+        containers.any(|container| exit_status(&container.phase).is_none())
     }
 
     /// Moves the deadlines of all terminations in progress.

@@ -449,6 +449,7 @@ fn an_outage_of_the_runtime_does_not_use_up_the_grace_period() {
     let mut plan_state = PlanState::default();
     let first = plan(&desired_pod, &running, &observed(), &mut plan_state, 0);
     assert_eq!(steps(&first), ["Stopping container a", "terminate a-0"]);
+    assert!(plan_state.has_stop_in_progress(&running));
 
     plan_state.postpone_stops(14_000);
     let resumed = plan(&desired_pod, &running, &observed(), &mut plan_state, 14_000);
