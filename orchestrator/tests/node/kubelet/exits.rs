@@ -69,6 +69,8 @@ fn an_exit_counts_before_the_shim_reports_it() {
         let state = Shim::at(node.dir.path().join("pods").join(pod.uid())).state().await;
         let (shim, pid) = (Pid::from_raw(state.expect("answers").pid), pid_of(&node, &pod));
         signal(shim, Signal::SIGSTOP, "T").await;
+        let found = ::kubelet::RunningPods::find(node.dir.path()).await;
+        assert_eq!(found.count(), 1, "a stop must not take a silent shim for a stopped pod");
         signal(Pid::from_raw(pid), Signal::SIGKILL, "Z").await;
 
         let open = |pod: &mut Object| {

@@ -195,10 +195,8 @@ pub trait PodRuntime: Debug + Send + Sync {
 
     async fn kill(&self, id: &str) -> Result<(), RuntimeError>;
 
-    /// Whether [`Self::stop_processes`] would find a container that runs.
-    fn has_processes_to_stop(&self) -> bool {
-        false
-    }
+    /// Whether a container runs, as far as that can be told while the runtime does not answer.
+    fn has_running_processes(&self) -> bool;
 
     /// Stops the pod while the runtime is unavailable: by SIGTERM, and after `grace` by SIGKILL.
     /// Only a runtime that can be unavailable needs it.

@@ -35,19 +35,19 @@ pub(crate) struct RunningPod {
     desired_pod: DesiredPod,
     /// Where the pod's HTTP hooks are sent.
     address: IpAddr,
-    /// `None` if a CRI runtime does not answer.
+    /// `None` if the runtime does not answer.
     watch: Option<Box<dyn StateWatch>>,
     state: State,
 }
 
 impl RunningPod {
-    /// The pod with this uid, if one of its containers runs and can be signalled.
+    /// The pod with this uid, if one of its containers runs.
     pub(crate) async fn find(data_dir: &Path, uid: &str) -> Option<Self> {
         let runtime = recorded_pod(data_dir, uid);
         let followed = timeout(RUNTIME_TIMEOUT, runtime.follow()).await;
         let (state, watch) = match followed {
             Ok(Some((state, watch))) if any_running(&state) => (state, Some(watch)),
-            Err(_) if runtime.has_processes_to_stop() => (runtime.last_state(), None),
+            Err(_) if runtime.has_running_processes() => (runtime.last_state(), None),
             _ => return None,
         };
 

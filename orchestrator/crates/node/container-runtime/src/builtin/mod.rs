@@ -30,7 +30,7 @@ use pod_devices::nvidia;
 use pod_spec::container::container_id;
 use pod_spec::limits::PodLimits;
 use pod_volumes::MountNamespace;
-use shim::{Output, Shim, ShimError, State, Watch};
+use shim::{ContainerPhase, Output, Shim, ShimError, State, Watch};
 use streams::channels::End;
 use tasks::run_blocking;
 
@@ -230,6 +230,11 @@ impl PodRuntime for Shim {
 
     async fn kill(&self, id: &str) -> Result<(), RuntimeError> {
         Ok(self.signal(id, SIGKILL).await?)
+    }
+
+    fn has_running_processes(&self) -> bool {
+        let containers = self.last_state().containers;
+        containers.values().any(|it| matches!(it.phase, ContainerPhase::Running { .. }))
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {

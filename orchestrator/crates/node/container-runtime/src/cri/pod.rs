@@ -167,7 +167,7 @@ impl PodRuntime for Pod {
         Ok(())
     }
 
-    fn has_processes_to_stop(&self) -> bool {
+    fn has_running_processes(&self) -> bool {
         let Some(sandbox) = self.tracker.sandbox() else { return false };
         !self.main_processes(&sandbox.cgroup).is_empty()
     }
@@ -181,7 +181,7 @@ impl PodRuntime for Pod {
         }
 
         let all_ended = async {
-            while self.has_processes_to_stop() {
+            while self.has_running_processes() {
                 tokio::time::sleep(RETRY).await;
             }
         };
