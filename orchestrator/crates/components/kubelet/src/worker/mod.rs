@@ -235,7 +235,12 @@ impl Worker {
         if self.outage.is_ongoing() {
             return Box::pin(self.sync_without_runtime()).await;
         }
+
         self.complete_interrupted_starts().await;
+        if !self.pod.shared().runtime_is_available() {
+            // The runtime went away again, so a plan could overlook a container that runs.
+            return Next::Plan;
+        }
 
         let never_ran = !self.sandbox.has_containers() && !self.sandbox.is_up();
         if never_ran && !self.pod.is_terminating() {

@@ -175,7 +175,7 @@ impl Sandbox {
 
     /// Starts the sandbox and connects the network.
     pub(super) async fn create(&mut self, pod: &ManagedPod, plan_state: &mut PlanState) {
-        if lacks_network(pod, plan_state) {
+        if waits_for_node(pod, plan_state) {
             return;
         }
         if self.has_containers() && !plan_state.waits.contains_key(SANDBOX) {
@@ -533,21 +533,31 @@ fn created_ms(pod: &ManagedPod) -> i64 {
     since.and_then(|since| i64::try_from(since.as_millis()).ok()).unwrap_or(0)
 }
 
-/// Whether the pod needs the pod network and the node has none yet. If so, makes the pod wait.
-fn lacks_network(pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
+/// Whether the pod needs the pod network, and that or the runtime is not ready. If so, makes the pod
+/// wait.
+fn waits_for_node(pod: &ManagedPod, plan_state: &mut PlanState) -> bool {
     let problem = pod.shared().runtime.problem().borrow().clone();
     let Some(problem) = problem else { return false };
     if pod.host_network() {
         return false;
     }
 
-    let text = format!("network is not ready: {problem}");
+    let (reason, text) = not_ready_event(problem);
     if plan_state.waits.get(SANDBOX).is_none_or(|wait| wait.message != text) {
-        pod.event(Severity::Warning, "NetworkNotReady", text.clone());
+        pod.event(Severity::Warning, reason, text.clone());
     }
     StartError { reason: "ContainerCreating", message: text, retry_ms: NETWORK_RETRY_MS }
         .record(plan_state, SANDBOX);
     true
+}
+
+/// The reason and the message of a pod's event, from the message of the node's `Ready` condition.
+fn not_ready_event(problem: String) -> (&'static str, String) {
+    if problem.contains("NetworkReady=false") {
+        ("NetworkNotReady", format!("network is not ready: {problem}"))
+    } else {
+        ("FailedCreatePodSandBox", problem)
+    }
 }
 
 /// Writes the pod's `/etc` files and creates its cgroup.
@@ -589,5 +599,17 @@ fn mark_lost(state: &mut State) {
         if exit_status(&container.phase).is_none() {
             container.phase = ContainerPhase::Lost { finished_ms: now_ms() };
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_problem_of_the_runtime_is_not_blamed_on_the_network() {
+        let problem = "RuntimeReady=false".to_owned();
+        assert_eq!(not_ready_event(problem.clone()), ("FailedCreatePodSandBox", problem));
+        assert_eq!(not_ready_event("NetworkReady=false".to_owned()).0, "NetworkNotReady");
     }
 }

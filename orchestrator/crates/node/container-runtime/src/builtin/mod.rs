@@ -234,7 +234,7 @@ impl PodRuntime for Shim {
 
     fn has_running_processes(&self) -> bool {
         let containers = self.last_state().containers;
-        containers.values().any(|it| matches!(it.phase, ContainerPhase::Running { .. }))
+        containers.values().any(|container| container.phase == ContainerPhase::Running)
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
