@@ -76,13 +76,7 @@ fn rules<'a>(contents: &'a Contents, account: &str) -> Vec<&'a Value> {
 
     let mut rules = Vec::new();
     for binding in in_reach().filter(|object| object.kind().ends_with("RoleBinding")) {
-        let mut subjects = binding.items("/subjects").iter();
-        // In a RoleBinding, an account's namespace may be left out.
-        let is_bound = subjects.any(|subject| match service_account(subject) {
-            Some(subject) => subject == account,
-            None => subject["kind"] == "ServiceAccount" && subject["name"] == account.name,
-        });
-        if is_bound {
+        if binding.items("/subjects").iter().any(|subject| includes(subject, &account)) {
             let wanted = &binding["roleRef"];
             let roles = in_reach()
                 .filter(|role| wanted["kind"] == role.kind() && wanted["name"] == role.name());
@@ -90,6 +84,20 @@ fn rules<'a>(contents: &'a Contents, account: &str) -> Vec<&'a Value> {
         }
     }
     rules
+}
+
+/// Whether the subject of a binding is the service account, or one of its groups.
+fn includes(subject: &Value, account: &Target) -> bool {
+    if subject["kind"] == "Group" {
+        let own_group = format!("system:serviceaccounts:{}", account.namespace);
+        return subject["name"] == own_group || subject["name"] == "system:serviceaccounts";
+    }
+
+    match service_account(subject) {
+        Some(named) => named == *account,
+        // In a RoleBinding, an account's namespace may be left out.
+        None => subject["kind"] == "ServiceAccount" && subject["name"] == account.name,
+    }
 }
 
 fn lets_read(rule: &Value, setting: &Versions) -> bool {
@@ -100,4 +108,16 @@ fn lets_read(rule: &Value, setting: &Versions) -> bool {
         && has("resources", &setting.resource.plural)
         && (has("verbs", "get") || has("verbs", "list"))
         && (items(&rule["resourceNames"]).is_empty() || has("resourceNames", &setting.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_group_of_a_namespace_includes_each_of_its_accounts() {
+        let group = serde_json::json!({"kind": "Group", "name": "system:serviceaccounts:shop"});
+        assert!(includes(&group, &Target::new("ServiceAccount", "shop", "app")));
+        assert!(!includes(&group, &Target::new("ServiceAccount", "blog", "app")));
+    }
 }
