@@ -40,3 +40,20 @@ fn excerpt(log: &str) -> Option<String> {
     let index = lines.iter().position(|line| MESSAGES.iter().any(|text| line.contains(text)))?;
     Some(lines[index.saturating_sub(CONTEXT_LINES)..=index].join("\n"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restart_is_shown_with_the_lines_before_it() {
+        let before = "INFO serving\n".repeat(CONTEXT_LINES);
+        assert_eq!(excerpt(&before), None);
+
+        for message in MESSAGES {
+            let shown = format!("{before}WARN {message}");
+            assert_eq!(excerpt(&format!("earlier\n{shown}\nlater\n")), Some(shown));
+            assert_eq!(excerpt(message).as_deref(), Some(message));
+        }
+    }
+}

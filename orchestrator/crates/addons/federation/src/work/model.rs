@@ -302,3 +302,18 @@ impl From<JsonText> for Value {
         text.parse().into_value()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reported_command_names_the_member_once_and_the_message_stays_bounded() {
+        let message = format!("see `{}`", advice::for_client!("volume ls -A"));
+        let reported = report_message(&message);
+
+        assert!(reported.ends_with("volume ls -A --context MEMBER`"), "{reported}");
+        assert_eq!(report_message(&reported), reported);
+        assert_eq!(report_message(&message.repeat(100)).len(), MESSAGE_CHARS_MAX);
+    }
+}

@@ -146,7 +146,7 @@ impl Report {
         records::put(store, &key, self).await
     }
 
-    /// All reports by the names of their masters. Earlier releases kept those of removed masters.
+    /// All reports by the names of their masters.
     #[tasks::boxed]
     pub async fn read_all(store: &Store) -> anyhow::Result<BTreeMap<String, Self>> {
         records::list(store, BACKUP_REPORTS).await

@@ -29,7 +29,7 @@ const PODS_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const CRASH_PAUSE: Duration = Duration::from_secs(2);
 /// Components that crash this soon after their start will probably do so again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
-/// The pause after such a crash, if other masters need this store's vote: each restart closes it.
+/// The pause after such a crash, if other masters need our vote: a restart closes the store.
 const CRASH_LOOP_PAUSE: Duration = Duration::from_secs(30);
 
 /// The running components of a master or a node.
@@ -90,8 +90,7 @@ impl Stages {
         if self.supervisor.allows_restarts()
             && let Some(crash) = failure.as_ref().and_then(describe_crash)
         {
-            let endangers_quorum = began.elapsed() < STABLE_AFTER && store_has_peers();
-            let pause = if endangers_quorum { CRASH_LOOP_PAUSE } else { CRASH_PAUSE };
+            let pause = pause_after_crash(began.elapsed(), store_has_peers());
             logging::warn!(%crash, ?pause, "restarting all components after a crash");
             health::restarted("all components", &crash, pause + STAGE_TIMEOUT);
             tokio::time::sleep(pause).await;
@@ -167,6 +166,11 @@ impl Stages {
     }
 }
 
+fn pause_after_crash(uptime: Duration, store_has_peers: bool) -> Duration {
+    let endangers_quorum = uptime < STABLE_AFTER && store_has_peers;
+    if endangers_quorum { CRASH_LOOP_PAUSE } else { CRASH_PAUSE }
+}
+
 /// Prints the number of pods still stopping, whenever it changes; never returns.
 async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) -> Infallible {
     let mut left = shutdown.left();
@@ -178,5 +182,17 @@ async fn show_left(shutdown: &ShutdownHandle, progress: &Progress) -> Infallible
         if left.changed().await.is_err() {
             std::future::pending::<()>().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_crash_loop_of_one_of_several_masters_is_slowed() {
+        assert_eq!(pause_after_crash(Duration::ZERO, true), CRASH_LOOP_PAUSE);
+        assert_eq!(pause_after_crash(Duration::ZERO, false), CRASH_PAUSE);
+        assert_eq!(pause_after_crash(STABLE_AFTER, true), CRASH_PAUSE);
     }
 }

@@ -91,6 +91,12 @@ mod tests {
     }
 
     #[test]
+    fn a_master_that_is_lost_during_the_drain_has_a_remedy() {
+        let line = draining_master("m1", Some(true), Duration::MAX).expect("it is awaited");
+        assert!(line.contains("node remove m1"), "{line}");
+    }
+
+    #[test]
     fn another_kubelet_holds_up_a_rotation_and_a_simulated_one_does_not() {
         let mut node = Object::new(&NODE, &Key::cluster("n1"));
         let scopes = [Scope::Ca, Scope::TokenKey, Scope::Admin];
