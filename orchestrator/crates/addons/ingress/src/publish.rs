@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use api::hosts::REFUSED_HOSTS;
 use api::kinds::INGRESS_CLASS;
 use api::kinds::ingress::DEFAULT_ANNOTATION;
 use api::validate::names::dns_subdomain;
@@ -32,8 +33,6 @@ const CLASS: &str = "orchestrator";
 /// The default-class annotation as this controller last wrote it. A different value was set by the
 /// user, and is kept.
 const LAST_DEFAULT: &str = "orchestrator.local/last-default";
-/// Says which hosts belong to other namespaces. Events expire, and the status has no field for it.
-const REFUSED_HOSTS: &str = "orchestrator.local/refused-hosts";
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {

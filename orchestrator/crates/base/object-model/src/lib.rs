@@ -40,6 +40,7 @@ pub mod x509;
 pub mod resources;
 pub mod claim;
 pub mod cluster_dns;
+pub mod hosts;
 pub mod storage;
 
 mod released;

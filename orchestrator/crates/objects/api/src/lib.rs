@@ -33,9 +33,9 @@ mod released;
 pub use self::kinds::Kinds;
 pub use object_model::{
     Cidr, FieldSelector, Key, Kind, LabelSelector, Object, OwnerReference, Quantity, Selector,
-    Status, bytes, cidr, claim, cluster_dns, decode, failure, impl_defaults, jsonpath, limits,
-    object, observed, quantity, resources, scan, schedule, selector, status, time, token, user,
-    warnings, x509, yaml_scalar,
+    Status, bytes, cidr, claim, cluster_dns, decode, failure, hosts, impl_defaults, jsonpath,
+    limits, object, observed, quantity, resources, scan, schedule, selector, status, time, token,
+    user, warnings, x509, yaml_scalar,
 };
 
 /// Holds the nodes' Leases.

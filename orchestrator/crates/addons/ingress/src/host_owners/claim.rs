@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Lists the other namespaces that may use the object's hosts, or is `*`.
-pub(crate) const SHARE: &str = "orchestrator.local/share-hosts-with";
+pub(crate) use api::hosts::SHARE;
+
 /// Admits namespaces like [`SHARE`], but does not end inherited use.
 const ACME_SHARE: &str = "orchestrator.local/acme-share-with";
 /// These two bound what an annotation adds to a record.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use object_model::Object;
+use object_model::hosts::{REFUSED_HOSTS, SHARE};
 
 use crate::rewind::past::{Contents, Versions, list, resources};
 use crate::rewind::scope::goes_back;
@@ -13,8 +14,6 @@ use crate::{Client, Discovery, JSON, observed};
 /// The kinds that claim host names.
 const CLAIMANTS: [&str; 6] =
     ["Ingress", "Gateway", "ListenerSet", "HTTPRoute", "GRPCRoute", "TLSRoute"];
-const SHARE: &str = "orchestrator.local/share-hosts-with";
-const REFUSED: &str = "orchestrator.local/refused-hosts";
 
 #[derive(Default)]
 pub(crate) struct Owners {
@@ -121,7 +120,7 @@ fn served(claimant: &Object) -> BTreeSet<&str> {
         .flat_map(|status| items(&status["conditions"]))
         .filter(|condition| condition["reason"] == "HostInUse")
         .map(|condition| text(&condition["message"]))
-        .chain(claimant.annotation(REFUSED));
+        .chain(claimant.annotation(REFUSED_HOSTS));
 
     let mut hosts = names(claimant);
     for refusal in refusals {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use object_model::Object;
+use object_model::hosts::REFUSED_HOSTS;
 use object_model::observed::IngressWarning;
 use serde_json::{Value, json};
 
@@ -14,8 +15,6 @@ use crate::{field, items, list, text};
 
 /// The most Services of one Ingress whose pods are looked at.
 const SERVICES_MAX: usize = 20;
-/// The ingress controller keeps a line here for each host that belongs to another namespace.
-const REFUSED_HOSTS: &str = "orchestrator.local/refused-hosts";
 
 /// The Secrets that hold its certificates.
 pub fn secret_names(ingress: &Object) -> BTreeSet<&str> {
