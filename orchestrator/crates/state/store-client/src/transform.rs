@@ -52,7 +52,9 @@ impl Transform {
     /// Replaces the stored form of an entry by its value.
     pub(super) fn read(&self, entry: &mut Entry) -> Result<(), StoreError> {
         // Deletions and reads of keys alone carry no value.
-        if let Some(transformer) = self.of(&entry.key).filter(|_| !entry.value.is_empty()) {
+        if !entry.value.is_empty()
+            && let Some(transformer) = self.of(&entry.key)
+        {
             let value = transformer.transform_from_storage(&entry.key, entry.value.clone());
             entry.value = value.map_err(StoreError::Refused)?;
         }

@@ -67,7 +67,9 @@ pub(super) async fn list(
     range.revision = page.revision;
     let mut reading = JoinSet::new();
     loop {
-        if let Some(last) = page.entries.last().filter(|_| page.more) {
+        if page.more
+            && let Some(last) = page.entries.last()
+        {
             // The smallest key after the last one.
             range.key = [&last.key[..], &[0]].concat().into();
             let store = store.clone();

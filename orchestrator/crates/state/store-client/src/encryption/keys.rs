@@ -136,7 +136,7 @@ impl Keys {
     }
 
     fn active(&self) -> Option<&Key> {
-        self.keys.first().filter(|_| self.enabled)
+        if self.enabled { self.keys.first() } else { None }
     }
 
     /// The form in which values are written.

@@ -308,7 +308,9 @@ impl<'a> Values<'a> {
     async fn next_page(&self, rest: &mut Vec<Range>) -> anyhow::Result<Option<Vec<Entry>>> {
         let Some(mut range) = rest.pop() else { return Ok(None) };
         let page = self.store.page(&mut range).await?;
-        if let Some(last) = page.entries.last().filter(|_| page.more) {
+        if page.more
+            && let Some(last) = page.entries.last()
+        {
             rest.push(Range { key: [&last.key, &b"\0"[..]].concat().into(), ..range });
         }
         Ok(Some(page.entries))

@@ -40,7 +40,9 @@ pub(in crate::kinds) fn warnings(object: &Object, pointer: &str) -> Vec<String> 
         {
             all.extend((!seen.insert(value)).then(|| format!("{path}: duplicate {key} {value:?}")));
             all.extend(value.is_empty().then(|| format!("{path}: invalid empty {key} \"\"")));
-            all.extend(ip::warning(path.as_str(), value).filter(|_| key == "ip"));
+            if key == "ip" {
+                all.extend(ip::warning(path.as_str(), value));
+            }
         }
     }
     all.extend(
@@ -231,8 +233,10 @@ fn overlapping_files(volume: &Value, all: &mut Vec<String>) {
 
 fn describe((kind, source, sort): (&str, &Value, &str)) -> String {
     let name = ["name", "secretName", "signerName"].iter().find_map(|field| source.get(field));
-    let name =
-        name.filter(|_| sort.is_empty()).map_or_else(|| sort.to_owned(), |name| format!(" {name}"));
+    let name = match name {
+        Some(name) if sort.is_empty() => format!(" {name}"),
+        _ => sort.to_owned(),
+    };
     let mut letters = kind.chars();
     format!("{}{}{name}", letters.next().unwrap_or_default().to_uppercase(), letters.as_str())
 }

@@ -78,7 +78,11 @@ pub(super) fn match_fields(metadata: &Value, spec: &Value, path: &Path, causes: 
     let mut compare = |key: &str, owner: &Value, field: &str, path: &Path| {
         let own = &owner["securityContext"][field];
         let is_known = matches!(text(own, "type"), "Localhost" | "RuntimeDefault" | "Unconfined");
-        let Some(annotation) = annotations[key].as_str().filter(|_| is_known) else { return };
+        if !is_known {
+            return;
+        }
+
+        let Some(annotation) = annotations[key].as_str() else { return };
         let meant = profile(annotation).unwrap_or_default();
         let parts = [("type", "type"), ("localhostProfile", "profile")];
         if let Some((part, noun)) = parts.iter().find(|(part, _)| own[part] != meant[part]) {

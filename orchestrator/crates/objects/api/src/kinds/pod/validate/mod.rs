@@ -48,12 +48,12 @@ pub(super) fn check(pod: &Object, causes: &mut Causes) {
             causes.invalid(&path.child("image"), image, why);
         }
     }
-    for (path, volume) in
-        items(spec, "volumes", &path).filter(|_| spec["serviceAccountName"].is_null())
-    {
-        for (path, source) in items(&volume["projected"], "sources", &path.child("projected")) {
-            let why = "must not be specified when serviceAccountName is not set";
-            causes.forbid_fields(source, &["serviceAccountToken"], &path, why);
+    if spec["serviceAccountName"].is_null() {
+        for (path, volume) in items(spec, "volumes", &path) {
+            for (path, source) in items(&volume["projected"], "sources", &path.child("projected")) {
+                let why = "must not be specified when serviceAccountName is not set";
+                causes.forbid_fields(source, &["serviceAccountToken"], &path, why);
+            }
         }
     }
 }
@@ -210,8 +210,8 @@ fn containers(context: &PodContext<'_>, path: &Path, causes: &mut Causes) {
             }
             container::restarts(one, &path, causes);
             let long_running = !init || text(one, "restartPolicy") == "Always";
-            for (path, policy) in items(one, "resizePolicy", &path).filter(|_| !long_running) {
-                if policy["restartPolicy"] == "RestartContainer" {
+            for (path, policy) in items(one, "resizePolicy", &path) {
+                if !long_running && policy["restartPolicy"] == "RestartContainer" {
                     let why =
                         "must not be set to 'RestartContainer' for non-sidecar initContainers";
                     causes.invalid_field(policy, "restartPolicy", &path, why);

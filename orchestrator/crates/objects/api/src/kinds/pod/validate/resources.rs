@@ -142,8 +142,11 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
             }
             causes.invalid_all(&path, name, wrong);
             amount(name, given, &path, causes);
-            let sum = sums.get(name).filter(|_| side == "requests" || !overcommits(name));
-            if let Some(sum) = sum.filter(|sum| Some(**sum) > Quantity::from_json(given)) {
+            let must_cover_containers = side == "requests" || !overcommits(name);
+            if must_cover_containers
+                && let Some(sum) = sums.get(name)
+                && Some(*sum) > Quantity::from_json(given)
+            {
                 let sum = usage::show(name, *sum);
                 let why =
                     format!("must be greater than or equal to aggregate container {side} of {sum}");

@@ -72,7 +72,9 @@ pub(super) fn check<'a>(
         let name = text(volume, "name");
         let count = causes.count();
         source(volume, &path, causes);
-        if let Some(claim) = made_for(volume).filter(|_| !name.is_empty()) {
+        if !name.is_empty()
+            && let Some(claim) = made_for(volume)
+        {
             for why in names::dns_subdomain(&claim) {
                 causes.invalid_field(volume, "name", &path, &format!("PVC name {claim:?}: {why}"));
             }
@@ -231,8 +233,8 @@ fn projected(source: &Value, path: &Path, causes: &mut Causes) {
                 "podCertificate" => certificate(source, &within, causes),
                 _ => {}
             }
-            for (_, file) in paths(source).filter(|_| kind != "serviceAccountToken") {
-                if !taken.insert(file) {
+            for (_, file) in paths(source) {
+                if kind != "serviceAccountToken" && !taken.insert(file) {
                     let shown = if kind == "secret" || kind == "configMap" {
                         text(source, "name")
                     } else {
