@@ -45,7 +45,7 @@ use crate::pings::watched::PingLimited;
 use crate::raft::{Unavailable, dispatch_replies};
 use crate::rpc::{Backlog, EmbeddedClient, PendingResponse, Router, Surface, status};
 use crate::socket::{Io, Listener, Socket, Stream, peek};
-use crate::tasks::{Tasks, grace_period};
+use crate::tasks::{Drains, Tasks, grace_period};
 use crate::tls::{PeerCertificate, Tls};
 
 /// By this deadline a client must have sent the HTTP/2 preface, or the headers of an HTTP/1
@@ -361,15 +361,6 @@ async fn serve(incoming: Accepted, router: Arc<Router>, shutdown: Shutdown) {
             serve_tls(secured, dispatcher, shutdown, drains).await;
         }
     }
-}
-
-/// Counts the TLS connections and the links, so that the end of a drain can be seen.
-#[derive(Debug, Default)]
-pub(crate) struct Drains {
-    /// The connections that began after the last drain.
-    pub(crate) open: TaskTracker,
-    /// The connections that the last drain has told to close.
-    pub(crate) closing: TaskTracker,
 }
 
 /// Serves a connection until it ends, or has been drained.

@@ -65,3 +65,12 @@ impl Drop for PanicGuard {
         }
     }
 }
+
+/// Counts the TLS connections and the links, so that the end of a drain can be seen.
+#[derive(Debug, Default)]
+pub(crate) struct Drains {
+    /// The connections that began after the last drain.
+    pub(crate) open: TaskTracker,
+    /// The connections that the last drain has told to close.
+    pub(crate) closing: TaskTracker,
+}

@@ -108,7 +108,7 @@ pub(crate) struct Member {
     /// Cancelled once the clients are drained: their requests need the peers until then.
     pub(crate) stopping_peers: CancellationToken,
     /// Tells the TLS connections and the links that are open to finish their calls and close.
-    pub(crate) drains: tokio::sync::watch::Sender<crate::listen::Drains>,
+    pub(crate) drains: tokio::sync::watch::Sender<crate::tasks::Drains>,
     /// Permits for [`Self::slow_read`].
     pub(crate) slow_reads: Arc<Semaphore>,
     /// Permits for reading history on behalf of lagging watchers.

@@ -11,8 +11,8 @@ use super::caller::Link;
 use super::connection::hello;
 use super::frames::Flush;
 use super::{LinkId, Links};
-use crate::listen::Drains;
 use crate::rpc::Member;
+use crate::tasks::Drains;
 use proto::peer::{Hello, frame::Body};
 
 /// The header of a hello that announces the end of its link.

@@ -339,7 +339,6 @@ impl<'a> Master<'a> {
         self.write_record(backend, &kubeconfig)?;
         self.has_context = true;
 
-        let node_ip = watch.node_ip;
         let backups = admin::backup::Service::new(config, &backend.store);
         let setup = Setup {
             config,
@@ -347,13 +346,14 @@ impl<'a> Master<'a> {
             membership,
             footprint: &self.footprint,
             pki,
-            advertise: advertised(config, membership, node_ip),
+            advertise: advertised(config, membership, watch.node_ip),
             keys,
-            node_ip,
+            node_ip: watch.node_ip,
             members: Arc::new(admin::members::Service::new(&backend.store, member)),
             is_hub: self.is_hub,
             backups: &backups,
         };
+
         let stages = Stages::new(config, self.was_ready);
         let log = data_dir.join(LOG_FILE);
         let is_ready = Cell::new(false);
@@ -375,6 +375,7 @@ impl<'a> Master<'a> {
             shared_flags::end_turn(&backend.store, &config.node_name).await;
             std::future::pending().await
         };
+
         let turn =
             shared_flags::await_turn(&backend.store, &config.node_name, &membership.settings);
         let store_has_peers = || config.has_embedded_store() && member.has_others();
