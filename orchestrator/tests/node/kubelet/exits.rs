@@ -64,7 +64,9 @@ fn an_exit_counts_before_the_shim_reports_it() {
         let node = Node::start("exit-unreported").await;
         let gates = json!([{"conditionType": "example.com/gate"}]);
         let sleeper = testbox("c", &["sleep", "600"]);
-        node.create("p", json!({"readinessGates": gates, "containers": [sleeper]})).await;
+        let mut spec = json!({"readinessGates": gates, "containers": [sleeper]});
+        spec["terminationGracePeriodSeconds"] = 1.into();
+        node.create("p", spec).await;
         let pod = node.running("p").await;
         let state = Shim::at(node.dir.path().join("pods").join(pod.uid())).state().await;
         let (shim, pid) = (Pid::from_raw(state.expect("answers").pid), pid_of(&node, &pod));
@@ -88,6 +90,11 @@ fn an_exit_counts_before_the_shim_reports_it() {
         assert!(!is_ready(&pod) && container(&pod, "/ready") == false, "{:#}", pod.as_value());
         kill(shim, Signal::SIGCONT).expect("it is there");
         node.wait("p", "ready again", is_ready).await;
+
+        // The kubelet resumes a stopped shim, so the pod goes before a request to it would time out.
+        signal(shim, Signal::SIGSTOP, "T").await;
+        node.delete("p").await;
+        node.gone("p").await;
         node.end().await;
     });
 }

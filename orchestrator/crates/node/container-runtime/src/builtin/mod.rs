@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use tokio::sync::watch;
 use tonic::async_trait;
@@ -206,6 +207,7 @@ impl PodRuntime for Shim {
     }
 
     async fn stop_sandbox(&self, state: &State) -> Result<(), RuntimeError> {
+        resume_shim(self);
         let stopped = self.shutdown().await;
         if stopped.is_err() {
             // The caller has no state yet of a sandbox that was only partly made.
@@ -225,10 +227,12 @@ impl PodRuntime for Shim {
     }
 
     async fn terminate(&self, id: &str, spec: Option<&Container>) -> Result<(), RuntimeError> {
+        resume_shim(self);
         Ok(self.signal(id, container::stop_signal(spec, self.pod_dir(), id)).await?)
     }
 
     async fn kill(&self, id: &str) -> Result<(), RuntimeError> {
+        resume_shim(self);
         Ok(self.signal(id, SIGKILL).await?)
     }
 
@@ -238,6 +242,7 @@ impl PodRuntime for Shim {
     }
 
     async fn remove_container(&self, id: &str) -> Result<(), RuntimeError> {
+        resume_shim(self);
         Ok(self.forget(id).await?)
     }
 
@@ -247,6 +252,7 @@ impl PodRuntime for Shim {
         command: &[String],
         limit: Duration,
     ) -> Result<Output, RuntimeError> {
+        resume_shim(self);
         Ok(self.exec(id, command, limit).await?)
     }
 
@@ -299,13 +305,20 @@ impl From<ShimError> for RuntimeError {
 
 /// Kills a shim by pid, if that pid still belongs to this pod's shim.
 pub fn kill_shim(pid: i32, pod_dir: &Path) {
+    signal_shim(pid, pod_dir, Signal::SIGKILL);
+}
+
+/// Resumes a shim that got SIGSTOP, since its pod's hooks and stop signals go through it. A shim
+/// that runs ignores the signal.
+fn resume_shim(shim: &Shim) {
+    signal_shim(shim.last_state().pid, shim.pod_dir(), Signal::SIGCONT);
+}
+
+fn signal_shim(pid: i32, pod_dir: &Path, signal: Signal) {
     let command = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let ours =
         command.split(|byte| *byte == 0).any(|word| word == pod_dir.as_os_str().as_encoded_bytes());
     if ours && pid > 1 {
-        let _ = nix::sys::signal::kill(
-            nix::unistd::Pid::from_raw(pid),
-            nix::sys::signal::Signal::SIGKILL,
-        );
+        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), signal);
     }
 }
