@@ -86,8 +86,8 @@ pub(crate) fn step<'a>(contents: &Contents, service: &'a Versions) -> Option<Ste
         Some(_) => return None,
     };
     let reason = format!(
-        "{} calls it in the namespace {}, and it {change}",
-        contents.namespace, service.namespace
+        "this Service of the namespace {} {change}, and the namespace {} calls it",
+        service.namespace, contents.namespace
     );
     Some(Step::leave(contents, service, &reason, Remedy::RewindByName))
 }

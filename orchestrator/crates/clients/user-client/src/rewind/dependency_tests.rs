@@ -289,13 +289,21 @@ fn a_host_of_another_namespace_is_listed_unless_it_is_shared_or_served() {
 
     let live = contents.objects[0].live.as_mut().expect("it exists");
     live.set_annotation("orchestrator.local/refused-hosts", "the host shop.test is taken");
-    assert!(summary(&contents).ends_with("Leave shop.test"));
+    live.set_annotation("orchestrator.local/acme-status", "{}");
+    assert_eq!(summary(&contents), "Leave shop.test");
 
     let mut theirs = Object::from_value(ingress).expect("an object");
     theirs.set("/metadata/namespace", "blog");
     theirs.set_annotation("orchestrator.local/share-hosts-with", "api, shop");
     contents.host_owners.claimants.push(theirs);
     assert!(!summary(&contents).contains("Leave"));
+}
+
+#[test]
+fn the_check_that_is_left_to_an_administrator_writes_nothing() {
+    let mut contents = shop([settings("old", "new")]);
+    contents.unread.forbidden_outside.push("clusterroles".into());
+    assert!(contents.omissions().expect("a kind is left out").ends_with(" --dry-run`."));
 }
 
 #[test]

@@ -380,7 +380,7 @@ impl Contents {
         if !forbidden_outside.is_empty() {
             lines.push(format!(
                 "Left out: objects outside the namespace that you may not list. An administrator \
-                 can check its cluster-wide bindings, CRDs and classes with `{}`.",
+                 can check its cluster-wide bindings, CRDs and classes with `{} --dry-run`.",
                 advice::for_administrator(|| self.command(self.at))
             ));
         }
