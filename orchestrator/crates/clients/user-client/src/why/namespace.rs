@@ -54,6 +54,13 @@ pub async fn survey_namespace(
     walk.reader.at = at;
     walk.reader.is_survey = true;
 
+    // Refused credentials, or a time before the history, would fail every other request too.
+    if let Err(error) = walk.reader.try_list(path("pods", name)).await
+        && matches!(error.code(), Some(401 | 410))
+    {
+        return Err(error);
+    }
+
     let pods = walk.reader.list("pods", name).await;
     walk.reader.is_incomplete |= pods.is_none();
     let mut roots = read_roots(&mut walk.reader, name, &pods.unwrap_or_default()).await?;
