@@ -38,7 +38,12 @@ pub(super) fn put_command_first(words: &mut Vec<OsString>) {
         index += length;
     }
 
-    let Some(command) = word_at(index) else { return };
+    if index > words.len() {
+        // The last flag lacks its value.
+        return;
+    }
+
+    let command = word_at(index).unwrap_or_default();
     let below = |depth: usize| word_at(index + depth).filter(|word| !word.starts_with('-'));
     let takes_flags =
         has_client_flags(command) || is_only_in_kubectl(command) || command == "version";
@@ -66,7 +71,9 @@ fn is_irrelevant(flag: &str, command: &str, sub_command: Option<&str>) -> bool {
         }
         ("config", _) => &["kubeconfig"],
         _ if WITHOUT_CLUSTER.contains(&command) => &[],
-        _ => return false,
+        _ if is_known(command) => return false,
+        // The parser is to complain of the mistyped or missing command, and not of the flag.
+        _ => &[],
     };
     connection_flag(flag).is_some_and(|long| !relevant.contains(&long.as_str()))
 }
@@ -80,6 +87,12 @@ fn connection_flag(word: &str) -> Option<String> {
         None => flag.get_short().is_some_and(|letter| name.starts_with(&format!("-{letter}"))),
     })?;
     flag.get_long().map(str::to_owned)
+}
+
+fn is_known(command: &str) -> bool {
+    has_client_flags(command)
+        || is_only_in_kubectl(command)
+        || super::grammar::Command::has_subcommand(command)
 }
 
 fn is_only_in_kubectl(command: &str) -> bool {
@@ -168,6 +181,10 @@ mod tests {
             ("o certificate approve a", "o certificate approve a"),
             ("o federation", "o federation"),
             ("o -n", "o -n"),
+            ("o -n a --context", "o -n a --context"),
+            ("o -n a gte po", "o gte po"),
+            ("o -n a", "o"),
+            ("o", "o"),
         ] {
             let mut words = Vec::from_iter(typed.split(' ').map(OsString::from));
             put_command_first(&mut words);

@@ -9,6 +9,7 @@ use user_client::{Error, Lines, with_query};
 use super::Args;
 use super::format::ObjectPrinter;
 use super::reader::{self, Form, Reader};
+use crate::logs::broken_off;
 use crate::print::table::TablePrinter;
 use crate::print::{self, text};
 use crate::select::Target;
@@ -73,7 +74,7 @@ async fn follow(
     mut printer: Printer,
     mut known: Option<String>,
 ) -> Result<()> {
-    while let Some(line) = events.next().await? {
+    while let Some(line) = events.next().await.map_err(broken_off)? {
         let mut event: Value = serde_json::from_str(&line).context("malformed watch event")?;
         let object = event.get_mut("object").map(Value::take).unwrap_or_default();
         if event["type"] == "ERROR" {

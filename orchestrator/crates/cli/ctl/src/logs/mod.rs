@@ -217,7 +217,7 @@ impl Args {
 }
 
 /// The error for an answer that breaks off. The cause would only be TLS's or HTTP's word for that.
-fn broken_off(error: Error) -> Error {
+pub(crate) fn broken_off(error: Error) -> Error {
     match error {
         Error::Unreachable { server, .. } => {
             Error::Other(format!("the connection to the server {server} was lost"))
