@@ -15,7 +15,7 @@ pub async fn run(
     provider: Arc<dyn Provider>,
     cluster_cidr: Cidr,
 ) -> Result<(), Error> {
-    ::cloud::run(context.for_master(), provider, cluster_cidr).await
+    ::cloud::run(context.for_master(), ::cloud::Config { provider, cluster_cidr }).await
 }
 
 /// See [`::cloud::withdraw`].

@@ -5,7 +5,7 @@ use crate::client::{Context, Error};
 /// See [`::scheduler::run`].
 #[tasks::boxed]
 pub async fn run(context: Context) -> Result<(), Error> {
-    ::scheduler::run(context.for_master()).await
+    ::scheduler::run(context.for_master(), ::scheduler::Config::default()).await
 }
 
 /// The decision for one pod.

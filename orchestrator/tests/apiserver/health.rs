@@ -20,7 +20,7 @@ async fn a_component_is_healthy_while_it_runs() {
             &elsewhere,
         ),
     ] {
-        tasks.spawn("scheduler", tasks, scheduler::run(context));
+        tasks.spawn("scheduler", tasks, scheduler::run(context, scheduler::Config::default()));
         api.until(healthy, "etcd-0 scheduler").await;
         tasks.stop();
         api.until(healthy, "etcd-0").await;

@@ -110,7 +110,8 @@ impl Masters {
         let server = apiserver::run(self.api_server(master, registry.clone()), tasks.token());
         tasks.spawn_typed("API server", tasks, server);
         let context = Context::new(registry, tasks, tasks).with_leader_election(&name(master));
-        tasks.spawn_typed("scheduler", tasks, ::scheduler::run(context.with_own_metrics()));
+        let config = ::scheduler::Config::default();
+        tasks.spawn_typed("scheduler", tasks, ::scheduler::run(context.with_own_metrics(), config));
         let config = controllers::Config {
             rotated: None,
             root_ca: self.pki.ca_pem.clone(),

@@ -137,7 +137,8 @@ impl Cluster {
             controller::run(&kubelet, &work, &api, stop).await;
             Ok::<(), Error>(())
         });
-        cluster.tasks.spawn("scheduler", &root, scheduler::run(context.clone()));
+        let config = scheduler::Config::default();
+        cluster.tasks.spawn("scheduler", &root, scheduler::run(context.clone(), config));
         let key = rcgen::KeyPair::generate().expect("a key").serialize_pem();
         let token_keys = pki::jwt::SigningKeys::from_pem(&key).expect("usable");
         let config = controllers::Config {

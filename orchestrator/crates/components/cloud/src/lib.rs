@@ -90,14 +90,20 @@ pub struct Instance {
     pub labels: Vec<(&'static str, String)>,
 }
 
+/// The cloud controller manager's configuration.
+pub struct Config {
+    /// The infrastructure that the controllers call.
+    pub provider: Arc<dyn Provider>,
+    /// The range of all pod addresses, of which each node has a part.
+    pub cluster_cidr: Cidr,
+}
+
 /// Runs the three controllers until the context stops. Those that write for the whole cluster run
 /// only while this process is elected.
 #[tasks::boxed]
-pub async fn run(
-    context: Context,
-    provider: Arc<dyn Provider>,
-    cluster_cidr: Cidr,
-) -> Result<(), Error> {
+pub async fn run(context: Context, config: Config) -> Result<(), Error> {
+    let Config { provider, cluster_cidr } = config;
+
     let routes = async {
         let routes =
             route::RouteController::new(context.caches.get(), Arc::clone(&provider), cluster_cidr);

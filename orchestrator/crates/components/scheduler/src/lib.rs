@@ -61,6 +61,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::decide::PendingReason;
 use self::instruments::{AttemptResult, Instruments};
+use self::search::{FEASIBLE_NODES, Search};
 use self::state::{Action, State, needs_scheduling};
 use self::volumes::Binding;
 use api::Object;
@@ -74,21 +75,35 @@ use controller_runtime::{Cache, Change, Error, Severity};
 use master_runtime::{Api, Context};
 use registry::Subresource;
 
-/// The most binds and status updates in flight.
-const IN_FLIGHT_MAX: usize = 256;
 /// How long a pod waits for the caches to show the writes that prepare its node.
 const BARRIER: Duration = Duration::from_secs(10);
 const UNSCHEDULABLE: &str = "Unschedulable";
 
+/// The scheduler's configuration. Both limits must be above zero.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// How many feasible nodes end the search for a pod's node. For a pod with preferences the
+    /// search may go on.
+    pub feasible_nodes: usize,
+    /// The most binds and status updates in flight.
+    pub in_flight_max: usize,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self { feasible_nodes: FEASIBLE_NODES, in_flight_max: 256 }
+    }
+}
+
 /// Runs the scheduler until the context's token ends.
 #[tasks::boxed]
-pub async fn run(context: Context) -> Result<(), Error> {
+pub async fn run(context: Context, config: Config) -> Result<(), Error> {
     let context = context.separate();
     // A standby keeps the largest caches warm.
     let _ = (context.caches.get::<Pod>(), context.caches.get::<Node>());
     context.metrics().get::<Instruments>();
 
-    let term = async |term| Scheduler::new(&context).work(term).await;
+    let term = async |term| Scheduler::new(&context, &config).work(term).await;
     context.lead("scheduler", |token| Box::pin(term(token))).await
 }
 
@@ -98,6 +113,7 @@ struct Scheduler {
     state: Arc<Mutex<State>>,
     woken: Arc<Notify>,
     instruments: Arc<Instruments>,
+    in_flight_max: usize,
 }
 
 /// One scheduling cycle of a pod.
@@ -115,13 +131,15 @@ impl Scheduler {
     }
 
     /// Subscribes to the caches, until the term ends.
-    fn new(context: &Context) -> Self {
+    fn new(context: &Context, config: &Config) -> Self {
+        let state = State::new(Search::new(config.feasible_nodes));
         let scheduler = Self {
             api: context.api("kube-scheduler"),
             pods: context.caches.get(),
-            state: Arc::default(),
+            state: Arc::new(Mutex::new(state)),
             woken: Arc::default(),
             instruments: context.metrics().get(),
+            in_flight_max: config.in_flight_max,
         };
 
         scheduler.follow(State::node_changed);
@@ -162,7 +180,7 @@ impl Scheduler {
 
         let mut actions = FuturesUnordered::new();
         loop {
-            while actions.len() < IN_FLIGHT_MAX && !stop.is_cancelled() {
+            while actions.len() < self.in_flight_max && !stop.is_cancelled() {
                 let Some((action, attempt)) = self.next_action() else { break };
                 actions.push(self.execute(action, attempt));
                 // Starts the new action, and drops the finished actions.
@@ -172,7 +190,7 @@ impl Scheduler {
 
             // At the limit no timer is needed: the end of an action wakes the loop.
             let wake_at = self.state.lock().pending.wake_at();
-            let has_room = actions.len() < IN_FLIGHT_MAX;
+            let has_room = actions.len() < self.in_flight_max;
             let alarm = async {
                 match wake_at {
                     Some(at) if has_room => tokio::time::sleep_until(at.into()).await,

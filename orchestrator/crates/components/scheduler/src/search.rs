@@ -12,7 +12,7 @@ use super::results::ResultsByShape;
 use super::score::select_host;
 
 /// Upstream's `minFeasibleNodesToFind`.
-const FEASIBLE_NODES: usize = 100;
+pub(super) const FEASIBLE_NODES: usize = 100;
 
 pub(super) struct Search {
     /// How many feasible nodes are enough.

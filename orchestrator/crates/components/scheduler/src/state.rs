@@ -57,6 +57,10 @@ pub(super) enum Action {
 }
 
 impl State {
+    pub(super) fn new(search: Search) -> Self {
+        Self { search, ..Self::default() }
+    }
+
     /// Schedules a pod that was popped from the queue, and assumes it on the chosen node.
     pub(super) fn schedule(&mut self, pod: &Arc<Pod>, now: Instant) -> Action {
         let key = pod.meta.key();

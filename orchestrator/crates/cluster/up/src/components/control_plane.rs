@@ -20,7 +20,8 @@ use crate::monitoring;
 pub(crate) fn start_scheduler(stage: &Stage, context: &Context) -> anyhow::Result<()> {
     let context = context.with_own_metrics();
     monitoring::expose(stage, &SCHEDULER, &context)?;
-    stage.supervise("scheduler", move |_| scheduler::run(context.clone()));
+    let config = scheduler::Config::default();
+    stage.supervise("scheduler", move |_| scheduler::run(context.clone(), config.clone()));
     Ok(())
 }
 
@@ -133,7 +134,8 @@ pub(crate) fn start_cloud_controller(
     let ready = ready.boxed().shared();
     stage.supervise("cloud controller", move |stop| {
         let ready = ready.clone();
-        let run = cloud::run(context.clone(), Arc::new(new_provider()), pods);
+        let config = cloud::Config { provider: Arc::new(new_provider()), cluster_cidr: pods };
+        let run = cloud::run(context.clone(), config);
         async move {
             if stop.run_until_cancelled(ready).await.is_none() {
                 return Ok(());
