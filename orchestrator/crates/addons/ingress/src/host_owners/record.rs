@@ -26,9 +26,6 @@ pub(crate) struct Record {
     /// The name is served through the Gateway API, where a wildcard stands for several labels.
     pub(crate) has_gateway: bool,
     pub(crate) protection: Protection,
-    /// The key lengths of the wildcards that were reserved before the owner had any name in their
-    /// domains. This name does not exempt its owner from those reservations.
-    pub(crate) earlier_reservations: Vec<usize>,
 }
 
 /// What a record keeps other namespaces from. Each level includes those before it.
@@ -44,9 +41,14 @@ pub(crate) enum Protection {
 }
 
 impl Record {
-    pub(crate) fn grants(&self, right: Right, namespace: &str) -> bool {
+    /// Whether a namespace is the owner, or one that the owner has chosen.
+    pub(crate) fn consents_to(&self, namespace: &str) -> bool {
         let mut lists = self.shared_with.iter().chain([&self.guests]);
-        if self.owner == namespace || lists.any(|list| includes(list, namespace)) {
+        self.owner == namespace || lists.any(|list| includes(list, namespace))
+    }
+
+    pub(crate) fn grants(&self, right: Right, namespace: &str) -> bool {
+        if self.consents_to(namespace) {
             return true;
         }
         match right {
@@ -67,7 +69,7 @@ impl Record {
 
     /// Whether this wildcard keeps a namespace from getting a free name below it.
     pub(crate) fn reserves_against(&self, namespace: &str) -> bool {
-        self.protection == Protection::Reserved && !self.admits(namespace)
+        self.protection == Protection::Reserved && !self.consents_to(namespace)
     }
 
     /// The protection that the current claims justify. Detached rules keep the present one.
@@ -77,14 +79,12 @@ impl Record {
         }
 
         let can_reserve = key.strip_prefix('.').is_some_and(|domain| domain.contains('.'));
-        let levels = claims.iter().filter(|claim| self.accepts(claim)).map(|claim| {
-            let is_intended = claim.namespace() == self.owner || self.shared_with.is_some();
-            match claim.usage {
-                Usage::Routed if can_reserve && is_intended => Protection::Reserved,
-                Usage::Routed => Protection::Routed,
-                Usage::Detached if claim.is_of_route() || claim.is_of_ingress() => self.protection,
-                Usage::Detached | Usage::Named => Protection::Named,
-            }
+        let accepted = claims.iter().filter(|claim| self.accepts(claim));
+        let levels = accepted.map(|claim| match claim.usage {
+            Usage::Routed if can_reserve => Protection::Reserved,
+            Usage::Routed => Protection::Routed,
+            Usage::Detached if claim.is_of_route() || claim.is_of_ingress() => self.protection,
+            Usage::Detached | Usage::Named => Protection::Named,
         });
         levels.max().unwrap_or_default()
     }

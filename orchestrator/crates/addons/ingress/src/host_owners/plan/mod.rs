@@ -65,8 +65,8 @@ pub(crate) struct Plan {
     claims: Claims,
     /// The decisions in force.
     records: BTreeMap<String, Arc<Record>>,
-    /// The same, by owner and [`reversed`] key.
-    records_by_owner: BTreeMap<String, BTreeMap<String, Arc<Record>>>,
+    /// How many of these each namespace owns.
+    owned_counts: BTreeMap<String, usize>,
     stored: BTreeMap<String, Stored>,
     /// The hosts to decide, each with whether the store has just overruled its record.
     dirty: BTreeMap<String, bool>,
@@ -103,18 +103,22 @@ impl Plan {
 
     pub(crate) fn refusal(&self, right: Right, host: &str, namespace: &str) -> Option<String> {
         let key = host_key(host);
-        let (subject, owner) = match self.records.get(key) {
-            Some(record) if record.grants(right, namespace) => return None,
-            Some(record) => (host.to_owned(), &record.owner),
+        let remedy = format!("with the annotation {SHARE}={namespace}");
+        match self.records.get(key) {
+            Some(record) if record.grants(right, namespace) => None,
+            Some(record) => Some(format!(
+                "The host {host} belongs to namespace {}, which can share it {remedy}.",
+                record.owner
+            )),
             None => {
                 let (wildcard, record) = self.reservation(key, namespace)?;
-                (format!("{host}, as part of *{wildcard},"), &record.owner)
+                Some(format!(
+                    "The host {host} is reserved by the wildcard *{wildcard} of namespace {}, \
+                     which can share that wildcard {remedy}.",
+                    record.owner
+                ))
             }
-        };
-        Some(format!(
-            "The host {subject} belongs to namespace {owner}, which can share it with the \
-             annotation {SHARE}={namespace}."
-        ))
+        }
     }
 
     pub(crate) fn set_claims(&mut self, object: String, claims: Vec<Claim>) {
@@ -157,18 +161,17 @@ impl Plan {
     fn set_record(&mut self, key: &str, new: Option<Arc<Record>>) -> Option<Arc<Record>> {
         let old = self.records.remove(key);
         if let Some(old) = &old {
-            let owned = self.records_by_owner.get_mut(&old.owner).expect("it was indexed");
-            owned.remove(&reversed(key));
-            if owned.is_empty() {
-                self.records_by_owner.remove(&old.owner);
+            let count = self.owned_counts.get_mut(&old.owner).expect("it was counted");
+            *count -= 1;
+            if *count == 0 {
+                self.owned_counts.remove(&old.owner);
             }
         }
         if old.as_ref().map(|old| &old.owner) != new.as_ref().map(|new| &new.owner) {
             self.releasing.remove(key);
         }
         if let Some(new) = new {
-            let owned = self.records_by_owner.entry(new.owner.clone()).or_default();
-            owned.insert(reversed(key), Arc::clone(&new));
+            *self.owned_counts.entry(new.owner.clone()).or_default() += 1;
             self.records.insert(key.to_owned(), new);
         }
         old
@@ -213,7 +216,8 @@ impl Plan {
     }
 
     fn settle_marked(&mut self, changed: &mut BTreeSet<String>) {
-        // A name that arrives together with the wildcard of its domain is not reserved yet.
+        // A name that arrives together with the wildcard of its domain is not reserved yet. So
+        // after an upgrade all names get their owners, whatever the ages of their objects.
         let mut dirty = Vec::from_iter(std::mem::take(&mut self.dirty));
         dirty.sort_by_key(|(key, _)| (key.starts_with('.'), Reverse(key.len())));
         for (key, is_overruled) in dirty {
@@ -226,9 +230,8 @@ impl Plan {
             let is_different = old.as_ref() != self.records.get(&key);
             if full_owner.is_some_and(|owner| self.has_room(owner)) {
                 self.mark_unowned_below("");
-            } else if is_overruled || is_different {
-                // A reservation depends on the records of the wildcard and of its apex.
-                self.mark_unowned_below(&format!(".{}", key.trim_start_matches('.')));
+            } else if key.starts_with('.') && (is_overruled || is_different) {
+                self.mark_unowned_below(&key);
             }
 
             let is_replaced = is_overruled || is_different && old.is_some();
@@ -255,7 +258,7 @@ impl Plan {
     }
 
     fn has_room(&self, namespace: &str) -> bool {
-        self.records_by_owner.get(namespace).is_none_or(|owned| owned.len() < NAMESPACE_HOSTS_MAX)
+        self.owned_counts.get(namespace).is_none_or(|count| *count < NAMESPACE_HOSTS_MAX)
     }
 
     fn settle_host(&mut self, key: &str) {
@@ -337,11 +340,7 @@ impl Plan {
     /// A new record, owned by the first of the claimants that is below its limit.
     fn record_for_first(&self, key: &str, claims: &[&Claim]) -> Option<Record> {
         let owner = claims.iter().map(|claim| claim.namespace()).find(|it| self.has_room(it))?;
-        Some(Record {
-            owner: owner.to_owned(),
-            earlier_reservations: self.earlier_reservations(key, owner),
-            ..Record::default()
-        })
+        Some(Record { owner: owner.to_owned(), ..Record::default() })
     }
 
     pub(crate) fn stored_revision(&self, key: &str) -> Option<i64> {
@@ -353,12 +352,17 @@ impl Plan {
     }
 
     /// Owners take turns, so that one with many changes delays no other's new host.
+    ///
+    /// A wildcard comes after the new names below it. Otherwise a process that starts between two
+    /// writes would take them for free names, and refuse their owners.
     pub(crate) fn writes(&self) -> impl Iterator<Item = Write> {
+        let deferred = self.wildcards_above_unstored();
         let mut counts = BTreeMap::<_, usize>::new();
         let mut turns = Vec::new();
         for key in self.keys_to_write() {
             let count = counts.entry(self.records.get(key).map(|it| &it.owner)).or_default();
-            turns.push((*count, self.stored.contains_key(key), key));
+            let deferral = deferred.contains(key.as_str()).then_some(Reverse(key.len()));
+            turns.push((deferral, *count, self.stored.contains_key(key), key));
             *count += 1;
         }
         turns.sort_unstable();

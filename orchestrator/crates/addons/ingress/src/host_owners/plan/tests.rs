@@ -60,7 +60,7 @@ fn a_host_stays_with_its_first_namespace_until_that_has_let_go_for_a_while() {
 
     put(&mut plan, "a", &[], None);
     wait(&mut plan, RELEASE_SECONDS);
-    assert!(plan.records.is_empty() && plan.records_by_owner.is_empty() && !plan.is_releasing());
+    assert!(plan.records.is_empty() && plan.owned_counts.is_empty() && !plan.is_releasing());
 }
 
 #[test]
@@ -77,17 +77,17 @@ fn only_the_owner_shares_and_its_guests_succeed_it() {
 }
 
 #[test]
-fn a_routed_wildcard_reserves_its_names_against_those_who_came_later() {
+fn a_routed_wildcard_reserves_the_free_names_that_it_covers() {
     let mut plan = running();
     put(&mut plan, "b", &["old.x.test"], None);
     put(&mut plan, "a", &["*.x.test", "*.test"], None);
-    put(&mut plan, "b", &["old.x.test", "new.x.test"], None);
     let hosts = ["y.test", "deep.y.x.test", "y.x.test"];
     put(&mut plan, "c", &hosts, None);
-    assert_eq!(allowed(&plan, "new.x.test"), "b");
+    assert_eq!(allowed(&plan, "old.x.test"), "b");
     assert_eq!(hosts.map(|host| allowed(&plan, host)), ["c", "c", "a"]);
     let why = plan.refusal(Right::Serve, "y.x.test", "c").expect("it is reserved");
-    assert!(why.contains("part of *.x.test") && why.contains("share-hosts-with=c"), "{why}");
+    assert!(why.contains("wildcard *.x.test of namespace a"), "{why}");
+    assert!(why.contains("share-hosts-with=c"), "{why}");
 
     assert_eq!(put(&mut plan, "d", &["*.other.test"], None), [""; 0]);
     assert_eq!(put(&mut plan, "a", &["*.x.test"], Some("c")), [".x.test", "y.x.test"]);
@@ -164,43 +164,69 @@ fn a_proxy_without_gateways_does_not_release_their_hosts() {
 #[test]
 fn a_namespace_at_its_limit_is_served_without_records() {
     let mut plan = running();
-    let owned = (0..NAMESPACE_HOSTS_MAX).map(|nth| (nth.to_string(), Arc::default()));
-    plan.records_by_owner.insert("a".to_owned(), owned.collect());
+    plan.owned_counts.insert("a".to_owned(), NAMESPACE_HOSTS_MAX);
     put(&mut plan, "a", &["x.test"], None);
     assert_eq!((plan.refusal(Right::Serve, "x.test", "a"), plan.writes().count()), (None, 0));
 }
 
 #[test]
-fn an_earlier_name_in_the_domain_exempts_from_the_wildcard_of_a_latecomer() {
-    for name in ["x.test", "blog.x.test"] {
-        for (is_earlier, list, owner) in
-            [(true, None, "b"), (true, Some(""), "b"), (false, None, "a")]
-        {
-            let mut plan = running();
-            if is_earlier {
-                put(&mut plan, "b", &[name], None);
+fn an_earlier_name_in_the_domain_is_kept_but_gives_no_right_to_another() {
+    for name in ["x.test", "blog.x.test", "*.blog.x.test"] {
+        let mut plan = running();
+        put(&mut plan, "b", &[name], None);
+        put(&mut plan, "a", &["*.x.test"], None);
+        put(&mut plan, "b", &[name, "www.x.test"], None);
+        assert_eq!(allowed(&plan, "www.x.test"), "a", "{name}");
+        assert_eq!(plan.refusal(Right::Certify, name, "b"), None);
+    }
+}
+
+#[test]
+fn an_administrator_takes_a_wildcard_over_and_opens_it_to_all() {
+    let mut plan = running();
+    put(&mut plan, "b", &["*.x.test"], None);
+    put(&mut plan, "c", &["c.x.test"], None);
+    put(&mut plan, "a", &["*.x.test"], Some("*"));
+    put(&mut plan, "b", &[], None);
+    wait(&mut plan, RELEASE_SECONDS);
+
+    put(&mut plan, "b", &["*.x.test"], Some(""));
+    put(&mut plan, "d", &["d.x.test"], None);
+    assert_eq!(["c.x.test", "d.x.test"].map(|host| allowed(&plan, host)), ["c", "d"]);
+}
+
+#[test]
+fn an_upgrade_keeps_the_names_below_a_wildcard_wherever_its_writes_are_interrupted() {
+    let hosts = ["*.x.test", "*.y.x.test", "shop.y.x.test", "shop.x.test"];
+    for namespaces in [["a", "b", "c", "d"], ["d", "c", "b", "a"]] {
+        let start = |stored: BTreeMap<String, Stored>| {
+            let mut plan = starting();
+            plan.replace_stored(stored);
+            for (namespace, host) in namespaces.into_iter().zip(hosts) {
+                claim(&mut plan, "HTTPRoute", namespace, &[host], None);
             }
-            put(&mut plan, "a", &["*.x.test"], list);
-            put(&mut plan, "b", &[name], None);
-            put(&mut plan, "b", &[name, "www.x.test"], None);
-            assert_eq!(allowed(&plan, "www.x.test"), owner, "{name} {is_earlier} {list:?}");
+            plan.settle();
+            plan
+        };
+
+        let first = start(BTreeMap::new());
+        for written in 0..=hosts.len() {
+            let writes = first.writes().take(written);
+            let stored = writes.map(|it| (it.key, Stored::decode(1, &it.value.expect("a put"))));
+            let second = start(stored.collect());
+            assert_eq!(hosts.map(|host| second.owner(host)), namespaces.map(Some), "{written}");
         }
     }
 }
 
 #[test]
-fn a_list_ends_the_exemptions_only_while_its_namespace_owns_the_apex() {
-    for (list, owner) in [(None, "b"), (Some(""), "a")] {
-        let mut plan = running();
-        put(&mut plan, "b", &["blog.x.test"], None);
-        put(&mut plan, "a", &["x.test", "*.x.test"], list);
-        put(&mut plan, "b", &["blog.x.test", "www.x.test"], None);
-        assert_eq!(allowed(&plan, "www.x.test"), owner);
-
-        put(&mut plan, "a", &["*.x.test"], list);
-        wait(&mut plan, RELEASE_SECONDS);
-        assert_eq!(allowed(&plan, "www.x.test"), "b");
-    }
+fn a_wildcard_that_was_shared_before_an_upgrade_gives_free_names_only_to_its_owner() {
+    let mut plan = starting();
+    claim(&mut plan, "Ingress", "a", &["*.x.test"], None);
+    put(&mut plan, "b", &["*.x.test", "old.x.test"], None);
+    put(&mut plan, "b", &["*.x.test", "old.x.test", "new.x.test"], None);
+    assert_eq!(["old.x.test", "new.x.test"].map(|host| allowed(&plan, host)), ["b", "a"]);
+    assert!(plan.access("new.x.test").allows("b", "*.x.test"));
 }
 
 /// Stores and snapshots have this text, so later releases must go on reading it.
@@ -220,4 +246,8 @@ fn a_stored_record_keeps_its_format_and_its_meaning() {
     for level in ["Named", "Routed"] {
         assert!(Stored::decode(1, golden.replace("Reserved", level).as_bytes()).record.is_some());
     }
+
+    let with_unknown_field = golden.replace('}', r#","earlierReservations":[5]}"#);
+    let decoded = Stored::decode(1, with_unknown_field.as_bytes());
+    assert_eq!(decoded.record.as_ref(), plan.records.get(".x.test"));
 }

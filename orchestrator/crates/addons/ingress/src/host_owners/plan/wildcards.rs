@@ -1,18 +1,16 @@
 //! What a wildcard means for the names below it.
 //!
-//! A wildcard that its owner routes is *reserved*: its hosts are served, so other namespaces get no
-//! free names below it. So that one object cannot stop all teams, a top-level domain is never
-//! reserved, and a namespace that had a name in the wildcard's domain first is exempt. The owner's
-//! `share-hosts-with` ends that exemption only if it also owns the apex, the domain's own name.
+//! A routed wildcard is *reserved*: its hosts are served, so a free name below it goes only to its
+//! owner and to those that the owner consents to. Names that have owners keep them, and the owner
+//! of a narrower wildcard can consent too. So that one object cannot stop all teams, a top-level
+//! domain is never reserved.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Plan, reversed};
+use super::Plan;
 use crate::host_owners::claim::{CERTIFICATE_SUFFIX, Claim, covering_keys};
 use crate::host_owners::record::{Access, Protection, Record};
-
-/// How many of a namespace's names below a wildcard are examined for an exemption.
-const EXAMINED_MAX: usize = 16;
 
 impl Plan {
     pub(crate) fn access(&self, host: &str) -> Access {
@@ -41,54 +39,50 @@ impl Plan {
         })
     }
 
-    /// The wildcard that keeps a namespace from a free name. The owner of the nearest one decides.
+    /// The wildcard that keeps a namespace from a free name.
     pub(super) fn reservation<'a>(
         &'a self,
         key: &'a str,
         namespace: &str,
     ) -> Option<(&'a str, &'a Arc<Record>)> {
-        let (nearest_key, nearest) = self.wildcards_above(key).next()?;
-
-        // No later certificate for one host replaces the one that is supplied for its domain.
-        if key.ends_with(CERTIFICATE_SUFFIX) && !nearest.admits(namespace) {
-            return Some((nearest_key, nearest));
-        }
-
-        let mut own = self.wildcards_above(key).take_while(|(_, it)| it.owner == nearest.owner);
-        let (wildcard, record) = own.find(|(_, it)| it.protection == Protection::Reserved)?;
-
-        let owns_apex = self.owner(wildcard.trim_start_matches('.')) == Some(record.owner.as_str());
-        let is_closed = owns_apex && record.shared_with.is_some();
-        let is_exempt = !is_closed && self.was_first_in_domain(wildcard, namespace);
-        if is_exempt || record.admits(namespace) { None } else { Some((wildcard, record)) }
+        self.wildcards_above(key)
+            .take_while(|(_, record)| !is_open_to(record, key, namespace))
+            .find(|(_, record)| reserves(record, key))
     }
 
     /// Unless a wildcard's owner writes a list, it consents to all that its Gateways let attach.
     pub(super) fn may_acquire(&self, claim: &Claim) -> bool {
-        self.reservation(&claim.key, claim.namespace()).is_none_or(|(_, record)| {
-            record.shared_with.is_none() && claim.parents.contains(&record.owner)
-        })
+        let Some((reserved, _)) = self.reservation(&claim.key, claim.namespace()) else {
+            return true;
+        };
+        self.wildcards_above(&claim.key)
+            .take_while(|(wildcard, _)| wildcard.len() >= reserved.len())
+            .any(|(_, it)| it.shared_with.is_none() && claim.parents.contains(&it.owner))
     }
 
-    /// Whether a namespace had the wildcard's apex, or a name below it, before it was reserved.
-    fn was_first_in_domain(&self, wildcard: &str, namespace: &str) -> bool {
-        let Some(names) = self.records_by_owner.get(namespace) else { return false };
-        let prefix = reversed(wildcard);
-        let below = names.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
-        let apex = names.get_key_value(prefix.trim_end_matches('.'));
-        let mut in_domain = below.take(EXAMINED_MAX).chain(apex);
-        in_domain.any(|(_, it)| !it.earlier_reservations.contains(&wildcard.len()))
+    /// The wildcards that reserve a name whose first record is still to be written.
+    pub(super) fn wildcards_above_unstored(&self) -> BTreeSet<&str> {
+        let mut wildcards = BTreeSet::new();
+        for key in self.unstored.iter().filter(|key| !self.stored.contains_key(*key)) {
+            let reserving = self.wildcards_above(key).filter(|(_, record)| reserves(record, key));
+            wildcards.extend(reserving.map(|(wildcard, _)| wildcard));
+        }
+        wildcards
     }
+}
 
-    /// The [`Record::earlier_reservations`] of a name that a namespace gets now.
-    pub(super) fn earlier_reservations(&self, key: &str, namespace: &str) -> Vec<usize> {
-        let own_wildcard = format!(".{key}");
-        let earlier = wider_keys(key).chain([own_wildcard.as_str()]).filter(|wider| {
-            let foreign = self.records.get(*wider).filter(|record| record.owner != namespace);
-            foreign.is_some_and(|record| record.protection == Protection::Reserved)
-                && !self.was_first_in_domain(wider, namespace)
-        });
-        earlier.map(str::len).collect()
+/// A certificate that is supplied for a domain always reserves, so that no later one for a single
+/// host replaces it.
+fn reserves(wildcard: &Record, key: &str) -> bool {
+    wildcard.protection == Protection::Reserved || key.ends_with(CERTIFICATE_SUFFIX)
+}
+
+/// A namespace that supplied a domain's certificate before its present owner goes on doing so.
+fn is_open_to(wildcard: &Record, key: &str, namespace: &str) -> bool {
+    if key.ends_with(CERTIFICATE_SUFFIX) {
+        wildcard.admits(namespace)
+    } else {
+        wildcard.consents_to(namespace)
     }
 }
 

@@ -9,6 +9,7 @@ use crate::simulation::Simulation;
 
 const SEEDS: u64 = 40;
 const SHOP: &str = "shop.bank.test";
+const BLOG: &str = "blog.bank.test";
 const NAMES: [&str; 9] = [
     SHOP,
     SHOP,
@@ -282,8 +283,8 @@ fn open_shop(master: &mut Master, rng: &mut StdRng, way: u64, host: &str, list: 
     master.put("HTTPRoute bank/x", route(parent, host, "/cart"), list);
 }
 
-/// A cluster in which the rival has the older objects, and the bank serves [`SHOP`] by its name or
-/// by a wildcard. The seeds go through all combinations.
+/// A cluster in which the rival has the older objects, the apex and [`BLOG`], and the bank serves
+/// [`SHOP`] by its name or by a wildcard. The seeds go through all combinations.
 fn cluster_with_shop(seed: u64, rng: &mut StdRng) -> Master {
     let [is_wildcard, has_list, is_upgraded] = [1, 2, 4].map(|bit| seed & bit != 0);
     let way = seed / 8 % 5;
@@ -292,18 +293,17 @@ fn cluster_with_shop(seed: u64, rng: &mut StdRng) -> Master {
     shared_certificate["rules"][0]["http"]["paths"][0]["path"] = json!("/infra");
     master.put("Ingress infra/tls", shared_certificate, None);
 
-    // A wide rule from before an upgrade has served the host too, and would go on.
+    // A wide rule from before an upgrade has served the host too. Only a list ends that.
     let earlier: &[&str] = if is_upgraded { &["own.test"] } else { &["own.test", "*.test", ""] };
     for kind in KINDS_WITH_HOSTS {
         let host = pick(rng, earlier);
         write_as_rival(&mut master, rng, kind, host, None);
     }
-    if has_list || !is_wildcard {
-        master.put("Ingress rival/sibling", ingress("blog.bank.test", "/", false), None);
+    if is_upgraded && has_list {
+        master.put("Ingress rival/wide", ingress("", "/", false), None);
     }
-    if has_list {
-        master.put("Ingress bank/apex", ingress("bank.test", "/", false), None);
-    }
+    master.put("Ingress rival/sibling", ingress(BLOG, "/", false), None);
+    master.put("Ingress rival/apex", ingress("bank.test", "/", false), None);
 
     let host = if is_wildcard { "*.bank.test" } else { SHOP };
     if is_upgraded {
@@ -354,9 +354,11 @@ fn no_writes_of_one_team_change_the_hosts_or_certificates_of_another() {
             assert_eq!(master.owners().refusal_of(Right::Certify, SHOP, "bank"), None, "{at}");
             assert!(master.owners().refusal(SHOP, "rival").is_some(), "{at}");
             assert_eq!(master.owners().refusal("new.test", "bank"), None, "{at}");
+            assert!(master.get(BLOG, "/").starts_with("Ingress rival/sibling"), "{at}");
+            assert_eq!(master.owners().refusal_of(Right::Certify, BLOG, "rival"), None, "{at}");
 
-            // The owner of the apex can close the domain, and in some seeds the apex is free.
-            if master.owners().owner("bank.test").as_deref() != Some("rival") {
+            // Where the bank has only the exact name, the rival may reserve the free ones.
+            if master.owners().owner("*.bank.test").as_deref() != Some("rival") {
                 assert_eq!(master.owners().refusal("new.bank.test", "bank"), None, "{at}");
             }
         }
@@ -391,11 +393,10 @@ fn a_certificate_for_another_name_wins_no_host_in_an_upgrade() {
 
 #[test]
 fn a_host_gets_the_first_certificate_that_was_offered_for_it_or_its_domain() {
-    let blog = "blog.bank.test";
     let mut master = Master::new();
     master.put("Ingress bank/shop", ingress(SHOP, "/", true), None);
-    master.put("Ingress bank/blog", ingress(blog, "/", true), None);
-    for (name, certified) in [("a/blog", blog), ("infra/all", "*.bank.test"), ("a/shop", SHOP)] {
+    master.put("Ingress bank/blog", ingress(BLOG, "/", true), None);
+    for (name, certified) in [("a/blog", BLOG), ("infra/all", "*.bank.test"), ("a/shop", SHOP)] {
         let mut spec = with_certificate("", "");
         spec["tls"][0]["secretName"] = json!(certified);
         master.put(&format!("Ingress {name}"), spec, None);
@@ -403,7 +404,7 @@ fn a_host_gets_the_first_certificate_that_was_offered_for_it_or_its_domain() {
     master.put("Ingress infra/listed", with_certificate("own.test", "*.bank.test"), None);
 
     for _ in 0..2 {
-        assert_eq!(master.proxy.certificate(blog).as_deref(), Some("Ingress a/blog"));
+        assert_eq!(master.proxy.certificate(BLOG).as_deref(), Some("Ingress a/blog"));
         assert_eq!(master.proxy.certificate(SHOP).as_deref(), Some("Ingress infra/listed"));
         master.restart();
     }
@@ -542,6 +543,41 @@ fn a_reservation_spares_attached_routes_and_ends_a_while_after_its_last_route() 
     assert!(!master.get("new.bank.test", "/").contains("rival"));
     master.wait_for_releases();
     assert_eq!(master.get("new.bank.test", "/"), "Ingress rival/x");
+}
+
+#[test]
+fn an_invited_route_reserves_the_wildcard_of_its_listener() {
+    let mut master = Master::new();
+    master.put("Gateway bank/x", open_gateway("*.bank.test"), None);
+    master.put("HTTPRoute a/x", route("Gateway bank/x", "", "/"), None);
+    master.put("Ingress rival/x", ingress(SHOP, "/", false), None);
+    assert!(master.get(SHOP, "/").starts_with("HTTPRoute a/x"));
+
+    master.put("HTTPRoute b/x", route("Gateway bank/x", BLOG, "/"), None);
+    assert!(master.get(BLOG, "/").starts_with("HTTPRoute b/x"));
+}
+
+#[test]
+fn an_unrouted_wildcard_below_a_reserved_one_opens_its_names_to_no_stranger() {
+    let host = "a.b.bank.test";
+    let mut master = Master::new();
+    master.put("Gateway rival/x", open_gateway("*.b.bank.test"), None);
+    master.put("HTTPRoute bank/x", route("Gateway infra/edge", "*.bank.test", "/"), None);
+    master.put("Ingress stranger/x", ingress(host, "/", false), None);
+    assert!(master.get(host, "/").starts_with("HTTPRoute bank/x"));
+    assert_eq!(master.owners().refusal(host, "rival"), None);
+
+    master.put("HTTPRoute a/x", route("Gateway rival/x", host, "/"), None);
+    assert_eq!(master.owners().owner(host).as_deref(), Some("a"));
+}
+
+#[test]
+fn a_rule_without_paths_keeps_a_domain_open() {
+    let mut master = Master::new();
+    master.put("Ingress infra/domain", json!({"rules": [{"host": "*.bank.test"}]}), Some("*"));
+    master.put("Ingress rival/x", ingress("*.bank.test", "/", false), Some(""));
+    master.put("Ingress bank/x", ingress(SHOP, "/", false), None);
+    assert_eq!(master.get(SHOP, "/"), "Ingress bank/x");
 }
 
 #[test]
