@@ -142,7 +142,7 @@ impl<'a> Supervisor<'a> {
     /// Starts `up` on the machines, and watches them.
     async fn serve(&self, progress: &Progress) -> anyhow::Result<Infallible> {
         let machines = self.layout.machines();
-        // Those that an earlier process has left running get this start's flags too.
+        // Machines that an earlier process has left running get this start's flags too.
         started::terminate(&machines).await?;
         let (mut members, mut new): (Vec<_>, Vec<_>) =
             machines.into_iter().partition(Machine::is_member);

@@ -55,7 +55,7 @@ impl State {
         if found.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::WouldBlock) {
             let last = found.as_ref().ok().and_then(|all| all.get(ADDRESSES_MAX - 1));
             // A node with an endpoint displaces all nodes without one, whatever its name.
-            let last = last.filter(|_| service.spec.external_traffic_policy != "Local");
+            let last = if service.spec.external_traffic_policy == "Local" { None } else { last };
             let last_node = last.map(|(node, _)| (*node).to_owned());
             let ports = Vec::from_iter(service.spec.ports.iter().map(port_name));
             self.owners.extend(ports.iter().map(|port| (port.clone(), key.clone())));

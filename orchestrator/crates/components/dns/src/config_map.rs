@@ -67,7 +67,7 @@ pub(super) async fn warn_of_coredns(api: &Api, services: &Cache<Service>) {
     on_change(api, &CONFIG_MAP, &key, |found| {
         let service = services.get(&Key::namespaced(NAMESPACE, NAME));
         let is_built_in = service.is_none_or(|service| service.spec.selector.is_empty());
-        if let Some(map) = found.filter(|_| is_built_in) {
+        if is_built_in && let Some(map) = found {
             let message = format!(
                 "This ConfigMap has no effect: the cluster's DNS server is not CoreDNS. Put names \
                  and forwarders into the ConfigMap {NAMESPACE}/{OURS}, under the keys hosts \

@@ -125,7 +125,7 @@ fn ancestors(name: &Name) -> impl Iterator<Item = Name> {
 }
 
 fn parse(text: &str) -> Result<Name, String> {
-    let name = Name::from_str_relaxed(text).ok().filter(|_| !text.is_empty());
+    let name = if text.is_empty() { None } else { Name::from_str_relaxed(text).ok() };
     let mut name = name.ok_or_else(|| format!("{text:?} is not a domain name"))?;
     name.set_fqdn(true);
     Ok(name)

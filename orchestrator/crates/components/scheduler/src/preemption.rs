@@ -97,6 +97,7 @@ impl VictimSearch {
         {
             return Ok(Preemption { slot, victims: Vec::new(), violations: 0 });
         }
+
         let mut of_named = BTreeMap::new();
         let outcomes = if let Some(names) = &cycle.named_nodes {
             for slot in names.iter().filter_map(|name| snapshot.node(name)) {
@@ -106,6 +107,7 @@ impl VictimSearch {
         } else {
             self.scan(cycle)
         };
+
         if let Some(Ok(best)) = outcomes.keys().next() {
             return Ok(select_victims(cycle, best.slot).expect("a kept outcome still holds"));
         }
@@ -186,16 +188,19 @@ fn select_victims(cycle: &CycleState<'_>, slot: usize) -> Result<Preemption, Rej
     if !cycle.is_resolvable(slot, &rejection) {
         return Err(reject(Reason::Unresolvable));
     }
+
     let lower_priority = lower_priority(cycle.snapshot, slot, cycle.pod);
     if lower_priority.is_empty() {
         return Err(reject(Reason::NoVictims));
     }
+
     for &other in &lower_priority {
         cycle.evict(&mut evicted, slot, other, 1);
     }
     if let Some(rejection) = cycle.filter(slot, &evicted) {
         return Err(rejection);
     }
+
     for (other, protected) in protected_first(cycle.snapshot, lower_priority) {
         cycle.evict(&mut evicted, slot, other, -1);
         if cycle.filter(slot, &evicted).is_some() {

@@ -188,6 +188,7 @@ impl Snapshot {
     pub fn set_node(&mut self, node: &Node) -> bool {
         let slot = self.slot(&node.meta.name);
         self.images.set(slot, Some(node));
+
         let status = &node.status;
         let amount =
             |name: &str| status.allocatable.get(name).or_else(|| status.capacity.get(name));
@@ -204,6 +205,7 @@ impl Snapshot {
             unschedulable: node.spec.unschedulable || node.meta.malformed.is_some(),
             extended: extended(&status.allocatable),
         };
+
         let mut changed = !self.alive[slot] || self.traits[slot] != traits;
         if changed {
             self.set_attributes(slot, Some(traits));
@@ -220,6 +222,7 @@ impl Snapshot {
             changed |= column[slot] != number;
             column[slot] = number;
         }
+
         if changed {
             self.journal.record(Some(slot));
         }

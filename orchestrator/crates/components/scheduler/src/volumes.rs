@@ -93,6 +93,7 @@ impl<'a> Claims<'a> {
             taken: BTreeSet::new(),
             users: Vec::new(),
         };
+
         for used in &pod.claims {
             let claim = usable(storage, pod, used)?;
             let name = &used.name;
@@ -117,6 +118,7 @@ impl<'a> Claims<'a> {
             } else {
                 return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
             }
+
             let has_it = |other: &&Pod| {
                 other.meta.namespace == pod.meta.namespace
                     && other.claims.iter().any(|used| used.name == *name)
@@ -126,6 +128,7 @@ impl<'a> Claims<'a> {
                 this.users.extend(others.into_iter().map(|other| &*other.pod).filter(has_it));
             }
         }
+
         this.delayed.sort_by_key(|&(claim, ..)| (claim.size(), &claim.meta.name));
         this.delayed.dedup_by_key(|&mut (claim, ..)| &claim.meta.name);
         Ok(this)

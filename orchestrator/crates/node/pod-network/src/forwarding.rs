@@ -73,7 +73,7 @@ fn isolate(bridge: &str, links: Option<[&[&str]; 2]>) -> io::Result<()> {
         (Some(table), Some(links)) => CHAINS.iter().zip(links).all(|(chain, links)| {
             let rules = table.chain(chain).into_iter().flat_map(|chain| &chain.rules);
             let named = rules.flat_map(|rule| &rule.links).map(|(_, link)| link.as_str());
-            // That of an earlier version lacks the rule for the mark.
+            // The table of an earlier version lacks the rule for the mark.
             let mut all = table.chains.iter().flat_map(|chain| &chain.rules);
             named.eq(links.iter().copied()) && all.any(|rule| rule.is_for_mark)
         }),

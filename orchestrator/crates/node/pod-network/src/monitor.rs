@@ -123,11 +123,15 @@ impl Addresses {
 
 /// The link whose `rp_filter` was set to something other than loose, as by `sysctl --system`.
 pub(crate) fn rp_filter_reset(kind: u16, body: &[u8]) -> Option<u32> {
-    let settings = body.get(SETTING_HEADER_BYTES..).filter(|_| kind == NEW_SETTING)?;
+    if kind != NEW_SETTING {
+        return None;
+    }
+
+    let settings = body.get(SETTING_HEADER_BYTES..)?;
     let setting = |name| number(find(settings, name)?);
     let is_new_link = setting(SETTING_FORWARDING).is_some();
     let is_reset = !is_new_link && setting(SETTING_RP_FILTER)? != RP_FILTER_LOOSE;
-    setting(SETTING_LINK).filter(|_| is_reset)
+    if is_reset { setting(SETTING_LINK) } else { None }
 }
 
 fn number(bytes: &[u8]) -> Option<u32> {

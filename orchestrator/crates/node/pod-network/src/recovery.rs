@@ -25,10 +25,12 @@ pub(crate) async fn open_pool(config: &NetworkConfig, path: &Path) -> Result<Poo
         }
         Err(error) => return Err(kernel(file)(error)),
     };
+
     link::with_netlink(async |handle| {
         let bridge = link::index_of(&handle, &config.bridge).await?.map(LinkAttribute::Controller);
         let mut links = link::all(&handle).await?;
         links.retain(|link| name_of(link).is_some_and(is_host_link));
+
         // Earlier releases set no alias.
         for link in links.iter().filter(|link| holder(link).is_none()) {
             let uid = pool.holders().into_iter().find(|uid| name_of(link) == Some(&host_link(uid)));
@@ -46,6 +48,7 @@ pub(crate) async fn open_pool(config: &NetworkConfig, path: &Path) -> Result<Poo
                 return Err(kernel(file)(io::Error::other(remedy)));
             }
         }
+
         // A full disk must not keep the node from starting.
         if let Err(error) = pool.adopt(links.iter().filter_map(holder).collect(), is_damaged) {
             logging::warn!(%error, "{file} cannot be written");

@@ -133,6 +133,10 @@ fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Route> {
             _ => {}
         }
     }
+    if table != u32::from(RouteHeader::RT_TABLE_MAIN) {
+        return None;
+    }
+
     let refuses = route.header.kind != RouteType::Unicast;
     let link = links.iter().find(|link| Some(link.header.index) == index);
     let alias = link.and_then(|link| {
@@ -147,5 +151,4 @@ fn read(route: &RouteMessage, links: &[LinkMessage]) -> Option<Route> {
         alias,
         metric,
     })
-    .filter(|_| table == u32::from(RouteHeader::RT_TABLE_MAIN))
 }

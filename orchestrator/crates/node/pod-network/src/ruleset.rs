@@ -41,7 +41,7 @@ pub(crate) struct Chain {
     pub(crate) name: String,
     /// Set for a base chain that filters pods' packets.
     pub(crate) hook: Option<Hook>,
-    /// Its policy is `drop`.
+    /// The chain's policy is `drop`.
     pub(crate) drops: bool,
     pub(crate) rules: Vec<Rule>,
 }
@@ -93,9 +93,9 @@ pub(crate) struct Rule {
     /// What else it matches.
     pub(crate) scope: Scope,
     pub(crate) verdict: Verdict,
-    /// It has our [`COMMENT`].
+    /// The rule has our [`COMMENT`].
     pub(crate) is_ours: bool,
-    /// It matches our [`MARK`].
+    /// The rule matches our [`MARK`].
     pub(crate) is_for_mark: bool,
 }
 

@@ -169,7 +169,7 @@ impl VolumeMetrics {
     pub async fn measure(&self, csi: &Csi, is_wanted: MeterFilter) -> Vec<(Claim, Disk)> {
         let mut claims = Vec::from_iter(self.claims().into_values());
         claims.retain(|(claim, _)| is_wanted(&claim.meter));
-        // Those that have waited longest get the turn to be counted.
+        // The claims that have waited longest get the turn to be counted.
         claims.sort_by_cached_key(|(claim, _)| claim.fresh_until.try_lock().ok().map(|at| *at));
 
         let measuring = claims.into_iter().map(|(claim, uid)| async move {

@@ -180,7 +180,7 @@ impl Manager<'_> {
             pods.iter().filter_map(|pod| measure(&shared, signal, pod)).collect()
         });
         let Some(victim) = rank::first(resource, measured.await) else {
-            // Those that are left get another turn: a busy worker may have missed its request.
+            // The remaining pods get another turn: a busy worker may have missed its request.
             self.evicted.clear();
             return false;
         };

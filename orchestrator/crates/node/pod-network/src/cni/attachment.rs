@@ -69,7 +69,10 @@ impl Attachment {
 
     /// Calls CHECK of each plugin, where the network has it.
     pub(super) async fn check(&self) -> Result<(), NetworkError> {
-        for plugin in self.network.plugins.iter().filter(|_| self.network.has_check()) {
+        if !self.network.has_check() {
+            return Ok(());
+        }
+        for plugin in &self.network.plugins {
             self.call("CHECK", plugin, self.result.as_ref()).await?;
         }
         Ok(())
@@ -78,7 +81,7 @@ impl Attachment {
     /// Calls DEL of each plugin, last first, and lets go of the namespace. It goes on after a failure
     /// and returns the first: a plugin that is missing must not keep another's address taken.
     pub(super) async fn delete(&self) -> Result<(), NetworkError> {
-        let previous = self.result.as_ref().filter(|_| self.network.keeps_results());
+        let previous = if self.network.keeps_results() { self.result.as_ref() } else { None };
         let mut outcome = Ok(());
         for plugin in self.network.plugins.iter().rev() {
             outcome = outcome.and(self.call("DEL", plugin, previous).await.map(drop));
@@ -100,13 +103,16 @@ impl Attachment {
         plugin: &Map<String, Value>,
         previous: Option<&Value>,
     ) -> Result<Vec<u8>, NetworkError> {
-        let (Self { uid, namespace, name, .. }, kind) = (self, type_of(plugin));
+        let Self { uid, namespace, name, .. } = self;
+        let kind = type_of(plugin);
+
         let run = async {
             let mut programs = self.bin_dirs.iter().map(|folder| folder.join(kind));
             let program = programs.find(|program| program.is_file()).ok_or_else(|| {
                 let folders = &self.bin_dirs;
                 io::Error::other(format!("not found in {folders:?}; see --cni-bin-dir"))
             })?;
+
             let is_pinned = |path: &PathBuf| {
                 statfs(path).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
             };
@@ -122,10 +128,12 @@ impl Attachment {
                 ("CNI_ARGS", arguments.into()),
                 ("CNI_PATH", std::env::join_paths(&self.bin_dirs).map_err(io::Error::other)?),
             ];
+
             let request = self.network.request(plugin, &self.offers, previous).to_string();
             let output = programs::run_plugin(&program, &variables, request.as_bytes()).await?;
             if output.status.success() { Ok(output.stdout) } else { Err(complaint(&output)) }
         };
+
         let failed = kernel(format!("plugin type={kind:?} failed ({})", command.to_lowercase()));
         run.await.map_err(failed)
     }

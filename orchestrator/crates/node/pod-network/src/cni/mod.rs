@@ -116,9 +116,11 @@ impl Cni {
             bin_dirs: self.options.bin_dirs.clone(),
             result: None,
         };
-        // That of the pod's last sandbox. A static pod keeps its uid, even after it has gone.
+
+        // Detach the pod's last sandbox. A static pod keeps its uid, even after it has gone.
         delete(&record).await?;
         delete(&record.with_extension(RELEASED)).await?;
+
         link::start_loopback(netns.try_clone().map_err(kernel("the pod's network"))?).await?;
         attachment.write(&record).await?;
         let added = attachment.add(&netns).await;

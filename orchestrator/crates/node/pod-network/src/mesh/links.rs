@@ -61,7 +61,7 @@ impl<'a> Links<'a> {
         Self { network, options, protocol, name, device: None, underlay: None }
     }
 
-    /// For the nodes of other clusters.
+    /// The links to the nodes of other clusters.
     pub(super) fn to_clusters(network: &'a Network, options: &'a MeshOptions) -> Self {
         let name = cluster_set::device_name(&network.config.bridge);
         Self { protocol: CLUSTER_SET_PROTOCOL, name, ..Self::new(network, options) }
@@ -74,7 +74,7 @@ impl<'a> Links<'a> {
         needs_device: bool,
         ranges: &BTreeSet<Cidr>,
     ) -> Result<u32, NetworkError> {
-        let vxlan = self.options.vxlan.filter(|_| needs_device);
+        let vxlan = if needs_device { self.options.vxlan } else { None };
         with_netlink(async |handle| {
             let links = link::all(&handle).await?;
             let routes = routes::list(&handle, &links).await?;
@@ -166,7 +166,8 @@ impl<'a> Links<'a> {
     ) -> Result<(), NetworkError> {
         let Peer { pod_cidr, address, .. } = *peer;
         let route = self.route_to(peer).pref_source(self.network.gateway());
-        let (route, context) = match self.device.filter(|_| peer.is_encapsulated) {
+        let device = if peer.is_encapsulated { self.device } else { None };
+        let (route, context) = match device {
             Some(device) => {
                 let [mut forwarding, neighbour] = entries(handle, device, peer);
                 if let Some(Vxlan { port, vni }) = remote {

@@ -92,12 +92,12 @@ pub struct Peer {
     pub address: Ipv4Addr,
     /// Both nodes use vxlan.
     pub is_encapsulated: bool,
-    /// It should answer probes.
+    /// The peer should answer probes.
     pub is_probed: bool,
 }
 
 impl Peer {
-    /// Its address on its bridge.
+    /// The peer's address on its bridge.
     fn gateway(&self) -> Ipv4Addr {
         self.pod_cidr.nth(1).unwrap_or_else(|| self.pod_cidr.network())
     }

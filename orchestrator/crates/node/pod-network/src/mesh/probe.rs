@@ -146,7 +146,9 @@ fn report(
     let pods = format!("the pods of {}{more}", names.join(", "));
     let start = format!("start `{}` there; if it runs, ", advice::elsewhere!("up"));
     let first = if may_be_down { start.as_str() } else { "" };
-    let (reason, message) = match vxlan.filter(|_| is_encapsulated) {
+
+    let vxlan = if is_encapsulated { vxlan } else { None };
+    let (reason, message) = match vxlan {
         _ if is_size => (
             "LargePacketsLost",
             format!(

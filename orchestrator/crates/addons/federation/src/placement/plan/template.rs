@@ -144,7 +144,7 @@ impl Template {
             add(CLAIMS, text(&volume["persistentVolumeClaim"], "claimName"));
             add("secrets", text(&volume["csi"]["nodePublishSecretRef"], "name"));
         }
-        // Those of a pod and of a ServiceAccount, then those of an Ingress.
+        // The pull Secrets of a pod and of a ServiceAccount, then an Ingress's TLS Secrets.
         for secret in
             list(&pod["imagePullSecrets"]).iter().chain(manifest.items("/imagePullSecrets"))
         {

@@ -228,7 +228,7 @@ impl Driver<'_> {
         if !lines.is_empty() && !rest.is_zero() {
             let seconds = rest.as_secs();
             progress.print(&format!("Waiting up to {seconds} s, because\n  {}", listed(lines)));
-            // Those that stay behind are named at the rotation's end.
+            // Machines that stay behind are named at the rotation's end.
             followers.wait(rest).await;
         }
         Ok(())

@@ -58,7 +58,8 @@ async fn write_table(
 impl Network {
     /// How the node at `address` reaches the clusters of `set`.
     pub fn cluster_set_options(&self, address: Ipv4Addr, set: &ClusterSet) -> MeshOptions {
-        let port = set.vxlan_port.filter(|_| set.tunnels(address).next().is_some());
+        let has_tunnels = set.tunnels(address).next().is_some();
+        let port = if has_tunnels { set.vxlan_port } else { None };
         let vxlan = port.map(|port| plan::vxlan(self.config.cluster_cidr, port));
         MeshOptions { vxlan, ..MeshOptions::new(address) }
     }
@@ -171,7 +172,9 @@ impl ClusterMesh<'_> {
     }
 
     fn log(&mut self, problem: Option<String>) {
-        if let Some(problem) = problem.as_ref().filter(|_| self.logged != problem) {
+        if self.logged != problem
+            && let Some(problem) = &problem
+        {
             logging::warn!("{problem}");
         }
         self.logged = problem;
