@@ -7,6 +7,8 @@ use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
 /// Below the range that the kernel gives to outgoing connections.
 const PORTS: Range<u16> = 20_000..32_000;
 
@@ -15,6 +17,10 @@ const PORTS: Range<u16> = 20_000..32_000;
 /// # Panics
 /// When none is free.
 pub fn free_port() -> u16 {
+    // Each reservation keeps a descriptor, and `cargo test` runs hundreds of tests in one process.
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("the limit is known");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("the soft limit can be raised");
+
     // Far from the ports of a test that has just ended, whose connections may linger.
     let offset = std::process::id() as usize * 101 % PORTS.len();
     let mut ports = PORTS.cycle().skip(offset).take(PORTS.len());

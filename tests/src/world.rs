@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 use std::process::{Command, Output};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::tools;
 
@@ -19,7 +20,11 @@ impl World {
     /// # Panics
     /// When the caller is not root.
     pub fn new(test: &str) -> Self {
-        let world = Self { name: format!("t-{test}-{}", std::process::id()) };
+        // Under `cargo test`, tests that give the same name share the process too.
+        static CREATED: AtomicUsize = AtomicUsize::new(0);
+        let nth = CREATED.fetch_add(1, Ordering::Relaxed);
+        let world = Self { name: format!("t-{test}-{nth}-{}", std::process::id()) };
+
         run(Command::new("ip").args(["netns", "add", &world.name]));
         run(world.command("ip").args(["link", "set", "lo", "up"]));
         world
