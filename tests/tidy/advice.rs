@@ -76,10 +76,7 @@ fn printed_commands_are_built_by_advice() {
     for (path, text) in [sources(&PRODUCT, &EXEMPT), scripts].concat() {
         offences.extend(hand_built(&text).iter().map(|line| format!("{}:{line}", path.display())));
     }
-    none(
-        "use advice::command!, for_client! in a server, or elsewhere! for another machine",
-        offences,
-    );
+    none("use advice::command!, or another macro of that crate", offences);
 }
 
 #[test]

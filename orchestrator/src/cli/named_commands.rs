@@ -131,7 +131,8 @@ fn help_texts(grammar: &Command) -> Vec<(String, String)> {
 fn literals(folder: &str) -> Vec<(String, String)> {
     let token = pattern(r##"(?s)//[^\n]*|'\\?.'|r#".*?"#|[ (]r"[^"]*"|"(?:[^"\\]|\\.)*""##);
     let continuation = pattern(r"\\\n *");
-    let template = pattern(r#"(?:command|elsewhere|for_client)!\(\s*""#);
+    let template =
+        pattern(r#"(?:(?:command|on_master|elsewhere|for_client)!\(|on_machine!\([^,]+,)\s*""#);
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
     let mut paths = vec![root.clone()];
     let mut found = Vec::new();

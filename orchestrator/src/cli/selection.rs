@@ -142,10 +142,12 @@ mod tests {
         assert_eq!(advised("uncordon n"), "orchestrator uncordon n --context CONTEXT");
         let without_flag = complete(Selection::default(), folder.path());
         assert_eq!(without_flag.value("--context"), Some("CONTEXT"));
+        assert!(!without_flag.is_master);
 
         let entry = KubeconfigEntry { path: folder.path().join("k"), context: "c".into() };
         Record { kubeconfig: Some(entry), ..Record::default() }.write(folder.path()).unwrap();
         let expected = format!("orchestrator uncordon n --kubeconfig {dir}/k --context c");
         assert_eq!(advised("uncordon n"), expected);
+        assert!(complete(Selection::default(), folder.path()).is_master);
     }
 }

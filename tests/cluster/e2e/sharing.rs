@@ -93,7 +93,9 @@ fn assert_controllers_are_refused(client: &Kubectl, namespace: &str) {
          spec: {{selector: {{matchLabels: {{app: host}}}}, template: {{metadata: {{labels: {{app: host}}}}, \
          spec: {{hostPID: true, containers: [{{name: c, image: 'testbox:v1'}}]}}}}}}}}"
     ));
-    let remedy = format!("`orchestrator label namespace {namespace} {ENFORCE}=privileged`");
+    let remedy = format!(
+        "`orchestrator label namespace {namespace} {ENFORCE}=privileged --context CONTEXT`"
+    );
     await_event(client, namespace, &remedy);
 }
 

@@ -212,8 +212,7 @@ impl System {
         ensure!(
             Path::new("/run/systemd/system").is_dir(),
             "{action} needs systemd, which is not this machine's init system; have the init \
-             system run `{}`, and stop it by SIGTERM to that process alone",
-            advice::elsewhere!("up")
+             system run `up` with your flags, and stop it by SIGTERM to that process alone"
         );
         host::root::require(action)
     }

@@ -80,7 +80,14 @@ fn the_pod_network_a_stopped_node_and_a_lost_volume_are_told_apart() {
 
     node.power_off();
     node.sh(&format!("rm -r '{}'/storage/*", node.data_dir().display()));
-    says(master, 1, &["`orchestrator node remove node-1 --data-dir "]);
+    says(
+        master,
+        1,
+        &[
+            "`orchestrator machine exec node-1 --data-dir /",
+            "`orchestrator node remove node-1 --data-dir /",
+        ],
+    );
     assert!(!master.log().contains("UDP port"), "{}", master.log());
 
     node.start(&[]);
@@ -260,7 +267,7 @@ fn a_master_that_was_set_back_or_is_dead_gets_a_remedy_that_works() {
     says(first, 1, &["before another master joins: orchestrator node remove master-3"]);
     let (new, token) = (cluster.add("new"), cluster.token(&["--master"]));
     new.spawn(&mut new.up_command(&["--join", &first.url(), "--token", &token]));
-    new.wait_for("`orchestrator node remove master-3`");
+    new.wait_for("`orchestrator node remove master-3 --data-dir ");
     run(&mut first.orchestrator_command(&["node", "remove", "master-3"]));
     new.wait_ready();
     says(first, 0, &["3 of 3 serve"]);

@@ -55,6 +55,11 @@ pub(crate) fn is_for_one_machine(command: &str) -> bool {
     is_among(command, ON_FILES) || is_among(command, "up --join, federation up")
 }
 
+/// Whether the value of a flag means something only on the machine where it was given.
+pub(crate) fn is_local(flag: &str) -> bool {
+    DATA.contains(&flag) || STORE.contains(&flag)
+}
+
 pub(crate) fn is_destructive(command: &str) -> bool {
     is_among(command, DESTRUCTIVE)
 }

@@ -10,9 +10,16 @@
 //! [`Selection::command`] builds them all, and `accepted` says which flags a sub-command takes. The
 //! process [`select`]s its cluster when it has read its flags or its kubeconfig.
 //!
-//! These flags mean nothing on another machine. So a command to be run there uses [`elsewhere!`] or
-//! [`without_flags`]. A server suggests a command to its client with [`for_client!`], and the client
-//! prints the server's errors, warnings, events and statuses [`with_missing_flags`].
+//! Without such flags a command acts on the default cluster, which may be another one. So a value
+//! that this process cannot know is a placeholder: `--data-dir DIR` or `--context CONTEXT`.
+//!
+//! | the command is to run | macro |
+//! |---|---|
+//! | here | [`command!`] |
+//! | on any master, which may be this machine | [`on_master!`] |
+//! | on a certain machine of this cluster | [`on_machine!`] |
+//! | on an unknown machine, or for another cluster | [`elsewhere!`] |
+//! | where a server's text is read | [`for_client!`], which the client prints [`with_missing_flags`] |
 
 mod selection;
 mod accepted;
@@ -35,14 +42,28 @@ macro_rules! command {
     ($($arguments:tt)+) => { $crate::command_for!($crate::selection(), $($arguments)+) };
 }
 
-/// [`command!`] for another machine or cluster: it gets none of this process's flags.
+/// [`command!`] for any master. It keeps this process's data directory if that is a master's.
 #[macro_export]
-macro_rules! elsewhere {
-    ($($arguments:tt)+) => { $crate::command_for!($crate::Selection::default(), $($arguments)+) };
+macro_rules! on_master {
+    ($($arguments:tt)+) => { $crate::command_for!($crate::selection().for_master(), $($arguments)+) };
 }
 
-/// [`command!`] in a text that a server stores or sends. The client adds its own flags, if the
-/// command stands between backticks. The module `relayed` must list the template.
+/// [`command!`] for the machine that the first argument names.
+#[macro_export]
+macro_rules! on_machine {
+    ($name:expr, $($arguments:tt)+) => {
+        $crate::command_for!($crate::selection().for_machine($name), $($arguments)+)
+    };
+}
+
+/// [`command!`] for another machine or cluster, with placeholders for this process's flags.
+#[macro_export]
+macro_rules! elsewhere {
+    ($($arguments:tt)+) => { $crate::command_for!($crate::Selection::unknown(), $($arguments)+) };
+}
+
+/// [`command!`] in a text that a server stores or sends. The client fills in the placeholders, if
+/// the command stands between backticks. The module `relayed` must list the template.
 #[macro_export]
 macro_rules! for_client {
     ($($arguments:tt)+) => { $crate::elsewhere!($($arguments)+) };
@@ -63,7 +84,7 @@ pub fn select(selection: Selection) {
     *OF_PROCESS.lock() = Some(selection);
 }
 
-/// The selection of the enclosing [`scoped`] or [`without_flags`], or else of the process.
+/// The selection of the enclosing [`scoped`] or [`with_placeholders`], or else of the process.
 pub fn selection() -> Selection {
     OF_TASK.try_with(Clone::clone).unwrap_or_else(|_| OF_PROCESS.lock().clone().unwrap_or_default())
 }
@@ -74,8 +95,8 @@ pub fn scoped<F: Future>(selection: Selection, work: F) -> impl Future<Output = 
 }
 
 /// Builds a text for other machines with code that uses [`command!`].
-pub fn without_flags<T>(build: impl FnOnce() -> T) -> T {
-    OF_TASK.sync_scope(Selection::default(), build)
+pub fn with_placeholders<T>(build: impl FnOnce() -> T) -> T {
+    OF_TASK.sync_scope(Selection::unknown(), build)
 }
 
 /// Builds a command that needs more rights than the caller has, so it drops `--as` and `--user`.
@@ -96,8 +117,8 @@ pub fn with_missing_flags(text: &str) -> String {
     relayed::with_flags(text, &selection())
 }
 
-/// Each command of [`for_client!`] without and with the selected cluster's flags, for a web page
-/// that does the work of [`with_missing_flags`]. `'{}'` stands for a name.
+/// Each command of [`for_client!`] as a server writes it and with the selected flags, for a web
+/// page that does the work of [`with_missing_flags`]. `'{}'` stands for a name.
 pub fn replacements() -> Vec<[String; 2]> {
     relayed::replacements(&selection())
 }

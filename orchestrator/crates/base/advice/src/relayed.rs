@@ -6,12 +6,16 @@
 use crate::Selection;
 
 /// The templates of `for_client!`, besides [`FOR_ADMINISTRATOR`].
-const FOR_READER: [&str; 8] = [
+const FOR_READER: [&str; 12] = [
     "create secret tls {} -n {} --cert FILE --key FILE",
     "describe service {} -n {}",
     "image push NAME -n NAMESPACE",
     "image pushed rm NAME -n {}",
+    "node remove {}",
     "snapshot save --begin-anew",
+    "token create",
+    "token create --master",
+    "volume backups -n {}",
     "volume ls -A",
     "volume recover CLAIM -n {}",
     "volume recover --node {}",
@@ -36,11 +40,18 @@ pub(crate) fn with_flags(text: &str, selection: &Selection) -> String {
 
 /// Each listed command as a server writes it, and as it is built for `selection`.
 pub(crate) fn replacements(selection: &Selection) -> Vec<[String; 2]> {
-    let pair = |template: &str| {
+    let mut pairs = Vec::new();
+    for template in templates() {
         let names = Vec::from_iter(template.matches("{}").map(str::to_owned));
-        [build(template, &names, &Selection::default()), build(template, &names, selection)]
-    };
-    templates().map(pair).collect()
+        let shown = build(template, &names, selection);
+        pairs.extend(as_written(template, &names).map(|written| [written, shown.clone()]));
+    }
+    pairs
+}
+
+/// A server writes a command with placeholders, and one of an earlier release without any flag.
+fn as_written(template: &str, names: &[String]) -> [String; 2] {
+    [Selection::unknown(), Selection::default()].map(|server| server.command(template, names))
 }
 
 fn templates() -> impl Iterator<Item = &'static str> {
@@ -48,34 +59,28 @@ fn templates() -> impl Iterator<Item = &'static str> {
 }
 
 fn build(template: &str, names: &[String], selection: &Selection) -> String {
+    // Each listed command that takes a data directory needs a master's.
+    let selection = selection.clone().for_master();
     if FOR_ADMINISTRATOR.contains(&template) {
-        return selection.clone().without_identity().command(template, names);
+        return selection.without_identity().command(template, names);
     }
     selection.command(template, names)
 }
 
 fn rebuild(command: &str, selection: &Selection) -> Option<String> {
     let words = command.strip_prefix("orchestrator ")?;
-    templates().find_map(|template| Some(build(template, &values(template, words)?, selection)))
+    templates().find_map(|template| {
+        let names = names_in(words, template)?;
+        let is_listed = as_written(template, &names).iter().any(|written| written == command);
+        is_listed.then(|| build(template, &names, selection))
+    })
 }
 
-/// The names that turn `template` into `words`, if any do.
-fn values(template: &str, words: &str) -> Option<Vec<String>> {
-    if template.split(' ').count() != words.split(' ').count() {
-        return None;
-    }
-
-    let mut values = Vec::new();
-    for (expected, word) in template.split(' ').zip(words.split(' ')) {
-        let matches = if expected == "{}" { is_name(word) } else { word == expected };
-        if !matches {
-            return None;
-        }
-        if expected == "{}" {
-            values.push(word.to_owned());
-        }
-    }
-    Some(values)
+/// The words at the positions of the template's `{}`, if all of them are plain names.
+fn names_in(words: &str, template: &str) -> Option<Vec<String>> {
+    let pairs = template.split(' ').zip(words.split(' '));
+    let values = pairs.filter(|(expected, _)| *expected == "{}");
+    values.map(|(_, word)| is_name(word).then(|| word.to_owned())).collect()
 }
 
 fn is_name(word: &str) -> bool {

@@ -14,9 +14,34 @@ pub struct Selection {
     pub kubeconfig_list: Option<String>,
     /// The machine of a local cluster that this process runs on. `--data-dir` is then the cluster's.
     pub machine: Option<String>,
+    /// Whether the data directory is that of a master, or of a whole local cluster.
+    pub is_master: bool,
 }
 
 impl Selection {
+    /// A cluster that the reader has to name.
+    pub fn unknown() -> Self {
+        let mut selection = Self::default().with_unknown_data_dir();
+        selection.add("--context", "CONTEXT");
+        selection
+    }
+
+    /// The same cluster, on any of its masters. A local cluster passes a command on to one.
+    pub fn for_master(self) -> Self {
+        if self.is_master || self.machine.is_some() {
+            return Self { machine: None, is_master: true, ..self };
+        }
+        self.with_unknown_data_dir()
+    }
+
+    /// The same cluster, on its machine `name`. Only a local cluster knows that one's data directory.
+    pub fn for_machine(self, name: &str) -> Self {
+        if self.machine.is_some() {
+            return Self { machine: Some(name.to_owned()), ..self };
+        }
+        self.with_unknown_data_dir()
+    }
+
     /// Adds a flag. A URL loses its user name and password.
     pub fn add(&mut self, flag: &str, value: &str) {
         self.flags.push((flag.to_owned(), without_login(value)));
@@ -48,6 +73,12 @@ impl Selection {
     /// The same cluster, without the flags that say who the caller is.
     pub(crate) fn without_identity(mut self) -> Self {
         self.flags.retain(|(flag, _)| !["--as", "--as-group", "--user"].contains(&flag.as_str()));
+        self
+    }
+
+    fn with_unknown_data_dir(mut self) -> Self {
+        self.flags.retain(|(flag, _)| !accepted::is_local(flag));
+        self.add("--data-dir", "DIR");
         self
     }
 

@@ -1,6 +1,6 @@
 //! Templates and selections, and the lines that they give.
 
-use crate::{OF_TASK, Selection, for_administrator, relayed, select, without_flags};
+use crate::{OF_TASK, Selection, for_administrator, relayed, select, with_placeholders};
 
 fn with_flags(flags: &[(&str, &str)]) -> Selection {
     let mut selection = Selection::default();
@@ -63,17 +63,51 @@ fn a_url_loses_its_password() {
 }
 
 #[test]
-fn texts_for_other_machines_get_no_flags() {
+fn texts_for_other_machines_get_placeholders() {
     select(with_flags(&[("--data-dir", "/d")]));
     assert_eq!(command!("node remove {}", "n"), "orchestrator node remove n --data-dir /d");
-    assert_eq!(elsewhere!("down"), "orchestrator down");
-    assert_eq!(without_flags(|| command!("down")), "orchestrator down");
+    assert_eq!(elsewhere!("down"), "orchestrator down --data-dir DIR");
+    assert_eq!(with_placeholders(|| command!("down")), "orchestrator down --data-dir DIR");
+    assert_eq!(elsewhere!("federation token"), "orchestrator federation token --context CONTEXT");
+}
+
+#[test]
+fn a_command_for_a_master_keeps_only_a_masters_data_directory() {
+    let node = with_flags(&[("--data-dir", "/d"), ("--config", "/c")]);
+    let master = Selection { is_master: true, ..node.clone() };
+    let local = Selection { machine: Some("n".into()), ..with_flags(&[("--data-dir", "/d")]) };
+    let from_server = format!("`{}`", for_client!("node remove {}", "n"));
+
+    for (selection, flags) in [
+        (master, " --data-dir /d --config /c"),
+        (Selection { is_master: true, ..Selection::default() }, ""),
+        (local, " --data-dir /d"),
+        (node, " --data-dir DIR"),
+        (with_flags(&[("--context", "a")]), " --data-dir DIR"),
+    ] {
+        let shown = relayed::with_flags(&from_server, &selection);
+        assert_eq!(shown, format!("`orchestrator node remove n{flags}`"));
+
+        let own = OF_TASK.sync_scope(selection, || on_master!("status"));
+        assert_eq!(own, format!("orchestrator status{flags}"));
+    }
+}
+
+#[test]
+fn a_command_for_another_machine_does_not_act_on_this_one() {
+    let master = Selection { is_master: true, ..with_flags(&[("--data-dir", "/d")]) };
+    let local = Selection { machine: Some("m".into()), ..master.clone() };
+    let down = |selection| OF_TASK.sync_scope(selection, || on_machine!("n", "down"));
+
+    assert_eq!(down(master), "orchestrator down --data-dir DIR");
+    assert_eq!(down(local), "orchestrator machine exec n --data-dir /d -- orchestrator down");
 }
 
 #[test]
 fn a_servers_command_gets_the_readers_flags_once() {
     let selection =
         with_flags(&[("-n", "own"), ("--context", "a"), ("--as", "me"), ("--data-dir", "/d")]);
+    let selection = Selection { is_master: true, ..selection };
     for (command, flags) in [
         ("describe service web -n shop", "--context a --as me"),
         ("label namespace shop pod-security.kubernetes.io/enforce=baseline", "--context a"),
@@ -83,6 +117,10 @@ fn a_servers_command_gets_the_readers_flags_once() {
         let expected = text.replace(command, &format!("{command} {flags}"));
         assert_eq!(relayed::with_flags(&text, &selection), expected);
         assert_eq!(relayed::with_flags(&expected, &selection), expected);
+
+        let with_placeholders = relayed::with_flags(&text, &Selection::unknown());
+        assert_ne!(with_placeholders, text);
+        assert_eq!(relayed::with_flags(&with_placeholders, &selection), expected);
     }
 }
 
@@ -92,7 +130,9 @@ fn other_commands_in_a_servers_text_stay_text() {
     for text in [
         "",
         "`orchestrator delete namespace shop`",
-        "`orchestrator token create` on a master",
+        "`orchestrator down --data-dir DIR` there",
+        "`orchestrator node remove`",
+        "`orchestrator node remove n --data-dir /other`",
         "`orchestrator volume recover --node n --yes`",
         "`orchestrator volume recover --node --yes`",
         "`orchestrator volume recover --node $(id)`",

@@ -106,7 +106,10 @@ mod tests {
 
     #[test]
     fn the_advised_drain_passes_daemon_sets_and_gives_up_no_data() {
-        let command = advice::without_flags(|| move_command("n1"));
-        assert_eq!(command, "orchestrator drain n1 --ignore-daemonsets --move-volumes");
+        let command = advice::with_placeholders(|| move_command("n1"));
+        assert_eq!(
+            command,
+            "orchestrator drain n1 --ignore-daemonsets --move-volumes --context CONTEXT"
+        );
     }
 }

@@ -166,8 +166,7 @@ impl Server {
             ("GET", "config", Some(_)) => json!({"login": "code"}),
             ("GET", "config", None) => {
                 // Users who log in with a token have their own kubeconfigs.
-                let command =
-                    advice::elsewhere!("create token NAME -n NAMESPACE --context CONTEXT");
+                let command = advice::elsewhere!("create token NAME -n NAMESPACE");
                 json!({"login": "token", "command": command})
             }
             ("POST", "login", Some(logins)) => {

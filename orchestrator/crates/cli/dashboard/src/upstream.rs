@@ -59,7 +59,7 @@ impl Upstream {
 
         // Users who log in with a token have kubeconfigs of their own.
         let selection = if anonymous {
-            advice::Selection::default()
+            advice::Selection::unknown()
         } else {
             let file = options.read().ok().flatten();
             Options { namespace: None, ..options.clone() }.selection(file.as_ref())

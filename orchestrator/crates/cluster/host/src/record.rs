@@ -49,6 +49,9 @@ impl KubeconfigEntry {
     /// Makes the commands that are advised with `selection` use this context.
     #[doc(hidden)]
     pub fn add_to(&self, mut selection: Selection) -> Selection {
+        // Only a master or a local cluster writes a kubeconfig.
+        selection.is_master = true;
+
         selection.flags.retain(|(flag, _)| flag != "--kubeconfig" && flag != "--context");
         let is_default_file = Caller::from_env().kubeconfig.is_none()
             && Options::default().paths().contains(&self.path);

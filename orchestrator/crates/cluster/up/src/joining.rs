@@ -60,7 +60,7 @@ pub(crate) async fn ensure(
         (_, Some(_), None) => {
             bail!(
                 "--join needs --token; `{}` on a master prints one",
-                advice::elsewhere!("token create")
+                advice::on_master!("token create")
             )
         }
         (_, None, Some(_)) => bail!(
@@ -83,7 +83,7 @@ async fn resume_node(
             token.role == Role::Node,
             "this machine has joined as a node; to make it a master, first retire it with `{}` on \
              a master, then join with an empty data directory",
-            advice::elsewhere!("node remove {}", name)
+            advice::on_master!("node remove {}", name)
         );
         match timeout(ASK_TIMEOUT, join::renew(dir, name, &[])).await {
             Ok(Ok(renewed)) => return Ok(renewed),
@@ -120,7 +120,7 @@ async fn join_as(
     if token.role == Role::Node {
         let remedy = format!(
             "is for masters, and the token is for nodes; `{}` makes one for masters",
-            advice::elsewhere!("token create --master")
+            advice::on_master!("token create --master")
         );
         ensure!(config.has_node(), "--no-node {remedy}");
         ensure!(config.has_embedded_store(), "--store-endpoints {remedy}");

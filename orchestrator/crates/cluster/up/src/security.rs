@@ -68,11 +68,10 @@ fn check_against_masters(given: &Values, cluster: &Values) -> anyhow::Result<()>
     for (flag, value) in given {
         ensure!(
             cluster.get(flag) == Some(value),
-            "this API server has {}, and the cluster {}; leave the flag out here, or give it to \
-             `{}` on a master first",
+            "this API server has {}, and the cluster {}; leave the flag out here, or start a \
+             master with it first",
             describe(flag, Some(value)),
-            describe(flag, cluster.get(flag)),
-            advice::elsewhere!("up")
+            describe(flag, cluster.get(flag))
         );
     }
     Ok(())

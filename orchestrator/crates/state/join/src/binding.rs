@@ -250,7 +250,7 @@ async fn free_range(
     Err(Status::forbidden_path(format!(
         "every /24 of the pod range {cluster} is given to a machine; retire one with `{}` on a \
          master",
-        advice::elsewhere!("node remove NAME")
+        advice::for_client!("node remove {}", "NAME")
     )))
 }
 
@@ -341,7 +341,7 @@ impl State {
                 Err(Status::forbidden_path(format!(
                     "the name {name} belongs to another master; choose one with --node-name, or, \
                      if that machine is gone, run `{}` on a running master",
-                    advice::elsewhere!("node remove {}", name)
+                    advice::for_client!("node remove {}", name)
                 )))
             }
             _ => Ok(own),

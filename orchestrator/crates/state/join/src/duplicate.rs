@@ -28,7 +28,7 @@ impl Duplicate {
 
     /// The text that a master sends to the clone of a node. The master's flags would be wrong there.
     pub fn message_for_node(name: &str, address: IpAddr) -> String {
-        advice::without_flags(|| Self::of(Role::Node, name, address)).0
+        advice::with_placeholders(|| Self::of(Role::Node, name, address)).0
     }
 
     /// Another copy of this disk has served the volumes of `name` since, last at `address`.
@@ -55,6 +55,6 @@ mod tests {
         of_master.add("--data-dir", "/master");
         let refuse = async { Duplicate::message_for_node("n", IpAddr::from([10, 0, 0, 1])) };
         let message = advice::scoped(of_master, refuse).await;
-        assert!(message.contains("run `orchestrator down` here"), "{message}");
+        assert!(message.contains("run `orchestrator down --data-dir DIR` here"), "{message}");
     }
 }

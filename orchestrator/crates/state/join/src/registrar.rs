@@ -204,7 +204,7 @@ fn decide(state: &State, machine: &Machine<'_>) -> Result<Decision, Status> {
             Ok(Decision::AlreadyBound(bound.clone()))
         }
         Some(bound) if bound.role == Role::Master => {
-            in_use("master", advice::elsewhere!("node remove {}", name))
+            in_use("master", advice::for_client!("node remove {}", name))
         }
         Some(_) => in_use("node", advice::elsewhere!("delete node {}", name)),
         None if state.has_node => in_use("node", advice::elsewhere!("delete node {}", name)),

@@ -159,7 +159,7 @@ pub(crate) fn keys_for(pki_dir: &Path, key: &PublicKey) -> Result<NewKeys, Statu
 /// Refuses a join during a rotation: whoever has the old keys can still make tokens.
 pub(crate) async fn ensure_none(store: &Store, pki_dir: &Path) -> Result<(), Status> {
     if let (Some(rotation), _) = Rotation::read(store).await? {
-        return Err(Status::forbidden_path(advice::without_flags(|| rotation.unfinished())));
+        return Err(Status::forbidden_path(advice::with_placeholders(|| rotation.unfinished())));
     }
     match Pending::read(pki_dir).map_err(Status::internal)? {
         Some(pending) if pending.phase > Phase::Share => {

@@ -59,7 +59,7 @@ impl FromStr for Token {
             format!(
                 "it is not a whole token, which looks like node:PIN:ID.SECRET; `{}` on a master \
                  prints one",
-                advice::elsewhere!("token create")
+                advice::for_client!("token create")
             )
         })
     }
@@ -144,8 +144,8 @@ impl BootstrapToken {
             Some(_) => return Ok(()),
         };
         let create = match role {
-            Role::Master => advice::elsewhere!("token create --master"),
-            Role::Node => advice::elsewhere!("token create"),
+            Role::Master => advice::for_client!("token create --master"),
+            Role::Node => advice::for_client!("token create"),
         };
         Err(format!("the token {id} {why}; `{create}` on a master makes a new one"))
     }

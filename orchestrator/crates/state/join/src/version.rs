@@ -182,7 +182,7 @@ impl Versions {
         Err(format!(
             "this master has version {own}, which is too {relation} for master {name} with {other}: \
              {remedy}; if {name} is gone for good, run `{}` on a running master",
-            advice::elsewhere!("node remove {}", name)
+            advice::for_client!("node remove {}", name)
         ))
     }
 

@@ -173,7 +173,7 @@ impl ImageRegistry {
                     "{majority} of {masters} masters must store an image ({}); one that is gone for \
                      good counts until you run `{}` on a master",
                     failures.join("; "),
-                    advice::elsewhere!("node remove NAME")
+                    advice::for_client!("node remove {}", "NAME")
                 )));
             }
         }

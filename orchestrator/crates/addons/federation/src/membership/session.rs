@@ -142,7 +142,7 @@ async fn send_heartbeats(
 fn report_hub_failure(summary: &str, error: &Error, pause: Duration) {
     logging::warn!("{summary}: {}", explain(error));
     // `status` shows this text on other machines too.
-    let cause = advice::without_flags(|| explain(error));
+    let cause = advice::with_placeholders(|| explain(error));
     tasks::health::warning(&format!("{summary} on the federation's hub"), &cause, pause);
 }
 

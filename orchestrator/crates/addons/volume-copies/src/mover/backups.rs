@@ -142,7 +142,7 @@ impl Mover {
                 let mut text = format!("master {master} finds {why} for claim {claim}");
                 let namespace = claim.namespace.as_deref().unwrap_or("NAMESPACE");
                 if catalog::versions(entries).any(|(_, files)| files.claim == title) {
-                    let list = advice::elsewhere!("volume backups -n {}", namespace);
+                    let list = advice::for_client!("volume backups -n {}", namespace);
                     text += &format!("; `{list}` on a master lists others for `volume restore`");
                 } else if !is_restore {
                     text += &format!(

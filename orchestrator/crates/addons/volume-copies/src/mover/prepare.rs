@@ -134,7 +134,7 @@ impl Mover {
                     outcome = Err(Outcome::Waiting(format!(
                         "node {node} may have its newest files, and does not answer; if it is gone \
                          for good, use `{}` on a master",
-                        advice::elsewhere!("node remove {}", node)
+                        advice::for_client!("node remove {}", node)
                     )));
                 }
             }

@@ -71,7 +71,7 @@ impl Reset {
                 "the master at {server} still has a quorum; `{}` here repairs this master, `{}` \
                  there retires a dead one, and --force resets all the same",
                 advice::command!("node rejoin"),
-                advice::elsewhere!("node remove")
+                advice::on_master!("node remove NAME")
             );
         }
         swap::ensure_replaceable(dir, &[STORE])?;

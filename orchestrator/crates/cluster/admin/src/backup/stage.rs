@@ -51,7 +51,7 @@ pub(crate) fn other_masters_note() -> String {
     format!(
         "Do not repeat this on the other masters: there, stop `up`, run `{}` and start it again. \
          Retire those that are lost with `{}`.",
-        advice::elsewhere!("node rejoin"),
+        advice::on_machine!("MASTER", "node rejoin"),
         advice::command!("node remove NAME")
     )
 }

@@ -17,7 +17,7 @@ pub(crate) static REMEDIES: LazyLock<Remedies> = LazyLock::new(|| {
         fetch_data: format!("Run `{rejoin}` here and start it again").leak(),
         keep_data: format!(
             "stop the other masters, run `{reset}` here, and `{}` on each of them",
-            advice::elsewhere!("node rejoin")
+            advice::on_machine!("MASTER", "node rejoin")
         )
         .leak(),
         unfence: format!(
@@ -30,7 +30,7 @@ pub(crate) static REMEDIES: LazyLock<Remedies> = LazyLock::new(|| {
         verify: damaged,
         restore: damaged,
         // It names what has been run, mostly on another master.
-        force_new_cluster: format!("`{}`", advice::elsewhere!("cluster-reset")).leak(),
+        force_new_cluster: "`cluster-reset`",
         election_timeout: "the election timeout; move the data directory to a faster disk",
     }
 });

@@ -140,7 +140,7 @@ pub(crate) fn advice(name: &str, left: &LeftBehind, was_live: bool, was_master: 
     };
     format!(
         "`{}` there stops it. Copy what you need before you erase it, as {caution}",
-        advice::elsewhere!("down")
+        advice::on_machine!(name, "down")
     )
 }
 

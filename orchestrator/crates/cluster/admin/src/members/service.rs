@@ -123,7 +123,7 @@ impl Service {
                 return Err(conflict(&format!(
                     "{voter} is a master already; give this one its own --node-name or --node-ip, \
                      or, if that one is gone for good, run `{}`",
-                    advice::elsewhere!("node remove {}", voter.name)
+                    advice::for_client!("node remove {}", voter.name)
                 )));
             }
         }
@@ -157,7 +157,7 @@ impl Service {
                 obstacles.push(format!(
                     "{voter} does not serve; start it or, if it is gone for good, run `{}` on a \
                      master",
-                    advice::elsewhere!("node remove {}", voter.name)
+                    advice::for_client!("node remove {}", voter.name)
                 ));
             }
         }

@@ -107,11 +107,10 @@ async fn create(
         seconds => format!("within {}", human(seconds.cast_signed())),
     };
     writeln!(hints, "To join a machine as a {role}, run this there {until}:")?;
-    writeln!(
-        hints,
-        "  sudo {}",
-        advice::elsewhere!("up --join https://{} --token {}", server, token)
-    )?;
+    // The token selects the cluster: `up` refuses a data directory that holds another one.
+    let values = [server.to_string(), token.to_string()];
+    let command = advice::Selection::default().command("up --join https://{} --token {}", &values);
+    writeln!(hints, "  sudo {command}")?;
     if role == Role::Master {
         writeln!(hints, "Whoever has this token can get all keys of the cluster.")?;
     }

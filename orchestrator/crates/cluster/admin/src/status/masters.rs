@@ -156,7 +156,7 @@ impl Masters {
 
     /// Why a master does not serve, with the remedy; `None` if it serves.
     fn fault(&self, name: &str, master: &Master) -> Option<String> {
-        let ask_there = format!("run `{}` there", advice::elsewhere!("status"));
+        let ask_there = format!("run `{}` there", advice::on_machine!(name, "status"));
         let has_left = self.is_complete && !master.is_registered;
         Some(match (&master.readiness, master.address) {
             (Some(Readiness::Ready), _) if !has_left => return None,

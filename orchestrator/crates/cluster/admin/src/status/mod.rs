@@ -132,7 +132,7 @@ fn headline(data_dir: &Path, role: Role, verdict: &str) -> String {
         Role::Master => format!("The cluster in {path} {verdict}."),
         Role::Node => format!(
             "The node in {path} {verdict}.\n`{}` on a master judges the cluster.",
-            advice::elsewhere!("status")
+            advice::on_master!("status")
         ),
     }
 }

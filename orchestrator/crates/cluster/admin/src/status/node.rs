@@ -60,7 +60,7 @@ async fn ask(data_dir: &Path, membership: &Membership) -> anyhow::Result<Vec<Lin
         let text = format!(
             "none serves this node; its pods keep running. Run `{}` on a master, and check \
              firewall and MTU on the way there",
-            advice::elsewhere!("status")
+            advice::on_master!("status")
         );
         lines.push(Health::Problem.line("masters", text));
     } else {

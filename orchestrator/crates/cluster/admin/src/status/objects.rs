@@ -40,7 +40,7 @@ pub(crate) fn store(used: u64, quota: u64, errors: &[String]) -> Vec<Line> {
                 format!(
                     "its members' data differ ({error}); if one master differs from the rest, run \
                      `{}` there; if not, see `{}`",
-                    advice::elsewhere!("node rejoin"),
+                    advice::on_machine!("MASTER", "node rejoin"),
                     advice::command!("snapshot restore FILE")
                 )
             }
@@ -91,8 +91,8 @@ pub(crate) fn node(node: &Object, heartbeat: Option<Heartbeat>) -> Vec<Line> {
     } else {
         format!(
             "run `{}` there or, if it is gone for good, `{}`",
-            advice::elsewhere!("status"),
-            advice::command!("node remove {}", name)
+            advice::on_machine!(name, "status"),
+            advice::on_master!("node remove {}", name)
         )
     };
     let silence = match (node.condition("Ready"), heartbeat) {

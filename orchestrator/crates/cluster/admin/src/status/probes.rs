@@ -167,7 +167,7 @@ fn no_write(error: &anyhow::Error) -> Line {
     let text = format!(
         "it takes no write: {error:#}. A disk may hang, or large packets get lost between the \
          masters; run `{}` on each, and compare the MTUs of their links",
-        advice::elsewhere!("status")
+        advice::on_machine!("MASTER", "status")
     );
     Health::Problem.line("store", text)
 }

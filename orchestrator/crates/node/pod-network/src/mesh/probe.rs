@@ -144,8 +144,7 @@ fn report(
     let names = Vec::from_iter(named.map(|(name, peer, _)| format!("{name} ({})", peer.address)));
     let more = if unreachable.len() == ROUND_MAX { " and perhaps more" } else { "" };
     let pods = format!("the pods of {}{more}", names.join(", "));
-    let start = format!("start `{}` there; if it runs, ", advice::elsewhere!("up"));
-    let first = if may_be_down { start.as_str() } else { "" };
+    let first = if may_be_down { "start the node; if it runs, " } else { "" };
 
     let vxlan = if is_encapsulated { vxlan } else { None };
     let (reason, message) = match vxlan {

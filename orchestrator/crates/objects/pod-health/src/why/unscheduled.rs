@@ -107,7 +107,7 @@ fn advice(pod: &Object, facts: &Facts, kind: ReasonKind<'_>) -> (Vec<String>, St
         ReasonKind::NodeAffinity => return nodes::labels(pod, facts),
         ReasonKind::NoNodes => &format!(
             "Add a node: `{}` on a master tells how to join one.",
-            advice::elsewhere!("token create")
+            advice::on_master!("token create")
         ),
         ReasonKind::TooManyPods => "Add a node, raise --max-pods on a node, or delete pods.",
         ReasonKind::ExistingPodsAntiAffinity => {

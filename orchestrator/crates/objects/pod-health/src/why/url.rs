@@ -88,7 +88,7 @@ pub fn without_proxy(url: &Url, routes: &[Object], is_forbidden: bool) -> Explan
     } else {
         Finding::doubt(
             "The built-in proxy could not be asked, so only the routes for the host are examined.",
-            format!("See whether it runs, on a master: {}", advice::elsewhere!("status")),
+            format!("See whether it runs, on a master: {}", advice::on_master!("status")),
         )
     };
     let blockers = routes.iter().filter(|route| names_host(route, url)).cloned().collect();

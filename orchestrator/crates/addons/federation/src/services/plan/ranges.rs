@@ -108,10 +108,9 @@ fn refusal(new: &ClusterNetwork, checks_nodes: bool, admitted: &Networks) -> Opt
     if let Some(problem) = problem {
         let free = free_range(new, admitted).map_or_else(|| "RANGE".to_owned(), String::from);
         return Some(format!(
-            "the pod range {pods} {problem}; to share Services, give this cluster another, as with \
-             `{}` and `{}` on its machines",
-            advice::elsewhere!("down"),
-            advice::elsewhere!("up --cluster-cidr {}", free)
+            "the pod range {pods} {problem}; to share Services, give this cluster another: run `{}` \
+             on its machines, and start them with --cluster-cidr {free}",
+            advice::elsewhere!("down")
         ));
     }
     admitted.iter().find_map(|(name, other)| {

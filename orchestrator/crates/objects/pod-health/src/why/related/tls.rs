@@ -30,10 +30,8 @@ pub(super) fn findings(object: &Object, related: &Related) -> Vec<Finding> {
         let home = namespace(object);
         let create =
             advice::command!("create secret tls {} -n {} --cert FILE --key FILE", name, home);
-        let order = format!(
-            "Or check the issuer that is to create it, or have it ordered by `{}`.",
-            advice::elsewhere!("up --acme-email")
-        );
+        let order = "Or check the issuer that is to create it, or start the masters with \
+                     --acme-email to have it ordered.";
         let cause = format!("The Secret {name} with its certificate does not exist.");
         Finding::new(cause, format!("Create it: {create}")).or(order)
     });

@@ -25,7 +25,7 @@ pub(super) fn replicas(workload: &Object, related: &Related, now: Timestamp) -> 
     let target = target(workload);
     let mut findings = Vec::new();
     if workload.int("/status/observedGeneration").unwrap_or(0) < workload.generation() {
-        let remedy = format!("If it lasts, see `{}` on a master.", advice::elsewhere!("status"));
+        let remedy = format!("If it lasts, see `{}` on a master.", advice::on_master!("status"));
         findings.push(Finding::new("Its controller has not seen its last change.", remedy));
     } else if wanted == 0 && is_daemon_set {
         let remedy = "Compare its nodeSelector, affinity and tolerations with the nodes.";
