@@ -102,10 +102,7 @@ impl Walk {
             if !self.visit(&object) {
                 continue;
             }
-            if self.must_stop(TIME_MAX) {
-                let examined = self.visited.len() - 1;
-                self.reader.gaps.insert(format!("the objects after the first {examined}"));
-                self.reader.is_incomplete = true;
+            if self.stop_at_limit(TIME_MAX, "the objects") {
                 return;
             }
 
@@ -129,9 +126,17 @@ impl Walk {
         self.visited.insert((object.uid().to_owned(), part))
     }
 
-    fn must_stop(&self, time_max: Duration) -> bool {
+    /// Returns whether the walk must stop. If so, notes that the rest of `objects` is not examined.
+    fn stop_at_limit(&mut self, time_max: Duration, objects: &str) -> bool {
         let is_at_limit = self.visited.len() > OBJECTS_MAX || self.began.elapsed() > time_max;
-        is_at_limit || self.reader.is_cut_off
+        if !is_at_limit && !self.reader.is_cut_off {
+            return false;
+        }
+
+        let examined = self.visited.len() - 1;
+        self.reader.gaps.insert(format!("{objects} after the first {examined}"));
+        self.reader.is_incomplete = true;
+        true
     }
 
     /// Reads the facts around one object, and applies the rules of its kind.

@@ -74,10 +74,7 @@ pub async fn survey_namespace(
         if is_past_pod || !walk.visit(&object) {
             continue;
         }
-        if walk.must_stop(SURVEY_TIME_MAX) {
-            let examined = walk.visited.len() - 1;
-            walk.reader.gaps.insert(format!("all but {examined} objects of namespace {name}"));
-            walk.reader.is_incomplete = true;
+        if walk.stop_at_limit(SURVEY_TIME_MAX, &format!("the objects of namespace {name}")) {
             break;
         }
 
