@@ -5,7 +5,8 @@
 //! with [`succeeded`], or when the next failure is overdue. So a loop whose successful round never
 //! returns needs no second call, and a task that is dropped leaves nothing behind.
 //!
-//! A task that was [`restarted`] is shown for a while even if it has failed only once.
+//! A task that was [`restarted`] is shown for a while even if it has failed only once. An [`urgent`]
+//! problem is shown from its first failure.
 //!
 //! Like the log, the table belongs to the process. Record nothing that `status` learns otherwise.
 
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 /// `status` shows no shorter streak.
 const PERSISTENT_AFTER: Duration = Duration::from_secs(60);
@@ -29,6 +31,7 @@ const STREAKS_MAX: usize = 32;
 const ERROR_CHARS_MAX: usize = 400;
 
 static STREAKS: Mutex<Streaks> = Mutex::new(Streaks(BTreeMap::new()));
+static URGENT_CHANGE: Notify = Notify::const_new();
 
 /// Logs the failure of a task that tries again within `pause`, and records it as a
 /// [`problem`]. As a macro it keeps the caller's log target.
@@ -62,12 +65,15 @@ pub struct FailingTask {
     /// The number of restarts, if the streak is one of restarts and not of retries.
     #[serde(default)]
     pub restarts: u32,
+    /// Whether the streak is shown however short it is.
+    #[serde(default)]
+    pub is_urgent: bool,
 }
 
 impl FailingTask {
     /// Whether `status` shows the streak.
     pub fn is_persistent(&self) -> bool {
-        self.restarts > 0 || self.seconds >= PERSISTENT_AFTER.as_secs()
+        self.is_urgent || self.restarts > 0 || self.seconds >= PERSISTENT_AFTER.as_secs()
     }
 }
 
@@ -75,6 +81,24 @@ impl FailingTask {
 pub fn problem(summary: &str, error: &dyn Display, pause: Duration) {
     let error = format!("{error:#}");
     STREAKS.lock().record(Severity::Problem, summary, &error, pause, Instant::now());
+}
+
+/// As [`problem`], for a failure that `status` must show at once.
+pub fn urgent(summary: &str, error: &dyn Display, pause: Duration) {
+    problem(summary, error, pause);
+
+    let mut streaks = STREAKS.lock();
+    if let Some(streak) = streaks.0.get_mut(summary)
+        && !streak.task.is_urgent
+    {
+        streak.task.is_urgent = true;
+        URGENT_CHANGE.notify_one();
+    }
+}
+
+/// Waits until an [`urgent`] problem has begun, or its task has [`succeeded`]. Wakes only one caller.
+pub async fn urgent_change() {
+    URGENT_CHANGE.notified().await;
 }
 
 /// As [`problem`], for a failure that leaves the cluster well.
@@ -93,7 +117,10 @@ pub fn restarted(task: &str, error: &dyn Display, pause: Duration) {
 
 /// Ends a streak at once. Call it where pauses are long, or successes come between failures.
 pub fn succeeded(summary: &str) {
-    STREAKS.lock().0.remove(summary);
+    let ended = STREAKS.lock().0.remove(summary);
+    if ended.is_some_and(|streak| streak.task.is_urgent) {
+        URGENT_CHANGE.notify_one();
+    }
 }
 
 /// The tasks that are failing now, however briefly.
@@ -128,9 +155,9 @@ impl Streaks {
     ) {
         self.0.retain(|_, streak| now < streak.expires);
         let count = self.count(|task| task.severity == severity && task.restarts == 0);
-        let began = match self.0.get(summary) {
-            Some(streak) => streak.began,
-            None if count < STREAKS_MAX => now,
+        let (began, is_urgent) = match self.0.get(summary) {
+            Some(streak) => (streak.began, streak.task.is_urgent),
+            None if count < STREAKS_MAX => (now, false),
             None => return,
         };
 
@@ -140,6 +167,7 @@ impl Streaks {
             error: error.chars().take(ERROR_CHARS_MAX).collect(),
             seconds: now.duration_since(began).as_secs(),
             restarts: 0,
+            is_urgent,
         };
         let expires = now + pause.min(PAUSE_MAX) + ATTEMPT_MAX;
         self.0.insert(summary.to_owned(), Streak { task, began, expires });
@@ -159,6 +187,7 @@ impl Streaks {
             error: error.chars().take(ERROR_CHARS_MAX).collect(),
             seconds: now.duration_since(began).as_secs(),
             restarts,
+            is_urgent: false,
         };
         self.0.insert(summary, Streak { task, began, expires: now + RESTART_SHOWN_FOR });
     }
@@ -205,6 +234,22 @@ mod tests {
         assert!(!is_shown(&[0, 5, 60, 65], 1, 65), "these are two streaks");
         assert!(!is_shown(&[0], 300, 200), "one failure is no streak");
         assert!(is_shown(&[0, 300], 300, 599), "a slow task stays between its attempts");
+    }
+
+    #[tokio::test]
+    async fn an_urgent_problem_is_shown_and_withdrawn_at_once() {
+        let is_shown =
+            || failing().iter().any(|task| task.summary == "down" && task.is_persistent());
+        let has_changed =
+            async || tokio::time::timeout(Duration::ZERO, urgent_change()).await.is_ok();
+
+        urgent("down", &"why", SECOND);
+        assert!(is_shown() && has_changed().await);
+        urgent("down", &"why", SECOND);
+        assert!(is_shown() && !has_changed().await);
+
+        succeeded("down");
+        assert!(!is_shown() && has_changed().await);
     }
 
     #[test]

@@ -77,13 +77,14 @@ fn judge(machine: &str, report: &[u8], now: Timestamp) -> Vec<Line> {
         return Vec::new();
     }
 
-    let line = |FailingTask { severity, summary, error, seconds, restarts }| {
+    let line = |FailingTask { severity, summary, error, seconds, restarts, .. }| {
         let health = match severity {
             Severity::Warning => Health::Warning,
             Severity::Problem => Health::Problem,
         };
         let duration = base::duration::format(Duration::from_secs(seconds));
         let extent = match restarts {
+            0 if seconds == 0 => "just now".to_owned(),
             0 => format!("retried for {duration}"),
             1 => "once".to_owned(),
             _ => format!("{restarts} times in {duration}"),

@@ -9,7 +9,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::Stage;
 use admin::status::failing_tasks::{ANNOTATION, Report};
@@ -59,7 +59,7 @@ async fn keep_publishing(machine: String, destination: Destination) {
                 health::excuse_recent();
             }
         }
-        sleep(INTERVAL).await;
+        let _ = timeout(INTERVAL, health::urgent_change()).await;
     }
 }
 

@@ -15,6 +15,8 @@ use pod_network::plugin::Installation;
 
 /// How often the runtime is asked, as in upstream's PLEG.
 const RELIST: Duration = Duration::from_secs(1);
+/// How `status` names an outage.
+const OUTAGE: &str = "cannot start or stop containers";
 
 /// Polls the runtime, and makes the node NotReady if that keeps failing. Never returns.
 pub(super) async fn follow(cri: &Cri) {
@@ -22,9 +24,14 @@ pub(super) async fn follow(cri: &Cri) {
     loop {
         sleep(RELIST).await;
         match poll(cri).await {
-            Ok(()) => answered = Some(Instant::now()),
-            // Containers outlive a restart of the runtime.
-            Err(_) if answered.is_some_and(|at| at.elapsed() < PATIENCE) => {}
+            Ok(()) => {
+                answered = Some(Instant::now());
+                tasks::health::succeeded(OUTAGE);
+            }
+            // Containers outlive a restart of the runtime, so the node stays Ready, as in upstream.
+            Err(why) if answered.is_some_and(|at| at.elapsed() < PATIENCE) => {
+                tasks::health::urgent(OUTAGE, &why, RELIST);
+            }
             Err(why) => publish_problem(cri, Some(why)),
         }
     }
