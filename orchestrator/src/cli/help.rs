@@ -47,7 +47,10 @@ const SECTIONS: [(&str, &str); 20] = [
         "Ingress and load balancers",
         "no-ingress ingress-* no-gateway-definitions no-cloud-controller acme-*",
     ),
-    ("Images", "private-registry disable-default-registry-endpoint image-gc-* image-credential-*"),
+    (
+        "Images",
+        "private-registry disable-default-registry-endpoint image-gc-* image-credential-* image-pull-*",
+    ),
     ("Volumes", "no-volume-snapshot-definitions"),
     ("Manifests", "manifests-dir pod-manifest-path"),
     ("Reserved resources and eviction", "system-reserved kube-reserved eviction-*"),

@@ -95,6 +95,7 @@ impl Config {
             disable_cpu_cfs_quota: self.pods.disable_cpu_cfs_quota,
             log_rotation: self.pods.log_rotation,
             image_gc: self.pods.image_gc,
+            never_verify_images: self.pods.never_verify_images,
         }
     }
 
@@ -178,6 +179,8 @@ pub struct PodOptions {
     pub credential_providers: Arc<images::registry::CredentialProviders>,
     /// When unused images are removed.
     pub image_gc: images::gc::Thresholds,
+    /// A pod needs no pull secret for the images and layers that are on the node.
+    pub never_verify_images: bool,
 }
 
 /// The history of the requests that this machine's ingress proxy has served.

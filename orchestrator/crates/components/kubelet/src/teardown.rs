@@ -180,7 +180,7 @@ fn remove_kubelet_files(data_dir: &Path, keep: Keep, failures: &mut Vec<String>)
     let directory = data_dir.join("kubelet");
     match keep {
         Keep::History => remove_all_but(
-            &[pod_stats::usage::FILE, cri::PULLS_FILE, DEVICES_FILE],
+            &[pod_stats::usage::FILE, cri::PULLS_FILE, cri::LAYERS_FILE, DEVICES_FILE],
             &directory,
             failures,
         ),

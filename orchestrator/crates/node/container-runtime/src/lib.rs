@@ -71,6 +71,8 @@ pub struct Config {
     pub log_rotation: shim::LogRotation,
     /// When the unused images of a CRI runtime are removed.
     pub image_gc: images::gc::Thresholds,
+    /// An image of a CRI runtime may have any layer that the runtime holds.
+    pub never_verify_images: bool,
 }
 
 /// The node's settings and services, which both runtimes need to make containers.

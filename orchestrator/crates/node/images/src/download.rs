@@ -23,16 +23,19 @@ use tokio::sync::mpsc;
 use super::content::IngestGuard;
 use super::error::{ImageError, at};
 use super::manifest::Descriptor;
-use super::progress::Layer;
+use super::progress::{Layer, Progress};
 use super::proofs::{Claim, Origin};
 use super::pull::Failure;
 use super::registry::{RegistryError, Repository, next_piece};
 use super::shared::{PeerLayer, Peers};
 use super::store::ImageStore;
+use super::stream::{HashingReader, decompressed};
+use super::unpack::UNPACKED_BYTES_MAX;
 use std::sync::Arc;
 
 /// Pieces between the network and the disk; each is what one read of a connection brought.
 const PIECES: usize = 16;
+const TAR_BLOCK_BYTES: u64 = 512;
 /// Failures in a row without a byte in between after which a download is given up.
 const TRIES: u32 = 5;
 const PAUSE_FIRST: Duration = Duration::from_millis(500);
@@ -144,6 +147,51 @@ impl Download<'_> {
             Err(FeedError::Failed(error)) => Err(error.into()),
             _ => Ok(unpacked?),
         }
+    }
+}
+
+/// Downloads a layer only to compute its diff id.
+pub(super) async fn fetch_diff_id(
+    repository: &Repository,
+    descriptor: &Descriptor,
+) -> Result<String, Failure> {
+    let (sender, receiver) = mpsc::channel(PIECES);
+    let hashing = tokio::task::spawn_blocking(move || -> io::Result<String> {
+        let plain = decompressed(Pieces { piece: Bytes::new(), receiver })?;
+        let mut plain = HashingReader::new(Read::take(plain, UNPACKED_BYTES_MAX));
+        // Anyone can serve the short text whose digest is the chain id of other layers.
+        let length = io::copy(&mut plain, &mut io::sink())?;
+        if (1..TAR_BLOCK_BYTES).contains(&length) {
+            return Err(io::Error::other("is not a tar archive"));
+        }
+        plain.finish()
+    });
+
+    let progress = Progress::default().add(&descriptor.digest, descriptor.size);
+    let fed = feed(repository, descriptor, 0, &sender, &progress).await;
+    drop(sender);
+
+    let hashed = tasks::join_blocking(hashing).await;
+    match fed {
+        Err(FeedError::Failed(error)) => Err(error.into()),
+        _ => hashed.map_err(|error| Failure::Invalid(format!("{}: {error}", descriptor.digest))),
+    }
+}
+
+/// Reads what a feed sends, and keeps none of it.
+struct Pieces {
+    piece: Bytes,
+    receiver: mpsc::Receiver<Bytes>,
+}
+
+impl Read for Pieces {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.piece.is_empty() {
+            self.piece = self.receiver.blocking_recv().unwrap_or_default();
+        }
+        let length = self.piece.len().min(buffer.len());
+        self.piece.copy_to_slice(&mut buffer[..length]);
+        Ok(length)
     }
 }
 

@@ -4,6 +4,8 @@
 //! first. A pull runs while any caller awaits it; dropped, it leaves only whole layers and partial
 //! downloads, from which the next pull resumes.
 
+mod verify;
+
 use std::collections::{BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -146,17 +148,21 @@ impl Puller {
         if let Some(pull) = running.get(&key).and_then(WeakShared::upgrade) {
             return pull;
         }
-        let pull = Pull {
+        let pull = self.prepare(reference, progress);
+        let pull: SharedPull = pull.run(key.1.clone()).boxed().shared();
+        running.extend(pull.downgrade().map(|pull| (key, pull)));
+        pull
+    }
+
+    fn prepare(&self, reference: &Reference, progress: Arc<Progress>) -> Pull {
+        Pull {
             store: self.store.clone(),
             sources: self.sources.clone(),
             masters: self.masters.clone(),
             downloads: Arc::clone(&self.downloads),
             reference: reference.clone(),
             progress,
-        };
-        let pull: SharedPull = pull.run(key.1.clone()).boxed().shared();
-        running.extend(pull.downgrade().map(|pull| (key, pull)));
-        pull
+        }
     }
 }
 
@@ -224,17 +230,21 @@ impl Pull {
 
     /// Pulls a pushed image. No mirror and no credential applies to it.
     async fn pull_from_masters(&self) -> Result<Image, Failure> {
+        let repository = self.repository_at_masters()?;
+        let known = self.store.find(&self.reference)?;
+        match self.resolve(repository, known.as_ref()).await? {
+            Resolved::Unchanged(image) => Ok(image),
+            Resolved::Changed(remote) => self.fetch(*remote, None).await,
+        }
+    }
+
+    fn repository_at_masters(&self) -> Result<Repository, Failure> {
         let masters = self.masters.clone().ok_or_else(|| {
             Failure::Invalid(
                 "only a node of `orchestrator up` gets pushed images, for its pods".into(),
             )
         })?;
-        let known = self.store.find(&self.reference)?;
-        match self.resolve(Repository::of_cluster(masters, &self.reference), known.as_ref()).await?
-        {
-            Resolved::Unchanged(image) => Ok(image),
-            Resolved::Changed(remote) => self.fetch(*remote, None).await,
-        }
+        Ok(Repository::of_cluster(masters, &self.reference))
     }
 
     /// Tries each endpoint in turn. A later endpoint resumes the downloads of an earlier one.
@@ -324,16 +334,25 @@ impl Pull {
         repository: Repository,
         known: Option<&Image>,
     ) -> Result<Resolved, Failure> {
-        let version = self.reference.digest().or_else(|| self.reference.tag()).unwrap_or("latest");
         // Asking for the digest alone is cheaper, and public registries do not count it as a pull.
         // Where that fails, the manifest itself may still be had, or says why not.
         if let Some(known) = known.filter(|image| image.is_pulled())
-            && let Ok(Some(digest)) = repository.digest(version).await
+            && let Ok(Some(digest)) = repository.digest(self.version()).await
             && digest == known.digest()
         {
             return Ok(Resolved::Unchanged(known.clone()));
         }
-        let mut found = repository.manifest(version).await?;
+        Ok(Resolved::Changed(Box::new(self.fetch_manifest(repository).await?)))
+    }
+
+    /// The digest or the tag to ask for.
+    fn version(&self) -> &str {
+        self.reference.digest().or_else(|| self.reference.tag()).unwrap_or("latest")
+    }
+
+    /// Fetches the manifest for this machine, through any indexes.
+    async fn fetch_manifest(&self, repository: Repository) -> Result<Remote, Failure> {
+        let mut found = repository.manifest(self.version()).await?;
         let target = found.digest.clone();
         for _ in 0..DEPTH_MAX {
             let document = Document::parse(&found.text)
@@ -342,8 +361,7 @@ impl Pull {
                 Document::Manifest(manifest) => {
                     let digest = found.digest;
                     let text = found.text;
-                    let remote = Remote { repository, target, digest, text, manifest };
-                    return Ok(Resolved::Changed(Box::new(remote)));
+                    return Ok(Remote { repository, target, digest, text, manifest });
                 }
                 Document::Index(entries) => {
                     let entry = choose(&entries, architecture()).ok_or_else(|| {

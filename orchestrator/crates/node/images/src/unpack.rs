@@ -30,7 +30,7 @@ pub(super) const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 /// Overlayfs's own attributes, which a layer must not be able to set.
 pub(super) const OVERLAY_ATTRIBUTES: &[u8] = b"trusted.overlay.";
 /// A layer larger than this is refused: a compressed bomb must not fill the disk.
-const UNPACKED_BYTES_MAX: u64 = 64 << 30;
+pub(super) const UNPACKED_BYTES_MAX: u64 = 64 << 30;
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// Unpacks a layer's tar stream into the empty directory `target`. Returns the directories that the

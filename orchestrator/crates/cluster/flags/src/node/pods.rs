@@ -72,6 +72,11 @@ pub struct PodFlags {
     /// The folder of these programs
     #[arg(long, value_name = "DIR")]
     image_credential_provider_bin_dir: Option<PathBuf>,
+    /// With NeverVerify, any pod may use the images that others' pull secrets brought to the node, and
+    /// any layer of a CRI runtime [default: NeverVerifyPreloadedImages]
+    #[arg(long, value_name = "POLICY", hide_possible_values = true)]
+    #[arg(value_parser = ["NeverVerifyPreloadedImages", "NeverVerify"])]
+    image_pull_credentials_verification_policy: Option<String>,
     /// Remove unused images when their disk's usage reaches this percentage; with 100, only under
     /// disk pressure [default: 85]
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(1..=100))]
@@ -97,6 +102,7 @@ impl PodFlags {
             "--image-gc-low-threshold ({low}) must be below --image-gc-high-threshold ({high})"
         );
         let logs = LogRotation::default();
+        let policy = self.image_pull_credentials_verification_policy.as_deref();
         Ok(PodOptions {
             container_runtime_endpoint: self.container_runtime_socket(),
             pod_max_pids: self.pod_max_pids.filter(|limit| *limit > 0),
@@ -111,6 +117,7 @@ impl PodFlags {
             disable_cdi_resources: self.disable_cdi_resources,
             credential_providers: self.credential_providers()?.into(),
             image_gc: Thresholds { high, low },
+            never_verify_images: policy == Some("NeverVerify"),
         })
     }
 

@@ -154,7 +154,8 @@ fn check_for_cri(config: &kubelet::Config) -> anyhow::Result<()> {
     if config.images.registries.is_some() || config.images.mirrors_only {
         logging::warn!(
             "with --container-runtime-endpoint, --private-registry and \
-             --disable-default-registry-endpoint apply only to image volumes"
+             --disable-default-registry-endpoint apply only to image volumes and to the check of \
+             shared layers"
         );
     }
     let usual = CniOptions::default();

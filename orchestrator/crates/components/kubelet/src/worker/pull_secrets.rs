@@ -12,7 +12,7 @@ use images::{Image, Login, Reference};
 /// Whether the pod could have pulled the image itself: an image pulled with one pod's Secret is
 /// not available to pods without it.
 pub(super) async fn may_use(pod: &ManagedPod, reference: &Reference, image: &Image) -> bool {
-    if image.private.is_empty() {
+    if image.private.is_empty() || pod.shared().config.pods.never_verify_images {
         return true;
     }
     let logins = logins(pod, reference).await;

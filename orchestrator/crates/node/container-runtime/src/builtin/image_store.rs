@@ -29,7 +29,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Images {
     pub store: ImageStore,
     pub(crate) masters: Option<Arc<dyn Masters>>,
-    puller: Puller,
+    pub(crate) puller: Puller,
     data_dir: PathBuf,
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tonic::async_trait;
@@ -18,20 +19,21 @@ use tasks::run_blocking;
 
 use super::Remote;
 use super::client::{CallError, Client};
+use super::layer_guard::LayerGuard;
 use super::messages::{
     self, AuthConfig, ContainerFilter, Id, ImageRequest, ImageSpec, ImageStatusResponse,
     ListImagesResponse,
 };
 use super::pull_records::PullRecords;
 use super::relay::{self, Relay};
-use crate::ImageService;
+use crate::{ImageService, Node};
 use base::disk::Disk;
 use pod_volumes::local_path::trash;
 
-const REMOVED: &str = "the image was removed";
+pub(super) const REMOVED: &str = "the image was removed";
 const PULLS_MAX: u8 = 8;
 /// CRI reports no progress, so only this ends a pull that hangs.
-const PULL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+pub(super) const PULL_TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 
 /// The image store of a CRI runtime.
 pub(super) struct Images {
@@ -41,23 +43,29 @@ pub(super) struct Images {
     masters: Option<Arc<dyn Masters>>,
     pulls: Semaphore,
     records: Arc<PullRecords>,
+    /// `None` under the policy `NeverVerify`.
+    layers: Option<LayerGuard>,
     /// When each image was last used, by id. An unlisted image counts as used at `started`.
     last_used: Mutex<BTreeMap<String, Instant>>,
     started: Instant,
 }
 
 impl Images {
-    pub(super) fn new(
-        remote: Arc<Remote>,
-        data_dir: &Path,
-        masters: Option<Arc<dyn Masters>>,
-    ) -> Self {
+    pub(super) fn new(remote: Arc<Remote>, node: &Node) -> Self {
+        let client = remote.client.of_images();
+        let folder = node.config.data_dir.join("kubelet");
+        let layers = if node.config.never_verify_images {
+            None
+        } else {
+            Some(LayerGuard::new(client.clone(), Arc::clone(&node.images), &folder))
+        };
         Self {
-            client: remote.client.of_images(),
+            client,
             remote,
-            masters,
+            masters: node.images.masters.clone(),
             pulls: Semaphore::new(PULLS_MAX.into()),
-            records: Arc::new(PullRecords::load(&data_dir.join("kubelet"))),
+            records: Arc::new(PullRecords::load(&folder)),
+            layers,
             last_used: Mutex::default(),
             started: Instant::now(),
         }
@@ -77,6 +85,12 @@ impl Images {
                     logging::info!(images = removed.join(", "), "removed to free disk space")
                 }
                 Err(error) => logging::warn!(error, "image garbage collection failed"),
+            }
+
+            if let Some(layers) = &self.layers
+                && let Err(error) = layers.prune().await
+            {
+                logging::warn!(error, "cannot update the records of image layers");
             }
         }
     }
@@ -116,7 +130,7 @@ impl Images {
     async fn unused(&self) -> Result<Vec<messages::Image>, String> {
         // A pull's record precedes its image, so records are pruned only while no pull runs.
         let no_pull = self.pulls.try_acquire_many(PULLS_MAX.into()).ok();
-        let mut all = self.all().await?;
+        let mut all = list(&self.client).await?;
         if let Some(_no_pull) = no_pull {
             let present = BTreeSet::from_iter(all.iter().flat_map(names).map(|name| name.name()));
             let records = Arc::clone(&self.records);
@@ -149,19 +163,16 @@ impl Images {
         Disk::of(&self.folder()).map_or(0, |disk| disk.used_percent())
     }
 
-    async fn all(&self) -> Result<Vec<messages::Image>, CallError> {
-        Ok(self
-            .client
-            .within(super::PATIENCE)
-            .call::<ListImagesResponse>("ListImages", ())
-            .await?
-            .images)
-    }
-
     /// Finds an image by its name or id, and marks it as used. `reference` is the pod's name for
-    /// it.
+    /// it. An image with layers that are not for that name counts as absent.
     async fn use_image(&self, name: &str, reference: &Reference) -> Result<Option<Image>, String> {
         let Some(found) = status(&self.client, name).await? else { return Ok(None) };
+        if let Some(layers) = &self.layers
+            && !layers.allows(&found.id, reference).await?
+        {
+            return Ok(None);
+        }
+
         self.last_used.lock().insert(found.id.clone(), Instant::now());
         let mut image = describe(&found, reference);
         if image.is_pulled() {
@@ -172,11 +183,10 @@ impl Images {
 
     /// Pulls with one login, or anonymously, and records whether that took a pod's Secret.
     async fn pull_as(&self, reference: &Reference, login: Option<&Login>) -> Result<Image, String> {
-        let secret =
-            login.filter(|login| login.private).map(|login| login.credential.fingerprint());
+        let secret = secret_fingerprint(login);
         if secret.is_some() {
             let repository = reference.name();
-            let mut present = self.all().await?;
+            let mut present = list(&self.client).await?;
             present.retain(|image| names(image).any(|name| name.name() == repository));
             let ids = Vec::from_iter(present.into_iter().map(|image| image.id));
             let records = Arc::clone(&self.records);
@@ -184,12 +194,12 @@ impl Images {
         }
 
         let request = request(&reference.to_string(), login);
-        let pulled: Id = self.client.within(PULL_TIMEOUT).call("PullImage", request).await?;
+        let id = self.guarded(reference, login, Box::pin(self.pull_image(request))).await?;
 
         let records = Arc::clone(&self.records);
         let repository = reference.name();
         run_blocking(move || records.pulled(&repository, secret.as_deref())).await?;
-        self.use_image(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
+        self.use_image(&id, reference).await?.ok_or_else(|| REMOVED.to_owned())
     }
 
     /// Pulls a pushed image from the masters, through a [`Relay`].
@@ -200,12 +210,33 @@ impl Images {
         relay.exempt_from_default_hosts(&self.remote.info().registry_config_dirs);
 
         let request = request(&relay.name.to_string(), Some(&relay.login));
-        let client = self.client.within(PULL_TIMEOUT);
-        let pulled: Id = tokio::select! {
-            pulled = client.call("PullImage", request) => pulled?,
-            never = relay.serve() => match never {},
+        let pull = async move {
+            tokio::select! {
+                pulled = self.pull_image(request) => pulled,
+                never = relay.serve() => match never {},
+            }
         };
-        self.use_image(&pulled.id, reference).await?.ok_or_else(|| REMOVED.to_owned())
+        let id = self.guarded(reference, None, Box::pin(pull)).await?;
+        self.use_image(&id, reference).await?.ok_or_else(|| REMOVED.to_owned())
+    }
+
+    /// Runs `pull` under the check of layers, unless that is turned off.
+    async fn guarded(
+        &self,
+        reference: &Reference,
+        login: Option<&Login>,
+        pull: BoxFuture<'_, Result<String, String>>,
+    ) -> Result<String, String> {
+        match &self.layers {
+            Some(layers) => Box::pin(layers.pull(reference, login, pull)).await,
+            None => pull.await,
+        }
+    }
+
+    /// Has the runtime pull an image, and returns its id.
+    async fn pull_image(&self, request: ImageRequest) -> Result<String, String> {
+        let pulled: Id = self.client.within(PULL_TIMEOUT).call("PullImage", request).await?;
+        Ok(pulled.id)
     }
 }
 
@@ -222,13 +253,20 @@ impl ImageService for Images {
 
         // Each pull has used another port, so a tag may name several images.
         let is_wanted = |name: Reference| name == *reference && name.digest().is_some();
-        match self.all().await?.iter().find(|image| names(image).any(is_wanted)) {
+        match list(&self.client).await?.iter().find(|image| names(image).any(is_wanted)) {
             Some(image) => self.use_image(&image.id, reference).await,
             None => Ok(None),
         }
     }
 
     async fn pull(&self, reference: &Reference, logins: Vec<Login>) -> Result<Image, String> {
+        // The runtime would list the result as a pushed image, whatever that port has sent.
+        if let Some(real) = relay::real_name(reference) {
+            return Err(format!(
+                "{reference} is the runtime's name for a pushed image; use {real}"
+            ));
+        }
+
         let _turn = self.pulls.acquire().await;
         if pushed::locate(reference).is_some() {
             return self.pull_pushed(reference).await;
@@ -250,7 +288,7 @@ impl ImageService for Images {
         }
 
         let mut named = BTreeMap::new();
-        for image in self.all().await? {
+        for image in list(&self.client).await? {
             named.extend(names(&image).map(|name| (name.to_string(), describe(&image, &name))));
         }
         Ok(named)
@@ -273,6 +311,16 @@ impl ImageService for Images {
     }
 }
 
+/// Asks the runtime for all its images.
+pub(super) async fn list(client: &Client) -> Result<Vec<messages::Image>, CallError> {
+    Ok(client.within(super::PATIENCE).call::<ListImagesResponse>("ListImages", ()).await?.images)
+}
+
+/// The fingerprint of a login that comes from a pod's Secret.
+pub(super) fn secret_fingerprint(login: Option<&Login>) -> Option<String> {
+    login.filter(|login| login.private).map(|login| login.credential.fingerprint())
+}
+
 /// Asks the runtime for the image with this name or id.
 pub(super) async fn status(
     client: &Client,
@@ -292,7 +340,7 @@ fn request(name: &str, login: Option<&Login>) -> ImageRequest {
 }
 
 /// An image's tags and digests, without the relay's address in front of a pushed image.
-fn names(image: &messages::Image) -> impl Iterator<Item = Reference> {
+pub(super) fn names(image: &messages::Image) -> impl Iterator<Item = Reference> {
     let names = image.repo_tags.iter().chain(&image.repo_digests);
     let names = names.filter_map(|name| Reference::parse(name).ok());
     names.map(|name| relay::real_name(&name).unwrap_or(name))

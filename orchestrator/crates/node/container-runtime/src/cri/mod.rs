@@ -15,6 +15,8 @@ mod image_service;
 mod info;
 mod known;
 mod launcher;
+mod layer_guard;
+mod layer_rights;
 mod messages;
 mod monitor;
 mod pod;
@@ -39,6 +41,7 @@ use self::image_service::Images;
 use self::info::Info;
 pub use self::info::check;
 use self::launcher::Launcher;
+pub use self::layer_guard::LAYERS_FILE;
 use self::pod::Pod;
 pub use self::pull_records::PULLS_FILE;
 use self::record::Record;
@@ -112,8 +115,7 @@ impl Cri {
             ..Record::read(&config.data_dir).unwrap_or_default()
         };
         let remote = Remote::new(Client::new(socket), record);
-        let images =
-            Images::new(Arc::clone(&remote), &config.data_dir, node.images.masters.clone());
+        let images = Images::new(Arc::clone(&remote), &node);
 
         let cri =
             Self { node, remote, images: Arc::new(images), problem: watch::Sender::default() };

@@ -216,6 +216,24 @@ async fn an_image_is_pulled_once_and_then_only_asked_for() {
 }
 
 #[tokio::test]
+async fn a_layer_is_verified_by_its_content_and_not_stored() {
+    let registry = Registry::start(|mock| {
+        let path = format!("/v2/team/app/blobs/{}", image(mock));
+        mock.content.get_mut(&path).expect("the first layer").fill(0);
+    })
+    .await;
+    let (_dir, puller) = puller();
+    for (file, refusal) in [("one", "has diff id"), ("two", ""), ("three", "does not list")] {
+        let diff_id = layer(file).1;
+        let parts = BTreeSet::from([diff_id.clone()]);
+        let outcome = puller.verify(&registry.reference(), None, &parts).await;
+        assert_eq!(outcome.is_ok(), refusal.is_empty(), "{outcome:?}");
+        assert!(outcome.err().unwrap_or_default().contains(refusal), "{file}");
+        assert!(!puller.store.has_layer(&diff_id));
+    }
+}
+
+#[tokio::test]
 async fn a_download_goes_on_where_it_stopped() {
     for no_ranges in [false, true] {
         let mut first = String::new();

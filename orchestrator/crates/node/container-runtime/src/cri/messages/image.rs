@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use super::{FilesystemUsage, Int64Value};
+use super::{FilesystemUsage, Int64Value, Strings};
 
 #[derive(Message)]
 pub(in super::super) struct ImageSpec {
@@ -32,9 +32,19 @@ pub(in super::super) struct AuthConfig {
 }
 
 #[derive(Message)]
+pub(in super::super) struct ImageStatusRequest {
+    #[prost(message, required, tag = "1")]
+    pub(in super::super) image: ImageSpec,
+    #[prost(bool, tag = "2")]
+    pub(in super::super) verbose: bool,
+}
+
+#[derive(Message)]
 pub(in super::super) struct ImageStatusResponse {
     #[prost(message, optional, tag = "1")]
     pub(in super::super) image: Option<Image>,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub(in super::super) info: Strings,
 }
 
 #[derive(Message)]
