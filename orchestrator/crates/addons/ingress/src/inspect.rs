@@ -79,15 +79,16 @@ impl Traffic {
         all
     }
 
-    /// Answers `url=…` with one item, or with none if no port is open for the URL.
+    /// Answers `url=…[&namespace=…]` with one item, or with none if no port is open for the URL.
     pub fn routing(&self, query: &str) -> Observed<Routing> {
         let url = percent_decode_str(Query::parse(query).get("url")).decode_utf8_lossy();
-        let routing = route_url(&self.live.open_ports(), &url);
+        let routing =
+            route_url(&self.live.open_ports(), &url, Query::parse(query).get("namespace"));
         Observed { items: Vec::from_iter(routing), ..Observed::default() }
     }
 }
 
-fn route_url(ports: &[Arc<Port>], url: &str) -> Option<Routing> {
+fn route_url(ports: &[Arc<Port>], url: &str, namespace: &str) -> Option<Routing> {
     let (head, ()) = Request::get(url).body(()).ok()?.into_parts();
     let scheme = if head.uri.scheme_str() == Some("https") { Scheme::Https } else { Scheme::Http };
     let number = head.uri.port_u16().unwrap_or_else(|| scheme.default_port());
@@ -101,7 +102,7 @@ fn route_url(ports: &[Arc<Port>], url: &str) -> Option<Routing> {
         candidates.extend(ports.iter().filter(|it| it.ingresses.as_ref().is_some_and(has_scheme)));
     }
 
-    let routings = candidates.into_iter().map(|port| route_request(port, &head));
+    let routings = candidates.into_iter().map(|port| route_request(port, &head, namespace));
     routings.max_by_key(|routing| (routing.rule.is_some(), routing.listener.is_some()))
 }
 
@@ -114,13 +115,20 @@ fn number_of(port: &Port) -> Option<u16> {
 }
 
 /// Takes the steps of `forward::find`.
-fn route_request(port: &Port, head: &Parts) -> Routing {
+fn route_request(port: &Port, head: &Parts, namespace: &str) -> Routing {
     let mut routing = Routing { port: number_of(port).unwrap_or(0), ..Routing::default() };
+
+    // No request is for a wildcard, but a wildcard has an owner.
+    let name = head.uri.host().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
+    routing.owner = port.shared.owners.owner(&name);
+    if !namespace.is_empty() {
+        routing.refusal = port.shared.owners.refusal(&name, namespace);
+    }
+
     let header = validation::host(head);
     let host = header.as_ref().and_then(validation::host_name);
     let Some((host, target)) = host.zip(RequestTarget::decide(&head.uri)) else { return routing };
     routing.path = Some(path::encode(target.path()));
-    routing.owner = port.shared.owners.owner(&host);
 
     match port.owner_of_request(&host, target.path()) {
         None => {}

@@ -159,8 +159,10 @@ pub struct Routing {
     pub port: u16,
     /// The path as rules match it; `None` if the proxy refuses the URL as malformed.
     pub path: Option<String>,
-    /// The namespace that owns this very host name.
+    /// The namespace that owns this very host name or wildcard.
     pub owner: Option<String>,
+    /// Why the namespace of the request may not serve the host, with the remedy.
+    pub refusal: Option<String>,
     /// `KIND/NAMESPACE/NAME/LISTENER`; `None` if no listener of a Gateway takes the host.
     pub listener: Option<String>,
     /// `None` if the listener takes any bytes.
