@@ -46,6 +46,7 @@ class Trip:
         again = app.paste(f"{self.rewind} --dry-run")
         assert again.returncode == 0, again.stderr
         assert not WRITE.search(again.stdout), f"a second rewind would write:\n{again.stdout}"
+        assert "leave  host/" not in again.stdout, f"a served host is listed:\n{again.stdout}"
         return verdict
 
     def record(self) -> bool:

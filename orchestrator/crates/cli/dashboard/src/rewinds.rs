@@ -25,8 +25,9 @@ pub(crate) async fn answer(client: &Client, request: &Value) -> Result<Value> {
     let steps = user_client::rewind::steps(&contents);
     let digest = digest(&steps);
     if request["digest"].is_null() {
+        let omissions = user_client::rewind::caveats(&contents, &steps);
         let steps = review(client, &contents, &steps).await;
-        return Ok(json!({"steps": steps, "digest": digest, "omissions": contents.omissions()}));
+        return Ok(json!({"steps": steps, "digest": digest, "omissions": omissions}));
     }
     if request["digest"] != digest {
         let why = "Nothing was written: the namespace has changed since the difference was shown.";

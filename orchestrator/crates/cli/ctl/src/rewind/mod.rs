@@ -97,7 +97,7 @@ impl Args {
             plan += &format!("Nothing{rest} in {subject} differs from {at:.0}.\n");
         }
         let shown = print::show(&plan);
-        contents.omissions().inspect(|text| print::note(text));
+        print::note(&user_client::rewind::caveats(&contents, &steps));
         if self.dry_run {
             shown?;
             return Ok(ExitCode::SUCCESS);

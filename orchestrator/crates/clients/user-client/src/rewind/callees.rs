@@ -1,35 +1,106 @@
-//! The Services of other namespaces that the earlier objects called, by the rules of `why`.
+//! The Services of other namespaces that the earlier objects called, by the rules of `why`, and
+//! those that the workloads' Secrets and ConfigMaps mention.
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use object_model::{Key, Object};
-use pod_health::why::{Address, called_by};
+use pod_health::why::{Address, ClusterName, called_by};
 use serde_json::json;
 
-use crate::rewind::past::{Contents, Versions};
+use crate::rewind::past::{Contents, ONLY_METADATA, Versions, list};
 use crate::rewind::scope::{goes_back, is_revision};
 use crate::rewind::step::{Remedy, Step};
-use crate::rewind::{references, workloads};
+use crate::rewind::{references, settings, text, workloads};
 use crate::{Client, Discovery, Error, JSON, pages};
+
+const SUBJECT: &str = "Services of other namespaces";
 
 /// Fills in [`Contents::callees`]. No write depends on it, so a failure is only reported.
 pub(crate) async fn find(client: &Client, discovery: &Discovery, contents: &mut Contents) {
     let Ok(resource) = discovery.find("services") else { return };
-    for key in keys(contents) {
+    let mut keys = keys(contents);
+    keys.extend(mentioned_services(client, contents).await);
+
+    for key in keys {
         let namespace = key.namespace.as_deref().unwrap_or_default();
         let path = resource.path(Some(namespace), Some(key.name.as_str()));
         match read(client, &pages::path_at(&path, Some(contents.at)), &path).await {
             Ok(sides) => {
                 contents.callees.push(Versions::new(resource.clone(), namespace, &key.name, sides));
             }
-            // The name was that of no Service, as with `example.com`, or the user may not know.
-            Err(error) if matches!(error.code(), Some(400 | 403 | 404)) => {}
+            // The name was that of no Service, as with `example.com`.
+            Err(error) if matches!(error.code(), Some(400 | 404)) => {}
+            Err(error) if error.code() == Some(403) => {
+                contents.unread.note_outside(SUBJECT, &error)
+            }
             Err(error) => {
-                contents.unread.unchecked.insert("Services of other namespaces", error.message());
+                contents.unread.note_outside(SUBJECT, &error);
                 break;
             }
         }
     }
+}
+
+/// A word of a Secret must not get into a URL, and so into a log, unless it names a Service. So all
+/// but full names are compared with the list of Services here.
+async fn mentioned_services(client: &Client, contents: &mut Contents) -> BTreeSet<Key> {
+    let mut names = mentions(contents);
+    let mut existing = BTreeSet::new();
+    if names.iter().any(|name| !name.is_certain) {
+        match list(client, "/api/v1/services", ONLY_METADATA, Some(contents.at)).await {
+            Ok(services) => {
+                let services = services.into_iter().filter_map(Object::from_value);
+                existing.extend(services.map(|service| service.key()));
+            }
+            Err(error) => contents.unread.note_outside(SUBJECT, &error),
+        }
+    }
+
+    names.retain(|name| name.is_certain || existing.contains(&name.service));
+    names.into_iter().map(|name| name.service).collect()
+}
+
+/// The words in the earlier workloads' settings that could name a Service of another namespace.
+pub(crate) fn mentions(contents: &Contents) -> Vec<ClusterName> {
+    let mut read = BTreeSet::new();
+    for versions in contents.objects.iter().filter(|it| goes_back(it) && !is_revision(it)) {
+        if let Some(pod) = earlier_pod(versions) {
+            read.extend(settings::read_by(&pod).into_iter().map(|read| read.name));
+        }
+    }
+
+    let mut hosts = BTreeSet::new();
+    for setting in contents.objects.iter().filter(|versions| read.contains(&versions.name())) {
+        for value in earlier_values(setting) {
+            let words = value.split(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c));
+            let words = words.map(|word| word.trim_matches('.'));
+            let dotted = words.filter(|word| word.contains('.') && !word.contains(".."));
+            hosts.extend(dotted.map(str::to_lowercase));
+        }
+    }
+
+    let namespace = contents.namespace.as_str();
+    let addresses = hosts.into_iter().map(|host| Address { host, port: None });
+    let names = addresses.flat_map(|address| address.cluster_names(namespace));
+    names.filter(|name| name.service.namespace.as_deref() != Some(namespace)).collect()
+}
+
+fn earlier_values(setting: &Versions) -> Vec<String> {
+    let data = setting.past.as_ref().and_then(|past| past["data"].as_object());
+    let values = data.into_iter().flatten().map(|(_, value)| text(value));
+    if setting.kind() == "Secret" {
+        values.filter_map(|value| String::from_utf8(STANDARD.decode(value).ok()?).ok()).collect()
+    } else {
+        values.map(str::to_owned).collect()
+    }
+}
+
+/// A pod with the spec that a workload had.
+fn earlier_pod(workload: &Versions) -> Option<Object> {
+    let spec = workload.past.as_ref()?.get(workloads::pod_spec(workload)?);
+    Object::from_value(json!({"spec": spec}))
 }
 
 async fn read(client: &Client, past_path: &str, path: &str) -> Result<[Option<Object>; 2], Error> {
@@ -54,9 +125,7 @@ pub(crate) fn keys(contents: &Contents) -> BTreeSet<Key> {
             continue;
         }
 
-        if let Some(spec) = workloads::pod_spec(versions)
-            && let Some(pod) = Object::from_value(json!({"spec": past.get(spec)}))
-        {
+        if let Some(pod) = earlier_pod(versions) {
             addresses.extend(called_by(&pod, &settings, &[]).into_iter().map(|call| call.0));
         }
         if let Some(host) = past.text("/spec/externalName") {

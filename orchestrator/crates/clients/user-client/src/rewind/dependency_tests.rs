@@ -1,16 +1,18 @@
 //! The steps for the Secrets, settings, images and cluster-scoped objects that workloads depend on.
 
+use object_model::hosts::{REFUSED_HOSTS, SHARE};
 use object_model::image_name::pushed::{REGISTRY, RESOLVED_ANNOTATION};
 use object_model::{Key, LabelSelector, Object};
 use serde_json::{Value, json};
 
 use crate::Discovery;
+use crate::rewind::hosts::Refusal;
 use crate::rewind::images::{self, Image, Images, Lists};
 use crate::rewind::past::{Contents, Data, Versions};
 use crate::rewind::retained::Retained;
 use crate::rewind::step::RESTARTED;
 use crate::rewind::tests::{owned_by, shop, summary, versions};
-use crate::rewind::{Scope, callees, digests, scope, steps};
+use crate::rewind::{Scope, callees, caveats, digests, scope, steps};
 
 const BINDING: &str = "rbac.authorization.k8s.io/ClusterRoleBinding";
 const ROLE: &str = "rbac.authorization.k8s.io/ClusterRole";
@@ -232,7 +234,7 @@ fn the_moved_tag_of_another_registry_gets_a_remedy_that_the_next_rewind_keeps() 
 
     let live = contents.objects[0].live.as_mut().expect("it exists");
     live.set("/spec/template/spec/containers/0/image", "nginx:1@old");
-    digests::keep_pins(&mut contents.objects);
+    digests::keep_pins(&mut contents);
     assert_eq!(summary(&contents), "");
 }
 
@@ -275,28 +277,61 @@ fn a_later_namespace_gets_passwords_rights_images_and_volumes_only_if_the_team_i
     }
 }
 
+fn notes(contents: &Contents) -> String {
+    caveats(contents, &steps(contents))
+}
+
+/// The namespace `infra` owns `taken`, which is the host or a wildcard above it.
+fn refuse(contents: &mut Contents, host: &str, taken: &str) {
+    let message = format!("{taken} belongs to namespace infra, which can share it");
+    let owner = (host == taken).then(|| "infra".to_owned());
+    contents.host_owners.refusals.insert(host.into(), Refusal { message, owner });
+}
+
 #[test]
-fn a_host_of_another_namespace_is_listed_unless_it_is_shared_or_served() {
-    let ingress = json!({"spec": {"rules": [{"host": "shop.test"}]}});
-    let mut contents = shop([deleted("networking.k8s.io/Ingress", "web", ingress.clone())]);
-    assert_eq!(summary(&contents), "Create web");
+fn a_refused_name_or_wildcard_is_listed_until_it_is_served() {
+    for (host, taken) in [("x.test", "x.test"), ("*.x.test", "*.x.test"), ("a.x.test", "*.x.test")]
+    {
+        let ingress = json!({"spec": {"rules": [{"host": host}]}});
+        let mut contents = shop([deleted("networking.k8s.io/Ingress", "web", ingress)]);
+        assert_eq!(summary(&contents), "Create web");
 
-    contents.host_owners.by_host.insert("shop.test".into(), "blog".into());
-    assert_eq!(summary(&contents), "Create web, Leave shop.test");
+        refuse(&mut contents, host, taken);
+        assert_eq!(summary(&contents), format!("Create web, Leave {host}"));
 
-    contents.objects[0].live = contents.objects[0].past.clone();
-    assert_eq!(summary(&contents), "");
+        contents.objects[0].live = contents.objects[0].past.clone();
+        assert_eq!(summary(&contents), "");
 
-    let live = contents.objects[0].live.as_mut().expect("it exists");
-    live.set_annotation("orchestrator.local/refused-hosts", "the host shop.test is taken");
-    live.set_annotation("orchestrator.local/acme-status", "{}");
-    assert_eq!(summary(&contents), "Leave shop.test");
+        let live = contents.objects[0].live.as_mut().expect("it exists");
+        live.set_annotation(REFUSED_HOSTS, &format!("the host {host} is taken"));
+        live.set_annotation("orchestrator.local/acme-status", "{}");
+        assert_eq!(summary(&contents), format!("Leave {host}"));
+    }
+}
 
-    let mut theirs = Object::from_value(ingress).expect("an object");
-    theirs.set("/metadata/namespace", "blog");
-    theirs.set_annotation("orchestrator.local/share-hosts-with", "api, shop");
-    contents.host_owners.claimants.push(theirs);
-    assert!(!summary(&contents).contains("Leave"));
+#[test]
+fn a_host_of_the_gateways_namespace_is_listed_unless_the_gateway_invites_the_route() {
+    const LISTED: &str = "Create web, Leave a.x.test";
+    for (listener, taken, expected) in [
+        ("a.x.test", "a.x.test", "Create web"),
+        ("*.x.test", "*.x.test", "Create web"),
+        ("*.x.test", "a.x.test", LISTED),
+    ] {
+        let parent = json!({"name": "edge", "namespace": "infra"});
+        let route = json!({"spec": {"parentRefs": [parent], "hostnames": ["a.x.test"]}});
+        let gateway = json!({"metadata": parent, "spec": {"listeners": [{"hostname": listener}]}});
+        let mut contents = shop([deleted("gateway.networking.k8s.io/HTTPRoute", "web", route)]);
+        contents.host_owners.claimants.extend(Object::from_value(gateway));
+        refuse(&mut contents, "a.x.test", taken);
+        assert_eq!(summary(&contents), expected);
+
+        contents.host_owners.claimants[0].set_annotation(SHARE, "");
+        assert_eq!(summary(&contents), LISTED);
+
+        contents.host_owners.unlisted.insert("infra".into());
+        assert_eq!(summary(&contents), "Create web");
+        assert!(notes(&contents).contains("still admits a.x.test"));
+    }
 }
 
 #[test]
@@ -347,6 +382,14 @@ fn a_later_pod_that_may_read_a_rewound_setting_through_the_api_is_listed() {
         edit(&mut contents.objects[2], "/spec/serviceAccountName", &json!(account));
         assert_eq!(summary(&contents), expected);
 
+        contents.unread.forbidden.push("roles".into());
+        assert_eq!(notes(&contents).contains("pod/new"), account != "default");
+
+        contents.objects[3] = settings("good", "good");
+        record_mode(&mut contents, 1, "bad");
+        assert_eq!(summary(&contents) == "Leave web", expected.ends_with("Leave web"));
+
+        contents.objects[3] = settings("good", "bad");
         contents.objects[2].past = contents.objects[2].live.clone();
         assert_eq!(summary(&contents), "Update settings");
     }
@@ -367,5 +410,111 @@ fn a_tag_that_no_pod_ran_is_listed_if_a_restored_workload_pulls_it_anew() {
 
         contents.objects[0].live = contents.objects[0].past.clone();
         assert_eq!(summary(&contents), "");
+    }
+}
+
+/// Records the value of [`settings`] so many seconds after the start of the pods of [`web`].
+fn record_mode(contents: &mut Contents, second: u8, mode: &str) {
+    let time = format!("2026-01-01T00:00:0{second}Z").parse().expect("a time");
+    contents.settings_at_start.insert(("configmap/settings".into(), time), settings("", mode).live);
+}
+
+#[test]
+fn a_start_within_the_second_of_a_change_gets_a_note_and_no_restart() {
+    let mut contents = web(json!({"envFrom": [{"configMapRef": {"name": "settings"}}]}));
+    contents.objects.push(settings("good", "good"));
+    record_mode(&mut contents, 1, "good");
+    assert!(!notes(&contents).contains("pod/new"));
+
+    record_mode(&mut contents, 0, "bad");
+    assert_eq!(summary(&contents), "");
+    assert!(notes(&contents).contains("pod/new"));
+}
+
+#[test]
+fn the_tag_of_an_idle_workload_is_listed_if_it_has_moved_and_else_noted() {
+    let nodes = |digest: Option<&str>| {
+        let names = digest.map(|digest| json!([format!("r.io/a@{digest}"), "r.io/a:1"]));
+        Vec::from_iter(Object::from_value(json!({"status": {"images": [{"names": names}]}})))
+    };
+    for (past, live, expected) in
+        [(Some("old"), "new", "Leave r.io/a:1"), (Some("old"), "old", ""), (None, "new", "")]
+    {
+        let pod = json!({"spec": {"containers": [{"name": "app", "image": "r.io/a:1"}]}});
+        let idle = json!({"spec": {"replicas": 0, "template": pod}});
+        let mut contents = shop([unchanged("apps/Deployment", "web", idle)]);
+        contents.nodes.past = nodes(past);
+        contents.nodes.live = nodes(Some(live));
+        assert_eq!(summary(&contents), expected);
+        assert_eq!(notes(&contents).contains("image/r.io/a:1"), expected.is_empty());
+
+        let live = contents.objects[0].live.as_mut().expect("it exists");
+        live.set("/spec/template/spec/containers/0/image", "r.io/a:1@old");
+        digests::keep_pins(&mut contents);
+        assert_eq!(summary(&contents), "");
+        assert_eq!(notes(&contents).contains("r.io/a:1"), past.is_none());
+    }
+}
+
+#[test]
+fn a_pod_that_has_completed_shows_that_a_tag_has_moved() {
+    let mut contents = web(json!({"image": "nginx:1"}));
+    edit(&mut contents.objects[2], "/status/phase", &json!("Succeeded"));
+    assert_eq!(summary(&contents), "Leave nginx:1");
+}
+
+#[test]
+fn a_node_selector_that_no_longer_matches_is_listed() {
+    let labels = json!({"disk": "ssd"});
+    let mut contents = web(json!({}));
+    edit(&mut contents.objects[0], "/spec/template/spec/nodeSelector", &labels);
+    let node = Object::from_value(json!({"metadata": {"name": "n1", "labels": labels}}));
+    contents.nodes.past.extend(node.clone());
+    assert_eq!(summary(&contents), "Leave n1");
+
+    contents.nodes.live.extend(node);
+    assert_eq!(summary(&contents), "");
+}
+
+#[test]
+fn a_secret_that_a_workload_reads_can_name_a_service() {
+    let mut contents = web(json!({"envFrom": [{"secretRef": {"name": "key"}}]}));
+    // The value is `db.data`.
+    contents.objects.push(unchanged("Secret", "key", json!({"data": {"host": "ZGIuZGF0YQ=="}})));
+    contents.objects.push(unchanged("ConfigMap", "unused", json!({"data": {"host": "a.b.svc"}})));
+    let services = callees::mentions(&contents).into_iter().map(|name| name.service);
+    assert_eq!(Vec::from_iter(services), [Key::namespaced("data", "db")]);
+}
+
+#[test]
+fn objects_of_another_namespace_are_listed_only_if_their_change_concerns_this_one() {
+    const GRANT: &str = "gateway.networking.k8s.io/ReferenceGrant";
+    const POLICY: &str = "networking.k8s.io/NetworkPolicy";
+    let in_data = |versions: Versions| Versions { namespace: "data".into(), ..versions };
+    let grant = |namespace: &str| json!({"spec": {"from": [{"namespace": namespace}]}});
+    let certificate = |crt: &str| json!({"type": "kubernetes.io/tls", "data": {"tls.crt": crt}});
+    let set = |replicas: u8| {
+        let template = json!({"metadata": {"labels": {"app": "db"}}});
+        json!({"spec": {"replicas": replicas, "template": template}})
+    };
+    let policy = |app: &str| json!({"spec": {"podSelector": {"matchLabels": {"app": app}}, "policyTypes": ["Ingress"]}});
+
+    let user = json!({"spec": {"secretRef": {"name": "x", "namespace": "data"}}});
+    let mut contents = shop([unchanged("example.com/Site", "site", user)]);
+    let service = unchanged("Service", "db", json!({"spec": {"selector": {"app": "db"}}}));
+    contents.callees.push(in_data(service));
+    for (neighbour, expected) in [
+        (deleted("Secret", "x", certificate("1")), "Leave x"),
+        (deleted("Secret", "other", certificate("1")), ""),
+        (versions("Secret", "x", certificate("1"), certificate("2")), ""),
+        (versions(GRANT, "x", grant("shop"), grant("blog")), "Leave x"),
+        (deleted(GRANT, "x", grant("blog")), ""),
+        (versions("apps/StatefulSet", "x", set(1), set(0)), "Leave x"),
+        (versions("apps/StatefulSet", "x", set(1), set(2)), ""),
+        (versions(POLICY, "x", Value::Null, policy("db")), "Leave x"),
+        (versions(POLICY, "x", Value::Null, policy("cache")), ""),
+    ] {
+        contents.neighbours = vec![in_data(neighbour)];
+        assert_eq!(summary(&contents), expected);
     }
 }

@@ -1,9 +1,14 @@
-//! The host names that the earlier objects served, and that another namespace owns now.
+//! The names and wildcards that the earlier objects served, and that the proxy refuses them now.
+//!
+//! The proxy is asked for its verdict on the namespace. That lacks one admission, which only a route
+//! brings about by attaching: the invitation of another namespace's Gateway.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use object_model::Object;
 use object_model::hosts::{REFUSED_HOSTS, SHARE};
+use object_model::observed::Routing;
+use serde_json::Value;
 
 use crate::rewind::past::{Contents, Versions, list, resources};
 use crate::rewind::scope::goes_back;
@@ -14,92 +19,190 @@ use crate::{Client, Discovery, JSON, observed};
 /// The kinds that claim host names.
 const CLAIMANTS: [&str; 6] =
     ["Ingress", "Gateway", "ListenerSet", "HTTPRoute", "GRPCRoute", "TLSRoute"];
+const SUBJECT: &str = "the owners of host names";
 
 #[derive(Default)]
 pub(crate) struct Owners {
-    /// The other namespace that owns each host.
-    pub(crate) by_host: BTreeMap<String, String>,
-    /// The [`CLAIMANTS`] of those namespaces, as far as the user may list them.
+    pub(crate) refusals: BTreeMap<String, Refusal>,
+    /// The [`CLAIMANTS`] of the namespaces that decide on the invitation of a refused route.
     pub(crate) claimants: Vec<Object>,
+    /// Those of these namespaces whose claimants could not all be listed.
+    pub(crate) unlisted: BTreeSet<String>,
+}
+
+pub(crate) struct Refusal {
+    /// The proxy's sentence, with the namespace that can share the host.
+    pub(crate) message: String,
+    /// `None` for a free name below a reserved wildcard.
+    pub(crate) owner: Option<String>,
 }
 
 /// Fills in [`Contents::host_owners`]. No write depends on it, so a failure is only reported.
 pub(crate) async fn find(client: &Client, discovery: &Discovery, contents: &mut Contents) {
     let mut owners = Owners::default();
-    for host in lost(contents).into_keys() {
-        match observed::routing(client, &contents.namespace, &format!("http://{host}/")).await {
-            Ok(answer) => {
-                let owner = answer.items.into_iter().find_map(|routing| routing.owner);
-                if let Some(owner) = owner.filter(|owner| *owner != contents.namespace) {
-                    owners.by_host.insert(host, owner);
+    let mut deciding = BTreeSet::new();
+    for (host, index) in lost(contents) {
+        match refusal(client, &contents.namespace, &host).await {
+            Ok(None) => {}
+            Ok(Some(refusal)) => {
+                for parent in foreign_parents(&contents.objects[index]) {
+                    deciding.insert(text(&parent["namespace"]).to_owned());
+                    deciding.extend(refusal.owner.clone());
                 }
+                owners.refusals.insert(host, refusal);
             }
-            Err(error) if matches!(error.code(), Some(403 | 404)) => break,
-            Err(error) => {
-                contents.unread.unchecked.insert("the owners of host names", error.message());
+            Err(message) => {
+                contents.unread.unchecked.insert(SUBJECT, message);
                 break;
             }
         }
     }
 
-    for owner in BTreeSet::from_iter(owners.by_host.values()) {
+    for namespace in deciding {
         for resource in resources(discovery) {
-            if CLAIMANTS.contains(&resource.kind.as_str()) {
-                let path = resource.path(Some(owner.as_str()), None);
-                let found = list(client, &path, JSON, None).await.unwrap_or_default();
+            if !CLAIMANTS.contains(&resource.kind.as_str()) {
+                continue;
+            }
+            let path = resource.path(Some(namespace.as_str()), None);
+            if let Ok(found) = list(client, &path, JSON, None).await {
                 owners.claimants.extend(found.into_iter().filter_map(Object::from_value));
+            } else {
+                owners.unlisted.insert(namespace.clone());
             }
         }
     }
     contents.host_owners = owners;
 }
 
-/// A step for each lost host whose owner is not known to admit the namespace.
+/// Asks the proxies. Fails with a message if none answers.
+async fn refusal(client: &Client, namespace: &str, host: &str) -> Result<Option<Refusal>, String> {
+    let answer = observed::routing(client, namespace, &format!("http://{host}/")).await;
+    let answer = answer.map_err(|error| error.message())?;
+    if answer.items.is_empty()
+        && let Some(proxy) = answer.unreachable.first()
+    {
+        return Err(format!("{}: {}", proxy.node, proxy.error));
+    }
+
+    let mut routings = answer.items.into_iter();
+    Ok(routings
+        .find_map(|Routing { refusal, owner, .. }| Some(Refusal { message: refusal?, owner })))
+}
+
+/// A step for each host that stays refused after the rewind.
 pub(crate) fn steps(contents: &Contents) -> Vec<Step<'_>> {
-    let namespace = contents.namespace.as_str();
     let mut steps = Vec::new();
     for (host, index) in lost(contents) {
         let versions = &contents.objects[index];
-        let Some(owner) = contents.host_owners.by_host.get(&host) else { continue };
-        let is_shared = contents.host_owners.claimants.iter().any(|claimant| {
-            let mut admitted = claimant.annotation(SHARE).unwrap_or_default().split(',');
-            claimant.namespace() == Some(owner.as_str())
-                && names(claimant).contains(host.as_str())
-                && admitted.any(|name| [namespace, "*"].contains(&name.trim()))
-        });
-        if is_shared || had_parent_in(versions, owner) {
-            continue;
+        if let Some(refusal) = contents.host_owners.refusals.get(&host)
+            && contents.host_owners.admits(versions, &host) == Some(false)
+        {
+            steps.push(Step {
+                name: format!("host/{host}"),
+                reason: Some(format!("the built-in proxy now refuses it to {}", versions.name())),
+                remedy: Some(refusal.message.clone()),
+                ..Step::new(versions, Action::Leave)
+            });
         }
-
-        steps.push(Step {
-            name: format!("host/{host}"),
-            reason: Some(format!(
-                "the namespace {owner} owns it, so {} serves it only if {owner} shares it",
-                versions.name()
-            )),
-            remedy: Some(format!(
-                "Have {owner} add {namespace} to the annotation {SHARE} of its Ingress, Gateway \
-                 or route, or give the host up"
-            )),
-            ..Step::new(versions, Action::Leave)
-        });
     }
     steps
 }
 
-/// The exact names that an object served and serves no more, each with the index of that object.
-fn lost(contents: &Contents) -> BTreeMap<String, usize> {
-    let mut lost = BTreeMap::new();
+/// The hosts whose admission depends on objects that could not be listed.
+pub(crate) fn undecided(contents: &Contents) -> BTreeSet<String> {
+    let mut hosts = lost(contents);
+    hosts.retain(|(host, index)| {
+        contents.host_owners.admits(&contents.objects[*index], host).is_none()
+    });
+    hosts.into_iter().map(|(host, _)| host).collect()
+}
+
+impl Owners {
+    /// Whether the earlier version of an object would get a host; `None` if that is unknown.
+    fn admits(&self, versions: &Versions, host: &str) -> Option<bool> {
+        let Some(refusal) = self.refusals.get(host) else { return Some(true) };
+        if let Some((past, live)) = versions.past.as_ref().zip(versions.live.as_ref())
+            && past.same_at(live, "/spec")
+        {
+            // The proxy has judged this very object.
+            return Some(false);
+        }
+
+        for parent in foreign_parents(versions) {
+            let namespace = text(&parent["namespace"]);
+            if self.unlisted.contains(namespace) && refusal.is_by(namespace) {
+                return None;
+            }
+            let is_invited = match &refusal.owner {
+                Some(owner) => self.listener_invites(parent, host, owner),
+                None => self.wildcard_consents(namespace, host, refusal),
+            };
+            if is_invited {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+
+    /// Whether the parent has a listener with this very name, and the owner has or uses that parent.
+    fn listener_invites(&self, parent: &Value, host: &str, owner: &str) -> bool {
+        let namespace = text(&parent["namespace"]);
+        let has_listener =
+            self.claiming(namespace, host).into_iter().any(|object| is_parent(parent, object));
+        let mut used = self.claiming(owner, host).into_iter().flat_map(parents);
+        has_listener
+            && (owner == namespace || used.any(|other| other["namespace"] == namespace))
+            && !self.has_list(owner, host)
+    }
+
+    /// Whether the parent's namespace gives out the free name, by the reserved or a narrower wildcard.
+    fn wildcard_consents(&self, namespace: &str, host: &str, refusal: &Refusal) -> bool {
+        for (dot, _) in host.match_indices('.') {
+            let wildcard = format!("*{}", &host[dot..]);
+            let is_open = !self.has_list(namespace, &wildcard);
+            if wildcard != host && words(&refusal.message).any(|word| word == wildcard) {
+                return is_open && refusal.is_by(namespace);
+            }
+            if is_open && !self.claiming(namespace, &wildcard).is_empty() {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// An owner's list of namespaces ends all invitations.
+    fn has_list(&self, namespace: &str, host: &str) -> bool {
+        self.claiming(namespace, host).iter().any(|object| object.annotation(SHARE).is_some())
+    }
+
+    fn claiming(&self, namespace: &str, host: &str) -> Vec<&Object> {
+        let within = self.claimants.iter().filter(|object| object.namespace() == Some(namespace));
+        within.filter(|object| names(object).contains(host)).collect()
+    }
+}
+
+impl Refusal {
+    fn is_by(&self, namespace: &str) -> bool {
+        self.message.contains(&format!("namespace {namespace},"))
+    }
+}
+
+/// The hosts that an object served and serves no more, each with the index of that object.
+fn lost(contents: &Contents) -> BTreeSet<(String, usize)> {
+    let claimants = || contents.objects.iter().filter(|it| CLAIMANTS.contains(&it.kind()));
+    let earlier = Vec::from_iter(claimants().filter_map(|versions| versions.past.as_ref()));
+
+    let mut lost = BTreeSet::new();
     for (index, versions) in contents.objects.iter().enumerate() {
         let is_own = versions.namespace == contents.namespace && goes_back(versions);
         if !is_own || !CLAIMANTS.contains(&versions.kind()) {
             continue;
         }
 
-        let [past, live] = [&versions.past, &versions.live]
-            .map(|object| object.as_ref().map(served).unwrap_or_default());
-        let exact = past.difference(&live).copied().filter(|host| !host.starts_with('*'));
-        lost.extend(exact.map(|host| (host.to_owned(), index)));
+        let [past, live] = [&versions.past, &versions.live].map(|object| {
+            object.as_ref().map(|object| served(object, &earlier)).unwrap_or_default()
+        });
+        lost.extend(past.difference(&live).copied().map(|host| (host.to_owned(), index)));
     }
     lost
 }
@@ -107,13 +210,15 @@ fn lost(contents: &Contents) -> BTreeMap<String, usize> {
 fn names(claimant: &Object) -> BTreeSet<&str> {
     let rules = claimant.items("/spec/rules").iter().map(|rule| &rule["host"]);
     let tls = claimant.items("/spec/tls").iter().flat_map(|entry| items(&entry["hosts"]));
+    // A wildcard in `tls` offers a certificate, and claims nothing.
+    let tls = tls.filter(|host| !text(host).starts_with('*'));
     let listeners = claimant.items("/spec/listeners").iter().map(|listener| &listener["hostname"]);
     let all = rules.chain(tls).chain(listeners).chain(claimant.items("/spec/hostnames"));
     all.map(text).filter(|host| !host.is_empty()).collect()
 }
 
-/// The [`names`] of an object, without those in the proxy's refusals.
-fn served(claimant: &Object) -> BTreeSet<&str> {
+/// The hosts that an object needs, without those in the proxy's refusals.
+fn served<'a>(claimant: &'a Object, gateways: &[&'a Object]) -> BTreeSet<&'a str> {
     let statuses =
         claimant.items("/status/parents").iter().chain(claimant.items("/status/listeners"));
     let refusals = statuses
@@ -123,16 +228,50 @@ fn served(claimant: &Object) -> BTreeSet<&str> {
         .chain(claimant.annotation(REFUSED_HOSTS));
 
     let mut hosts = names(claimant);
-    for refusal in refusals {
-        for word in refusal.split(|c: char| !c.is_alphanumeric() && !".-*".contains(c)) {
-            hosts.remove(word);
+    if claimant.get("/spec/listeners").is_some() {
+        // A listener's wildcard is never refused; only a route for it is.
+        hosts.retain(|host| !host.starts_with('*'));
+    } else if hosts.is_empty() {
+        hosts = listener_names(claimant, gateways);
+    }
+
+    for word in refusals.flat_map(words) {
+        hosts.remove(word);
+    }
+    hosts
+}
+
+/// A route without host names serves those of its listeners.
+fn listener_names<'a>(route: &Object, gateways: &[&'a Object]) -> BTreeSet<&'a str> {
+    let mut hosts = BTreeSet::new();
+    for parent in parents(route) {
+        let namespace = parent["namespace"].as_str().or_else(|| route.namespace());
+        let mut all = gateways.iter().copied();
+        let gateway = all.find(|it| it.namespace() == namespace && is_parent(parent, it));
+        for listener in gateway.into_iter().flat_map(|gateway| gateway.items("/spec/listeners")) {
+            if parent.get("sectionName").is_none_or(|name| *name == listener["name"]) {
+                hosts.extend(listener["hostname"].as_str());
+            }
         }
     }
     hosts
 }
 
-/// A shared Gateway owns the names of its listeners, and invites the routes of other namespaces.
-fn had_parent_in(route: &Versions, namespace: &str) -> bool {
-    let mut parents = route.past.iter().flat_map(|past| past.items("/spec/parentRefs"));
-    parents.any(|parent| parent["namespace"] == namespace)
+fn words(message: &str) -> impl Iterator<Item = &str> {
+    message.split(|c: char| !c.is_alphanumeric() && !".-*".contains(c))
+}
+
+/// The references of a route or a ListenerSet to the objects that it attaches to.
+fn parents(object: &Object) -> impl Iterator<Item = &Value> {
+    object.items("/spec/parentRefs").iter().chain(object.get("/spec/parentRef"))
+}
+
+fn foreign_parents(versions: &Versions) -> Vec<&Value> {
+    let all = versions.past.iter().flat_map(parents);
+    all.filter(|it| it["namespace"].as_str().is_some_and(|home| home != versions.namespace))
+        .collect()
+}
+
+fn is_parent(reference: &Value, object: &Object) -> bool {
+    reference["name"] == object.name() && object.get("/spec/listeners").is_some()
 }

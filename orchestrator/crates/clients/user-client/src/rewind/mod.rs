@@ -2,7 +2,8 @@
 //!
 //! [`read`] gathers the facts, [`steps`] plans from them alone, and a [`Writer`] makes the requests,
 //! first as a dry run. The user's own rights and every admission rule apply to them. Whatever the
-//! earlier workloads depended on gets a step: a write, or else a reason and a remedy.
+//! earlier workloads depended on gets a step: a write, or else a reason and a remedy. Where the
+//! facts do not suffice for a step, [`caveats()`] says so.
 
 // Reading.
 mod past;
@@ -15,6 +16,8 @@ mod images;
 mod settings;
 mod hosts;
 mod callees;
+mod neighbours;
+mod nodes;
 mod rights;
 
 // Planning.
@@ -25,6 +28,7 @@ mod workloads;
 mod restarts;
 mod api_readers;
 mod digests;
+mod caveats;
 
 // Writing.
 mod write;
@@ -38,6 +42,7 @@ use anyhow::{Result, ensure};
 use jiff::Timestamp;
 use serde_json::Value;
 
+pub use self::caveats::caveats;
 pub use self::past::{Contents, HISTORY, Versions, Window};
 pub use self::plan::steps;
 pub use self::scope::Scope;
@@ -94,7 +99,9 @@ pub async fn read(client: &Client, request: &Request) -> Result<Contents> {
     settings::find(client, &mut contents).await?;
     hosts::find(client, &discovery, &mut contents).await;
     callees::find(client, &discovery, &mut contents).await;
-    digests::keep_pins(&mut contents.objects);
+    neighbours::find(client, &discovery, &mut contents).await;
+    nodes::find(client, &mut contents).await;
+    digests::keep_pins(&mut contents);
     contents.denied = rights::denied(client, &contents).await?;
     Ok(contents)
 }

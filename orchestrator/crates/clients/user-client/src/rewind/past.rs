@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::rewind::hosts::Owners;
 use crate::rewind::images::Images;
+use crate::rewind::nodes::Nodes;
 use crate::rewind::retained::Retained;
 use crate::rewind::scope::{Part, Scope};
 use crate::rewind::trash::Files;
@@ -19,7 +20,8 @@ use crate::{Client, Discovery, Error, JSON, Resource, pages, with_query};
 /// Below this path a server has the changes of each object.
 pub const HISTORY: &str = "/orchestrator/v1/history";
 const PAGE_SIZE: u32 = 500;
-const ONLY_METADATA: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+pub(crate) const ONLY_METADATA: &str =
+    "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 /// Resources that only record what the cluster's components do, by group and name.
 const RECORDS: [(&str, &str); 10] = [
     ("", "events"),
@@ -34,7 +36,7 @@ const RECORDS: [(&str, &str); 10] = [
     ("storage.k8s.io", "volumeattachments"),
 ];
 /// The kinds that a namespace commonly relies on in other namespaces.
-const SHARED_KINDS: [&str; 3] = ["Role", "RoleBinding", "Gateway"];
+pub(crate) const SHARED_KINDS: [&str; 3] = ["Role", "RoleBinding", "Gateway"];
 /// The groups of the kinds that the cluster itself implements. Any other kind has an operator.
 pub(crate) const BUILT_IN_GROUPS: [&str; 19] = [
     "",
@@ -103,6 +105,11 @@ pub struct Contents {
     pub(crate) host_owners: Owners,
     /// The Services of other namespaces that the earlier objects called.
     pub(crate) callees: Vec<Versions>,
+    /// Further objects of other namespaces, of the kinds that the earlier objects relied on there.
+    pub(crate) neighbours: Vec<Versions>,
+    pub(crate) nodes: Nodes,
+    /// The images with a digest that stay in workloads, although it may not be the earlier one.
+    pub(crate) unverified_pins: BTreeSet<String>,
     /// The names of the steps that the user has no right to take.
     pub(crate) denied: BTreeSet<String>,
 }
@@ -115,11 +122,22 @@ pub(crate) struct Unread {
     /// The user may not list them across the cluster.
     pub(crate) forbidden_outside: Vec<String>,
     /// The names of CRDs whose objects the server cannot read, each with its error.
-    failed: Vec<(String, String)>,
+    pub(crate) failed: Vec<(String, String)>,
     /// The dependencies whose look-up has failed, each with its error.
     pub(crate) unchecked: BTreeMap<&'static str, String>,
     /// The server's release has no history of pushed tags, nor of the objects of deleted CRDs.
     pub(crate) is_old_server: bool,
+}
+
+impl Unread {
+    /// Records that objects outside the namespace could not be read.
+    pub(crate) fn note_outside(&mut self, subject: &'static str, error: &Error) {
+        if error.code() == Some(403) {
+            self.forbidden_outside.push(subject.to_owned());
+        } else {
+            self.unchecked.insert(subject, error.message());
+        }
+    }
 }
 
 impl Window {
@@ -304,7 +322,7 @@ impl Contents {
     }
 
     /// Adds the objects of a resource within the namespace, or with `None` those outside it.
-    async fn add(
+    pub(crate) async fn add(
         &mut self,
         client: &Client,
         resource: &Resource,
@@ -380,7 +398,8 @@ impl Contents {
         if !forbidden_outside.is_empty() {
             lines.push(format!(
                 "Left out: objects outside the namespace that you may not list. An administrator \
-                 can check its cluster-wide bindings, CRDs and classes with `{} --dry-run`.",
+                 can check the bindings, CRDs, Services and others that it uses with \
+                 `{} --dry-run`.",
                 advice::for_administrator(|| self.command(self.at))
             ));
         }

@@ -19,7 +19,8 @@ use crate::rewind::step::Remedy::{
 };
 use crate::rewind::step::{Action, Decision, Left, OWNERS, Step};
 use crate::rewind::{
-    api_readers, callees, digests, hosts, items, outside, restarts, text, workloads,
+    api_readers, callees, digests, hosts, items, neighbours, nodes, outside, restarts, text,
+    workloads,
 };
 
 const VOLUME_SNAPSHOTS: &str = "volumesnapshots.snapshot.storage.k8s.io";
@@ -77,6 +78,8 @@ pub fn steps(contents: &Contents) -> Vec<Step<'_>> {
     digests::add(contents, &workloads, &mut steps);
     steps.extend(hosts::steps(contents));
     steps.extend(contents.callees.iter().filter_map(|service| callees::step(contents, service)));
+    steps.extend(neighbours::steps(contents));
+    steps.extend(workloads.iter().filter_map(|workload| nodes::step(&contents.nodes, workload)));
 
     let past = by_uid(objects.iter().filter_map(|versions| versions.past.as_ref()));
     let displaced = displaced_services(objects);

@@ -3,7 +3,7 @@
 //! A setting that was changed and changed back looks untouched, while a pod that started in between
 //! runs with the other value. So its version at that start is looked up in the history.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use object_model::Object;
@@ -11,9 +11,12 @@ use serde_json::Value;
 
 use crate::rewind::past::{Contents, Versions};
 use crate::rewind::scope::Part;
+use crate::rewind::step::RESTARTED;
 use crate::rewind::workloads::{container_statuses, containers};
-use crate::rewind::{items, text};
+use crate::rewind::{api_readers, items, text};
 use crate::{Client, Error, JSON, pages};
+
+const SECOND: SignedDuration = SignedDuration::from_secs(1);
 
 /// A setting that a pod reads.
 pub(crate) struct Read<'a> {
@@ -24,6 +27,10 @@ pub(crate) struct Read<'a> {
 }
 
 impl Read<'_> {
+    pub(crate) fn whole(setting: &Versions) -> Self {
+        Self { name: setting.name(), key: None }
+    }
+
     /// Whether the pod gets different values from two versions of the setting.
     pub(crate) fn differs(&self, one: Option<&Object>, other: Option<&Object>) -> bool {
         ["/data", "/binaryData"]
@@ -79,7 +86,26 @@ pub(crate) fn last_start(pod: &Object) -> Option<Timestamp> {
     let times =
         container_statuses(pod).map(|status| text(&status["state"]["running"]["startedAt"]));
     let last = times.filter_map(object_model::time::parse).max()?;
-    last.checked_add(SignedDuration::from_secs(1)).ok()
+    last.checked_add(SECOND).ok()
+}
+
+/// The pods that started in the very second in which one of their settings got its values back.
+/// Those that a rewind has restarted are known to have started afterwards.
+pub(crate) fn started_during_change(contents: &Contents) -> BTreeSet<String> {
+    let mut pods = BTreeSet::new();
+    for versions in contents.objects.iter().filter(|versions| versions.kind() == "Pod") {
+        let Some(pod) = &versions.live else { continue };
+        let Some(start) = last_start(pod) else { continue };
+        let has_changed = read_by(pod).iter().any(|read| {
+            let at = |time| contents.settings_at_start.get(&(read.name.clone(), time))?.as_ref();
+            let before = start.checked_sub(SECOND).ok().and_then(at);
+            before.is_some() && read.differs(before, at(start))
+        });
+        if has_changed && pod.get(RESTARTED.trim_start_matches("/spec/template")).is_none() {
+            pods.insert(versions.name());
+        }
+    }
+    pods
 }
 
 /// Fills in [`Contents::settings_at_start`].
@@ -98,17 +124,25 @@ pub(crate) async fn find(client: &Client, contents: &mut Contents) -> Result<(),
 
 /// The path in the history for each setting that was written since, and has its earlier value.
 fn lookups(contents: &Contents) -> BTreeMap<(String, Timestamp), String> {
-    let settings = by_name(&contents.objects);
+    let mut settings = by_name(&contents.objects);
+    settings.retain(|_, setting| setting.was_written());
+    let written = Vec::from_iter(settings.values().copied());
     let pods = contents.objects.iter().filter(|versions| versions.kind() == "Pod");
 
     let mut paths = BTreeMap::new();
     for pod in pods.filter_map(|versions| versions.live.as_ref()) {
         let Some(start) = last_start(pod).filter(|start| *start > contents.at) else { continue };
-        for read in read_by(pod) {
+        let readable = api_readers::readable(contents, pod, &written);
+        for read in read_by(pod).into_iter().chain(readable.into_iter().map(Read::whole)) {
             let Some(setting) = settings.get(&read.name) else { continue };
-            if setting.was_written() && !read.differs(setting.past.as_ref(), setting.live.as_ref())
-            {
-                paths.insert((read.name, start), pages::path_at(&setting.path(), Some(start)));
+            if read.differs(setting.past.as_ref(), setting.live.as_ref()) {
+                continue;
+            }
+
+            let before = start.checked_sub(SECOND).ok().filter(|time| *time > contents.at);
+            for time in before.into_iter().chain([start]) {
+                paths
+                    .insert((read.name.clone(), time), pages::path_at(&setting.path(), Some(time)));
             }
         }
     }
