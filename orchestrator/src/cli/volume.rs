@@ -53,10 +53,10 @@ impl Subcommand for Command {
 
 impl FromArgMatches for Command {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let volume = matches.subcommand_matches(VOLUME);
-        let Some(volume) =
-            volume.filter(|it| it.subcommand_name().is_some_and(VolumeCommand::has_subcommand))
-        else {
+        // A narrowed grammar may lack `volume`, and `subcommand_matches` asserts that it is there.
+        let is_backup =
+            |it: &ArgMatches| it.subcommand_name().is_some_and(VolumeCommand::has_subcommand);
+        let Some((VOLUME, volume)) = matches.subcommand().filter(|(_, it)| is_backup(it)) else {
             return ctl::Command::from_arg_matches(matches).map(Box::new).map(Self::Client);
         };
         let flags = client_flags();
