@@ -68,6 +68,8 @@ pub(super) fn complete(mut selection: Selection, data_dir: &Path) -> Selection {
         selection.machine = Some(machine);
         data_dir = cluster_dir;
     }
+    selection.is_default_installation =
+        selection.value("--data-dir").is_none() && selection.value("--config").is_none();
 
     let recorded = Record::read(&data_dir).ok().flatten().and_then(|record| record.kubeconfig);
     if let Some(entry) = recorded
@@ -142,7 +144,7 @@ mod tests {
         assert_eq!(advised("uncordon n"), "orchestrator uncordon n --context CONTEXT");
         let without_flag = complete(Selection::default(), folder.path());
         assert_eq!(without_flag.value("--context"), Some("CONTEXT"));
-        assert!(!without_flag.is_master);
+        assert!(without_flag.is_default_installation && !without_flag.is_master);
 
         let entry = KubeconfigEntry { path: folder.path().join("k"), context: "c".into() };
         Record { kubeconfig: Some(entry), ..Record::default() }.write(folder.path()).unwrap();

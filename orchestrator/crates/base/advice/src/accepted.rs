@@ -60,6 +60,11 @@ pub(crate) fn is_local(flag: &str) -> bool {
     DATA.contains(&flag) || STORE.contains(&flag)
 }
 
+/// Whether the command disturbs no cluster, and its output shows which one it has reached.
+pub(crate) fn is_harmless(command: &str) -> bool {
+    is_among(command, "status, token create")
+}
+
 pub(crate) fn is_destructive(command: &str) -> bool {
     is_among(command, DESTRUCTIVE)
 }

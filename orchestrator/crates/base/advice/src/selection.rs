@@ -16,6 +16,8 @@ pub struct Selection {
     pub machine: Option<String>,
     /// Whether the data directory is that of a master, or of a whole local cluster.
     pub is_master: bool,
+    /// Whether the command has a data directory, and has found it without a flag.
+    pub is_default_installation: bool,
 }
 
 impl Selection {
@@ -86,6 +88,10 @@ impl Selection {
     fn variable_and_flags(&self, own: &str) -> (String, String) {
         let mut wanted = accepted::flags(own);
         wanted.retain(|flag| !own.split([' ', '=']).any(|word| word == *flag));
+        // The other machines are probably installed alike, and a wrong guess costs nothing here.
+        if self.is_default_installation && accepted::is_harmless(own) {
+            wanted.retain(|flag| *flag != "--data-dir");
+        }
 
         let mut flags = self.flags.clone();
         if accepted::is_destructive(own) {

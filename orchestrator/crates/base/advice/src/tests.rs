@@ -104,6 +104,16 @@ fn a_command_for_another_machine_does_not_act_on_this_one() {
 }
 
 #[test]
+fn a_default_installation_prints_harmless_commands_without_a_placeholder() {
+    let node = Selection { is_default_installation: true, ..Selection::default() };
+    OF_TASK.sync_scope(node, || {
+        assert_eq!(on_master!("token create"), "orchestrator token create");
+        assert_eq!(on_machine!("n", "status"), "orchestrator status");
+        assert_eq!(on_machine!("n", "down"), "orchestrator down --data-dir DIR");
+    });
+}
+
+#[test]
 fn a_servers_command_gets_the_readers_flags_once() {
     let selection =
         with_flags(&[("-n", "own"), ("--context", "a"), ("--as", "me"), ("--data-dir", "/d")]);
