@@ -319,7 +319,7 @@ impl Plan {
             let mut heirs =
                 Vec::from_iter(claims.iter().copied().filter(|it| released.accepts(it)));
             heirs.sort_by_key(|claim| claim.usage == Usage::Detached);
-            if let Some(record) = self.record_for_first(key, &heirs) {
+            if let Some(record) = self.record_for_first(&heirs) {
                 // A namespace that could only attach routes gains no further right.
                 let (inherited, invited) =
                     namespaces_of(&heirs).into_iter().partition(|it| released.admits(it));
@@ -331,14 +331,14 @@ impl Plan {
         let mut eligible = claims.to_vec();
         eligible.retain(|claim| claim.usage != Usage::Detached && self.may_acquire(claim));
         if self.has_started {
-            self.record_for_first(key, &eligible)
+            self.record_for_first(&eligible)
         } else {
             self.record_after_upgrade(key, eligible)
         }
     }
 
     /// A new record, owned by the first of the claimants that is below its limit.
-    fn record_for_first(&self, key: &str, claims: &[&Claim]) -> Option<Record> {
+    fn record_for_first(&self, claims: &[&Claim]) -> Option<Record> {
         let owner = claims.iter().map(|claim| claim.namespace()).find(|it| self.has_room(it))?;
         Some(Record { owner: owner.to_owned(), ..Record::default() })
     }

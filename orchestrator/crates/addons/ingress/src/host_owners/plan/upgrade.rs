@@ -42,7 +42,7 @@ impl Plan {
         };
 
         claims.sort_by_key(|claim| standing(claim));
-        let record = self.record_for_first(key, &claims)?;
+        let record = self.record_for_first(&claims)?;
 
         claims.retain(|claim| standing(claim) != Standing::Unserved);
         let wider = wider_keys(key).filter_map(|wider| self.wide_claimants.get(wider));
