@@ -74,6 +74,8 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("orchestrator::kubelet::worker::telling", "orchestrator::kubelet::worker::status"),
     ("orchestrator::up::exposure", "orchestrator::up::master::exposure"),
     ("orchestrator::up::host_watch", "orchestrator::host::watch"),
+    ("orchestrator::up::master::exposure", "orchestrator::up::master::definitions"),
+    ("orchestrator::up::master::volume_snapshots", "orchestrator::up::master::definitions"),
     ("orchestrator::up::members", "orchestrator::admin::members"),
     ("orchestrator::up::members::keeper", "orchestrator::admin::members::monitor"),
     ("orchestrator::up::network::masters", "orchestrator::admin::members::firewall"),
