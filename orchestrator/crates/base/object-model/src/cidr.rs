@@ -41,7 +41,10 @@ impl Cidr {
 
     /// The nth address.
     pub fn nth(self, n: u64) -> Option<Ipv4Addr> {
-        let offset = u32::try_from(n).ok().filter(|_| n < self.size())?;
+        if n >= self.size() {
+            return None;
+        }
+        let offset = u32::try_from(n).ok()?;
         Some((u32::from(self.network()) + offset).into())
     }
 

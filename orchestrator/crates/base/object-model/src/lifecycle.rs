@@ -69,6 +69,7 @@ impl Preconditions {
             );
             return Err(Status::conflict_as(&kind.kind, kind, object.name(), &why));
         }
+
         let current = object.text("/metadata/resourceVersion").unwrap_or("");
         if let Some(version) = self.resource_version.as_deref().filter(|v| *v != current) {
             let why = format!(

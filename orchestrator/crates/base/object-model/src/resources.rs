@@ -242,6 +242,7 @@ impl PodResources {
         if !self.is_resizing(granted) {
             return most;
         }
+
         for in_force in [false, true] {
             let containers = self.containers.iter_mut().chain(&mut self.init_containers);
             for (Container { resources, .. }, granted) in containers.zip(granted) {
@@ -254,6 +255,7 @@ impl PodResources {
             }
             raise(&mut most.requests, &self.requests());
         }
+
         raise(&mut most.limits, &self.limits());
         most
     }
@@ -316,6 +318,7 @@ impl PodResources {
                 raise(&mut starting, &own);
             }
         }
+
         let mut running = sidecars;
         for container in &self.containers {
             let own = side(&container.resources);
@@ -325,6 +328,7 @@ impl PodResources {
                 add(&mut running, &own);
             }
         }
+
         raise(&mut running, &starting);
         running
     }

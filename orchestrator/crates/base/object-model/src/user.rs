@@ -88,7 +88,8 @@ impl Actor {
 
     /// The node's name, if the user is a node.
     pub fn node(&self) -> Option<&str> {
-        self.user.strip_prefix(NODE_PREFIX).filter(|_| self.is_in(NODES))
+        let name = self.user.strip_prefix(NODE_PREFIX)?;
+        if self.is_in(NODES) { Some(name) } else { None }
     }
 
     /// Whether the user is in a group.

@@ -66,7 +66,7 @@ pub struct Api {
     written: Arc<Mutex<Writes>>,
 }
 
-/// What all runs of a controller share.
+/// The state that all runs of a controller share.
 struct Shared {
     context: Context,
     component: &'static str,
@@ -101,7 +101,7 @@ impl Api {
         self.context().events.report(self.shared.component, about, severity, reason, message);
     }
 
-    /// One object as it is now, if it is there.
+    /// Reads an object past the cache; `None` if it does not exist.
     pub async fn get(&self, kind: &Kind, key: &Key) -> Result<Option<Object>, Error> {
         Ok(self.context().backend().find(kind, key).await?)
     }

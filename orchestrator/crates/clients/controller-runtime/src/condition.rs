@@ -9,7 +9,7 @@ use api::{Object, time};
 /// A condition to set.
 #[derive(Debug, Clone, Copy)]
 pub struct Condition<'a> {
-    /// Which condition.
+    /// The condition's `type`.
     pub kind: &'a str,
     /// `True`, `False` or `Unknown`.
     pub status: &'a str,
@@ -32,6 +32,7 @@ pub fn set_condition(object: &mut Object, desired: Condition<'_>, now: Timestamp
     if same {
         return false;
     }
+
     let mut new = old;
     if transitioned {
         new["lastTransitionTime"] = time::seconds(now).into();
@@ -44,6 +45,7 @@ pub fn set_condition(object: &mut Object, desired: Condition<'_>, now: Timestamp
             new[field] = value.into();
         }
     }
+
     object.set_condition(new);
     transitioned
 }

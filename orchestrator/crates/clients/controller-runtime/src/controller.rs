@@ -64,7 +64,7 @@ impl Next {
     }
 }
 
-/// What a controller writes through: an [`Api`], or a master's extension of it.
+/// A controller's client for writes: an [`Api`], or a master's extension of it.
 pub trait Writer: Send + Sync {
     /// The [`Api`] that records its writes.
     fn api(&self) -> &Api;

@@ -83,13 +83,13 @@ pub fn batch_period(nodes: &Cache<Node>) -> Duration {
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
 pub struct ReservedPorts {
-    /// For load balancers.
+    /// The ports that the node holds for load balancers.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub load_balancers: BTreeSet<String>,
-    /// The ports that it forwards to the ingress proxies.
+    /// The ports that the node forwards to the ingress proxies.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ingress: BTreeSet<String>,
-    /// The ports that it cannot have, with the reason.
+    /// The ports that the node cannot have, with the reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub refused: BTreeMap<String, String>,
 }
@@ -100,7 +100,7 @@ impl ReservedPorts {
         format!("{protocol}/{}", port.into())
     }
 
-    /// What a node has reported.
+    /// The ports that a node has reported.
     pub fn of(node: &Node) -> Self {
         let text = node.meta.annotation(RESERVED_PORTS);
         text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
@@ -113,7 +113,7 @@ impl ReservedPorts {
             || state(old) != state(new)
     }
 
-    /// Writes them into a Node.
+    /// Writes the ports into a Node.
     pub fn write(&self, node: &mut Object) {
         if *self == Self::default() {
             node.remove(&format!("/metadata/annotations/{}", RESERVED_PORTS.replace('/', "~1")));
@@ -127,15 +127,15 @@ impl ReservedPorts {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IngressServer {
-    /// The node that it runs on; empty for a lone component.
+    /// The node that the proxy runs on; empty for a lone component.
     pub node: String,
-    /// The address that it publishes.
+    /// The address that the proxy publishes.
     pub address: IpAddr,
-    /// The ports that it has, by scheme. They stay its own while it restarts.
+    /// The ports that the proxy has, by scheme. They stay its own while it restarts.
     pub ports: BTreeMap<String, u16>,
     /// Whether the nodes may forward to it: it listens on all addresses.
     pub is_shared: bool,
-    /// False after it has stopped, and while its Node is missing or seems to be down.
+    /// False after the proxy has stopped, and while its Node is missing or seems to be down.
     pub is_ready: bool,
     /// The nodes are to relay connections to its [`relay_address`], with the PROXY protocol.
     pub accepts_relays: bool,
@@ -202,7 +202,7 @@ impl IngressServer {
         Key::namespaced(NAMESPACE, format!("ingress-{name}"))
     }
 
-    /// Writes it into its slice.
+    /// Writes the proxy into its slice.
     pub fn write(&self, slice: &mut Object) {
         slice.set_label(SERVICE_NAME_LABEL, INGRESS_SERVICE);
         slice.set_annotation(SERVER_NODE, &self.node);

@@ -83,7 +83,7 @@ impl<T: PartialEq + Send + Sync + 'static> Projection<T> {
         self.cache.get(key)
     }
 
-    /// In the order of their keys.
+    /// All projected objects, in the order of their keys.
     pub fn all(&self) -> Vec<(Key, Arc<T>)> {
         self.cache.entries(None)
     }

@@ -34,7 +34,7 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(30);
 const VISITS_FREE: usize = 64;
 /// A cool-down ends after one change for every so many visited objects.
 const VISITS_PER_CHANGE: usize = 8;
-/// It also ends after this time for each visited object, which is many times the cost of a visit.
+/// The cooldown also ends after this time per visited object: many times the cost of a visit.
 const COOLDOWN_PER_VISIT: Duration = Duration::from_micros(50);
 const COOLDOWN_MAX: Duration = Duration::from_secs(30);
 

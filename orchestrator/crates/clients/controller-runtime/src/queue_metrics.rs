@@ -12,7 +12,7 @@ use metrics::{
 /// A [`Queue`] that knows since when each of its ready keys has waited.
 pub(crate) struct MeasuredQueue<K> {
     queue: Queue<K>,
-    /// In the order of the ready keys, which run first come, first served.
+    /// When each ready key became ready, in the order in which the keys will run.
     ready_since: VecDeque<Instant>,
     /// Set while a controller runs the queue.
     series: Option<Series>,

@@ -24,6 +24,7 @@ pub fn of_spec(spec: &Value) -> BTreeSet<Reference> {
         found.extend(name(config_map).map(Reference::ConfigMap));
         found.extend(name(secret).map(Reference::Secret));
     };
+
     for list in ["containers", "initContainers", "ephemeralContainers"] {
         for container in items(&spec[list]) {
             for source in items(&container["envFrom"]) {
@@ -35,6 +36,7 @@ pub fn of_spec(spec: &Value) -> BTreeSet<Reference> {
             }
         }
     }
+
     for volume in items(&spec["volumes"]) {
         add(&volume["configMap"]["name"], &volume["secret"]["secretName"]);
         for source in items(&volume["projected"]["sources"]) {

@@ -68,7 +68,7 @@ pub struct Reflector<S = Scoped> {
     works_since: Option<Instant>,
 }
 
-/// What has happened to the objects.
+/// A list of the objects, or a batch of changes to them.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Update<T> {

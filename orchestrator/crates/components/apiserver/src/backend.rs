@@ -139,6 +139,7 @@ pub(super) async fn call_kubelet(
 ) -> Result<Exchange, Status> {
     let mut request = Request::get(path).body(respond::full("")).map_err(Status::internal)?;
     *request.headers_mut() = headers;
+
     let kubelet = Backend::kubelet(server, node)?;
     let name = node.name();
     let tunnel = kubelet.tunnel_permit(server, owner)?;
@@ -148,10 +149,12 @@ pub(super) async fn call_kubelet(
         .map_err(|why| {
             Status::internal(format!("cannot reach the kubelet of node {name:?}: {why}"))
         })?;
+
     let code = exchange.response.status();
     if code == expected {
         return Ok(exchange);
     }
+
     let body = exchange.relay(server, None, None).into_body();
     let text = Limited::new(body, REFUSAL_MAX).collect().await.unwrap_or_default().to_bytes();
     let text = String::from_utf8_lossy(&text).trim().to_owned();

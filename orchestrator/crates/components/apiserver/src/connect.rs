@@ -38,14 +38,18 @@ pub(super) async fn admit(
         ("services", Some("proxy")) => json!({"kind": "ServiceProxyOptions", "path": path}),
         _ => return Ok(()),
     };
+
     options["apiVersion"] = "v1".into();
     if target.rest.is_none() {
         for flag in ["stdin", "stdout", "stderr", "tty"].into_iter().filter(|flag| query.flag(flag))
         {
             options[flag] = true.into();
         }
-        query.get("container").into_iter().for_each(|name| options["container"] = name.into());
+        if let Some(name) = query.get("container") {
+            options["container"] = name.into();
+        }
     }
+
     let sent = Object::from_value(options).expect("made as one");
     let kinds = server.registry.catalog().now();
     let kind = kinds.find(&target.group, &target.version, &target.resource);
@@ -53,6 +57,7 @@ pub(super) async fn admit(
     else {
         return Ok(());
     };
+
     let key = Key { namespace: target.namespace.clone(), name: name.clone() };
     let options = WriteOptions { warnings: warnings.clone(), ..WriteOptions::default() };
     let admitted =

@@ -87,6 +87,7 @@ pub(crate) fn write(query: &Query, what: &str) -> Result<WriteOptions, Status> {
             return Err(unsupported(what, "fieldValidation", other, allowed));
         }
     };
+
     let field_manager = query.get("fieldManager").map(str::to_owned);
     if field_manager.as_ref().is_some_and(|name| name.len() > MANAGER_MAX) {
         return Err(Status::invalid_options(what, |causes| {
@@ -100,6 +101,7 @@ pub(crate) fn write(query: &Query, what: &str) -> Result<WriteOptions, Status> {
             causes.invalid(&Path::root("fieldManager"), name, &why)
         }));
     }
+
     Ok(WriteOptions {
         dry_run: dry_run(what, query.all("dryRun"))?,
         field_manager,
@@ -114,10 +116,12 @@ pub(crate) fn list(kind: &Kind, query: &Query) -> Result<ListOptions, Status> {
     if query.get("sendInitialEvents").is_some() {
         return Err(forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list"));
     }
+
     let number = |name| query.number(name).map_err(|why| Status::bad_request(why.to_string()));
     // As upstream, it must be a number, and limits only watches.
     number("timeoutSeconds")?;
     let limit = number("limit")?;
+
     let version_match = match query.get("resourceVersionMatch") {
         None => None,
         Some("Exact") => Some(Match::Exact),
@@ -127,6 +131,7 @@ pub(crate) fn list(kind: &Kind, query: &Query) -> Result<ListOptions, Status> {
             return Err(unsupported(WHAT, "resourceVersionMatch", other, allowed));
         }
     };
+
     Ok(ListOptions {
         selector: selector(kind, query)?,
         limit: usize::try_from(limit.unwrap_or(0).max(0)).unwrap_or(usize::MAX),
@@ -160,12 +165,14 @@ pub(crate) fn watch(kind: &Kind, query: &Query) -> Result<WatchOptions, Status> 
             return Err(forbidden(MATCH, why));
         }
     }
+
     let revision = match query.get("resourceVersion") {
         None => 0,
         Some(text) => text.parse().ok().filter(|revision| *revision >= 0).ok_or_else(|| {
             Status::bad_request(format!("resourceVersion: Invalid value: {text:?}"))
         })?,
     };
+
     let bookmarks = query.flag("allowWatchBookmarks");
     let present = initial.unwrap_or(revision == 0);
     Ok(WatchOptions {
@@ -196,6 +203,7 @@ pub(crate) fn delete(kind: &Kind, request: &AuthorizedRequest) -> Result<DeleteO
     if !sent.is_null() {
         schema::unknown_fields(schema::DELETE_OPTIONS, &mut sent).map_err(Status::bad_request)?;
     }
+
     let mut options = DeleteOptions { warnings: request.warnings.clone(), ..delete_body(&sent)? };
     if options.ignore_read_error && request.target.name.is_none() {
         let why = "is not allowed with DELETECOLLECTION, try again after removing the option";
@@ -203,9 +211,11 @@ pub(crate) fn delete(kind: &Kind, request: &AuthorizedRequest) -> Result<DeleteO
             causes.invalid(&Path::root(IGNORE_READ_ERROR), true, why)
         }));
     }
+
     if let Some(warning) = kind.delete_strategy().warning_on_delete(&options) {
         request.warnings.add(warning);
     }
+
     options.dry_run |= dry_run(DELETE, request.query.all("dryRun"))?;
     if options.grace_period_seconds.is_some_and(|seconds| seconds < 0) {
         // As upstream, a negative grace period means one second.
@@ -250,6 +260,7 @@ pub(super) fn delete_body(value: &Value) -> Result<DeleteOptions, Status> {
             return Err(Status::bad_request(format!("{other} cannot be handled as DeleteOptions")));
         }
     }
+
     let policy = text("/propagationPolicy").filter(|policy| !policy.is_empty());
     let orphan = value.get("orphanDependents").and_then(Value::as_bool);
     let propagation = match (policy, orphan) {
@@ -264,6 +275,7 @@ pub(super) fn delete_body(value: &Value) -> Result<DeleteOptions, Status> {
         (None, Some(false)) => Some(Propagation::Background),
         (None, None) => None,
     };
+
     let dry = value.get("dryRun").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     Ok(DeleteOptions {
         grace_period_seconds: value.get("gracePeriodSeconds").and_then(Value::as_i64),

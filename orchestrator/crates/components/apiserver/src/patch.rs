@@ -31,6 +31,7 @@ pub(super) async fn handle(
     let format = ResponseFormat::of_subresource(&request, kind, subresource)?;
     let media = body::media_type(&request.headers);
     let options = options::patch(&request, media == APPLY)?;
+
     let (code, object) = if media == APPLY {
         apply(server, kind, subresource, &request, &options).await?
     } else {
@@ -44,6 +45,7 @@ pub(super) async fn handle(
                 .await?,
         )
     };
+
     Ok(server.rewrites.respond(&request, &format, code, subresource.kind(kind), object))
 }
 
@@ -67,6 +69,7 @@ fn document(
             )));
         }
     };
+
     let (document, twice) = body::decode("application/json", &request.body)?;
     let strict_errors = body::strict_errors("application/json", &request.body, twice, Vec::new());
     let warnings = options.field_validation.enforce(strict_errors);
@@ -87,11 +90,13 @@ async fn apply(
     let key = key(kind, request)?;
     let registry = &server.registry;
     let actor = &request.actor;
+
     for _ in 0..ATTEMPTS_MAX {
         match registry.apply(actor, kind, &key, subresource, &config, options).await {
             Err(status) if status.is_not_found() && subresource == Subresource::Main => {}
             done => return Ok((StatusCode::OK, done?)),
         }
+
         may_create(server, kind, request).await?;
         match registry.create_applied(actor, kind, &key, &config, options).await {
             Err(status) if status.is_already_exists() => {}
@@ -121,6 +126,7 @@ fn configuration(request: &AuthorizedRequest, options: &WriteOptions) -> Result<
     // Programs send JSON under this name, which is much cheaper to read than YAML.
     let json = body::decode("application/json", &request.body);
     let (value, twice) = json.or_else(|_| body::decode("application/yaml", &request.body))?;
+
     let mut line = twice.first().and_then(|_| body::line_of_duplicate(&request.body));
     for path in twice {
         let key = path.rsplit('.').next().unwrap_or_default();
@@ -134,6 +140,7 @@ fn configuration(request: &AuthorizedRequest, options: &WriteOptions) -> Result<
             }
         }
     }
+
     Object::from_value(value)
         .ok_or_else(|| Status::bad_request("error decoding patch: it must be an object"))
 }

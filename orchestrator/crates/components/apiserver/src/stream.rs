@@ -36,6 +36,7 @@ pub(crate) async fn handle(
         return Err(Status::no_such_path());
     };
     let pod = server.registry.get(&kinds::POD, &Key::namespaced(namespace, name)).await?;
+
     let path = match request.target.subresource.as_deref().unwrap_or_default() {
         "portforward" => {
             let ports = request.query.all("ports").map(|ports| format!("port={}", escape(ports)));
@@ -46,14 +47,17 @@ pub(crate) async fn handle(
             format!("/{what}/{namespace}/{name}/{container}?{}", kubelet_query(&request.query))
         }
     };
+
     let Some(node) = pod.text("/spec/nodeName").filter(|node| !node.is_empty()) else {
         return Err(Status::bad_request(format!("pod {name} does not have a host assigned")));
     };
     let node = server.registry.get(&kinds::NODE, &Key::cluster(node)).await?;
+
     let handshake = request.headers.iter().filter(|(name, _)| upgrade::is_handshake(name));
     let mut headers: HeaderMap =
         handshake.map(|(name, value)| (name.clone(), value.clone())).collect();
     headers.extend(request.upgrade.iter().flat_map(Upgrade::headers));
+
     let owner = Owner::of(&request.actor);
     let expected = StatusCode::SWITCHING_PROTOCOLS;
     let agreed = backend::call_kubelet(server, &owner, &node, &path, headers, expected);
@@ -87,6 +91,7 @@ pub(crate) fn framed(
     if response.status() != StatusCode::OK {
         return Ok(response);
     }
+
     let mut offered = upgrade::offered(headers);
     let chosen = match offered.next() {
         None => "",
@@ -100,6 +105,7 @@ pub(crate) fn framed(
                 ))
             })?,
     };
+
     let base64 = |bytes| Message::text(base64::engine::general_purpose::STANDARD.encode(bytes));
     let message: fn(Bytes) -> Message =
         if chosen == TEXT_PROTOCOLS[1] { base64 } else { Message::Binary };
@@ -134,6 +140,7 @@ async fn send_frames(mut socket: WebSocket, mut body: Body, message: fn(Bytes) -
     };
     // Reading answers the client's pings, and tells when it leaves.
     let listening = async { while let Some(Ok(_)) = stream.next().await {} };
+
     tokio::select! {
         () = sending => {}
         () = listening => return,

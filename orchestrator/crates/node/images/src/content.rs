@@ -144,11 +144,13 @@ impl ImageStore {
             {
                 return unpacked.map(drop);
             }
+
             // Unreadable content is most often the wrong content, so check the digest first.
             let actual = packed.finish()?;
             if let Some(digest) = digest.filter(|digest| *digest != actual) {
                 return Err(damaged(format!("the content of {digest} has digest {actual}")));
             }
+
             let (implied, found) = unpacked?;
             if found != diff_id {
                 return Err(damaged(format!("{actual} has diff id {found}, not {diff_id}")));
@@ -271,8 +273,10 @@ impl ImageStore {
         let Some(_alone) = self.flock("arrivals", FlockArg::LockExclusiveNonblock)? else {
             return self.sweep_later();
         };
+
         let mut kept = Kept::of(&self.index()?);
         self.keep_running(&mut kept)?;
+
         let none = BTreeSet::new();
         for (folder, kept) in [
             (BLOBS, &kept.blobs),
@@ -293,6 +297,7 @@ impl ImageStore {
             }
         }
         remove_others(&self.root().join(PARTIAL), |_, path| is_recent(path))?;
+
         let mark = self.mark(UNSWEPT);
         match std::fs::remove_file(&mark) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(&mark)(error)),

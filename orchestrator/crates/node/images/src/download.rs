@@ -139,6 +139,7 @@ impl Download<'_> {
             progress.add_received(length);
         }
         drop(peer);
+
         let fed = feed(self.repository, descriptor, at, &sender, progress).await;
         drop(sender);
         let unpacked = tasks::join_blocking(unpacking).await;
@@ -219,10 +220,12 @@ async fn feed(
             Err(FeedError::Failed(error)) if error.is_transient() => error,
             Err(other) => return Err(other),
         };
+
         failures = if at > before { 1 } else { failures + 1 };
         if failures >= TRIES {
             return Err(FeedError::Failed(error));
         }
+
         logging::debug!(layer = descriptor.digest, at, %error, "the download is resumed");
         let retry_after =
             if let RegistryError::Busy(_, retry_after) = &error { *retry_after } else { None };
@@ -242,6 +245,7 @@ async fn feed_response(
 ) -> Result<(), FeedError> {
     let response = repository.layer(&descriptor.digest, &descriptor.urls, *at).await;
     let (mut response, mut here) = response.map_err(FeedError::Failed)?;
+
     while let Some(mut piece) = next_piece(&mut response).await.map_err(FeedError::Failed)? {
         let known = usize::try_from(*at - here).unwrap_or(usize::MAX).min(piece.len());
         here += piece.len() as u64;
@@ -253,6 +257,7 @@ async fn feed_response(
         if piece.is_empty() {
             continue;
         }
+
         let length = piece.len() as u64;
         sender.send(piece).await.map_err(|_| FeedError::Unwanted)?;
         *at += length;
@@ -306,6 +311,7 @@ impl Read for Incoming {
             self.at += length as u64;
             return if length == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(length) };
         }
+
         if self.piece.is_empty() {
             match self.receiver.blocking_recv() {
                 Some(piece) => self.piece = piece,
@@ -314,6 +320,7 @@ impl Read for Incoming {
             }
             self.partial.file.write_all(&self.piece)?;
         }
+
         let length = self.piece.len().min(buffer.len());
         self.piece.copy_to_slice(&mut buffer[..length]);
         self.at += length as u64;

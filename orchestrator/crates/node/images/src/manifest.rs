@@ -77,6 +77,7 @@ impl Document {
             schema_version: u32,
             manifests: Option<Vec<Descriptor>>,
         }
+
         check_json(text)?;
         let head: Head = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         if head.schema_version == 1 {
@@ -84,10 +85,12 @@ impl Document {
                 "is of Docker's schema 1, which registries gave up; push the image anew".into()
             );
         }
+
         if let Some(manifests) = head.manifests {
             check(&manifests)?;
             return Ok(Self::Index(manifests));
         }
+
         let manifest: Manifest = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         check(std::slice::from_ref(&manifest.config))?;
         check(&manifest.layers)?;
@@ -118,6 +121,7 @@ pub(super) fn diff_ids(config: &[u8]) -> Result<Vec<String>, String> {
         #[serde(default)]
         diff_ids: Vec<String>,
     }
+
     check_json(config)?;
     let config: Config = serde_json::from_slice(config)
         .map_err(|error| format!("is not a valid image configuration: {error}"))?;

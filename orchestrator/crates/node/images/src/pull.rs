@@ -205,6 +205,7 @@ impl Pull {
                 cause: Cause::Other,
             });
         }
+
         let registries = match Registries::read(registries.as_deref(), mirrors_only) {
             Ok(registries) => registries,
             Err(reason) => return Err(PullError { image, reason, cause: Cause::Other }),
@@ -213,6 +214,7 @@ impl Pull {
         if attempts.is_empty() {
             attempts.push(None);
         }
+
         let mut reasons = Vec::new();
         let mut cause = Cause::Other;
         for login in attempts {
@@ -224,6 +226,7 @@ impl Pull {
                 }
             }
         }
+
         reasons.dedup();
         Err(PullError { image, reason: reasons.join("; "), cause })
     }
@@ -257,6 +260,7 @@ impl Pull {
         let private = login.as_ref().filter(|login| login.private);
         let private = private.map(|login| login.credential.fingerprint());
         let credential = login.map(|login| login.credential);
+
         let mut reasons = Vec::new();
         let mut resolved = false;
         for endpoint in registries.endpoints(&self.reference) {
@@ -273,6 +277,7 @@ impl Pull {
                 }
                 Err(error) => Err(error),
             };
+
             match outcome {
                 Ok(image) => return Ok(image),
                 // Another endpoint would not help with a local disk error.
@@ -310,13 +315,17 @@ impl Pull {
         let config = repository.config(&manifest.config.digest).await?;
         let diff_ids = diff_ids(&config.text)
             .map_err(|error| Failure::Invalid(format!("{}: {error}", config.digest)))?;
+
         // Check before downloading gigabytes in vain.
         check_layers(&self.reference, manifest.layers.len(), &diff_ids)?;
         self.layers(&ingest, &repository, private.clone(), &manifest.layers, &diff_ids).await?;
+
         let layers = manifest.layers.into_iter().map(|layer| (layer.digest, layer.size)).collect();
-        let (config, config_text) = (config.digest, config.text);
+        let config_text = config.text;
+        let config = config.digest;
         let target = Some(target);
         let parts = Parts { manifest: digest, config, diff_ids, layers, target, private };
+
         let store = self.store.clone();
         let name = self.reference.clone();
         let named = tasks::run_blocking(move || {

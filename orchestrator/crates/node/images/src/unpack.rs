@@ -47,6 +47,7 @@ pub(super) fn unpack(stream: impl Read, target: &Path) -> io::Result<BTreeSet<Pa
         if unpacked > UNPACKED_BYTES_MAX {
             return Err(io::Error::other("the layer unpacks to more than 64 GiB"));
         }
+
         layer.add(&member, &mut archive).map_err(|error| {
             let text = format!("{}: {error}", member.path.display());
             io::Error::new(error.kind(), base::text::printable(&text))
@@ -96,6 +97,7 @@ impl<'a> Layer<'a> {
         if let Some(hidden) = name.as_bytes().strip_prefix(WHITEOUT) {
             return self.whiteout(&parent, OsStr::from_bytes(hidden));
         }
+
         let relative = parent.join(name);
         let path = self.root.join(&relative);
         self.implied.remove(&relative);
@@ -157,6 +159,7 @@ impl<'a> Layer<'a> {
             }
             opened => opened?,
         };
+
         let mut at = 0;
         for (offset, length) in &content.pieces {
             if *offset != at {
@@ -168,6 +171,7 @@ impl<'a> Layer<'a> {
         if at < content.size {
             file.set_len(content.size)?;
         }
+
         if self.privileged && (member.owner, member.group) != (0, 0) {
             std::os::unix::fs::fchown(&file, Some(member.owner), Some(member.group))?;
         }
@@ -238,6 +242,7 @@ impl<'a> Layer<'a> {
         if name.is_empty() || name == "." || name == ".." {
             return Err(io::Error::other("is a whiteout without a valid file name"));
         }
+
         let relative = parent.join(name);
         let path = self.root.join(&relative);
         match mknod(&path, SFlag::S_IFCHR, Mode::empty(), 0) {
@@ -249,6 +254,7 @@ impl<'a> Layer<'a> {
             Err(nix::Error::EEXIST) => {}
             Err(error) => return Err(error.into()),
         }
+
         self.names.spend(&relative)?;
         self.hidden.insert(relative);
         Ok(())
@@ -261,6 +267,7 @@ impl<'a> Layer<'a> {
         {
             return Ok(found.clone());
         }
+
         let found = resolve(self.root, wanted)?;
         let mut made = PathBuf::new();
         for part in &found {
@@ -269,6 +276,7 @@ impl<'a> Layer<'a> {
             if is_directory(&path) {
                 continue;
             }
+
             // Only a whiteout may be in the way: the name was deleted and is used anew.
             if self.hidden.contains(&made) {
                 self.clear(&path)?;
@@ -281,6 +289,7 @@ impl<'a> Layer<'a> {
                 self.implied.insert(made.clone());
             }
         }
+
         self.parent = Some((wanted.to_owned(), found.clone()));
         Ok(found)
     }

@@ -72,6 +72,7 @@ impl<'a> Attributes<'a> {
                 self.full_resource(),
             )
         };
+
         if !reason.is_empty() {
             message = format!("{message}: {reason}");
         }
@@ -123,6 +124,7 @@ impl Rule {
         if let Some(path) = wanted.path {
             return self.paths.iter().any(|pattern| path_matches(pattern, path));
         }
+
         let resource = |own: &String| match (own.split_once('/'), wanted.subresource) {
             (None, _) if own == "*" => true,
             (_, "") => own == wanted.resource,

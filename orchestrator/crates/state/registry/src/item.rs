@@ -120,6 +120,7 @@ impl Encoded {
                 (rewritten.as_str(), OnceLock::from(Selectable::of(kind, &object)))
             }
         };
+
         let indexed = indexed_value(kind, text);
         let text = compressor
             .and_then(|compressor| compressor.compress(text))
@@ -231,6 +232,7 @@ fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
     if kind.scheme().custom_resource().is_some() || kind.scheme().storage_kind().is_some() {
         return None;
     }
+
     let text = std::str::from_utf8(&entry.value).ok()?;
     let mut from = Scanner::strict(text);
     let mut has_version = false;
@@ -251,6 +253,7 @@ fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
         }
         Some(())
     })?;
+
     (has_version && has_kind && has_metadata && from.peek().is_none()).then_some(text)
 }
 

@@ -67,6 +67,7 @@ impl ContinueToken {
             .map_err(|error| bad(&error.to_string()))?;
         let json: serde_json::Value =
             serde_json::from_slice(&bytes).map_err(|error| bad(&error.to_string()))?;
+
         if json["v"] != TOKEN_VERSION {
             return Err(bad("server does not recognize this encoded version"));
         }
@@ -148,6 +149,7 @@ impl Registry {
         if let Some(token) = &token {
             next.push_str(&token.start);
         }
+
         let topic = Topic::of(kind, namespace, &options.selector);
         let mut listing = Listing {
             registry: self.clone(),
@@ -169,6 +171,7 @@ impl Registry {
             encoded: options.cached,
             summaries: false,
         };
+
         match past {
             Some(revision) => listing.revision = revision,
             None => listing.check_expiry().await?,
@@ -178,6 +181,7 @@ impl Registry {
             None if options.cached => listing.read_first_cached().await?,
             None => listing.read().await?,
         }
+
         if listing.revision < constraint.at_least {
             return Err(Status::too_large_revision(constraint.at_least, listing.revision));
         }
@@ -231,6 +235,7 @@ impl Listing {
                 }
                 continue;
             };
+
             self.count -= 1;
             let Some(object) = self.advance(found) else { continue };
             self.left -= 1;
@@ -252,6 +257,7 @@ impl Listing {
         self.next.clear();
         self.next.extend_from_slice(key);
         self.next.push(0);
+
         let encoded = match found {
             Fetched::Cached(_, one) if self.selects_topic && !self.summaries => {
                 return Some(Item::Encoded(one));
@@ -264,6 +270,7 @@ impl Listing {
                 }
             }
         };
+
         let one = if self.summaries { encoded.summary() } else { encoded };
         one.matches(&self.selector).then_some(Item::Encoded(one))
     }
@@ -314,6 +321,7 @@ impl Listing {
             self.revision = revision.map_err(|error| self.refusal(&error))?;
             self.cache = cache.wait_for(self.revision).await.then_some(cache);
         }
+
         if self.read_cached().await? {
             return Ok(());
         }
@@ -321,6 +329,7 @@ impl Listing {
         if self.count <= LONG.into() || self.needed() <= FIRST_READ {
             return Ok(());
         }
+
         // A new cache has no earlier revision, and may need a webhook that this list does not.
         if !wants_newest || convert::webhook(&self.kind).is_some() {
             self.registry.cache(&self.kind);
@@ -458,6 +467,7 @@ fn revision_constraint(options: &ListOptions) -> Result<RevisionConstraint, Stat
             "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"",
         ));
     }
+
     let revision = super::parse_revision(text)?;
     // The rule from before `resourceVersionMatch`: a revision with a limit means that exact
     // revision.

@@ -161,19 +161,23 @@ impl Write<'_> {
         if config.get(MANAGED_FIELDS).is_some_and(|entries| !entries.is_null()) {
             return Err(Status::bad_request("metadata.managedFields must be nil"));
         }
+
         of.validate(config.as_value()).map_err(|why| {
             let namespace = config.namespace().unwrap_or("");
             let name = config.name();
             let which = format!("{namespace}/{name}; {}", config.gvk());
             Status::new(500, "", format!("failed to create typed patch object ({which}): {why}"))
         })?;
+
         let only = |from: &str, to: &str| {
             let mut applied_fields =
                 object(json!({"apiVersion": self.kind.api_version(), "kind": self.kind.kind}));
             for field in ["name", "namespace", "uid", "resourceVersion"] {
                 applied_fields.copy(config, &format!("/metadata/{field}"));
             }
-            config.get(from).into_iter().for_each(|value| applied_fields.set(to, value.clone()));
+            if let Some(value) = config.get(from) {
+                applied_fields.set(to, value.clone());
+            }
             applied_fields
         };
         let without = |fields: &[&str]| {
@@ -181,6 +185,7 @@ impl Write<'_> {
             fields.iter().for_each(|field| drop(applied_fields.remove(field)));
             applied_fields
         };
+
         let mut applied_fields = match self.subresource {
             Subresource::Scale => {
                 only("/spec/replicas", self.kind.update_strategy().replicas_paths().0)
@@ -197,6 +202,7 @@ impl Write<'_> {
             }
             _ => without(if self.ignores_status() { &["/status"] } else { &[] }),
         };
+
         // Without this, `metadata` would be pruned together with its last label.
         if applied_fields.get("/metadata").is_none() {
             applied_fields.set("/metadata", json!({}));
@@ -271,6 +277,7 @@ impl Write<'_> {
                 }
                 _ => own,
             };
+
             for (manager, entry) in &mut managers.0 {
                 if entry.api_version == version {
                     let lost = entry.fields.intersection(&comparison.changed);

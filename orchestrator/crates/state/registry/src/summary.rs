@@ -33,6 +33,7 @@ pub(crate) fn of(object: &Object) -> Object {
     let mut summary = Object::from_value(json!({})).expect("made as an object");
     let mut keep = |fields: &[&str]| fields.iter().for_each(|field| summary.copy(object, field));
     keep(OF_ALL);
+
     match object.kind() {
         "Pod" => {
             keep(OF_POD);

@@ -304,12 +304,19 @@ impl Object {
         self.shared.as_ref()?;
         let (part, rest) = Part::of(pointer)?;
         let content = &self.slot(part)?.content;
-        let text = content.text.get().filter(|_| content.tree.get().is_none())?;
+        let text = content.text.get()?;
+        if content.tree.get().is_some() {
+            return None;
+        }
+
         let name = rest.strip_prefix('/')?;
         let is_plain = name.bytes().all(|byte| byte.is_ascii_alphabetic());
+        if !is_plain || text.len() > SEARCHED_BYTES_MAX {
+            return None;
+        }
+
         let mut from = Scanner::new(text);
-        (is_plain && text.len() <= SEARCHED_BYTES_MAX)
-            .then(|| from.enter(name).and_then(|()| from.raw()).unwrap_or(""))
+        Some(from.enter(name).and_then(|()| from.raw()).unwrap_or(""))
     }
 
     /// The tree, with the parts that an edit at a pointer concerns.

@@ -55,6 +55,7 @@ impl Stored {
             }
             Some(())
         };
+
         let mut from = Scanner::strict(text);
         from.object(|from, key| match key.plain()? {
             "metadata" => from.object(|from, key| {
@@ -126,9 +127,12 @@ impl Writer<'_> {
     fn fields(&mut self, fields: &Map<String, Value>, of_metadata: bool) {
         let is_stored =
             |name: &str| !of_metadata || !matches!(name, "resourceVersion" | "selfLink");
+
         self.to.push(b'{');
         for (nth, (name, value)) in fields.iter().filter(|(name, _)| is_stored(name)).enumerate() {
-            self.to.extend((nth > 0).then_some(b','));
+            if nth > 0 {
+                self.to.push(b',');
+            }
             self.value(name);
             self.to.push(b':');
             match (of_metadata, name.as_str(), value) {

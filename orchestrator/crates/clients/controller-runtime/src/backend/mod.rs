@@ -54,7 +54,7 @@ pub enum Scope {
 pub struct Record {
     /// The object's name.
     pub key: Key,
-    /// The revision of its last write, or of its deletion.
+    /// The revision of the object's last write, or of its deletion.
     pub revision: i64,
     /// The object in its stored form; `None` if it was deleted.
     pub value: Option<Bytes>,
@@ -115,7 +115,7 @@ impl Backend {
         self.0.without_webhooks()
     }
 
-    /// One object as it is now.
+    /// Reads an object past the cache.
     #[tasks::boxed]
     pub async fn get(&self, kind: &Kind, key: &Key) -> Result<Object, Status> {
         self.0.get(kind, key).await

@@ -59,7 +59,7 @@ struct Series {
 #[derive(Debug, Default)]
 pub(super) struct Correlator {
     hasher: RandomState,
-    /// By [`AggregateKey`] and, unless the reports are combined, field path and message.
+    /// The series, by [`AggregateKey`] and, unless reports are combined, field path and message.
     events: BTreeMap<u64, Series>,
     /// The distinct messages of each [`AggregateKey`], oldest first.
     similar: BTreeMap<u64, (Vec<u64>, Timestamp)>,

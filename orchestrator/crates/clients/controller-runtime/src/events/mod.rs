@@ -62,7 +62,7 @@ impl Severity {
 pub struct Source<'a> {
     /// The component.
     pub component: &'static str,
-    /// The node it runs on, where that matters.
+    /// The node that the component runs on, where that matters.
     pub host: &'a str,
     /// `spec.containers{name}`, or nothing for the whole object.
     pub field: &'a str,
@@ -150,6 +150,7 @@ async fn write_out(
         if batch.is_empty() {
             return Ok(());
         }
+
         // Of several reports that became one event only the last is written.
         let mut events = BTreeMap::new();
         for report in batch.drain(..) {
@@ -158,6 +159,7 @@ async fn write_out(
                 events.insert(entry.name.clone(), (report, entry));
             }
         }
+
         let writes = events.values().map(|(report, entry)| write(&backend, report, entry));
         let overdue = async {
             stop.cancelled().await;
@@ -207,6 +209,7 @@ async fn write(backend: &Backend, report: &Report, entry: &CorrelatedEvent) {
             Ok(_) => return,
         }
     }
+
     let name = event.name().to_owned();
     if let Err(error) = backend.create(&actor, &EVENT, event).await {
         logging::debug!(name, %error, "event dropped");
@@ -231,10 +234,12 @@ fn event(report: &Report, entry: &CorrelatedEvent) -> Object {
     if about.revision > 0 {
         involved["resourceVersion"] = about.revision.to_string().into();
     }
+
     let mut source = json!({"component": group.component});
     if !group.host.is_empty() {
         source["host"] = group.host.as_str().into();
     }
+
     let mut value = json!({
         "apiVersion": "v1",
         "kind": "Event",

@@ -35,14 +35,14 @@ pub const ROOT: &str = "storage";
 /// Followed by the name of a volume.
 pub const ORDER_PREFIX: &str = "local-path.orchestrator.local/";
 
-/// What is to happen to a directory.
+/// The action to take on a volume's directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
-    /// Make it.
+    /// Make the directory.
     Make,
-    /// Remove it if it is empty: it was made for a claim that no longer wants it.
+    /// Remove the directory if it is empty: it was made for a claim that no longer wants it.
     Discard,
-    /// Remove it with all its files.
+    /// Remove the directory with all its files.
     Remove,
 }
 
@@ -50,7 +50,7 @@ pub enum Action {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Order {
-    /// What to do.
+    /// The action that the node is to take.
     pub action: Action,
     /// The path that the PersistentVolume has, or will have.
     pub path: PathBuf,

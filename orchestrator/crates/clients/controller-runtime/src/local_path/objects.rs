@@ -127,7 +127,7 @@ pub fn enforced_size_for(claim: &PersistentVolumeClaim, class: &StorageClass) ->
     is_sized.then(|| claim.size().units().unsigned_abs())
 }
 
-/// Whether it was made for a pod's `ephemeral` volume, whose files are meant to go with the pod.
+/// Whether the volume is a pod's `ephemeral` volume, whose files are meant to go with the pod.
 pub fn is_ephemeral(volume: &PersistentVolume) -> bool {
     volume.meta.annotation(LOCAL_PATH_EPHEMERAL).is_some()
 }

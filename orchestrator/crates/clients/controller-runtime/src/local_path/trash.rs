@@ -29,15 +29,15 @@ const RETENTION_ANNOTATION: &str = "orchestrator.local/bin-retention";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletedClaim {
-    /// Its uid.
+    /// The claim's uid.
     pub uid: String,
-    /// The name of its namespace.
+    /// The name of the claim's namespace.
     pub namespace: String,
     /// Empty if the namespace was gone before the volume.
     pub namespace_uid: String,
-    /// Its name.
+    /// The claim's name.
     pub name: String,
-    /// The capacity of its volume.
+    /// The capacity of the claim's volume.
     pub bytes: i64,
 }
 
@@ -47,17 +47,17 @@ impl DeletedClaim {
         node.annotations.keys().filter_map(|key| key.strip_prefix(CLAIM_PREFIX))
     }
 
-    /// The one with this uid.
+    /// The deleted claim with this uid in a node's trash.
     pub fn cached(node: &Meta, uid: &str) -> Option<Self> {
         serde_json::from_str(node.annotation(&format!("{CLAIM_PREFIX}{uid}"))?).ok()
     }
 
-    /// Removes one from a Node.
+    /// Removes a deleted claim from a Node.
     pub fn remove(uid: &str, node: &mut Object) {
         remove_annotation(node, &format!("{CLAIM_PREFIX}{uid}"));
     }
 
-    /// Adds those that a Node lacks. One that it has may have been handed over, and stays as it is.
+    /// Adds the claims that a Node lacks. A listed claim may have been handed over, and stays as is.
     pub fn add(all: &[Self], node: &mut Object) {
         for claim in all {
             let key = format!("{CLAIM_PREFIX}{}", claim.uid);
@@ -72,7 +72,7 @@ impl DeletedClaim {
 pub fn source(claim: &PersistentVolumeClaim) -> Option<&str> {
     let source = claim.spec.data_source_ref.as_ref()?;
     let is_ours = source["apiGroup"] == "orchestrator.local" && source["kind"] == "DeletedClaim";
-    source["name"].as_str().filter(|_| is_ours)
+    if is_ours { source["name"].as_str() } else { None }
 }
 
 /// How long a node's trash keeps files; `None` until a controller has written that.

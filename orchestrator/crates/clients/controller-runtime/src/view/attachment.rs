@@ -14,7 +14,7 @@ pub struct VolumeAttachment {
     #[serde(rename = "metadata")]
     pub meta: Meta,
     spec: Value,
-    /// What the attacher reports.
+    /// The status that the attacher reports.
     pub status: Value,
 }
 
@@ -29,7 +29,7 @@ impl VolumeAttachment {
         self.spec["nodeName"].as_str().unwrap_or_default()
     }
 
-    /// It is attached, and is to stay so.
+    /// Whether the volume is attached, and is to stay so.
     pub fn is_attached(&self) -> bool {
         self.status["attached"] == true && !self.meta.is_deleting()
     }
@@ -75,17 +75,17 @@ impl CsiVolume {
         }
     }
 
-    /// Its name in the status of a node.
+    /// The volume's name in the status of a node.
     pub fn unique_name(&self) -> String {
         format!("kubernetes.io/csi/{}^{}", self.driver, self.volume_handle)
     }
 
-    /// The name of its VolumeAttachment for a node.
+    /// The name of the volume's VolumeAttachment for a node.
     pub fn attachment(&self, node: &str) -> String {
         format!("csi-{}", digest(&[&self.volume_handle, &self.driver, node]))
     }
 
-    /// Its directory below that of the kubelet.
+    /// The volume's directory, relative to the kubelet's.
     pub fn directory(&self) -> String {
         let driver = self.driver.replace('/', "~");
         format!("plugins/kubernetes.io/csi/{driver}/{}", digest(&[&self.volume_handle]))

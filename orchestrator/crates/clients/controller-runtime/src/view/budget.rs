@@ -29,7 +29,7 @@ pub struct BudgetSpec {
     pub min_available: Option<IntOrPercent>,
     /// Or pods that may be away.
     pub max_unavailable: Option<IntOrPercent>,
-    /// Its pods; none without a selector.
+    /// Selects the budget's pods; none without a selector.
     pub selector: Option<LabelSelector>,
 }
 
@@ -44,7 +44,7 @@ pub struct BudgetStatus {
 }
 
 impl PodDisruptionBudget {
-    /// Whether it is about this pod.
+    /// Whether the budget covers this pod.
     pub fn selects(&self, pod: &Meta) -> bool {
         self.meta.namespace == pod.namespace
             && self.spec.selector.as_ref().is_some_and(|selector| selector.matches_map(&pod.labels))

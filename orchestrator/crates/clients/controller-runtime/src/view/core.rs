@@ -22,7 +22,7 @@ pub struct Namespace {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// Its own finalizers.
+    /// The namespace's own finalizers.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: NamespaceSpec,
 }
@@ -49,17 +49,17 @@ pub struct Service {
     pub status: ServiceStatus,
 }
 
-/// What a load balancer gave to a Service.
+/// The addresses that a load balancer gave to a Service.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServiceStatus {
-    /// `ingress` lists its addresses.
+    /// `ingress` lists the load balancer's addresses.
     #[serde(deserialize_with = "or_default")]
     pub load_balancer: Value,
 }
 
 impl Service {
-    /// Whether it asks the cloud provider for a load balancer.
+    /// Whether the Service asks the cloud provider for a load balancer.
     pub fn wants_load_balancer(&self) -> bool {
         self.spec.kind == "LoadBalancer" && self.spec.load_balancer_class.is_none()
     }
@@ -77,16 +77,16 @@ impl ServiceStatus {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServiceSpec {
-    /// Labels of its pods; if empty, the endpoints are managed externally.
+    /// Labels of the Service's pods; if empty, the endpoints are managed externally.
     #[serde(deserialize_with = "or_default")]
     pub selector: BTreeMap<String, String>,
-    /// Its ports.
+    /// The Service's ports.
     #[serde(deserialize_with = "or_default")]
     pub ports: Vec<ServicePort>,
     /// `ClusterIP`, `NodePort`, `LoadBalancer` or `ExternalName`.
     #[serde(rename = "type", deserialize_with = "or_default")]
     pub kind: String,
-    /// Its address; `None` for a headless Service.
+    /// The Service's address; `None` for a headless Service.
     #[serde(rename = "clusterIP", deserialize_with = "or_default")]
     pub cluster_ip: String,
     /// `IPv4` or `IPv6`, or both.
@@ -107,9 +107,9 @@ pub struct ServiceSpec {
     /// Further addresses whose packets reach the nodes.
     #[serde(rename = "externalIPs", deserialize_with = "or_default")]
     pub external_ips: Vec<String>,
-    /// The implementation of its load balancer, if that is not the cloud provider.
+    /// The implementation of the Service's load balancer, if that is not the cloud provider.
     pub load_balancer_class: Option<String>,
-    /// The address that its load balancer is to have.
+    /// The address that the Service's load balancer is to have.
     #[serde(rename = "loadBalancerIP", deserialize_with = "or_default")]
     pub load_balancer_ip: String,
     /// Where nodes tell a load balancer whether they have endpoints; 0 for nowhere.
@@ -133,7 +133,7 @@ pub struct ServiceSpec {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ServicePort {
-    /// Its name, which the slice repeats.
+    /// The port's name, which the slice repeats.
     #[serde(deserialize_with = "or_default")]
     pub name: String,
     /// The Service's own port.
@@ -182,7 +182,7 @@ pub struct Lease {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// Its holder and times.
+    /// The Lease's holder and times.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: LeaseSpec,
 }
@@ -191,10 +191,10 @@ pub struct Lease {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LeaseSpec {
-    /// Who holds it.
+    /// Who holds the Lease.
     #[serde(deserialize_with = "or_default")]
     pub holder_identity: String,
-    /// When it was last renewed, by the holder's clock.
+    /// When the Lease was last renewed, by the holder's clock.
     #[serde(deserialize_with = "time")]
     pub renew_time: Option<Timestamp>,
 }

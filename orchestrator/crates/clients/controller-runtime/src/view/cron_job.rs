@@ -24,7 +24,7 @@ pub struct CronJob {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CronJobSpec {
-    /// When it is due.
+    /// The cron expression that says when a Job is due.
     pub schedule: String,
     /// The time zone of the schedule.
     pub time_zone: Option<String>,
@@ -63,11 +63,11 @@ pub struct CronJobStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Reference {
-    /// Its name.
+    /// The Job's name.
     pub name: String,
-    /// Its uid.
+    /// The Job's uid.
     pub uid: String,
-    /// The revision it was seen at.
+    /// The revision the Job was seen at.
     #[serde(deserialize_with = "or_default")]
     pub resource_version: String,
 }

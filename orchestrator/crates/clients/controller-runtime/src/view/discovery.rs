@@ -40,7 +40,7 @@ pub struct EndpointSlice {
 }
 
 impl EndpointSlice {
-    /// The Service that it belongs to.
+    /// The Service that the slice belongs to.
     pub fn service(&self) -> Option<Key> {
         Some(Key::namespaced(&self.meta.namespace, self.meta.labels.get(SERVICE_NAME_LABEL)?))
     }
@@ -64,15 +64,15 @@ pub struct Endpoint<'a> {
     pub hostname: &'a str,
     pub node_name: &'a str,
     pub zone: &'a str,
-    /// The zones that its hints name.
+    /// The zones that the endpoint's hints name.
     pub for_zones: Names<'a>,
-    /// The nodes that its hints name.
+    /// The nodes that the endpoint's hints name.
     pub for_nodes: Names<'a>,
     pub target_ref: TargetRef<'a>,
 }
 
 impl<'a> Endpoint<'a> {
-    /// Its first address, by convention the only one that gets traffic.
+    /// The endpoint's first address, by convention the only one that gets traffic.
     pub fn address(&self) -> &'a str {
         self.addresses.iter().next().unwrap_or_default()
     }
@@ -81,11 +81,11 @@ impl<'a> Endpoint<'a> {
 /// The conditions of an endpoint, with Kubernetes' defaults for absent ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct EndpointConditions {
-    /// It takes new connections.
+    /// The endpoint takes new connections.
     pub ready: bool,
-    /// It passes its readiness probe, even while it terminates.
+    /// The endpoint passes its readiness probe, even while it terminates.
     pub serving: bool,
-    /// Its pod is being deleted.
+    /// The endpoint's pod is being deleted.
     pub terminating: bool,
 }
 
@@ -215,7 +215,7 @@ pub struct Endpoints {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// Its addresses and ports.
+    /// A digest of the addresses and ports.
     #[serde(default, deserialize_with = "or_default")]
     pub subsets: SubsetsDigest,
 }

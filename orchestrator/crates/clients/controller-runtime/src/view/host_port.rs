@@ -14,7 +14,7 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// The one that a container's port asks for.
+    /// The host port that a container's port asks for.
     pub fn of(port: &ContainerPort) -> Self {
         let every = matches!(port.host_ip.as_str(), "" | "0.0.0.0" | "::");
         Self {

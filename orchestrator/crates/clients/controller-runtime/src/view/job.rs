@@ -37,7 +37,7 @@ pub struct JobSpec {
     pub backoff_limit_per_index: Option<i64>,
     /// Failed indexes that are tolerated.
     pub max_failed_indexes: Option<i64>,
-    /// It is deleted so long after its end.
+    /// The Job is deleted this many seconds after it has finished.
     pub ttl_seconds_after_finished: Option<i64>,
     /// `Indexed` when each pod has a completion index.
     #[serde(deserialize_with = "or_default")]
@@ -48,13 +48,13 @@ pub struct JobSpec {
     /// `Failed` when a pod is replaced only after it has ended.
     #[serde(deserialize_with = "or_default")]
     pub pod_replacement_policy: String,
-    /// What the failure of a pod means.
+    /// The rules for handling a failed pod.
     pub pod_failure_policy: Option<FailurePolicy>,
     /// When an indexed Job has succeeded early.
     pub success_policy: Option<SuccessPolicy>,
     /// The controller that manages it, if that is not the built-in one.
     pub managed_by: Option<String>,
-    /// Selects its pods.
+    /// Selects the Job's pods.
     pub selector: LabelSelector,
     /// The pod template.
     pub template: Value,
@@ -120,7 +120,7 @@ pub struct ExitCodes {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct PodConditionPattern {
-    /// Which condition.
+    /// The condition's `type`.
     #[serde(rename = "type")]
     pub kind: String,
     /// `True`, `False` or `Unknown`.
@@ -141,7 +141,7 @@ pub struct SuccessPolicy {
 pub struct SuccessRule {
     /// The indexes; all if absent.
     pub succeeded_indexes: Option<String>,
-    /// How many of them; all if absent.
+    /// How many of the indexes must succeed; all if absent.
     pub succeeded_count: Option<i64>,
 }
 
@@ -152,16 +152,16 @@ pub struct JobStatus {
     /// Conditions.
     #[serde(deserialize_with = "or_default")]
     pub conditions: Vec<Condition>,
-    /// Since when it is active.
+    /// When the Job was started or last resumed.
     #[serde(deserialize_with = "time")]
     pub start_time: Option<Timestamp>,
-    /// When it was complete.
+    /// When the Job completed.
     #[serde(deserialize_with = "time")]
     pub completion_time: Option<Timestamp>,
     /// Pods that have not ended and are not being deleted.
     #[serde(deserialize_with = "or_default")]
     pub active: i64,
-    /// Ready pods among them.
+    /// The number of active pods that are ready.
     #[serde(deserialize_with = "or_default")]
     pub ready: i64,
     /// Terminating pods.
@@ -187,7 +187,7 @@ pub struct JobStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Uncounted {
-    /// With success.
+    /// The uids of pods that succeeded.
     #[serde(deserialize_with = "or_default")]
     pub succeeded: Vec<String>,
     /// Without.

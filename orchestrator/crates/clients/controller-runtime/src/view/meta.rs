@@ -14,10 +14,10 @@ use api::kinds::Kind;
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Meta {
-    /// Its name within namespace and kind.
+    /// The object's name within namespace and kind.
     #[serde(default)]
     pub name: String,
-    /// Its namespace; empty for cluster-wide kinds.
+    /// The object's namespace; empty for cluster-wide kinds.
     #[serde(default, deserialize_with = "or_default")]
     pub namespace: String,
     /// Identity for all time, unlike the name.
@@ -32,22 +32,22 @@ pub struct Meta {
     /// Annotations.
     #[serde(default, deserialize_with = "or_default")]
     pub annotations: BTreeMap<String, String>,
-    /// Its owners: it is garbage-collected when they are gone.
+    /// The object's owners: it is garbage-collected when they are gone.
     #[serde(rename = "ownerReferences", default, deserialize_with = "or_default")]
     pub owners: Vec<OwnerReference>,
-    /// Finalizers, which block its removal.
+    /// Finalizers, which block the object's removal.
     #[serde(default, deserialize_with = "or_default")]
     pub finalizers: Vec<String>,
-    /// When it was created.
+    /// When the object was created.
     #[serde(rename = "creationTimestamp", default, deserialize_with = "time")]
     pub created: Option<Timestamp>,
-    /// When its deletion was asked for, plus grace.
+    /// When the object's deletion was asked for, plus grace.
     #[serde(rename = "deletionTimestamp", default, deserialize_with = "time")]
     pub deleted: Option<Timestamp>,
     /// The grace period in seconds, which `deleted` includes.
     #[serde(rename = "deletionGracePeriodSeconds", default, deserialize_with = "or_default")]
     pub grace: i64,
-    /// Store revision of its last write; not part of the stored text.
+    /// Store revision of the object's last write; not part of the stored text.
     #[serde(skip)]
     pub revision: i64,
     /// Why part of the stored text cannot be read, if so. The readable part is filled in, so that
@@ -100,7 +100,7 @@ impl Meta {
         self.controller().is_some_and(|owner| owner.uid == uid)
     }
 
-    /// Its deletion has been asked for.
+    /// Whether the object's deletion has been asked for.
     pub fn is_deleting(&self) -> bool {
         self.deleted.is_some()
     }
@@ -119,13 +119,13 @@ impl Meta {
 /// A reference to an object, for owner references and events.
 #[derive(Debug, Clone)]
 pub struct ObjectRef {
-    /// Its kind.
+    /// The object's kind.
     pub kind: Kind,
-    /// Its name.
+    /// The object's namespace and name.
     pub key: Key,
-    /// Its uid.
+    /// The object's uid.
     pub uid: String,
-    /// The revision it was seen at; 0 if that does not matter.
+    /// The revision the object was seen at; 0 if that does not matter.
     pub revision: i64,
 }
 

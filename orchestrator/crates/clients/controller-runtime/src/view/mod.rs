@@ -95,11 +95,11 @@ use api::schema;
 /// A secondary way to find objects in a cache.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Index {
-    /// By the uid of any owner.
+    /// Objects by the uid of any owner.
     Owner,
     /// Objects without a managing owner, by their namespace.
     Unmanaged,
-    /// By their own uid.
+    /// Objects by their own uid.
     Uid,
     /// Pods by the node they are bound to.
     Node,

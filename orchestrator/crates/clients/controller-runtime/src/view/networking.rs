@@ -13,10 +13,10 @@ pub struct Ingress {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// Its rules.
+    /// The Ingress's rules.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: IngressSpec,
-    /// Where it is served.
+    /// Where the Ingress is served.
     #[serde(default, deserialize_with = "or_default")]
     pub status: ServiceStatus,
 }
@@ -27,7 +27,7 @@ pub struct IngressClass {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// Names its controller.
+    /// Names the class's controller.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: IngressClassSpec,
 }
@@ -38,25 +38,25 @@ pub struct NetworkPolicy {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What it isolates and allows.
+    /// The pods that the policy isolates, and the traffic that it allows.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: PolicySpec,
 }
 
-/// What a policy isolates and allows.
+/// The pods that a policy isolates, and the traffic that it allows.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PolicySpec {
-    /// The pods it applies to.
+    /// The pods the policy applies to.
     #[serde(deserialize_with = "or_default")]
     pub pod_selector: LabelSelector,
     /// `Ingress`, `Egress` or both.
     #[serde(deserialize_with = "or_default")]
     pub policy_types: Vec<String>,
-    /// Connections that they may accept.
+    /// Connections that the selected pods may accept.
     #[serde(deserialize_with = "or_default")]
     pub ingress: Vec<PolicyRule>,
-    /// Connections that they may open.
+    /// Connections that the selected pods may open.
     #[serde(deserialize_with = "or_default")]
     pub egress: Vec<PolicyRule>,
 }

@@ -16,7 +16,7 @@ pub struct Node {
     /// The desired state.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: NodeSpec,
-    /// What it reports.
+    /// The status that the kubelet reports.
     #[serde(default, deserialize_with = "or_default")]
     pub status: NodeStatus,
 }
@@ -30,7 +30,7 @@ pub struct NodeSpec {
     /// Taints.
     #[serde(default, deserialize_with = "or_default")]
     pub taints: Vec<Taint>,
-    /// The range of its pods.
+    /// The address range of the node's pods.
     #[serde(rename = "podCIDR", default, deserialize_with = "or_default")]
     pub pod_cidr: String,
     /// The cloud provider's name for its machine.
@@ -38,13 +38,13 @@ pub struct NodeSpec {
     pub provider_id: String,
 }
 
-/// What a node reports.
+/// The status that a node's kubelet reports.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct NodeStatus {
     /// Each has a `type` and an `address`.
     #[serde(default, deserialize_with = "or_default")]
     pub addresses: Vec<Value>,
-    /// What pods may use.
+    /// The resources that pods may use.
     #[serde(default, deserialize_with = "or_default")]
     pub allocatable: ResourceList,
     /// The machine's resources; used where `allocatable` is not reported.
@@ -62,10 +62,10 @@ pub struct NodeStatus {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeImage {
-    /// Its tags and digests.
+    /// The image's tags and digests.
     #[serde(deserialize_with = "or_default")]
     pub names: Vec<String>,
-    /// Its size.
+    /// The image's size.
     pub size_bytes: i64,
 }
 
@@ -73,14 +73,14 @@ pub struct NodeImage {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Taint {
-    /// Its key.
+    /// The taint's key.
     pub key: String,
-    /// Its value.
+    /// The taint's value.
     #[serde(default, deserialize_with = "or_default")]
     pub value: String,
-    /// Its effect.
+    /// The taint's effect.
     pub effect: Effect,
-    /// When it was set.
+    /// When the taint was set.
     #[serde(default, deserialize_with = "time")]
     pub time_added: Option<jiff::Timestamp>,
 }
@@ -88,17 +88,17 @@ pub struct Taint {
 /// The effect of a taint on pods that do not tolerate it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub enum Effect {
-    /// Not placed there.
+    /// Pods are not scheduled to the node.
     #[default]
     NoSchedule,
     /// Rather placed elsewhere.
     PreferNoSchedule,
-    /// Not placed there, and evicted if there.
+    /// Pods are not scheduled to the node, and running pods are evicted.
     NoExecute,
 }
 
 impl Effect {
-    /// Its name in the API.
+    /// The effect's name in the API.
     pub fn text(self) -> &'static str {
         match self {
             Self::NoSchedule => "NoSchedule",
@@ -125,7 +125,7 @@ impl Node {
     /// Marks a node of `orchestrator simulate`, which has no machine. Its value names the simulation.
     pub const SIMULATED_LABEL: &str = "orchestrator.local/simulated";
 
-    /// Its zone, if it has one.
+    /// The node's zone, if it has one.
     pub fn zone(&self) -> Option<&str> {
         self.meta.labels.get(Self::ZONE_LABEL).map(String::as_str).filter(|zone| !zone.is_empty())
     }
@@ -137,7 +137,7 @@ impl Node {
 }
 
 impl Toleration {
-    /// Whether it tolerates `taint`.
+    /// Whether the toleration tolerates `taint`.
     pub fn tolerates(&self, taint: &Taint) -> bool {
         (self.effect.is_empty() || self.effect == taint.effect.text())
             && (self.key.is_empty() || self.key == taint.key)

@@ -23,9 +23,9 @@ pub const NAME_FIELD: &str = "metadata.name";
 pub struct Pod {
     /// Metadata.
     pub meta: Meta,
-    /// The fields that it shares with the other pods of its template.
+    /// The fields that the pod shares with the other pods of its template.
     pub spec: Arc<SharedSpec>,
-    /// The node it is bound to; empty while it is not.
+    /// The node the pod is bound to; empty while it is not.
     pub node: String,
     /// Pods of higher priority are placed first.
     pub priority: i32,
@@ -33,11 +33,11 @@ pub struct Pod {
     pub preempts: bool,
     /// The node nominated for it by preemption.
     pub nominated: String,
-    /// Its volumes that are claims.
+    /// The pod's volumes that are claims.
     pub claims: Vec<ClaimUse>,
-    /// It runs in the node's network.
+    /// The pod runs in the node's network.
     pub host_network: bool,
-    /// Its own host name, if it has one.
+    /// The pod's own host name, if it has one.
     pub hostname: String,
     /// The headless Service that governs its host name.
     pub subdomain: String,
@@ -45,13 +45,13 @@ pub struct Pod {
     pub phase: String,
     /// Conditions, each shared with the pods that made the same transition in the same second.
     pub conditions: Vec<Arc<Condition>>,
-    /// Its addresses, the main one first.
+    /// The pod's addresses, the main one first.
     pub addresses: Vec<String>,
     /// Restarts of all containers.
     pub restarts: i64,
-    /// Restarts of its init containers.
+    /// Restarts of the pod's init containers.
     pub init_restarts: i64,
-    /// When its node accepted it.
+    /// When the pod's node accepted it.
     pub started: Option<Timestamp>,
     /// When the last container ended, if all have.
     pub finished: Option<Timestamp>,
@@ -64,43 +64,43 @@ pub struct Pod {
 pub struct SharedSpec {
     /// The scheduler that is to bind it.
     pub scheduler: String,
-    /// Labels its node must have.
+    /// Labels the pod's node must have.
     pub node_selector: BTreeMap<String, String>,
     /// Node affinity, pod affinity and pod anti-affinity.
     pub affinity: Affinity,
-    /// Taints it tolerates.
+    /// Taints the pod tolerates.
     pub tolerations: Vec<Toleration>,
     /// Gates that must be lifted before it may be placed.
     pub gates: Vec<String>,
     /// Topology spread constraints.
     pub spread: Vec<TopologySpreadConstraint>,
-    /// Its effective resource requests.
+    /// The pod's effective resource requests.
     pub requests: ResourceList,
-    /// Its ordinary containers.
+    /// The pod's ordinary containers.
     pub containers: Vec<Container>,
     /// The image of each init container and container.
     pub images: Vec<String>,
     /// Ports of the node that it takes while it runs.
     pub host_ports: Vec<ContainerPort>,
-    /// Ports that its sidecars declare.
+    /// Ports that the pod's sidecars declare.
     pub sidecar_ports: Vec<ContainerPort>,
 }
 
 /// A container that ended with an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exit {
-    /// Its name.
+    /// The container's name.
     pub container: String,
-    /// How it ended.
+    /// The container's exit code.
     pub code: i64,
 }
 
 /// A container's name and ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Container {
-    /// Its name.
+    /// The container's name.
     pub name: String,
-    /// Ports it declares.
+    /// Ports the container declares.
     pub ports: Vec<ContainerPort>,
 }
 
@@ -168,7 +168,7 @@ pub struct Affinity {
 /// Affinity towards nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct NodeAffinity {
-    /// Of these terms one must hold, if there is any.
+    /// A node must match one of these terms, if there are any.
     #[serde(
         rename = "requiredDuringSchedulingIgnoredDuringExecution",
         default,
@@ -197,10 +197,10 @@ pub struct NodeSelector {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeSelectorTerm {
-    /// On its labels.
+    /// Requirements on the node's labels.
     #[serde(default, deserialize_with = "or_default")]
     pub match_expressions: Vec<Requirement>,
-    /// On its fields, of which there is one: `metadata.name`.
+    /// Requirements on the node's fields, of which there is one: `metadata.name`.
     #[serde(default, deserialize_with = "or_default")]
     pub match_fields: Vec<Requirement>,
 }
@@ -254,14 +254,14 @@ impl Affinity {
         }
     }
 
-    /// Whether it has a term about other pods.
+    /// Whether the affinity has a term about other pods.
     pub fn is_about_pods(&self) -> bool {
         [&self.pod_affinity, &self.pod_anti_affinity] != [&PodAffinity::default(); 2]
     }
 }
 
 impl Pod {
-    /// The ports of its containers, then those of its sidecars.
+    /// The ports of the pod's containers, then those of its sidecars.
     pub fn ports(&self) -> impl Iterator<Item = &ContainerPort> {
         self.spec
             .containers
@@ -270,29 +270,29 @@ impl Pod {
             .chain(&self.spec.sidecar_ports)
     }
 
-    /// Whether its node selector and its required affinity allow a node.
+    /// Whether the pod's node selector and its required affinity allow a node.
     pub fn selects_node(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         map_matches(&self.spec.node_selector, labels)
             && self.spec.affinity.allows_node(name, labels)
     }
 
-    /// The node that it is bound to, or the only node that its affinity allows, as for a
+    /// The node that the pod is bound to, or the only node that its affinity allows, as for a
     /// DaemonSet's pod.
     pub fn target_node(&self) -> Option<&str> {
         if self.node.is_empty() { self.spec.affinity.only_node() } else { Some(&self.node) }
     }
 
-    /// The ports of its node that it asks for.
+    /// The host ports that the pod asks for.
     pub fn requested_ports(&self) -> Vec<HostPort> {
         self.spec.host_ports.iter().map(HostPort::of).collect()
     }
 
-    /// Whether one of its tolerations matches the taint.
+    /// Whether one of the pod's tolerations matches the taint.
     pub fn tolerates(&self, taint: &Taint) -> bool {
         self.spec.tolerations.iter().any(|toleration| toleration.tolerates(taint))
     }
 
-    /// It has ended and will not run again.
+    /// Whether the pod has ended and will not run again.
     pub fn is_terminal(&self) -> bool {
         matches!(self.phase.as_str(), "Succeeded" | "Failed")
     }
@@ -307,12 +307,12 @@ impl Pod {
         self.conditions.iter().find(|condition| condition.kind == kind).map(Arc::as_ref)
     }
 
-    /// Its `Ready` condition is true.
+    /// Whether the pod's `Ready` condition is true.
     pub fn is_ready(&self) -> bool {
         self.condition("Ready").is_some_and(Condition::is_true)
     }
 
-    /// Since when it is ready, if it is.
+    /// When the pod became ready, if it is ready.
     pub fn ready_since(&self) -> Option<Timestamp> {
         self.condition("Ready").filter(|ready| ready.is_true())?.transition
     }
@@ -533,11 +533,13 @@ impl Raw {
         let all = spec.containers.iter().chain(&spec.init_containers);
         let granted: Vec<ContainerStatusResources> =
             all.map(|container| status.take_granted(&container.name)).collect();
+
         let sidecars = spec.init_containers.iter().filter(|container| container.is_sidecar());
         let sidecar_ports =
             sidecars.clone().flat_map(|container| container.ports.clone()).collect();
         let host_ports = sidecars.chain(&spec.containers).flat_map(|container| &container.ports);
         let host_ports = host_ports.filter(|port| port.host_port > 0).cloned().collect();
+
         let resources = PodResources {
             init_containers: spec
                 .init_containers
@@ -548,6 +550,7 @@ impl Raw {
             overhead: take(&mut spec.overhead),
             resources: take(&mut spec.resources),
         };
+
         spec.tolerations.shrink_to_fit();
         SharedSpec {
             scheduler: take(&mut spec.scheduler_name),
@@ -569,6 +572,7 @@ impl Raw {
         let restarts =
             |all: &[RawContainerStatus]| all.iter().map(|status| status.restart_count).sum::<i64>();
         let claims = spec.volumes.into_iter().filter_map(|volume| volume.claim(&metadata.name));
+
         let mut pod = Pod {
             claims: claims.collect(),
             meta: metadata,
@@ -589,6 +593,7 @@ impl Raw {
             nominated: status.nominated_node_name,
             phase: status.phase,
         };
+
         // Parsing leaves spare capacity, and a cache holds very many pods.
         pod.meta.owners.shrink_to_fit();
         pod.claims.shrink_to_fit();

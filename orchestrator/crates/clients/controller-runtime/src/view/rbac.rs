@@ -22,7 +22,7 @@ pub struct Rules<const CLUSTER: bool> {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What it allows.
+    /// The permissions that the role grants.
     #[serde(default, deserialize_with = "or_default")]
     pub rules: Vec<Rule>,
     /// The selectors from which a controller aggregates its rules.
@@ -62,7 +62,7 @@ pub struct Binding<const CLUSTER: bool> {
 pub struct Named {
     /// `Role` or `ClusterRole`; `User`, `Group` or `ServiceAccount`.
     pub kind: String,
-    /// Its name.
+    /// The name of the subject or role.
     pub name: String,
     /// The namespace of a service account, if it is not the binding's.
     #[serde(default, deserialize_with = "or_default")]
@@ -80,7 +80,7 @@ impl<const CLUSTER: bool> Binding<CLUSTER> {
         if subject.namespace.is_empty() { &self.meta.namespace } else { &subject.namespace }
     }
 
-    /// The [`subject_index`] of one of its subjects.
+    /// The [`subject_index`] of one of the binding's subjects.
     pub fn index_of(&self, subject: &Named) -> String {
         if subject.kind == "ServiceAccount" {
             let user = user::of_account(self.namespace_of(subject), &subject.name);
@@ -95,7 +95,10 @@ impl<const CLUSTER: bool> View for Binding<CLUSTER> {
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
         // A malformed binding grants nothing.
-        for subject in self.subjects.iter().filter(|_| self.meta.malformed.is_none()) {
+        if self.meta.malformed.is_some() {
+            return;
+        }
+        for subject in &self.subjects {
             add(Index::Subject, &self.index_of(subject));
         }
     }

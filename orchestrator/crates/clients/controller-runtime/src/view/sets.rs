@@ -30,7 +30,7 @@ pub struct StatefulSetSpec {
     /// A pod counts as available when it has been ready for so long.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
-    /// Selects its pods.
+    /// Selects the StatefulSet's pods.
     pub selector: LabelSelector,
     /// The pod template.
     pub template: Value,
@@ -43,7 +43,7 @@ pub struct StatefulSetSpec {
     /// How pods are replaced.
     #[serde(deserialize_with = "or_default")]
     pub update_strategy: Strategy,
-    /// Where its pods are counted from.
+    /// The ordinal of the first pod.
     #[serde(deserialize_with = "or_default")]
     pub ordinals: Ordinals,
     /// Templates of the claims that each pod gets.
@@ -62,7 +62,7 @@ pub struct StatefulSetSpec {
 pub struct ClaimRetentionPolicy {
     /// When the StatefulSet is deleted.
     pub when_deleted: String,
-    /// When it is scaled down.
+    /// When the StatefulSet is scaled down.
     pub when_scaled: String,
 }
 
@@ -148,7 +148,7 @@ pub struct DaemonSetSpec {
     /// A pod counts as available when it has been ready for so long.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
-    /// Selects its pods.
+    /// Selects the DaemonSet's pods.
     pub selector: LabelSelector,
     /// The pod template.
     pub template: Value,

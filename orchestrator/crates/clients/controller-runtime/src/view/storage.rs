@@ -40,7 +40,7 @@ pub struct ClaimSpec {
     pub volume_name: String,
     /// `Filesystem` or `Block`.
     pub volume_mode: String,
-    /// What a new volume is filled from.
+    /// The source that a new volume is filled from.
     pub data_source_ref: Option<Value>,
     resources: Resources,
     storage_class_name: Option<String>,
@@ -52,7 +52,7 @@ pub struct ClaimSpec {
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StorageStatus {
-    /// Its phase.
+    /// The phase of the claim or volume.
     pub phase: String,
     /// The actual capacity of a bound claim.
     pub capacity: ResourceList,
@@ -68,7 +68,7 @@ pub struct PersistentVolume {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What it offers.
+    /// The storage that the volume offers.
     #[serde(default, deserialize_with = "or_default")]
     pub spec: VolumeSpec,
     /// `Pending`, `Available`, `Bound`, `Released` or `Failed`.
@@ -76,26 +76,26 @@ pub struct PersistentVolume {
     pub status: StorageStatus,
 }
 
-/// What a volume offers.
+/// The storage that a volume offers.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct VolumeSpec {
-    /// How it can be mounted.
+    /// How the volume can be mounted.
     pub access_modes: Vec<String>,
-    /// Its size, as it is written.
+    /// The volume's size, as it is written.
     pub capacity: Value,
-    /// The claim that it is bound to or reserved for.
+    /// The claim that the volume is bound to or reserved for.
     pub claim_ref: Option<ClaimRef>,
-    /// What becomes of it when its claim is gone.
+    /// What becomes of the volume when its claim is gone.
     pub persistent_volume_reclaim_policy: String,
-    /// Its source, if that is a directory of one node.
+    /// The volume's source, if that is a directory of one node.
     pub local: Value,
-    /// Its source, if that is a driver's.
+    /// The volume's source, if a CSI driver provides it.
     pub csi: Option<super::CsiVolume>,
     node_affinity: VolumeAffinity,
     storage_class_name: String,
     volume_mode: String,
-    /// The attributes that it has.
+    /// The name of the volume's VolumeAttributesClass.
     pub volume_attributes_class_name: String,
 }
 
@@ -129,7 +129,7 @@ pub struct StorageClass {
     pub reclaim_policy: String,
     /// The mount options that they get.
     pub mount_options: Vec<String>,
-    /// Whether their claims may grow.
+    /// Whether claims of this class may grow.
     pub allow_volume_expansion: bool,
     volume_binding_mode: String,
     allowed_topologies: Vec<TopologyTerm>,
@@ -149,22 +149,22 @@ struct TopologyLabel {
 }
 
 impl PersistentVolumeClaim {
-    /// The name of its class; `None` while it may still get the default one.
+    /// The name of the claim's class; `None` while it may still get the default one.
     pub fn class(&self) -> Option<&str> {
         self.meta.annotation(CLASS_ANNOTATION).or(self.spec.storage_class_name.as_deref())
     }
 
-    /// The size that it asks for.
+    /// The size that the claim asks for.
     pub fn size(&self) -> Quantity {
         self.spec.resources.requests.get("storage").copied().unwrap_or_default()
     }
 
-    /// It has been bound, whatever has become of the volume since.
+    /// Whether the claim has been bound, whatever has become of the volume since.
     pub fn is_bound(&self) -> bool {
         self.meta.annotation(BIND_COMPLETED).is_some()
     }
 
-    /// It asks for more than it has got.
+    /// Whether the claim asks for more than it has got.
     pub fn is_growing(&self) -> bool {
         self.status.capacity.get("storage").is_some_and(|got| *got < self.size())
     }
@@ -202,7 +202,7 @@ impl PersistentVolumeClaim {
         suitable.min_by_key(|volume| (volume.spec.access_modes.len(), volume.size()))
     }
 
-    /// What a volume's `claimRef` holds.
+    /// The reference to this claim that a volume's `claimRef` holds.
     pub fn reference(&self) -> Value {
         let Meta { namespace, name, uid, revision, .. } = &self.meta;
         json!({
@@ -227,12 +227,12 @@ impl PersistentVolumeClaim {
 }
 
 impl PersistentVolume {
-    /// The name of its StorageClass; empty if it has none.
+    /// The name of the volume's StorageClass; empty if it has none.
     pub fn class(&self) -> &str {
         self.meta.annotation(CLASS_ANNOTATION).unwrap_or(&self.spec.storage_class_name)
     }
 
-    /// Its capacity.
+    /// The volume's capacity.
     pub fn size(&self) -> Quantity {
         Quantity::from_json(&self.spec.capacity["storage"]).unwrap_or_default()
     }
@@ -242,7 +242,7 @@ impl PersistentVolume {
         self.spec.claim_ref.as_ref().map(|claim| Key::namespaced(&claim.namespace, &claim.name))
     }
 
-    /// It is bound to this claim or reserved for it.
+    /// Whether the volume is bound to this claim or reserved for it.
     pub fn is_for(&self, claim: &PersistentVolumeClaim) -> bool {
         self.spec.claim_ref.as_ref().is_some_and(|ClaimRef { namespace, name, uid }| {
             (name, namespace) == (&claim.meta.name, &claim.meta.namespace)
@@ -250,7 +250,7 @@ impl PersistentVolume {
         })
     }
 
-    /// It was bound, and its claim is gone or has taken another volume. `claim` has that name now.
+    /// Whether the volume's claim is gone or has taken another volume. `claim` has that name now.
     pub fn is_released(&self, claim: Option<&PersistentVolumeClaim>) -> bool {
         let taken = claim.filter(|claim| self.is_for(claim)).map(|claim| &claim.spec.volume_name);
         self.spec.claim_ref.as_ref().is_some_and(|reference| !reference.uid.is_empty())
@@ -271,7 +271,7 @@ impl PersistentVolume {
             .is_none_or(|required| required.holds(node, labels))
     }
 
-    /// Why it does not satisfy a claim.
+    /// Why the volume does not satisfy a claim.
     pub fn mismatch(&self, claim: &PersistentVolumeClaim) -> Option<&'static str> {
         let differs = self.class() != claim.class().unwrap_or_default();
         self.hard_mismatch(claim).or_else(|| differs.then_some("storageClassName does not match"))
@@ -299,7 +299,7 @@ impl PersistentVolume {
 }
 
 impl StorageClass {
-    /// Its claims are bound when the scheduler has chosen a node for their first pod.
+    /// Whether claims of this class are bound only once their first pod has been given a node.
     pub fn waits_for_consumer(&self) -> bool {
         self.volume_binding_mode == "WaitForFirstConsumer"
     }
@@ -323,7 +323,7 @@ pub struct ClaimUse {
     pub volume: String,
     /// The claim's name.
     pub name: String,
-    /// What the claim of an `ephemeral` volume is made from.
+    /// The template for the claim of an `ephemeral` volume.
     pub template: Option<Value>,
 }
 

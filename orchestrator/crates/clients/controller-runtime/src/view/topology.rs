@@ -27,13 +27,13 @@ pub struct PodAffinity {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PodAffinityTerm {
-    /// Without one, no pod is selected.
+    /// Selects the other pods; none without a selector.
     pub label_selector: Option<LabelSelector>,
-    /// Labels that they must share with the pod that has the term.
+    /// Labels that the selected pods must share with the pod that has the term.
     pub match_label_keys: Vec<String>,
-    /// Labels in which they must differ from it.
+    /// Labels in which the selected pods must differ from the pod that has the term.
     pub mismatch_label_keys: Vec<String>,
-    /// Their namespaces by name. Without names and selector it is the pod's own.
+    /// The namespaces to select pods in. Without names and selector, the pod's own.
     pub namespaces: Vec<String>,
     /// Further namespaces, by their labels.
     pub namespace_selector: Option<LabelSelector>,

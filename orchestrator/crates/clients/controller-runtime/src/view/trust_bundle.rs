@@ -11,11 +11,11 @@ pub struct ClusterTrustBundle {
     /// Metadata.
     #[serde(rename = "metadata")]
     pub meta: Meta,
-    /// What it holds.
+    /// The bundle's contents.
     pub spec: TrustBundleSpec,
 }
 
-/// What a bundle holds.
+/// The contents of a ClusterTrustBundle.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TrustBundleSpec {

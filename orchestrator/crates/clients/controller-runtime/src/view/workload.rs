@@ -15,7 +15,7 @@ use api::LabelSelector;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// Which condition it is.
+    /// The condition's `type`.
     #[serde(rename = "type", default)]
     pub kind: String,
     /// `True`, `False` or `Unknown`.
@@ -30,14 +30,14 @@ pub struct Condition {
     /// When `status` last changed.
     #[serde(rename = "lastTransitionTime", default, deserialize_with = "time")]
     pub transition: Option<Timestamp>,
-    /// When anything of it last changed, or a node last reported it; only some kinds have it.
+    /// When the condition last changed, or a node last reported it; only some kinds have this.
     #[serde(rename = "lastUpdateTime", alias = "lastHeartbeatTime")]
     #[serde(default, deserialize_with = "time")]
     pub update: Option<Timestamp>,
 }
 
 impl Condition {
-    /// Its status is `True`.
+    /// Whether the condition's status is `True`.
     pub fn is_true(&self) -> bool {
         self.status == "True"
     }
@@ -66,7 +66,7 @@ pub struct ReplicaSetSpec {
     /// A pod counts as available when it has been ready for so long.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
-    /// Selects its pods.
+    /// Selects the ReplicaSet's pods.
     pub selector: LabelSelector,
     /// The pod template.
     pub template: Value,
@@ -154,10 +154,10 @@ pub struct Deployment {
 pub struct DeploymentSpec {
     /// The desired number of pods.
     pub replicas: i64,
-    /// As for a ReplicaSet.
+    /// How long a pod must be ready before it counts as available.
     #[serde(deserialize_with = "or_default")]
     pub min_ready_seconds: i64,
-    /// Which pods and ReplicaSets are its own.
+    /// Selects the Deployment's pods and ReplicaSets.
     pub selector: LabelSelector,
     /// The pod template.
     pub template: Value,

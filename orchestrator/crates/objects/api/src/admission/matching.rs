@@ -61,13 +61,18 @@ impl Criteria {
             if rules.iter().any(|rule| matches(rule, request, request.kind)) {
                 return Some(request.kind);
             }
+            if !self.equivalent {
+                return None;
+            }
             let other = |rule| versions.iter().find(|kind| matches(rule, request, kind));
-            rules.iter().filter(|_| self.equivalent).find_map(other)
+            rules.iter().find_map(other)
         };
-        self.rules
-            .as_deref()
-            .map_or(Some(request.kind), first)
-            .filter(|_| first(&self.excluded).is_none())
+
+        let version = self.rules.as_deref().map_or(Some(request.kind), first)?;
+        if first(&self.excluded).is_some() {
+            return None;
+        }
+        Some(version)
     }
 }
 

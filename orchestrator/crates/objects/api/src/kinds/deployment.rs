@@ -101,11 +101,13 @@ fn check(object: &Object, causes: &mut Causes) {
         &["replicas", "minReadySeconds", "revisionHistoryLimit"],
         causes,
     );
+
     validate_selector_and_template(&spec, &path, "deployment", causes);
     validate_restart_always(&spec, &path, "ReplicaSet", causes);
     if let Some(strategy) = spec.get("strategy") {
         check_strategy(strategy, &path.child("strategy"), causes);
     }
+
     let seconds = |field: &str| spec.get(field).and_then(Value::as_i64);
     if let Some(deadline) = seconds("progressDeadlineSeconds") {
         let path = path.child("progressDeadlineSeconds");

@@ -85,12 +85,14 @@ fn check(object: &Object, causes: &mut Causes) {
     } else {
         causes.supported(&field, slice.get("addressType"), &["FQDN", "IPv4", "IPv6"]);
     }
+
     let length = |field: &str| slice.get(field).and_then(Value::as_array).map_or(0, Vec::len);
     for (field, max) in [("endpoints", ENDPOINTS_MAX), ("ports", PORTS_MAX)] {
         if length(field) > max {
             causes.too_many(&Path::root(field), length(field), max);
         }
     }
+
     let endpoints = slice.get("endpoints").and_then(Value::as_array).into_iter().flatten();
     for (nth, endpoint) in endpoints.enumerate() {
         let path = Path::root("endpoints").item(nth);
@@ -101,6 +103,7 @@ fn check(object: &Object, causes: &mut Causes) {
             hints(all, &path.child("hints"), causes);
         }
     }
+
     let mut seen = BTreeSet::new();
     let ports = slice.get("ports").and_then(Value::as_array).into_iter().flatten();
     for (nth, port) in ports.enumerate() {
@@ -126,6 +129,7 @@ fn endpoint_addresses(endpoint: &Value, kind: &str, path: &Path, causes: &mut Ca
     } else if count > ADDRESSES_MAX {
         causes.too_many(&field, count, ADDRESSES_MAX);
     }
+
     for (path, address) in strings(endpoint, "addresses", path) {
         let wrong = match kind {
             "IPv4" => ip::address(address),
@@ -136,6 +140,7 @@ fn endpoint_addresses(endpoint: &Value, kind: &str, path: &Path, causes: &mut Ca
             }
             _ => return,
         };
+
         if wrong.is_empty() && address.contains(':') != (kind == "IPv6") {
             causes.invalid(&field, address, &format!("must be an {kind} address"));
         }

@@ -51,6 +51,7 @@ pub(super) fn validate_selector_and_template(
             if causes.count() > count {
                 return causes.invalid(&field, selector.clone(), "invalid label selector");
             }
+
             let none = |part: &str| match selector.get(part) {
                 Some(Value::Object(map)) => map.is_empty(),
                 Some(Value::Array(list)) => list.is_empty(),
@@ -62,6 +63,7 @@ pub(super) fn validate_selector_and_template(
             }
         }
     }
+
     let path = path.child("template");
     let Some(template) = spec.get("template") else {
         causes.required(&path, "");
@@ -178,10 +180,12 @@ pub(super) fn selector(object: &Object) -> Value {
 /// No count in a status may be negative, and no subset of the replicas may exceed the total.
 /// `ready` is the name of `readyReplicas` in the kind's error message.
 pub(super) fn check_status(before: &Object, after: &Object, ready: &str, causes: &mut Causes) {
-    let (status, path) = (&after["status"], Path::root("status"));
+    let status = &after["status"];
+    let path = Path::root("status");
     for (field, count) in after["status"].as_object().into_iter().flatten() {
         causes.not_negative(&path.child(field), Some(count));
     }
+
     let mut at_most = |part: &str, whole: &str, shown: &str| {
         if integer(status, part) > integer(status, whole) {
             causes.invalid(
@@ -203,6 +207,7 @@ pub(super) fn check_status(before: &Object, after: &Object, ready: &str, causes:
         }
     }
     at_most("availableReplicas", "readyReplicas", ready);
+
     if after.int("/status/collisionCount") < before.int("/status/collisionCount") {
         causes.invalid(
             &path.child("collisionCount"),

@@ -33,6 +33,7 @@ pub fn before_delete(
     if let Some(why) = kind.delete_strategy().deletion_forbidden(current) {
         return Err(Status::forbidden(kind, current.name(), why));
     }
+
     let mut next = current.clone();
     if kind.delete_strategy().has_ttl() {
         // Objects with a TTL have no dependents, so nothing would remove a propagation finalizer.
@@ -42,9 +43,11 @@ pub fn before_delete(
     } else if kind.delete_strategy().orphans_by_default() && !next.has_finalizer(FOREGROUND) {
         next.add_finalizer(ORPHAN);
     }
+
     let grace = kind.delete_strategy().grace_period_seconds(current, options);
     mark_as_deleting(&mut next, grace, now);
     kind.delete_strategy().mark_terminating(&mut next);
+
     let waits = grace > 0
         || next.finalizers().next().is_some()
         || kind.delete_strategy().is_removal_blocked(&next);

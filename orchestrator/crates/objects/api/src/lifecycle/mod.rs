@@ -62,16 +62,21 @@ pub fn before_create(
     ] {
         object.remove(field);
     }
+
     object.set("/metadata/uid", uid);
     object.set("/metadata/creationTimestamp", time::seconds(now));
     if kind.has_generation {
         object.set("/metadata/generation", 1);
     }
-    match kind.create_strategy().initial_status(object).filter(|_| kind.has_status()) {
-        Some(Value::Null) => drop(object.remove("/status")),
-        Some(status) => object.set("/status", status),
-        None => {}
+
+    if kind.has_status() {
+        match kind.create_strategy().initial_status(object) {
+            Some(Value::Null) => drop(object.remove("/status")),
+            Some(status) => object.set("/status", status),
+            None => {}
+        }
     }
+
     kind.create_strategy().prepare_for_create(object);
     Ok(())
 }
@@ -124,10 +129,12 @@ pub fn merge(kind: &Kind, subresource: Subresource, current: &Object, desired: O
             next
         }
     };
+
     keep_server_fields(&mut next, current);
     if subresource != Subresource::Main {
         next.copy(current, "/metadata/generateName");
     }
+
     // The deployment controller sets the revision annotation in a status update, which must not
     // bump the generation.
     let counts = kind.has_generation || kind.update_strategy().has_generation_once_changed();
@@ -187,12 +194,14 @@ pub fn scale(kind: &Kind, object: &Object) -> Object {
         "spec": {},
         "status": {"replicas": object.int(present).unwrap_or(0)},
     });
+
     if let Some(replicas) = object.int(desired).filter(|replicas| *replicas != 0) {
         scale["spec"]["replicas"] = replicas.into();
     }
     if !selector.is_empty() {
         scale["status"]["selector"] = selector.into();
     }
+
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = metadata(field) {
             scale["metadata"][field] = value;

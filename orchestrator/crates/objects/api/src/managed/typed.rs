@@ -237,5 +237,8 @@ impl Type<'_> {
 }
 
 fn only<'a>(values: &[&'a Value]) -> Option<&'a Value> {
-    values.first().copied().filter(|_| values.len() == 1)
+    match values {
+        [value] => Some(*value),
+        _ => None,
+    }
 }

@@ -104,7 +104,7 @@ impl Standard {
             (restricted(23) && host_users, pod.root_user()),
             (restricted(19) && linux, pod.seccomp().or_else(|| pod.no_seccomp())),
         ];
-        checks.into_iter().filter_map(|(applies, found)| found.filter(|_| applies)).collect()
+        checks.into_iter().filter(|(applies, _)| *applies).filter_map(|(_, found)| found).collect()
     }
 }
 

@@ -173,6 +173,7 @@ impl Walk {
         let Value::Object(fields) = value else {
             return self.mismatch(value, location, &go_name(definition_name));
         };
+
         fields.retain(|name, value| match definition.fields.get(name) {
             Some(_) if value.is_null() => false,
             // An empty list is meaningful only here: see `Managers::from_request`.
@@ -236,6 +237,7 @@ impl Walk {
         if self.error.is_some() {
             return false;
         }
+
         let actual = match value {
             Value::Null => "null".into(),
             Value::Bool(_) => "bool".into(),
@@ -247,6 +249,7 @@ impl Walk {
             Value::Array(_) => "array".into(),
             Value::Object(_) => "object".into(),
         };
+
         self.error = Some(format!(
             "json: cannot unmarshal {actual} into Go struct field {}.{} of type {expected}",
             location.owner.rsplit('.').next().unwrap_or_default(),

@@ -13,7 +13,7 @@ pub(crate) fn parse_sloppy(text: &str) -> Option<IpAddr> {
     }
     let number = |text: &str| {
         let digits = text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u8>().ok().filter(|_| digits)
+        if digits { text.parse::<u8>().ok() } else { None }
     };
     let numbers: Vec<u8> = text.split('.').map(number).collect::<Option<_>>()?;
     <[u8; 4]>::try_from(numbers).ok().map(IpAddr::from)

@@ -23,11 +23,15 @@ pub fn check(kind: &Kind, object: &Object, causes: &mut Causes) {
     } else {
         causes.invalid_all(&name, object.name(), kind.validation().validate_name(object.name()));
     }
+
     let Some(metadata) = object.field("metadata") else { return };
-    if let Some(namespace) = object.namespace().filter(|_| kind.namespaced) {
+    if kind.namespaced
+        && let Some(namespace) = object.namespace()
+    {
         let field = path.child("namespace");
         causes.invalid_all(&field, namespace, names::dns_label(namespace));
     }
+
     causes.not_negative(&path.child("generation"), metadata.get("generation"));
     labels(metadata, "labels", &path, causes);
     annotations(metadata, &path, causes);
@@ -85,6 +89,7 @@ fn owners(object: &Object, path: &Path, causes: &mut Causes) {
                 causes.required(&item.child(field), "must not be empty");
             }
         }
+
         let version = text(owner, "apiVersion");
         if version.ends_with('/') || version.matches('/').count() > 1 {
             causes.invalid_field(
@@ -101,6 +106,7 @@ fn owners(object: &Object, path: &Path, causes: &mut Causes) {
                 "/v1, Kind=Event is disallowed from being an owner",
             );
         }
+
         if owner["controller"] == true {
             let name = format!("{}/{}", text(owner, "kind"), text(owner, "name"));
             let Some(first) = &controller else {

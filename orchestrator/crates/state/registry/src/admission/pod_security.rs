@@ -35,6 +35,7 @@ impl Registry {
         if matches!(subresource, Subresource::Status | Subresource::Scale) {
             return Ok(());
         }
+
         let pointer = match (kind.group.as_str(), kind.plural.as_str()) {
             ("", "pods") if before.is_none_or(|before| images(before).ne(images(after))) => "",
             ("", "podtemplates") => "/template",
@@ -47,12 +48,14 @@ impl Registry {
             annotate("pod-security.kubernetes.io/exempt", reason);
             return Ok(());
         }
+
         let namespace = match self.lookup(&NAMESPACE, &Key::cluster(attempt.namespace())).await {
             Ok(namespace) => namespace,
             Err(status) if kind == &*POD => return Err(status),
             // A template could only have earned a warning.
             Err(_) => return Ok(()),
         };
+
         let policy = config.policy(&namespace);
         if kind == &*POD {
             annotate("pod-security.kubernetes.io/enforce-policy", &policy.enforce.to_string());
@@ -63,6 +66,7 @@ impl Registry {
                 &format!("would violate {why}"),
             );
         }
+
         if let Some(why) = verdict(policy.enforce, pod)
             && kind == &*POD
         {
@@ -76,6 +80,7 @@ impl Registry {
             }
             return Err(attempt.forbidden(&why));
         }
+
         if let Some(why) = verdict(policy.warn, pod) {
             options.warnings.add(format!("would violate {why}"));
         }
@@ -93,6 +98,7 @@ impl Registry {
         if new == old.unwrap_or(config.defaults.enforce) {
             return Ok(());
         }
+
         if config.exempts_namespace(name) {
             if new.level > Level::Privileged && new != config.defaults.enforce {
                 attempt.options.warnings.add(format!(
@@ -102,6 +108,7 @@ impl Registry {
             }
             return Ok(());
         }
+
         let is_tightened = old.is_some_and(|old| new.level >= old.level && new.minor >= old.minor);
         if !is_tightened && config.is_below_default(new) && !self.is_administrator(attempt).await? {
             return Err(attempt.forbidden(&format!(
@@ -110,6 +117,7 @@ impl Registry {
                 config.defaults.enforce
             )));
         }
+
         match old {
             Some(old) => self.check_existing_pods(config, attempt, old, new).await,
             None => Ok(()),
@@ -129,6 +137,7 @@ impl Registry {
         if config.defaults.enforce.level == Level::Privileged {
             return Ok(Vec::new());
         }
+
         let all = ListOptions::default();
         let mut standards = BTreeMap::new();
         let mut namespaces = self.listing(&NAMESPACE, None, &all).await?;
@@ -137,6 +146,7 @@ impl Registry {
                 standards.insert(namespace.name().to_owned(), config.policy(&namespace).enforce);
             }
         }
+
         // By namespace: the first such pod, their number, and the level that all of them meet.
         let mut found = BTreeMap::new();
         let mut pods = self.listing(&POD, None, &all).await?;
@@ -154,6 +164,7 @@ impl Registry {
                 *level = strictest_level(parts).min(*level);
             }
         }
+
         let line = |(namespace, (first, count, level)): (&String, (String, usize, Level))| {
             format!(
                 "pod {namespace}/{first}{} violates the default level of pod security, and would be \
@@ -175,6 +186,7 @@ impl Registry {
         if new.level == Level::Privileged || (new.minor == old.minor && new.level <= old.level) {
             return Ok(());
         }
+
         let namespace = attempt.object().name();
         let some = ListOptions { limit: PODS_MAX, ..ListOptions::default() };
         let mut pods = self.listing(&POD, Some(namespace), &some).await?;
@@ -186,6 +198,7 @@ impl Registry {
             let reasons = new.violations(pod.as_value()).into_iter().map(|(reason, _)| reason);
             alike.entry(reasons.collect()).or_default().push(pod.name().to_owned());
         }
+
         let warnings = &attempt.options.warnings;
         if let Some(rest) = pods.end().and_then(|end| usize::try_from(end.remaining?).ok()) {
             warnings.add(format!(

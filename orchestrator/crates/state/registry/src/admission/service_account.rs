@@ -90,6 +90,7 @@ fn mount_token(pod: &mut Object) {
     let present =
         volumes.iter().map(|volume| text(volume, "name")).find(|n| n.starts_with(VOLUME_PREFIX));
     let name = present.map_or_else(|| generate_name(VOLUME_PREFIX), str::to_owned);
+
     let mut needed = false;
     for field in ["initContainers", "containers"] {
         for container in each(ensure(pod.content_mut(), "spec"), field) {
@@ -101,6 +102,7 @@ fn mount_token(pod: &mut Object) {
             }
         }
     }
+
     if needed && present.is_none() {
         let namespace = json!({"apiVersion": "v1", "fieldPath": "metadata.namespace"});
         volumes.push(json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
@@ -116,6 +118,7 @@ fn check_secrets(pod: &Object, account: &Object) -> Result<(), String> {
     if !matches!(account.annotation(ENFORCE), Some("1" | "t" | "T" | "true" | "True" | "TRUE")) {
         return Ok(());
     }
+
     let check = |what: &str, location: String, name: &Value| {
         let listed =
             account.items(&format!("/{what}s")).iter().any(|reference| reference["name"] == *name);
@@ -129,9 +132,11 @@ fn check_secrets(pod: &Object, account: &Object) -> Result<(), String> {
     };
     let secret =
         |location: &str, name| check("secret", format!("{location} secret.secretName"), name);
+
     for volume in pod.items("/spec/volumes") {
         secret("volume with", &volume["secret"]["secretName"])?;
     }
+
     for (field, noun) in [
         ("/spec/initContainers", "init container"),
         ("/spec/containers", "container"),
@@ -148,6 +153,7 @@ fn check_secrets(pod: &Object, account: &Object) -> Result<(), String> {
             }
         }
     }
+
     for (nth, one) in pod.items("/spec/imagePullSecrets").iter().enumerate() {
         check("imagePullSecret", format!("imagePullSecrets[{nth}].name"), &one["name"])?;
     }

@@ -117,11 +117,13 @@ fn apply_container(container: &mut Fields) {
     fill(container, "imagePullPolicy", policy);
     fill(container, "terminationMessagePath", "/dev/termination-log");
     fill(container, "terminationMessagePolicy", "File");
+
     fill(container, "resources", json!({}));
     if let Some(resources) = inner(container, "resources") {
         round(resources, "limits");
         round(resources, "requests");
     }
+
     for port in each(container, "ports") {
         fill(port, "protocol", "TCP");
     }
@@ -133,6 +135,7 @@ fn apply_container(container: &mut Fields) {
             }
         }
     }
+
     for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(probe) = inner(container, probe) {
             apply_probe(probe);
@@ -165,6 +168,7 @@ fn pull_policy(image: Option<&Value>) -> &'static str {
 fn has_valid_name(image: &str) -> bool {
     let name = image.split('@').next().unwrap_or(image);
     let name = name.strip_suffix(":latest").unwrap_or(name);
+
     let is_host = |host: &str| {
         (host.contains(['.', ':']) || host.contains(char::is_uppercase))
             && host.starts_with(|first: char| first.is_ascii_alphanumeric() || first == '[')
@@ -172,6 +176,7 @@ fn has_valid_name(image: &str) -> bool {
     };
     let path =
         name.split_once('/').filter(|(host, _)| is_host(host)).map_or(name, |(_, path)| path);
+
     let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let is_separator =
         |run: &str| matches!(run, "." | "_" | "__") || run.chars().all(|letter| letter == '-');
@@ -226,12 +231,14 @@ fn apply_volume(volume: &mut Fields) {
     if volume.keys().all(|name| name == "name") {
         volume.insert("emptyDir".into(), json!({}));
     }
+
     for source in ["configMap", "secret", "downwardAPI", "projected"] {
         if let Some(source) = inner(volume, source) {
             fill(source, "defaultMode", FILE_MODE);
         }
     }
     volume_source::default(volume);
+
     if let Some(claim) =
         inner(volume, "ephemeral").and_then(|ephemeral| inner(ephemeral, "volumeClaimTemplate"))
     {
@@ -241,6 +248,7 @@ fn apply_volume(volume: &mut Fields) {
         let policy = pull_policy(image.get("reference"));
         fill(image, "pullPolicy", policy);
     }
+
     if let Some(downward) = inner(volume, "downwardAPI") {
         each(downward, "items").for_each(field_reference);
     }

@@ -149,12 +149,14 @@ impl DeleteStrategy for Pods {
         if ended || self.node_name(pod).is_none() {
             return 0;
         }
+
         let own = pod.int("/spec/terminationGracePeriodSeconds").unwrap_or(GRACE_DEFAULT_S);
         let requested = match options.grace_period_seconds.unwrap_or(own) {
             // A negative value predates validation, and means the shortest grace period.
             seconds if seconds < 0 => 1,
             seconds => seconds.min(GRACE_MAX_S),
         };
+
         match pod.int("/metadata/deletionGracePeriodSeconds") {
             Some(running) if pod.is_deleting() => match options.grace_period_seconds {
                 Some(_) => requested.min(running),

@@ -86,9 +86,11 @@ fn pod_level_resources(pod: &mut Object) {
     if pod.get("/spec/resources/requests").or_else(|| pod.get("/spec/resources/limits")).is_none() {
         return;
     }
+
     let all = PodResources::of(pod);
     let requested = all.of_containers(|own| own.requests.clone());
     let limited = all.of_containers(|own| own.limits.clone());
+
     let own = ensure(ensure(pod.content_mut(), "spec"), "resources");
     let named: BTreeSet<&String> = requested.keys().chain(all.resources.limits.keys()).collect();
     for name in named.into_iter().filter(|name| Resources::counts_for_the_pod(name)) {
@@ -100,6 +102,7 @@ fn pod_level_resources(pod: &mut Object) {
             limit = limit.or_else(|| limited.get(name));
         }
         request = request.or(limit);
+
         if all
             .containers
             .iter()
@@ -108,6 +111,7 @@ fn pod_level_resources(pod: &mut Object) {
         {
             limit = limit.or_else(|| limited.get(name).max(request));
         }
+
         for (side, amount) in [("requests", request), ("limits", limit)] {
             if let Some(amount) = amount {
                 fill(ensure(own, side), name, usage::show(name, *amount));
@@ -131,6 +135,7 @@ fn keep(before: &Object, status: &mut Fields) {
             fill(status, field, old.clone());
         }
     }
+
     let old = before.items("/status/conditions").iter();
     let mut generations: BTreeMap<&str, &Value> = old
         .filter_map(|condition| {

@@ -18,9 +18,11 @@ pub(super) fn merge(subresource: Subresource, current: &Object, desired: &Object
         next.copy(desired, EPHEMERAL);
         return next;
     }
+
     if desired.get("/spec/resources").is_some() {
         next.copy(desired, "/spec/resources");
     }
+
     for at in LISTS.map(|name| format!("/spec/{name}")) {
         let old = current.items(&at);
         let new = desired.items(&at);
@@ -79,12 +81,14 @@ fn check_resize(before: &Object, after: &Object, causes: &mut Causes) {
     if PodResources::of(after).qos_class() != class {
         causes.invalid(&spec, class.text(), "Pod QOS Class may not change as a result of resizing");
     }
+
     let old = &before["spec"];
     let new = &after["spec"];
     check_removals(old, new, "pod-level resource", &spec, causes);
     if changes_other_resources(old, new) {
         causes.forbidden(&spec, "only cpu and memory resources are mutable at pod-level");
     }
+
     for name in LISTS {
         let old = list(&old[name]);
         let new = list(&new[name]);
@@ -117,6 +121,7 @@ fn check_container(old: &Value, new: &Value, init: bool, path: &Path, causes: &m
             causes.forbidden(&Path::root("spec"), "only cpu and memory resources are mutable");
         }
     }
+
     let restarts = policies.iter().any(|policy| policy["restartPolicy"] == "RestartContainer");
     let changed = !schema::semantic_eq("io.k8s.api.core.v1.Container", Some(old), Some(new));
     if init && new["restartPolicy"] != "Always" && restarts && changed {

@@ -30,21 +30,25 @@ pub(super) fn check(container: &Value, context: &PodContext<'_>, path: &Path, ca
     if text(container, "image").is_empty() {
         causes.required(&path.child("image"), "");
     }
+
     causes.supported(
         &path.child("terminationMessagePolicy"),
         container.get("terminationMessagePolicy"),
         &["File", "FallbackToLogsOnError"],
     );
+
     ports(container, path, causes);
     environment(container, path, causes);
     environment_from(container, path, causes);
     mounts(container, context.volumes, path, causes);
     devices(container, context.volumes, path, causes);
+
     causes.supported(
         &path.child("imagePullPolicy"),
         container.get("imagePullPolicy"),
         &["Always", "IfNotPresent", "Never"],
     );
+
     if let Some(requested) = container.get("resources") {
         resources::check(requested, &path.child("resources"), causes);
         resources::claims(requested, context.claims, &path.child("resources"), causes);
@@ -63,6 +67,7 @@ fn ports(container: &Value, path: &Path, causes: &mut Causes) {
                 causes.duplicate(&path.child("name"), name);
             }
         }
+
         match port.get("containerPort").filter(|number| **number != 0) {
             None => causes.required(&path.child("containerPort"), ""),
             number => causes.port(&path.child("containerPort"), number),
@@ -102,11 +107,13 @@ fn environment(container: &Value, path: &Path, causes: &mut Causes) {
         } else {
             causes.invalid_all(&path.child("name"), name, names::env_name(name));
         }
+
         let Some(source) = variable.get("valueFrom") else { continue };
         let path = path.child("valueFrom");
         for (kind, from) in source.as_object().into_iter().flatten() {
             value_source(kind, from, &path.child(kind), causes);
         }
+
         let sources = source.as_object().map_or(0, serde_json::Map::len);
         if sources == 0 {
             let why = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, \
@@ -149,6 +156,7 @@ fn environment_from(container: &Value, path: &Path, causes: &mut Causes) {
     for (path, from) in items(container, "envFrom", path) {
         let prefix = text(from, "prefix");
         causes.invalid_all(&path.child("prefix"), prefix, names::env_name(prefix));
+
         let mut sources = 0;
         for kind in ["configMapRef", "secretRef"] {
             let Some(source) = from.get(kind) else { continue };
@@ -161,6 +169,7 @@ fn environment_from(container: &Value, path: &Path, causes: &mut Causes) {
                 causes.invalid_all(&path, name, names::dns_subdomain(name));
             }
         }
+
         match sources {
             0 => causes.invalid(&list, "", "must specify one of: `configMapRef` or `secretRef`"),
             1 => {}
@@ -173,6 +182,7 @@ fn mounts(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, caus
     let list = path.child("volumeMounts");
     let privileged = container.pointer("/securityContext/privileged") == Some(&Value::Bool(true));
     let mut seen = BTreeSet::new();
+
     for (path, mount) in items(container, "volumeMounts", path) {
         let name = text(mount, "name");
         if name.is_empty() {
@@ -181,6 +191,7 @@ fn mounts(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, caus
         if !volumes.contains_key(name) {
             causes.not_found(&path.child("name"), name);
         }
+
         let at = text(mount, "mountPath");
         if at.is_empty() {
             causes.required(&path.child("mountPath"), "");
@@ -188,6 +199,7 @@ fn mounts(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, caus
         if !seen.insert(at) {
             causes.invalid(&path.child("mountPath"), at, "must be unique");
         }
+
         let sub = text(mount, "subPath");
         let expression = text(mount, "subPathExpr");
         descending(sub, &list.child("subPath"), causes);
@@ -196,6 +208,7 @@ fn mounts(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, caus
             let why = "subPathExpr and subPath are mutually exclusive";
             causes.invalid(&path.child("subPathExpr"), expression, why);
         }
+
         recursive_read_only(mount, &list, causes);
         let field = list.child("mountPropagation");
         let known = ["Bidirectional", "HostToContainer", "None"];
@@ -226,6 +239,7 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
     if container.get("volumeDevices").is_none() {
         return;
     }
+
     let mut seen = BTreeSet::new();
     for (path, device) in items(container, "volumeDevices", path) {
         for field in ["name", "devicePath"] {
@@ -234,6 +248,7 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
                 causes.invalid_field(device, field, &path, "must be unique");
             }
         }
+
         match volumes.get(text(device, "name")) {
             None => causes.not_found(&path.child("name"), text(device, "name")),
             Some(one) if one["persistentVolumeClaim"].is_null() && one["ephemeral"].is_null() => {
@@ -247,6 +262,7 @@ fn devices(container: &Value, volumes: &BTreeMap<&str, &Value>, path: &Path, cau
             causes.invalid_field(device, "devicePath", &path, "can not contain backsteps ('..')");
         }
     }
+
     let mounts = ("volumeMounts", "mountPath");
     let devices = ("volumeDevices", "devicePath");
     for ((own, own_path), (other, other_path)) in [(mounts, devices), (devices, mounts)] {
@@ -292,6 +308,7 @@ pub(super) fn restarts(container: &Value, path: &Path, causes: &mut Causes) {
         let why = "must specify restartPolicy when restart rules are used";
         causes.required(&path.child("restartPolicy"), why);
     }
+
     causes.max_items(container, "restartPolicyRules", path, 20);
     for (path, rule) in items(container, "restartPolicyRules", path) {
         let action = text(rule, "action").into();
@@ -300,6 +317,7 @@ pub(super) fn restarts(container: &Value, path: &Path, causes: &mut Causes) {
             Some(&action),
             &["Restart", "RestartAllContainers"],
         );
+
         let path = path.child("exitCodes");
         let Some(codes) = rule.get("exitCodes") else {
             causes.required(&path, "must be specified");
@@ -329,6 +347,7 @@ pub(super) fn ephemeral(container: &Value, path: &Path, causes: &mut Causes) {
         path,
         WHY,
     );
+
     if entries(container, "resources").next().is_some() {
         causes.forbidden(&path.child("resources"), WHY);
     }

@@ -41,6 +41,7 @@ pub(super) fn check(pod: &Object, causes: &mut Causes) {
     let spec = &pod["spec"];
     annotations::check(&pod["metadata"], &pod["spec"], &Path::root("metadata.annotations"), causes);
     check_spec(spec, pod.name(), &path, causes);
+
     for (path, container) in all_containers(spec, &path) {
         let image = text(container, "image");
         if image.trim() != image {
@@ -48,6 +49,7 @@ pub(super) fn check(pod: &Object, causes: &mut Causes) {
             causes.invalid(&path.child("image"), image, why);
         }
     }
+
     if spec["serviceAccountName"].is_null() {
         for (path, volume) in items(spec, "volumes", &path) {
             for (path, source) in items(&volume["projected"], "sources", &path.child("projected")) {
@@ -109,11 +111,13 @@ fn check_spec(spec: &Value, pod: &str, path: &Path, causes: &mut Causes) {
     let claims = &resource_claims(spec, path, causes);
     containers(&PodContext { volumes, claims, spec }, path, causes);
     resources::of_pod(spec, path, causes);
+
     causes.supported_field(spec, "restartPolicy", path, &["Always", "OnFailure", "Never"]);
     security::of_pod(spec, path, causes);
     security::namespaces(spec, path, causes);
     dns(spec, path, causes);
     placement::check(spec, path, causes);
+
     for (path, gate) in items(spec, "readinessGates", path) {
         causes.format(gate, "conditionType", &path, names::qualified_name);
     }
@@ -157,6 +161,7 @@ fn resource_claims<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> BTr
         if !name.is_empty() && !seen.insert(name) {
             causes.duplicate(&path.child("name"), name);
         }
+
         let sources @ [one, other] = ["resourceClaimName", "resourceClaimTemplateName"];
         sources
             .iter()
@@ -260,6 +265,7 @@ fn dns(spec: &Value, path: &Path, causes: &mut Causes) {
         causes.format(alias, "ip", &path, ip::address);
         causes.format_each(alias, "hostnames", &path, names::dns_subdomain);
     }
+
     let path = path.child("dnsConfig");
     let config = spec.get("dnsConfig");
     let count = |field: &str| {
@@ -274,6 +280,7 @@ fn dns(spec: &Value, path: &Path, causes: &mut Causes) {
             ),
         }
     }
+
     let Some(config) = config else { return };
     for (field, max, what) in [
         ("nameservers", NAMESERVERS_MAX, "nameservers"),
@@ -297,6 +304,7 @@ fn dns(spec: &Value, path: &Path, causes: &mut Causes) {
         let why = "must not have more than 2048 characters (including spaces) in the search list";
         causes.invalid_field(config, "searches", &path, why);
     }
+
     for (path, option) in items(config, "options", &path) {
         if text(option, "name").is_empty() {
             causes.required(&path, "must not be empty");

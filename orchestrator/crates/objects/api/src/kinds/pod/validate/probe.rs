@@ -33,6 +33,7 @@ pub(super) fn check(
 
 fn probe(probe: &Value, of_readiness: bool, grace: i64, path: &Path, causes: &mut Causes) {
     handler(probe, grace, path, causes);
+
     let counts = [
         "initialDelaySeconds",
         "timeoutSeconds",
@@ -43,6 +44,7 @@ fn probe(probe: &Value, of_readiness: bool, grace: i64, path: &Path, causes: &mu
     for field in counts {
         causes.not_negative(&path.child(field), probe.get(field));
     }
+
     let own = path.child("terminationGracePeriodSeconds");
     if let Some(seconds) = probe.get("terminationGracePeriodSeconds").and_then(Value::as_i64) {
         if seconds <= 0 {
@@ -52,6 +54,7 @@ fn probe(probe: &Value, of_readiness: bool, grace: i64, path: &Path, causes: &mu
             causes.invalid(&own, seconds, "must not be set for readinessProbes");
         }
     }
+
     let successes = probe.get("successThreshold").and_then(Value::as_i64).unwrap_or(1);
     if !of_readiness && successes != 1 {
         causes.invalid(&path.child("successThreshold"), successes, "must be 1");
@@ -67,6 +70,7 @@ fn handler(action: &Value, grace: i64, path: &Path, causes: &mut Causes) {
     for (extra, _) in set {
         causes.forbidden(&path.child(extra), "may not specify more than 1 handler type");
     }
+
     let path = path.child(kind);
     match kind {
         "exec" if first.get("command").is_none_or(|command| command == &Value::from([(); 0])) => {

@@ -26,6 +26,7 @@ fn requests_within_limits(resources: &Value, path: &Path, causes: &mut Causes) {
     let amount = |field: &str, name: &str| {
         resources.get(field).and_then(|all| all.get(name)).and_then(Quantity::from_json)
     };
+
     let requests = path.child("requests");
     for (name, given) in entries(resources, "requests") {
         let Some(request) = Quantity::from_json(given) else { continue };
@@ -45,6 +46,7 @@ fn requests_within_limits(resources: &Value, path: &Path, causes: &mut Causes) {
             causes.invalid(&requests, given.clone(), &why);
         }
     }
+
     let mut all = entries(resources, "limits").chain(entries(resources, "requests"));
     let pages = all.any(|(name, _)| name.starts_with("hugepages-"));
     let other = ["cpu", "memory"]
@@ -97,6 +99,7 @@ pub(super) fn claims(resources: &Value, known: &BTreeSet<&str>, path: &Path, cau
             continue;
         }
         causes.optional_name(claim, "request", &path, names::dns_label);
+
         // No request stands for all of them.
         let requests = seen.entry(name).or_default();
         if requests.contains("") || (request.is_empty() && !requests.is_empty()) {
@@ -104,6 +107,7 @@ pub(super) fn claims(resources: &Value, known: &BTreeSet<&str>, path: &Path, cau
         } else if !requests.insert(request) {
             causes.duplicate(&path, format!("{name}/{request}"));
         }
+
         if !known.contains(name) && !causes.is_full() {
             let all = if known.is_empty() {
                 " which is empty".to_owned()
@@ -129,6 +133,7 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
         path,
         "claims may not be set for Resources at pod-level",
     );
+
     let pod = PodResources::deserialize(spec).unwrap_or_default();
     for (side, sums) in [
         ("limits", pod.of_containers(|own| own.limits.clone())),
@@ -142,6 +147,7 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
             }
             causes.invalid_all(&path, name, wrong);
             amount(name, given, &path, causes);
+
             let must_cover_containers = side == "requests" || !overcommits(name);
             if must_cover_containers
                 && let Some(sum) = sums.get(name)
@@ -155,6 +161,7 @@ pub(super) fn of_pod(spec: &Value, path: &Path, causes: &mut Causes) {
         }
     }
     requests_within_limits(resources, path, causes);
+
     for (path, container) in items(spec, "containers", path) {
         for (name, given) in entries(&container["resources"], "limits") {
             if pod

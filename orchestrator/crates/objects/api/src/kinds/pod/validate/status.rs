@@ -105,6 +105,7 @@ fn addresses(status: &Value, first: &str, path: &Path, causes: &mut Causes) {
             causes.invalid(&path.child("ip"), *address, &format!("must be equal to `{first}`"));
         }
     }
+
     if !ip::one_per_family(&all) {
         causes.invalid_field(
             status,
@@ -141,6 +142,7 @@ fn extended_claim(
     if list(&claim["requestMappings"]).is_empty() {
         causes.required(&path.child("requestMappings"), "at least one request mapping is required");
     }
+
     let fields = ["containerName", "resourceName", "requestName"];
     let mut seen = BTreeSet::new();
     for (item, mapping) in items(claim, "requestMappings", path) {
@@ -199,6 +201,7 @@ fn allocated(
         }
         _ => {}
     }
+
     for (path, device) in items(resource, "resources", path) {
         let health = text(device, "health").into();
         causes.supported(
