@@ -52,5 +52,6 @@ pub use error::ImageError;
 pub use export::{Export, ExportedBlob, ExportedManifest};
 pub use object_model::image_name::{Reference, ReferenceError};
 pub use progress::Progress;
+pub use proofs::{Origin, Proof};
 pub use pull::{Cause, Login, PullError, Puller, Sources};
 pub use store::{Image, ImageConfig, ImageStore, Imported};

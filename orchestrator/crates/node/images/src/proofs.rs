@@ -12,6 +12,8 @@
 
 use std::path::PathBuf;
 
+use serde::{Deserialize, Serialize};
+
 use super::content::{PROOFS, hex, layer_name};
 use super::error::ImageError;
 use super::store::ImageStore;
@@ -27,11 +29,44 @@ pub(super) struct Claim {
 
 /// Where an image's manifest has come from.
 #[derive(Debug, Clone)]
-pub(super) enum Origin {
+pub enum Origin {
     /// The masters, which give a node a manifest only if its repository has all of its blobs.
     Pushed,
     /// A registry. `secret` is the fingerprint of the pod's pull secret, if one was used.
     Registry { repository: String, secret: Option<String> },
+}
+
+/// What has brought a restricted layer, and so entitles later pulls to it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Proof {
+    /// The digest of a pushed blob. A namespace is no proof, because a later one may have its name.
+    Blob(String),
+    /// A repository, or the fingerprint of a pull secret.
+    Source(String),
+}
+
+impl Origin {
+    /// The proofs that a download of the blob with this digest gives.
+    pub fn proofs(&self, blob: Option<&str>) -> Vec<Proof> {
+        match self {
+            Self::Pushed => Vec::from_iter(blob.map(|digest| Proof::Blob(digest.to_owned()))),
+            Self::Registry { repository, secret } => {
+                secret.iter().chain([repository]).cloned().map(Proof::Source).collect()
+            }
+        }
+    }
+
+    /// Whether an image may have a restricted layer without a download, under either runtime.
+    pub fn is_entitled(
+        &self,
+        diff_id: &str,
+        blob: Option<&str>,
+        is_recorded: impl Fn(&Proof) -> bool,
+    ) -> bool {
+        // The masters have every blob of a pushed image, so an uncompressed one is its own proof.
+        let is_own_proof = matches!(self, Self::Pushed) && blob == Some(diff_id);
+        is_own_proof || self.proofs(blob).iter().any(is_recorded)
+    }
 }
 
 impl Claim {
@@ -53,11 +88,12 @@ impl ImageStore {
         if !self.has_layer(&claim.diff_id) {
             return false;
         }
-        let needs_no_proof = match claim.origin {
-            Origin::Pushed => claim.digest == claim.diff_id,
-            Origin::Registry { .. } => !self.restriction(claim).exists(),
-        };
-        needs_no_proof || self.proofs(claim).iter().any(|proof| proof.exists())
+        if matches!(claim.origin, Origin::Registry { .. }) && !self.restriction(claim).exists() {
+            return true;
+        }
+
+        let is_recorded = |proof: &Proof| self.proof_file(claim, proof).exists();
+        claim.origin.is_entitled(&claim.diff_id, Some(&claim.digest), is_recorded)
     }
 
     /// Runs `unpack`, which verifies the claim, and notes what that proves.
@@ -78,22 +114,21 @@ impl ImageStore {
             mark(self.restriction(claim))?;
         }
         unpack()?;
-        self.proofs(claim).into_iter().try_for_each(mark)
+        let proofs = claim.origin.proofs(Some(&claim.digest));
+        proofs.iter().map(|proof| self.proof_file(claim, proof)).try_for_each(mark)
     }
 
     fn restriction(&self, claim: &Claim) -> PathBuf {
         self.root().join(PROOFS).join(layer_name(&claim.diff_id))
     }
 
-    /// The files of which any one proves the claim.
-    fn proofs(&self, claim: &Claim) -> Vec<PathBuf> {
+    fn proof_file(&self, claim: &Claim, proof: &Proof) -> PathBuf {
         let layer = layer_name(&claim.diff_id);
         let file = |digest: &str| self.root().join(PROOFS).join(format!("{layer}-{}", hex(digest)));
-        let Origin::Registry { repository, secret } = &claim.origin else {
-            return vec![file(&claim.digest)];
-        };
-        // The extension keeps them apart from a pushed blob whose content is the source's name.
-        let sources = secret.iter().chain([repository]);
-        sources.map(|source| file(&digest_of(source.as_bytes())).with_extension("source")).collect()
+        match proof {
+            Proof::Blob(digest) => file(digest),
+            // The extension keeps it apart from a pushed blob whose content is the source's name.
+            Proof::Source(source) => file(&digest_of(source.as_bytes())).with_extension("source"),
+        }
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
@@ -29,6 +29,10 @@ pub const LAYERS_FILE: &str = "image-layers.json";
 const INTENT_LINGER: Duration = Duration::from_secs(60);
 /// How long a pull waits to learn the layers of its rivals, before it downloads its new ones again.
 const RIVALS_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a registry may take to list an image's layers.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pull of an unchanged image usually ends within this time.
+const UNCHANGED_PULL_TIME: Duration = Duration::from_secs(3);
 /// Overlayfs stacks no more layers.
 const LAYERS_MAX: usize = 500;
 const OPT_OUT: &str = "--image-pull-credentials-verification-policy=NeverVerify";
@@ -47,10 +51,19 @@ pub(super) struct LayerGuard {
 struct State {
     is_loaded: bool,
     rights: LayerRights,
-    /// The pulls whose images may be missing from `rights`. A pull's end cancels its token.
-    pulls: Vec<(Right, CancellationToken)>,
+    /// The pulls whose images may be missing from `rights`.
+    pulls: Vec<Arc<RunningPull>>,
     /// Since when each intent has had no pull.
     idle_since: BTreeMap<Right, Instant>,
+}
+
+struct RunningPull {
+    right: Right,
+    /// What the registry lists for the image of a private pull.
+    reserved: OnceLock<Contents>,
+    /// Cancelled once the pull's layers are reserved, or it has ended.
+    layers_known: CancellationToken,
+    ended: CancellationToken,
 }
 
 type Locked = OwnedMutexGuard<State>;
@@ -58,18 +71,18 @@ type Locked = OwnedMutexGuard<State>;
 impl State {
     /// The pulls that may have brought unrecorded layers which are not for `right`.
     fn rivals(&self, right: &Right) -> Vec<CancellationToken> {
-        let rivals = self.pulls.iter().filter(|(other, _)| other.excludes(right));
-        rivals.map(|(_, ended)| ended.clone()).collect()
+        let rivals = self.pulls.iter().filter(|pull| pull.right.excludes(right));
+        rivals.map(|pull| pull.layers_known.clone()).collect()
     }
 
     /// Drops the pulls that have ended, and returns the intents that can bring no more images.
     fn expire(&mut self) -> BTreeSet<Right> {
-        self.pulls.retain(|(_, ended)| !ended.is_cancelled());
+        self.pulls.retain(|pull| !pull.ended.is_cancelled());
         self.idle_since.retain(|right, _| self.rights.intents.contains(right));
 
         let mut expired = BTreeSet::new();
         for right in &self.rights.intents {
-            if self.pulls.iter().any(|(running, _)| running == right) {
+            if self.pulls.iter().any(|pull| pull.right == *right) {
                 continue;
             }
             let since = self.idle_since.entry(right.clone()).or_insert_with(Instant::now);
@@ -91,13 +104,25 @@ impl LayerGuard {
         &self,
         reference: &Reference,
         login: Option<&Login>,
-        pull: BoxFuture<'_, Result<String, String>>,
+        mut pull: BoxFuture<'_, Result<String, String>>,
     ) -> Result<String, String> {
         let right = Right::new(reference, image_service::secret_fingerprint(login));
         let puller = &self.own_images.puller;
-        let running = self.begin(&right).await?;
-        let pulled = pull.await?;
-        drop(running);
+        let (running, end_on_drop) = self.begin(&right).await?;
+        let mut reserve = Box::pin(self.reserve(reference, login, &running));
+        let pulled = tokio::select! {
+            pulled = &mut pull => {
+                if pulled.is_err() {
+                    reserve.as_mut().await;
+                }
+                pulled
+            }
+            () = &mut reserve => pull.await,
+        };
+        // An unfinished reservation may hold the lock.
+        drop(reserve);
+        drop(end_on_drop);
+        let pulled = pulled?;
 
         // CRI-O may answer a pull with a name in place of the id.
         let image = image_service::status(&self.client, &pulled).await?;
@@ -142,17 +167,50 @@ impl LayerGuard {
         self.observe().await.map(drop)
     }
 
-    /// Records the intent of a pull, which counts as running until the result is dropped.
-    async fn begin(&self, right: &Right) -> Result<DropGuard, String> {
+    /// Records the intent of a pull, which counts as running until the guard is dropped.
+    async fn begin(&self, right: &Right) -> Result<(Arc<RunningPull>, DropGuard), String> {
         let state = self.observe().await?;
         let mut rights = state.rights.clone();
         rights.intents.insert(right.clone());
         let mut state = self.save(state, rights).await?;
 
         let ended = CancellationToken::new();
+        let running = Arc::new(RunningPull {
+            right: right.clone(),
+            reserved: OnceLock::new(),
+            layers_known: ended.child_token(),
+            ended: ended.clone(),
+        });
         state.idle_since.remove(right);
-        state.pulls.push((right.clone(), ended.clone()));
-        Ok(ended.drop_guard())
+        state.pulls.push(Arc::clone(&running));
+        Ok((running, ended.drop_guard()))
+    }
+
+    /// Reserves the layers that the registry lists for a private pull. CRI shows neither those of
+    /// a running pull, nor those that a failed one has left.
+    async fn reserve(&self, reference: &Reference, login: Option<&Login>, running: &RunningPull) {
+        if !running.right.is_private() {
+            return;
+        }
+        // Registries count each manifest against a rate limit, which `Always` would soon reach.
+        if let Ok(Some(_)) = image_service::status(&self.client, &reference.to_string()).await {
+            tokio::time::sleep(UNCHANGED_PULL_TIME).await;
+        }
+
+        let listing = self.own_images.puller.listed_parts(reference, login);
+        let Ok(Some((config, layers))) = tokio::time::timeout(LISTING_TIMEOUT, listing).await
+        else {
+            return;
+        };
+        let Some(contents) = valid_contents(config, &layers) else { return };
+
+        let Ok(state) = self.lock().await else { return };
+        let mut rights = state.rights.clone();
+        rights.reserve(running.reserved.get_or_init(|| contents), &running.right);
+        match self.save(state, rights).await {
+            Ok(_) => running.layers_known.cancel(),
+            Err(error) => logging::warn!(error, "cannot record the layers of a private pull"),
+        }
     }
 
     /// The parts of a pulled image that the node has to download itself.
@@ -166,16 +224,16 @@ impl LayerGuard {
         let rivals = state.rivals(right);
         let mut has_rival = !rivals.is_empty();
 
-        // A rival's layers are known only at its end. Waiting for that usually saves the download.
+        // Waiting to learn the rivals' layers usually saves the download.
         let without_rival = state.rights.unproven(id, right, blobs, false);
         if state.rights.unproven(id, right, blobs, has_rival) != without_rival {
             drop(state);
-            let all_ended = async {
+            let all_known = async {
                 for rival in &rivals {
                     rival.cancelled().await;
                 }
             };
-            has_rival = tokio::time::timeout(RIVALS_TIMEOUT, all_ended).await.is_err();
+            has_rival = tokio::time::timeout(RIVALS_TIMEOUT, all_known).await.is_err();
             state = self.observe().await?;
         }
 
@@ -205,6 +263,12 @@ impl LayerGuard {
 
         let mut rights = state.rights.clone();
         rights.observe(images);
+        // The limit on the parts of no image must not free those of a running pull.
+        for pull in &state.pulls {
+            if let Some(contents) = pull.reserved.get() {
+                rights.reserve(contents, &pull.right);
+            }
+        }
         rights.intents.retain(|right| !expired.contains(right));
         self.save(state, rights).await
     }
@@ -247,13 +311,24 @@ impl LayerGuard {
 
         let file = self.file.clone();
         let write = move || -> Result<Locked, String> {
-            let text = serde_json::to_vec(&rights).expect("all keys are strings");
-            base::file::write_atomic(&file, &text, 0o600)
-                .map_err(|error| format!("{}: {error}", file.display()))?;
+            persist(&file, &rights).map_err(|error| format!("{}: {error}", file.display()))?;
             state.rights = rights;
             Ok(state)
         };
         run_blocking(write).await
+    }
+}
+
+/// Keeps the file only while it restricts anything, so that neither a full disk nor damage to it
+/// stops a node with only public images.
+fn persist(file: &Path, rights: &LayerRights) -> io::Result<()> {
+    if rights.restricts_anything() {
+        let text = serde_json::to_vec(rights).expect("all keys are strings");
+        base::file::write_atomic(file, &text, 0o600)
+    } else if file.exists() {
+        std::fs::remove_file(file)
+    } else {
+        Ok(())
     }
 }
 
@@ -288,13 +363,16 @@ fn parse_parts(id: &str, info: &str) -> Option<Contents> {
 
     let info: Info = serde_json::from_str(info).ok()?;
     let layers = info.image_spec.rootfs.diff_ids.unwrap_or_default();
+    // CRI-O's ids lack the algorithm.
+    let config = format!("sha256:{}", id.trim_start_matches("sha256:"));
+    valid_contents(config, &layers)
+}
+
+fn valid_contents(config: String, layers: &[String]) -> Option<Contents> {
     if layers.len() > LAYERS_MAX || !layers.iter().all(|layer| valid_digest(layer)) {
         return None;
     }
-
-    // CRI-O's ids lack the algorithm.
-    let config = format!("sha256:{}", id.trim_start_matches("sha256:"));
-    Some(Contents::new(config, &layers))
+    Some(Contents::new(config, layers))
 }
 
 fn refusal(reference: &Reference, cause: &str) -> String {
@@ -309,6 +387,24 @@ fn refusal(reference: &Reference, cause: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_private_pulls_need_the_file_and_a_damaged_one_refuses() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join(LAYERS_FILE);
+        let name = Reference::parse("a").unwrap();
+        let mut rights = LayerRights::default();
+        rights.intents.insert(Right::new(&name, None));
+        persist(&file, &rights).unwrap();
+        assert!(!file.exists());
+
+        rights.intents.insert(Right::new(&name, Some("secret".into())));
+        persist(&file, &rights).unwrap();
+        assert_eq!(load(&file), Ok(rights));
+
+        std::fs::write(&file, "{").unwrap();
+        assert!(load(&file).unwrap_err().contains("remove it"));
+    }
 
     #[test]
     fn the_parts_of_an_image_are_its_configuration_and_its_well_formed_layers() {

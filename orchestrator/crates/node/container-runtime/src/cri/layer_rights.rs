@@ -1,8 +1,7 @@
 //! With which right each layer came to a CRI runtime, and so which images may have it. Pure.
 //!
-//! The rule is that of the node's own store. A layer that came with a pull secret or a pushed image
-//! is restricted to the same secret, repository or pushed blob, and any other pull has to download
-//! it. The runtime also reuses an image's configuration, so both are called *parts* here.
+//! The rule is [`Origin::is_entitled`]. A runtime reuses an image's configuration as well as its
+//! layers, so both are called *parts* here.
 //!
 //! ```text
 //! intent ──▶ the runtime pulls ──▶ observe ──▶ download the unproven parts ──▶ admit
@@ -15,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use images::Reference;
+use images::{Origin, Proof, Reference};
 use object_model::image_name::pushed;
 
 /// The most proofs, and the most claimants, of one part. Beyond that a pull downloads it again.
@@ -49,16 +48,18 @@ impl Right {
 
     /// Whether a pull by this right may bring layers that are not for `other`.
     pub(super) fn excludes(&self, other: &Self) -> bool {
-        self.owner.is_some() && self.owner != other.owner && self.repository != other.repository
+        self.is_private() && self.owner != other.owner && self.repository != other.repository
     }
 
-    /// The proofs that this right has for a part. The name of a namespace is none, because a later
-    /// namespace may have it too.
-    fn proofs(&self, pushed_blob: Option<&String>) -> BTreeSet<String> {
+    pub(super) fn is_private(&self) -> bool {
+        self.owner.is_some()
+    }
+
+    fn origin(&self) -> Origin {
         if self.is_pushed {
-            return pushed_blob.iter().map(|digest| format!("blob {digest}")).collect();
+            return Origin::Pushed;
         }
-        self.owner.iter().chain([&self.repository]).cloned().collect()
+        Origin::Registry { repository: self.repository.clone(), secret: self.owner.clone() }
     }
 }
 
@@ -119,7 +120,7 @@ enum Access {
     /// Any of these pulls may have brought the part, and none is admitted yet.
     Claimed(BTreeSet<Right>),
     /// Only for pulls with one of these proofs.
-    Restricted(BTreeSet<String>),
+    Restricted(BTreeSet<Proof>),
     Free,
     /// The chain id of a stack of layers, which no image may list as a part.
     Stack,
@@ -142,6 +143,20 @@ impl LayerRights {
         }
     }
 
+    /// Whether these records keep any content from any pod.
+    pub(super) fn restricts_anything(&self) -> bool {
+        let is_private = |access: &Access| !matches!(access, Access::Free | Access::Stack);
+        self.intents.iter().any(Right::is_private)
+            || self.parts.values().any(is_private)
+            || self.images.values().any(|image| self.has_stack(&image.contents.parts))
+    }
+
+    /// Records what a private pull is about to bring. If it fails, no image will list that.
+    pub(super) fn reserve(&mut self, contents: &Contents, right: &Right) {
+        self.claim(&contents.parts, right);
+        self.parts.extend(contents.chain_ids.iter().map(|id| (id.clone(), Access::Stack)));
+    }
+
     /// Takes in the list of all the runtime's images.
     pub(super) fn observe(&mut self, images: Vec<Observed>) {
         let mut previous = std::mem::take(&mut self.images);
@@ -153,7 +168,7 @@ impl LayerRights {
                 let intents = self.intents_for(name);
                 let is_admitted = known.get(&scope).copied().unwrap_or(intents.is_empty());
                 if !is_admitted {
-                    for right in intents.iter().filter(|right| right.owner.is_some()) {
+                    for right in intents.iter().filter(|right| right.is_private()) {
                         self.claim(&contents.parts, right);
                     }
                 }
@@ -182,7 +197,7 @@ impl LayerRights {
         has_rival: bool,
     ) -> Option<BTreeSet<String>> {
         let mut parts = self.contents_of(id)?.parts.clone();
-        if parts.iter().any(|part| self.parts.get(part) == Some(&Access::Stack)) {
+        if self.has_stack(&parts) {
             return None;
         }
 
@@ -191,10 +206,9 @@ impl LayerRights {
             Some(Access::Claimed(claimants)) => {
                 has_rival || claimants.iter().any(|claimant| claimant.excludes(right))
             }
-            // The masters have every blob of a pushed image, so an uncompressed one is its own proof.
             Some(Access::Restricted(proofs)) => {
-                let blob = blobs.get(part);
-                blob != Some(part) && proofs.is_disjoint(&right.proofs(blob))
+                let blob = blobs.get(part).map(String::as_str);
+                !right.origin().is_entitled(part, blob, |proof| proofs.contains(proof))
             }
             Some(Access::Stack) => true,
             Some(Access::Free) => false,
@@ -208,7 +222,8 @@ impl LayerRights {
         image.admitted.insert(scope(name), true);
 
         for part in &image.contents.parts {
-            let mut proofs = right.proofs(blobs.get(part));
+            let blob = blobs.get(part).map(String::as_str);
+            let mut proofs = BTreeSet::from_iter(right.origin().proofs(blob));
             let access = match (self.parts.remove(part), &right.owner) {
                 (Some(Access::Stack), _) => Access::Stack,
                 (Some(Access::Free), _) | (_, None) => Access::Free,
@@ -221,6 +236,10 @@ impl LayerRights {
             };
             self.parts.insert(part.clone(), access);
         }
+    }
+
+    fn has_stack(&self, parts: &BTreeSet<String>) -> bool {
+        parts.iter().any(|part| self.parts.get(part) == Some(&Access::Stack))
     }
 
     fn intents_for(&self, name: &Reference) -> Vec<Right> {
@@ -327,6 +346,21 @@ mod tests {
 
         node.rights.admit("private 4", &name("c"), &Right::new(&name("c"), None), &Blobs::new());
         assert_eq!(node.pull("d", None, "private 5"), "", "a public image has proved it");
+    }
+
+    #[test]
+    fn a_failed_pull_keeps_its_own_layers_from_others_and_no_more() {
+        let mut node = Node::default();
+        node.pull("base", None, "public");
+        assert!(!node.rights.restricts_anything());
+
+        let contents = Contents::new("1".into(), &["public".into(), "private".into()]);
+        node.rights.reserve(&contents, &Right::new(&name("a"), Some("A".into())));
+        node.observe();
+        assert!(node.rights.restricts_anything());
+        assert_eq!(node.pull("b", None, "public private 2"), "private");
+        assert_eq!(node.pull("c", None, "public new 3"), "");
+        assert_eq!(node.pull("a", Some("A"), "public private 1"), "");
     }
 
     #[test]

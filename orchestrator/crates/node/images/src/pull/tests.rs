@@ -223,6 +223,9 @@ async fn a_layer_is_verified_by_its_content_and_not_stored() {
     })
     .await;
     let (_dir, puller) = puller();
+    let (_, diff_ids) = puller.listed_parts(&registry.reference(), None).await.expect("is listed");
+    assert_eq!(diff_ids[..2], [layer("one").1, layer("two").1]);
+
     for (file, refusal) in [("one", "has diff id"), ("two", ""), ("three", "does not list")] {
         let diff_id = layer(file).1;
         let parts = BTreeSet::from([diff_id.clone()]);

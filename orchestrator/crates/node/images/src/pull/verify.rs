@@ -17,6 +17,8 @@ struct Listing {
     repository: Repository,
     /// The digest of the configuration, which the repository has sent.
     config: String,
+    /// The lowest first.
+    diff_ids: Vec<String>,
     /// The blob of each layer, by diff id.
     layers: BTreeMap<String, Descriptor>,
 }
@@ -41,6 +43,22 @@ impl Puller {
             }
         }
         Err(describe(pull.unavailable(&reasons, true)))
+    }
+
+    /// The digest of an image's configuration, and its diff ids; `None` if no endpoint tells them.
+    #[doc(hidden)]
+    pub async fn listed_parts(
+        &self,
+        reference: &Reference,
+        login: Option<&Login>,
+    ) -> Option<(String, Vec<String>)> {
+        let pull = self.prepare(reference, Arc::default());
+        for repository in pull.repositories(login).ok()? {
+            if let Ok(listing) = Box::pin(pull.list(repository)).await {
+                return Some((listing.config, listing.diff_ids));
+            }
+        }
+        None
     }
 
     /// The digest of the blob that a pushed image names for each of its parts.
@@ -81,7 +99,7 @@ impl Pull {
         repository: Repository,
         parts: &BTreeSet<String>,
     ) -> Result<(), Failure> {
-        let Listing { repository, config, layers } = self.list(repository).await?;
+        let Listing { repository, config, layers, .. } = self.list(repository).await?;
         for part in parts {
             if *part == config {
                 continue;
@@ -104,8 +122,8 @@ impl Pull {
         let config = repository.config(&manifest.config.digest).await?;
         let diff_ids = diff_ids(&config.text)
             .map_err(|error| Failure::Invalid(format!("{}: {error}", config.digest)))?;
-        let layers = diff_ids.into_iter().zip(manifest.layers).collect();
-        Ok(Listing { repository, config: config.digest, layers })
+        let layers = diff_ids.iter().cloned().zip(manifest.layers).collect();
+        Ok(Listing { repository, config: config.digest, diff_ids, layers })
     }
 }
 
