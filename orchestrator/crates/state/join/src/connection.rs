@@ -63,7 +63,7 @@ impl Connection {
         let message = status["message"].as_str().map_or_else(|| code.to_string(), str::to_owned);
         Err(match code.as_u16() {
             429 | 500 | 502.. => Error::Unavailable { server, message },
-            409 if path == RENEW_PATH => Error::Duplicate(crate::Duplicate(message)),
+            409 if path == RENEW_PATH => Error::Duplicate(crate::Duplicate::from_master(&message)),
             410 => Error::Revoked { server, message },
             _ => Error::Refused { server, message },
         })
