@@ -123,6 +123,9 @@ fn route_request(port: &Port, head: &Parts, namespace: &str) -> Routing {
     routing.owner = port.shared.owners.owner(&name);
     if !namespace.is_empty() {
         routing.refusal = port.shared.owners.refusal(&name, namespace);
+        if routing.owner.is_none() {
+            routing.inviters = port.shared.owners.inviters(&name, namespace);
+        }
     }
 
     let header = validation::host(head);

@@ -163,6 +163,8 @@ pub struct Routing {
     pub owner: Option<String>,
     /// Why the namespace of the request may not serve the host, with the remedy.
     pub refusal: Option<String>,
+    /// For a refused name without an owner: the namespaces whose Gateways give it to their routes.
+    pub inviters: Vec<String>,
     /// `KIND/NAMESPACE/NAME/LISTENER`; `None` if no listener of a Gateway takes the host.
     pub listener: Option<String>,
     /// `None` if the listener takes any bytes.

@@ -66,6 +66,11 @@ impl Owners {
         self.0.plan.read().owner(host).map(str::to_owned)
     }
 
+    /// The namespaces whose Gateways give a reserved name to a route of `namespace`.
+    pub(crate) fn inviters(&self, host: &str, namespace: &str) -> Vec<String> {
+        self.0.plan.read().inviters(host_key(host), namespace).unwrap_or_default()
+    }
+
     /// Replaces the claims of an object. They take effect with [`Self::settle`].
     pub(crate) fn set_claims(
         &self,

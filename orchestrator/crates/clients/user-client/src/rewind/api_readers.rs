@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::rewind::items;
 use crate::rewind::past::{Contents, Versions};
-use crate::rewind::references::{Target, service_account};
+use crate::rewind::references::{Target, includes};
 use crate::rewind::restarts::{has_started_since, has_token, rolls_out};
 use crate::rewind::settings::{self, Read};
 use crate::rewind::step::{Action, Remedy, Step};
@@ -149,20 +149,6 @@ fn rules<'a>(contents: &'a Contents, account: &str) -> Vec<&'a Value> {
     rules
 }
 
-/// Whether the subject of a binding is the service account, or one of its groups.
-fn includes(subject: &Value, account: &Target) -> bool {
-    if subject["kind"] == "Group" {
-        let own_group = format!("system:serviceaccounts:{}", account.namespace);
-        return subject["name"] == own_group || subject["name"] == "system:serviceaccounts";
-    }
-
-    match service_account(subject) {
-        Some(named) => named == *account,
-        // In a RoleBinding, an account's namespace may be left out.
-        None => subject["kind"] == "ServiceAccount" && subject["name"] == account.name,
-    }
-}
-
 fn lets_read(rule: &Value, setting: &Versions) -> bool {
     let has = |field: &str, wanted: &str| {
         items(&rule[field]).iter().any(|entry| entry == wanted || entry == "*")
@@ -171,16 +157,4 @@ fn lets_read(rule: &Value, setting: &Versions) -> bool {
         && has("resources", &setting.resource.plural)
         && (has("verbs", "get") || has("verbs", "list"))
         && (items(&rule["resourceNames"]).is_empty() || has("resourceNames", &setting.name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_group_of_a_namespace_includes_each_of_its_accounts() {
-        let group = serde_json::json!({"kind": "Group", "name": "system:serviceaccounts:shop"});
-        assert!(includes(&group, &Target::new("ServiceAccount", "shop", "app")));
-        assert!(!includes(&group, &Target::new("ServiceAccount", "blog", "app")));
-    }
 }

@@ -30,7 +30,10 @@ pub fn caveats(contents: &Contents, steps: &[Step<'_>]) -> String {
         ));
     }
     if let Some(pins) = listing(&contents.unverified_pins) {
-        lines.push(format!("Kept, since the tag's earlier digest is unknown: {pins}."));
+        lines.push(format!(
+            "Kept, since the tag's earlier digest is unknown: {pins}. If that is a later build, \
+             remove the digest from its workload."
+        ));
     }
 
     let mut pods = api_readers::with_unknown_rights(contents, &workloads, steps);

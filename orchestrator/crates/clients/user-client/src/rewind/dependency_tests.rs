@@ -283,9 +283,9 @@ fn notes(contents: &Contents) -> String {
 
 /// The namespace `infra` owns `taken`, which is the host or a wildcard above it.
 fn refuse(contents: &mut Contents, host: &str, taken: &str) {
-    let message = format!("{taken} belongs to namespace infra, which can share it");
     let owner = (host == taken).then(|| "infra".to_owned());
-    contents.host_owners.refusals.insert(host.into(), Refusal { message, owner });
+    let refusal = Refusal { message: String::new(), owner, inviters: Vec::new() };
+    contents.host_owners.refusals.insert(host.into(), refusal);
 }
 
 #[test]
@@ -312,17 +312,13 @@ fn a_refused_name_or_wildcard_is_listed_until_it_is_served() {
 #[test]
 fn a_host_of_the_gateways_namespace_is_listed_unless_the_gateway_invites_the_route() {
     const LISTED: &str = "Create web, Leave a.x.test";
-    for (listener, taken, expected) in [
-        ("a.x.test", "a.x.test", "Create web"),
-        ("*.x.test", "*.x.test", "Create web"),
-        ("*.x.test", "a.x.test", LISTED),
-    ] {
+    for (listener, expected) in [("a.x.test", "Create web"), ("*.x.test", LISTED)] {
         let parent = json!({"name": "edge", "namespace": "infra"});
         let route = json!({"spec": {"parentRefs": [parent], "hostnames": ["a.x.test"]}});
         let gateway = json!({"metadata": parent, "spec": {"listeners": [{"hostname": listener}]}});
         let mut contents = shop([deleted("gateway.networking.k8s.io/HTTPRoute", "web", route)]);
         contents.host_owners.claimants.extend(Object::from_value(gateway));
-        refuse(&mut contents, "a.x.test", taken);
+        refuse(&mut contents, "a.x.test", "a.x.test");
         assert_eq!(summary(&contents), expected);
 
         contents.host_owners.claimants[0].set_annotation(SHARE, "");
@@ -331,6 +327,31 @@ fn a_host_of_the_gateways_namespace_is_listed_unless_the_gateway_invites_the_rou
         contents.host_owners.unlisted.insert("infra".into());
         assert_eq!(summary(&contents), "Create web");
         assert!(notes(&contents).contains("still admits a.x.test"));
+
+        refuse(&mut contents, "a.x.test", "*.x.test");
+        assert_eq!(summary(&contents), LISTED);
+
+        let refusal = contents.host_owners.refusals.get_mut("a.x.test").expect("it is refused");
+        refusal.inviters.push("infra".into());
+        assert_eq!(summary(&contents), "Create web");
+    }
+}
+
+#[test]
+fn a_binding_reaches_an_account_by_its_user_name_and_its_groups() {
+    const LOCAL: &str = "rbac.authorization.k8s.io/RoleBinding";
+    for (binding, kind, name, expected) in [
+        (BINDING, "User", "system:serviceaccount:shop:app", "Create x"),
+        (BINDING, "User", "app", ""),
+        (BINDING, "Group", "system:serviceaccounts:blog", ""),
+        (BINDING, "Group", "system:serviceaccounts", "Leave x"),
+        (BINDING, "Group", "system:authenticated", "Leave x"),
+        (LOCAL, "Group", "system:serviceaccounts:shop", "Create x"),
+        (LOCAL, "Group", "system:authenticated", ""),
+    ] {
+        let binding = deleted(binding, "x", json!({"subjects": [{"kind": kind, "name": name}]}));
+        let mut contents = shop([unchanged("ServiceAccount", "app", json!({})), binding]);
+        assert_eq!(select(&mut contents, named("serviceaccount", "app")), expected, "{name}");
     }
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct Refusal {
     pub(crate) message: String,
     /// `None` for a free name below a reserved wildcard.
     pub(crate) owner: Option<String>,
+    /// The namespaces whose Gateways give such a free name to their routes.
+    pub(crate) inviters: Vec<String>,
 }
 
 /// Fills in [`Contents::host_owners`]. No write depends on it, so a failure is only reported.
@@ -45,9 +47,10 @@ pub(crate) async fn find(client: &Client, discovery: &Discovery, contents: &mut 
         match refusal(client, &contents.namespace, &host).await {
             Ok(None) => {}
             Ok(Some(refusal)) => {
-                for parent in foreign_parents(&contents.objects[index]) {
-                    deciding.insert(text(&parent["namespace"]).to_owned());
-                    deciding.extend(refusal.owner.clone());
+                if let Some(owner) = &refusal.owner {
+                    for parent in foreign_parents(&contents.objects[index]) {
+                        deciding.extend([text(&parent["namespace"]).to_owned(), owner.clone()]);
+                    }
                 }
                 owners.refusals.insert(host, refusal);
             }
@@ -76,17 +79,18 @@ pub(crate) async fn find(client: &Client, discovery: &Discovery, contents: &mut 
 
 /// Asks the proxies. Fails with a message if none answers.
 async fn refusal(client: &Client, namespace: &str, host: &str) -> Result<Option<Refusal>, String> {
-    let answer = observed::routing(client, namespace, &format!("http://{host}/")).await;
-    let answer = answer.map_err(|error| error.message())?;
-    if answer.items.is_empty()
-        && let Some(proxy) = answer.unreachable.first()
-    {
-        return Err(format!("{}: {}", proxy.node, proxy.error));
+    // A proxy answers only for an open port, and a Gateway may listen for HTTPS alone.
+    for scheme in ["http", "https"] {
+        let answer = observed::routing(client, namespace, &format!("{scheme}://{host}/")).await;
+        let answer = answer.map_err(|error| error.message())?;
+        if !answer.items.is_empty() {
+            return Ok(answer.items.into_iter().find_map(Refusal::of));
+        }
+        if let Some(proxy) = answer.unreachable.first() {
+            return Err(format!("{}: {}", proxy.node, proxy.error));
+        }
     }
-
-    let mut routings = answer.items.into_iter();
-    Ok(routings
-        .find_map(|Routing { refusal, owner, .. }| Some(Refusal { message: refusal?, owner })))
+    Ok(None)
 }
 
 /// A step for each host that stays refused after the rewind.
@@ -130,12 +134,10 @@ impl Owners {
 
         for parent in foreign_parents(versions) {
             let namespace = text(&parent["namespace"]);
-            if self.unlisted.contains(namespace) && refusal.is_by(namespace) {
-                return None;
-            }
             let is_invited = match &refusal.owner {
+                Some(owner) if owner == namespace && self.unlisted.contains(owner) => return None,
                 Some(owner) => self.listener_invites(parent, host, owner),
-                None => self.wildcard_consents(namespace, host, refusal),
+                None => refusal.inviters.iter().any(|inviter| inviter == namespace),
             };
             if is_invited {
                 return Some(true);
@@ -155,21 +157,6 @@ impl Owners {
             && !self.has_list(owner, host)
     }
 
-    /// Whether the parent's namespace gives out the free name, by the reserved or a narrower wildcard.
-    fn wildcard_consents(&self, namespace: &str, host: &str, refusal: &Refusal) -> bool {
-        for (dot, _) in host.match_indices('.') {
-            let wildcard = format!("*{}", &host[dot..]);
-            let is_open = !self.has_list(namespace, &wildcard);
-            if wildcard != host && words(&refusal.message).any(|word| word == wildcard) {
-                return is_open && refusal.is_by(namespace);
-            }
-            if is_open && !self.claiming(namespace, &wildcard).is_empty() {
-                return true;
-            }
-        }
-        false
-    }
-
     /// An owner's list of namespaces ends all invitations.
     fn has_list(&self, namespace: &str, host: &str) -> bool {
         self.claiming(namespace, host).iter().any(|object| object.annotation(SHARE).is_some())
@@ -182,8 +169,8 @@ impl Owners {
 }
 
 impl Refusal {
-    fn is_by(&self, namespace: &str) -> bool {
-        self.message.contains(&format!("namespace {namespace},"))
+    fn of(routing: Routing) -> Option<Self> {
+        Some(Self { message: routing.refusal?, owner: routing.owner, inviters: routing.inviters })
     }
 }
 

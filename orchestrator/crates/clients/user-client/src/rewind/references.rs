@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use object_model::Object;
+use object_model::{Object, user};
 use serde_json::Value;
 
 use crate::rewind::text;
@@ -52,6 +52,21 @@ pub(crate) fn service_account(subject: &Value) -> Option<Target> {
         _ => (subject["namespace"].as_str()?, name),
     };
     Some(Target::new("ServiceAccount", namespace, name))
+}
+
+/// Whether the subject of a binding is the service account, or one of its groups.
+pub(crate) fn includes(subject: &Value, account: &Target) -> bool {
+    let name = text(&subject["name"]);
+    if subject["kind"] == "Group" {
+        let groups = user::account_groups(&account.namespace);
+        return name == user::AUTHENTICATED || groups.iter().any(|group| group == name);
+    }
+
+    match service_account(subject) {
+        Some(named) => named == *account,
+        // In a RoleBinding, an account's namespace may be left out.
+        None => subject["kind"] == "ServiceAccount" && name == account.name,
+    }
 }
 
 fn collect(field: &str, value: &Value, namespace: &str, found: &mut BTreeSet<Target>) {

@@ -10,7 +10,7 @@ use crate::Discovery;
 use crate::rewind::namespace::needs_origin;
 use crate::rewind::outside::is_webhook;
 use crate::rewind::past::{CRD, Contents, Versions, definition_name};
-use crate::rewind::references::{self, Target};
+use crate::rewind::references::{self, Target, includes, service_account};
 
 /// Helm's annotations on each object of a release.
 const RELEASE_NAME: &str = "meta.helm.sh/release-name";
@@ -211,7 +211,22 @@ impl Relations {
         self.needed.contains(&target(versions))
             || self.definitions.contains(&definition_name(&versions.resource))
             || (versions.kind().ends_with("RoleBinding") && names_member("ServiceAccount"))
+            || (versions.kind().ends_with("RoleBinding") && self.had_rights_by(versions))
             || (is_webhook(versions) && names_member("Service"))
+    }
+
+    /// Whether the earlier binding applied to an account among the members, as by a group.
+    /// A RoleBinding for everybody does not count: as a dependency it would be granted again.
+    fn had_rights_by(&self, binding: &Versions) -> bool {
+        let Some(past) = &binding.past else { return false };
+        let mut subjects = Vec::from_iter(past.items("/subjects"));
+        if binding.kind() == "RoleBinding" {
+            subjects.retain(|subject| service_account(subject).is_some());
+        }
+
+        let members = self.members.range(Target::new("ServiceAccount", "", "")..);
+        let mut accounts = members.take_while(|member| member.kind == "ServiceAccount");
+        accounts.any(|account| subjects.iter().any(|subject| includes(subject, account)))
     }
 }
 

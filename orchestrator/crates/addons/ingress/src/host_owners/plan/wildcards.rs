@@ -50,14 +50,20 @@ impl Plan {
             .find(|(_, record)| reserves(record, key))
     }
 
-    /// Unless a wildcard's owner writes a list, it consents to all that its Gateways let attach.
     pub(super) fn may_acquire(&self, claim: &Claim) -> bool {
-        let Some((reserved, _)) = self.reservation(&claim.key, claim.namespace()) else {
-            return true;
-        };
-        self.wildcards_above(&claim.key)
+        let inviters = self.inviters(&claim.key, claim.namespace());
+        inviters.is_none_or(|owners| owners.iter().any(|owner| claim.parents.contains(owner)))
+    }
+
+    /// The namespaces whose Gateways give a free name to a route; `None` if it is not reserved.
+    /// Unless a wildcard's owner writes a list, it consents to all that its Gateways let attach.
+    pub(crate) fn inviters(&self, key: &str, namespace: &str) -> Option<Vec<String>> {
+        let (reserved, _) = self.reservation(key, namespace)?;
+        let open = self
+            .wildcards_above(key)
             .take_while(|(wildcard, _)| wildcard.len() >= reserved.len())
-            .any(|(_, it)| it.shared_with.is_none() && claim.parents.contains(&it.owner))
+            .filter(|(_, record)| record.shared_with.is_none());
+        Some(open.map(|(_, record)| record.owner.clone()).collect())
     }
 
     /// The wildcards that reserve a name whose first record is still to be written.

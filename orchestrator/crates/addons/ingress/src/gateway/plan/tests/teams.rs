@@ -566,6 +566,7 @@ fn an_unrouted_wildcard_below_a_reserved_one_opens_its_names_to_no_stranger() {
     master.put("Ingress stranger/x", ingress(host, "/", false), None);
     assert!(master.get(host, "/").starts_with("HTTPRoute bank/x"));
     assert_eq!(master.owners().refusal(host, "rival"), None);
+    assert_eq!(master.owners().inviters(host, "a"), ["rival", "bank"]);
 
     master.put("HTTPRoute a/x", route("Gateway rival/x", host, "/"), None);
     assert_eq!(master.owners().owner(host).as_deref(), Some("a"));
