@@ -26,11 +26,11 @@ def concerned(suites: Sequence[Suite], changed: list[str]) -> list[Suite]:
 
 
 def choose(candidates: list[Suite]) -> list[Suite]:
-    """The first candidates that fit both limits."""
+    """The first installable candidates that fit both limits."""
     chosen: list[Suite] = []
     for suite in candidates:
         minutes = suite.minutes + sum(other.minutes for other in chosen)
-        if len(chosen) < SUITES_MAX and minutes <= MINUTES_MAX:
+        if suite.is_installable and len(chosen) < SUITES_MAX and minutes <= MINUTES_MAX:
             chosen.append(suite)
     return chosen
 

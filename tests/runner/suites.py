@@ -26,6 +26,8 @@ class Suite:
     minutes: float = 0
     # Whether a bug that it finds could lose data. CI prefers these suites.
     guards_data: bool = False
+    # Whether `tests/run --install` provides all that the suite needs. CI chooses no other.
+    is_installable: bool = True
 
 
 def crates(*prefixes: str) -> tuple[str, ...]:
@@ -99,12 +101,28 @@ ALL = (
         paths=(*crates("node/pod-logs/"), "tests/cluster/observe/sinks.rs"),
         minutes=0.5,
     ),
-    # Without paths, so CI never chooses it: no package registry has the chart.
     Suite(
         "alerts",
         "the alerts and ServiceMonitors of the chart kube-prometheus-stack",
         tools="helm-3",
+        paths=(
+            *crates(
+                "base/metrics/",
+                "clients/controller-runtime/src/queue_metrics.rs",
+                "cluster/up/src/monitoring/",
+                "components/apiserver/src/request_metrics.rs",
+                "components/kubelet/src/own_metrics.rs",
+                "components/scheduler/src/instruments.rs",
+                "node/pod-stats/",
+            ),
+            "orchestrator/examples/kube-prometheus-stack.yaml",
+            "orchestrator/examples/prometheus.yaml",
+            "store/base/src/prometheus.rs",
+            "store/src/metrics/",
+            "tests/cluster/observe/prometheus",
+        ),
         minutes=1,
+        is_installable=False,  # No package registry has the chart.
     ),
     Suite(
         "packages",

@@ -16,6 +16,7 @@ SUITES = [
     Suite("data", "", paths=("data/",), minutes=1, guards_data=True),
     Suite("full", "", paths=("full/",), minutes=MINUTES_MAX, guards_data=True),
     Suite("long", "", paths=("long/",), minutes=MINUTES_MAX + 1, guards_data=True),
+    Suite("manual", "", paths=("manual/",), minutes=1, is_installable=False),
 ]
 
 
@@ -37,8 +38,16 @@ class Choice(unittest.TestCase):
         self.assertEqual(chosen("long/1 a/1"), ["a"])
         self.assertEqual(chosen("full/1 a/1"), ["full"])
 
+    def test_a_suite_that_cannot_be_installed_is_concerned_but_not_chosen(self) -> None:
+        candidates = concerned(SUITES, ["manual/1"])
+        self.assertEqual([suite.name for suite in candidates], ["manual"])
+        self.assertEqual(choose(candidates), [])
+
 
 class Table(unittest.TestCase):
+    def test_every_suite_has_paths(self) -> None:
+        self.assertEqual([suite.name for suite in ALL if not suite.paths], [])
+
     def test_every_path_has_files(self):
         files = subprocess.check_output(["git", "ls-files"], cwd=TOP, text=True).splitlines()
         paths = sorted({path for suite in ALL for path in suite.paths})
