@@ -177,7 +177,10 @@ impl Entry {
 
     fn hosts(&self) -> impl Iterator<Item = &String> {
         let listed = self.listed.iter().map(|(host, _)| host);
-        self.routes.iter().map(|route| &route.rule.host).chain(listed)
+        // A rule without paths claims its host, but may have no route.
+        let rules = self.ingress.source.spec.rules.iter().flatten();
+        let claimed = rules.filter(|rule| rule.http.is_none()).filter_map(|it| it.host.as_ref());
+        self.routes.iter().map(|route| &route.rule.host).chain(listed).chain(claimed)
     }
 }
 
@@ -233,6 +236,10 @@ struct Host {
 }
 
 impl Host {
+    fn is_unused(&self) -> bool {
+        self.paths.is_empty() && self.listed.is_empty() && self.namespaces.is_empty()
+    }
+
     /// The oldest allowed Ingress that lists this host, whose key is `key`, for TLS.
     fn first_listed(&self, key: &str, access: &Access) -> Option<&Arc<Rank>> {
         if key.is_empty() {
@@ -302,11 +309,7 @@ impl Table {
 
         // Forget the hosts that no Ingress names any more.
         for name in left.iter().flat_map(Entry::hosts).map(|host| host_key(host)) {
-            if self
-                .hosts
-                .get(name)
-                .is_some_and(|host| host.paths.is_empty() && host.listed.is_empty())
-            {
+            if self.hosts.get(name).is_some_and(Host::is_unused) {
                 self.hosts.remove(name);
             }
         }

@@ -247,6 +247,30 @@ async fn a_refused_ingress_is_told_and_its_certificate_is_not_served() {
     }
 }
 
+#[tokio::test]
+async fn a_rule_without_paths_loses_its_warning_when_it_gets_the_host() {
+    let objects = Classified::default();
+    let mut follower = Follower::new(&objects, &Cache::default());
+    let owners = follower.builder.table.borrow().owners.clone();
+    owners.mark_listed(Source::Store);
+    objects.classes.put(class());
+    objects.ingresses.put(ingress(0, "*.a.test", 0));
+    follower.update().await;
+
+    let waiting = Key::namespaced("infra", "0");
+    objects.ingresses.put(parse::<Ingress>(&json!({
+        "metadata": {"namespace": "infra", "name": "0"},
+        "spec": {"ingressClassName": "ours", "rules": [{"host": "*.a.test"}]},
+    })));
+    objects.ingresses.delete(&key(0));
+    follower.update().await;
+    assert!(follower.warnings[&waiting].iter().any(|it| it.0 == "HostInUse"));
+
+    (0..=RELEASE_SECONDS).for_each(|_| owners.tick());
+    follower.update().await;
+    assert!(follower.warnings[&waiting].iter().all(|it| it.0 != "HostInUse"));
+}
+
 #[test]
 fn a_wildcard_certificate_for_all_teams_stays_that_of_its_first_namespace() {
     let mut table = Table::new(Owners::default().restarted(), 443);
