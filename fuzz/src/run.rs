@@ -193,6 +193,29 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text} is not a number")))
 }
 
+/// Whether libtest would run a test of this name with these arguments.
+fn is_selected(name: &str, args: &[String]) -> bool {
+    let (mut filters, mut skips) = (Vec::new(), Vec::new());
+    let mut is_exact = false;
+    let mut args = args.iter().map(String::as_str);
+    while let Some(arg) = args.next() {
+        match arg {
+            "--ignored" => return false,
+            "--exact" => is_exact = true,
+            "--skip" => skips.extend(args.next()),
+            // The value of an option is not a filter.
+            "--color" | "--format" | "--logfile" | "--shuffle-seed" | "--test-threads" | "-Z" => {
+                args.next();
+            }
+            _ if arg.starts_with('-') => skips.extend(arg.strip_prefix("--skip=")),
+            _ => filters.push(arg),
+        }
+    }
+
+    let matches = |filter: &&str| if is_exact { name == *filter } else { name.contains(filter) };
+    (filters.is_empty() || filters.iter().any(matches)) && !skips.iter().any(matches)
+}
+
 /// A test program of its own: `cargo test -p fuzz -- NAME` runs the targets whose names hold `NAME`.
 ///
 /// It takes libtest's `--list`, `--ignored` and `--exact`. With those a runner starts each target in
@@ -201,21 +224,19 @@ fn number(variable: &str) -> Option<u64> {
 pub fn main(all: &[Target]) -> ExitCode {
     let args = Vec::from_iter(std::env::args().skip(1));
     let has = |flag: &str| args.iter().any(|arg| arg == flag);
-    let wanted = Vec::from_iter(args.iter().filter(|arg| !arg.starts_with('-') && *arg != "terse"));
-    let is_wanted = |target: &Target| {
-        let name = format!("fuzz::{}", target.name);
-        let fits = |part: &&String| name == **part || !has("--exact") && name.contains(*part);
-        !has("--ignored") && (wanted.is_empty() || wanted.iter().any(fits))
-    };
+    let is_wanted = |target: &Target| is_selected(&format!("fuzz::{}", target.name), &args);
     let targets: Vec<_> = all.iter().copied().filter(is_wanted).collect();
     if has("--list") {
         for target in &targets {
             let _ = writeln!(std::io::stdout(), "fuzz::{}: test", target.name);
         }
-    }
-    if has("--list") || targets.is_empty() {
         return ExitCode::SUCCESS;
     }
+    if targets.is_empty() {
+        eprintln!("fuzz: 0 targets, {} filtered out", all.len());
+        return ExitCode::SUCCESS;
+    }
+
     let cores = thread::available_parallelism().map_or(1, usize::from);
     let chance = RandomState::new().build_hasher().finish();
     let total = Duration::from_secs(number("FUZZ_SECONDS").unwrap_or(SECONDS));
@@ -290,6 +311,19 @@ mod tests {
         assert_eq!(all[1].passed, 2, "it is not tried again");
         assert!(all[0].passed > 10 && all[2].passed > 10, "{all:?}");
         assert_eq!(format!("{:?}", print_summary(&all)), format!("{:?}", ExitCode::FAILURE));
+    }
+
+    #[test]
+    fn arguments_select_as_in_libtest() {
+        let selects = |line: &str| {
+            is_selected("fuzz::log", &Vec::from_iter(line.split_whitespace().map(String::from)))
+        };
+        for line in ["", "log", "--test-threads 4", "--list --format terse", "--skip txn"] {
+            assert!(selects(line), "{line}");
+        }
+        for line in ["txn", "log --exact", "--ignored", "--skip log", "--skip=log"] {
+            assert!(!selects(line), "{line}");
+        }
     }
 
     /// Goal: a seed that never ends does not keep CI waiting.
