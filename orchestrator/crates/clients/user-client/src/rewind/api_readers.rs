@@ -114,7 +114,7 @@ fn later_setting(
     readable(contents, pod.object, &later).first().map(|setting| setting.name())
 }
 
-/// Those of the settings that a pod's service account may read.
+/// The settings that a pod's service account may read.
 pub(crate) fn readable<'a>(
     contents: &Contents,
     pod: &Object,

@@ -26,7 +26,7 @@ pub(crate) struct Owners {
     pub(crate) refusals: BTreeMap<String, Refusal>,
     /// The [`CLAIMANTS`] of the namespaces that decide on the invitation of a refused route.
     pub(crate) claimants: Vec<Object>,
-    /// Those of these namespaces whose claimants could not all be listed.
+    /// The deciding namespaces whose claimants could not all be listed.
     pub(crate) unlisted: BTreeSet<String>,
 }
 

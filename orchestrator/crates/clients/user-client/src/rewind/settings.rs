@@ -90,7 +90,7 @@ pub(crate) fn last_start(pod: &Object) -> Option<Timestamp> {
 }
 
 /// The pods that started in the very second in which one of their settings got its values back.
-/// Those that a rewind has restarted are known to have started afterwards.
+/// Pods that a rewind has restarted are known to have started afterwards.
 pub(crate) fn started_during_change(contents: &Contents) -> BTreeSet<String> {
     let mut pods = BTreeSet::new();
     for versions in contents.objects.iter().filter(|versions| versions.kind() == "Pod") {

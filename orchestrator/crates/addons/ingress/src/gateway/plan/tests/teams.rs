@@ -558,12 +558,12 @@ fn an_invited_route_reserves_the_wildcard_of_its_listener() {
 }
 
 #[test]
-fn an_unrouted_wildcard_below_a_reserved_one_opens_its_names_to_no_stranger() {
+fn an_unrouted_wildcard_below_a_reserved_one_opens_its_names_to_no_outsider() {
     let host = "a.b.bank.test";
     let mut master = Master::new();
     master.put("Gateway rival/x", open_gateway("*.b.bank.test"), None);
     master.put("HTTPRoute bank/x", route("Gateway infra/edge", "*.bank.test", "/"), None);
-    master.put("Ingress stranger/x", ingress(host, "/", false), None);
+    master.put("Ingress outsider/x", ingress(host, "/", false), None);
     assert!(master.get(host, "/").starts_with("HTTPRoute bank/x"));
     assert_eq!(master.owners().refusal(host, "rival"), None);
     assert_eq!(master.owners().inviters(host, "a"), ["rival", "bank"]);
