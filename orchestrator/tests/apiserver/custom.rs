@@ -95,8 +95,7 @@ async fn a_taken_name_is_refused() {
     let refused = ["wait", "--for=condition=NamesAccepted=False", "--timeout=30s"];
     api.do_(&[&refused[..], &["crd/tables.stable.example.com"]].concat()).await;
     let first = "crd/crontabs.stable.example.com";
-    api.do_(&["delete", first, "--wait=false"]).await;
-    api.do_(&["patch", first, "--type=merge", "-p", r#"{"metadata":{"finalizers":null}}"#]).await;
+    api.do_(&["delete", first]).await;
     api.do_(&["wait", "--for=condition=Established", "crd/tables.stable.example.com"]).await;
     api.end().await;
 }

@@ -87,8 +87,18 @@ async fn a_definition_takes_its_objects_along() {
     let cat = json!({"metadata": {"name": "tom", "namespace": "default"}});
     let cat = Object::from_value(cat).expect("an object");
     let (actor, options) = (Cluster::actor(), WriteOptions::default());
-    cluster.registry.create(&actor, cats, cat, &options).await.expect("a valid object");
+    let cat = cluster.registry.create(&actor, cats, cat, &options).await.expect("a valid object");
     let seen = cluster.context.caches.any(cats);
+
+    // The garbage collector shows that it knows the dependent by dropping its dangling reference.
+    let absent = json!({"apiVersion": "example.com/v1", "kind": "Cat", "name": "ann", "uid": "1"});
+    let owners = [cat.as_controller(), absent];
+    let bowl = json!({"name": "bowl", "namespace": "default", "ownerReferences": owners});
+    cluster.create(&SERVICE_ACCOUNT, json!({"metadata": bowl})).await;
+    let bowl = Key::namespaced("default", "bowl");
+    let has_one_owner = |bowl: &Object| bowl.owner_references().count() == 1;
+    cluster.until_one("one owner is left", &SERVICE_ACCOUNT, &bowl, has_one_owner).await;
+    seen.wait_for(cat.resource_version().expect("it is stored")).await;
 
     cluster.delete(&CUSTOM_RESOURCE_DEFINITION, &key, Propagation::Background).await;
     let start = Instant::now();
@@ -101,5 +111,7 @@ async fn a_definition_takes_its_objects_along() {
     let end = tokio::time::timeout(TIMEOUT, seen.wait_for(i64::MAX)).await;
     end.expect("the cache of a kind that is gone holds up nobody");
     assert!(seen.keys().is_empty());
+    let is_collected = |all: &[Object]| all.iter().all(|account| account.name() != "bowl");
+    cluster.until("the dependent is collected", &SERVICE_ACCOUNT, is_collected).await;
     cluster.stop().await;
 }

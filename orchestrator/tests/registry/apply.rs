@@ -186,3 +186,35 @@ async fn managed_fields_are_bounded() {
     assert_eq!(patch("large", (0..4000).map(|nth| (format!("{nth:0240}"), "")).collect()).await, 0);
     world.end().await;
 }
+
+#[tokio::test]
+async fn a_daemon_set_that_spells_out_zero_values_is_stored_once() {
+    let world = World::new().await;
+    let options = by("gitops", false);
+    let mut set = deployment(&BTreeMap::from([("empty".to_owned(), String::new())]));
+    set["spec"]["template"]["spec"]["hostPID"] = false.into();
+    let first = world.apply(&kinds::DAEMON_SET, &options, &set).await.expect("created");
+
+    for is_changed in [false, true] {
+        set["spec"]["template"]["spec"]["hostPID"] = is_changed.into();
+        let applying = Box::pin(world.apply(&kinds::DAEMON_SET, &options, &set));
+        let (applied, is_rewritten) = registry::detect_rewrite(applying).await;
+        assert_eq!(applied.expect("applied") != first, is_changed);
+        assert_eq!(is_rewritten, is_changed);
+    }
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_node_created_by_apply_keeps_its_status() {
+    let world = World::new().await;
+    let name = Key::cluster("n");
+    let mut node = Object::new(&kinds::NODE, &name);
+    node.set("/status", json!({"capacity": {"cpu": 2}}));
+
+    let options = by("test", false);
+    let created =
+        world.registry.create_applied(&world.actor, &kinds::NODE, &name, &node, &options).await;
+    assert_eq!(created.expect("created").text("/status/allocatable/cpu"), Some("2"));
+    world.end().await;
+}

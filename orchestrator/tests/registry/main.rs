@@ -6,6 +6,7 @@
 mod admission;
 mod apply;
 mod cache;
+mod definitions;
 mod deletion;
 mod embedded;
 mod endpoints;
@@ -477,5 +478,20 @@ async fn a_store_of_kube_apiserver_is_taken_over_unless_it_is_in_use() {
 
     store.txn(txn().put("/orchestrator/format", "9")).await.expect("marked");
     assert!(matches!(claim(store).await, Err(ClaimError::Format(ref found)) if found == "9"));
+    world.end().await;
+}
+
+#[tokio::test]
+async fn only_a_dry_run_creates_an_object_with_a_resource_version() {
+    let world = World::new().await;
+    let mut copy = world.create(&kinds::CONFIG_MAP, config_map("original")).await;
+    copy.set("/metadata/name", "copy");
+
+    for dry_run in [true, false] {
+        let options = WriteOptions { dry_run, ..WriteOptions::strict() };
+        let created =
+            world.registry.create(&world.actor, &kinds::CONFIG_MAP, copy.clone(), &options).await;
+        assert_eq!(created.is_ok(), dry_run);
+    }
     world.end().await;
 }

@@ -32,21 +32,22 @@ pub(super) async fn handle(
     let media = body::media_type(&request.headers);
     let options = options::patch(&request, media == APPLY)?;
 
-    let (code, object) = if media == APPLY {
-        apply(server, kind, subresource, &request, &options).await?
+    let (code, object, is_rewritten) = if media == APPLY {
+        let applying = std::pin::pin!(apply(server, kind, subresource, &request, &options));
+        let (applied, is_rewritten) = registry::detect_rewrite(applying).await;
+        let (code, object) = applied?;
+        (code, object, is_rewritten)
     } else {
         let patch = document(kind, &media, &request, &options)?;
         let key = key(kind, &request)?;
-        (
-            StatusCode::OK,
-            server
-                .registry
-                .patch(&request.actor, kind, &key, subresource, &patch, &options)
-                .await?,
-        )
+        let patching =
+            server.registry.patch(&request.actor, kind, &key, subresource, &patch, &options);
+        let (patched, is_rewritten) = registry::detect_rewrite(patching).await;
+        (StatusCode::OK, patched?, is_rewritten)
     };
 
-    Ok(server.rewrites.respond(&request, &format, code, subresource.kind(kind), object))
+    let kind = subresource.kind(kind);
+    Ok(server.rewrites.respond(&request, &format, code, kind, object, is_rewritten))
 }
 
 fn document(

@@ -238,7 +238,7 @@ async fn create(
     }
 
     let created = server.registry.create_checked(&request.actor, kind, object, &options).await?;
-    Ok(server.rewrites.respond(&request, &format, StatusCode::CREATED, kind, created))
+    Ok(server.rewrites.respond(&request, &format, StatusCode::CREATED, kind, created, false))
 }
 
 async fn update(
@@ -279,10 +279,9 @@ async fn update(
     let actor = &request.actor;
     let creates = subresource == Subresource::Main
         && kind.stored().update_strategy().allow_create_on_update();
-    let (code, updated) = match registry
-        .update_checked(actor, kind, &key, subresource, object, &options)
-        .await
-    {
+    let updating = registry.update_checked(actor, kind, &key, subresource, object, &options);
+    let (updated, is_rewritten) = registry::detect_rewrite(updating).await;
+    let (code, updated) = match updated {
         Err(status) if status.is_not_found() && creates => {
             patch::may_create(server, kind, &request).await?;
             let mut object = self::object(kind, &request, &options, subresource)?;
@@ -291,7 +290,9 @@ async fn update(
         }
         updated => (StatusCode::OK, updated?),
     };
-    Ok(server.rewrites.respond(&request, &format, code, subresource.kind(kind), updated))
+
+    let kind = subresource.kind(kind);
+    Ok(server.rewrites.respond(&request, &format, code, kind, updated, is_rewritten))
 }
 
 async fn delete(

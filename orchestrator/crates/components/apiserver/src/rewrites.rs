@@ -47,13 +47,8 @@ struct Rate {
 
 struct Buckets<K> {
     rate: Rate,
-    buckets: Mutex<BTreeMap<K, Bucket>>,
-}
-
-struct Bucket {
-    empty_at: Instant,
-    /// The version that was counted last. A request that returns it again has stored nothing.
-    revision: Option<i64>,
+    /// When each bucket will be empty.
+    buckets: Mutex<BTreeMap<K, Instant>>,
 }
 
 impl Default for Rewrites {
@@ -88,7 +83,8 @@ impl Rewrites {
         }
     }
 
-    /// Answers a create, an update or a patch with its result, and counts that version.
+    /// Answers a create, an update or a patch with its result, and counts the version that it has
+    /// stored. `is_rewritten` comes from [`registry::detect_rewrite`].
     pub(super) fn respond(
         &self,
         request: &AuthorizedRequest,
@@ -96,21 +92,24 @@ impl Rewrites {
         code: StatusCode,
         kind: &Kind,
         object: Object,
+        is_rewritten: bool,
     ) -> Response<Body> {
-        if !is_counted(request) {
+        let is_stored = is_rewritten || code == StatusCode::CREATED;
+        if !is_stored || !is_counted(request) {
             return format.respond_written(code, kind, object);
         }
-        let revision = object.resource_version();
+
         // The usual response is about as long as the stored object, and saves encoding that twice.
         let stored = (!format.is_compact_object()).then(|| Stored::of(&object).as_str().len());
         let response = format.respond_written(code, kind, object);
         let bytes = stored.map_or_else(|| response.body().size_hint().lower(), |len| len as u64);
         let owner = Owner::of(&request.actor);
         let now = Instant::now();
-        let has_bucket = bytes >= COUNTED_BYTES_MIN && request.verb != "create";
-        let is_new = !has_bucket || self.by_path.fill(path(&request.target), revision, bytes, now);
-        if is_new && owner != Owner::Cluster {
-            self.by_owner.fill(owner, revision, bytes, now);
+        if bytes >= COUNTED_BYTES_MIN && request.verb != "create" {
+            self.by_path.fill(path(&request.target), bytes, now);
+        }
+        if owner != Owner::Cluster {
+            self.by_owner.fill(owner, bytes, now);
         }
         response
     }
@@ -132,23 +131,19 @@ impl<K: Ord> Buckets<K> {
 
     /// How long the bucket must drain before the next write, if at all.
     fn overflow(&self, key: &K, now: Instant) -> Option<Duration> {
-        let empty_at = self.buckets.lock().get(key)?.empty_at;
+        let empty_at = *self.buckets.lock().get(key)?;
         let full_at = now + self.rate.time_to_drain(self.rate.burst_mib << 20);
         (empty_at > full_at).then(|| empty_at - full_at)
     }
 
-    /// Counts a version, and returns false if that was the last one counted.
-    fn fill(&self, key: K, revision: Option<i64>, bytes: u64, now: Instant) -> bool {
+    /// Counts a version.
+    fn fill(&self, key: K, bytes: u64, now: Instant) {
         let mut buckets = self.buckets.lock();
         if buckets.len() >= BUCKETS_MAX {
-            buckets.retain(|_, bucket| bucket.empty_at > now);
+            buckets.retain(|_, empty_at| *empty_at > now);
         }
-        let bucket = buckets.entry(key).or_insert(Bucket { empty_at: now, revision: None });
-        let is_new = std::mem::replace(&mut bucket.revision, revision) != revision;
-        if is_new {
-            bucket.empty_at = bucket.empty_at.max(now) + self.rate.time_to_drain(bytes);
-        }
-        is_new
+        let empty_at = buckets.entry(key).or_insert(now);
+        *empty_at = now.max(*empty_at) + self.rate.time_to_drain(bytes);
     }
 }
 
@@ -185,10 +180,8 @@ mod tests {
             for now in (0..1000).map(|tenths| start + Duration::from_millis(100) * tenths) {
                 if buckets.overflow(&"loop", now).is_none() {
                     written += 1;
-                    assert!(buckets.fill("loop", Some(written), 1 << 20, now));
+                    buckets.fill("loop", 1 << 20, now);
                 }
-                assert_eq!(buckets.fill("unchanged", Some(1), 1 << 20, now), now == start);
-                assert!(buckets.overflow(&"unchanged", now).is_none());
             }
             assert_eq!(written, expected);
         }
@@ -197,10 +190,10 @@ mod tests {
     #[test]
     fn only_empty_buckets_are_dropped() {
         let (buckets, start) = (Buckets::new(OBJECT_RATE), Instant::now());
-        buckets.fill(0, Some(1), 128 << 20, start);
+        buckets.fill(0, 128 << 20, start);
         for nth in 1..5000 {
             let now = start + Duration::from_millis(nth);
-            buckets.fill(nth, Some(1), COUNTED_BYTES_MIN, now);
+            buckets.fill(nth, COUNTED_BYTES_MIN, now);
             assert!(buckets.buckets.lock().len() <= BUCKETS_MAX);
             assert!(buckets.overflow(&0, now).is_some());
         }

@@ -46,9 +46,9 @@ const DELETED_MAX: usize = 4096;
 /// Follows owner references across all kinds.
 pub(super) struct GarbageCollector {
     kinds: Arc<MetadataInformers>,
-    /// The UIDs of deleted custom resources that left dependents. Once their definition is gone
-    /// too, they cannot be looked up in the store.
-    deleted: Arc<Mutex<VecDeque<String>>>,
+    /// Custom objects that had dependents when they left their cache, with their UIDs. Once their
+    /// definition is gone, only the kind that is kept here tells where the store would have them.
+    deleted: Arc<Mutex<VecDeque<(Node, String)>>>,
     /// Owners that the store was found not to have, with their UIDs. One read serves all dependents.
     absent: Mutex<BTreeSet<(Node, String)>>,
     /// Whether the first resync has begun. Until then, owners look absent only because their caches
@@ -64,10 +64,9 @@ type Node = (Kind, Key);
 impl GarbageCollector {
     pub(super) fn new(context: &Context) -> (Self, WorkQueue<Node>) {
         let work: WorkQueue<Node> = WorkQueue::default();
-        let deleted = Arc::<Mutex<VecDeque<String>>>::default();
+        let deleted = Arc::<Mutex<VecDeque<(Node, String)>>>::default();
         let queue = work.clone();
         let seen = Arc::clone(&deleted);
-        let registry = context.registry.clone();
         let is_started = Arc::<AtomicBool>::default();
         let started = Arc::clone(&is_started);
         // Kinds that expire by themselves have neither owners nor dependents.
@@ -96,12 +95,9 @@ impl GarbageCollector {
             let Some(old) = old else { return };
             if new.is_none_or(|new| new.uid != old.uid) {
                 let left = dependents(&all, &old.uid);
-                // The cache of a kind that is no longer served empties without any deletion.
-                let is_served =
-                    || registry.catalog().now().iter().any(|served| served.storage == kind.storage);
-                if !left.is_empty() && kind.scheme().custom_resource().is_some() && is_served() {
+                if !left.is_empty() && kind.scheme().custom_resource().is_some() {
                     let mut seen = seen.lock();
-                    seen.push_front(old.uid.clone());
+                    seen.push_front(((kind.clone(), old.key()), old.uid.clone()));
                     seen.truncate(DELETED_MAX);
                 }
                 left.into_iter().for_each(|(kind, meta)| queue.add((kind, meta.key())));
@@ -323,6 +319,21 @@ impl GarbageCollector {
         }
     }
 
+    /// An owner whose kind is not served counts as present, unless it was cached and the store no
+    /// longer has it. A cache empties when its definition goes, whether or not the objects were
+    /// deleted, and it may not have seen their deletion by then.
+    async fn state_of_unserved(
+        &self,
+        owner: &OwnerReference,
+        api: &Api,
+    ) -> Result<OwnerState, Error> {
+        let known = self.deleted.lock().iter().find(|(_, uid)| *uid == owner.uid).cloned();
+        let Some(((kind, key), uid)) = known else { return Ok(OwnerState::Present) };
+
+        let is_stored = api.get(&kind, &key).await?.is_some_and(|live| live.uid() == uid);
+        Ok(if is_stored { OwnerState::Present } else { OwnerState::Absent })
+    }
+
     async fn state(
         &self,
         owner: &OwnerReference,
@@ -331,13 +342,7 @@ impl GarbageCollector {
     ) -> Result<OwnerState, Error> {
         let all = self.kinds.kinds();
         let Some((kind, cache)) = owner_kind(&all, owner) else {
-            // An owner of an unserved kind counts as present, unless its deletion was observed.
-            let deleted = self.deleted.lock();
-            return Ok(if deleted.contains(&owner.uid) {
-                OwnerState::Absent
-            } else {
-                OwnerState::Present
-            });
+            return self.state_of_unserved(owner, api).await;
         };
         if kind.namespaced && meta.namespace.is_empty() {
             // A cluster-scoped object cannot have a namespaced owner: never act on such a

@@ -22,7 +22,6 @@
 //! | [`endpointslice`] | the addresses behind each Service |
 //! | [`ip_address`] | an IPAddress for each Service |
 //! | [`namespace`] | terminating namespaces: deletes their content |
-//! | [`custom`] | terminating CustomResourceDefinitions: deletes their objects |
 //! | [`tokens`] | service account token Secrets; deletes expired bootstrap tokens |
 //! | [`aggregation`] | the rules of aggregated ClusterRoles |
 //! | [`certificates`] | signing requests approved, signed and deleted |
@@ -46,7 +45,6 @@ mod certificates;
 mod churn;
 mod claim;
 mod cronjob;
-mod custom;
 mod daemonset;
 mod defaults;
 mod deletion_order;
@@ -234,7 +232,6 @@ fn of_api(context: &Context, config: &Config) -> Vec<Runner> {
             certificates::CertificateController::new(context, config.clone())
         }),
         runner(context, garbage::GarbageCollector::new),
-        runner(context, custom::CrdFinalizer::new),
         runner(context, policy_status::PolicyStatusController::new),
         runner(context, migration::MigrationController::new),
     ]

@@ -4,8 +4,8 @@ use serde_json::json;
 
 use super::Registry;
 use super::commit::{Change, Outcome};
+use super::normalize::normalize;
 use super::options::{Actor, WriteOptions};
-use super::write::normalize;
 use super::written::Guess;
 use api::object::Part;
 use api::validate::error::{Causes, Path};

@@ -12,6 +12,7 @@ use super::{Registry, codec};
 use api::admission::review;
 use api::kinds::custom::conversion;
 use api::{Kind, Object, Status};
+use object_model::kind::custom;
 use store_client::Entry;
 
 /// How long a conversion webhook may take, as upstream.
@@ -20,6 +21,14 @@ const TIMEOUT_S: u64 = 30;
 /// The conversion webhook of a kind.
 pub(super) fn webhook(kind: &Kind) -> Option<&Value> {
     kind.scheme().custom_resource()?.conversion_webhook()
+}
+
+/// Gives stored objects the defaults of their own versions, before a webhook converts them.
+fn defaulted(kind: &Kind, mut objects: Vec<Object>) -> Vec<Object> {
+    if let Some(kind) = kind.scheme().custom_resource() {
+        objects.iter_mut().for_each(|object| custom::set_stored_defaults(kind, object));
+    }
+    objects
 }
 
 impl Registry {
@@ -77,7 +86,7 @@ impl Registry {
         if let Some(webhook) = webhook(kind)
             && stored.api_version() != kind.api_version()
         {
-            let objects = self.defaulted(kind, vec![stored]);
+            let objects = defaulted(kind, vec![stored]);
             stored = Box::pin(self.review(webhook, kind, objects)).await?.remove(0);
         }
         Ok(codec::present(kind, stored))
@@ -95,7 +104,7 @@ impl Registry {
         let (objects, entries): (Vec<_>, Vec<_>) =
             decoded.filter(|(object, _)| object.api_version() != kind.api_version()).unzip();
         if !objects.is_empty() {
-            let objects = self.defaulted(kind, objects);
+            let objects = defaulted(kind, objects);
             let converted = Box::pin(self.review(webhook, kind, objects)).await?;
             entries
                 .into_iter()
@@ -103,16 +112,6 @@ impl Registry {
                 .for_each(|(entry, one)| entry.value = codec::encode(&one));
         }
         Ok(())
-    }
-
-    /// Applies the defaults of each object's own version, which may be newer than the object.
-    fn defaulted(&self, kind: &Kind, mut objects: Vec<Object>) -> Vec<Object> {
-        for version in self.versions(kind) {
-            let name = version.api_version();
-            let own = objects.iter_mut().filter(|object| object.api_version() == name);
-            own.for_each(|object| version.scheme().set_defaults(object));
-        }
-        objects
     }
 
     async fn review(

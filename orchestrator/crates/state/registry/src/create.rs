@@ -1,8 +1,8 @@
 //! The write path of a new object, which a client sends or applies.
 
 use super::commit::{Change, Outcome};
+use super::normalize::normalize;
 use super::options::{Actor, WriteOptions};
-use super::write::normalize;
 use super::write::{ATTEMPTS_MAX, Write, check_name, fill_type, inactive};
 use super::{Registry, allocate, key};
 use api::lifecycle::{self, Subresource};
@@ -83,7 +83,7 @@ impl Registry {
 impl Write<'_> {
     /// Creates the object under its own name, or else under one made from `generateName`.
     async fn create(&self, object: Object) -> Result<Object, Status> {
-        let object = self.registry.convert(self.kind, self.kind.hub(), object).await?;
+        let object = self.convert_to_hub(object);
         let prefix = object.text("/metadata/generateName").unwrap_or("");
         if !object.name().is_empty() || prefix.is_empty() {
             return self.create_named(object, false).await;
@@ -113,7 +113,7 @@ impl Write<'_> {
         let is_pinned = registry.pin_images(kind, &mut object).await?;
 
         // The error for a `resourceVersion` is reported last, as upstream: a denial by admission
-        // tells the writer more.
+        // tells the writer more. It comes from upstream's storage, which a dry run does not reach.
         let unversioned = lifecycle::clear_resource_version(&mut object);
         lifecycle::before_create(kind, &mut object, &super::new_uid(), super::now())?;
         // Some defaults follow from the name and from what the server has just decided.
@@ -126,7 +126,9 @@ impl Write<'_> {
         }
         self.validate_admission(None, &object).await?;
         self.validate_by_hooks("CREATE", None, &object).await?;
-        unversioned?;
+        if !options.dry_run {
+            unversioned?;
+        }
 
         options.warn(kind.create_strategy().warnings_on_create(&object));
         options.warn(kind.validation().spec_warnings(&object));
@@ -152,7 +154,7 @@ impl Write<'_> {
             sent.remove("/metadata/name");
         }
         let Some(mutated) = admission.mutate(None, Some(&sent)).await? else { return Ok(()) };
-        *object = registry.convert(self.kind, hub, mutated).await?;
+        *object = self.normalize_sent(mutated);
 
         if let Some(prefix) = object.text("/metadata/generateName")
             && object.name().is_empty()

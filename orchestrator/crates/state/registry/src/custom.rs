@@ -1,7 +1,8 @@
 //! Adds the kinds of CustomResourceDefinitions to the catalog.
 //!
 //! Every process that needs the kinds watches the definitions. The API server also writes each
-//! definition's status: it is `Established` only once its kind is served.
+//! definition's status: it is `Established` only once its kind is served. And it
+//! [finalizes](super::crd_finalizer) the definitions that are deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::commit::Change;
-use super::write::normalize;
+use super::crd_finalizer::CrdFinalizer;
+use super::normalize::normalize;
 use super::{Actor, Event, Registry, Subresource, Watch, WatchOptions};
 use api::kinds::{CUSTOM_RESOURCE_DEFINITION, custom};
 use api::managed::MANAGED_FIELDS;
@@ -32,6 +34,7 @@ pub struct Definitions {
     /// Definitions whose names may conflict with another's.
     refused: BTreeSet<String>,
     changes: Option<Watch>,
+    finalizer: CrdFinalizer,
 }
 
 #[derive(Debug)]
@@ -44,7 +47,7 @@ struct Added {
 
 impl Definitions {
     /// Serves the kinds of all existing definitions. With `writes_status`, their status is kept
-    /// too.
+    /// too, and deleted ones are finalized.
     #[tasks::boxed]
     pub async fn read(registry: &Registry, writes_status: bool) -> Result<Self, Status> {
         let registry = registry.clone();
@@ -54,6 +57,7 @@ impl Definitions {
             added: BTreeMap::new(),
             refused: BTreeSet::new(),
             changes: None,
+            finalizer: CrdFinalizer::new(),
         };
         definitions.list().await?;
         // Status is written in a second pass: a webhook that refuses must not keep the server from
@@ -175,7 +179,14 @@ impl Definitions {
                 Added { kinds, generation, uid: definition.uid().to_owned() },
             );
         }
-        if self.writes_status { self.write_status(definition, conflict).await } else { Ok(()) }
+        if !self.writes_status {
+            return Ok(());
+        }
+
+        // By now this server refuses new objects of a terminating definition.
+        let was_served = self.added.contains_key(name) || custom::is_established(definition);
+        self.finalizer.start_if_due(&self.registry, definition, was_served);
+        self.write_status(definition, conflict).await
     }
 
     async fn write_status(
@@ -274,20 +285,12 @@ fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) 
     set(definition, ["Established", "True", "InitialNamesAccepted", why], now);
     let names = definition.get("/spec/names").cloned().unwrap_or_default();
     definition.set("/status/acceptedNames", names);
-    let mut stored = definition.items("/status/storedVersions").to_vec();
-    let versions = definition.items("/spec/versions").iter();
-    let new = versions
-        .filter(|version| version["storage"] == true)
-        .map(|version| version["name"].clone());
-    let new: Vec<Value> = new.filter(|name| !stored.contains(name)).collect();
-    if !new.is_empty() {
-        stored.extend(new);
-        definition.set("/status/storedVersions", stored);
-    }
+    // An API server of 0.2.0 changes the storage version without recording it.
+    CUSTOM_RESOURCE_DEFINITION.update_strategy().derive_status(definition);
 }
 
 /// Sets a condition: type, status, reason and message. Its time changes only with its status.
-fn set(definition: &mut Object, condition: [&str; 4], now: Timestamp) {
+pub(super) fn set(definition: &mut Object, condition: [&str; 4], now: Timestamp) {
     let [kind, status, reason, message] = condition;
     let old = definition.condition(kind).filter(|old| old["status"] == status);
     if old.is_none_or(|old| old["reason"] != reason) {

@@ -16,6 +16,7 @@ use api::managed::{
 };
 use api::object::Part;
 use api::{Kind, Object, Status, schema, time};
+use object_model::kind::custom;
 
 /// Owns all that an object had when it was first applied to, if it had no managers.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -101,6 +102,9 @@ impl Write<'_> {
         force: bool,
     ) -> Result<Object, Status> {
         let of = Type::of(self.kind);
+        // A new Node keeps the status that it was sent with, although no manager owns that.
+        let keeps_status = live.is_none() && self.keeps_initial_status(config);
+        let initial_status = if keeps_status { config.get("/status") } else { None };
         let config = self.applied_fields(config)?;
         let mut managers = live.and_then(Managers::read).unwrap_or_default();
         if managers.0.is_empty()
@@ -121,6 +125,9 @@ impl Write<'_> {
         let merged = object(of.merge(live.as_value(), config.as_value()));
         let owners: Vec<&Entry> = managers.0.values().chain([&entry]).collect();
         let mut new = self.prune(merged, &last, &owners).await?;
+        if let Some(status) = initial_status {
+            new.set("/status", status.clone());
+        }
         let overwritten = self.compare(self.kind, &live, &new).changed;
         // Before the comparison: `labels: {}`, or `cpu: 1` for "1", changes nothing.
         let checked = schema::unknown_fields_of(self.kind, new.as_value_mut());
@@ -317,6 +324,10 @@ impl Write<'_> {
         self.subresource == Subresource::Main && self.kind.has_status()
     }
 
+    fn keeps_initial_status(&self, config: &Object) -> bool {
+        self.ignores_status() && self.kind.hub().create_strategy().initial_status(config).is_none()
+    }
+
     fn add_update(&self, managers: &mut Managers, name: &str, changed: FieldSet) {
         if !changed.is_empty() {
             let version = self.kind.api_version();
@@ -340,16 +351,15 @@ impl Write<'_> {
         object(protobuf::zero(&self.kind.api_version(), &self.kind.kind))
     }
 
-    /// The kind in another version. A version that is defined but not served is treated as this
-    /// one.
+    /// The kind in another version, which need not be served.
     fn version(&self, api_version: &str) -> Option<Kind> {
         if api_version == self.kind.api_version() {
             return Some(self.kind.clone());
         }
-        let mut served = self.registry.versions(self.kind).into_iter();
-        served.find(|kind| kind.api_version() == api_version).or_else(|| {
-            self.kind.scheme().custom_resource()?.defines(api_version).then(|| self.kind.clone())
-        })
+        if self.kind.scheme().custom_resource().is_some() {
+            return custom::in_version(self.kind, api_version);
+        }
+        self.registry.versions(self.kind).into_iter().find(|kind| kind.api_version() == api_version)
     }
 
     async fn in_version<'o>(

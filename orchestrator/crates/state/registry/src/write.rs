@@ -9,6 +9,7 @@
 //! which it is validated, and the storage version.
 
 use std::borrow::Cow;
+use std::cell::Cell;
 
 use super::commit::{Change, Outcome};
 use super::options::{Actor, WriteOptions};
@@ -16,7 +17,6 @@ use super::written::Guess;
 use super::{Registry, allocate};
 use api::lifecycle::{self, Subresource};
 use api::managed::{MANAGED_FIELDS, Managers};
-use api::object::Part;
 use api::patch::Patch;
 use api::schema::FieldValidation;
 use api::validate::error::Causes;
@@ -26,6 +26,16 @@ use store_client::Entry;
 /// Attempts before a writer that keeps losing races gets a conflict. Each round has one winner, so
 /// this allows several rounds for each write that can be in flight.
 pub(super) const ATTEMPTS_MAX: usize = 5 * api::limits::WRITES_MAX;
+
+tokio::task_local! {
+    static HAS_STORED: Cell<bool>;
+}
+
+/// Runs an update, a patch or an apply, and also returns whether it has stored a new version of an
+/// existing object. The resulting object does not show that.
+pub async fn detect_rewrite<T>(write: impl Future<Output = T>) -> (T, bool) {
+    HAS_STORED.scope(Cell::new(false), async { (write.await, HAS_STORED.with(Cell::get)) }).await
+}
 
 /// One request to write.
 #[derive(Clone, Copy)]
@@ -226,35 +236,30 @@ impl Write<'_> {
 
         for _ in 0..ATTEMPTS_MAX {
             let mut stored = guess.decode(kind, &entry)?;
-            let current = if hub.scheme().custom_resource().is_some() {
-                Cow::Owned(registry.present(hub, stored.clone()).await?)
-            } else {
-                // An older version may have stored it without a default: that is no change by the writer.
-                normalize(kind, &mut stored);
-                Cow::Borrowed(&stored)
-            };
+            let converted = self.normalize_stored(&mut stored).await?;
+            let current = converted.as_ref().unwrap_or(&stored);
 
             if kind == &*api::kinds::POD
                 && actor.node().is_some_and(|node| current.text("/spec/nodeName") != Some(node))
             {
                 // A node's write to another node's pod is refused before its patch runs, whose
                 // errors can quote any field of the pod.
-                Box::pin(self.validate_admission(Some(&current), &current)).await?;
+                Box::pin(self.validate_admission(Some(current), current)).await?;
             }
 
-            let mut next = self.next(&current, source).await?;
+            let mut next = self.next(current, source).await?;
             if matches!(source, Source::Modify(_)) && next == *current {
                 // A component that changes nothing makes no request, so no webhook is called.
                 return self.as_sent(&next).await;
             }
 
-            Box::pin(self.mutate(key, &current, &mut next)).await?;
-            registry.pin_changed_images((hub, subresource), &current, &mut next).await?;
-            Managers::ignore_times(&current, &mut next);
+            Box::pin(self.mutate(key, current, &mut next)).await?;
+            registry.pin_changed_images((hub, subresource), current, &mut next).await?;
+            Managers::ignore_times(current, &mut next);
 
-            self.validate(&current, &next)?;
-            self.validate_admission(Some(&current), &next).await?;
-            self.validate_by_hooks("UPDATE", Some(&current), &next).await?;
+            self.validate(current, &next)?;
+            self.validate_admission(Some(current), &next).await?;
+            self.validate_by_hooks("UPDATE", Some(current), &next).await?;
 
             let next = registry.convert(hub, kind, next).await?;
             match self.replace(key, &stored, next).await? {
@@ -282,7 +287,7 @@ impl Write<'_> {
         let live = registry.converted(hub, kind, current).await?;
 
         // `applied` is set for an apply, which has worked out the new `managedFields` itself.
-        let (mut desired, applied) = match source {
+        let (desired, applied) = match source {
             Source::Edit(edit) | Source::Modify(edit) if subresource == Subresource::Scale => {
                 (edit(&lifecycle::scale(hub, &live))?, None)
             }
@@ -300,10 +305,7 @@ impl Write<'_> {
         };
         check_preconditions(hub, subresource, current, &desired)?;
 
-        if kind != hub {
-            normalize(kind, &mut desired);
-            desired = registry.convert(kind, hub, desired).await?;
-        }
+        let mut desired = self.normalize_sent(desired);
         if subresource == Subresource::Main && !matches!(source, Source::Modify(_)) {
             super::admission::complete_update(hub, current, &mut desired);
         }
@@ -342,7 +344,7 @@ impl Write<'_> {
         new.copy(&old, "/metadata/generation");
 
         if let Some(mutated) = admission.mutate(Some(&old), Some(&new)).await? {
-            let mutated = self.registry.convert(self.kind, self.kind.hub(), mutated).await?;
+            let mutated = self.normalize_sent(mutated);
             let unmutated = std::mem::replace(next, self.merge(current, mutated));
             if self.subresource != Subresource::Main {
                 next.copy(&unmutated, MANAGED_FIELDS);
@@ -376,7 +378,7 @@ impl Write<'_> {
         admission.validate(old.as_ref(), Some(&self.as_sent(new).await?)).await
     }
 
-    /// Merges the fields that may be written into the current object.
+    /// Merges the fields that may be written into the current object. Both are normalized.
     fn merge(&self, current: &Object, mut desired: Object) -> Object {
         let kind = self.kind.hub();
         if matches!(
@@ -385,9 +387,8 @@ impl Write<'_> {
         ) {
             self.options.warn(Vec::from_iter(lifecycle::dedup_owner_references(&mut desired)));
             kind.update_strategy().prepare_for_update(current, &mut desired);
-        }
-        if self.subresource != Subresource::Scale {
-            normalize(kind, &mut desired);
+            // A strategy has no clock: it renews a timestamp by removing it.
+            kind.scheme().set_time_defaults(&mut desired, super::now());
         }
         if matches!(self.subresource, Subresource::Status | Subresource::Approval) {
             kind.update_strategy().prepare_for_status_update(current, &mut desired, super::now());
@@ -462,6 +463,9 @@ impl Write<'_> {
         }
         Ok(match registry.commit_fitting(change).await? {
             (Outcome::Done(revision), smaller) => {
+                if current.resource_version() != Some(revision) {
+                    let _ = HAS_STORED.try_with(|has_stored| has_stored.set(true));
+                }
                 let mut next = smaller.unwrap_or(next);
                 next.set_resource_version(revision);
                 Written::Done(next)
@@ -603,23 +607,6 @@ fn check_preconditions(
                 Err(Status::modified(kind, name))
             }
         }
-    }
-}
-
-/// Gives an object the form that decoding gives it upstream: Go's zero values, then the defaults.
-/// A part that has not changed since it got them is skipped.
-pub(super) fn normalize(kind: &Kind, object: &mut Object) {
-    for part in [Part::Spec, Part::Status] {
-        if !object.has_defaults(part) {
-            object.unshare(part);
-        }
-    }
-
-    object.edit_shallow(super::protobuf::as_go_writes);
-    kind.scheme().set_defaults(object);
-    kind.scheme().set_time_defaults(object, super::now());
-    if kind.scheme().custom_resource().is_none() {
-        object.share_defaulted();
     }
 }
 

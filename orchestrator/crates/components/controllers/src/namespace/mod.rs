@@ -220,14 +220,14 @@ async fn update_conditions(
 fn options() -> DeleteOptions {
     DeleteOptions {
         propagation: Some(Propagation::Background),
-        // An unreadable object must not outlive its namespace or definition.
+        // An unreadable object must not outlive its namespace.
         ignore_read_error: true,
         ..DeleteOptions::default()
     }
 }
 
 /// Deletes the objects that are not terminating yet. A denied deletion does not block the others.
-pub(super) async fn delete_each(
+async fn delete_each(
     kind: &Kind,
     cache: &dyn AnyCache,
     keys: &[Key],

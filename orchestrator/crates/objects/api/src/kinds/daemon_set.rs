@@ -73,16 +73,9 @@ impl CreateStrategy for DaemonSets {
 impl UpdateStrategy for DaemonSets {
     fn prepare_for_update(&self, before: &Object, after: &mut Object) {
         let count = before.annotation(GENERATION).and_then(|text| text.parse::<i64>().ok());
-        let template = |set: &Object| {
-            let mut template = set.get("/spec").cloned().unwrap_or_default();
-            if let Some(spec) = template.as_object_mut() {
-                default_template(spec);
-            }
-            template.get("template").cloned()
-        };
-        let old = template(before);
-        let new = template(after);
-        let changed = !schema::semantic_eq(TEMPLATE, old.as_ref(), new.as_ref());
+        let old = before.get("/spec/template");
+        let new = after.get("/spec/template");
+        let changed = !schema::semantic_eq(TEMPLATE, old, new);
         let count = count.unwrap_or(1) + i64::from(changed);
         after.set_annotation(GENERATION, &count.to_string());
     }

@@ -1,10 +1,12 @@
 //! The strategy of a custom resource: a kind that is added at run time.
 //!
 //! A CustomResourceDefinition names the kind, and [`Custom`] derives paths, columns and
-//! subresources from it. Each served version is a kind of its own; all are stored in the storage
-//! version. What a version's schema demands of an object is left to a [`Schema`].
+//! subresources from it. Each served version is a kind of its own. These kinds share one table of
+//! all versions, served or not, because stored objects and their managers can be of any version.
+//! What a version's schema demands of an object is left to a [`Schema`].
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -43,14 +45,14 @@ pub trait Schema: Debug + Send + Sync {
     /// Sets the absent fields that have a default.
     fn set_defaults(&self, fields: &mut Map<String, Value>);
 
-    /// Checks types, formats and bounds.
-    fn check(&self, object: &Object, causes: &mut Causes);
+    /// Checks types, formats and bounds, wherever `after` differs from the stored object.
+    fn check(&self, before: Option<&Object>, after: &Object, causes: &mut Causes);
 
-    /// Checks the rules of `x-kubernetes-validations`.
+    /// Like [`Self::check`], for an update of the `status` subresource.
+    fn check_status(&self, before: &Object, after: &Object, causes: &mut Causes);
+
+    /// Checks the rules of `x-kubernetes-validations`. It comes last: some errors stop the rules.
     fn check_rules(&self, before: Option<&Object>, after: &Object, causes: &mut Causes);
-
-    /// See [`Validation::ratchets`].
-    fn ratchets(&self, before: &Object, after: &Object, fault: &Cause) -> bool;
 }
 
 /// Reads the `openAPIV3Schema` of a version.
@@ -58,30 +60,58 @@ pub type Compile = fn(Value) -> Box<dyn Schema>;
 
 /// The kinds that a definition adds, the storage version first.
 pub fn kinds_of(definition: &Object, compile: Compile) -> Vec<Kind> {
-    let versions = definition.items("/spec/versions");
-    let is = |version: &Value, flag: &str| version.get(flag).is_some_and(|set| set == true);
-    let Some(stored) = versions.iter().find(|version| is(version, "storage")) else {
+    let specs = definition.items("/spec/versions");
+    let Some(storage) = specs.iter().position(|spec| spec["storage"] == true) else {
         return Vec::new();
     };
-    let first = Kind::new(Custom::new(definition, stored, None, compile));
-    let others = versions.iter().filter(|version| !is(version, "storage"));
-    let others = others.filter(|version| is(version, "served"));
-    let others: Vec<Kind> = others
-        .map(|version| Kind::new(Custom::new(definition, version, Some(first.clone()), compile)))
-        .collect();
-    std::iter::once(first).chain(others).collect()
+    let versions: Arc<[Version]> =
+        specs.iter().map(|spec| Version::new(definition, spec, compile)).collect();
+
+    let stored = Custom::kind(&versions, storage, None);
+    let others = (0..versions.len())
+        .filter(|index| *index != storage && versions[*index].resource.served)
+        .map(|index| Custom::kind(&versions, index, Some(stored.clone())));
+    std::iter::once(stored.clone()).chain(others).collect()
+}
+
+/// A custom resource in any version of its definition, served or not. `None` for an unknown
+/// version, and for a built-in kind.
+pub fn in_version(kind: &Kind, api_version: &str) -> Option<Kind> {
+    let stored = kind.stored();
+    let custom = stored.scheme().custom_resource()?;
+    let index = custom.index_of(api_version)?;
+    if index == custom.index {
+        return Some(stored.clone());
+    }
+    Some(Custom::kind(&custom.versions, index, Some(stored.clone())))
+}
+
+/// Gives a custom object the defaults of the version that it names, which need not be that of
+/// `kind`. The schema may have gained defaults since the object was stored.
+pub fn set_stored_defaults(kind: &Custom, object: &mut Object) {
+    if let Some(index) = kind.index_of(object.api_version()) {
+        kind.versions[index].schema.set_defaults(object.fields_mut());
+    }
 }
 
 /// The strategy of one version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {
-    /// `apiVersion` of all versions of its definition, served or not.
-    versions: Vec<String>,
+    /// All versions of its definition, served or not.
+    versions: Arc<[Version]>,
+    /// The position of this version in `versions`.
+    index: usize,
+    /// The storage version, if it is not this one.
+    stored: Option<Kind>,
+}
+
+/// One entry of a definition's `spec.versions`.
+#[derive(Debug)]
+struct Version {
+    api_version: String,
     resource: Resource,
     schema: Box<dyn Schema>,
     columns: Vec<Column>,
-    /// The storage version, if it is not this one.
-    stored: Option<Kind>,
     scale: Option<Scale>,
     conversion_webhook: Option<Value>,
     selectable: Vec<(String, String)>,
@@ -104,8 +134,8 @@ struct Scale {
     selector: Option<String>,
 }
 
-impl Custom {
-    fn new(definition: &Object, version: &Value, stored: Option<Kind>, compile: Compile) -> Self {
+impl Version {
+    fn new(definition: &Object, version: &Value, compile: Compile) -> Self {
         let subresources = version.get("subresources");
         let scale = subresources.and_then(|subresources| subresources.get("scale")).map(|scale| {
             let pointer = |field: &str| text(scale, field).replace('.', "/");
@@ -126,10 +156,6 @@ impl Custom {
         }
         let schema = version.pointer("/schema/openAPIV3Schema").cloned();
         let schema = compile(schema.unwrap_or_else(|| json!({"type": "object"})));
-        let versions = definition.items("/spec/versions").iter();
-        let versions = versions
-            .map(|version| super::group_version(&resource.group, text(version, "name")))
-            .collect();
         let selectable = version["selectableFields"].as_array().into_iter().flatten();
         let selectable = selectable.map(|field| text(field, "jsonPath"));
         let selectable = selectable
@@ -139,30 +165,42 @@ impl Custom {
             deprecation: deprecation(definition, version, &resource),
             conversion_webhook: definition.get("/spec/conversion/webhook").cloned(),
             selectable,
-            versions,
+            api_version: resource.api_version(),
             resource,
             schema,
             columns: columns(version),
-            stored,
             scale,
         }
+    }
+}
+
+impl Custom {
+    fn kind(versions: &Arc<[Version]>, index: usize, stored: Option<Kind>) -> Kind {
+        Kind::new(Self { versions: Arc::clone(versions), index, stored })
+    }
+
+    fn own(&self) -> &Version {
+        &self.versions[self.index]
+    }
+
+    fn index_of(&self, api_version: &str) -> Option<usize> {
+        self.versions.iter().position(|version| version.api_version == api_version)
     }
 
     /// The conversion webhook; `None` if the versions differ in name only.
     pub fn conversion_webhook(&self) -> Option<&Value> {
-        self.conversion_webhook.as_ref()
+        self.own().conversion_webhook.as_ref()
     }
 
     /// The fields that its objects can be selected by, each with its JSON pointer.
     pub fn selectable_fields(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.selectable.iter().map(|(name, pointer)| (&**name, &**pointer))
+        self.own().selectable.iter().map(|(name, pointer)| (&**name, &**pointer))
     }
 
-    /// Checks the schema, and that the numbers of replicas fit a Scale.
-    fn check(&self, object: &Object, causes: &mut Causes) {
-        self.schema.check(object, causes);
+    /// Checks that the numbers of replicas fit a Scale.
+    fn check_scale(&self, object: &Object, causes: &mut Causes) {
         for pointer in
-            self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas])
+            self.own().scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas])
         {
             let Some(value) = object.get(pointer).filter(|value| !value.is_null()) else {
                 continue;
@@ -180,12 +218,12 @@ impl Custom {
 
     /// The OpenAPI schema of its objects.
     pub fn schema(&self) -> &Value {
-        self.schema.openapi()
+        self.own().schema.openapi()
     }
 
     /// Whether its definition has this version, served or not.
     pub fn defines(&self, api_version: &str) -> bool {
-        self.versions.iter().any(|known| known == api_version)
+        self.index_of(api_version).is_some()
     }
 }
 
@@ -301,7 +339,7 @@ impl Column {
 
 impl KindStrategy for Custom {
     fn resource(&self) -> Resource {
-        self.resource.clone()
+        self.own().resource.clone()
     }
 }
 
@@ -311,23 +349,23 @@ impl Scheme for Custom {
     }
 
     fn prune_unknown_fields(&self, value: &mut Value) -> Option<Result<Vec<String>, String>> {
-        Some(self.schema.prune_with_metadata(value.as_object_mut()?))
+        Some(self.own().schema.prune_with_metadata(value.as_object_mut()?))
     }
 
     fn openapi_schema(&self) -> Option<Value> {
-        let mut schema = self.schema.to_openapi();
-        if !self.selectable.is_empty() {
-            let fields = self.selectable.iter().map(|(name, _)| json!({"fieldPath": name}));
+        let mut schema = self.own().schema.to_openapi();
+        if !self.own().selectable.is_empty() {
+            let fields = self.own().selectable.iter().map(|(name, _)| json!({"fieldPath": name}));
             schema["x-kubernetes-selectable-fields"] = fields.collect();
         }
-        let Resource { group, version, kind, .. } = &self.resource;
+        let Resource { group, version, kind, .. } = &self.own().resource;
         schema["x-kubernetes-group-version-kind"] =
             json!([{"group": group, "version": version, "kind": kind}]);
         Some(schema)
     }
 
     fn set_defaults(&self, object: &mut Object) {
-        self.schema.set_defaults(object.fields_mut());
+        self.own().schema.set_defaults(object.fields_mut());
     }
 
     fn storage_kind(&self) -> Option<&Kind> {
@@ -336,16 +374,9 @@ impl Scheme for Custom {
 
     /// Defaults and prunes again: the schema may have changed since the object was written.
     fn convert_from_storage(&self, mut object: Object) -> Object {
-        let stored =
-            self.stored.as_ref().and_then(|kind| kind.scheme().custom_resource()).unwrap_or(self);
-        if let Some(written) = [self, stored]
-            .into_iter()
-            .find(|version| version.resource.api_version() == object.api_version())
-        {
-            written.set_defaults(&mut object);
-        }
-        self.schema.prune(object.fields_mut());
-        object.set("/apiVersion", self.resource.api_version());
+        set_stored_defaults(self, &mut object);
+        self.own().schema.prune(object.fields_mut());
+        object.set("/apiVersion", self.own().api_version.as_str());
         object
     }
 }
@@ -371,12 +402,12 @@ impl UpdateStrategy for Custom {
     }
 
     fn replicas_paths(&self) -> (&str, &str) {
-        let scale = self.scale.as_ref();
+        let scale = self.own().scale.as_ref();
         scale.map_or(("", ""), |scale| (&scale.spec_replicas, &scale.status_replicas))
     }
 
     fn scale_selector(&self, object: &Object) -> String {
-        let pointer = self.scale.as_ref().and_then(|scale| scale.selector.as_deref());
+        let pointer = self.own().scale.as_ref().and_then(|scale| scale.selector.as_deref());
         match pointer.and_then(|pointer| object.get(pointer)) {
             Some(Value::String(text)) => text.clone(),
             Some(selector) => LabelSelector::from_json(selector)
@@ -387,29 +418,33 @@ impl UpdateStrategy for Custom {
 }
 
 impl Validation for Custom {
-    fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
-        self.check(object, causes);
+    fn validate(&self, object: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
+        self.own().schema.check(before, object, causes);
+        self.check_scale(object, causes);
     }
 
     fn validate_create(&self, object: &Object, causes: &mut Causes) {
-        self.schema.check_rules(None, object, causes);
+        self.own().schema.check_rules(None, object, causes);
     }
 
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        self.schema.check_rules(Some(before), after, causes);
+        self.own().schema.check_rules(Some(before), after, causes);
     }
 
     fn validate_status_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
-        self.schema.check_rules(Some(before), after, causes);
-        self.check(after, causes);
+        self.own().schema.check_status(before, after, causes);
+        self.check_scale(after, causes);
+        self.own().schema.check_rules(Some(before), after, causes);
     }
 
-    fn ratchets(&self, before: &Object, after: &Object, fault: &Cause) -> bool {
-        self.schema.ratchets(before, after, fault)
+    /// The schema ratchets by comparing values. That leaves the faults of metadata, and those of
+    /// the numbers of replicas, whose paths start with a dot.
+    fn ratchets(&self, _: &Object, _: &Object, fault: &Cause) -> bool {
+        fault.field.starts_with("metadata.") || fault.field.starts_with('.')
     }
 
     fn deprecation_warning(&self) -> Option<&str> {
-        self.deprecation.as_deref()
+        self.own().deprecation.as_deref()
     }
 }
 
@@ -419,13 +454,13 @@ impl TableConvertor for Custom {
             "name": "Name", "type": "string", "format": "name", "description": "", "priority": 0,
         });
         std::iter::once(name)
-            .chain(self.columns.iter().map(|column| column.definition.clone()))
+            .chain(self.own().columns.iter().map(|column| column.definition.clone()))
             .collect()
     }
 
     fn cells(&self, object: &Object, now: Timestamp) -> Vec<Value> {
         let mut row_bytes = 0;
-        let others = self.columns.iter().map(|column| {
+        let others = self.own().columns.iter().map(|column| {
             let cell = column.cell(object, now);
             let bytes = cell.as_str().map_or(0, str::len);
             let fits = row_bytes < ROW_BYTES_MAX || bytes <= SHORT_CELL_BYTES;

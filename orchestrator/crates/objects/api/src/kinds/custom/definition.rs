@@ -76,6 +76,14 @@ impl CreateStrategy for Definitions {
 }
 
 impl UpdateStrategy for Definitions {
+    fn derive_status(&self, definition: &mut Object) {
+        let versions = definition.items("/spec/versions");
+        let storage = versions.iter().find(|version| version["storage"] == true);
+        if let Some(name) = storage.map(|version| version["name"].clone()) {
+            definition.add_item("/status/storedVersions", &name);
+        }
+    }
+
     fn allow_unconditional_update(&self) -> bool {
         false
     }
@@ -174,7 +182,8 @@ fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
     let shared =
         schemas.next().flatten().filter(|first| schemas.all(|other| other == Some(*first)));
     if let Some(schema) = shared {
-        check_schema(schema, &path.child("validation.openAPIV3Schema"), causes);
+        let field = path.child("validation.openAPIV3Schema");
+        check_schema(schema, list(&spec["versions"]), &field, causes);
     }
     for (path, version) in items(spec, "versions", path) {
         let name = text(version, "name");
@@ -197,7 +206,7 @@ fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
             None => causes.required(&field, ""),
             Some(schema) => {
                 if shared.is_none() {
-                    check_schema(schema, &field, causes);
+                    check_schema(schema, std::slice::from_ref(version), &field, causes);
                 }
                 selectable(version, schema, &path, causes);
             }
@@ -219,7 +228,11 @@ fn versions(spec: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-fn check_schema(schema: &Value, path: &Path, causes: &mut Causes) {
+/// Validates the schema that `versions` share.
+fn check_schema(schema: &Value, versions: &[Value], path: &Path, causes: &mut Causes) {
+    if versions.iter().any(|version| version.pointer("/subresources/status").is_some()) {
+        super::structural::validate_root_with_status(schema, path, causes);
+    }
     super::structural::validate(schema, path, causes);
     super::rule_validation::validate(schema, path, causes);
 }
