@@ -68,6 +68,7 @@ mod tests {
             (".status.conditions[?(@.n==1)].type", Some(json!("Ready"))),
             (".metadata.annotations['a.b/c']", Some(json!("d"))),
             (".metadata.annotations.a\\.b/c", Some(json!("d"))),
+            (".metadata.annotations['a\\.b/c']", Some(json!("d"))),
             (".metadata.annotations[*]", Some(json!("d"))),
             (".spec.hosts[1,0]", Some(json!("y"))),
             (".spec.*[1]", Some(json!("y"))),

@@ -168,11 +168,12 @@ fn brackets(rest: &mut &str, depth: usize, dialect: Dialect) -> Result<Vec<Step>
     Ok(vec![Step::Union(members.collect::<Result<_>>()?)])
 }
 
-/// In a printer column a quoted name is one key, even if it has dots, and `[*]` also takes a map.
+/// In a printer column a quoted name is one key, whether or not its dots are escaped, and `[*]` also
+/// takes a map.
 fn column_brackets(inside: &str) -> Result<Step> {
     let unquote = |quote: char| inside.strip_prefix(quote)?.strip_suffix(quote);
     if let Some(name) = unquote('"').or_else(|| unquote('\'')) {
-        return Ok(Step::Field(name.to_owned()));
+        return Ok(Step::Field(name.replace('\\', "")));
     }
     if inside == "*" {
         return Ok(Step::Wildcard);
