@@ -102,6 +102,18 @@ impl Causes {
         }
     }
 
+    /// Adds the errors of another list.
+    #[doc(hidden)]
+    pub fn append(&mut self, other: Self) {
+        other.0.into_iter().for_each(|cause| self.push(cause));
+    }
+
+    /// The errors so far.
+    #[doc(hidden)]
+    pub fn as_slice(&self) -> &[Cause] {
+        &self.0
+    }
+
     /// The number of errors so far.
     pub fn count(&self) -> usize {
         self.0.len()
@@ -174,13 +186,15 @@ impl Causes {
 
     /// Adds a `Too long` error.
     pub fn too_long(&mut self, field: &Path, bytes_max: usize) {
-        let message = format!("Too long: may not be more than {bytes_max} bytes");
+        let unit = if bytes_max == 1 { "byte" } else { "bytes" };
+        let message = format!("Too long: may not be more than {bytes_max} {unit}");
         self.push(cause("FieldValueTooLong", &field.0, message));
     }
 
     #[doc(hidden)]
     pub fn too_many(&mut self, field: &Path, count: usize, max: usize) {
-        let message = format!("Too many: {count}: must have at most {max} items");
+        let unit = if max == 1 { "item" } else { "items" };
+        let message = format!("Too many: {count}: must have at most {max} {unit}");
         self.push(cause("FieldValueTooMany", &field.0, message));
     }
 

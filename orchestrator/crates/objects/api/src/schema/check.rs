@@ -275,6 +275,8 @@ fn zero(shape: &Shape) -> Value {
         Shape::Int32 | Shape::Int64 | Shape::Number | Shape::IntOrText => json!(0),
         Shape::Boolean => json!(false),
         Shape::Quantity => json!("0"),
+        // Raw JSON, such as a value of a CRD's `enum`, can hold null.
+        Shape::Ref(name) if super::get(name).is_some_and(|found| found.opaque) => Value::Null,
         Shape::Ref(_) => Value::Object(Map::new()),
         Shape::Time | Shape::MicroTime | Shape::List(_) | Shape::Map(_) | Shape::Any => Value::Null,
     }
@@ -314,8 +316,13 @@ fn canonical(shape: &Shape, value: &mut Value) -> Result<(), ScalarError> {
             true
         }
         Shape::Bytes => {
-            let text = value.as_str().ok_or(ScalarError::Type)?;
-            let read = bytes::decode(text).map_err(|error| ScalarError::Text(error.to_string()))?;
+            let read = match &*value {
+                Value::String(text) => {
+                    bytes::decode(text).map_err(|error| ScalarError::Text(error.to_string()))?
+                }
+                Value::Array(items) => bytes::from_array(items).ok_or(ScalarError::Type)?,
+                _ => return Err(ScalarError::Type),
+            };
             *value = bytes::encode(&read).into();
             true
         }
@@ -517,5 +524,19 @@ mod tests {
             json!({"cpu": "1", "memory": "1Gi"})
         );
         assert!(pod(json!({"containers": containers, "priority": "high"})).is_err());
+    }
+
+    #[test]
+    fn bytes_may_be_an_array_of_numbers() {
+        let read = |sent: Value| {
+            let mut secret = json!({"data": {"k": sent}});
+            unknown_fields(&kinds::SECRET.definition, &mut secret).ok()?;
+            Some(secret["data"]["k"].take())
+        };
+        assert_eq!(read(json!([104, 105, null])), Some(json!("aGkA")));
+        assert_eq!(read(json!([])), Some(json!("")));
+        for wrong in [json!([256]), json!([-1]), json!([1.5]), json!(["a"])] {
+            assert_eq!(read(wrong), None);
+        }
     }
 }

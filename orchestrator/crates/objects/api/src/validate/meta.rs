@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::error::{Causes, Path, entries, text};
+use super::error::{Causes, Path, entries, list, text};
 use super::names;
 use crate::lifecycle::{FOREGROUND, ORPHAN};
 use crate::object::Object;
@@ -36,7 +36,23 @@ pub fn check(kind: &Kind, object: &Object, causes: &mut Causes) {
     labels(metadata, "labels", &path, causes);
     annotations(metadata, &path, causes);
     finalizers(kind, object, &path, causes);
-    owners(object, &path, causes);
+    owners(metadata, &path, causes);
+}
+
+/// Validates the metadata of an object that is embedded in a custom object. It needs no name.
+pub(crate) fn of_embedded(metadata: &Value, path: &Path, causes: &mut Causes) {
+    let prefix_form = |prefix: &str| names::path_segment(&format!("{prefix}a"));
+    causes.optional_name(metadata, "generateName", path, prefix_form);
+    causes.optional_name(metadata, "name", path, names::path_segment);
+    causes.optional_name(metadata, "namespace", path, names::dns_label);
+
+    causes.not_negative(&path.child("generation"), metadata.get("generation"));
+    labels(metadata, "labels", path, causes);
+    annotations(metadata, path, causes);
+    owners(metadata, path, causes);
+    for name in list(&metadata["finalizers"]).iter().filter_map(Value::as_str) {
+        causes.invalid_all(&path.child("finalizers"), name, names::qualified_name(name));
+    }
 }
 
 /// Validates a map of labels.
@@ -78,9 +94,9 @@ fn finalizers(kind: &Kind, object: &Object, path: &Path, causes: &mut Causes) {
     }
 }
 
-fn owners(object: &Object, path: &Path, causes: &mut Causes) {
+fn owners(metadata: &Value, path: &Path, causes: &mut Causes) {
     let path = path.child("ownerReferences");
-    let all = object.items("/metadata/ownerReferences");
+    let all = list(&metadata["ownerReferences"]);
     let mut controller = None;
     for (nth, owner) in all.iter().enumerate() {
         let item = path.item(nth);

@@ -108,6 +108,7 @@ impl Validation for Definitions {
     }
 
     fn validate_update(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        super::ca_bundle::validate_update(before, after, causes);
         if is_established(before) {
             for field in ["/spec/scope", "/spec/names/kind"] {
                 causes.unchanged(before, after, field);

@@ -1,24 +1,29 @@
 //! Custom resources: their [definitions](definition), and the schemas and rules that those give.
 
+mod ca_bundle;
 pub mod conversion;
 mod definition;
 mod formats;
+mod list_type;
 mod ratchet;
 mod rule_validation;
 mod rules;
 mod structural;
 mod structure;
+#[cfg(test)]
+mod tests;
+mod values;
 
 use std::sync::OnceLock;
 
 use serde_json::{Map, Value};
 
+pub use self::ca_bundle::awaits_ca_bundle;
 pub(super) use self::definition::Definitions;
 pub use self::definition::{FINALIZER, is_established};
 use self::rules::Rules;
 use self::structure::Structure;
 use crate::schema::{self, METADATA};
-use crate::status::Cause;
 use crate::validate::error::Causes;
 use crate::{Kind, Object};
 pub use object_model::kind::custom::Custom;
@@ -66,7 +71,7 @@ impl Schema for VersionSchema {
     }
 
     fn prune_with_metadata(&self, fields: &mut Map<String, Value>) -> Result<Vec<String>, String> {
-        let mut unknown = self.structure().prune(fields);
+        let mut unknown = self.structure().prune(fields).into_result()?;
         if let Some(metadata) = fields.get_mut("metadata") {
             let paths = schema::unknown_fields(METADATA, metadata)?;
             unknown.extend(paths.into_iter().map(|path| format!("metadata.{path}")));
@@ -78,24 +83,17 @@ impl Schema for VersionSchema {
         self.structure().default(fields);
     }
 
-    fn check(&self, object: &Object, causes: &mut Causes) {
-        self.structure().check(object.as_value(), causes);
+    fn check(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
+        self.structure().check(before.map(Object::as_value), after.as_value(), causes);
+    }
+
+    fn check_status(&self, before: &Object, after: &Object, causes: &mut Causes) {
+        self.structure().check_status(before.as_value(), after.as_value(), causes);
     }
 
     fn check_rules(&self, before: Option<&Object>, after: &Object, causes: &mut Causes) {
         if let Some(rules) = self.rules.get_or_init(|| Rules::compile(self.openapi())) {
             rules.check(self.openapi(), after.as_value(), before.map(Object::as_value), causes);
         }
-    }
-
-    fn ratchets(&self, before: &Object, after: &Object, fault: &Cause) -> bool {
-        // As upstream, duplicates are tolerated wherever the stored object has them.
-        fault.reason == "FieldValueDuplicate"
-            || !ratchet::in_changed_list(
-                self.openapi(),
-                before.as_value(),
-                after.as_value(),
-                &fault.field,
-            )
     }
 }

@@ -1,60 +1,42 @@
-//! Which faults of a stored custom object an update may keep.
+//! Ratcheting: a stored value that breaks a newer schema may stay, as long as it does not change.
 //!
-//! A value that breaks a newer schema may stay as it is. The items of a list without keys have no
-//! identity, so they count as unchanged only while the whole list is.
+//! Fields are paired with their stored values by name, and the items of a map list by their keys.
+//! The items of other lists have no identity, so they are unchanged only while the whole list is.
 
 use serde_json::Value;
 
+use super::list_type::{LIST_KEYS, map_key};
 use super::structure::property;
+use crate::validate::error::list;
 
-/// Whether `path`, which leads into `old`, enters an item of a list without keys that has changed.
-pub(super) fn in_changed_list(schema: &Value, old: &Value, new: &Value, path: &str) -> bool {
+/// Whether two values are equal but for the order of the items in map lists.
+pub(super) fn is_unchanged(schema: &Value, old: &Value, new: &Value) -> bool {
     match (old, new) {
-        // The name of a field may hold dots, so the path cannot be split.
-        (Value::Object(fields), _) => fields.iter().any(|(name, old)| {
-            let rest = path.strip_prefix(name.as_str()).filter(|rest| rest.starts_with(['.', '[']));
-            rest.zip(property(schema, name)).is_some_and(|(rest, schema)| {
-                in_changed_list(schema, old, &new[name], rest.trim_start_matches('.'))
-            })
-        }),
-        (Value::Array(old), Value::Array(new)) => {
-            let Some((nth, rest)) = path.strip_prefix('[').and_then(|path| path.split_once(']'))
-            else {
-                return false;
-            };
-            let Some(keys) = schema["x-kubernetes-list-map-keys"].as_array() else {
-                return old != new;
-            };
-            let Some(old) = nth.parse().ok().and_then(|nth: usize| old.get(nth)) else {
-                return false;
-            };
-            let is_same = |new: &&Value| {
-                keys.iter().filter_map(Value::as_str).all(|key| old[key] == new[key])
-            };
-            new.iter().find(is_same).is_some_and(|new| {
-                in_changed_list(&schema["items"], old, new, rest.trim_start_matches('.'))
+        (Value::Object(old), Value::Object(new)) if old.len() == new.len() => {
+            new.iter().all(|(name, new)| {
+                let schema = property(schema, name).unwrap_or(&Value::Null);
+                old.get(name).is_some_and(|old| is_unchanged(schema, old, new))
             })
         }
-        _ => false,
+        (Value::Array(old), Value::Array(new))
+            if old.len() == new.len() && !list(&schema[LIST_KEYS]).is_empty() =>
+        {
+            let mut pairs = sorted_by_key(schema, old).into_iter().zip(sorted_by_key(schema, new));
+            pairs.all(|(old, new)| is_unchanged(&schema["items"], old, new))
+        }
+        _ => old == new,
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
+/// Whether an update changes only metadata that no schema can restrict, such as finalizers.
+pub(super) fn changes_only_metadata(old: &Value, new: &Value) -> bool {
+    let mut fields = [old, new].into_iter().filter_map(Value::as_object).flatten();
+    old["metadata"]["generateName"] == new["metadata"]["generateName"]
+        && fields.all(|(name, _)| name == "metadata" || old.get(name) == new.get(name))
+}
 
-    use super::*;
-
-    #[test]
-    fn only_keys_give_items_an_identity() {
-        let schema = json!({"properties": {"a.b": {
-            "x-kubernetes-list-map-keys": ["key"], "items": {"properties": {"plain": {}}},
-        }}});
-        let old = json!({"a.b": [{"key": 1, "plain": ["x"]}]});
-        let moved = json!({"a.b": [{"key": 0}, {"key": 1, "plain": ["x"]}]});
-        let longer = json!({"a.b": [{"key": 1, "plain": ["x", "y"]}]});
-        assert!(!in_changed_list(&schema, &old, &moved, "a.b[0].plain[0]"));
-        assert!(in_changed_list(&schema, &old, &longer, "a.b[0].plain[0]"));
-        assert!(!in_changed_list(&schema, &old, &longer, "a.b[0].key"));
-    }
+fn sorted_by_key<'a>(schema: &Value, items: &'a [Value]) -> Vec<&'a Value> {
+    let mut sorted: Vec<&Value> = items.iter().collect();
+    sorted.sort_by_cached_key(|item| map_key(schema, item).map(|key| key.to_string()));
+    sorted
 }

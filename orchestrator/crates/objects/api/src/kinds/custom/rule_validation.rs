@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::rules::{DECLARED, RULES};
+use super::rules::{DECLARED, RULES, resolve_field_path};
 use crate::cel::{Program, Type};
 use crate::validate::error::{Causes, Path, entries, items, text};
 
@@ -48,7 +48,10 @@ impl Walk<'_> {
     fn schema(&mut self, schema: &Value, path: &Path, at: SchemaContext<'_>) {
         if schema.get(RULES).is_some() {
             let this = Type::of_schema(schema, at.is_root);
-            items(schema, RULES, path).for_each(|(path, rule)| self.rule(rule, &this, &path, at));
+            for (path, rule) in items(schema, RULES, path) {
+                validate_reporting(rule, schema, &path, self.causes);
+                self.rule(rule, &this, &path, at);
+            }
         }
         let at = SchemaContext { is_root: false, ..at };
         let times = |bound: &str| Some(at.count?.saturating_mul(schema[bound].as_u64()?));
@@ -74,14 +77,9 @@ impl Walk<'_> {
 
     fn rule(&mut self, rule: &Value, this: &Type, path: &Path, at: SchemaContext<'_>) {
         let given = text(rule, "rule");
-        let message = text(rule, "message");
         if given.trim().is_empty() {
             return self.causes.required(&path.child("rule"), "rule is not specified");
         }
-        if message.trim().contains(['\n', '\r']) {
-            self.causes.invalid(&path.child("message"), message, "must not contain line breaks");
-        }
-        self.causes.supported(&path.child("reason"), rule.get("reason"), &REASONS);
         let old =
             if rule["optionalOldSelf"] == true { this.clone().optional() } else { this.clone() };
         let variables = [("self", this), ("oldSelf", &old)];
@@ -140,6 +138,26 @@ impl Walk<'_> {
                 self.costs.push((cost, path));
             }
         }
+    }
+}
+
+/// Validates the fields that say how a rule's failure is reported.
+fn validate_reporting(rule: &Value, schema: &Value, path: &Path, causes: &mut Causes) {
+    let has_line_breaks = |field: &str| text(rule, field).trim().contains(['\n', '\r']);
+    let message = text(rule, "message");
+    let field = path.child("message");
+    if !message.is_empty() && message.trim().is_empty() {
+        causes.invalid(&field, message, "must be non-empty if specified");
+    } else if has_line_breaks("message") {
+        causes.invalid(&field, message, "must not contain line breaks");
+    } else if message.is_empty() && has_line_breaks("rule") {
+        causes.required(&field, "message must be specified if rule contains line breaks");
+    }
+
+    causes.supported(&path.child("reason"), rule.get("reason"), &REASONS);
+    let field_path = text(rule, "fieldPath");
+    if resolve_field_path(schema, field_path).is_none() {
+        causes.invalid(&path.child("fieldPath"), field_path, "must be a valid path");
     }
 }
 

@@ -8,12 +8,22 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::ratchet::is_unchanged;
 use super::structure::{below, error_path, property};
 use crate::cel::{self, Error, Evaluator, Program};
 use crate::validate::error::{Causes, text};
 
 pub(super) const RULES: &str = "x-kubernetes-validations";
 pub(super) const DECLARED: [&str; 2] = ["self", "oldSelf"];
+/// The reasons of the errors after which no rule runs: rules, and the estimates of their cost, rely
+/// on the schema's types and bounds.
+const BLOCKING: [&str; 5] = [
+    "FieldValueNotSupported",
+    "FieldValueRequired",
+    "FieldValueTooLong",
+    "FieldValueTooMany",
+    "FieldValueTypeInvalid",
+];
 
 /// The compiled rules of a schema node and its descendants.
 #[derive(Debug)]
@@ -52,7 +62,7 @@ impl Rules {
         })
     }
 
-    /// Reports each rule that an object breaks.
+    /// Reports each rule that an object breaks. `causes` has the object's other errors.
     pub(super) fn check(
         &self,
         schema: &Value,
@@ -60,6 +70,16 @@ impl Rules {
         old: Option<&Value>,
         causes: &mut Causes,
     ) {
+        // An update's errors in metadata may yet be ratcheted away.
+        let errors = causes.as_slice().iter();
+        let mut errors =
+            errors.filter(|cause| old.is_none() || !cause.field.starts_with("metadata."));
+        if errors.any(|cause| BLOCKING.contains(&cause.reason)) {
+            let why = "some validation rules were not checked because the object was invalid; \
+                       correct the existing errors to complete validation";
+            return causes.invalid(&error_path(""), Value::Null, why);
+        }
+
         let mut evaluator = Evaluator::new(cel::BUDGET, &[]);
         let new = visible(new);
         let old = old.map(visible);
@@ -85,7 +105,9 @@ impl Rules {
         if at.new.0.is_null() {
             return Some(());
         }
-        at.unchanged |= at.old.is_some_and(|old| old.0 == at.new.0);
+        at.old = at.old.filter(|old| !old.0.is_null());
+        at.unchanged =
+            at.unchanged || at.old.is_some_and(|old| is_unchanged(at.schema, old.0, at.new.0));
         self.own.iter().try_for_each(|rule| rule.check(&at, evaluator, causes))?;
         for (name, rules) in &self.properties {
             if let Some(field) = at.field(name, below(&at.path, name)) {
@@ -95,6 +117,28 @@ impl Rules {
         let Some(each) = &self.each else { return Some(()) };
         at.parts().try_for_each(|part| each.walk(part, evaluator, causes))
     }
+}
+
+/// A rule's `fieldPath`, such as `.a['b.c']`, as errors write it; `None` if the schema has no such field.
+pub(super) fn resolve_field_path(mut schema: &Value, mut rest: &str) -> Option<String> {
+    let mut path = String::new();
+    while !rest.is_empty() {
+        let (name, after) = match rest.strip_prefix('.') {
+            Some(plain) => plain.split_at(plain.find(['.', '[', ']']).unwrap_or(plain.len())),
+            None => rest.strip_prefix("['")?.split_once("']")?,
+        };
+        let name = name.replace(r"\'", "'").replace(r"\\", r"\");
+        rest = after;
+
+        if let Some(properties) = schema.get("properties") {
+            schema = properties.get(&name)?;
+            path = below(&path, &name);
+        } else {
+            schema = schema.get("additionalProperties")?;
+            path = format!("{path}[{name}]");
+        }
+    }
+    Some(path)
 }
 
 /// The object as rules see it: its metadata has only `name` and `generateName`.
@@ -215,8 +259,10 @@ impl Rule {
     }
 
     fn report(&self, at: &Cursor<'_>, why: &str, causes: &mut Causes) {
-        let further = text(&self.spec, "fieldPath").replace("['", "[").replace("']", "]");
-        let path = error_path((at.path.clone() + &further).trim_start_matches('.'));
+        let path = match resolve_field_path(at.schema, text(&self.spec, "fieldPath")) {
+            Some(further) if !further.is_empty() => error_path(&below(&at.path, &further)),
+            _ => error_path(&at.path),
+        };
         let value = at.new.0;
         match text(&self.spec, "reason") {
             "FieldValueForbidden" => causes.forbidden(&path, why),

@@ -4,12 +4,11 @@
 
 use serde_json::{Value, json};
 
+use super::list_type::{LIST_KEYS, LIST_TYPE};
 use super::structure::{EMBEDDED, INT_OR_STRING, PRESERVE, RESOURCE_FIELDS, Structure};
 use crate::pattern;
 use crate::validate::error::{Causes, Path, entries, items, list, text};
 
-const LIST_TYPE: &str = "x-kubernetes-list-type";
-const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 const UNSUPPORTED: [&str; 7] = [
@@ -62,6 +61,32 @@ pub(super) fn validate(schema: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
+/// An update of the `status` subresource is validated by the schema of `status` alone, so no keyword
+/// at the root may restrict that field.
+pub(super) fn validate_root_with_status(schema: &Value, path: &Path, causes: &mut Causes) {
+    let forbidden = [
+        "allOf",
+        "anyOf",
+        "oneOf",
+        "not",
+        "default",
+        "enum",
+        "minProperties",
+        "maxProperties",
+        EMBEDDED,
+        INT_OR_STRING,
+        MAP_TYPE,
+    ];
+    if forbidden.into_iter().any(|word| is_set(&schema[word])) {
+        let why = "only [Description Type Format Title Maximum ExclusiveMaximum Minimum \
+                   ExclusiveMinimum MaxLength MinLength Pattern MaxItems MinItems UniqueItems \
+                   MultipleOf Required Items Properties ExternalDocs Example \
+                   XPreserveUnknownFields XValidations] fields are allowed at the root of the \
+                   schema if the status subresource is enabled";
+        causes.invalid_without_value(path, why);
+    }
+}
+
 fn is_set(value: &Value) -> bool {
     match value {
         Value::Null => false,
@@ -109,10 +134,7 @@ fn node(schema: &Value, position: &str, path: &Path, causes: &mut Causes) {
         Value::Null if schema["type"] == "array" => {
             causes.required(&path.child("items"), "must be specified")
         }
-        Value::Null => {}
-        Value::Array(_) => {
-            causes.forbidden(&path.child("items"), "items must be a schema object and not an array")
-        }
+        Value::Null | Value::Array(_) => {}
         items => node(items, "for specified array items", &path.child("items"), causes),
     }
     let values = &schema["additionalProperties"];
@@ -139,6 +161,9 @@ fn keywords(schema: &Value, path: &Path, causes: &mut Causes) {
     causes.supported(&path.child("type"), schema.get("type").filter(|value| is_set(value)), &TYPES);
     for word in UNSUPPORTED.into_iter().filter(|word| is_set(&schema[word])) {
         causes.forbidden(&path.child(word), &format!("{word} is not supported"));
+    }
+    if schema["items"].is_array() {
+        causes.forbidden(&path.child("items"), "items must be a schema object and not an array");
     }
     if is_set(&schema["uniqueItems"]) {
         let why =

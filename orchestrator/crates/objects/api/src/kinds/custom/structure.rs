@@ -1,17 +1,15 @@
-//! Pruning, defaulting and validation of custom objects by the OpenAPI schema in their CRD.
+//! The OpenAPI schema of a CRD's version: it prunes and defaults custom objects, and has them
+//! validated by [`values`] and [`list_type`].
 //!
 //! The schema is user input: a keyword that is malformed or absent forbids nothing.
 
-use std::cmp::Ordering;
-use std::collections::BTreeSet;
-
 use serde_json::{Map, Value};
 
+use super::{list_type, ratchet, values};
 use crate::decode::memory_bytes;
 use crate::limits::DEFAULTS_MEMORY_MAX;
-use crate::schema::{METADATA, unknown_fields};
+use crate::schema::{METADATA, salvage, unknown_fields};
 use crate::validate::error::{Causes, Path};
-use crate::validate::meta;
 
 /// Fields that every object and every embedded object has.
 pub(super) const RESOURCE_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -20,8 +18,6 @@ pub(super) const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 pub(super) const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 /// How many unknown fields are reported for one object.
 const UNKNOWN_FIELDS_MAX: usize = 100;
-const UNUSABLE_PATTERN: &str =
-    "cannot be checked: the pattern in its definition is invalid or too large";
 
 /// The OpenAPI schema of one version.
 #[derive(Debug)]
@@ -46,18 +42,12 @@ impl Structure {
         self.schema
     }
 
-    /// Drops unknown fields, and returns their paths.
-    pub(super) fn prune(&self, object: &mut Map<String, Value>) -> Vec<String> {
-        let mut unknown = Vec::new();
-        prune_fields(
-            Some(&self.schema),
-            object,
-            "",
-            true,
-            flag(&self.schema, PRESERVE),
-            &mut unknown,
-        );
-        unknown
+    /// Drops unknown fields, and mistyped ones in the metadata of embedded objects.
+    pub(super) fn prune(&self, object: &mut Map<String, Value>) -> Pruned {
+        let mut pruned = Pruned::default();
+        let preserve = flag(&self.schema, PRESERVE);
+        prune_fields(Some(&self.schema), object, "", true, preserve, &mut pruned);
+        pruned
     }
 
     /// Sets the schema's defaults. If they are too large it sets none, and [`Self::check`] says so.
@@ -73,219 +63,55 @@ impl Structure {
             || room_after_fields(&self.schema, object, DEFAULTS_MEMORY_MAX).is_some()
     }
 
-    /// Reports values that the schema does not allow.
-    pub(super) fn check(&self, object: &Value, causes: &mut Causes) {
-        if object.as_object().is_some_and(|object| !self.defaults_fit(object)) {
+    /// Reports values that the schema does not allow, unless the stored object `old` has them too.
+    pub(super) fn check(&self, old: Option<&Value>, new: &Value, causes: &mut Causes) {
+        if old.is_some_and(|old| ratchet::changes_only_metadata(old, new)) {
+            return;
+        }
+        self.check_size_of_defaults(old, new, causes);
+        values::check(&self.schema, old, new, "", causes);
+        list_type::check(&self.schema, old, new, causes);
+    }
+
+    /// Like [`Self::check`], for an update of the `status` subresource.
+    pub(super) fn check_status(&self, old: &Value, new: &Value, causes: &mut Causes) {
+        self.check_size_of_defaults(Some(old), new, causes);
+        if let Some(status) = new.get("status") {
+            let schema = &self.schema["properties"]["status"];
+            values::check(schema, old.get("status"), status, "status", causes);
+        }
+        list_type::check(&self.schema, Some(old), new, causes);
+    }
+
+    fn check_size_of_defaults(&self, old: Option<&Value>, new: &Value, causes: &mut Causes) {
+        let fits = |object: &Value| object.as_object().is_none_or(|all| self.defaults_fit(all));
+        if !fits(new) && old.is_none_or(fits) {
             let limit = DEFAULTS_MEMORY_MAX >> 20;
             let why = format!("the defaults of its schema would add more than {limit} MiB");
             causes.forbidden(&error_path(""), &why);
         }
-        self.value(&self.schema, object, "", causes);
     }
 
     /// Reports a default that its own schema would prune or reject.
     pub(super) fn check_default(schema: &Value, path: &Path, causes: &mut Causes) {
         let default = &schema["default"];
-        let mut unknown = Vec::new();
-        prune(Some(schema), &mut default.clone(), "", false, &mut unknown);
+        let mut pruned = Pruned::default();
+        prune(Some(schema), &mut default.clone(), "", false, &mut pruned);
+        if let Some(why) = &pruned.type_error {
+            causes.invalid_without_value(path, why);
+        }
         // The fields of metadata need not be declared.
-        if !unknown.is_empty() && !path.as_str().contains("[metadata]") {
+        if !pruned.unknown.is_empty() && !path.as_str().contains("[metadata]") {
             causes.invalid(path, default.clone(), "must not have unknown fields");
         }
-        Self::new(Value::Null).value(schema, default, path.as_str(), causes);
+        values::check(schema, None, default, path.as_str(), causes);
     }
-
-    fn value(&self, schema: &Value, value: &Value, path: &str, causes: &mut Causes) {
-        if value.is_null() && flag(schema, "nullable") {
-            return;
-        }
-        if let Some(expected) = wrong_type(schema, value) {
-            let actual = type_of(value);
-            let why = format!("{path} in body must be of type {expected}: {actual:?}");
-            causes.type_invalid(&error_path(path), actual, &why);
-            return;
-        }
-        self.of_any_type(schema, value, path, causes);
-        match value {
-            Value::Object(fields) => self.fields(schema, fields, path, causes),
-            Value::Array(items) => self.items(schema, items, path, causes),
-            Value::String(text) => self.text(schema, text, path, causes),
-            Value::Number(_) => number(schema, value, path, causes),
-            Value::Null | Value::Bool(_) => {}
-        }
-    }
-
-    fn passes(&self, schema: &Value, value: &Value, path: &str) -> bool {
-        let mut causes = Causes::default();
-        self.value(schema, value, path, &mut causes);
-        causes.into_vec().is_empty()
-    }
-
-    fn of_any_type(&self, schema: &Value, value: &Value, path: &str, causes: &mut Causes) {
-        let several = |name: &str| schema.get(name).and_then(Value::as_array);
-        if let Some(known) = several("enum")
-            && !known.contains(value)
-        {
-            let word = |allowed: &Value| {
-                allowed.as_str().map_or_else(|| allowed.to_string(), str::to_owned)
-            };
-            let words: Vec<String> = known.iter().map(word).collect();
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            causes.unsupported(&error_path(path), value, &words);
-        }
-        several("allOf")
-            .into_iter()
-            .flatten()
-            .for_each(|schema| self.value(schema, value, path, causes));
-        let passing =
-            |all: &Vec<Value>| all.iter().filter(|schema| self.passes(schema, value, path)).count();
-        if several("anyOf").is_some_and(|all| passing(all) == 0) {
-            let why = format!("{path:?} must validate at least one schema (anyOf)");
-            causes.invalid(&error_path(path), "", &why);
-        }
-        if let Some(valid) = several("oneOf").map(passing).filter(|valid| *valid != 1) {
-            let found = if valid == 0 {
-                "Found none valid".into()
-            } else {
-                format!("Found {valid} valid alternatives")
-            };
-            let why = format!("{path:?} must validate one and only one schema (oneOf). {found}");
-            causes.invalid(&error_path(path), "", &why);
-        }
-        if schema.get("not").is_some_and(|not| self.passes(not, value, path)) {
-            let why = format!("{path:?} must not validate the schema (not)");
-            causes.invalid(&error_path(path), "", &why);
-        }
-
-        // In `oneOf` and `not`, a pattern that refuses everything could admit the value.
-        if several("oneOf").into_iter().flatten().chain(schema.get("not")).any(has_unusable_pattern)
-        {
-            causes.invalid(&error_path(path), value.clone(), UNUSABLE_PATTERN);
-        }
-    }
-
-    fn fields(&self, schema: &Value, fields: &Map<String, Value>, path: &str, causes: &mut Causes) {
-        for name in schema.get("required").and_then(Value::as_array).into_iter().flatten() {
-            let name = name.as_str().unwrap_or("");
-            if !fields.contains_key(name) {
-                causes.required(&error_path(&below(path, name)), "");
-            }
-        }
-        for name in ["apiVersion", "kind"].into_iter().filter(|_| flag(schema, EMBEDDED)) {
-            let field = error_path(&below(path, name));
-            match fields.get(name) {
-                None => causes.required(&field, ""),
-                Some(actual) if actual == "" => causes.invalid(&field, "", "must not be empty"),
-                Some(Value::String(_)) => {}
-                Some(other) => causes.invalid(&field, other.clone(), "must be a string"),
-            }
-        }
-        if let Some(metadata) = fields.get("metadata").filter(|_| flag(schema, EMBEDDED)) {
-            let field = error_path(&below(path, "metadata"));
-            meta::labels(metadata, "labels", &field, causes);
-            meta::annotations(metadata, &field, causes);
-        }
-        let count = fields.len();
-        if let Some(max) = bound(schema, "maxProperties").filter(|max| count > *max) {
-            causes.too_many(&error_path(path), count, max);
-        }
-        if let Some(min) = bound(schema, "minProperties").filter(|min| count < *min) {
-            let why = format!("{path} in body should have at least {min} properties");
-            causes.invalid(&error_path(path), count, &why);
-        }
-        for (name, value) in fields {
-            let is_implicit = path.is_empty()
-                && RESOURCE_FIELDS.contains(&name.as_str())
-                && schema["properties"].get(name).is_none();
-            if let Some(schema) = property(schema, name).filter(|_| !is_implicit) {
-                self.value(schema, value, &below(path, name), causes);
-            }
-        }
-    }
-
-    fn items(&self, schema: &Value, items: &[Value], path: &str, causes: &mut Causes) {
-        let count = items.len();
-        if let Some(max) = bound(schema, "maxItems").filter(|max| count > *max) {
-            causes.too_many(&error_path(path), count, max);
-        }
-        if let Some(min) = bound(schema, "minItems").filter(|min| count < *min) {
-            let why = format!("{path} in body should have at least {min} items");
-            causes.invalid(&error_path(path), count, &why);
-        }
-        let keys = schema.get("x-kubernetes-list-map-keys").and_then(Value::as_array);
-        let identity = |item: &Value| match (text(schema, "x-kubernetes-list-type"), keys) {
-            ("set", _) => Some(item.clone()),
-            ("map", Some(keys)) => {
-                let keys = keys.iter().filter_map(Value::as_str);
-                Some(keys.filter_map(|key| Some((key, item.get(key)?.clone()))).collect())
-            }
-            _ => None,
-        };
-        let mut seen = BTreeSet::new();
-        for (nth, item) in items.iter().enumerate() {
-            let path = format!("{path}[{nth}]");
-            if let Some(identity) =
-                identity(item).filter(|identity| !seen.insert(identity.to_string()))
-            {
-                causes.duplicate(&error_path(&path), identity);
-            }
-            if let Some(schema) = schema.get("items") {
-                self.value(schema, item, &path, causes);
-            }
-        }
-    }
-
-    fn text(&self, schema: &Value, actual: &str, path: &str, causes: &mut Causes) {
-        let length = actual.chars().count();
-        if let Some(max) = bound(schema, "maxLength").filter(|max| length > *max) {
-            causes.too_long(&error_path(path), max);
-        }
-        if let Some(min) = bound(schema, "minLength").filter(|min| length < *min) {
-            let why = format!("{path} in body should be at least {min} chars long");
-            causes.invalid(&error_path(path), actual, &why);
-        }
-        let format = text(schema, "format");
-        if !super::formats::allows(format, actual) {
-            causes.type_invalid(
-                &error_path(path),
-                actual,
-                &format!("{path} in body must be of type {format}: {actual:?}"),
-            );
-        }
-        let pattern = text(schema, "pattern");
-        if pattern.is_empty() {
-            return;
-        }
-        let why = match crate::pattern::compile(pattern) {
-            Ok(compiled) if compiled.is_match(actual) => return,
-            Ok(_) => format!("{path} in body should match '{pattern}'"),
-            Err(_) => UNUSABLE_PATTERN.to_owned(),
-        };
-        causes.invalid(&error_path(path), actual, &why);
-    }
-}
-
-/// Whether a schema has, at any depth, a pattern that does not compile.
-fn has_unusable_pattern(schema: &Value) -> bool {
-    let lists = ["allOf", "anyOf", "oneOf"].into_iter().filter_map(|word| schema[word].as_array());
-    let single = ["not", "items"].into_iter().filter_map(|word| schema.get(word));
-    let properties = schema["properties"].as_object().into_iter().flat_map(Map::values);
-    schema["pattern"].as_str().is_some_and(|pattern| crate::pattern::compile(pattern).is_err())
-        || lists.flatten().chain(single).chain(properties).any(has_unusable_pattern)
 }
 
 // ---- schema keywords ----
 
-fn text<'a>(schema: &'a Value, name: &str) -> &'a str {
-    schema.get(name).and_then(Value::as_str).unwrap_or("")
-}
-
-fn flag(schema: &Value, name: &str) -> bool {
+pub(super) fn flag(schema: &Value, name: &str) -> bool {
     schema.get(name).and_then(Value::as_bool).unwrap_or(false)
-}
-
-fn bound(schema: &Value, name: &str) -> Option<usize> {
-    schema.get(name).and_then(Value::as_u64).and_then(|bound| usize::try_from(bound).ok())
 }
 
 /// The schema of a field.
@@ -302,90 +128,14 @@ pub(super) fn error_path(path: &str) -> Path {
     Path::root(if path.is_empty() { "<nil>" } else { path })
 }
 
-fn type_of(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "null",
-        Value::Bool(_) => "boolean",
-        Value::Number(number) if number.is_f64() => "number",
-        Value::Number(_) => "integer",
-        Value::String(_) => "string",
-        Value::Array(_) => "array",
-        Value::Object(_) => "object",
-    }
-}
-
-/// The expected type, if the value does not have it.
-fn wrong_type<'a>(schema: &'a Value, value: &Value) -> Option<&'a str> {
-    let actual = type_of(value);
-    if flag(schema, INT_OR_STRING) {
-        return (!matches!(actual, "integer" | "string")).then_some("integer,string");
-    }
-    let expected = text(schema, "type");
-    let whole = value.as_f64().is_some_and(|number| number.fract() == 0.0);
-    let fits = match expected {
-        "" => true,
-        "number" => matches!(actual, "number" | "integer"),
-        "integer" => actual == "integer" || whole,
-        _ => actual == expected,
-    };
-    (!fits).then_some(expected)
-}
-
-fn number(schema: &Value, value: &Value, path: &str, causes: &mut Causes) {
-    let Some(actual) = value.as_f64() else { return };
-    let kind = text(schema, "type");
-    let format = text(schema, "format");
-    let fits = match (kind, format) {
-        ("integer", "int32") => (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&actual),
-        ("number", "float") => actual.abs() <= f64::from(f32::MAX),
-        _ => true,
-    };
-    if !fits {
-        causes.invalid(
-            &error_path(""),
-            "",
-            &format!("Checked value must be of type {kind} with format {format} in {path}"),
-        );
-    }
-    let limits = [
-        ("maximum", "exclusiveMaximum", Ordering::Greater, "less than"),
-        ("minimum", "exclusiveMinimum", Ordering::Less, "greater than"),
-    ];
-    for (name, exclusive, beyond, words) in limits {
-        let Some(limit) = schema.get(name) else { continue };
-        let (Some(bound), exclusive) = (limit.as_f64(), flag(schema, exclusive)) else { continue };
-        let order = actual.partial_cmp(&bound);
-        if order == Some(beyond) || (exclusive && order == Some(Ordering::Equal)) {
-            let or_equal = if exclusive { "" } else { " or equal to" };
-            let why = format!("{path} in body should be {words}{or_equal} {limit}");
-            causes.invalid(&error_path(path), value.clone(), &why);
-        }
-    }
-    if let Some(factor) = schema.get("multipleOf").and_then(Value::as_f64)
-        && !is_multiple(actual, factor)
-    {
-        let why = format!("{path} in body should be a multiple of {factor}");
-        causes.invalid(&error_path(path), value.clone(), &why);
-    }
-}
-
-/// Decimal fractions are inexact: 0.3 is a multiple of 0.1.
-fn is_multiple(number: f64, factor: f64) -> bool {
-    let times = number / factor;
-    let tolerance = if factor.fract() == 0.0 { 0.0 } else { 1e-9 };
-    (times - times.round()).abs() <= tolerance * times.abs()
-}
-
 /// Writes `1.0` as `1`, as Go does: its clients cannot read the former into an integer.
 fn whole_numbers(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(whole_numbers),
         Value::Object(fields) => fields.values_mut().for_each(whole_numbers),
-        Value::Number(number) if number.is_f64() => {
-            if let Some(whole) =
-                number.as_f64().and_then(|float| float.to_string().parse::<i64>().ok())
-            {
-                *number = whole.into();
+        Value::Number(_) => {
+            if let Some(whole) = values::as_integer(value) {
+                *value = whole.into();
             }
         }
         _ => {}
@@ -394,6 +144,25 @@ fn whole_numbers(value: &mut Value) {
 
 // ---- pruning ----
 
+/// The fields that pruning has dropped.
+#[derive(Default)]
+pub(super) struct Pruned {
+    /// The paths of the fields that the schema does not have.
+    unknown: Vec<String>,
+    /// The paths of the fields in embedded metadata that `ObjectMeta` does not have.
+    unknown_metadata: Vec<String>,
+    /// The error about the first mistyped field in embedded metadata.
+    type_error: Option<String>,
+}
+
+impl Pruned {
+    /// The paths of all unknown fields, or the type error.
+    pub(super) fn into_result(mut self) -> Result<Vec<String>, String> {
+        self.unknown.append(&mut self.unknown_metadata);
+        self.type_error.map_or(Ok(self.unknown), Err)
+    }
+}
+
 /// Without a schema all fields are pruned. The items of a list that preserves unknown fields
 /// `preserve` them too.
 fn prune(
@@ -401,23 +170,21 @@ fn prune(
     value: &mut Value,
     path: &str,
     preserve: bool,
-    unknown: &mut Vec<String>,
+    pruned: &mut Pruned,
 ) {
     let preserve = preserve || schema.is_some_and(|schema| flag(schema, PRESERVE));
     match value {
         Value::Object(fields) => {
             let embedded = schema.is_some_and(|all| flag(all, EMBEDDED));
-            prune_fields(schema, fields, path, embedded, preserve, unknown);
-            if let Some(metadata) = fields.get_mut("metadata").filter(|_| embedded) {
-                let more = unknown_fields(METADATA, metadata).unwrap_or_default();
-                let more = more.iter().take(UNKNOWN_FIELDS_MAX.saturating_sub(unknown.len()));
-                unknown.extend(more.map(|field| format!("{path}.metadata.{field}")));
+            prune_fields(schema, fields, path, embedded, preserve, pruned);
+            if embedded {
+                prune_metadata(fields, &below(path, "metadata"), pruned);
             }
         }
         Value::Array(items) => {
             let schema = schema.and_then(|schema| schema.get("items"));
             for (nth, item) in items.iter_mut().enumerate() {
-                prune(schema, item, &format!("{path}[{nth}]"), preserve, unknown);
+                prune(schema, item, &format!("{path}[{nth}]"), preserve, pruned);
             }
         }
         _ => {}
@@ -430,7 +197,7 @@ fn prune_fields(
     path: &str,
     is_object: bool,
     preserve: bool,
-    unknown: &mut Vec<String>,
+    pruned: &mut Pruned,
 ) {
     fields.retain(|name, value| {
         if is_object && RESOURCE_FIELDS.contains(&name.as_str()) {
@@ -442,7 +209,7 @@ fn prune_fields(
                 flag(schema, "nullable") || schema.get("default").is_some()
             }
             Some(schema) => {
-                prune(Some(schema), value, &path, false, unknown);
+                prune(Some(schema), value, &path, false, pruned);
                 true
             }
             None if preserve
@@ -451,13 +218,32 @@ fn prune_fields(
                 true
             }
             None => {
-                if unknown.len() < UNKNOWN_FIELDS_MAX {
-                    unknown.push(path);
+                if pruned.unknown.len() < UNKNOWN_FIELDS_MAX {
+                    pruned.unknown.push(path);
                 }
                 false
             }
         }
     });
+}
+
+/// Reduces the metadata of an embedded object to the fields and types of `ObjectMeta`.
+fn prune_metadata(object: &mut Map<String, Value>, path: &str, pruned: &mut Pruned) {
+    let Some(metadata) = object.get_mut("metadata").filter(|given| !given.is_null()) else {
+        return;
+    };
+    match unknown_fields(METADATA, metadata) {
+        Ok(fields) => {
+            let room = UNKNOWN_FIELDS_MAX.saturating_sub(pruned.unknown_metadata.len());
+            pruned.unknown_metadata.extend(fields.iter().take(room).map(|name| below(path, name)));
+        }
+        Err(why) => {
+            pruned.type_error.get_or_insert_with(|| format!("{path}: Invalid value: {why}"));
+        }
+    }
+    if !metadata.is_object() {
+        object.remove("metadata");
+    }
 }
 
 // ---- defaulting ----
@@ -467,7 +253,15 @@ fn default(schema: &Value, value: &mut Value) {
         *value = schema["default"].clone();
     }
     match value {
-        Value::Object(fields) => default_fields(schema, fields),
+        Value::Object(fields) => {
+            default_fields(schema, fields);
+            // Only in embedded metadata may a default bring unknown fields.
+            if flag(schema, EMBEDDED)
+                && let Some(metadata) = fields.get_mut("metadata")
+            {
+                salvage(METADATA, metadata);
+            }
+        }
         Value::Array(items) => {
             let schema = schema.get("items");
             items
@@ -555,7 +349,7 @@ mod tests {
 
     fn errors(spec: Value) -> Vec<String> {
         let mut causes = Causes::default();
-        structure().check(&json!({"spec": spec}), &mut causes);
+        structure().check(None, &json!({"spec": spec}), &mut causes);
         let causes = causes.into_vec().into_iter();
         causes.map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
     }
@@ -603,8 +397,8 @@ mod tests {
             "apiVersion": "a/v1", "metadata": {"name": "x"}, "status": {},
             "spec": {"schedule": "a", "more": 1, "free": {"any": 1}, "labels": {"a": "b"}},
         });
-        let unknown = structure().prune(object.as_object_mut().expect("an object"));
-        assert_eq!(unknown, ["spec.more", "status"]);
+        let pruned = structure().prune(object.as_object_mut().expect("an object"));
+        assert_eq!(pruned.unknown, ["spec.more", "status"]);
         let spec = json!({"schedule": "a", "free": {"any": 1}, "labels": {"a": "b"}});
         assert_eq!(object["spec"], spec);
         assert_eq!(object["metadata"]["name"], "x");
@@ -627,12 +421,12 @@ mod tests {
         }}});
         let errors = |a: Value| {
             let mut causes = Causes::default();
-            Structure::new(schema.clone()).check(&json!({"a": a}), &mut causes);
+            Structure::new(schema.clone()).check(None, &json!({"a": a}), &mut causes);
             causes.into_vec().len()
         };
         assert_eq!(
             (errors(json!({"b": 1})), errors(json!({})), errors(json!({"b": 1, "c": 1}))),
-            (0, 1, 1)
+            (0, 2, 1)
         );
     }
 
@@ -644,7 +438,7 @@ mod tests {
             let (mut object, mut causes) = (Map::new(), Causes::default());
             structure.default(&mut object);
             assert_eq!(object.contains_key("a"), fits);
-            structure.check(&object.into(), &mut causes);
+            structure.check(None, &object.into(), &mut causes);
             assert_eq!(causes.count(), usize::from(!fits));
         }
     }
@@ -654,8 +448,8 @@ mod tests {
         let broken = json!({"pattern": r"\p{Unknown}"});
         for schema in [json!({"not": broken}), json!({"oneOf": [broken, {}]}), broken] {
             let mut causes = Causes::default();
-            Structure::new(schema).check(&json!("a"), &mut causes);
-            assert!(causes.into_vec()[0].message.ends_with(UNUSABLE_PATTERN));
+            Structure::new(schema).check(None, &json!("a"), &mut causes);
+            assert!(causes.into_vec()[0].message.ends_with(values::UNUSABLE_PATTERN));
         }
     }
 }
