@@ -63,6 +63,8 @@ async fn a_version_can_go_once_its_objects_are_migrated() {
     api.may("admin", &define(&[("v1", true)])).await;
     api.until(&day("2026-01-31"), "day.a.example/d created").await;
     assert!(api.attempt("admin", &day("2026-02-31")).await.err.contains("must be of type date"));
+    let night = serde_json::json!({"kind": "Night", "metadata": {"name": "n"}});
+    api.may_not("admin", &api.posting("/apis/a.example/v1/days", &night), "must be Day").await;
     api.may("admin", &define(&[("v1", false), ("v2", true)])).await;
     let only_new = define(&[("v2", true)]);
     assert!(

@@ -368,6 +368,11 @@ fn check_type(expected: &Kind, object: &mut Object) -> Result<(), Status> {
     let kind = object.kind();
     let api_version = object.api_version();
     if !kind.is_empty() && kind != expected.kind {
+        if expected.scheme().custom_resource().is_some() {
+            let why = format!("must be {}", expected.kind);
+            let cause = api::validate::invalid_value("kind", &kind.into(), &why);
+            return Err(Status::invalid_as(&expected.group, kind, object.name(), vec![cause]));
+        }
         return Err(Status::bad_request(format!(
             "{kind} in version {:?} cannot be handled as a {1}: the path takes a {1}",
             api_version.rsplit('/').next().unwrap_or_default(),
