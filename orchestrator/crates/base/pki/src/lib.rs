@@ -21,6 +21,7 @@ pub mod pinned;
 pub mod rotation;
 mod sec1;
 pub mod jwt;
+pub mod webhook;
 
 use std::fs;
 use std::io;
