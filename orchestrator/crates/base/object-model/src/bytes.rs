@@ -1,10 +1,11 @@
-//! Bytes in JSON: base64, read as Go reads it.
+//! Bytes in JSON: base64 or an array of numbers, read as Go reads it.
 //!
 //! Line breaks are skipped, because the `base64` program emits them. An error gives the offset of
 //! the first bad byte.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
 
 /// The text is not base64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -17,6 +18,15 @@ pub struct Corrupt {
 /// Encodes as base64, without line breaks.
 pub fn encode(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
+}
+
+/// Reads an array of numbers, in which a null is 0. `None` if an item is no byte.
+pub fn from_array(items: &[Value]) -> Option<Vec<u8>> {
+    let byte = |item: &Value| match item {
+        Value::Null => Some(0),
+        _ => u8::try_from(item.as_u64()?).ok(),
+    };
+    items.iter().map(byte).collect()
 }
 
 /// Decodes base64.

@@ -3,6 +3,7 @@
 //! A duplicate field is legal JSON but never intended, so it is reported; the last value wins. YAML
 //! has a limit of its own, because a few lines of aliases can expand to gigabytes.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 
@@ -55,12 +56,43 @@ fn json(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
     let failed = |why: &dyn fmt::Display| format!("error decoding the body as JSON: {why}");
     // One check of the whole text spares that of each string.
     let text = std::str::from_utf8(body).map_err(|error| failed(&error))?;
-    let mut reader = serde_json::Deserializer::from_str(text);
+    let text = replace_lone_surrogates(text);
+    let mut reader = serde_json::Deserializer::from_str(&text);
     let value = Collect(notes).deserialize(&mut reader).and_then(|value| {
         reader.end()?;
         Ok(value)
     });
     value.map_err(|error| failed(&error))
+}
+
+/// Replaces each escaped half of a surrogate pair that stands alone in a JSON text by U+FFFD, as Go
+/// does. JavaScript and Java write such a half when they cut a string short.
+pub fn replace_lone_surrogates(json: &str) -> Cow<'_, str> {
+    const REPLACEMENT: &str = r"\ufffd";
+    const ESCAPE_BYTES: usize = REPLACEMENT.len();
+    let code_unit = |at: usize| {
+        let digits = json.get(at..at + ESCAPE_BYTES)?.strip_prefix(r"\u")?;
+        u16::from_str_radix(digits, 16).ok()
+    };
+
+    let mut replaced = Cow::Borrowed(json);
+    let mut next = 0;
+    while let Some(offset) = json.get(next..).and_then(|rest| rest.find('\\')) {
+        let start = next + offset;
+        let end = start + ESCAPE_BYTES;
+        next = match code_unit(start) {
+            Some(0xD800..=0xDBFF) if matches!(code_unit(end), Some(0xDC00..=0xDFFF)) => {
+                end + ESCAPE_BYTES
+            }
+            Some(0xD800..=0xDFFF) => {
+                replaced.to_mut().replace_range(start..end, REPLACEMENT);
+                end
+            }
+            // The escaped character may be a backslash.
+            _ => start + 2,
+        };
+    }
+    replaced
 }
 
 fn yaml(body: &[u8], notes: &mut Notes) -> Result<Value, String> {
@@ -317,5 +349,20 @@ mod tests {
         read(Format::Yaml, &body(100)).expect("50 kB");
         let refused = read(Format::Yaml, &body(10_000)).expect_err("5 MB");
         assert!(refused.message.ends_with("expand to more than 3 MiB"), "{refused:?}");
+    }
+
+    #[test]
+    fn half_a_surrogate_pair_becomes_the_replacement_character() {
+        for (body, expected) in [
+            (r#""a\ud83d""#, "a\u{fffd}"),
+            (r#""\uDE00\ud83d\n""#, "\u{fffd}\u{fffd}\n"),
+            (r#""\ud83d\ud83d\ude00""#, "\u{fffd}\u{1f600}"),
+            (r#""\\ud83d""#, r"\ud83d"),
+        ] {
+            assert_eq!(read(Format::Json, body).expect(body).0, expected);
+        }
+        for body in [r#""\é""#, r#""\ud83é""#, r#""\"#] {
+            read(Format::Json, body).expect_err(body);
+        }
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::list;
 use crate::status::{Cause, Details, known_reason};
 use crate::validate::error::text;
-use crate::{Status, bytes};
+use crate::{Status, bytes, decode};
 
 /// The versions of both reviews.
 pub const VERSIONS: [&str; 2] = ["v1", "v1beta1"];
@@ -44,11 +44,13 @@ fn is_strict(review: &Value) -> bool {
 
 /// The operations of the JSON patch in an admission response.
 pub fn patch(review: &Value, response: &Value, mutating: bool) -> Result<Vec<Value>, String> {
-    let encoded = text(response, "patch");
+    let json = patch_bytes(&response["patch"]);
+    let has_patch = !json.as_ref().is_ok_and(Vec::is_empty);
+
     // A faulty patch must not turn a denial into a call failure, which may be ignored.
     let refuses = response["allowed"] != true;
     if is_strict(review) {
-        match (mutating, !encoded.is_empty(), response["patchType"].as_str()) {
+        match (mutating, has_patch, response["patchType"].as_str()) {
             (_, false, None) | (true, true, Some("JSONPatch")) => Ok(()),
             (true, true, Some(_)) if refuses => Ok(()),
             (false, true, _) => Err("validating webhook may not return response.patch"),
@@ -58,12 +60,27 @@ pub fn patch(review: &Value, response: &Value, mutating: bool) -> Result<Vec<Val
             (true, true, _) => Err("unsupported patch type"),
         }?;
     }
-    if encoded.is_empty() || !mutating || refuses {
+    if !has_patch || !mutating || refuses {
         return Ok(Vec::new());
     }
-    let json = bytes::decode(encoded).map_err(|why| why.to_string())?;
-    let operations = serde_json::from_slice::<Option<_>>(&json).map(Option::unwrap_or_default);
+
+    let json = json?;
+    let json = String::from_utf8_lossy(&json);
+    let json = decode::replace_lone_surrogates(&json);
+    let operations = serde_json::from_str::<Option<_>>(&json).map(Option::unwrap_or_default);
     operations.map_err(|why| format!("received undecodable patch in webhook response: {why}"))
+}
+
+/// Decodes `response.patch`. Webhooks that are written with kube-rs send it as an array.
+fn patch_bytes(patch: &Value) -> Result<Vec<u8>, String> {
+    match patch {
+        Value::Null => Ok(Vec::new()),
+        Value::String(encoded) => bytes::decode(encoded).map_err(|why| why.to_string()),
+        other => other
+            .as_array()
+            .and_then(|items| bytes::from_array(items))
+            .ok_or_else(|| "response.patch is neither base64 nor an array of bytes".to_owned()),
+    }
 }
 
 /// The status that the client gets when a webhook denies its request.
