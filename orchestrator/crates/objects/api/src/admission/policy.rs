@@ -247,3 +247,35 @@ fn compile(spec: &Value, one: &Value, field: &str) -> Program {
 fn failure(program: &Program, error: &Error) -> String {
     format!("expression '{}' resulted in error: {error}", program.text)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_apply_configuration_extends_a_list_unless_the_schema_declares_it_atomic() {
+        let expression = "Object{foods: object.foods + Object{foods: ['leaves']}.foods}";
+        let spec = json!({"mutations": [{"applyConfiguration": {"expression": expression}}]});
+        let policy = Policy::compile(&Object::from_value(json!({"spec": spec})).expect("a map"));
+        let panda = Object::from_value(json!({"foods": ["bamboo"]})).expect("a map");
+        let input = Input {
+            request: &json!({}),
+            object: None,
+            old: None,
+            namespace: None,
+            params: None,
+            authorizer: &Authorizer::default(),
+        };
+        let mutate = |schema: Value| {
+            let of = Type::Custom { schema: &schema, resource: true, open: true };
+            policy.mutate(0, of, &panda, input)
+        };
+
+        let mutated = mutate(json!({"type": "object"})).expect("the list has no schema");
+        assert_eq!(mutated["foods"], json!(["bamboo", "leaves"]));
+        let refused = mutate(json!({"properties": {"foods": {"type": "array"}}}));
+        assert!(refused.expect_err("atomic").ends_with("maps or structs: .foods"));
+    }
+}

@@ -174,12 +174,13 @@ impl Type<'_> {
         found
     }
 
-    /// The path of a list or a map in a value that can only be replaced as a whole.
+    /// The path of a list or a map in a value that can only be replaced as a whole. As upstream,
+    /// only the fields that the schema names are searched.
     pub(crate) fn first_atomic(self, value: &Value) -> Option<String> {
         let Some(children) = self.children(value) else {
             return (value.is_array() || value.is_object()).then(String::new);
         };
-        children.iter().find_map(|child| {
+        children.iter().filter(|child| child.named || value.is_array()).find_map(|child| {
             Some(set::show(&child.element) + &child.of.first_atomic(child.value)?)
         })
     }
