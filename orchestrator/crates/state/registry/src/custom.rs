@@ -166,6 +166,8 @@ impl Definitions {
         let conflict = conflict(definition, &self.registry.catalog().now(), own);
         if conflict.is_some() {
             self.refused.insert(name.to_owned());
+        } else if custom::awaits_ca_bundle(definition) {
+            logging::debug!(definition = name, "not served until its CA bundle is valid");
         } else if before
             .is_none_or(|added| added.generation != generation || added.uid != definition.uid())
         {
@@ -281,6 +283,10 @@ fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) 
         return;
     }
     set(definition, ["NamesAccepted", "True", "NoConflicts", "no conflicts found"], now);
+    if custom::awaits_ca_bundle(definition) {
+        let why = "The conversion webhook CABundle is invalid";
+        return set(definition, ["Established", "False", "InvalidCABundle", why], now);
+    }
     let why = "the initial names have been accepted";
     set(definition, ["Established", "True", "InitialNamesAccepted", why], now);
     let names = definition.get("/spec/names").cloned().unwrap_or_default();
