@@ -12,7 +12,8 @@ use rustls::server::WebPkiClientVerifier;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-/// What answers a request. Null is never sent, and a string is where to redirect to.
+/// What answers a request. Null is never sent, and a string is where to redirect to: with 307
+/// if the path begins with `/moved`, or else with 302.
 type Answer = fn(&http::request::Parts, &Value) -> Value;
 
 /// Leads to every hook.
@@ -48,7 +49,8 @@ impl Hook {
                     }
                     let mut response = http::Response::builder();
                     if let Some(location) = answer.as_str() {
-                        response = response.status(302).header("location", location);
+                        let code = if head.uri.path().starts_with("/moved") { 307 } else { 302 };
+                        response = response.status(code).header("location", location);
                     }
                     anyhow::Ok(
                         response

@@ -22,6 +22,23 @@ fn answer(head: &http::request::Parts, review: &Value) -> Value {
         "/replicas" => add("/spec/replicas", json!(7)),
         "/deny" => json!({"allowed": false, "status": {"code": 403, "message": "not today"}}),
         "/advise" => json!({"allowed": false, "warnings": ["naïve"]}),
+        "/array" => {
+            let patch = br#"[{"op": "add", "path": "/data", "value": {"cut": "a\ud83d"}}]"#;
+            json!({"allowed": true, "patchType": "JSONPatch", "patch": patch.to_vec()})
+        }
+        "/managers" => {
+            add("/metadata/managedFields", json!([{"manager": "a", "operation": "Update"}]))
+        }
+        "/owners" => {
+            let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": "1"});
+            add("/metadata/ownerReferences", json!([owner, owner]))
+        }
+        "/query" => json!({"allowed": true, "warnings": [head.uri.query()]}),
+        "/moved" | "/found" => return json!("deny"),
+        "/moved/again" => return json!("again"),
+        "/moved/plain" => {
+            return format!("http://{}/deny", head.headers["host"].to_str().expect("ASCII")).into();
+        }
         "/convert" => {
             let objects = request["objects"].as_array().into_iter().flatten().map(|one| {
                 let size = one.get("size").or_else(|| one.get("length"));
@@ -145,6 +162,72 @@ async fn validating_webhooks_refuse_clients_and_components() {
         .failed("/silent?timeout=1s\": context deadline exceeded");
     api.apply(&[], &format!("{silent}\n  failurePolicy: Ignore")).await.succeeded();
     api.line("create configmap new").await;
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhooks_path_is_cleaned_and_its_redirects_are_followed() {
+    let Some(api) = Api::start().await else { return };
+    let hook = Hook::start(answer, None).await;
+    let plain = hook.fill(&configuration("Validating", &[["deny", "CREATE", "secrets", ""]]));
+    for (path, expected) in [
+        ("//a/.././deny/", "not today"),
+        ("/moved", "not today"),
+        // A 302 makes a GET of the request, so the webhook gets no review.
+        ("/found", "expected response.uid"),
+        ("/moved/again", "stopped after 10 redirects"),
+        ("/moved/plain", "does not use HTTPS"),
+    ] {
+        api.apply(&[], &plain.replace("/deny'", &format!("{path}'"))).await.succeeded();
+        api.kubectl(&["create", "secret", "generic", "a"]).await.failed(expected);
+    }
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_webhook_gets_the_clients_options_and_its_patches_are_read_as_by_go() {
+    let Some(api) = Api::start().await else { return };
+    let hook = Hook::start(answer, None).await;
+    let more = "timeoutSeconds: 30\n  objectSelector: {matchLabels: {a: b}}";
+    let hooks =
+        ["array", "managers", "owners", "query"].map(|path| [path, "CREATE", "configmaps", more]);
+    api.apply(&[], &hook.fill(&configuration("Mutating", &hooks))).await.succeeded();
+
+    let path = "/api/v1/namespaces/default/configmaps?timeout=19s&fieldValidation=Strict";
+    let sent = r#"{"metadata": {"name": "a", "labels": {"a": "b"}}}"#;
+    let said = api.feed(&["create", "--raw", path, "-f", "-"], sent).await;
+    let made: Value = serde_json::from_str(&said.out).expect(&said.err);
+    assert_eq!(made["data"]["cut"], "a\u{fffd}");
+    assert_eq!(made["metadata"]["managedFields"][0]["fieldsType"], "FieldsV1");
+    assert_eq!(made["metadata"]["ownerReferences"].as_array().map(Vec::len), Some(1));
+    for warning in ["outdated mutating admission", "after mutating admission happens", "timeout=1"]
+    {
+        assert!(said.err.contains(warning), "{}", said.err);
+    }
+    assert_eq!(
+        hook.seen.lock().expect("no panic")[0]["request"]["options"],
+        json!({"apiVersion": "meta.k8s.io/v1", "kind": "CreateOptions", "fieldValidation": "Strict"})
+    );
+
+    let reviews = configuration("Validating", &[["deny", "CREATE", "tokenreviews", ""]]);
+    let said = api.apply(&[], &hook.fill(&reviews.replace("'*'", "authentication.k8s.io"))).await;
+    assert!(said.err.contains("tokenreviews.authentication.k8s.io is excluded"), "{}", said.err);
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_definition_is_established_only_with_a_valid_ca_bundle_and_keeps_one() {
+    let Some(api) = Api::start().await else { return };
+    let hook = Hook::start(answer, None).await;
+    let placeholder = hook.fill(&ROPES.replace("BUNDLE", "Cg=="));
+    api.apply(&[], &placeholder).await.succeeded();
+    api.line("wait --for=condition=Established=False crd/ropes.example.com").await;
+    let reasons = api.line("get crd/ropes.example.com -o jsonpath={.status..reason}").await;
+    assert!(reasons.contains("InvalidCABundle"), "{reasons}");
+
+    api.apply(&[], &hook.fill(ROPES)).await.succeeded();
+    api.line("wait --for=condition=Established crd/ropes.example.com").await;
+    api.apply(&[], &placeholder).await.failed("unable to load root certificates");
     api.end().await;
 }
 

@@ -27,6 +27,7 @@ use api::limits::{LARGE_BODY_BYTES, REQUEST_TIMEOUT};
 use api::rbac::Attributes;
 use api::{FieldSelector, Status, user};
 use registry::annotations::Annotations;
+use registry::client_request::ClientRequest;
 use registry::{Actor, Registry, Warnings};
 use streams::shares::Owner;
 use streams::upgrade::Upgrade;
@@ -429,12 +430,17 @@ impl Server {
                 record.received(&request.headers, &body);
             }
             request.body = body;
+            let sent = ClientRequest {
+                deadline,
+                field_manager: request.query.get("fieldManager").map(str::to_owned),
+                field_validation: request.query.get("fieldValidation").map(str::to_owned),
+            };
             let handling = match Review::at(&request.target) {
                 _ if request.target.past.is_some() => history::handle(self, request).boxed(),
                 Some(review) => review.handle(self, request).boxed(),
                 None => resource::handle(self, request, None).boxed(),
             };
-            handling.await
+            sent.scope(handling).await
         });
 
         let running = async {

@@ -17,6 +17,7 @@ mod item;
 mod catalog;
 mod claim;
 mod class;
+pub mod client_request;
 pub mod codec;
 mod commit;
 mod components;

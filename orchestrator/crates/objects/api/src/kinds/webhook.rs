@@ -12,7 +12,7 @@ use crate::cel::Program;
 use crate::defaults::{each, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
-use crate::validate::error::{Causes, Path, items, text};
+use crate::validate::error::{Causes, Path, items, list, text};
 use crate::validate::{Limits, meta, names};
 use object_model::kind::Resource;
 use object_model::kind::strategy::{
@@ -25,6 +25,15 @@ const TIMEOUT_S: std::ops::RangeInclusive<i64> = 1..=30;
 const CONDITIONS_MAX: usize = 64;
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
+/// The groups and resources that no webhook sees: a broken one must not stop authentication.
+const EXCLUDED: [(&str, &str); 6] = [
+    ("authentication.k8s.io", "selfsubjectreviews"),
+    ("authentication.k8s.io", "tokenreviews"),
+    ("authorization.k8s.io", "localsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectaccessreviews"),
+    ("authorization.k8s.io", "selfsubjectrulesreviews"),
+    ("authorization.k8s.io", "subjectaccessreviews"),
+];
 
 /// The strategy of the mutating or the validating webhook configuration.
 pub(super) enum Webhooks {
@@ -75,6 +84,24 @@ impl UpdateStrategy for Webhooks {
 impl Validation for Webhooks {
     fn validate(&self, hooks: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
         check(hooks, causes);
+    }
+
+    fn spec_warnings(&self, configuration: &Object) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (hook_index, hook) in configuration.items("/webhooks").iter().enumerate() {
+            for (rule_index, rule) in list(&hook["rules"]).iter().enumerate() {
+                let has = |field: &str, word: &str| list(&rule[field]).contains(&word.into());
+                for (group, resource) in EXCLUDED {
+                    if has("apiGroups", group) && has("resources", resource) {
+                        warnings.push(format!(
+                            "webhooks[{hook_index}].rules[{rule_index}]: {resource}.{group} is \
+                             excluded from admission webhooks; this rule will have no effect"
+                        ));
+                    }
+                }
+            }
+        }
+        warnings
     }
 }
 

@@ -213,6 +213,15 @@ pub fn scale(kind: &Kind, object: &Object) -> Object {
 
 /// Drops owner references that repeat an earlier one, and returns the warning about them.
 pub fn dedup_owner_references(object: &mut Object) -> Option<String> {
+    dedup_owners(object, "")
+}
+
+/// [`dedup_owner_references`] for the result of mutating admission.
+pub fn dedup_mutated_owner_references(object: &mut Object) -> Option<String> {
+    dedup_owners(object, " after mutating admission happens")
+}
+
+fn dedup_owners(object: &mut Object, when: &str) -> Option<String> {
     let owners =
         object.get_mut("/metadata/ownerReferences")?.as_array_mut().filter(|all| all.len() > 1)?;
     let mut seen = std::collections::BTreeSet::new();
@@ -221,7 +230,7 @@ pub fn dedup_owner_references(object: &mut Object) -> Option<String> {
     let uids: Vec<&str> = repeated.iter().filter_map(|owner| owner["uid"].as_str()).collect();
     (!uids.is_empty()).then(|| {
         format!(
-            ".metadata.ownerReferences contains duplicate entries; API server dedups owner \
+            ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner \
              references in 1.20+, and may reject such requests as early as 1.24; please fix your \
              requests; duplicate UID(s) observed: {}",
             uids.join(", ")

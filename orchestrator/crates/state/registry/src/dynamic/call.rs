@@ -155,9 +155,12 @@ impl HookCall<'_> {
             return Err(Status::internal("the mutated object is nested too deeply"));
         }
         if Managers::read(&after).is_none() {
-            self.admission
-                .warnings
-                .add(".metadata.managedFields was in an invalid state after admission");
+            self.admission.warnings.add(format!(
+                ".metadata.managedFields was in an invalid state after admission; this could be \
+                 caused by an outdated mutating admission controller; please fix your requests: \
+                 {:?} left an entry that cannot be decoded",
+                self.hook.name
+            ));
             after.copy(before, MANAGED_FIELDS);
         }
         if let Some(kind) = self.kind {

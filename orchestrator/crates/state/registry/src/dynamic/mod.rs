@@ -20,12 +20,13 @@ use tokio::sync::OnceCell;
 
 pub(super) use self::config::HookCache;
 use self::config::Hooks;
+use super::client_request::ClientRequest;
 use super::write::Write;
 use super::{Actor, DeleteOptions, Registry, Subresource, Warnings, WriteOptions};
 use api::admission::{Action, Attributes, Hook};
 use api::cel::Authorizer;
 use api::kinds::{ADMISSION_GROUP, LEASE, NAMESPACE, NODE};
-use api::{Key, Kind, Object, Status};
+use api::{Key, Kind, Object, Status, lifecycle};
 
 /// The admission of one request. Its objects are in the request's API version.
 pub(super) struct Admission<'a> {
@@ -126,9 +127,15 @@ fn describe(operation: &str, options: &WriteOptions) -> Value {
     if options.dry_run {
         described["dryRun"] = json!(["All"]);
     }
-    if let Some(manager) = &options.field_manager {
-        described["fieldManager"] = json!(manager);
-    }
+
+    // The options of a client's write always name a manager: by default that of its `User-Agent`.
+    let more = match ClientRequest::current() {
+        Some(sent) if options.field_manager.is_some() => {
+            json!({"fieldManager": sent.field_manager, "fieldValidation": sent.field_validation})
+        }
+        _ => json!({"fieldManager": options.field_manager}),
+    };
+    json_patch::merge(&mut described, &more);
     described
 }
 
@@ -179,6 +186,11 @@ impl Admission<'_> {
                 }
                 invoked.extend(hook.reinvoked.then_some(nth));
             }
+        }
+
+        if let Some(warning) = mutated.as_mut().and_then(lifecycle::dedup_mutated_owner_references)
+        {
+            self.warnings.add(warning);
         }
         Ok(mutated)
     }
