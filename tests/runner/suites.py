@@ -361,6 +361,14 @@ ALL = (
         minutes=6,
     ),
     Suite(
+        "envtest",
+        "the envtest suites of controller-runtime, Flux's ssa, trust-manager and JobSet",
+        commands=('python3 -B tests/suites/envtest --binaries "$BINARIES"',),
+        needs="root and Go",
+        paths=(*API, "tests/suites/envtest", "tests/lib/envtest_"),
+        minutes=25,
+    ),
+    Suite(
         "tools",
         "the benchmark `load`, the comparison `apidiff`, and doctests",
         commands=(
