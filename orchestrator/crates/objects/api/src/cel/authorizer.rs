@@ -75,12 +75,11 @@ impl Opaque for Builder {
 
 /// `authorizer.requestResource`.
 pub(super) fn select(of: &Value, name: &str) -> Option<Value> {
-    let check = builder(of).filter(|_| name == "requestResource")?.request_resource.clone();
+    let check = value::downcast::<Builder>(of)
+        .filter(|_| name == "requestResource")?
+        .request_resource
+        .clone();
     Some(Value::Opaque(Arc::new(Builder { check, ..Builder::default() })))
-}
-
-fn builder(value: &Value) -> Option<&Builder> {
-    if let Value::Opaque(opaque) = value { opaque.downcast_ref() } else { None }
 }
 
 impl<'a> Evaluator<'a> {
@@ -105,7 +104,7 @@ impl<'a> Evaluator<'a> {
             }
             _ => return Err(Error::Overload),
         };
-        let mut next = builder(receiver).ok_or(Error::Overload)?.clone();
+        let mut next = value::downcast::<Builder>(receiver).ok_or(Error::Overload)?.clone();
         next.check.insert(name.to_owned(), text);
         self.charge(next.check.values().map(String::len).sum())?;
         if name != "check" {

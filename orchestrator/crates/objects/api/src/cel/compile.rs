@@ -6,7 +6,7 @@ use kube_cel::cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, I
 use kube_cel::cel::parser::Parser;
 use kube_cel::cel::{IdedExpr, Value};
 
-use super::{functions, value};
+use super::{library, value};
 
 /// Bounds of an expression, as upstream.
 const LENGTH_MAX: usize = 100_000;
@@ -150,7 +150,7 @@ impl Compiler<'_> {
             Expr::Ident(name) => Node::Variable(name.clone()),
             Expr::Select(select) => {
                 let of = if select.test { Node::Has } else { Node::Select };
-                of(Box::new(self.node(&select.operand)?), select.field.clone())
+                of(Box::new(self.node(&select.operand)?), unquote(&select.field).to_owned())
             }
             Expr::List(list) => {
                 let item =
@@ -180,7 +180,7 @@ impl Compiler<'_> {
                     (self.node(&one.key)?, self.node(&one.value)?, one.optional)
                 }
                 EntryExpr::StructField(one) => (
-                    Node::Literal(value::unescape(&one.field).into()),
+                    Node::Literal(value::unescape(unquote(&one.field)).into()),
                     self.node(&one.value)?,
                     one.optional,
                 ),
@@ -209,11 +209,11 @@ impl Compiler<'_> {
             );
         }
         if let Some(Expr::Ident(library)) = receiver.map(|receiver| &receiver.expr)
-            && functions::exists(&format!("{library}.{name}"))
+            && library::exists(&format!("{library}.{name}"))
         {
             (name, receiver) = (format!("{library}.{name}"), None);
         }
-        if !functions::exists(&name) {
+        if !library::exists(&name) {
             return Err(undeclared(&name));
         }
         let args = receiver.into_iter().chain(&call.args).map(|arg| self.node(arg));
@@ -222,6 +222,9 @@ impl Compiler<'_> {
             let pattern = Arc::clone(pattern);
             crate::pattern::compile(&pattern)?;
             return Ok(Node::Matches(Box::new(args.swap_remove(0)), pattern));
+        }
+        if let ("_?._", [_, Node::Literal(Value::String(field))]) = (&*name, &mut args[..]) {
+            *field = Arc::new(unquote(field).to_owned());
         }
         Ok(Node::Call { name, method: receiver.is_some(), args })
     }
@@ -291,11 +294,16 @@ fn path(mut expression: &IdedExpr) -> Option<Vec<String>> {
     while let Expr::Select(select) = &expression.expr
         && fields.len() < DEPTH_MAX
     {
-        fields.push(&select.field);
+        fields.push(unquote(&select.field));
         expression = &select.operand;
     }
     let Expr::Ident(root) = &expression.expr else { return None };
-    Some([root].into_iter().chain(fields.into_iter().rev()).cloned().collect())
+    Some([root.as_str()].into_iter().chain(fields.into_iter().rev()).map(str::to_owned).collect())
+}
+
+/// The name of a field without its backticks, which the parser keeps.
+fn unquote(field: &str) -> &str {
+    field.trim_matches('`')
 }
 
 fn undeclared(name: &str) -> String {

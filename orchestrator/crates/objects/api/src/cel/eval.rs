@@ -4,11 +4,12 @@
 //! Costs are counted in tenths.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use kube_cel::cel::objects::Key;
 
 use super::compile::{Comprehension, Macro, Node};
+use super::library::lists;
+use super::unordered::Unordered;
 use super::value::{self, as_optional, optional};
 use super::{Authorizer, CALL_LIMIT, Error, Outcome, Program, Value};
 
@@ -29,8 +30,9 @@ pub(crate) struct Evaluator<'a> {
     /// The definitions of `variables.NAME`; `evaluated` caches those used so far.
     variables: &'a [(String, Program)],
     evaluated: BTreeMap<&'a str, Outcome>,
-    /// Lists that compare equal in any order, keyed by address.
-    pub(super) unordered: BTreeMap<usize, Arc<Vec<Value>>>,
+    /// The sets and map lists of the variables, and those that `+` has made of them.
+    pub(super) imported: Unordered,
+    pub(super) merged: Unordered,
     pub(super) authorizer: Option<&'a Authorizer>,
     /// Where the variables of comprehensions begin in `bound`.
     declared: usize,
@@ -58,6 +60,7 @@ impl<'a> Evaluator<'a> {
         // Only variables outlive their expression.
         if self.evaluated.is_empty() {
             self.items = 0;
+            self.merged = Unordered::default();
         }
         let outcome = self.eval(root(program)?);
         // An exceeded cost limit is an error whatever the operators made of it.
@@ -300,11 +303,7 @@ fn gather(kind: Macro, mut results: Vec<((Value, Value), Value)>) -> Outcome {
             value::map(all)
         }
         Macro::SortBy => {
-            if results.iter().any(|(_, key)| key.partial_cmp(&results[0].1).is_none()) {
-                return Err(Error::Overload);
-            }
-            results.sort_by(|a, b| a.1.partial_cmp(&b.1).expect("all can be compared"));
-            results.into_iter().map(|((_, item), _)| item).collect::<Vec<_>>().into()
+            lists::sort_by_key(results.iter().map(|((_, item), key)| (key, item)).collect())?
         }
         Macro::OptMap => optional(results.pop().map(|(_, result)| result)),
         Macro::OptFlatMap => results.pop().map_or_else(|| optional(None), |(_, result)| result),

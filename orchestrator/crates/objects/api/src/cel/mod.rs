@@ -1,19 +1,20 @@
 //! CEL, the expression language of validation rules, match conditions and admission policies.
 //!
-//! The parser, the values and the functions come from the `cel` and `kube-cel` crates. Their
+//! The parser, the values and many functions come from the `cel` and `kube-cel` crates. Their
 //! interpreter has no cost limit, so we have our own (`eval.rs`), which charges every step to a
 //! budget. They have no type checker either; ours (`check.rs`) also estimates costs.
+//! `library/` replaces the functions whose results differ from upstream's.
 
 mod authorizer;
 mod check;
 mod compile;
-mod duration;
 mod eval;
 mod functions;
+mod library;
 mod overloads;
 mod source;
 mod types;
-mod url;
+mod unordered;
 mod value;
 
 pub use kube_cel::cel::Value;

@@ -8,10 +8,11 @@ fn eval_bool(text: &str) -> Outcome<bool> {
     let schema = json!({"properties": {
         "set": {"x-kubernetes-list-type": "set"}, "at": {"format": "date-time"}, "n": {"type": "number"},
         "span": {"format": "duration"},
+        "ports": {"x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]},
     }});
     let object = json!({
         "set": [1, 2], "list": [1, 2], "at": "2020-01-01T00:00:00Z", "n": 1, "a-b": {"x": "ü"}, "namespace": "a",
-        "span": "1w 2 Hours",
+        "span": "1w 2 Hours", "ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2}],
     });
     let program = Program::compile(text, &["self", "Object"]);
     let mut evaluator = Evaluator::new(BUDGET, &[]);
@@ -50,6 +51,22 @@ fn true_expressions() {
         "type(ip('::1')) == net.IP",
         "Object{spec: Object.spec{a: 1}} == {'spec': {'a': 1}}",
     ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn functions_give_upstreams_answers() {
+    let mut wrong = Vec::new();
+    let lines = include_str!("test_cases.txt").lines();
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (text, error) = line.split_once(" ; ").unwrap_or((line, ""));
+        let checked = Program::compile(text, &["self"]).check(&[]);
+        match checked.and_then(|_| eval_bool(text).map_err(|why| why.to_string())) {
+            Ok(true) if error.is_empty() => {}
+            Err(why) if !error.is_empty() && why.contains(error) => {}
+            outcome => wrong.push((line, outcome)),
+        }
+    }
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use kube_cel::cel::objects::{Key, KeyRef, Map, Opaque, OptionalValue};
 use serde_json::Value as Json;
 
-use super::{Error, Evaluator, Outcome, Value, duration, functions};
-use crate::bytes;
+use super::{Error, Evaluator, Outcome, Value, library};
+use crate::validate::error::list;
+use crate::{bytes, time};
 
 impl Evaluator<'_> {
     /// Converts JSON to CEL. The OpenAPI schema, which may be null, marks timestamps, durations,
@@ -25,7 +26,9 @@ impl Evaluator<'_> {
                     items.iter().map(|item| self.import(item, &schema["items"])).collect(),
                 );
                 if matches!(schema["x-kubernetes-list-type"].as_str(), Some("set" | "map")) {
-                    self.unordered.insert(Arc::as_ptr(&items).addr(), Arc::clone(&items));
+                    let keys = list(&schema["x-kubernetes-list-map-keys"]).iter();
+                    self.imported
+                        .insert(&items, keys.filter_map(Json::as_str).map(str::to_owned).collect());
                 }
                 Value::List(items)
             }
@@ -46,7 +49,7 @@ impl Evaluator<'_> {
     }
 }
 
-fn json(value: &Value) -> Outcome<Json> {
+pub(super) fn json(value: &Value) -> Outcome<Json> {
     Ok(match value {
         Value::Null => Json::Null,
         Value::Bool(truth) => (*truth).into(),
@@ -56,21 +59,20 @@ fn json(value: &Value) -> Outcome<Json> {
         Value::String(text) => text.as_str().into(),
         Value::Bytes(raw) => bytes::encode(raw).into(),
         Value::List(items) => items.iter().map(json).collect::<Outcome<_>>()?,
-        Value::Map(fields) => fields
-            .map
+        Value::Map(fields) => entries(fields)
             .iter()
             .map(|(key, value)| Ok((key.to_string(), json(value)?)))
             .collect::<Outcome<_>>()?,
-        other => json(&functions::library("string", false, std::slice::from_ref(other))?)?,
+        other => json(&library::call("string", false, std::slice::from_ref(other))?)?,
     })
 }
 
 fn formatted(text: &str, schema: &Json) -> Option<Value> {
-    let read = |function, text: &str| functions::library(function, false, &[text.into()]).ok();
+    let read = |function, text: &str| library::call(function, false, &[text.into()]).ok();
     match schema["format"].as_str()? {
         "byte" => bytes::decode(text).ok().map(Value::from),
-        "duration" => duration::parse_format(text),
-        "date-time" => read("timestamp", text),
+        "duration" => read("duration", &time::openapi_duration(text)?),
+        "date-time" => read("timestamp", &text.to_ascii_uppercase()),
         "date" => read("timestamp", &format!("{text}T00:00:00Z")),
         _ => None,
     }
@@ -89,6 +91,17 @@ pub(super) fn entries(map: &Map) -> Vec<(Key, Value)> {
 
 pub(super) fn key(value: Value) -> Outcome<Key> {
     value.try_into().map_err(|_| Error::Overload)
+}
+
+/// The key or index that a value looks up. A whole double finds the integer that equals it.
+pub(super) fn lookup_key(value: &Value) -> Option<Key> {
+    match value {
+        Value::Float(number) if number.fract() == 0.0 && number.abs() < u64::MAX as f64 => {
+            let digits = format!("{number:.0}");
+            digits.parse().map(Key::Int).or_else(|_| digits.parse().map(Key::Uint)).ok()
+        }
+        other => key(other.clone()).ok(),
+    }
 }
 
 /// A field of an object.
@@ -116,13 +129,18 @@ pub fn optional(value: Option<Value>) -> Value {
 
 /// The content of a value that is an optional.
 pub(super) fn as_optional(value: &Value) -> Option<Option<&Value>> {
+    downcast::<OptionalValue>(value).map(OptionalValue::value)
+}
+
+/// The content of a value of the opaque type `T`.
+pub(super) fn downcast<T: Opaque>(value: &Value) -> Option<&T> {
     let Value::Opaque(opaque) = value else { return None };
-    opaque.downcast_ref::<OptionalValue>().map(OptionalValue::value)
+    opaque.downcast_ref::<T>()
 }
 
 /// A type as a value.
 #[derive(Debug, PartialEq, Eq)]
-struct Type(String);
+pub(super) struct Type(pub(super) String);
 
 impl Opaque for Type {
     fn runtime_type_name(&self) -> &str {
@@ -130,8 +148,8 @@ impl Opaque for Type {
     }
 }
 
-const TIMESTAMP: &str = "google.protobuf.Timestamp";
-const DURATION: &str = "google.protobuf.Duration";
+pub(super) const TIMESTAMP: &str = "google.protobuf.Timestamp";
+pub(super) const DURATION: &str = "google.protobuf.Duration";
 
 pub(super) fn type_named(name: &str) -> Option<Value> {
     let plain = ["bool", "bytes", "double", "int", "list", "map", "string", "type", "uint"];

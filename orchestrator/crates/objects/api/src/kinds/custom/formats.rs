@@ -15,7 +15,7 @@ macro_rules! is_match {
     }};
 }
 
-pub(super) fn allows(format: &str, text: &str) -> bool {
+pub(crate) fn allows(format: &str, text: &str) -> bool {
     match format.replace('-', "").as_str() {
         "bsonobjectid" => is_match!(text, "^[[:xdigit:]]{24}$"),
         "byte" => bytes::decode(text).is_ok(),

@@ -3,7 +3,7 @@
 mod ca_bundle;
 pub mod conversion;
 mod definition;
-mod formats;
+pub(crate) mod formats;
 mod list_type;
 mod ratchet;
 mod rule_validation;

@@ -1,0 +1,84 @@
+//! Functions of lists. Those of the crates cannot order bytes or sum durations.
+
+use std::cmp::Ordering;
+use std::mem::discriminant;
+
+use super::{Called, failed};
+use crate::cel::value::as_optional;
+use crate::cel::{Error, Outcome, Value};
+
+pub(super) fn call(name: &str, args: &[Value]) -> Called {
+    let [Value::List(items), rest @ ..] = args else { return Ok(None) };
+    let is_string = |value: &Value| matches!(value, Value::String(_));
+    Ok(Some(match (name, rest) {
+        ("_+_", [Value::List(more)]) => Value::from([items.as_slice(), more.as_slice()].concat()),
+        ("_+_", _) => return Err(Error::Overload),
+        ("join", _) if !items.iter().chain(rest).all(is_string) => return Err(Error::Overload),
+        ("sum", []) => sum(items)?,
+        ("min" | "max", []) => extreme(name, items)?.clone(),
+        ("sort", []) => sort_by_key(items.iter().map(|item| (item, item)).collect())?,
+        ("isSorted", []) => {
+            let mut is_sorted = true;
+            for pair in items.windows(2) {
+                is_sorted = is_sorted && compare(&pair[0], &pair[1])?.is_le();
+            }
+            Value::Bool(is_sorted)
+        }
+        ("optional.unwrap" | "unwrapOpt", []) => {
+            let mut present: Vec<Value> = Vec::new();
+            for item in items.iter() {
+                present.extend(as_optional(item).ok_or(Error::Overload)?.cloned());
+            }
+            Value::from(present)
+        }
+        _ => return Ok(None),
+    }))
+}
+
+/// The list of the items, each given after its key, in the order of the keys.
+pub(in crate::cel) fn sort_by_key(mut keyed: Vec<(&Value, &Value)>) -> Outcome {
+    for &(key, _) in &keyed {
+        let first = keyed[0].0;
+        if discriminant(key) != discriminant(first) {
+            return Err(failed("list elements must have the same type"));
+        }
+        compare(key, first)?;
+    }
+    keyed.sort_by(|a, b| compare(a.0, b.0).expect("all keys can be compared"));
+    Ok(Value::from(Vec::from_iter(keyed.into_iter().map(|(_, item)| item.clone()))))
+}
+
+fn compare(a: &Value, b: &Value) -> Outcome<Ordering> {
+    match (a, b) {
+        (Value::Bytes(a), Value::Bytes(b)) => Ok(a.cmp(b)),
+        (Value::Null, _) => Err(Error::Overload),
+        _ => a.partial_cmp(b).ok_or(Error::Overload),
+    }
+}
+
+fn extreme<'a>(name: &str, items: &'a [Value]) -> Outcome<&'a Value> {
+    let wanted = if name == "min" { Ordering::Less } else { Ordering::Greater };
+    let mut best = items.first().ok_or_else(|| failed(format!("{name} called on empty list")))?;
+    for item in items {
+        if compare(item, best)? == wanted {
+            best = item;
+        }
+    }
+    Ok(best)
+}
+
+fn sum(items: &[Value]) -> Outcome {
+    use Value::{Duration, Float, Int, UInt};
+    let (first, rest) = match items {
+        [] => return Ok(Int(0)),
+        [first @ (Int(_) | UInt(_) | Float(_) | Duration(_)), rest @ ..] => (first, rest),
+        _ => return Err(Error::Overload),
+    };
+    rest.iter().try_fold(first.clone(), |total, item| match (total, item) {
+        (Int(a), Int(b)) => a.checked_add(*b).map(Int).ok_or_else(super::overflow),
+        (UInt(a), UInt(b)) => a.checked_add(*b).map(UInt).ok_or_else(super::overflow),
+        (Float(a), Float(b)) => Ok(Float(a + b)),
+        (Duration(a), Duration(b)) => super::call("_+_", false, &[Duration(a), Duration(*b)]),
+        _ => Err(Error::Overload),
+    })
+}
