@@ -350,6 +350,14 @@ ALL = (
         guards_data=True,
     ),
     Suite(
+        "cel-spec",
+        "CEL's conformance cases, as rules of CRDs",
+        commands=('python3 -B tests/suites/cel-spec/run --binaries "$BINARIES"',),
+        needs="root and Go",
+        paths=(*crates("objects/api/src/cel/"), "tests/suites/cel-spec/"),
+        minutes=0.7,
+    ),
+    Suite(
         "device-plugin",
         "Kubernetes' sample device plugin, from its published manifest",
         commands=('python3 -B tests/suites/device-plugin --binaries "$BINARIES"',),
