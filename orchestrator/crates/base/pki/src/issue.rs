@@ -224,6 +224,14 @@ pub(super) fn leaf(
     Ok((params.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
 }
 
+/// Makes a CA for one client, and forgets its key. Returns the CA's certificate, the client's
+/// certificate and the client's key, as PEM.
+pub fn ephemeral_client(user: &str, now: OffsetDateTime) -> anyhow::Result<[String; 3]> {
+    let (ca, _) = Ca::generate(&format!("{user}-ca"), now)?;
+    let (certificate, key) = leaf(&client(user, None), &ca, None, now)?;
+    Ok([ca.cert_pem, certificate, key])
+}
+
 /// A CA with its key: signs the leaves of its domain.
 pub(super) struct Ca {
     pub(super) cert_pem: String,

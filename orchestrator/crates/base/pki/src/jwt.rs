@@ -9,26 +9,42 @@ use std::sync::{Arc, OnceLock};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use jsonwebtoken::DecodingKey;
-use rcgen::PublicKeyData as _;
-use ring::rand::SystemRandom;
-use ring::signature::{self, EcdsaKeyPair, KeyPair as _};
-use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::token_key::{self, PrivateKey};
+use object_model::token::ISSUER;
+
 /// The algorithm that the cluster signs with.
 pub const ALGORITHM: &str = "ES256";
+
+/// Who issues service-account tokens, and for whom. Neither list is empty.
+#[derive(Debug)]
+pub struct Issuers {
+    /// New tokens name the first issuer; tokens of all are accepted.
+    pub names: Vec<String>,
+    /// The audiences that stand for the API server.
+    pub audiences: Vec<String>,
+}
+
+impl Default for Issuers {
+    fn default() -> Self {
+        Self { names: vec![ISSUER.to_owned()], audiences: vec![ISSUER.to_owned()] }
+    }
+}
 
 /// The keys of service-account tokens. The first signs; tokens of all are accepted.
 #[derive(Debug, Clone)]
 pub struct SigningKeys {
     /// The private key that signs.
-    first: Option<Arc<EcdsaKeyPair>>,
+    first: Option<PrivateKey>,
     /// The public halves of all keys, as JSON Web Keys.
     public: Arc<[Value]>,
     /// The keys that have replaced these. A chain, because [`Self::public`] lends them out.
     successor: Arc<OnceLock<Self>>,
+    issuers: Arc<Issuers>,
 }
 
 impl SigningKeys {
@@ -37,34 +53,52 @@ impl SigningKeys {
         let mut first = None;
         let mut public = Vec::new();
         for der in PrivatePkcs8KeyDer::pem_slice_iter(text.as_bytes()) {
-            let der = der.ok()?;
-            let curve = &signature::ECDSA_P256_SHA256_FIXED_SIGNING;
-            let pair =
-                EcdsaKeyPair::from_pkcs8(curve, der.secret_pkcs8_der(), &SystemRandom::new());
-            let pair = pair.ok()?;
-
-            // The key's id is the hash of its SubjectPublicKeyInfo, as in Kubernetes.
-            let info = rcgen::KeyPair::try_from(&der).ok()?.subject_public_key_info();
-            // An uncompressed point is the byte 4, then x, then y.
-            let (x, y) = pair.public_key().as_ref()[1..].split_at(32);
-            public.push(json!({
-                "use": "sig", "kty": "EC", "crv": "P-256", "alg": ALGORITHM,
-                "kid": BASE64.encode(Sha256::digest(info)),
-                "x": BASE64.encode(x), "y": BASE64.encode(y),
-            }));
-            first.get_or_insert(pair);
+            let (private, web_key) = PrivateKey::read(&PrivateKeyDer::Pkcs8(der.ok()?))?;
+            if web_key["alg"] != ALGORITHM {
+                return None;
+            }
+            public.push(web_key);
+            first.get_or_insert(private);
         }
 
-        Some(Self {
-            first: Some(Arc::new(first?)),
-            public: public.into(),
-            successor: Arc::default(),
-        })
+        Some(Self { first: Some(first?), public: public.into(), ..Self::none() })
+    }
+
+    /// Reads a signing key that the cluster has not made: RSA, P-256 or P-384.
+    #[doc(hidden)]
+    pub fn given(pem: &str, issuers: Issuers) -> Option<Self> {
+        let der = PrivateKeyDer::pem_slice_iter(pem.as_bytes()).next()?.ok()?;
+        let (private, web_key) = PrivateKey::read(&der)?;
+        let public = Arc::from([web_key]);
+        Some(Self { first: Some(private), public, issuers: Arc::new(issuers), ..Self::none() })
+    }
+
+    /// Also accepts the tokens of the keys and certificates in a PEM text, if all can be used.
+    #[doc(hidden)]
+    pub fn also_accepting(self, pem: &str) -> Option<Self> {
+        let mut public = self.public.to_vec();
+        for key in token_key::public_keys(pem)? {
+            if !public.contains(&key) {
+                public.push(key);
+            }
+        }
+        Some(Self { public: public.into(), ..self })
+    }
+
+    /// The issuers and the API server's audiences.
+    #[doc(hidden)]
+    pub fn issuers(&self) -> &Issuers {
+        &self.issuers
     }
 
     /// No key at all, for a node that asks the API server for tokens. It accepts no token.
     pub fn none() -> Self {
-        Self { first: None, public: Arc::default(), successor: Arc::default() }
+        Self {
+            first: None,
+            public: Arc::default(),
+            successor: Arc::default(),
+            issuers: Arc::default(),
+        }
     }
 
     /// The public keys, as JSON Web Keys.
@@ -112,10 +146,9 @@ impl SigningKeys {
     pub fn sign(&self, claims: &Value) -> String {
         let Self { first, public, .. } = self.current();
         let key = first.as_ref().expect("only a machine with the keys signs tokens");
-        let header = json!({"alg": ALGORITHM, "kid": public[0]["kid"]});
+        let header = json!({"alg": public[0]["alg"], "kid": public[0]["kid"]});
         let signed = [&header, claims].map(|part| BASE64.encode(part.to_string())).join(".");
-        let signature = key.sign(&SystemRandom::new(), signed.as_bytes());
-        format!("{signed}.{}", BASE64.encode(signature.expect("the system has randomness")))
+        format!("{signed}.{}", BASE64.encode(key.sign(signed.as_bytes())))
     }
 }
 
@@ -226,15 +259,30 @@ mod tests {
         let keys = SigningKeys::from_pem(&pem).expect("usable");
         let is_accepted = |header: Value| {
             let signed = format!("{}.e30", BASE64.encode(header.to_string()));
-            let signature =
-                keys.first.as_ref().expect("a key").sign(&SystemRandom::new(), signed.as_bytes());
-            let token = format!("{signed}.{}", BASE64.encode(signature.expect("randomness")));
+            let signature = keys.first.as_ref().expect("a key").sign(signed.as_bytes());
+            let token = format!("{signed}.{}", BASE64.encode(signature));
             Jwt::parse(&token).is_some_and(|jwt| jwt.verify(keys.public()).is_some())
         };
         assert!(is_accepted(json!({"alg": "ES256"})));
         assert!(!is_accepted(json!({"alg": "ES256", "crit": ["exp"]})));
         for other in ["ES384", "RS256", "HS256", "EdDSA", "es256", ""] {
             assert!(!is_accepted(json!({"alg": other})), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_given_key_may_be_in_sec1_and_be_verified_by_its_public_half() {
+        for curve in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384] {
+            let pair = rcgen::KeyPair::generate_for(curve).expect("a key");
+            let sec1 = crate::to_sec1(&pair.serialize_pem()).expect("an elliptic curve");
+            let signer = SigningKeys::given(&sec1, Issuers::default()).expect("usable");
+            let token = signer.sign(&json!({}));
+
+            for pem in [pair.public_key_pem(), sec1] {
+                let keys = SigningKeys::none().also_accepting(&pem).expect("usable");
+                assert!(Jwt::parse(&token).expect("a token").verify(keys.public()).is_some());
+            }
+            assert!(signer.also_accepting("no PEM").is_none());
         }
     }
 

@@ -21,6 +21,7 @@ pub mod pinned;
 pub mod rotation;
 mod sec1;
 pub mod jwt;
+mod token_key;
 pub mod webhook;
 
 use std::fs;
@@ -33,8 +34,8 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::{Flock, FlockArg};
 use time::OffsetDateTime;
 
-pub use issue::Stale;
 use issue::{Ca, CertInfo};
+pub use issue::{Stale, ephemeral_client};
 pub use sec1::to_sec1;
 pub use signer::Signer;
 

@@ -34,6 +34,20 @@ pub fn to_sec1(pkcs8_pem: &str) -> Option<String> {
     Some(format!("-----BEGIN EC PRIVATE KEY-----\n{body}-----END EC PRIVATE KEY-----\n"))
 }
 
+/// The `PrivateKeyInfo` of PKCS #8 around a key in SEC 1, both in DER.
+pub(crate) fn wrap(curve: &[u64], sec1: &[u8]) -> Vec<u8> {
+    yasna::construct_der(|info| {
+        info.write_sequence(|info| {
+            info.next().write_u8(0);
+            info.next().write_sequence(|algorithm| {
+                algorithm.next().write_oid(&ObjectIdentifier::from_slice(EC_PUBLIC_KEY));
+                algorithm.next().write_oid(&ObjectIdentifier::from_slice(curve));
+            });
+            info.next().write_bytes(sec1);
+        });
+    })
+}
+
 /// The curve and the inner key of a `PrivateKeyInfo` (RFC 5208).
 fn unwrap(pkcs8: &[u8]) -> Option<(ObjectIdentifier, Vec<u8>)> {
     let parsed = yasna::parse_der(pkcs8, |info| {
