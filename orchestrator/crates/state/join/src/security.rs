@@ -81,12 +81,17 @@ impl Security {
         };
         let deny_service_external_ips =
             values.get(DENY_EXTERNAL_IPS).and_then(Value::as_bool).unwrap_or(is_hardened);
-        Self { is_hardened, admission: AdmissionConfig { pod_security, deny_service_external_ips } }
+        let admission = AdmissionConfig {
+            pod_security,
+            deny_service_external_ips,
+            ..AdmissionConfig::default()
+        };
+        Self { is_hardened, admission }
     }
 
     /// What is on, in one line; `None` if nothing is.
     pub fn summary(&self) -> Option<String> {
-        let AdmissionConfig { pod_security, deny_service_external_ips } = &self.admission;
+        let AdmissionConfig { pod_security, deny_service_external_ips, .. } = &self.admission;
         let mut parts = Vec::from_iter(self.is_hardened.then(|| format!("profile {HARDENED}")));
         let Policy { enforce, audit, warn } = pod_security.defaults;
         let modes = [("enforce", enforce), ("warn", warn), ("audit", audit)].into_iter();

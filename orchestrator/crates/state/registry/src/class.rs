@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::{ListOptions, Registry};
+use super::{ListOptions, Plugin, Registry};
 use api::kinds::{self, ingress};
 use api::{Key, Kind, Object, Status};
 
@@ -12,6 +12,10 @@ impl Registry {
     #[tasks::boxed]
     pub async fn choose_class(&self, kind: &Kind, object: &mut Object) -> Result<(), Status> {
         let Some(choice) = kind.create_strategy().default_class(object) else { return Ok(()) };
+        if self.is_ignored_by_admission(choice.of) {
+            return Ok(());
+        }
+
         // A controller gives claims a class when it sees one, which may be before the cache does.
         let classes = if kind == &*kinds::POD {
             self.lookup_all(choice.of, None).await?
@@ -28,7 +32,7 @@ impl Registry {
 
     /// Warnings for the writer of a new, valid object.
     pub(super) async fn warnings_of_new(&self, kind: &Kind, object: &Object) -> Vec<String> {
-        if kind != &*kinds::INGRESS {
+        if kind != &*kinds::INGRESS || !self.is_enabled(Plugin::InactiveObjectWarning) {
             return Vec::new();
         }
         let served = match ingress::class(object) {

@@ -132,7 +132,7 @@ impl Write<'_> {
 
         options.warn(kind.create_strategy().warnings_on_create(&object));
         options.warn(kind.validation().spec_warnings(&object));
-        options.warn(inactive(kind));
+        options.warn(inactive(registry, kind));
         options.warn(registry.warnings_of_new(kind, &object).await);
 
         let stored = registry.convert(kind, kind.stored(), object).await?;

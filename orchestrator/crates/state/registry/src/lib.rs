@@ -59,7 +59,7 @@ use std::sync::atomic::AtomicBool;
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 
-pub use self::admission::{AdmissionConfig, Attempt, Validator};
+pub use self::admission::{AdmissionConfig, Attempt, Plugin, Validator};
 pub use self::catalog::Catalog;
 pub use self::claim::{ClaimError, FORMATS, claim};
 pub use self::item::{Encoded, Item};

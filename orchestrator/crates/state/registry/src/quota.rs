@@ -18,7 +18,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::commit::{Change, Outcome};
-use super::{ListOptions, Registry, codec, key};
+use super::{ListOptions, Plugin, Registry, codec, key};
 use api::kinds::{POD, RESOURCE_QUOTA, usage};
 use api::quantity::Format;
 use api::resources::{self, ResourceList};
@@ -75,7 +75,8 @@ impl<'a> Change<'a> {
 impl Registry {
     /// Commits a change, unless it exceeds a quota.
     pub(super) async fn commit(&self, change: &Change<'_>) -> Result<Outcome, Status> {
-        let Some((namespace, _)) = change.charged() else {
+        let charged = if self.is_enabled(Plugin::ResourceQuota) { change.charged() } else { None };
+        let Some((namespace, _)) = charged else {
             return self.transact(change, change.reset_bound()).await;
         };
         if !self.shared.quota_namespaces.all().contains_key(namespace) {

@@ -118,7 +118,8 @@ impl Registry {
         let life = request.expiration_seconds;
         let expires = now.checked_add(SignedDuration::from_secs(life)).map_err(Status::internal)?;
         let mut accepted_until = expires.as_second();
-        let for_the_api = request.audiences.iter().all(|audience| audience == ISSUER);
+        let issuers = keys.issuers();
+        let for_the_api = request.audiences.iter().all(|name| issuers.audiences.contains(name));
         if life == AUTOMOUNT_SECONDS && for_the_api && private.get("pod").is_some() {
             private["warnafter"] = accepted_until.into();
             accepted_until = now.as_second() + EXTENDED_SECONDS;
@@ -126,7 +127,7 @@ impl Registry {
         let id = super::new_uid();
         annotate("authentication.kubernetes.io/issued-credential-id", &format!("JTI={id}"));
         let token = keys.sign(&json!({
-            "iss": ISSUER, "sub": user::of_account(namespace, account.name()),
+            "iss": issuers.names[0], "sub": user::of_account(namespace, account.name()),
             "aud": request.audiences, "jti": id,
             "iat": now.as_second(), "nbf": now.as_second(), "exp": accepted_until,
             PRIVATE: private,
@@ -181,9 +182,17 @@ impl Registry {
         token: &str,
         audiences: &[String],
     ) -> Result<(Actor, Vec<String>), Rejection> {
-        let parsed = Jwt::parse(token).filter(is_of_account).ok_or("invalid bearer token")?;
+        let issuers = keys.issuers();
+        let is_known =
+            |name: &str| name == LEGACY_ISSUER || issuers.names.iter().any(|own| own == name);
+        let parsed = Jwt::parse(token).filter(|token| is_known(token.issuer()));
+        let parsed = parsed.ok_or("invalid bearer token")?;
         let claims = parsed.verify(keys.public()).ok_or("invalid signature")?;
-        let audiences = common_audiences(pki::jwt::texts(&claims["aud"]), audiences)?;
+
+        let named = pki::jwt::texts(&claims["aud"]);
+        let own = if named.is_empty() { issuers.audiences.clone() } else { named };
+        let audiences = common_audiences(own, audiences)?;
+
         let actor = match parsed.issuer() {
             LEGACY_ISSUER => self.verify_legacy(claims, token).await?,
             _ => self.verify_bound(claims).await?,

@@ -307,7 +307,7 @@ impl Write<'_> {
 
         let mut desired = self.normalize_sent(desired);
         if subresource == Subresource::Main && !matches!(source, Source::Modify(_)) {
-            super::admission::complete_update(hub, current, &mut desired);
+            super::admission::complete_update(self.registry, hub, current, &mut desired);
         }
         let mut next = self.merge(current, desired);
 
@@ -418,7 +418,7 @@ impl Write<'_> {
                     options.warn(kind.validation().spec_warnings(next));
                 }
                 options.warn(kind.update_strategy().warnings_on_update(current, next));
-                options.warn(inactive(kind));
+                options.warn(inactive(self.registry, kind));
             }
             Subresource::Status => {
                 options.warn(kind.update_strategy().warnings_on_status_update(next))
@@ -486,7 +486,10 @@ enum Written {
 }
 
 /// The warning for a kind without a controller: its objects have no effect.
-pub(super) fn inactive(kind: &Kind) -> Vec<String> {
+pub(super) fn inactive(registry: &Registry, kind: &Kind) -> Vec<String> {
+    if !registry.is_enabled(super::Plugin::InactiveObjectWarning) {
+        return Vec::new();
+    }
     let why = kind.validation().inactive_reason();
     why.map(|why| format!("{} has no effect yet: {why}", kind.kind)).into_iter().collect()
 }

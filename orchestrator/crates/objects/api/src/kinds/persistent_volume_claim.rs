@@ -58,7 +58,6 @@ impl CreateStrategy for PersistentVolumeClaims {
 
     fn prepare_for_create(&self, claim: &mut Object) {
         claim.content_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
-        claim.add_finalizer(storage::CLAIM_PROTECTION);
     }
 }
 

@@ -4,20 +4,23 @@ mod certificates;
 mod external_ips;
 mod limit_ranger;
 mod placement;
+mod plugins;
 mod pod_security;
 mod resize;
 mod runtime_class;
 mod service_account;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
+pub use self::plugins::Plugin;
 use super::commit::Change;
 use super::write::Write;
 use super::{Actor, Registry, Subresource, WriteOptions, codec, key};
+use api::kinds::storage::{CLAIM_PROTECTION, VOLUME_PROTECTION};
 use api::rbac::Attributes;
 use api::status::{Cause, Details};
 use api::{Key, Kind, Object, Status, kinds};
@@ -32,6 +35,8 @@ const NAMESPACES_MAX: usize = 4096;
 pub struct AdmissionConfig {
     pub pod_security: api::pod_security::Configuration,
     pub deny_service_external_ips: bool,
+    /// The plugins that are turned off. They must be set before the first write.
+    pub disabled: BTreeSet<Plugin>,
 }
 
 /// A valid write that is about to be made: upstream's `admission.Attributes`. It has an object on
@@ -115,11 +120,13 @@ fn priority(pod: &mut Object, class: Option<&Object>) -> Result<(), Status> {
 }
 
 /// Restores the tolerations and priority that admission gave a pod, where an update omits them.
-pub(super) fn complete_update(kind: &Kind, before: &Object, pod: &mut Object) {
+pub(super) fn complete_update(registry: &Registry, kind: &Kind, before: &Object, pod: &mut Object) {
     if kind != &*kinds::POD {
         return;
     }
-    tolerations(pod);
+    if registry.is_enabled(Plugin::DefaultTolerationSeconds) {
+        tolerations(pod);
+    }
     for field in ["/spec/priority", "/spec/preemptionPolicy"] {
         if pod.get(field).is_none() {
             pod.copy(before, field);
@@ -143,6 +150,14 @@ fn tolerations(pod: &mut Object) {
 fn tolerates(toleration: &Value, taint: &str) -> bool {
     let text = |field| toleration.get(field).and_then(Value::as_str).unwrap_or("");
     (text("key") == taint || text("key").is_empty()) && matches!(text("effect"), "NoExecute" | "")
+}
+
+/// The finalizer that keeps a claim or a volume while it is in use.
+fn protection_finalizer(kind: &Kind) -> Option<&'static str> {
+    if kind == &*kinds::PERSISTENT_VOLUME_CLAIM {
+        return Some(CLAIM_PROTECTION);
+    }
+    (kind == &*kinds::PERSISTENT_VOLUME).then_some(VOLUME_PROTECTION)
 }
 
 /// Namespaces known to be active, each with its revision. A write compares that revision, so a
@@ -170,25 +185,35 @@ impl Registry {
 
     /// The built-in checks of a write that is valid by itself.
     pub(super) async fn validate_admission(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
-        certificates::check_subject(attempt)?;
+        if self.is_enabled(Plugin::CertificateSubjectRestriction) {
+            certificates::check_subject(attempt)?;
+        }
         certificates::check_start(attempt)?;
         if let Some(validator) = &self.validator {
             validator.validate(attempt).await?;
         }
 
-        Box::pin(self.check_default_priority(attempt)).await?;
+        if self.is_enabled(Plugin::Priority) {
+            Box::pin(self.check_default_priority(attempt)).await?;
+        }
         Box::pin(self.check_admin_access(attempt)).await?;
-        Box::pin(self.check_limit_ranges(attempt)).await?;
+        if self.is_enabled(Plugin::LimitRanger) {
+            Box::pin(self.check_limit_ranges(attempt)).await?;
+        }
         let config = Arc::clone(&self.shared.admission.lock());
-        Box::pin(self.check_pod_security(&config.pod_security, attempt)).await?;
+        if self.is_enabled(Plugin::PodSecurity) {
+            Box::pin(self.check_pod_security(&config.pod_security, attempt)).await?;
+        }
         if config.deny_service_external_ips {
             external_ips::deny_new(attempt)?;
         }
-        self.check_ephemeral_secrets(attempt).await?;
+        if self.is_enabled(Plugin::ServiceAccount) {
+            self.check_ephemeral_secrets(attempt).await?;
+        }
         self.check_resize(attempt).await?;
 
         // A real write is charged to its quotas when it is committed.
-        if attempt.options.dry_run {
+        if attempt.options.dry_run && self.is_enabled(Plugin::ResourceQuota) {
             let Attempt { kind, before, after, .. } = *attempt;
             let key = attempt.object().key();
             Box::pin(self.charge(&Change::new(kind, &key, before, after))).await?;
@@ -207,20 +232,41 @@ impl Registry {
         self.active_namespace(kind, object).await?;
 
         if kind == &*kinds::POD {
-            self.apply_runtime_class(object).await?;
-            self.apply_limit_ranges(object).await?;
-            self.apply_account(object).await?;
-            let class = self.priority_class(object).await?;
-            priority(object, class.as_ref())?;
-            tolerations(object);
-            self.copy_topology_labels(object).await?;
-        } else if kind == &*kinds::NODE && self.validator.is_some() {
+            self.admit_pod(object).await?;
+        } else if kind == &*kinds::NODE
+            && self.validator.is_some()
+            && self.is_enabled(Plugin::TaintNodesByCondition)
+        {
             // Not for our own kubelet, which writes without the API server.
             placement::taint_not_ready(object);
         } else if kind == &*kinds::CERTIFICATE_SIGNING_REQUEST {
             certificates::record_requester(actor, object);
+        } else if let Some(finalizer) = protection_finalizer(kind)
+            && self.is_enabled(Plugin::StorageObjectInUseProtection)
+        {
+            object.add_finalizer(finalizer);
         }
         Ok(())
+    }
+
+    async fn admit_pod(&self, pod: &mut Object) -> Result<(), Status> {
+        if self.is_enabled(Plugin::RuntimeClass) {
+            self.apply_runtime_class(pod).await?;
+        }
+        if self.is_enabled(Plugin::LimitRanger) {
+            self.apply_limit_ranges(pod).await?;
+        }
+        if self.is_enabled(Plugin::ServiceAccount) {
+            self.apply_account(pod).await?;
+        }
+        if self.is_enabled(Plugin::Priority) {
+            let class = self.priority_class(pod).await?;
+            priority(pod, class.as_ref())?;
+        }
+        if self.is_enabled(Plugin::DefaultTolerationSeconds) {
+            tolerations(pod);
+        }
+        self.copy_topology_labels(pod).await
     }
 
     /// The class that a pod names for its priority.

@@ -25,6 +25,9 @@ pub(super) fn taint_not_ready(node: &mut Object) {
 impl Registry {
     /// Gives a pod the zone and the region of its node, for the downward API.
     pub(crate) async fn copy_topology_labels(&self, pod: &mut Object) -> Result<(), Status> {
+        if !self.is_enabled(super::Plugin::PodTopologyLabels) {
+            return Ok(());
+        }
         let Some(name) =
             pod.text("/spec/nodeName").filter(|name| names::dns_subdomain(name).is_empty())
         else {

@@ -18,9 +18,15 @@ impl Registry {
         };
         let size =
             |claim: &Object| Quantity::from_json(claim.get("/spec/resources/requests/storage")?);
-        if subresource == Subresource::Resize && before.generation() != after.generation() {
+        if subresource == Subresource::Resize
+            && before.generation() != after.generation()
+            && self.is_enabled(super::Plugin::PodResizeValidator)
+        {
             Box::pin(self.check_node_capacity(attempt)).await
-        } else if kind == &*PERSISTENT_VOLUME_CLAIM && size(after) > size(before) {
+        } else if kind == &*PERSISTENT_VOLUME_CLAIM
+            && size(after) > size(before)
+            && self.is_enabled(super::Plugin::PersistentVolumeClaimResize)
+        {
             Box::pin(self.check_expandable(attempt, before)).await
         } else {
             Ok(())

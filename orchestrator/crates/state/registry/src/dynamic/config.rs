@@ -99,6 +99,10 @@ impl Registry {
 
     /// Reads the store itself, because a list leaves out the objects that it cannot decode.
     async fn configurations(&self, kind: &Kind) -> Result<Configurations, Status> {
+        if self.is_ignored_by_admission(kind) {
+            return Ok(Configurations::default());
+        }
+
         let mut range = Range { limit: PAGE, ..Range::prefix(key::prefix(kind, None)) };
         let mut found = Configurations::default();
         loop {
