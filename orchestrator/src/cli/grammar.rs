@@ -88,6 +88,8 @@ pub(super) enum Command {
     Federation(super::federation::Command),
     /// Add nodes without containers to a running cluster, to see what fits and what it costs
     Simulate(Box<simulate::Args>),
+    /// Print a folder for KUBEBUILDER_ASSETS, so that Go suites test against this program
+    Envtest(up::envtest::Assets),
     /// Run the API server alone against a store
     Apiserver(Box<flags::Apiserver>),
     /// Run the scheduler alone against a store

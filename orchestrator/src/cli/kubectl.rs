@@ -14,8 +14,18 @@ const LEADING_SWITCHES: [&str; 2] = ["-A", "--all-namespaces"];
 const OF_PROGRAM: [&str; 5] = ["-h", "--help", "-V", "--version", "--"];
 
 /// Commands that read no kubeconfig and act on no cluster.
-const WITHOUT_CLUSTER: [&str; 9] =
-    ["compile", "completion", "help", "man", "version", "-h", "--help", "-V", "--version"];
+const WITHOUT_CLUSTER: [&str; 10] = [
+    "compile",
+    "completion",
+    "envtest",
+    "help",
+    "man",
+    "version",
+    "-h",
+    "--help",
+    "-V",
+    "--version",
+];
 
 /// Commands whose sub-commands have flags of their own.
 const GROUPS: [&str; 8] =

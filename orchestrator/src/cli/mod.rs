@@ -63,6 +63,9 @@ fn main_with_version(version: &str) -> ExitCode {
     {
         return pod_network::plugin::main();
     }
+    if let Some(code) = up::envtest::dispatch(&words) {
+        return code;
+    }
     kubectl::put_command_first(&mut words);
     if let [_, role, line] = &words[..]
         && role == manual::COMPLETE
@@ -148,6 +151,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Machine(command) => command.run(),
         Command::Federation(command) => command.run(),
         Command::Simulate(simulate) => simulate.run(),
+        Command::Envtest(assets) => assets.run(),
         Command::Apiserver(args) => standalone::apiserver(&args),
         Command::Scheduler(args) => standalone::scheduler(&args),
         Command::Controllers(args) => standalone::controllers(&args),

@@ -36,6 +36,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("cluster/host/src/data_dir.rs", "data"),
     // Of the `store` binary, which the text names.
     ("cluster/flags/src/snapshots/continuous.rs", "--backup-url"),
+    ("cluster/admin/src/datastore/etcd.rs", "--memory-mlock"),
     // The `store` binary parses them itself.
     ("manual.rs", "completion SHELL, man DIR"),
     // Errors that the orchestrator rules out before it calls the store.
@@ -188,6 +189,11 @@ fn messages_name_only_commands_and_flags_that_exist() {
         let ours = found.filter(|it| <ctl::Command as clap::Subcommand>::has_subcommand(&it[1]));
         offences.extend(ours.map(|found| (file, format!("kubectl {}", &found[1]))));
     }
+    // Under the name `kube-apiserver` the program has other flags.
+    let api_server_help = up::envtest::api_server_help();
+    offences.retain(|(file, name)| {
+        !(file.starts_with("cluster/up/src/envtest/") && api_server_help.contains(name.as_str()))
+    });
     offences.retain(|(file, name)| {
         !EXCEPTIONS
             .iter()

@@ -13,6 +13,7 @@ mod controlled;
 mod custom;
 mod differential;
 mod definitions;
+mod envtest;
 mod identities;
 mod failover;
 mod flow_control;
@@ -235,6 +236,8 @@ fn config(pki: &Pki, listener: TcpListener, node: &store::Node) -> apiserver::Co
         is_flow_control_disabled: false,
         guard: None,
         images: None,
+        compatibility: apiserver::Compatibility::default(),
+        bootstrapped: Default::default(),
     }
 }
 

@@ -161,6 +161,8 @@ impl Masters {
             is_flow_control_disabled: false,
             guard: None,
             images: None,
+            compatibility: apiserver::Compatibility::default(),
+            bootstrapped: Default::default(),
         }
     }
 }

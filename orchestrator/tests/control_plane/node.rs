@@ -34,7 +34,7 @@ pub(crate) async fn start(cluster: &Cluster, nth: usize) -> String {
     let main = async move {
         let backend = Backend::api(component_client::Client::new(servers, tls, &Tasks::new()));
         tokio::select! {
-            ended = node.run(created, backend.clone(), runtime.clone()) => panic!("{ended:?}"),
+            ended = node.run(created, backend.clone(), Some(runtime.clone())) => panic!("{ended:?}"),
             () = volumes::serve(&runtime.all.volumes, &runtime.node, &backend) => {}
         }
     };

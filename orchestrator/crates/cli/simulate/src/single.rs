@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use clap::{Args as _, FromArgMatches as _};
 use tokio::sync::Semaphore;
 
 use crate::node::SimulatedNode;
@@ -33,6 +34,18 @@ impl SingleNode {
         Self { template: Template { args, network: *NETWORKS.start(), is_tainted: false }, nth }
     }
 
+    /// A node of the default size, alone in its zone, on which a Job's pod takes a second.
+    pub fn in_own_zone(nth: u16) -> Self {
+        let grammar = Args::augment_args(clap::Command::default());
+        let defaults = grammar.try_get_matches_from(["simulate", "--nodes=1"]);
+        let defaults = defaults.and_then(|matches| Args::from_arg_matches(&matches));
+
+        let mut args = defaults.expect("the other flags have defaults");
+        args.zones = Some(nth);
+        args.job_seconds = 1;
+        Self::new(args, nth)
+    }
+
     /// The Node to create.
     pub fn object(&self) -> Object {
         self.template.node(self.nth)
@@ -44,14 +57,14 @@ impl SingleNode {
         self,
         created: Object,
         backend: Backend,
-        runtime: Arc<dyn Runtime>,
+        runtime: Option<Arc<dyn Runtime>>,
     ) -> anyhow::Result<()> {
         let simulation = Simulation {
             template: self.template,
             progress: Progress::default(),
             pod_writes: Semaphore::new(POD_WRITES_MAX),
             tasks: Tasks::new(),
-            runtime: Some(runtime),
+            runtime,
         };
         let node = SimulatedNode::new(Arc::new(simulation), self.nth, &created, backend);
         node.register(&created).await?;

@@ -26,6 +26,7 @@ mod reach;
 mod security;
 mod components;
 pub mod standalone;
+pub mod envtest;
 mod monitoring;
 mod duplicate;
 mod disk_guard;

@@ -20,7 +20,7 @@ use super::{Credentials, Oidc, bootstrap_token};
 use api::Status;
 use api::kinds::SECRET;
 use pki::jwt::{Jwt, SigningKeys};
-use registry::token::{ISSUER, Rejection, common_audiences};
+use registry::token::{Rejection, common_audiences};
 use registry::{Actor, Registry};
 use streams::upgrade;
 
@@ -107,7 +107,7 @@ impl TokenAuthenticator {
         }
 
         let anchor = self.credentials.now().anchor_of(token);
-        let actor = match Box::pin(self.review(token, &[ISSUER.to_owned()])).await {
+        let actor = match Box::pin(self.review(token, &self.keys.issuers().audiences)).await {
             Ok((actor, _)) => actor,
             Err(Rejection::Unchecked(status)) => return Err(status),
             Err(Rejection::Invalid(why)) => {
@@ -132,7 +132,9 @@ impl TokenAuthenticator {
         audiences: &[String],
     ) -> Result<(Actor, Vec<String>), Rejection> {
         let (actor, audiences) = match self.local_user(token).await? {
-            Some(actor) => (actor, common_audiences(Vec::new(), audiences)?),
+            Some(actor) => {
+                (actor, common_audiences(self.keys.issuers().audiences.clone(), audiences)?)
+            }
             None => self.registry.verify_token(&self.keys, token, audiences).await?,
         };
         Ok((authenticated(actor), audiences))

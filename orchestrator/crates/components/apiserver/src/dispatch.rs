@@ -40,6 +40,7 @@ use super::bearer::TokenAuthenticator;
 use super::cpu_time::{CpuTime, Meter};
 use super::documents::DocumentCache;
 use super::flow_control::{FlowControl, RequestDigest, Ticket};
+use super::identity::ClientCert;
 use super::listen::Handler;
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
@@ -77,6 +78,7 @@ pub(crate) struct Server {
     pub(crate) aggregator: Aggregator,
     pub(crate) documents: DocumentCache,
     pub(crate) zpages: ZPages,
+    pub(crate) compatibility: super::Compatibility,
     pub(crate) metrics: RequestMetrics,
     pub(crate) checks: metrics::Checks,
     pub(crate) tokens: TokenAuthenticator,
@@ -381,7 +383,7 @@ impl Server {
             Route::FlowControlDump => {
                 self.flow_control.dump(head.uri.path(), query).ok_or_else(Status::no_such_path)
             }
-            Route::OpenIdConfiguration => Ok(token::configuration()),
+            Route::OpenIdConfiguration => Ok(token::configuration(self)),
             Route::OpenIdKeys => Ok(token::keys(self)),
             Route::Document(which) => {
                 let documents =
@@ -465,8 +467,12 @@ impl Server {
         super::bearer::take_from_subprotocols(&mut head.headers)?;
         let now = UnixTime::now();
         self.metrics.saw_certificate(&peer.client_cert, now);
+        let is_anonymous = self.compatibility.allows_anonymous
+            && peer.client_cert == ClientCert::Absent
+            && super::bearer::token(&head.headers).is_none();
         let sender = match peer.client_cert.user(now) {
             Some(user) => Ok(user.clone()),
+            None if is_anonymous => Ok(Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED])),
             None => self.tokens.authenticate(peer, &head.headers).await,
         };
 

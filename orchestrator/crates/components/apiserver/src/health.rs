@@ -107,10 +107,12 @@ pub(super) fn paths() -> impl Iterator<Item = String> {
 pub(super) async fn probe(server: &Server, path: &str, query: &Query) -> Response<Body> {
     let path = path.trim_matches('/');
     let (endpoint, only) = path.split_once('/').unwrap_or((path, ""));
+    let checks_all =
+        endpoint == "readyz" || (endpoint == "healthz" && server.compatibility.is_bare);
     let mut lines = Vec::new();
     let mut failed = false;
     for (name, check) in CHECKS {
-        let is_default = endpoint == "readyz" || matches!(check, Check::Ping);
+        let is_default = checks_all || matches!(check, Check::Ping);
         if query.all("exclude").any(|excluded| excluded == name) {
             lines.push(format!("[+]{name} excluded: ok\n"));
         } else if name == only || (only.is_empty() && is_default) {

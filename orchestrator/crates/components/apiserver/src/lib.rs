@@ -153,6 +153,23 @@ pub struct Config {
     pub guard: Option<Guard>,
     /// Where pushed images are kept; without it none are taken.
     pub images: Option<pushed_images::Config>,
+    /// How far the server stands in for kube-apiserver.
+    pub compatibility: Compatibility,
+    /// Becomes true once the built-in objects are written.
+    pub bootstrapped: tokio::sync::watch::Sender<bool>,
+}
+
+/// Behaviour of kube-apiserver that test suites rely on. A cluster's own server has none of it.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Compatibility {
+    /// Only upstream's built-in objects are created, and `/healthz` waits for them.
+    pub is_bare: bool,
+    /// A request without credentials is one of `system:anonymous`.
+    pub allows_anonymous: bool,
+    /// Every user may do everything.
+    pub always_allows: bool,
+    /// Nodes have only the permissions of their roles.
+    pub is_node_authorizer_disabled: bool,
 }
 
 /// Wraps the validator that every write of a client passes, to add checks to it.
@@ -206,8 +223,7 @@ async fn serve(
     let endpoint = bootstrap::Endpoint::new(&config);
     let credentials = Credentials::of(&config)?;
     let machines = Arc::new(machines::Machines::new(config.registry.store().clone()));
-    let bootstrapped = tokio::sync::watch::Sender::new(false);
-    let authorizer = Arc::new(authz::Authorizer::new(context, bootstrapped.subscribe()));
+    let authorizer = Arc::new(authz::Authorizer::new(context, &config));
     let zpages = zpages::ZPages::new(&config);
     let tokens = bearer::TokenAuthenticator::new(
         config.registry.clone(),
@@ -240,6 +256,7 @@ async fn serve(
         aggregator: aggregator::Aggregator::default(),
         documents: documents::DocumentCache::new(config.advertise),
         zpages,
+        compatibility: config.compatibility,
         metrics: request_metrics::RequestMetrics::new(),
         checks: metrics::Checks::started(),
         tokens,
@@ -256,7 +273,8 @@ async fn serve(
     let serving = futures_util::future::join(serving, machines.run(&stop));
 
     let bootstrapping = async {
-        bootstrap::run(&config.registry, &endpoint, bootstrapped, &leaving).await;
+        let is_bare = config.compatibility.is_bare;
+        bootstrap::run(&config.registry, &endpoint, is_bare, &config.bootstrapped, &leaving).await;
         stop.cancel();
     };
     let compacting = server.history.compact(config.compact_every, stop.clone());

@@ -17,7 +17,7 @@ use api::table::texts;
 use api::time;
 use api::validate::error::{Causes, Path, list, text};
 use api::{FieldSelector, Key, Kind, Object, Status};
-use registry::token::{ISSUER, Rejection};
+use registry::token::Rejection;
 use registry::{Actor, WriteOptions};
 
 /// The virtual resources.
@@ -184,7 +184,7 @@ async fn authenticate(server: &Server, review: &Object) -> Result<Value, Status>
     }
     let mut audiences = texts(review.items("/spec/audiences"));
     if audiences.is_empty() {
-        audiences.push(ISSUER.to_owned());
+        audiences.clone_from(&server.tokens.keys.issuers().audiences);
     }
     match server.tokens.review(token.trim(), &audiences).await {
         Ok((user, common)) => Ok(json!({"authenticated": true, "user": user, "audiences": common})),

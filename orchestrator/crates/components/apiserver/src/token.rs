@@ -1,5 +1,7 @@
 //! `serviceaccounts/NAME/token`, and the OpenID documents by which others verify such tokens.
 
+use std::collections::BTreeSet;
+
 use http::header::CACHE_CONTROL;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize as _;
@@ -11,8 +13,8 @@ use super::route::OPENID_KEYS_PATH;
 use api::kinds::SERVICE_ACCOUNT;
 use api::validate::error::{Causes, Path};
 use api::{Key, Kind, Object, Status, time};
-use pki::jwt::ALGORITHM;
-use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
+use registry::Plugin;
+use registry::token::{DEFAULT_SECONDS, Request};
 
 /// Completes a TokenRequest.
 pub(super) async fn issue(
@@ -33,14 +35,16 @@ pub(super) async fn issue(
         return Err(Status::conflict(kind, name, &why));
     }
     if token_request.items("/spec/audiences").is_empty() {
-        token_request.set("/spec/audiences", [ISSUER]);
+        token_request.set("/spec/audiences", server.tokens.keys.issuers().audiences.clone());
     }
     let seconds = token_request.int("/spec/expirationSeconds").unwrap_or(DEFAULT_SECONDS);
     token_request.set("/spec/expirationSeconds", seconds);
     check(token_request, name, seconds).into_result(kind, "")?;
     let spec = Request::deserialize(&token_request.as_value()["spec"]);
     let spec = spec.map_err(|error| Status::bad_request(error.to_string()))?;
-    server.authorizer.restrict_token(&request.actor, &key, &spec).await?;
+    if server.registry.is_enabled(Plugin::NodeRestriction) {
+        server.authorizer.restrict_token(&request.actor, &key, &spec).await?;
+    }
     let (token, expires) =
         server.registry.issue_token(&server.tokens.keys, &account, &spec).await?;
     for field in ["/metadata/name", "/metadata/namespace", "/metadata/uid"] {
@@ -79,13 +83,18 @@ pub(super) fn keys(server: &Server) -> Response<Body> {
 }
 
 /// The OpenID configuration, which leads to the keys.
-pub(super) fn configuration() -> Response<Body> {
+pub(super) fn configuration(server: &Server) -> Response<Body> {
+    let keys = &server.tokens.keys;
+    let issuer = &keys.issuers().names[0];
+    let algorithms =
+        BTreeSet::from_iter(keys.public().iter().filter_map(|key| key["alg"].as_str()));
+
     let configuration = json!({
-        "issuer": ISSUER,
-        "jwks_uri": format!("{ISSUER}{OPENID_KEYS_PATH}"),
+        "issuer": issuer,
+        "jwks_uri": format!("{}{OPENID_KEYS_PATH}", issuer.trim_end_matches('/')),
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": [ALGORITHM],
+        "id_token_signing_alg_values_supported": algorithms,
     });
     cacheable("application/json", &configuration)
 }

@@ -17,7 +17,7 @@ use super::respond::{self, Body, Encoding};
 use super::route::{OPENID_CONFIGURATION_PATH, OPENID_KEYS_PATH, Page, Query};
 use super::{Config, OidcConfig, VERSION, health};
 use api::{Status, time};
-use registry::token::ISSUER;
+use registry::Plugin;
 
 const COMPONENT: &str = "kube-apiserver";
 /// The paths of `/statusz` that help with debugging.
@@ -37,18 +37,27 @@ impl ZPages {
     pub(crate) fn new(config: &Config) -> Self {
         let registry::Config { service_cidr, node_ports: (first, last), event_ttl } =
             config.registry.config();
+        let issuers = config.token_keys.issuers();
+        let authorizers = match config.compatibility {
+            crate::Compatibility { always_allows: true, .. } => "[AlwaysAllow]",
+            crate::Compatibility { is_node_authorizer_disabled: true, .. } => "[RBAC]",
+            _ => "[Node,RBAC]",
+        };
+        let restricts_nodes = config.registry.is_enabled(Plugin::NodeRestriction);
+        let plugins = if restricts_nodes { "[NodeRestriction]" } else { "[]" };
+
         let mut flags = BTreeMap::from([
             ("advertise-address", config.advertise.ip().to_string()),
             ("allow-privileged", "true".into()),
-            ("anonymous-auth", "false".into()),
-            ("api-audiences", format!("[{ISSUER}]")),
-            ("authorization-mode", "[Node,RBAC]".into()),
-            ("enable-admission-plugins", "[NodeRestriction]".into()),
+            ("anonymous-auth", config.compatibility.allows_anonymous.to_string()),
+            ("api-audiences", format!("[{}]", issuers.audiences.join(","))),
+            ("authorization-mode", authorizers.into()),
+            ("enable-admission-plugins", plugins.into()),
             ("enable-bootstrap-token-auth", "true".into()),
             ("enable-priority-and-fairness", (!config.is_flow_control_disabled).to_string()),
             ("etcd-compaction-interval", format!("{}s", config.compact_every.as_secs())),
             ("event-ttl", format!("{}s", event_ttl.as_secs())),
-            ("service-account-issuer", format!("[{ISSUER}]")),
+            ("service-account-issuer", format!("[{}]", issuers.names.join(","))),
             ("service-cluster-ip-range", service_cidr.to_string()),
             ("service-node-port-range", format!("{first}-{last}")),
         ]);

@@ -22,7 +22,7 @@ use api::{Key, Object, Status};
 use base::tls::bundle;
 use component_client::{Direct, TlsConfig};
 use master_runtime::Api;
-use registry::token::{DEFAULT_SECONDS, ISSUER, Request};
+use registry::token::{DEFAULT_SECONDS, Request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
@@ -110,7 +110,7 @@ impl Client {
             }
         };
         let request = Request {
-            audiences: vec![ISSUER.into()],
+            audiences: self.config.token_keys.issuers().audiences.clone(),
             expiration_seconds: DEFAULT_SECONDS,
             bound_object_ref: None,
         };

@@ -24,7 +24,7 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a watch has broken off.
 const WATCH_RETRY: Duration = Duration::from_secs(1);
 /// The embedded store's page cache. History fills any size in time, and the kernel caches the file too.
-const CACHE_BYTES: usize = 4 << 20;
+pub(super) const CACHE_BYTES: usize = 4 << 20;
 /// Log entries kept for a master that lags; as in etcd. The store's default is for far higher rates.
 const CATCH_UP_ENTRIES: u64 = 5_000;
 /// The store's quota: the most that etcd recommends. etcd's default of 2 GiB is too small for

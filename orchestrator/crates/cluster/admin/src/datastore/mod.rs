@@ -10,6 +10,7 @@
 //! | `secrets_encrypt`, `shared_keys` | the encryption of Secrets at rest |
 //! | `reserve` | room on the disk that is held back for the store |
 //! | `defrag` | `orchestrator defrag` |
+//! | `etcd` | the store alone, under etcd's name |
 //! | `remedies` | the commands that the embedded store names in its messages |
 
 pub mod backend;
@@ -21,4 +22,5 @@ pub mod secrets_encrypt;
 pub mod shared_keys;
 pub mod reserve;
 pub mod defrag;
+pub mod etcd;
 mod remedies;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, anyhow, ensure};
 
 use apiserver::{Audit, Oidc, OidcConfig};
-use flags::{Access, ApiFlags};
+use flags::Access;
 use logging::BoundedFile;
 use registry::token::ISSUER;
 
@@ -52,22 +52,23 @@ pub(crate) fn audit_log(flags: &Access, is_hardened: bool, data_dir: &Path) -> O
     flags.audit_log_path.clone().or_else(|| is_wanted.then(|| data_dir.join(AUDIT_LOG)))
 }
 
-pub(super) fn audit(
-    flags: &ApiFlags,
+pub(crate) fn audit(
+    flags: &Access,
+    backups_max: Option<u32>,
     is_hardened: bool,
     data_dir: &Path,
 ) -> anyhow::Result<Option<Audit>> {
-    let Some(path) = audit_log(&flags.access, is_hardened, data_dir) else { return Ok(None) };
+    let Some(path) = audit_log(flags, is_hardened, data_dir) else { return Ok(None) };
     let log: Box<dyn Write + Send> = if path.as_os_str() == "-" {
         Box::new(std::io::stdout())
     } else {
-        let bytes_max = u64::from(flags.access.audit_log_maxsize.get()) << 20;
+        let bytes_max = u64::from(flags.audit_log_maxsize.get()) << 20;
         let backups = if is_hardened { HARDENED_AUDIT_BACKUPS } else { AUDIT_BACKUPS };
-        let backups = flags.audit_log_maxbackup.unwrap_or(backups);
+        let backups = backups_max.unwrap_or(backups);
         let file = BoundedFile::with_backups(&path, bytes_max, backups);
         Box::new(file.with_context(|| format!("cannot open --audit-log-path {}", path.display()))?)
     };
-    let Some(policy) = &flags.access.audit_policy_file else {
+    let Some(policy) = &flags.audit_policy_file else {
         return Ok(Some(Audit::new(AUDIT_POLICY, log).expect("the built-in policy is valid")));
     };
     let text = std::fs::read_to_string(policy).context("cannot read --audit-policy-file")?;

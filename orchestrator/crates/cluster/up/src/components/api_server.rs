@@ -67,7 +67,12 @@ impl ApiServer<'_> {
             kubelet_client: pem(pki.identity(Role::ApiserverKubeletClient)?),
             ca: pki.ca_pem.clone(),
             oidc: access::oidc(&flags.access)?,
-            audit: access::audit(flags, is_hardened, &stage.data_dir)?,
+            audit: access::audit(
+                &flags.access,
+                flags.audit_log_maxbackup,
+                is_hardened,
+                &stage.data_dir,
+            )?,
             tokens: Vec::new(),
             token_keys: pki.token_keys.clone(),
             registry,
@@ -84,8 +89,14 @@ impl ApiServer<'_> {
             is_flow_control_disabled: flags.flow_control.is_disabled(),
             guard: master.guard,
             images: master.images,
+            compatibility: apiserver::Compatibility::default(),
+            bootstrapped: Default::default(),
         };
-        stage.spawn("API server", apiserver::run(config, stage.token()));
+        spawn(stage, config);
         Ok(())
     }
+}
+
+pub(crate) fn spawn(stage: &Stage, config: apiserver::Config) {
+    stage.spawn("API server", apiserver::run(config, stage.token()));
 }

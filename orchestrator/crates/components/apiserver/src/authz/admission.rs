@@ -10,7 +10,7 @@ use api::status::quoted;
 use api::user::MASTERS;
 use api::{Object, Status};
 use controller_runtime::view::rbac::{ClusterRole, RoleBinding};
-use registry::{Actor, Attempt, Validator};
+use registry::{Actor, Attempt, Plugin, Validator};
 
 /// The fields that a garbage collector writes; changing them grants nothing.
 const OF_GARBAGE_COLLECTION: &[&str] = &["/metadata/ownerReferences", "/metadata/finalizers"];
@@ -34,7 +34,9 @@ impl Validator for Authorizer {
 impl Authorizer {
     async fn admit(&self, attempt: &Attempt<'_>) -> Result<(), Status> {
         let Attempt { actor, kind, before, after, .. } = *attempt;
-        if let Some(node) = actor.node() {
+        if let Some(node) = actor.node()
+            && self.registry.is_enabled(Plugin::NodeRestriction)
+        {
             if let Some(why) = node_restriction::refusal(node, attempt) {
                 return Err(attempt.forbidden(&why));
             }

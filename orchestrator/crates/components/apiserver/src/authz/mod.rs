@@ -40,15 +40,20 @@ pub(crate) struct Authorizer {
     pub(crate) addresses: NodeAddresses,
     /// Whether the bootstrap roles are written.
     bootstrapped: watch::Receiver<bool>,
+    compatibility: crate::Compatibility,
+    /// The audiences of tokens that stand for this server.
+    audiences: Vec<String>,
 }
 
 impl Authorizer {
-    pub(crate) fn new(context: &Context, bootstrapped: watch::Receiver<bool>) -> Self {
+    pub(crate) fn new(context: &Context, config: &crate::Config) -> Self {
         Self {
             registry: context.registry.clone(),
             rbac: Rbac::new(context),
             addresses: NodeAddresses::new(context),
-            bootstrapped,
+            bootstrapped: config.bootstrapped.subscribe(),
+            compatibility: config.compatibility,
+            audiences: config.token_keys.issuers().audiences.clone(),
         }
     }
 
@@ -58,9 +63,10 @@ impl Authorizer {
         user: &Actor,
         attributes: &Attributes<'_>,
     ) -> Result<Decision, Status> {
-        if user.is_in(MASTERS)
+        let authorizes_nodes = !self.compatibility.is_node_authorizer_disabled;
+        if self.may_do_everything(user)
             || components::allowed(user, attributes)
-            || node::allowed(user, attributes)
+            || (authorizes_nodes && node::allowed(user, attributes))
         {
             return Ok(Decision { allowed: true, reason: String::new() });
         }
@@ -72,8 +78,10 @@ impl Authorizer {
 
         // This may read the store, so it comes after the cached roles.
         let as_node = match user.node().filter(|node| !node.is_empty()) {
-            Some(node) => Box::pin(self.decide_for_node(node, attributes)).await?,
-            None => Decision::default(),
+            Some(node) if authorizes_nodes => {
+                Box::pin(self.decide_for_node(node, attributes)).await?
+            }
+            _ => Decision::default(),
         };
         if as_node.allowed {
             return Ok(as_node);
@@ -87,7 +95,11 @@ impl Authorizer {
 
     /// Whether the cached roles allow the request. It reads nothing, so it can filter a long list.
     pub(crate) fn roles_allow(&self, user: &Actor, attributes: &Attributes<'_>) -> bool {
-        user.is_in(MASTERS) || self.rbac.decide(user, attributes).allowed
+        self.may_do_everything(user) || self.rbac.decide(user, attributes).allowed
+    }
+
+    fn may_do_everything(&self, user: &Actor) -> bool {
+        self.compatibility.always_allows || user.is_in(MASTERS)
     }
 
     /// Fails with 403 unless the user may make the request, and annotates the audit event.

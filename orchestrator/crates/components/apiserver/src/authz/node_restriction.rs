@@ -11,7 +11,7 @@ use api::kinds::{CSI_DRIVER, NODE, POD, SERVICE_ACCOUNT, mirror_pod};
 use api::rbac::Attributes;
 use api::validate::error::{list, text};
 use api::{Key, Object, Status};
-use registry::token::{ISSUER, Request};
+use registry::token::Request;
 use registry::{Actor, Attempt, Subresource};
 
 const OWNERS: &str = "/metadata/ownerReferences";
@@ -320,7 +320,7 @@ impl Authorizer {
             .iter()
             .flat_map(|volume| list(&volume["projected"]["sources"]))
             .filter_map(|source| Some(text(source.get("serviceAccountToken")?, "audience")))
-            .any(|own| own == audience || (own.is_empty() && audience == ISSUER));
+            .any(|own| self.means_audience(own, audience));
         let verb = "request-serviceaccounts-token-audience";
         let namespace = pod.namespace().unwrap_or_default();
         let granted = Attributes {
@@ -339,6 +339,11 @@ impl Authorizer {
         ))
     }
 
+    /// Whether a volume that asks for `named` gets `audience`. An empty name means this server.
+    fn means_audience(&self, named: &str, audience: &str) -> bool {
+        named == audience || (named.is_empty() && self.audiences.iter().any(|own| own == audience))
+    }
+
     /// Whether the CSI driver of one of the pod's volumes asks for tokens with this audience.
     async fn is_audience_of_driver(&self, pod: &Object, audience: &str) -> Result<bool, Status> {
         let volumes = self.persistent_volumes(pod).await?;
@@ -351,7 +356,7 @@ impl Authorizer {
             };
             let mut asked =
                 driver.items("/spec/tokenRequests").iter().map(|request| text(request, "audience"));
-            if asked.any(|own| own == audience || (own.is_empty() && audience == ISSUER)) {
+            if asked.any(|own| self.means_audience(own, audience)) {
                 return Ok(true);
             }
         }

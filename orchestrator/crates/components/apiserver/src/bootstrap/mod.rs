@@ -31,17 +31,19 @@ const NAMESPACE: &str = "default";
 const RETRY: Duration = Duration::from_secs(1);
 
 /// Reconciles the objects until `stop`, then leaves the endpoints. `bootstrapped` is set once all
-/// objects have been written.
+/// objects have been written. A server that `is_bare` leaves out those that upstream lacks.
 pub(crate) async fn run(
     registry: &Registry,
     endpoint: &Endpoint,
-    bootstrapped: watch::Sender<bool>,
+    is_bare: bool,
+    bootstrapped: &watch::Sender<bool>,
     stop: &CancellationToken,
 ) {
     let actor = Actor::system("system:apiserver");
     let rounds = async {
         loop {
-            if let Err(status) = Box::pin(round(registry, &actor, endpoint, &bootstrapped)).await {
+            let round = round(registry, &actor, endpoint, is_bare, bootstrapped);
+            if let Err(status) = Box::pin(round).await {
                 tasks::retrying!("cannot reconcile the cluster's built-in objects", status, RETRY);
                 tokio::time::sleep(RETRY).await;
             }
@@ -60,6 +62,7 @@ async fn round(
     registry: &Registry,
     actor: &Actor,
     endpoint: &Endpoint,
+    is_bare: bool,
     bootstrapped: &watch::Sender<bool>,
 ) -> Result<(), Status> {
     // The watches start at a revision from before the reads, so that no change is missed.
@@ -67,8 +70,10 @@ async fn round(
     ensure(registry, actor, endpoint).await?;
     legacy_tokens::track(registry, actor).await;
     if !*bootstrapped.borrow() {
-        policy::reconcile(registry, actor).await?;
-        Box::pin(add_nvidia_class(registry, actor)).await;
+        policy::reconcile(registry, actor, is_bare).await?;
+        if !is_bare {
+            Box::pin(add_nvidia_class(registry, actor)).await;
+        }
         bootstrapped.send_replace(true);
     }
     tokio::select! {

@@ -19,8 +19,16 @@ const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const AT_ONCE: usize = 16;
 
 /// Writes what is missing. An object that is refused does not hold up the others.
-pub(super) async fn reconcile(registry: &Registry, actor: &Actor) -> Result<(), Status> {
-    let writes: Vec<_> = POLICY.lines().map(expected).chain(own_roles()).collect();
+pub(super) async fn reconcile(
+    registry: &Registry,
+    actor: &Actor,
+    is_bare: bool,
+) -> Result<(), Status> {
+    let mut writes: Vec<_> = POLICY.lines().map(expected).collect();
+    if !is_bare {
+        writes.extend(own_roles());
+    }
+
     let mut writes = futures_util::stream::iter(writes)
         .map(|object| Box::pin(reconcile_one(registry, actor, object)))
         .buffer_unordered(AT_ONCE);

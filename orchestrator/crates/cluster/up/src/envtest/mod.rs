@@ -1,0 +1,90 @@
+//! This program in the place of the servers that controller-runtime's envtest starts.
+//!
+//! `assets` makes a folder of links to this program. Under the name `etcd` it is the store, and
+//! under `kube-apiserver` the API `server`, which reads upstream's `arguments`, with the lists among
+//! them in `features` and the files in `credentials`. A variable adds `controllers` to it. Neither
+//! server reads the machine's configuration file or data directory.
+
+mod assets;
+mod server;
+mod arguments;
+mod features;
+mod credentials;
+mod controllers;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::parent_id;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use nix::libc::{O_NOCTTY, O_NONBLOCK};
+use tokio::signal::unix::{SignalKind, signal};
+
+pub use self::arguments::api_server_help;
+pub use self::assets::Assets;
+
+const ETCD: &str = "etcd";
+const API_SERVER: &str = "kube-apiserver";
+
+/// Runs one of envtest's servers, if the first of `words` has its name.
+pub fn dispatch(words: &[OsString]) -> Option<ExitCode> {
+    let (program, words) = words.split_first()?;
+    let name = [ETCD, API_SERVER].into_iter().find(|name| Path::new(program).ends_with(name))?;
+
+    let parent = parent_id();
+    let ended = run(name, words);
+    logging::flush();
+    let Err(error) = ended else { return Some(ExitCode::SUCCESS) };
+
+    let line = format!("{name} (orchestrator): {error:#}\n");
+    report(&base::text::printable_lines(&line), parent);
+    Some(ExitCode::FAILURE)
+}
+
+fn run(name: &str, words: &[OsString]) -> anyhow::Result<()> {
+    // envtest's templates leave an empty word where a flag does not apply.
+    let words = words.iter().filter(|word| !word.is_empty());
+    let words: Option<Vec<_>> = words.map(|word| word.to_str().map(str::to_owned)).collect();
+    let words = words.context("an argument is not UTF-8")?;
+
+    let threads = host::runtime()?;
+    let ended = threads.block_on(async {
+        let stop = stop_signal().context("cannot listen for signals")?;
+        match name {
+            ETCD => Box::pin(admin::datastore::etcd::run(words, stop)).await,
+            _ => Box::pin(server::run(&words, stop)).await,
+        }
+    });
+    threads.shutdown_background();
+    ended
+}
+
+/// Resolves at SIGTERM or SIGINT. [`host::signals`] would first ask systemd what becomes of pods.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+/// Prints a fatal error. envtest discards its servers' output and calls every failure a time-out,
+/// so a line that would be lost goes to the standard error of the suite: the `parent` process.
+fn report(line: &str, parent: u32) {
+    let _ = std::io::stderr().write_all(line.as_bytes());
+
+    let is_lost =
+        std::fs::read_link("/proc/self/fd/2").is_ok_and(|to| to.as_os_str() == "/dev/null");
+    if is_lost && parent == parent_id() {
+        let path = format!("/proc/{parent}/fd/2");
+        let opened = File::options().append(true).custom_flags(O_NONBLOCK | O_NOCTTY).open(path);
+        let _ = opened.and_then(|mut suite| suite.write_all(line.as_bytes()));
+    }
+}

@@ -1,0 +1,147 @@
+//! Runs the API server as `kube-apiserver`. It writes no file but an audit log that is asked for.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use admin::datastore::backend;
+use host::ranges::Ranges;
+use registry::{Plugin, Registry};
+use tasks::{Supervisor, Tasks};
+
+use super::arguments::{self, Arguments};
+use super::controllers::Selection;
+use super::credentials::Credentials;
+use super::features;
+use crate::components::{Stage, access, api_server};
+
+/// How long open connections may delay the end, for which the suite waits. The store has all state.
+const STOP_TIMEOUT: Duration = Duration::from_millis(250);
+/// The level of `-v` at which Kubernetes' components log for debugging.
+const DEBUG_VERBOSITY: u32 = 4;
+
+/// Does what the flags ask for. A server runs until `stop`, or until a component fails.
+pub(super) async fn run(words: &[String], stop: impl Future<Output = ()>) -> anyhow::Result<()> {
+    let arguments = match Arguments::read(words) {
+        Ok(arguments) => arguments,
+        Err(error) if error.use_stderr() => bail!(arguments::explain(&error)),
+        Err(help) => return Ok(help.print()?),
+    };
+    let is_verbose = arguments.verbosity >= DEBUG_VERBOSITY;
+    logging::to_stderr(if is_verbose { "info,orchestrator=debug" } else { "info" })?;
+
+    let tasks = Tasks::new();
+    let stage = Stage {
+        tasks: tasks.clone(),
+        root: tasks.clone(),
+        supervisor: Supervisor::new(&tasks),
+        // Only `--expose-metrics` would read it.
+        data_dir: PathBuf::new(),
+        metrics: flags::MetricsFlags::default(),
+    };
+    tokio::select! {
+        Err(error) = Box::pin(start(&arguments, &stage)) => return Err(error),
+        () = tasks.stopping() => return Ok(tasks.wait(STOP_TIMEOUT).await?),
+        () = stop => {}
+    }
+
+    tasks.stop();
+    let _ = tasks.wait(STOP_TIMEOUT).await;
+    Ok(())
+}
+
+async fn start(arguments: &Arguments, stage: &Stage) -> anyhow::Result<()> {
+    let Arguments { storage, policy, .. } = arguments;
+    let selection = Selection::of_environment()?;
+    let mut admission =
+        features::admission(&policy.enable_admission_plugins, &policy.disable_admission_plugins)?;
+    if selection == Selection::GarbageCollection {
+        // No controller would remove a claim's finalizer, so its namespace would never go.
+        admission.disabled.insert(Plugin::StorageObjectInUseProtection);
+    }
+
+    // Bind early: envtest's probe waits for an answer, but sleeps after a refused connection.
+    let address = SocketAddr::new(arguments.bind_address, arguments.secure_port.get());
+    let listener = host::bind("--secure-port", address).await?;
+    let credentials = Credentials::read(&arguments.keys)?;
+
+    let (store, _) = backend::connect(&storage.store()).await.context("--etcd-servers")?;
+    registry::claim(&store).await?;
+    let registry = Registry::new(store, storage.registry());
+    registry.set_admission(admission);
+    // Before the server answers, so that a suite's first list shows them.
+    let nodes = Box::pin(selection.create_nodes(&registry)).await?;
+
+    // envtest does not write down the CA of the serving certificate. Go also trusts a leaf as a root.
+    let root_ca = credentials.serving.certificates.clone();
+    let token_keys = credentials.token_keys.clone();
+    let config = config(arguments, credentials, registry.clone(), listener)?;
+    let mut bootstrapped = config.bootstrapped.subscribe();
+    api_server::spawn(stage, config);
+
+    // The garbage collector must know the custom kinds. A server that fails reports that itself.
+    if bootstrapped.wait_for(|is_done| *is_done).await.is_ok() {
+        selection.start(stage, &registry, nodes, root_ca, token_keys)?;
+        stage.supervisor.allow_restarts();
+    }
+    Ok(())
+}
+
+fn config(
+    arguments: &Arguments,
+    credentials: Credentials,
+    registry: Registry,
+    listener: TcpListener,
+) -> anyhow::Result<apiserver::Config> {
+    let policy = &arguments.policy;
+    // As upstream, a policy without a path records nothing.
+    let audit = if policy.access.audit_log_path.is_some() {
+        access::audit(&policy.access, Some(policy.audit_log_maxbackup), false, Path::new(""))?
+    } else {
+        None
+    };
+
+    Ok(apiserver::Config {
+        advertise: advertised(arguments, listener.local_addr()?)?,
+        listeners: vec![listener],
+        identity: credentials.serving,
+        kubelet_client: credentials.kubelet_client,
+        front_proxy: credentials.front_proxy,
+        ca: credentials.client_ca,
+        tokens: credentials.tokens,
+        token_keys: credentials.token_keys,
+        oidc: access::oidc(&policy.access)?,
+        audit,
+        registry,
+        compact_every: arguments.storage.etcd_compaction_interval,
+        registrar: None,
+        admin_paths: Vec::new(),
+        machine_name: None,
+        machine_ip: None,
+        is_store_embedded: false,
+        identities: None,
+        credentials: apiserver::Credentials::default(),
+        history_retention: Duration::ZERO,
+        is_flow_control_disabled: !arguments.enable_priority_and_fairness,
+        guard: None,
+        images: None,
+        compatibility: features::compatibility(&policy.authorization_mode, policy.anonymous_auth)?,
+        bootstrapped: watch::Sender::new(false),
+    })
+}
+
+/// The endpoint of the Service `kubernetes`. A loopback address is never published.
+fn advertised(arguments: &Arguments, bound: SocketAddr) -> anyhow::Result<SocketAddr> {
+    if arguments.endpoint_reconciler_type == "none" {
+        return Ok((Ipv4Addr::LOCALHOST, bound.port()).into());
+    }
+    match arguments.advertise_address.filter(|address| !address.is_unspecified()) {
+        Some(address) => Ok(SocketAddr::new(address, bound.port())),
+        None => host::addresses::advertised(bound, Ranges::default())
+            .context("cannot list this machine's addresses; give --advertise-address"),
+    }
+}
