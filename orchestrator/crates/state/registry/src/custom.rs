@@ -292,7 +292,16 @@ fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) 
     let names = definition.get("/spec/names").cloned().unwrap_or_default();
     definition.set("/status/acceptedNames", names);
     // An API server of 0.2.0 changes the storage version without recording it.
-    CUSTOM_RESOURCE_DEFINITION.update_strategy().derive_status(definition);
+    record_storage_version(definition);
+}
+
+/// Adds a definition's storage version to `status.storedVersions`.
+pub(super) fn record_storage_version(definition: &mut Object) {
+    let versions = definition.items("/spec/versions");
+    let storage = versions.iter().find(|version| version["storage"] == true);
+    if let Some(name) = storage.map(|version| version["name"].clone()) {
+        definition.add_item("/status/storedVersions", &name);
+    }
 }
 
 /// Sets a condition: type, status, reason and message. Its time changes only with its status.

@@ -394,7 +394,12 @@ impl Write<'_> {
             kind.update_strategy().prepare_for_status_update(current, &mut desired, super::now());
         }
 
-        lifecycle::merge(kind, self.subresource, current, desired)
+        let mut next = lifecycle::merge(kind, self.subresource, current, desired);
+        if self.subresource == Subresource::Main && kind == &*api::kinds::CUSTOM_RESOURCE_DEFINITION
+        {
+            super::custom::record_storage_version(&mut next);
+        }
+        next
     }
 
     /// Validates an update, and adds its warnings to the response.

@@ -102,18 +102,6 @@ impl Causes {
         }
     }
 
-    /// Adds the errors of another list.
-    #[doc(hidden)]
-    pub fn append(&mut self, other: Self) {
-        other.0.into_iter().for_each(|cause| self.push(cause));
-    }
-
-    /// The errors so far.
-    #[doc(hidden)]
-    pub fn as_slice(&self) -> &[Cause] {
-        &self.0
-    }
-
     /// The number of errors so far.
     pub fn count(&self) -> usize {
         self.0.len()
@@ -280,6 +268,16 @@ impl Causes {
             self.invalid(&Path::root(field), value, "field is immutable");
         }
     }
+}
+
+/// Adds the errors of another list.
+pub fn append(causes: &mut Causes, other: Causes) {
+    other.0.into_iter().for_each(|cause| causes.push(cause));
+}
+
+/// The errors so far.
+pub fn collected(causes: &Causes) -> &[Cause] {
+    &causes.0
 }
 
 /// The text at a field, empty when absent.

@@ -89,7 +89,6 @@ pub fn merge(kind: &Kind, subresource: Subresource, current: &Object, desired: O
             let mut next = desired;
             if kind.has_status() {
                 next.copy(current, "/status");
-                kind.update_strategy().derive_status(&mut next);
             }
             next
         }

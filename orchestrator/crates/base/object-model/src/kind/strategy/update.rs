@@ -28,10 +28,6 @@ pub trait UpdateStrategy {
     /// have their defaults.
     fn prepare_for_update(&self, _before: &Object, _after: &mut Object) {}
 
-    /// Updates the fields of the status that must change in the same write as the spec.
-    #[doc(hidden)]
-    fn derive_status(&self, _object: &mut Object) {}
-
     /// Whether a change of the metadata alone counts as a change of the desired state.
     fn metadata_bumps_generation(&self, _before: &Object, _after: &Object) -> bool {
         false

@@ -76,14 +76,6 @@ impl CreateStrategy for Definitions {
 }
 
 impl UpdateStrategy for Definitions {
-    fn derive_status(&self, definition: &mut Object) {
-        let versions = definition.items("/spec/versions");
-        let storage = versions.iter().find(|version| version["storage"] == true);
-        if let Some(name) = storage.map(|version| version["name"].clone()) {
-            definition.add_item("/status/storedVersions", &name);
-        }
-    }
-
     fn allow_unconditional_update(&self) -> bool {
         false
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::validate::error::{Causes, Path, text};
+use crate::validate::error::{Causes, Path, append, text};
 
 pub(super) const LIST_TYPE: &str = "x-kubernetes-list-type";
 pub(super) const LIST_KEYS: &str = "x-kubernetes-list-map-keys";
@@ -19,7 +19,7 @@ pub(super) fn check(schema: &Value, old: Option<&Value>, new: &Value, causes: &m
     };
     let found = duplicates_in(new);
     if found.count() > 0 && old.is_none_or(|old| duplicates_in(old).count() == 0) {
-        causes.append(found);
+        append(causes, found);
     }
 }
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::ratchet::is_unchanged;
 use super::structure::{below, error_path, property};
 use crate::cel::{self, Error, Evaluator, Program};
-use crate::validate::error::{Causes, text};
+use crate::validate::error::{Causes, collected, text};
 
 pub(super) const RULES: &str = "x-kubernetes-validations";
 pub(super) const DECLARED: [&str; 2] = ["self", "oldSelf"];
@@ -71,7 +71,7 @@ impl Rules {
         causes: &mut Causes,
     ) {
         // An update's errors in metadata may yet be ratcheted away.
-        let errors = causes.as_slice().iter();
+        let errors = collected(causes).iter();
         let mut errors =
             errors.filter(|cause| old.is_none() || !cause.field.starts_with("metadata."));
         if errors.any(|cause| BLOCKING.contains(&cause.reason)) {

@@ -12,7 +12,7 @@ use super::ratchet::is_unchanged;
 use super::structure::{
     EMBEDDED, INT_OR_STRING, RESOURCE_FIELDS, below, error_path, flag, property,
 };
-use crate::validate::error::{Causes, Path, list, text};
+use crate::validate::error::{Causes, Path, append, list, text};
 use crate::validate::{meta, names};
 
 pub(super) const UNUSABLE_PATTERN: &str =
@@ -28,7 +28,7 @@ pub(super) fn check(
 ) {
     let mut walk = Walk::new(root);
     walk.value(schema, old, new, "");
-    causes.append(walk.causes);
+    append(causes, walk.causes);
 }
 
 /// The paths that the methods take, and that messages quote, are relative to `root`.
@@ -95,7 +95,7 @@ impl<'a> Walk<'a> {
             let failed = branches.iter().map(check_branch).filter(|walk| walk.causes.count() > 0);
             let failed = failed.inspect(|_| valid -= 1);
             let closest = if keyword == "allOf" {
-                failed.for_each(|walk| self.causes.append(walk.causes));
+                failed.for_each(|walk| append(&mut self.causes, walk.causes));
                 None
             } else {
                 failed.min_by_key(|walk| Reverse(walk.visited))
@@ -105,7 +105,7 @@ impl<'a> Walk<'a> {
                 self.invalid_at_root(&format!("{path:?} must validate {demand}"));
             }
             if let (0, Some(closest)) = (valid, closest) {
-                self.causes.append(closest.causes);
+                append(&mut self.causes, closest.causes);
             }
         }
         if schema.get("not").is_some_and(|not| check_branch(not).causes.count() == 0) {
@@ -257,7 +257,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Checks the changed ones of an embedded object's `apiVersion`, `kind` and `metadata`.
+/// Checks an embedded object's `apiVersion`, `kind` and `metadata`, each only if it has changed.
 fn check_embedded(
     old: Option<&Value>,
     fields: &Map<String, Value>,
