@@ -241,7 +241,11 @@ fn denial(validation: &Value, computed: Option<String>) -> Denial {
 }
 
 fn compile(spec: &Value, one: &Value, field: &str) -> Program {
-    Program::compile(text(one, field), &declared(spec))
+    let program = Program::compile(text(one, field), &declared(spec));
+    if program.needs_types() {
+        let _ = program.check(&[]);
+    }
+    program
 }
 
 fn failure(program: &Program, error: &Error) -> String {

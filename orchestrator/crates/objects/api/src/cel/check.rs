@@ -7,7 +7,7 @@
 use std::num::Saturating;
 
 use super::compile::{Comprehension, Macro, Node};
-use super::{Program, Type, Value, overloads, unescape};
+use super::{Program, Type, Value, library, overloads, unescape};
 
 type Count = Saturating<u64>;
 const ZERO: Count = Saturating(0);
@@ -42,6 +42,12 @@ impl Estimate {
 type Checked<T = Estimate> = Result<T, String>;
 
 impl Program {
+    /// Whether [`Self::check`] should precede evaluation: the sum of an empty list depends on the
+    /// list's type. A stored expression runs even if that check fails.
+    pub(crate) fn needs_types(&self) -> bool {
+        self.text.contains("sum")
+    }
+
     /// Returns the type and worst-case cost, or the compile error. Unlisted variables are `dyn`.
     pub(crate) fn check(&self, variables: &[(&str, &Type)]) -> Checked<(Type, u64)> {
         let root = self.root.as_ref().map_err(String::clone)?;
@@ -83,9 +89,19 @@ impl<'a> Scope<'a> {
             Node::Matches(text, pattern) => {
                 call("matches", true, &[self.node(text)?, literal(&Value::String(pattern.clone()))])
             }
+            Node::Sum(list, zero) => {
+                let sum = call("sum", true, &[self.node(list)?])?;
+                zero.get_or_init(|| library::lists::zero(sum.of.name));
+                Ok(sum)
+            }
             Node::Call { name, method, args } => match (name.as_str(), args.as_slice()) {
                 ("_?._", [of, Node::Literal(Value::String(name))]) => {
                     select(&self.node(of)?, name, true)
+                }
+                ("duration" | "timestamp", [Node::Literal(text @ Value::String(_))])
+                    if library::call(name, false, std::slice::from_ref(text)).is_err() =>
+                {
+                    Err(format!("invalid {name} argument"))
                 }
                 _ => call(
                     name,

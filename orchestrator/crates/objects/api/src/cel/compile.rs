@@ -1,6 +1,6 @@
 //! Parses an expression into a tree and resolves its names.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kube_cel::cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr};
 use kube_cel::cel::parser::Parser;
@@ -40,6 +40,8 @@ pub(super) enum Node {
     },
     /// `matches` with a constant pattern, which is known to compile.
     Matches(Box<Self>, Arc<String>),
+    /// `sum`, and its result for an empty list, which the type check sets.
+    Sum(Box<Self>, OnceLock<Value>),
     /// Items and entries, and whether each is optional.
     List(Vec<(Self, bool)>),
     Map(Vec<(Self, Self, bool)>),
@@ -74,20 +76,7 @@ impl Program {
     pub(crate) fn compile(text: &str, declared: &[&str]) -> Self {
         let mut compiler =
             Compiler { declared, bound: Vec::new(), references: Vec::new(), depth: 0 };
-        let source = super::source::normalize(text);
-        let operators = super::source::count_operators(&source);
-        let root = if text.len() > LENGTH_MAX {
-            Err(format!(
-                "expression code point size exceeds limit: size: {}, limit {LENGTH_MAX}",
-                text.len()
-            ))
-        } else if operators > OPERATORS_MAX {
-            Err(format!("expression has more than {OPERATORS_MAX} operators and items; split it"))
-        } else {
-            // The parser recurses for every operator of a chain. The stack is reserved, not used.
-            stacker::grow((16 << 20) + operators * 8192, || compiler.node(&parse(&source)?))
-        };
-        let root = root.map_err(|why| format!("compilation failed: {why}"));
+        let root = compiler.root(text).map_err(|why| format!("compilation failed: {why}"));
         Self { text: text.trim().to_owned(), root, references: compiler.references }
     }
 
@@ -119,6 +108,26 @@ struct Compiler<'a> {
 type Compiled<T = Node> = Result<T, String>;
 
 impl Compiler<'_> {
+    fn root(&mut self, text: &str) -> Compiled {
+        if text.len() > LENGTH_MAX {
+            return Err(format!(
+                "expression code point size exceeds limit: size: {}, limit {LENGTH_MAX}",
+                text.len()
+            ));
+        }
+
+        let source = super::source::normalize(text);
+        let operators = super::source::count_operators(&source);
+        if operators > OPERATORS_MAX {
+            return Err(format!(
+                "expression has more than {OPERATORS_MAX} operators and items; split it"
+            ));
+        }
+
+        // The parser recurses for every operator of a chain. The stack is reserved, not used.
+        stacker::grow((16 << 20) + operators * 8192, || self.node(&parse(&source)?))
+    }
+
     fn node(&mut self, expression: &IdedExpr) -> Compiled {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -222,6 +231,9 @@ impl Compiler<'_> {
             let pattern = Arc::clone(pattern);
             crate::pattern::compile(&pattern)?;
             return Ok(Node::Matches(Box::new(args.swap_remove(0)), pattern));
+        }
+        if name == "sum" && receiver.is_some() && args.len() == 1 {
+            return Ok(Node::Sum(Box::new(args.swap_remove(0)), OnceLock::new()));
         }
         if let ("_?._", [_, Node::Literal(Value::String(field))]) = (&*name, &mut args[..]) {
             *field = Arc::new(unquote(field).to_owned());

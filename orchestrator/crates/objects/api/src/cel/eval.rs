@@ -155,6 +155,10 @@ impl<'a> Evaluator<'a> {
                 self.charge(text.len() * pattern.len().div_ceil(4))?;
                 Ok(crate::pattern::compile(pattern).map_err(Error::Failed)?.is_match(&text).into())
             }
+            Node::Sum(list, zero) => match (self.eval(list)?, zero.get()) {
+                (Value::List(items), Some(zero)) if items.is_empty() => Ok(zero.clone()),
+                (list, _) => self.function("sum", true, &[list]),
+            },
             Node::List(items) => {
                 let items =
                     items.iter().filter_map(|(item, maybe)| self.part(item, *maybe).transpose());

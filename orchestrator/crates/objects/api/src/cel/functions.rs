@@ -17,7 +17,7 @@ impl Evaluator<'_> {
         Ok(match (name, args) {
             ("!_", [Value::Bool(truth)]) => (!truth).into(),
             ("-_", [Value::Int(i64::MIN)]) => return Err(Error::Failed("integer overflow".into())),
-            // The crates would answer these calls.
+            // The crates would not refuse these calls.
             ("-_", [Value::Bool(_)])
             | ("contains", [Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_), _]) => {
                 return Err(Error::Overload);
@@ -106,6 +106,9 @@ impl Evaluator<'_> {
             (Value::String(a), Value::String(b)) => {
                 self.charge(a.len().min(b.len())).map(|()| a == b)
             }
+            (Value::Bytes(a), Value::Bytes(b)) => {
+                self.charge(a.len().min(b.len())).map(|()| a == b)
+            }
             _ => Ok(a == b),
         }
     }
@@ -150,6 +153,17 @@ fn count_items(value: &Value) -> usize {
     }
 }
 
+/// About how many bytes `format` makes of the scalars in a value, apart from its strings and bytes.
+fn printed_bytes(value: &Value) -> usize {
+    match value {
+        Value::List(items) => items.iter().map(printed_bytes).sum(),
+        Value::Map(fields) => fields.map.values().map(printed_bytes).sum(),
+        // The largest double has 309 digits.
+        Value::Float(number) if number.abs() > 1e20 => 309,
+        _ => 20,
+    }
+}
+
 /// How many items a call can make out of none.
 fn new_items(name: &str, args: &[Value]) -> usize {
     match (name, args) {
@@ -179,9 +193,12 @@ fn surcharge(name: &str, args: &[Value]) -> usize {
         ("matches" | "find" | "findAll", [String(text), String(pattern), ..]) => {
             (text.len() + 100) * pattern.len().div_ceil(4)
         }
-        ("format", [String(form), _]) => {
+        ("format", [String(form), values]) => {
             let precision = |rest: &str| rest.split(['f', 'e']).next()?.parse().ok();
-            form.split("%.").skip(1).filter_map(precision).fold(0, usize::saturating_add)
+            form.split("%.")
+                .skip(1)
+                .filter_map(precision)
+                .fold(printed_bytes(values), usize::saturating_add)
         }
         (_, [receiver]) => library::url::scanned_bytes(receiver),
         _ => 0,

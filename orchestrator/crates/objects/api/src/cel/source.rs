@@ -1,6 +1,9 @@
 //! Works around the parser of `cel` 0.13: it reads `!!` and `--` as one operator, refuses `-0x1`,
 //! lacks some escapes, and mishandles quotes and backslashes in a string that contains quotes.
 
+/// A longer run of white space is cut, because each `!` and `-` looks back over it.
+const BLANKS_MAX: usize = 100;
+
 /// The same expression without doubled operators, and with every string in plain double quotes.
 pub(super) fn normalize(mut rest: &str) -> String {
     let mut out = String::new();
@@ -21,7 +24,7 @@ pub(super) fn normalize(mut rest: &str) -> String {
             continue;
         }
         if let Some((number, after)) = hexadecimal(rest)
-            && out.trim_end().ends_with('-')
+            && out.trim_ascii_end().ends_with('-')
         {
             out.push_str(&number.to_string());
             rest = after;
@@ -29,9 +32,12 @@ pub(super) fn normalize(mut rest: &str) -> String {
         }
 
         rest = &rest[first.len_utf8()..];
+        if first.is_ascii_whitespace() && out.len() - out.trim_ascii_end().len() >= BLANKS_MAX {
+            continue;
+        }
         let ends_operand = |last: char| last.is_alphanumeric() || "_)]}`\"".contains(last);
-        match "!-".contains(first).then(|| out.trim_end().strip_suffix(first)).flatten() {
-            Some(before) if !before.trim_end().ends_with(ends_operand) => {
+        match "!-".contains(first).then(|| out.trim_ascii_end().strip_suffix(first)).flatten() {
+            Some(before) if !before.trim_ascii_end().ends_with(ends_operand) => {
                 out.truncate(before.len())
             }
             _ => out.push(first),

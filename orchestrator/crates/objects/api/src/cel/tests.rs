@@ -98,6 +98,7 @@ fn failing_expressions() {
             "cost limit exceeded",
         ),
         (&format!("[{}1] == []", "1,".repeat(20_000)), "more than 10000 operators"),
+        (&format!("{}{}1", " ".repeat(40_000), "--".repeat(20_000)), "must evaluate to bool"),
         (&shared, "cost limit exceeded"),
         (&format!("1{}", "+1".repeat(5000)), "max recursion depth exceeded"),
         (&format!("{}1{}", "(".repeat(500), ")".repeat(500)), "compilation failed"),

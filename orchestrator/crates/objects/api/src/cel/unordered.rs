@@ -8,7 +8,7 @@ use super::{Evaluator, Outcome, Value, value};
 
 type List = Arc<Vec<Value>>;
 /// The `x-kubernetes-list-map-keys` of a list. A set has none.
-type Keys = Arc<[String]>;
+pub(super) type Keys = Arc<[String]>;
 
 /// An entry of [`Unordered`] takes the memory of this many items.
 const ENTRY_ITEMS: usize = 4;
@@ -35,8 +35,10 @@ impl Evaluator<'_> {
 
     /// Each item of `more` replaces the item with its key, or else is appended.
     pub(super) fn merge(&mut self, items: &[Value], more: &[Value], keys: Keys) -> Outcome {
-        self.charge((items.len() + more.len()) * keys.len())?;
+        let lookups: usize = keys.iter().map(|key| 1 + key.len() / 100).sum();
+        self.charge((1 + items.len() + more.len()).saturating_mul(lookups))?;
         self.keep(ENTRY_ITEMS)?;
+
         let mut positions = BTreeMap::new();
         for (position, item) in items.iter().enumerate() {
             positions.insert(identity(item, &keys)?, position);

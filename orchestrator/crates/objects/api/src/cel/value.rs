@@ -1,10 +1,12 @@
 //! Conversion between JSON and CEL values.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kube_cel::cel::objects::{Key, KeyRef, Map, Opaque, OptionalValue};
 use serde_json::Value as Json;
 
+use super::unordered::Keys;
 use super::{Error, Evaluator, Outcome, Value, library};
 use crate::validate::error::list;
 use crate::{bytes, time};
@@ -13,6 +15,12 @@ impl Evaluator<'_> {
     /// Converts JSON to CEL. The OpenAPI schema, which may be null, marks timestamps, durations,
     /// bytes, doubles and unordered lists.
     pub(crate) fn import(&mut self, json: &Json, schema: &Json) -> Value {
+        self.convert(json, schema, &mut BTreeMap::new())
+    }
+
+    /// `shared` has the keys of unordered lists by the address of their schema. A copy for each
+    /// list would multiply the sizes of the object and the schema.
+    fn convert(&mut self, json: &Json, schema: &Json, shared: &mut BTreeMap<usize, Keys>) -> Value {
         match json {
             Json::Null => Value::Null,
             Json::Bool(truth) => Value::Bool(*truth),
@@ -23,12 +31,15 @@ impl Evaluator<'_> {
             Json::String(text) => formatted(text, schema).unwrap_or_else(|| text.as_str().into()),
             Json::Array(items) => {
                 let items: Arc<Vec<_>> = Arc::new(
-                    items.iter().map(|item| self.import(item, &schema["items"])).collect(),
+                    items.iter().map(|item| self.convert(item, &schema["items"], shared)).collect(),
                 );
                 if matches!(schema["x-kubernetes-list-type"].as_str(), Some("set" | "map")) {
-                    let keys = list(&schema["x-kubernetes-list-map-keys"]).iter();
-                    self.imported
-                        .insert(&items, keys.filter_map(Json::as_str).map(str::to_owned).collect());
+                    let keys =
+                        shared.entry(std::ptr::from_ref(schema).addr()).or_insert_with(|| {
+                            let names = list(&schema["x-kubernetes-list-map-keys"]).iter();
+                            names.filter_map(Json::as_str).map(str::to_owned).collect()
+                        });
+                    self.imported.insert(&items, Arc::clone(keys));
                 }
                 Value::List(items)
             }
@@ -37,7 +48,7 @@ impl Evaluator<'_> {
                 let schema = named.unwrap_or_else(|| &schema["additionalProperties"]);
                 // A field that is null is absent.
                 (named.is_none() || !value.is_null())
-                    .then(|| (name.as_str().into(), self.import(value, schema)))
+                    .then(|| (name.as_str().into(), self.convert(value, schema, shared)))
             })),
         }
     }

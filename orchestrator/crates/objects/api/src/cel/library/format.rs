@@ -3,6 +3,8 @@
 //! That version is older than the specification: it quotes the strings in a list, and writes
 //! doubles for the locale `en_US`.
 
+use std::collections::BTreeMap;
+
 use super::{conversion, failed};
 use crate::cel::{Error, Outcome, Value, value};
 
@@ -113,18 +115,7 @@ fn scientific(number: f64) -> String {
 fn plain(value: &Value) -> Outcome<String> {
     Ok(match value {
         Value::Null => "null".to_owned(),
-        Value::List(items) => {
-            format!("[{}]", items.iter().map(literal).collect::<Outcome<Vec<_>>>()?.join(", "))
-        }
-        Value::Map(fields) => {
-            let mut entries = Vec::new();
-            for (key, field) in value::entries(fields) {
-                entries.push([literal(&Value::from(key))?, literal(&field)?]);
-            }
-            entries.sort();
-            let entries = Vec::from_iter(entries.iter().map(|entry| entry.join(":")));
-            format!("{{{}}}", entries.join(", "))
-        }
+        Value::List(_) | Value::Map(_) => literal(value)?,
         Value::Opaque(_) => value::downcast::<value::Type>(value).ok_or(Error::Overload)?.0.clone(),
         _ => match super::call("string", false, std::slice::from_ref(value))? {
             Value::String(text) => text.to_string(),
@@ -135,6 +126,41 @@ fn plain(value: &Value) -> Outcome<String> {
 
 /// A value within a list or a map.
 fn literal(value: &Value) -> Outcome<String> {
+    let mut out = String::new();
+    write_literal(value, &mut out)?;
+    Ok(out)
+}
+
+fn write_literal(value: &Value, out: &mut String) -> Outcome<()> {
+    let separator = |nth: usize| if nth == 0 { "" } else { ", " };
+    match value {
+        Value::List(items) => {
+            out.push('[');
+            for (nth, item) in items.iter().enumerate() {
+                out.push_str(separator(nth));
+                write_literal(item, out)?;
+            }
+            out.push(']');
+        }
+        Value::Map(fields) => {
+            let mut entries = BTreeMap::new();
+            for (key, field) in fields.map.iter() {
+                entries.insert((scalar_literal(&Value::from(key))?, key), field);
+            }
+
+            out.push('{');
+            for (nth, ((key, _), field)) in entries.into_iter().enumerate() {
+                out.extend([separator(nth), key.as_str(), ":"]);
+                write_literal(field, out)?;
+            }
+            out.push('}');
+        }
+        _ => out.push_str(&scalar_literal(value)?),
+    }
+    Ok(())
+}
+
+fn scalar_literal(value: &Value) -> Outcome<String> {
     let text = plain(value)?;
     Ok(match value {
         Value::Float(number) if number.is_finite() => format!("{number:.6}"),

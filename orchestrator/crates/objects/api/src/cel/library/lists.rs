@@ -20,7 +20,7 @@ pub(super) fn call(name: &str, args: &[Value]) -> Called {
         ("isSorted", []) => {
             let mut is_sorted = true;
             for pair in items.windows(2) {
-                is_sorted = is_sorted && compare(&pair[0], &pair[1])?.is_le();
+                is_sorted = is_sorted && compare(&pair[0], &pair[1])? != Some(Ordering::Greater);
             }
             Value::Bool(is_sorted)
         }
@@ -42,17 +42,21 @@ pub(in crate::cel) fn sort_by_key(mut keyed: Vec<(&Value, &Value)>) -> Outcome {
         if discriminant(key) != discriminant(first) {
             return Err(failed("list elements must have the same type"));
         }
-        compare(key, first)?;
+        compare(key, first)?.ok_or_else(|| failed("NaN values cannot be ordered"))?;
     }
-    keyed.sort_by(|a, b| compare(a.0, b.0).expect("all keys can be compared"));
+    keyed.sort_by(|a, b| compare(a.0, b.0).ok().flatten().expect("all keys can be compared"));
     Ok(Value::from(Vec::from_iter(keyed.into_iter().map(|(_, item)| item.clone()))))
 }
 
-fn compare(a: &Value, b: &Value) -> Outcome<Ordering> {
+/// `None` for NaN and for different types, which upstream's `min`, `max` and `isSorted` pass over.
+fn compare(a: &Value, b: &Value) -> Outcome<Option<Ordering>> {
+    let has_no_order = |value: &Value| {
+        matches!(value, Value::Null | Value::List(_) | Value::Map(_) | Value::Opaque(_))
+    };
     match (a, b) {
-        (Value::Bytes(a), Value::Bytes(b)) => Ok(a.cmp(b)),
-        (Value::Null, _) => Err(Error::Overload),
-        _ => a.partial_cmp(b).ok_or(Error::Overload),
+        (Value::Bytes(a), Value::Bytes(b)) => Ok(Some(a.cmp(b))),
+        _ if has_no_order(a) || has_no_order(b) => Err(Error::Overload),
+        _ => Ok(a.partial_cmp(b)),
     }
 }
 
@@ -60,11 +64,21 @@ fn extreme<'a>(name: &str, items: &'a [Value]) -> Outcome<&'a Value> {
     let wanted = if name == "min" { Ordering::Less } else { Ordering::Greater };
     let mut best = items.first().ok_or_else(|| failed(format!("{name} called on empty list")))?;
     for item in items {
-        if compare(item, best)? == wanted {
+        if compare(item, best)? == Some(wanted) {
             best = item;
         }
     }
     Ok(best)
+}
+
+/// The sum of no items of a type.
+pub(in crate::cel) fn zero(type_name: &str) -> Value {
+    match type_name {
+        "uint" => Value::UInt(0),
+        "double" => Value::Float(0.0),
+        "duration" => Value::Duration(chrono::TimeDelta::zero()),
+        _ => Value::Int(0),
+    }
 }
 
 fn sum(items: &[Value]) -> Outcome {

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::rules::{DECLARED, RULES, resolve_field_path};
+use super::rules::{DECLARED, RULES, old_self_type, resolve_field_path};
 use crate::cel::{Program, Type};
 use crate::validate::error::{Causes, Path, entries, items, text};
 
@@ -80,8 +80,7 @@ impl Walk<'_> {
         if given.trim().is_empty() {
             return self.causes.required(&path.child("rule"), "rule is not specified");
         }
-        let old =
-            if rule["optionalOldSelf"] == true { this.clone().optional() } else { this.clone() };
+        let old = old_self_type(rule, this);
         let variables = [("self", this), ("oldSelf", &old)];
         let program = Program::compile(given, &DECLARED);
         let count = at.count.unwrap_or_else(|| this.count_max());

@@ -4,13 +4,14 @@
 //! *transition rule*: it runs where an update has both an old and a new value. Any other rule
 //! *ratchets*: an unchanged value may go on breaking it.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
 use super::ratchet::is_unchanged;
 use super::structure::{below, error_path, property};
-use crate::cel::{self, Error, Evaluator, Program};
+use crate::cel::{self, Error, Evaluator, Program, Type};
 use crate::validate::error::{Causes, collected, text};
 
 pub(super) const RULES: &str = "x-kubernetes-validations";
@@ -47,14 +48,27 @@ type JsonAndCel<'v> = (&'v Value, &'v cel::Value);
 impl Rules {
     /// Compiles a schema's rules; `None` if it has none.
     pub(super) fn compile(schema: &Value) -> Option<Self> {
+        Self::compile_node(schema, true)
+    }
+
+    fn compile_node(schema: &Value, is_root: bool) -> Option<Self> {
         let own: Vec<_> =
             schema[RULES].as_array().into_iter().flatten().map(Rule::compile).collect();
+        let this = LazyCell::new(|| Type::of_schema(schema, is_root));
+        for rule in &own {
+            let programs = rule.message.iter().chain([&rule.program]);
+            for program in programs.filter(|program| program.needs_types()) {
+                let old = old_self_type(&rule.spec, &this);
+                let _ = program.check(&[("self", &*this), ("oldSelf", &old)]);
+            }
+        }
+
         let properties = schema["properties"].as_object().into_iter().flatten();
         let properties: Vec<_> = properties
-            .filter_map(|(name, one)| Some((name.clone(), Self::compile(one)?)))
+            .filter_map(|(name, one)| Some((name.clone(), Self::compile_node(one, false)?)))
             .collect();
         let each = schema.get("items").or_else(|| schema.get("additionalProperties"));
-        let each = each.and_then(Self::compile).map(Box::new);
+        let each = each.and_then(|each| Self::compile_node(each, false)).map(Box::new);
         (!own.is_empty() || !properties.is_empty() || each.is_some()).then_some(Self {
             own,
             properties,
@@ -202,6 +216,11 @@ impl<'v> Cursor<'v> {
         };
         Box::new(items(self.new).into_iter().enumerate().map(part))
     }
+}
+
+/// The type of `oldSelf` in a rule whose `self` has the type `this`.
+pub(super) fn old_self_type(rule: &Value, this: &Type) -> Type {
+    if rule["optionalOldSelf"] == true { this.clone().optional() } else { this.clone() }
 }
 
 impl Rule {

@@ -133,6 +133,16 @@ fn messages_about_a_status_have_paths_within_it() {
 }
 
 #[test]
+fn the_sum_of_an_empty_list_has_the_type_of_its_items() {
+    let schema = json!({
+        "type": "array", "items": {"type": "string", "format": "duration"},
+        "x-kubernetes-validations": [{"rule": "self.sum() < duration('1h')"}],
+    });
+    assert_eq!(create(&schema, &json!([])), "");
+    assert!(create(&schema, &json!(["30m", "30m"])).contains("failed rule"));
+}
+
+#[test]
 fn rules_do_not_run_on_values_beyond_their_bounds() {
     let schema = json!({
         "type": "object", "properties": {"a.b": {"type": "string", "maxLength": 1}},
