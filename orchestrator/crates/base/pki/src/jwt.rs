@@ -270,6 +270,15 @@ mod tests {
         }
     }
 
+    /// Tokens that are already issued name their key by this id.
+    #[test]
+    fn a_keys_id_is_the_hash_of_its_public_key_info() {
+        let pair = rcgen::KeyPair::generate().expect("a key");
+        let info = rcgen::PublicKeyData::subject_public_key_info(&pair);
+        let keys = SigningKeys::from_pem(&pair.serialize_pem()).expect("usable");
+        assert_eq!(keys.signing_id(), BASE64.encode(Sha256::digest(info)));
+    }
+
     #[test]
     fn a_given_key_may_be_in_sec1_and_be_verified_by_its_public_half() {
         for curve in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384] {

@@ -274,7 +274,7 @@ async fn serve(
 
     let bootstrapping = async {
         let is_bare = config.compatibility.is_bare;
-        bootstrap::run(&config.registry, &endpoint, is_bare, &config.bootstrapped, &leaving).await;
+        bootstrap::run(&config.registry, &endpoint, is_bare, config.bootstrapped, &leaving).await;
         stop.cancel();
     };
     let compacting = server.history.compact(config.compact_every, stop.clone());

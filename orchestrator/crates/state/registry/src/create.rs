@@ -1,5 +1,6 @@
 //! The write path of a new object, which a client sends or applies.
 
+use super::admission::{Plugin, protection_finalizer};
 use super::commit::{Change, Outcome};
 use super::normalize::normalize;
 use super::options::{Actor, WriteOptions};
@@ -115,7 +116,14 @@ impl Write<'_> {
         // The error for a `resourceVersion` is reported last, as upstream: a denial by admission
         // tells the writer more. It comes from upstream's storage, which a dry run does not reach.
         let unversioned = lifecycle::clear_resource_version(&mut object);
+        // `before_create` protects every claim and volume, also if that plugin is turned off.
+        let unwanted = protection_finalizer(kind).filter(|name| !object.has_finalizer(name));
         lifecycle::before_create(kind, &mut object, &super::new_uid(), super::now())?;
+        if let Some(finalizer) = unwanted
+            && !registry.is_enabled(Plugin::StorageObjectInUseProtection)
+        {
+            object.remove_finalizer(finalizer);
+        }
         // Some defaults follow from the name and from what the server has just decided.
         normalize(kind, &mut object);
 

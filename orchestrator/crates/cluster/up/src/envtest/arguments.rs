@@ -126,7 +126,7 @@ pub(super) struct Keys {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Policy {
-    /// Treat a request without credentials as one of system:anonymous, unless all are allowed
+    /// Treat a request without credentials as system:anonymous; off with AlwaysAllow
     #[arg(long, switch("true"), value_parser = BoolishValueParser::new())]
     pub(super) anonymous_auth: bool,
     /// Authorizers
@@ -221,11 +221,11 @@ impl Switch for Arg {
 }
 
 /// Turns `_` into `-` in a flag's name, and drops a flag whose value is empty: upstream takes that
-/// as not set.
+/// as not set. An empty `--anonymous-auth` is kept and refused, because its default lets clients in.
 fn normalize(word: &str) -> Option<String> {
     match word.split_once('=') {
         _ if !word.starts_with("--") => Some(word.to_owned()),
-        Some((_, "")) => None,
+        Some((name, "")) if !name.starts_with("--anonymous") => None,
         Some((name, value)) => Some(format!("{}={value}", name.replace('_', "-"))),
         None => Some(word.replace('_', "-")),
     }
@@ -281,6 +281,7 @@ mod tests {
         for word in [
             "--encryption-provider-config=/x",
             "--allow-privileged=false",
+            "--anonymous-auth=",
             "--profiling",
             "--authorization-mode=RBAC,Webhook",
             "--feature-gates=MutatingAdmissionPolicy=false",

@@ -99,7 +99,7 @@ fn static_tokens(text: &str) -> anyhow::Result<Vec<StaticToken>> {
 fn static_token(line: &str) -> Option<StaticToken> {
     let mut columns = line.splitn(4, ',');
     let mut next = || columns.next().map(|column| column.trim_matches('"').to_owned());
-    let token = next()?;
+    let token = next().filter(|token| !token.is_empty())?;
     let user = next()?;
     let uid = next()?;
 

@@ -1,9 +1,16 @@
 //! This program in the place of the servers that controller-runtime's envtest starts.
 //!
-//! `assets` makes a folder of links to this program. Under the name `etcd` it is the store, and
-//! under `kube-apiserver` the API `server`, which reads upstream's `arguments`, with the lists among
-//! them in `features` and the files in `credentials`. A variable adds `controllers` to it. Neither
-//! server reads the machine's configuration file or data directory.
+//! Under the name `etcd` the program is the store, and under `kube-apiserver` the API server.
+//! Neither server reads the machine's configuration file or data directory.
+//!
+//! | module | job |
+//! |---|---|
+//! | `assets` | the folder of links with those names |
+//! | `server` | starts and stops the API server |
+//! | `arguments` | kube-apiserver's flags |
+//! | `features` | the plugins, authorizers and feature gates that the flags list |
+//! | `credentials` | the certificates, keys and tokens that the flags name |
+//! | `controllers` | optional controllers and simulated nodes |
 
 mod assets;
 mod server;

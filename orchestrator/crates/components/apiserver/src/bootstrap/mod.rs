@@ -36,13 +36,13 @@ pub(crate) async fn run(
     registry: &Registry,
     endpoint: &Endpoint,
     is_bare: bool,
-    bootstrapped: &watch::Sender<bool>,
+    bootstrapped: watch::Sender<bool>,
     stop: &CancellationToken,
 ) {
     let actor = Actor::system("system:apiserver");
     let rounds = async {
         loop {
-            let round = round(registry, &actor, endpoint, is_bare, bootstrapped);
+            let round = round(registry, &actor, endpoint, is_bare, &bootstrapped);
             if let Err(status) = Box::pin(round).await {
                 tasks::retrying!("cannot reconcile the cluster's built-in objects", status, RETRY);
                 tokio::time::sleep(RETRY).await;

@@ -77,6 +77,10 @@ impl CreateStrategy for PersistentVolumes {
         let since = volume.get("/metadata/creationTimestamp");
         Some(json!({"phase": "Pending", "lastPhaseTransitionTime": since}))
     }
+
+    fn prepare_for_create(&self, volume: &mut Object) {
+        volume.add_finalizer(storage::VOLUME_PROTECTION);
+    }
 }
 
 impl UpdateStrategy for PersistentVolumes {

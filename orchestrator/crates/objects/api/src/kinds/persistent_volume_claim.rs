@@ -58,6 +58,7 @@ impl CreateStrategy for PersistentVolumeClaims {
 
     fn prepare_for_create(&self, claim: &mut Object) {
         claim.content_mut().get_mut("spec").and_then(Value::as_object_mut).map(sync_data_sources);
+        claim.add_finalizer(storage::CLAIM_PROTECTION);
     }
 }
 
@@ -404,6 +405,7 @@ mod tests {
         }
         let mut unknown = claim(json!({"dataSource": {"kind": "Tape", "name": "t"}}));
         PersistentVolumeClaims.prepare_for_create(&mut unknown);
+        assert!(unknown.has_finalizer(storage::CLAIM_PROTECTION));
         assert_eq!(unknown.get("/spec/dataSource"), None);
     }
 

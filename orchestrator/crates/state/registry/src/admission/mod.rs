@@ -153,7 +153,7 @@ fn tolerates(toleration: &Value, taint: &str) -> bool {
 }
 
 /// The finalizer that keeps a claim or a volume while it is in use.
-fn protection_finalizer(kind: &Kind) -> Option<&'static str> {
+pub(super) fn protection_finalizer(kind: &Kind) -> Option<&'static str> {
     if kind == &*kinds::PERSISTENT_VOLUME_CLAIM {
         return Some(CLAIM_PROTECTION);
     }
