@@ -1,122 +1,111 @@
-//! Verifies a server's chain of certificates by the rules of Go's `crypto/x509`.
+//! Makes webpki accept `anyExtendedKeyUsage`, and a server's certificate that is marked as a CA.
 //!
-//! Two things are stricter than in Go: a CA with name constraints signs nothing, because they are
-//! not checked here, and only the first intermediate that has signed a certificate is followed.
+//! webpki has a hook for usages, but none for the mark. So it gets a copy of the certificate in
+//! which that one byte is cleared, and the issuer's signature is verified over the original. Every
+//! other check is webpki's: issuers, validity, path lengths and name constraints.
 
-use rustls::SignatureScheme;
-use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
-use rustls::server::ParsedCertificate;
-use x509_parser::asn1_rs::Any;
+use rustls::pki_types::{
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
+    TrustAnchor, UnixTime,
+};
+use webpki::{
+    EndEntityCert, Error, ExtendedKeyUsageValidator, KeyPurposeId, KeyPurposeIdIter, KeyUsage,
+    RequiredEkuNotFoundContext,
+};
 use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::FromDer as _;
-use x509_parser::x509::X509Version;
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 
-use super::small_rsa;
 use object_model::x509;
 
-/// The most intermediates of a server that are looked at.
-const INTERMEDIATES_MAX: usize = 6;
+/// The extended key usages `serverAuth` and `anyExtendedKeyUsage`, in DER.
+const SERVER_USAGES: [KeyPurposeId<'static>; 2] =
+    [KeyPurposeId::new(&[0x2b, 6, 1, 5, 5, 7, 3, 1]), KeyPurposeId::new(&[0x55, 29, 37, 0])];
 
-/// Whether `leaf` is in the bundle, or has a chain to it. Its names are not checked.
-pub(super) fn is_trusted(
+/// Verifies that `leaf` has a chain to one of `roots`. The caller must verify the server's name.
+pub(super) fn verify(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
-    bundle: &[CertificateDer<'_>],
+    roots: &[TrustAnchor<'_>],
     now: UnixTime,
-) -> bool {
-    let Some(mut child) = x509::certificate(leaf).filter(|leaf| is_current(leaf, now)) else {
-        return false;
-    };
-    if bundle.iter().any(|trusted| trusted[..] == leaf[..]) {
-        return true;
+) -> Result<(), Error> {
+    let original = x509::certificate(leaf).ok_or(Error::BadDer)?;
+    let mut unmarked = leaf.to_vec();
+    if let Some(offset) = ca_mark_offset(&original) {
+        unmarked[offset] = 0;
     }
-    if !allows_server_auth(&child) {
-        return false;
-    }
-
-    // webpki's parser refuses old versions and unknown critical extensions.
-    let sent = intermediates.iter().take(INTERMEDIATES_MAX);
-    let sent = sent.filter(|der| ParsedCertificate::try_from(*der).is_ok());
-    let mut unused = Vec::from_iter(sent.filter_map(|der| x509::certificate(der)));
-    let roots = Vec::from_iter(bundle.iter().filter_map(|der| x509::certificate(der)));
-
-    let mut depth = 0;
-    loop {
-        let is_issuer =
-            |ca: &X509Certificate<'_>| may_sign(ca, depth, now) && has_signed(ca, &child);
-        if roots.iter().any(is_issuer) {
-            return true;
-        }
-        let Some(index) = unused.iter().position(is_issuer) else { return false };
-        child = unused.remove(index);
-        depth += 1;
-    }
-}
-
-fn is_current(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
-    let validity = certificate.validity();
-    let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
-    i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now))
-}
-
-fn allows_server_auth(certificate: &X509Certificate<'_>) -> bool {
-    let Ok(usage) = certificate.extended_key_usage() else { return false };
-    usage.is_none_or(|usage| usage.value.any || usage.value.server_auth)
-}
-
-/// Whether a CA may stand in a server's chain, with `depth` intermediates below it.
-fn may_sign(ca: &X509Certificate<'_>, depth: u32, now: UnixTime) -> bool {
-    let is_ca = match ca.basic_constraints() {
-        Ok(Some(basic)) => {
-            basic.value.ca && basic.value.path_len_constraint.is_none_or(|max| depth <= max)
-        }
-        Ok(None) => ca.version() == X509Version::V1,
-        Err(_) => false,
-    };
-    is_ca
-        && is_current(ca, now)
-        && allows_server_auth(ca)
-        && ca.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
-        && matches!(ca.name_constraints(), Ok(None))
-}
-
-fn has_signed(ca: &X509Certificate<'_>, child: &X509Certificate<'_>) -> bool {
-    // The algorithm is named twice, and only one name is signed (RFC 5280, section 4.1.1.2).
-    if ca.subject().as_raw() != child.issuer().as_raw()
-        || child.signature_algorithm != child.tbs_certificate.signature
-    {
-        return false;
-    }
-
-    let key = ca.public_key();
-    let Some(key_algorithm) = element(key.raw, 0) else { return false };
-    let Some(signature_algorithm) = element(child.as_raw(), 1) else { return false };
-    let message: &[u8] = child.tbs_certificate.as_ref();
-    let signature: &[u8] = &child.signature_value.data;
+    let unmarked = CertificateDer::from(unmarked);
+    let copy = x509::certificate(&unmarked).ok_or(Error::BadDer)?;
 
     let algorithms = base::tls::provider().signature_verification_algorithms.all;
-    let is_verified = algorithms.iter().any(|algorithm| {
-        algorithm.public_key_alg_id().as_ref() == key_algorithm
-            && algorithm.signature_alg_id().as_ref() == signature_algorithm
-            && algorithm.verify_signature(&key.subject_public_key.data, message, signature).is_ok()
-    });
-    let small_rsa_schemes = [
-        (alg_id::RSA_PKCS1_SHA256, SignatureScheme::RSA_PKCS1_SHA256),
-        (alg_id::RSA_PKCS1_SHA512, SignatureScheme::RSA_PKCS1_SHA512),
-    ];
-    is_verified
-        || small_rsa_schemes.into_iter().any(|(algorithm, scheme)| {
-            algorithm.as_ref() == signature_algorithm
-                && small_rsa::verify(key, scheme, message, signature)
-        })
+    let algorithms = Vec::from_iter(algorithms.iter().map(|&algorithm| OverOriginal {
+        algorithm,
+        copy: copy.tbs_certificate.as_ref(),
+        original: original.tbs_certificate.as_ref(),
+    }));
+    let algorithms =
+        Vec::from_iter(algorithms.iter().map(|one| one as &dyn SignatureVerificationAlgorithm));
+
+    let server = EndEntityCert::try_from(&unmarked)?;
+    server.verify_for_usage(
+        &algorithms,
+        roots,
+        intermediates,
+        now,
+        ServerOrAnyUsage,
+        None,
+        None,
+    )?;
+    Ok(())
 }
 
-/// The content of the element at index `nth` of a DER sequence.
-fn element(sequence: &[u8], nth: usize) -> Option<&[u8]> {
-    let (_, sequence) = Any::from_der(sequence).ok()?;
-    let mut rest = sequence.data;
-    for _ in 0..nth {
-        (rest, _) = Any::from_der(rest).ok()?;
+/// Where in a certificate's DER the value of `CA:TRUE` is.
+fn ca_mark_offset(certificate: &X509Certificate<'_>) -> Option<usize> {
+    let constraints = certificate.get_extension_unique(&OID_X509_EXT_BASIC_CONSTRAINTS).ok()??;
+    // A short SEQUENCE that begins with the BOOLEAN true.
+    let [0x30, 0..0x80, 0x01, 0x01, mark @ 0xff, ..] = constraints.value else { return None };
+    certificate.as_raw().iter().position(|byte| std::ptr::eq(byte, mark))
+}
+
+/// An algorithm that verifies the signed part of the original when it is given that of the copy.
+#[derive(Debug)]
+struct OverOriginal<'a> {
+    algorithm: &'a dyn SignatureVerificationAlgorithm,
+    copy: &'a [u8],
+    original: &'a [u8],
+}
+
+impl SignatureVerificationAlgorithm for OverOriginal<'_> {
+    fn verify_signature(
+        &self,
+        public_key: &[u8],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), InvalidSignature> {
+        let signed = if message == self.copy { self.original } else { message };
+        self.algorithm.verify_signature(public_key, signed, signature)
     }
-    Any::from_der(rest).ok().map(|(_, element)| element.data)
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
+
+struct ServerOrAnyUsage;
+
+impl ExtendedKeyUsageValidator for ServerOrAnyUsage {
+    fn validate(&self, usages: KeyPurposeIdIter<'_, '_>) -> Result<(), Error> {
+        // A certificate without the extension has no usages, and may be used for anything.
+        let usages = usages.collect::<Result<Vec<_>, _>>()?;
+        if usages.is_empty() || usages.iter().any(|usage| SERVER_USAGES.contains(usage)) {
+            return Ok(());
+        }
+        Err(Error::RequiredEkuNotFoundContext(RequiredEkuNotFoundContext {
+            required: KeyUsage::server_auth(),
+            present: usages.iter().map(KeyPurposeId::to_decoded_oid).collect(),
+        }))
+    }
 }

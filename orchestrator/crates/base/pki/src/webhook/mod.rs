@@ -1,11 +1,12 @@
 //! TLS to webhooks, whose certificates are often made by hand and tried only against Go.
 //!
-//! webpki decides first. It refuses three things that Go accepts: a server's certificate that is
-//! marked as a CA, `anyExtendedKeyUsage`, and RSA keys of 1024 bits. For those, [`chain`] and
-//! [`small_rsa`] verify once more.
+//! rustls decides first. It refuses two things that Go accepts: a server's certificate that is
+//! marked as a CA, and `anyExtendedKeyUsage`. For those, [`chain`] verifies once more.
 
 mod chain;
 mod small_rsa;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -14,7 +15,14 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, OtherError, RootCertStore,
+    SignatureScheme,
+};
+use x509_parser::certificate::X509Certificate;
+
+use self::small_rsa::SmallRsaKey;
+use object_model::x509;
 
 /// A client that trusts the certificates of a `caBundle`, or those of the system if it is empty.
 pub fn client(pem: &[u8]) -> anyhow::Result<ClientConfig> {
@@ -28,7 +36,8 @@ pub fn client(pem: &[u8]) -> anyhow::Result<ClientConfig> {
 #[derive(Debug)]
 struct Verifier {
     bundle: Vec<CertificateDer<'static>>,
-    webpki: Arc<WebPkiServerVerifier>,
+    roots: Arc<RootCertStore>,
+    strict: Arc<WebPkiServerVerifier>,
 }
 
 impl Verifier {
@@ -36,9 +45,15 @@ impl Verifier {
         let bundle: Vec<_> = CertificateDer::pem_slice_iter(pem).flatten().collect();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(bundle.iter().cloned());
-        let webpki =
-            WebPkiServerVerifier::builder_with_provider(roots.into(), base::tls::provider());
-        Ok(Self { bundle, webpki: webpki.build().context("unable to load root certificates")? })
+
+        let roots = Arc::new(roots);
+        let strict =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), base::tls::provider());
+        Ok(Self {
+            bundle,
+            roots,
+            strict: strict.build().context("unable to load root certificates")?,
+        })
     }
 }
 
@@ -51,13 +66,30 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verdict = self.webpki.verify_server_cert(leaf, intermediates, name, ocsp, now);
-        if verdict.is_err() && chain::is_trusted(leaf, intermediates, &self.bundle, now) {
-            // Parsing refuses a certificate with an unknown critical extension.
-            verify_server_name(&leaf.try_into()?, name)?;
-            return Ok(ServerCertVerified::assertion());
+        if let Some(parsed) = x509::certificate(leaf) {
+            if let Some(small) = SmallRsaKey::of(&parsed) {
+                return Err(OtherError(Arc::new(small)).into());
+            }
+            // As in Go, a certificate that is in the bundle itself needs no chain.
+            if self.bundle.contains(leaf) && is_current(&parsed, now) {
+                return verify_name(leaf, name);
+            }
         }
-        verdict
+
+        let error = match self.strict.verify_server_cert(leaf, intermediates, name, ocsp, now) {
+            Ok(verified) => return Ok(verified),
+            // rustls reports the mark of a CA as `Other`.
+            Err(Error::InvalidCertificate(
+                CertificateError::Other(_) | CertificateError::InvalidPurposeContext { .. },
+            )) => match chain::verify(leaf, intermediates, &self.roots.roots, now) {
+                Ok(()) => return verify_name(leaf, name),
+                Err(why) => CertificateError::Other(OtherError(Arc::new(why))).into(),
+            },
+            Err(error) => error,
+        };
+
+        let small = SmallRsaKey::of_issuers(leaf, intermediates, &self.bundle);
+        Err(small.map_or(error, |small| OtherError(Arc::new(small)).into()))
     }
 
     fn verify_tls12_signature(
@@ -66,8 +98,7 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verdict = self.webpki.verify_tls12_signature(message, leaf, signature);
-        or_small_rsa(verdict, message, leaf, signature)
+        self.strict.verify_tls12_signature(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -76,83 +107,24 @@ impl ServerCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let verdict = self.webpki.verify_tls13_signature(message, leaf, signature);
-        or_small_rsa(verdict, message, leaf, signature)
+        self.strict.verify_tls13_signature(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.webpki.supported_verify_schemes()
+        self.strict.supported_verify_schemes()
     }
 }
 
-/// Verifies a handshake's signature again if webpki has refused it for the certificate's key. A
-/// scheme that the version of TLS forbids gives another error, which stands.
-fn or_small_rsa(
-    verdict: Result<HandshakeSignatureValid, Error>,
-    message: &[u8],
+fn is_current(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+    let validity = certificate.validity();
+    let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
+    i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now))
+}
+
+/// The last check of a certificate that is trusted.
+fn verify_name(
     leaf: &CertificateDer<'_>,
-    signature: &DigitallySignedStruct,
-) -> Result<HandshakeSignatureValid, Error> {
-    if matches!(verdict, Err(Error::InvalidCertificate(_)))
-        && let Some(leaf) = object_model::x509::certificate(leaf)
-        && small_rsa::verify(leaf.public_key(), signature.scheme, message, signature.signature())
-    {
-        return Ok(HandshakeSignatureValid::assertion());
-    }
-    verdict
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth};
-    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-
-    use super::*;
-
-    const ROOT: usize = 0;
-    const INTERMEDIATE: usize = 1;
-    const LEAF: usize = 2;
-
-    /// Verifies a chain of three certificates that are all marked as CAs, after a change to one.
-    fn accepts(nth: usize, change: fn(&mut CertificateParams)) -> bool {
-        let mut chain = ["root", "intermediate", "hook"].map(|name| {
-            let mut params = CertificateParams::new([name.to_owned()]).expect("a name");
-            params.distinguished_name.push(DnType::CommonName, name);
-            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-            params
-        });
-        change(&mut chain[nth]);
-
-        let [root, intermediate, leaf] = chain;
-        let key = || KeyPair::generate().expect("a key");
-        let namesake = root.self_signed(&key()).expect("signed");
-        let root = CertifiedIssuer::self_signed(root, key()).expect("signed");
-        let intermediate = CertifiedIssuer::signed_by(intermediate, key(), &root).expect("signed");
-        let leaf = leaf.signed_by(&key(), &intermediate).expect("signed");
-
-        let sent = [intermediate.der().clone(), root.der().clone()];
-        let name = ServerName::try_from("hook").expect("a name");
-        let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_001));
-        let is_trusted_by = |bundle: String| {
-            let verifier = Verifier::new(bundle.as_bytes()).expect("a bundle");
-            verifier.verify_server_cert(leaf.der(), &sent, &name, &[], now).is_ok()
-        };
-        assert!(!is_trusted_by(namesake.pem()), "a CA with another key");
-        is_trusted_by(root.pem())
-    }
-
-    #[test]
-    fn a_server_may_be_a_ca_and_have_any_usage_but_needs_a_valid_chain() {
-        assert!(accepts(LEAF, |_| {}));
-        for nth in [ROOT, INTERMEDIATE, LEAF] {
-            assert!(accepts(nth, |params| params.extended_key_usages = vec![Any]));
-            assert!(!accepts(nth, |params| params.extended_key_usages = vec![ClientAuth]));
-            assert!(!accepts(nth, |params| params.not_after = rcgen::date_time_ymd(2000, 1, 1)));
-        }
-        assert!(!accepts(LEAF, |params| params.subject_alt_names.clear()));
-        assert!(!accepts(INTERMEDIATE, |params| params.is_ca = IsCa::NoCa));
-        assert!(!accepts(ROOT, |params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))));
-    }
+    name: &ServerName<'_>,
+) -> Result<ServerCertVerified, Error> {
+    verify_server_name(&leaf.try_into()?, name).map(|()| ServerCertVerified::assertion())
 }
