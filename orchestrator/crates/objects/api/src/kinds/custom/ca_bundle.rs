@@ -3,6 +3,8 @@
 //! Manifests often hold a placeholder, which a CA injector replaces. So a new definition may have
 //! an invalid bundle, but is not established with it, and an established one may not get one.
 
+use x509_parser::pem::Pem;
+
 use super::is_established;
 use crate::validate::error::{Causes, Path};
 use crate::{Object, bytes, x509};
@@ -27,8 +29,8 @@ pub(super) fn validate_update(before: &Object, after: &Object, causes: &mut Caus
 fn invalid_bundle(definition: &Object) -> Option<&str> {
     let bundle = definition.text("/spec/conversion/webhook/clientConfig/caBundle")?;
     let pem = bytes::decode(bundle).unwrap_or_default();
-    let blocks = x509::blocks(&pem).unwrap_or_default();
-    let has_certificate = blocks.iter().any(|block| {
+    // As in Go, a damaged block is skipped.
+    let has_certificate = Pem::iter_from_buffer(&pem).flatten().any(|block| {
         block.label == x509::CERTIFICATE && x509::certificate(&block.contents).is_some()
     });
     if bundle.is_empty() || has_certificate { None } else { Some(bundle) }
