@@ -81,7 +81,9 @@ def run(job: Job, home: Path, log: Path) -> Outcome:
 
 
 def run_inside(job: Job, home: Path) -> Outcome:
-    assert os.getpid() == 1, "all other processes are taken for servers, and ended"
+    if os.getpid() != 1:
+        sys.exit("this must be the first process of a PID namespace, because it ends all others")
+
     os.umask(0o022)
     ip("link set lo up")
     program = expose(job.program, home / "suite")

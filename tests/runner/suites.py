@@ -373,7 +373,12 @@ ALL = (
         "the envtest suites of controller-runtime, Flux's ssa, trust-manager and JobSet",
         commands=('python3 -B tests/suites/envtest --binaries "$BINARIES"',),
         needs="root and Go",
-        paths=(*API, "tests/suites/envtest", "tests/lib/envtest_"),
+        paths=(
+            *API,
+            *crates("cluster/up/src/envtest/"),
+            "tests/suites/envtest",
+            "tests/lib/envtest_",
+        ),
         minutes=25,
     ),
     Suite(

@@ -48,6 +48,10 @@ class Table(unittest.TestCase):
     def test_every_suite_has_paths(self) -> None:
         self.assertEqual([suite.name for suite in ALL if not suite.paths], [])
 
+    def test_ci_never_chooses_envtest(self) -> None:
+        [envtest] = [suite for suite in ALL if suite.name == "envtest"]
+        self.assertEqual(choose([envtest]), [])
+
     def test_every_path_has_files(self):
         files = subprocess.check_output(["git", "ls-files"], cwd=TOP, text=True).splitlines()
         paths = sorted({path for suite in ALL for path in suite.paths})
