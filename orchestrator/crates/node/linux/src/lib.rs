@@ -6,6 +6,7 @@
 //! | [`rootfs`] | mounts a container's layers; has the program of the built-in image |
 //! | [`mountinfo`] | reads the mount table |
 //! | [`sysctl`] | finds the file of a sysctl |
+//! | [`user_namespace`] | tells whether this process is without root, and which ids it has |
 //! | [`nftables`] | writes, reads and watches the packet filter |
 //! | [`sock_diag`] | lists the listening sockets of a network namespace |
 
@@ -13,5 +14,6 @@ pub mod cgroupfs;
 pub mod rootfs;
 pub mod mountinfo;
 pub mod sysctl;
+pub mod user_namespace;
 pub mod nftables;
 pub mod sock_diag;

@@ -5,6 +5,7 @@
 //! | what the machine has, and what is left | [`machine`], [`available`] |
 //! | the cgroups of pods and of their shims | [`cgroup`], [`shims`] |
 //! | what is in use | [`counters`], [`disk_usage`] |
+//! | what a node without root lacks | [`unenforced`] |
 //! | folders | [`paths`], [`listing`] |
 //! | the sockets of runtimes, drivers and device plugins | [`grpc`] |
 
@@ -17,3 +18,4 @@ pub mod listing;
 pub mod machine;
 pub mod paths;
 pub mod shims;
+pub mod unenforced;

@@ -2,8 +2,9 @@
 //!
 //! A path such as `/kubepods-3fa9c1d2/burstable/pod<uid>` means that directory below every mounted v1
 //! controller, or below the one v2 root. A host that mounts both is treated as v1, as libcontainer
-//! treats it.
+//! treats it. A node without root that has no cgroups uses [`emulated`] ones, which have no controller.
 
+pub mod emulated;
 pub mod freezer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,9 @@ pub fn is_mounted() -> bool {
 
 /// The directories that a cgroup path is relative to.
 fn roots() -> Vec<PathBuf> {
+    if emulated::is_active() {
+        return vec![PathBuf::from(emulated::ROOT)];
+    }
     if is_v2() {
         return vec![PathBuf::from(MOUNT)];
     }
@@ -114,6 +118,10 @@ pub fn is_read_only() -> bool {
 /// Moves a process into a top-level cgroup, which is made if need be, in every hierarchy: also in
 /// those without a controller, by which systemd tracks its units. Returns the first failure.
 pub fn join(cgroup: &str, pid: i32) -> io::Result<()> {
+    if emulated::is_active() {
+        return Ok(());
+    }
+
     let join = |root: PathBuf| {
         let directory = root.join(relative(cgroup));
         std::fs::create_dir_all(&directory)?;
@@ -147,7 +155,7 @@ pub fn enter_systemd_hierarchy(cgroup: &str) {
 pub fn evacuate_root() -> io::Result<()> {
     let root = Path::new(MOUNT);
     // The real root has no type.
-    if !root.join("cgroup.type").exists() {
+    if !root.join("cgroup.type").exists() || emulated::is_active() {
         return Ok(());
     }
 
@@ -169,6 +177,9 @@ pub fn evacuate_root() -> io::Result<()> {
 
 /// Where a controller's cgroups are, if this node has it: inside a container some may be missing.
 fn controller_root(name: &str) -> Option<PathBuf> {
+    if emulated::is_active() {
+        return None;
+    }
     if is_v2() {
         let mount = PathBuf::from(MOUNT);
         let all = std::fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default();
@@ -219,6 +230,10 @@ pub fn processes(cgroup: &str) -> BTreeSet<i32> {
             collect(&child, found);
         }
     }
+    if emulated::is_active() {
+        return emulated::processes(cgroup);
+    }
+
     let mut found = BTreeSet::new();
     for directory in directories(cgroup) {
         collect(&directory, &mut found);
@@ -354,7 +369,8 @@ fn children(directory: &Path) -> Vec<PathBuf> {
 
 /// Makes the cgroup on v2, where all controllers share one directory.
 pub fn create_v2(cgroup: &str) -> io::Result<()> {
-    std::fs::create_dir_all(Path::new(MOUNT).join(relative(cgroup)))
+    let root = if emulated::is_active() { emulated::ROOT } else { MOUNT };
+    std::fs::create_dir_all(Path::new(root).join(relative(cgroup)))
 }
 
 /// The text of one of a controller's files, for each direct child of the cgroup.
