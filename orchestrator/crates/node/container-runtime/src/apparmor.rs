@@ -24,6 +24,7 @@ use pod_spec::oci::is_privileged;
 
 const SECURITY_FS: &str = "/sys/kernel/security/apparmor";
 const NOT_ENABLED: &str = "Cannot enforce AppArmor: AppArmor is not enabled on the host";
+const WITHOUT_ROOT: &str = "Cannot enforce AppArmor: this node runs without root";
 /// The default profile; `NAME` stands for its name.
 const TEMPLATE: &str = include_str!("apparmor.profile");
 /// The feature set that the rules are written for. Without it, AppArmor 4 would also mediate, and
@@ -88,7 +89,8 @@ pub fn admit(pod: &Object) -> Result<(), String> {
     let wants_profile = lists.into_iter().flatten().flatten().chain([spec]).any(confined);
 
     if wants_profile && !is_enabled() {
-        return Err(NOT_ENABLED.to_owned());
+        let why = if linux::user_namespace::is_unprivileged() { WITHOUT_ROOT } else { NOT_ENABLED };
+        return Err(why.to_owned());
     }
     Ok(())
 }
@@ -104,9 +106,11 @@ pub fn unload_default(cgroup_root: &str) -> Result<(), String> {
 }
 
 /// Whether profiles can be loaded and applied. A container sees the host's module, but not its
-/// file system.
+/// file system, and only the machine's root may load profiles.
 pub(crate) fn is_enabled() -> bool {
-    Path::new(SECURITY_FS).exists() && libcontainer::apparmor::is_enabled().unwrap_or(false)
+    Path::new(SECURITY_FS).exists()
+        && libcontainer::apparmor::is_enabled().unwrap_or(false)
+        && !linux::user_namespace::is_unprivileged()
 }
 
 /// The path of `apparmor_parser`, if it is installed.

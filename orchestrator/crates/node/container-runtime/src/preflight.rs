@@ -7,9 +7,12 @@ use std::{fmt, io};
 use base::disk::Disk;
 use nix::errno::Errno;
 use nix::libc;
+use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{OVERLAYFS_SUPER_MAGIC, statfs};
 
 use crate::{OpenError, apparmor};
+use linux::cgroupfs::emulated;
+use linux::user_namespace::is_unprivileged;
 use pod_volumes::namespace::in_private_namespace;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
@@ -52,10 +55,18 @@ impl fmt::Display for Finding {
 /// nothing behind. Without root, no overlay is mounted for a trial.
 pub fn preflight(data_dir: &Path) -> Vec<Finding> {
     let disk = disk_of(data_dir);
-    [kernel(), cgroups(), overlay(&disk), noexec(&disk), seccomp(), apparmor_parser()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        kernel(),
+        cgroups(),
+        overlay(&disk),
+        kernel_mounts(),
+        noexec(&disk),
+        seccomp(),
+        apparmor_parser(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Checks for `mount_setattr`, the newest system call that pods need. libcontainer calls it for
@@ -74,6 +85,10 @@ fn kernel() -> Option<Finding> {
 
 /// Checks that cgroups are mounted, are writable, and have the controllers that pods need.
 fn cgroups() -> Option<Finding> {
+    // A node without root does with what it has: see `node_host::unenforced`.
+    if is_unprivileged() {
+        return None;
+    }
     if !linux::cgroupfs::is_mounted() {
         let remedy = format!("mount -t cgroup2 none {CGROUPS}");
         return Some(Finding::fatal(CGROUPS, "no cgroups are mounted", remedy));
@@ -173,6 +188,33 @@ fn try_overlay(disk: &Path) -> io::Result<()> {
     outcome?
 }
 
+/// In a user namespace, tries the mounts of the kernel's file systems that every pod needs. The kernel
+/// refuses a `proc` or `sysfs` that would show or allow more than the host's does.
+fn kernel_mounts() -> Option<Finding> {
+    if !is_unprivileged() {
+        return None;
+    }
+
+    let is_emulated = emulated::is_active();
+    let attempt = || -> io::Result<()> {
+        if is_emulated {
+            emulated::cover_real_cgroups()?;
+        }
+        // Any folder serves as the mount point, since no other thread sees these mounts.
+        for kind in ["proc", "sysfs"] {
+            mount(Some(kind), "/dev", Some(kind), MsFlags::empty(), None::<&str>)
+                .map_err(|errno| io::Error::other(format!("cannot mount {kind}: {errno}")))?;
+        }
+        Ok(())
+    };
+    let error = in_private_namespace(attempt).ok()?.err()?;
+
+    let message = format!("containers cannot start without root here ({error})");
+    let remedy = "start as root, or where /proc and /sys are writable, relatime and not masked \
+                  (docker run --privileged)";
+    Some(Finding::fatal("/proc", message, remedy))
+}
+
 /// Warns of a disk that is mounted `noexec`. A container's root has mount flags of its own, but its
 /// volumes inherit the disk's.
 fn noexec(disk: &Path) -> Option<Finding> {
@@ -213,6 +255,10 @@ pub fn prepare(data_dir: &Path) -> Result<(), OpenError> {
         }
         logging::warn!("{finding}");
     }
+    emulated::record_choice().map_err(|error| OpenError {
+        message: format!("a node without cgroups needs a writable /run: {error}"),
+        path: PathBuf::from("/run"),
+    })?;
     crate::nested::set_up();
     Ok(())
 }

@@ -107,7 +107,7 @@ fn conceals(root: &Path, path: &Path) -> bool {
         at.push(part);
         match std::fs::symlink_metadata(&at) {
             Ok(metadata) if metadata.is_dir() => {
-                if xattr::get(&at, OPAQUE_ATTRIBUTE).is_ok_and(|mark| mark.is_some()) {
+                if xattr::get(&at, OPAQUE_ATTRIBUTE.as_str()).is_ok_and(|mark| mark.is_some()) {
                     return true;
                 }
             }
@@ -128,7 +128,7 @@ fn is_plain(path: &Path) -> bool {
 
 fn attributes(path: &Path) -> io::Result<Vec<std::ffi::OsString>> {
     let names = xattr::list(path)?;
-    Ok(names.filter(|name| !name.as_bytes().starts_with(OVERLAY_ATTRIBUTES)).collect())
+    Ok(names.filter(|name| !name.as_bytes().starts_with(OVERLAY_ATTRIBUTES.as_bytes())).collect())
 }
 
 /// Makes the directories that [`missing`] found below `root`, which is there.

@@ -15,6 +15,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, lchown};
 use std::path::{Component, Path, PathBuf};
+use std::sync::LazyLock;
 
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{Mode, SFlag, UtimensatFlags, futimens, makedev, mknod, utimensat};
@@ -22,13 +23,16 @@ use nix::sys::time::TimeSpec;
 
 use super::limits::NameBudget;
 use super::tar::{Archive, Content, Kind, Member, Time};
+use linux::rootfs::overlay::attribute_prefix;
+use linux::user_namespace::{MappedIds, is_unprivileged};
 
 const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Overlayfs reads it on a directory as "nothing below shows through".
-pub(super) const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
+pub(super) static OPAQUE_ATTRIBUTE: LazyLock<String> =
+    LazyLock::new(|| format!("{}opaque", attribute_prefix()));
 /// Overlayfs's own attributes, which a layer must not be able to set.
-pub(super) const OVERLAY_ATTRIBUTES: &[u8] = b"trusted.overlay.";
+pub(super) static OVERLAY_ATTRIBUTES: LazyLock<&str> = LazyLock::new(attribute_prefix);
 /// A layer larger than this is refused: a compressed bomb must not fill the disk.
 pub(super) const UNPACKED_BYTES_MAX: u64 = 64 << 30;
 const BUFFER_BYTES: usize = 128 << 10;
@@ -61,6 +65,8 @@ struct Layer<'a> {
     root: &'a Path,
     /// Only root can change owners; an unprivileged import serves inspection and tests.
     privileged: bool,
+    /// The owners that files can have.
+    ids: MappedIds,
     /// Directories that exist because something is in them.
     implied: BTreeSet<PathBuf>,
     /// The whiteouts seen so far.
@@ -79,6 +85,7 @@ impl<'a> Layer<'a> {
         Self {
             root,
             privileged: nix::unistd::geteuid().is_root(),
+            ids: MappedIds::current(),
             implied: BTreeSet::new(),
             hidden: BTreeSet::new(),
             times: Vec::new(),
@@ -135,13 +142,18 @@ impl<'a> Layer<'a> {
     /// the setuid bit and capabilities, so the order matters.
     fn describe(&self, path: &Path, member: &Member) -> io::Result<()> {
         if self.privileged {
-            lchown(path, Some(member.owner), Some(member.group))?;
+            let (owner, group) = self.owner_of(member);
+            lchown(path, Some(owner), Some(group))?;
         }
         self.attributes(path, member)?;
         if !matches!(member.kind, Kind::Symlink(_)) {
             std::fs::set_permissions(path, Permissions::from_mode(member.mode))?;
         }
         set_time(path, member.modified)
+    }
+
+    fn owner_of(&self, member: &Member) -> (u32, u32) {
+        (self.ids.file_owner(member.owner), self.ids.file_group(member.group))
     }
 
     fn file(
@@ -172,8 +184,9 @@ impl<'a> Layer<'a> {
             file.set_len(content.size)?;
         }
 
-        if self.privileged && (member.owner, member.group) != (0, 0) {
-            std::os::unix::fs::fchown(&file, Some(member.owner), Some(member.group))?;
+        let (owner, group) = self.owner_of(member);
+        if self.privileged && (owner, group) != (0, 0) {
+            std::os::unix::fs::fchown(&file, Some(owner), Some(group))?;
         }
         self.attributes(path, member)?;
         file.set_permissions(Permissions::from_mode(member.mode))?;
@@ -209,12 +222,19 @@ impl<'a> Layer<'a> {
 
     fn node(&mut self, path: &Path, kind: SFlag, device: u64) -> io::Result<()> {
         self.clear(path)?;
-        mknod(path, kind, Mode::from_bits_truncate(0o600), device).map_err(Into::into)
+        let mode = Mode::from_bits_truncate(0o600);
+        match mknod(path, kind, mode, device) {
+            // Without root a device becomes an empty file, which later members can still link to.
+            Err(nix::Error::EPERM) if is_unprivileged() => {
+                Ok(mknod(path, SFlag::S_IFREG, mode, 0)?)
+            }
+            made => Ok(made?),
+        }
     }
 
     fn attributes(&self, path: &Path, member: &Member) -> io::Result<()> {
         for (name, value) in &member.attributes {
-            if name.as_bytes().starts_with(OVERLAY_ATTRIBUTES) {
+            if name.as_bytes().starts_with(OVERLAY_ATTRIBUTES.as_bytes()) {
                 continue;
             }
             match xattr::set(path, name, value) {
@@ -230,6 +250,10 @@ impl<'a> Layer<'a> {
     fn may_lack(&self, name: &OsStr, error: &io::Error) -> bool {
         match error.kind() {
             io::ErrorKind::Unsupported => true,
+            // The attribute is the machine's root's to set, or names an id that is not mapped.
+            io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput if is_unprivileged() => {
+                true
+            }
             io::ErrorKind::PermissionDenied => {
                 !self.privileged || name.as_bytes().starts_with(b"user.")
             }
@@ -359,7 +383,7 @@ fn is_directory(path: &Path) -> bool {
 }
 
 fn hide_below(directory: &Path) -> io::Result<()> {
-    xattr::set(directory, OPAQUE_ATTRIBUTE, b"y")
+    xattr::set(directory, OPAQUE_ATTRIBUTE.as_str(), b"y")
 }
 
 fn time_spec(time: Time) -> TimeSpec {

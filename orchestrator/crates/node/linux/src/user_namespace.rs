@@ -60,13 +60,13 @@ fn highest_id(map: &str) -> u32 {
     let mut ranges = Vec::from_iter(map.lines().filter_map(parse));
     ranges.sort_unstable();
 
-    let mut end = 0;
+    let mut end = 0_u32;
     for (first, count) in ranges {
         if first == end {
             end = first.saturating_add(count);
         }
     }
-    u32::saturating_sub(end, 1)
+    end.saturating_sub(1)
 }
 
 #[cfg(test)]

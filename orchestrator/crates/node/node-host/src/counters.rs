@@ -5,6 +5,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::{cgroup, machine};
+use linux::cgroupfs::emulated;
 
 /// The memory of a cgroup, by the names of the Summary API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -25,10 +26,14 @@ pub const ROOT: &str = "/";
 
 /// Nanoseconds of processor time since the cgroup was made.
 pub fn cpu(group: &str) -> Option<i64> {
+    if emulated::is_active() {
+        return Some(emulated::usage(group)?.cpu_ns);
+    }
     if cgroup::is_v2() {
-        return Some(
-            field(&cgroup::read(group, "cpu", "cpu.stat")?, "usage_usec").saturating_mul(1000),
-        );
+        // The file is there even without the controller cpu, which older systemd does not delegate.
+        let read = |controller: &str| cgroup::read(group, controller, "cpu.stat");
+        let stat = read("cpu").or_else(|| read("memory"))?;
+        return Some(field(&stat, "usage_usec").saturating_mul(1000));
     }
     number(group, "cpuacct", "cpuacct.usage")
 }
@@ -73,6 +78,16 @@ pub fn working_set(group: &str) -> Option<i64> {
 }
 
 fn memory_in_use(group: &str) -> Option<Memory> {
+    if emulated::is_active() {
+        let bytes = emulated::usage(group)?.anonymous_bytes;
+        return Some(Memory {
+            usage_bytes: bytes,
+            working_set_bytes: bytes,
+            rss_bytes: bytes,
+            ..Memory::default()
+        });
+    }
+
     let stat = cgroup::read(group, "memory", "memory.stat")?;
     let v2 = cgroup::is_v2();
     let of = |old: &str, new: &str| field(&stat, if v2 { new } else { old });
@@ -116,6 +131,9 @@ pub fn memory_limit(group: &str) -> Option<i64> {
 
 /// The number of processes and threads in a cgroup.
 pub fn tasks(group: &str) -> Option<i64> {
+    if emulated::is_active() {
+        return Some(emulated::usage(group)?.threads);
+    }
     number(group, "pids", "pids.current")
 }
 

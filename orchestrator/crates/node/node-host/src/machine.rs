@@ -42,7 +42,9 @@ pub fn host() -> Host {
         .ok()
         .and_then(|text| text.trim().parse().ok())
         .unwrap_or(0);
-    let oom_score_floor = if capabilities.contains("CAP_SYS_RESOURCE") { -1000 } else { own };
+    let may_lower =
+        capabilities.contains("CAP_SYS_RESOURCE") && !linux::user_namespace::is_unprivileged();
+    let oom_score_floor = if may_lower { -1000 } else { own };
 
     Host { cgroup_v2: cgroup::is_v2(), capabilities, oom_score_floor, memory: memory() }
 }

@@ -18,8 +18,7 @@ use std::path::Path;
 use linux::cgroupfs::{emulated, has_controller};
 use linux::user_namespace::{MappedIds, is_unprivileged};
 
-/// The limit of a node without subordinate ids, and its remedy.
-pub const ONE_USER: &str = "containers share one user id, so file owners and groups are not \
+const ONE_USER: &str = "containers share one user id, so file owners and groups are not \
     enforced, and programs that switch users fail: install newuidmap (package uidmap), get ranges \
     in /etc/subuid and /etc/subgid, and make a new cluster";
 const NO_CGROUPS: &str = "limits on CPU, memory and processes are not enforced, and usage is \
@@ -37,14 +36,17 @@ pub fn list() -> Vec<String> {
     }
 
     let mut lines = Vec::from_iter(limits());
-    if MappedIds::current() == MappedIds::ROOT_ONLY {
-        lines.push(ONE_USER.to_owned());
-    }
+    lines.extend(single_user().map(str::to_owned));
     if !Path::new("/proc/sys/net/bridge").exists() {
         lines.push(NO_BRIDGE_NETFILTER.to_owned());
     }
     lines.push(NEEDS_ROOT.to_owned());
     lines
+}
+
+/// The line of a node without subordinate ids.
+pub fn single_user() -> Option<&'static str> {
+    (MappedIds::current() == MappedIds::ROOT_ONLY).then_some(ONE_USER)
 }
 
 fn limits() -> Option<String> {

@@ -104,8 +104,9 @@ fn fill(data: &Path, payload: &Payload) -> io::Result<()> {
         std::fs::write(&target, &file.data)?;
         // Explicitly, so that the umask does not apply.
         std::fs::set_permissions(&target, Permissions::from_mode(file.mode))?;
-        if file.owner.is_some() {
-            std::os::unix::fs::lchown(&target, file.owner, None)?;
+        if let Some(owner) = file.owner {
+            let owner = linux::user_namespace::MappedIds::current().file_owner(owner);
+            std::os::unix::fs::lchown(&target, Some(owner), None)?;
         }
     }
     Ok(())

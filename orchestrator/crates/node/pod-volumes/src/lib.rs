@@ -280,6 +280,10 @@ fn mount_huge_pages(pod: &Pod, volume: &Volume, path: &Path) -> io::Result<()> {
         return Ok(());
     }
 
+    if linux::user_namespace::is_unprivileged() {
+        return Err(io::Error::other("a node without root cannot mount huge pages"));
+    }
+
     let size = huge_pages::volume_page_size(spec, medium).map_err(io::Error::other)?;
     let options = format!("mode=777,pagesize={size}");
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;

@@ -120,6 +120,9 @@ impl Mounter {
 }
 
 async fn mount(share: Share, target: PathBuf, namespace: MountNamespace) -> Result<(), String> {
+    if linux::user_namespace::is_unprivileged() {
+        return Err("a node without root cannot mount NFS".to_owned());
+    }
     // The program would take such a source for an option.
     if share.source.starts_with('-') {
         return Err(format!("{:?} does not begin with the name of a server", share.source));

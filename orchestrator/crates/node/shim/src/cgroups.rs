@@ -8,8 +8,19 @@ use serde_json::Value;
 
 use super::binds::in_mount_namespace;
 use super::mounts::{is_bind, is_read_only};
+use linux::cgroupfs::emulated;
 
 const MOUNT: &str = "/sys/fs/cgroup";
+
+/// Puts a helper, and so the process that it starts, into those of a container's cgroups that
+/// libcontainer does not join.
+pub(super) fn enter(cgroup: &str) -> Result<(), String> {
+    if emulated::is_active() {
+        return emulated::enter(cgroup).map_err(|error| format!("cgroup {cgroup}: {error}"));
+    }
+    linux::cgroupfs::enter_systemd_hierarchy(cgroup);
+    Ok(())
+}
 
 /// Applies the `ro` of the spec's cgroup mount in the container whose first process is `pid`. For a
 /// helper only: it changes the working directory.

@@ -22,7 +22,8 @@ use super::helper::{Helper, builder};
 use super::mount_point::{Root, open_path};
 use super::protocol::{ExecRequest, StartRequest, WindowSize};
 use super::user_namespace::{UserNamespace, allow_entry};
-use super::{binds, cgroups, console, devices, home, mounts};
+use super::{binds, cgroups, console, devices, home, mounts, single_user};
+use linux::user_namespace::MappedIds;
 
 /// A program being started: the shim's ends of its streams, and the helper that reports the
 /// outcome.
@@ -153,6 +154,7 @@ fn write_spec(pod: &Path, bundle: &Path, request: &StartRequest) -> io::Result<V
     if UserNamespace::of(pod, &spec)?.is_some() {
         allow_entry(&mut config["process"]);
     }
+    single_user::start_as_root(&mut config["process"], MappedIds::current());
     binds::move_to_hook(bundle, &mut config)?;
     // The executor makes the terminal.
     config["process"]["terminal"] = false.into();
@@ -180,7 +182,8 @@ fn streams(process: &Value, size: Option<WindowSize>) -> io::Result<(Io, ChildIo
 
     // Programs open /dev/stdout and /dev/stderr again, which the kernel allows to the owner.
     let uid = process.pointer("/user/uid").and_then(Value::as_u64);
-    let uid = uid.and_then(|uid| u32::try_from(uid).ok()).map(Uid::from_raw);
+    let uid = uid.and_then(|uid| u32::try_from(uid).ok());
+    let uid = uid.map(|uid| Uid::from_raw(MappedIds::current().file_owner(uid)));
     let theirs = [theirs_in, theirs_out, theirs_err];
     for pipe in &theirs {
         fchown(pipe.as_fd(), uid, None)?;
@@ -210,11 +213,12 @@ fn start_init(
 ) -> io::Result<Launched> {
     let (io, theirs) = streams(&spec["process"], None)?;
     let helper = Helper::start(|| {
-        linux::cgroupfs::enter_systemd_hierarchy(&request.cgroup);
+        cgroups::enter(&request.cgroup)?;
         let runtime = pod.join("runtime");
         std::fs::create_dir_all(&runtime).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&request.spec, request.seccomp.as_deref())?;
         let executor = executor.with_user_namespace(pod, &request.spec, Role::Init)?;
+        let executor = executor.with_nested_user(&request.spec, None)?;
 
         // As `runc create`: the first process then exists, but waits for `start`.
         let (mut container, _) = connect(&request.id, executor, theirs)
@@ -263,6 +267,7 @@ pub(super) fn exec(
     if UserNamespace::of(pod, &container.spec)?.is_some() {
         allow_entry(&mut process);
     }
+    single_user::start_as_root(&mut process, MappedIds::current());
     home::preset(&mut process);
     if request.tty
         && let Some(environment) = process["env"].as_array_mut()
@@ -276,11 +281,12 @@ pub(super) fn exec(
     process["terminal"] = false.into();
 
     let helper = Helper::start(|| {
-        linux::cgroupfs::enter_systemd_hierarchy(&container.cgroup);
+        cgroups::enter(&container.cgroup)?;
         let file = pod.join(format!("{name}.json"));
         std::fs::write(&file, process.to_string()).map_err(|error| error.to_string())?;
         let executor = PodExecutor::new(&container.spec, container.seccomp.as_deref())?;
         let executor = executor.with_user_namespace(pod, &container.spec, Role::Exec)?;
+        let executor = executor.with_nested_user(&container.spec, Some(init))?;
 
         let started = connect(&container.id, executor, theirs)
             .with_root_path(pod.join("runtime"))

@@ -33,6 +33,7 @@ use serde_json::Value;
 use super::helper::exit_now;
 use super::protocol::WindowSize;
 use super::seccomp::Filter;
+use super::single_user::NestedUser;
 use super::user_namespace::UserNamespace;
 use super::{console, home};
 
@@ -50,6 +51,8 @@ pub(super) struct PodExecutor {
     has_home: bool,
     /// The pod's user namespace, and the capabilities to keep in it.
     users: Option<Rc<(UserNamespace, LinuxCapabilities, Role)>>,
+    /// The container's user namespace on a node with one id, and the capabilities to keep in it.
+    nested: Option<Rc<(NestedUser, LinuxCapabilities)>>,
 }
 
 /// Which process of its container the program is.
@@ -64,7 +67,7 @@ impl PodExecutor {
     pub(super) fn new(spec: &Value, wanted: Option<&[String]>) -> Result<Self, String> {
         let has_home = home::is_set(&spec["process"]);
         let Some(wanted) = wanted else {
-            return Ok(Self { seccomp: None, terminal: None, has_home, users: None });
+            return Ok(Self { seccomp: None, terminal: None, has_home, users: None, nested: None });
         };
 
         let mut set = HashSet::new();
@@ -87,6 +90,7 @@ impl PodExecutor {
             terminal: None,
             has_home,
             users: None,
+            nested: None,
         })
     }
 
@@ -102,10 +106,14 @@ impl PodExecutor {
             return Ok(self);
         };
 
-        let capabilities: LinuxCapabilities =
-            serde_json::from_value(spec["process"]["capabilities"].clone())
-                .map_err(|error| error.to_string())?;
-        Ok(Self { users: Some(Rc::new((namespace, capabilities, role))), ..self })
+        Ok(Self { users: Some(Rc::new((namespace, capabilities_of(spec)?, role))), ..self })
+    }
+
+    /// Has the program run in a [`NestedUser`], if it needs one.
+    pub(super) fn with_nested_user(self, spec: &Value, init: Option<i32>) -> Result<Self, String> {
+        let nested = NestedUser::of(&spec["process"], init).map_err(|error| error.to_string())?;
+        let Some(nested) = nested else { return Ok(self) };
+        Ok(Self { nested: Some(Rc::new((nested, capabilities_of(spec)?))), ..self })
     }
 
     pub(super) fn with_terminal(self, socket: UnixStream, size: Option<WindowSize>) -> Self {
@@ -165,6 +173,13 @@ impl Executor for PodExecutor {
                 .enter()
                 .map_err(|error| failed(format!("cannot enter the user namespace: {error}")))?;
         }
+        if let Some((nested, capabilities)) = self.nested.as_deref() {
+            nested
+                .enter()
+                .map_err(|error| failed(format!("cannot map the container's user: {error}")))?;
+            drop_privileges(capabilities, create_syscall().as_ref())
+                .map_err(|error| failed(format!("cannot drop capabilities: {error}")))?;
+        }
 
         let Some((socket, size)) = &self.terminal else { return Ok(()) };
         console::create(socket, *size).map_err(|error| failed(format!("open /dev/ptmx: {error}")))
@@ -176,6 +191,11 @@ impl Executor for PodExecutor {
         }
         get_executor().setup_envs(envs)
     }
+}
+
+fn capabilities_of(spec: &Value) -> Result<LinuxCapabilities, String> {
+    serde_json::from_value(spec["process"]["capabilities"].clone())
+        .map_err(|error| error.to_string())
 }
 
 /// The file to execute, and its arguments.

@@ -43,6 +43,7 @@ mod sandbox;
 mod seccomp;
 mod server;
 mod session;
+mod single_user;
 pub mod user_namespace;
 mod watchdog;
 

@@ -11,6 +11,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use libcontainer::capabilities::drop_privileges;
+use libcontainer::oci_spec::runtime::LinuxCapabilities;
 use libcontainer::syscall::syscall::create_syscall;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -19,6 +21,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{chdir, pivot_root, setgid, setgroups, setsid, setuid};
 
 use linux::rootfs::TESTBOX;
+use linux::user_namespace::MappedIds;
 
 /// The user and group of upstream's pause image.
 const NOBODY: u32 = 65535;
@@ -47,6 +50,7 @@ pub(super) fn start(pod: &Path) -> io::Result<i32> {
 
 /// Runs between fork and exec: leaves the node's file systems, and drops all privileges.
 fn confine(root: &Path) -> io::Result<()> {
+    let mapped = MappedIds::current();
     setsid()?;
     // Close the descriptors that the orchestrator inherited.
     create_syscall().close_range(0).map_err(io::Error::other)?;
@@ -63,9 +67,15 @@ fn confine(root: &Path) -> io::Result<()> {
     pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
 
-    setgroups(&[])?;
-    setgid(NOBODY.into())?;
-    setuid(NOBODY.into())?;
+    if mapped == MappedIds::ROOT_ONLY {
+        let none = serde_json::json!({"bounding": [], "effective": [], "permitted": []});
+        let none: LinuxCapabilities = serde_json::from_value(none)?;
+        drop_privileges(&none, create_syscall().as_ref()).map_err(io::Error::other)?;
+    } else {
+        setgroups(&[])?;
+        setgid(NOBODY.min(mapped.gid_max).into())?;
+        setuid(NOBODY.min(mapped.uid_max).into())?;
+    }
     prctl::set_no_new_privs()?;
     // Last, because a change of user clears it.
     Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)

@@ -8,6 +8,8 @@ use nix::sched::{CloneFlags, unshare};
 
 use super::protocol::{Sandbox, Tmpfs};
 use super::user_namespace::{self, ID_COUNT};
+use linux::cgroupfs::emulated;
+use linux::user_namespace::MappedIds;
 
 /// Leaves the node's namespaces for the pod's own; containers inherit them from here.
 pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
@@ -17,11 +19,14 @@ pub(super) fn enter(pod: &Path, sandbox: &Sandbox) -> io::Result<()> {
     unshare(flags)?;
     // The node's later mounts and unmounts still reach here; ours never reach the node.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>)?;
+    if emulated::is_active() {
+        emulated::cover_real_cgroups()?;
+    }
 
     match user_namespace::recorded_root(pod)? {
         Some(root) => user_namespace::create(pod, root, &|| set_sysctls(sandbox, ID_COUNT - 1))
             .map_err(|error| io::Error::other(format!("the pod's user namespace: {error}")))?,
-        None => set_sysctls(sandbox, i32::MAX.unsigned_abs())?,
+        None => set_sysctls(sandbox, MappedIds::current().gid_max.min(i32::MAX.unsigned_abs()))?,
     }
     nix::unistd::sethostname(&sandbox.hostname)?;
 
@@ -66,7 +71,7 @@ pub fn mount_tmpfs(volumes: &[Tmpfs]) -> io::Result<()> {
     for volume in volumes {
         std::fs::create_dir_all(&volume.path)?;
         let size = volume.size.map(|bytes| format!(",size={bytes}")).unwrap_or_default();
-        let options = match volume.group {
+        let options = match volume.group.map(|group| MappedIds::current().file_group(group)) {
             Some(group) => format!("mode=3777,gid={group}{size}"),
             None => format!("mode=1777{size}"),
         };
@@ -74,7 +79,8 @@ pub fn mount_tmpfs(volumes: &[Tmpfs]) -> io::Result<()> {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         let attempt =
             |options: &str| mount(Some("tmpfs"), &volume.path, Some("tmpfs"), flags, Some(options));
-        // Secrets must not reach the disk by way of swap. Kernels before 6.4 do not know the option.
+        // Secrets must not reach the disk by way of swap. Kernels before 6.4 do not know the option,
+        // and it is refused in a user namespace.
         attempt(&format!("{options},noswap")).or_else(|_| attempt(&options))?;
     }
     Ok(())

@@ -378,6 +378,11 @@ impl Worker {
                 let pod_name = format!("{}_{}({})", pod.key().name, pod.namespace(), pod.uid());
                 let text = format!("Back-off restarting failed container {name} in pod {pod_name}");
                 pod.container_event(&name, Severity::Warning, "BackOff", text);
+                // A program that cannot switch users reports only "Invalid argument".
+                if let Some(limit) = node_host::unenforced::single_user() {
+                    let text = format!("A possible cause: {limit}");
+                    pod.container_event(&name, Severity::Warning, "SingleUser", text);
+                }
             }
             Action::Killing { name, why } => {
                 pod.container_event(&name, Severity::Normal, "Killing", why);

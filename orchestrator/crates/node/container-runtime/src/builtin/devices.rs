@@ -59,6 +59,14 @@ pub(super) async fn add(
 /// Applies `edits` to an OCI configuration, and returns the rules that allow their devices.
 /// libcontainer makes device nodes only in `/dev`, so the others are made in `folder` and mounted.
 fn apply(mut edits: Edits, folder: &Path, oci: &mut Value) -> Result<Vec<DeviceRule>, String> {
+    // Without root no device node can be made, so the host's are mounted, with their owners.
+    if linux::user_namespace::is_unprivileged() {
+        for node in std::mem::take(&mut edits.device_nodes) {
+            let source = node.on_host().to_owned();
+            edits.mounts.push(DeviceMount::bind(source, node.path, false));
+        }
+    }
+
     // With a user namespace `oci` has the node's ids, and the source of a mount has the pod's.
     let root = oci["annotations"][ANNOTATION].as_str().and_then(|id| id.parse::<u32>().ok());
     let root = root.unwrap_or(0);

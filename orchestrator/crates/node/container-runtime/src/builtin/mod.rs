@@ -4,6 +4,7 @@ mod container;
 mod devices;
 mod image_store;
 mod session;
+mod unprivileged;
 mod user_namespace;
 
 use std::net::Ipv4Addr;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tonic::async_trait;
 
 pub use self::image_store::Images;
+use self::unprivileged::Cgroups;
 use crate::device_filter::DeviceFilter;
 use crate::streaming::StreamSession;
 use crate::{
@@ -26,12 +28,16 @@ use crate::{
     PodRuntime, RecordOperation, Runtime, RuntimeError, StateWatch, failed, id_ranges,
     network_namespace_of, sysctls, uid_of,
 };
+use linux::cgroupfs::emulated;
+use linux::user_namespace::{MappedIds, is_unprivileged};
+use node_host::machine::huge_page_sizes;
 use node_host::{cgroup, shims};
 use pod_devices::nvidia;
 use pod_spec::container::container_id;
-use pod_spec::limits::PodLimits;
+use pod_spec::huge_pages;
+use pod_spec::limits::{PodLimits, with_pod_limits};
 use pod_volumes::MountNamespace;
-use shim::{ContainerPhase, Output, Shim, ShimError, State, Watch};
+use shim::{ContainerPhase, Output, Shim, ShimError, StartRequest, State, Watch};
 use streams::channels::End;
 use tasks::run_blocking;
 
@@ -43,7 +49,7 @@ const HANDLERS: [&str; 4] = ["runc", "crun", "youki", nvidia::HANDLER];
 pub(crate) struct Builtin {
     node: Arc<Node>,
     network_problem: watch::Receiver<Option<String>>,
-    /// `None` on cgroup v1, where libcontainer enforces the device rules.
+    /// `None` on cgroup v1, where libcontainer enforces the device rules, and without root.
     device_filter: Option<Arc<DeviceFilter>>,
 }
 
@@ -73,11 +79,18 @@ impl Runtime for Builtin {
     fn unsupported(&self, spec: &PodSpec, handler: Option<&str>) -> Vec<String> {
         let unknown = handler.filter(|handler| !HANDLERS.contains(handler));
         let unknown = unknown.map(|handler| format!("the runtime handler {handler:?}"));
-        unknown.into_iter().chain(user_namespace::unsupported(spec)).collect()
+        let mut unsupported = Vec::from_iter(unknown);
+        unsupported.extend(user_namespace::unsupported(spec));
+        // Only the machine's root may make idmapped mounts of its file systems.
+        if spec.host_users == Some(false) && is_unprivileged() {
+            unsupported.push("spec.hostUsers=false on a node without root".to_owned());
+        }
+        unsupported
     }
 
     fn features(&self) -> Features {
-        let handlers = HANDLERS.into_iter().chain([""]).map(|name| (name.to_owned(), true));
+        let is_root = !is_unprivileged();
+        let handlers = HANDLERS.into_iter().chain([""]).map(|name| (name.to_owned(), is_root));
         Features { user_namespaces: handlers.collect(), supplemental_groups_policy: true }
     }
 
@@ -99,6 +112,54 @@ struct Launcher {
     shim: Arc<Shim>,
     node: Arc<Node>,
     device_filter: Option<Arc<DeviceFilter>>,
+}
+
+impl Launcher {
+    /// On a node without root, adapts a container's spec and sets its limits: see [`unprivileged`].
+    async fn prepare_unprivileged(
+        &self,
+        pod: &PodConfig<'_>,
+        config: &ContainerConfig,
+        request: &mut StartRequest,
+    ) -> Result<(), RuntimeError> {
+        let ContainerConfig { id, spec, container, .. } = config;
+        let group = request.cgroup.clone();
+        let host_ipc = spec.host_ipc == Some(true);
+        unprivileged::adapt(
+            &mut request.spec,
+            MappedIds::current(),
+            &cgroups_of(&group),
+            host_ipc,
+        )?;
+        if emulated::is_active() {
+            return Ok(());
+        }
+
+        let pages = huge_pages::of_container(spec, container, huge_page_sizes());
+        let create = move || -> std::io::Result<()> {
+            if cgroup::is_v2() {
+                cgroup::create_for_container(&group)?;
+            }
+            cgroup::limit_huge_pages(&group, &pages)
+        };
+        run_blocking(create).await.map_err(failed)?;
+
+        let limited = with_pod_limits(container, spec.resources.as_ref());
+        self.update_resources(pod, id, &limited).await
+    }
+}
+
+/// What stands behind a container's cgroup path on a node without root.
+fn cgroups_of(group: &str) -> Cgroups {
+    if emulated::is_active() {
+        return Cgroups::Emulated;
+    }
+    if cgroup::is_v2() {
+        return Cgroups::V2;
+    }
+    let locate = |name: &'static str| Some((name, linux::cgroupfs::file(group, name, "")?));
+    let controllers = ["cpu", "cpuacct", "cpuset", "memory", "pids"];
+    Cgroups::V1(controllers.into_iter().filter_map(locate).collect())
 }
 
 #[async_trait]
@@ -161,6 +222,9 @@ impl PodLauncher for Launcher {
             .map_err(failed)?;
         // After the devices, whose plugins may set any annotation.
         self.node.config.log_rotation.annotate(&mut request.spec);
+        if is_unprivileged() {
+            Box::pin(self.prepare_unprivileged(pod, config, &mut request)).await?;
+        }
 
         // The filter must be on the cgroup before the container's first process is.
         devices::filter(

@@ -63,7 +63,8 @@ impl DeviceFilter {
     /// Loads the program; `None` on cgroup v1, where libcontainer writes the rules. Must not run while
     /// a shim is started, which could inherit a limit that is lifted here for a moment.
     pub fn load() -> Option<Self> {
-        if !cgroup::is_v2() {
+        // Without root no program can be loaded, and no container can make a device node.
+        if !cgroup::is_v2() || linux::user_namespace::is_unprivileged() {
             return None;
         }
         let instructions = program::compile(&ALLOWED_DEVICES);

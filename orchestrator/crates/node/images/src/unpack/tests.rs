@@ -59,7 +59,7 @@ impl Unpacked {
     }
 
     fn is_opaque(&self, name: &str) -> bool {
-        let mark = xattr::get(self.path(name), OPAQUE_ATTRIBUTE).expect("is readable");
+        let mark = xattr::get(self.path(name), OPAQUE_ATTRIBUTE.as_str()).expect("is readable");
         mark.as_deref() == Some(b"y")
     }
 
@@ -242,7 +242,7 @@ fn devices_pipes_owners_and_attributes_are_kept() {
     assert_eq!((ping.uid(), ping.gid()), (12, 34));
     let kept = xattr::get(root.join("ping"), "security.capability").expect("is readable");
     assert_eq!(kept.as_deref(), Some(capability), "giving the file away came first");
-    let foreign = xattr::get(root.join("ping"), OPAQUE_ATTRIBUTE).expect("is readable");
+    let foreign = xattr::get(root.join("ping"), OPAQUE_ATTRIBUTE.as_str()).expect("is readable");
     assert_eq!(foreign, None, "a layer does not speak overlayfs's language");
     let null = std::fs::metadata(root.join("null")).expect("is there");
     assert!(null.file_type().is_char_device());

@@ -69,11 +69,13 @@ fn can_join(cgroup: &Path) -> bool {
 /// Covers the cgroups with a read-only v2 in the caller's mount namespace, also on a v1 host. Only
 /// there does libcontainer do without a cgroup, for a spec with neither path nor limits.
 pub fn cover_real_cgroups() -> io::Result<()> {
-    // The tmpfs lies between, since the kernel refuses to mount a file system on top of itself.
-    for kind in ["tmpfs", "cgroup2"] {
-        mount(Some(kind), MOUNT, Some(kind), MsFlags::MS_RDONLY, None::<&str>).map_err(
-            |errno| io::Error::other(format!("cannot mount {kind} at {MOUNT}: {errno}")),
-        )?;
+    // A tmpfs lies between, since the kernel refuses to mount a file system on top of itself. Only
+    // our mount becomes read-only, and not the file system, which the host shares.
+    let new = MsFlags::empty();
+    let read_only = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+    for (kind, flags) in [("tmpfs", new), ("cgroup2", new), ("cgroup2", read_only)] {
+        let failed = |errno| io::Error::other(format!("cannot mount {kind} at {MOUNT}: {errno}"));
+        mount(Some(kind), MOUNT, Some(kind), flags, None::<&str>).map_err(failed)?;
     }
     Ok(())
 }

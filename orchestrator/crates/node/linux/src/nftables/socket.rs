@@ -16,6 +16,7 @@ use nix::sys::time::{TimeVal, TimeValLike as _};
 
 use crate::nftables::Request;
 use crate::nftables::netlink::messages;
+use crate::user_namespace::is_unprivileged;
 
 /// The type of an acknowledgement or an error.
 const ERROR: u16 = 2;
@@ -76,10 +77,16 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// A socket with room for the errors of a large batch. Needs the host's `CAP_NET_ADMIN`.
+    /// A socket with room for the errors of a large batch. Needs `CAP_NET_ADMIN`. In a user
+    /// namespace, `net.core.rmem_max` and `net.core.wmem_max` bound its buffers.
     pub fn open() -> Result<Self, Error> {
         let socket = Self::with_default_buffer()?;
-        setsockopt(&socket.fd, sockopt::RcvBufForce, &BUFFER_BYTES)?;
+        match setsockopt(&socket.fd, sockopt::RcvBufForce, &BUFFER_BYTES) {
+            Err(Errno::EPERM) if is_unprivileged() => {
+                setsockopt(&socket.fd, sockopt::RcvBuf, &BUFFER_BYTES)?;
+            }
+            forced => forced?,
+        }
         Ok(socket)
     }
 
@@ -109,12 +116,24 @@ impl Socket {
         // A batch is copied into the buffer as a whole; 10,000 Services take 1.1 MB. If the buffer
         // cannot grow, `send` reports it.
         let wanted = request.bytes.len().saturating_mul(2).max(BUFFER_BYTES);
-        if wanted > self.send_buffer && setsockopt(&self.fd, sockopt::SndBufForce, &wanted).is_ok()
-        {
-            self.send_buffer = wanted;
+        if wanted > self.send_buffer {
+            if setsockopt(&self.fd, sockopt::SndBufForce, &wanted).is_ok() {
+                self.send_buffer = wanted;
+            } else {
+                let _ = setsockopt(&self.fd, sockopt::SndBuf, &wanted);
+            }
         }
 
-        self.exchange(&request.bytes, &mut |_, _| {})
+        match self.exchange(&request.bytes, &mut |_, _| {}) {
+            // A batch that is sent in parts would not be atomic.
+            Err(Error::Socket(error)) if error.raw_os_error() == Some(nix::libc::EMSGSIZE) => {
+                Err(Error::Socket(io::Error::other(format!(
+                    "the rules exceed the send buffer: have root run sysctl -w \
+                     net.core.wmem_max={wanted}"
+                ))))
+            }
+            outcome => outcome,
+        }
     }
 
     /// Sends a [`Request::dump`], and calls `each` with the family and the attributes of each object.

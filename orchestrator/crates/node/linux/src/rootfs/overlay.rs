@@ -13,6 +13,13 @@ use nix::mount::MsFlags;
 use nix::sys::stat::Mode;
 use nix::unistd::{chdir, fchdir};
 
+use crate::user_namespace::is_unprivileged;
+
+/// The prefix of overlayfs's own extended attributes. Only the machine's root may set `trusted.` ones.
+pub fn attribute_prefix() -> &'static str {
+    if is_unprivileged() { "user.overlay." } else { "trusted.overlay." }
+}
+
 /// Mounts the directories `lower`, uppermost first, at the absolute path `target`. With `writable`,
 /// changes go to its folder `upper`; without, the mount is read-only and needs two directories.
 ///
@@ -23,7 +30,10 @@ pub fn mount(lower: &[PathBuf], writable: Option<&Path>, target: &Path) -> io::R
     let numbers: Vec<String> = lower.iter().map(|fd| fd.as_raw_fd().to_string()).collect();
 
     // Where the kernel's default is `index=on`, it refuses directories that another mount uses.
-    let options = format!("index=off,lowerdir={}", numbers.join(":"));
+    let mut options = format!("index=off,lowerdir={}", numbers.join(":"));
+    if is_unprivileged() {
+        options.push_str(",userxattr");
+    }
     let Some(writable) = writable else {
         return Ok(mount_by_numbers(target, MsFlags::MS_RDONLY, &options)?);
     };

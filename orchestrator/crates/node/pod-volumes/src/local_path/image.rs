@@ -69,6 +69,11 @@ impl Image {
         if self.file.is_file() {
             return Ok(());
         }
+        if linux::user_namespace::is_unprivileged() {
+            return Err(io::Error::other(
+                "a node without root cannot enforce a volume's size: use a StorageClass that does not",
+            ));
+        }
 
         // The lock allows one name for all, so a crash leaves at most one such file.
         let draft =

@@ -57,7 +57,13 @@ fn set_metadata(inode: &Inode, entry: &Entry, buffer: &mut [u8]) -> Result<()> {
     let path = inode.proc_path();
     let uid = Uid::from_raw(entry.uid);
     let gid = Gid::from_raw(entry.gid);
-    rustix::fs::chownat(inode, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
+    rustix::fs::chownat(inode, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH).map_err(|errno| {
+        if errno != rustix::io::Errno::INVAL {
+            return Error::from(errno);
+        }
+        let owner = format!("{}:{}", entry.uid, entry.gid);
+        Error::from(errno).context(format!("the owner {owner} is not mapped on this node"))
+    })?;
     let present = inode.attributes(buffer)?;
     let failed = |name: &[u8], errno| {
         Error::from(errno).context(format!("attribute {:?}", String::from_utf8_lossy(name)))
