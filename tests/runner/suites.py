@@ -428,5 +428,5 @@ DEFAULT = Suite(
     "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
     "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jq jsonnet make nftables openssl "
-    "restic skopeo systemd util-linux",
+    "restic skopeo systemd uidmap util-linux",
 )

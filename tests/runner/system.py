@@ -49,6 +49,7 @@ EVIDENCE = {
     "skopeo": "skopeo",
     "strace": "strace",
     "systemd": "systemd-analyze",
+    "uidmap": "newuidmap",
     "util-linux": "nsenter",
 }
 # Without root, the tests that need any other package are skipped.

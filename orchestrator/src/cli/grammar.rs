@@ -58,6 +58,8 @@ pub(super) enum Command {
     Check(Box<flags::Up>),
     /// Print the variables that point kubectl and etcdctl at this cluster: eval "$(orchestrator env)"
     Env(Env),
+    /// Run a program on the node, where it reaches pods and ClusterIPs also without root
+    Enter(super::namespaces::Enter),
     /// Push container images to the cluster; pull, import, list and remove those of this node
     #[command(subcommand)]
     Image(super::image::Command),

@@ -5,7 +5,7 @@ use clap::{Command, CommandFactory as _};
 
 /// Each heading of `--help`, and its commands in their order. The last takes all that are left.
 const COMMANDS: [(&str, &str); 8] = [
-    ("Run a cluster", "up down status check service env image"),
+    ("Run a cluster", "up down status check service env enter image"),
     ("See what runs", "get describe why logs top history api-resources cluster-info dashboard"),
     ("Deploy from files", "apply diff replace delete compile"),
     ("Make and change objects", "create run expose autoscale edit patch label annotate set"),
@@ -40,7 +40,7 @@ const SECTIONS: [(&str, &str); 20] = [
     ),
     (
         "Network and DNS",
-        "cluster-cidr service-cidr pod-network vxlan-port mtu no-firewall-rules no-network cni-* \
+        "cluster-cidr service-cidr pod-network vxlan-port mtu no-firewall-rules no-network cni-* publish-address \
          cluster-domain resolv-conf dns-*",
     ),
     (

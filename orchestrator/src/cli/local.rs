@@ -29,9 +29,7 @@ pub(super) fn run(
     if matches!(command, Command::Status(_)) {
         return otherwise(command);
     }
-    let levels = std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand());
-    let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
-    let cluster = data_dir.last().filter(|data_dir| local_cluster::is_cluster(data_dir));
+    let cluster = data_dir(matches).filter(|data_dir| local_cluster::is_cluster(data_dir));
     let Some((name, matches)) = matches.subcommand() else { return otherwise(command) };
     let replaces_store = name == "cluster-reset" || matches.subcommand_name() == Some("restore");
     match (command, cluster) {
@@ -56,6 +54,13 @@ pub(super) fn run(
         }
         (command, _) => otherwise(command),
     }
+}
+
+/// The data directory of the typed command, if it has one.
+pub(super) fn data_dir(matches: &ArgMatches) -> Option<&PathBuf> {
+    let levels = std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand());
+    let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
+    data_dir.last()
 }
 
 /// The report of `status`, on a local cluster or on one machine.

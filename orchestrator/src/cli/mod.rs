@@ -20,6 +20,7 @@ mod local;
 mod manual;
 #[cfg(test)]
 mod named_commands;
+mod namespaces;
 mod selection;
 mod service;
 mod settings;
@@ -79,13 +80,14 @@ fn main_with_version(version: &str) -> ExitCode {
         && let Some(data_dir) = std::env::var_os(watchdog::DATA_DIR_VARIABLE)
     {
         advice::select(selection::complete(selection::of_words(selected), data_dir.as_ref()));
-        return watchdog::finish(&local::status(data_dir.as_ref()));
+        let joined = namespaces::join(data_dir.as_ref(), rootless::Purpose::Command, &words);
+        return watchdog::finish(&joined.and_then(|()| local::status(data_dir.as_ref())));
     }
     if matches!(&words[..], [_, word] if word == "--help" || word == "-h" || word == "help") {
         let _ = help::overview().print_help();
         return ExitCode::SUCCESS;
     }
-    let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
+    let (mut args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
         // Version and help are "errors" of the parser too.
         Err(Failure::Usage(error)) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
@@ -103,16 +105,11 @@ fn main_with_version(version: &str) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let (Command::Up { .. } | Command::Check(_), Some(note)) = (&args.command, &sources.note) {
-        let _ = writeln!(std::io::stdout(), "{note}");
-    }
-    for warning in &sources.warnings {
-        print_note(&format!("warning: {warning}"));
-        Report::Warning(warning.clone()).send();
-    }
+    print_sources(&args.command, &sources);
     selection::select(&sources);
     let run = |command| run(command, version);
-    let ended = local::run(args.command, &sources.matches, &words, run);
+    let ended = namespaces::route(&mut args.command, &sources.matches, &words)
+        .and_then(|()| local::run(args.command, &sources.matches, &words, run));
     ::logging::flush();
     ended.unwrap_or_else(|error| {
         let mut message = sources.annotate(format!("{error:#}"));
@@ -122,8 +119,26 @@ fn main_with_version(version: &str) -> ExitCode {
     })
 }
 
-/// The hidden role that holds one pod's containers. No thread may exist when this is called.
+/// Says where the settings came from, unless the same command has done so outside the namespaces.
+fn print_sources(command: &Command, sources: &settings::Sources) {
+    if host::user::entered_cluster().is_some() {
+        return;
+    }
+    if let (Command::Up { .. } | Command::Check(_), Some(note)) = (command, &sources.note) {
+        let _ = writeln!(std::io::stdout(), "{note}");
+    }
+    for warning in &sources.warnings {
+        print_note(&format!("warning: {warning}"));
+        Report::Warning(warning.clone()).send();
+    }
+}
+
+/// The hidden role that holds one pod's containers, or a cluster's namespaces. No thread may exist
+/// when this is called.
 pub fn shim(args: Vec<OsString>) -> ExitCode {
+    if args.first().is_some_and(|role| role == rootless::ROLE) {
+        return rootless::main(&args[1..]);
+    }
     shim::main(args)
 }
 
@@ -137,6 +152,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Dashboard(dashboard) => dashboard.run(),
         Command::Check(args) => return check::run(*args),
         Command::Env(args) => env::run(&args),
+        Command::Enter(enter) => enter.run(),
         Command::Image(command) => command.run(),
         Command::Token(command) => members::token::run(&command),
         Command::Snapshot(command) => backup::run(&command),

@@ -24,6 +24,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("cli/image-push/src/warnings.rs", "--platform"),
     ("node/container-runtime/src/preflight.rs", "--privileged, --volume"),
     ("cluster/host/src/root.rs", "--privileged"),
+    ("cluster/rootless/src/fallback.rs", "--privileged"),
     ("addons/manifests/src/plan.rs", "--include-crds"),
     ("node/pod-network/src/firewall.rs", "--add-interface, --permanent, --reload, --zone"),
     ("node/pod-network/src/firewalld.rs", "--permanent, --reload, --zone"),

@@ -35,7 +35,8 @@ fn of_flags(sources: &Sources) -> Option<(&Path, Selection)> {
         let Ok(Some(values)) = matches.try_get_raw(&id) else { continue };
         let is_default = matches.value_source(&id) == Some(ValueSource::DefaultValue);
         // `federation up` has another default than the commands that it advises.
-        let is_other_dir = long == "data-dir" && data_dir != Path::new(flags::Data::DEFAULT_DIR);
+        let is_other_dir =
+            long == "data-dir" && data_dir != host::user::default_data_dir().as_path();
         if sources.is_from_file(long) || (is_default && !is_other_dir) {
             continue;
         }

@@ -8,4 +8,5 @@ mod eviction;
 mod network;
 mod packages;
 mod pods;
+mod rootless;
 mod runtime;

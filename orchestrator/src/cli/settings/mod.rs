@@ -22,7 +22,7 @@ use super::grammar::Args;
 pub(super) const DEFAULT_FILE: &str = "/etc/orchestrator/config.yaml";
 const DATA_DIR: &str = "data-dir";
 /// The commands that change nothing, and so may run without a default file that only root can read.
-const READ_ONLY: [&str; 5] = ["check", "env", "list", "ls", "status"];
+const READ_ONLY: [&str; 6] = ["check", "enter", "env", "list", "ls", "status"];
 
 /// Why nothing is run.
 #[derive(Debug)]
@@ -219,12 +219,16 @@ fn load(
     let ignored = |why: String| Ok((Settings::new(), Some(format!("{} {why}", path.display()))));
     // The default file is that of one cluster: another must not take its ports, or its snapshots.
     let own_dir = data_dir.filter(|_| named.is_none());
+    let is_of_root = named.is_none() && path == Path::new(DEFAULT_FILE);
+    if is_of_root && data_dir.is_none() && host::user::own_data_dir().is_some() {
+        return Ok(Default::default());
+    }
     let read = match file::read(path) {
         Ok(Some(read)) => read,
         Ok(None) if named.is_none() => return Ok(Default::default()),
         Ok(None) => return Err(format!("--config {}: no such file", path.display())),
         Err(file::Error::Read(file, error)) if error.kind() == ErrorKind::PermissionDenied => {
-            if own_dir.is_some() && !nix::unistd::geteuid().is_root() {
+            if own_dir.is_some() && host::user::is_ordinary() {
                 return ignored("is ignored: this user cannot read it".to_owned());
             }
             if named.is_none() && READ_ONLY.contains(&command) {
@@ -264,7 +268,7 @@ fn owner(up: &Command, settings: &[Setting]) -> Option<PathBuf> {
     let named = settings.iter().rfind(|setting| setting.key == DATA_DIR);
     let named = named.and_then(|setting| value::checked(arg, setting).ok()?.pop());
     named.map(PathBuf::from).or_else(|| {
-        let default = PathBuf::from(arg.get_default_values().first()?);
+        let default = PathBuf::from(flags::Data::DEFAULT_DIR);
         (!matches!(host::record::Record::read(&default), Ok(None))).then_some(default)
     })
 }

@@ -102,6 +102,7 @@ impl UpOptions {
             metrics: self.metrics,
             hub: self.hub,
             given_for_masters: self.given_for_masters,
+            publish_address: None,
         }
     }
 }

@@ -12,7 +12,7 @@ const DATA: &[&str] = &["--data-dir", "--config"];
 const STORE: &[&str] = &["--store-endpoints", "--store-cacert", "--store-cert", "--store-key"];
 
 /// The commands that work on the files of the machine that they run on.
-const ON_FILES: &str = "down, status, env, cluster-reset, node rejoin, node accept-disk, \
+const ON_FILES: &str = "down, status, env, enter, cluster-reset, node rejoin, node accept-disk, \
     snapshot ls, snapshot restore, image pull, image import, image ls, image rm, image prune";
 /// Clients of the API for which a namespace means nothing.
 const CLUSTER_WIDE: &str = "cordon, uncordon, drain, taint, describe node, label node, \

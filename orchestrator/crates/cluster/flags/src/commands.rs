@@ -34,9 +34,13 @@ pub struct Up {
     pub api: ApiFlags,
     #[command(flatten)]
     pub vip: VipFlags,
-    /// Run the control plane alone, without a node on this machine (needs no root)
+    /// Run the control plane alone, without a node on this machine (needs no privileges)
     #[arg(long)]
     pub no_node: bool,
+    /// Without root: address of the host at which the API, Ingresses and node ports are reached
+    /// [default: 127.0.0.1]
+    #[arg(long, value_name = "IP")]
+    pub publish_address: Option<IpAddr>,
     #[command(flatten)]
     pub node: NodeFlags,
     #[command(flatten)]
@@ -98,14 +102,14 @@ pub struct Data {
         long,
         value_name = "DIR",
         env = "ORCHESTRATOR_DATA_DIR",
-        default_value = Data::DEFAULT_DIR
+        default_value = host::user::default_data_dir().into_os_string()
     )]
     pub data_dir: PathBuf,
 }
 
 impl Data {
     #[doc(hidden)]
-    pub const DEFAULT_DIR: &str = "/var/lib/orchestrator";
+    pub const DEFAULT_DIR: &str = host::user::ROOT_DATA_DIR;
 }
 
 /// How much the process says about itself.

@@ -3,8 +3,8 @@
 //! | subject | modules |
 //! |---|---|
 //! | the data directory | `data_dir` locks it; `record` and `node_name` are files in it; `swap` replaces entries |
-//! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes; `discovery` of masters that have moved |
-//! | this process | `progress` on the terminal, `notify` for systemd, `report` for a local cluster, `signals`, the check for `root` |
+//! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes; `discovery` of masters that have moved; a `relay` between namespaces |
+//! | this process | `progress` on the terminal, `notify` for systemd, `report` for a local cluster, `signals`, the check for `root`, its `user` |
 
 pub mod data_dir;
 pub mod record;
@@ -16,11 +16,13 @@ pub mod ranges;
 pub mod claim;
 pub mod footprint;
 pub mod watch;
+pub mod relay;
 pub mod progress;
 pub mod notify;
 pub mod report;
 pub mod signals;
 pub mod root;
+pub mod user;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -25,14 +25,23 @@ pub fn require(why: &str) -> anyhow::Result<()> {
 
 /// Refuses a root that cannot run a node, such as that of an ordinary container.
 pub fn require_node_capabilities() -> anyhow::Result<()> {
+    check_node_capabilities().map_err(|cause| {
+        anyhow::anyhow!(
+            "{cause}; if it runs in a container, start that with --privileged, or else run only \
+             the API with --no-node"
+        )
+    })
+}
+
+/// [`require_node_capabilities`] without the remedy.
+pub fn check_node_capabilities() -> anyhow::Result<()> {
     let Ok(status) = std::fs::read_to_string("/proc/self/status") else { return Ok(()) };
     let held = node_host::machine::capabilities(&status);
     let missing =
         Vec::from_iter(NODE_CAPABILITIES.into_iter().filter(|name| !held.contains(*name)));
     anyhow::ensure!(
         missing.is_empty(),
-        "a node needs {}, which this process lacks; if it runs in a container, start that with \
-         --privileged, or else run only the API with --no-node",
+        "a node needs {}, which this process lacks",
         missing.join(" and ")
     );
     Ok(())

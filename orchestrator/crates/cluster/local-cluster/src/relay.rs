@@ -3,13 +3,10 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::Context as _;
-use futures_util::StreamExt as _;
-use futures_util::stream::FuturesUnordered;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::layout::Layout;
@@ -17,16 +14,12 @@ use crate::network;
 use base::accept;
 use base::resolv_conf;
 use host::record::Record;
+use host::relay::{datagrams, pass};
 
 const DNS_PORT: u16 = 53;
 const STORE_PORT: u16 = 2379;
-/// Queries or connections in flight, of one listener.
+/// Connections in flight, of one listener.
 const IN_FLIGHT_MAX: usize = 256;
-/// The largest message that EDNS clients ask for.
-const DATAGRAM_BYTES: usize = 4096;
-const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// After an error of the UDP socket.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// Answers the machines' queries at `gateway`, if they cannot ask the host's name server.
 pub(crate) async fn name_server(gateway: Ipv4Addr) -> Infallible {
@@ -41,7 +34,7 @@ pub(crate) async fn name_server(gateway: Ipv4Addr) -> Infallible {
         let to_server =
             |client, _| async move { pass(client, TcpStream::connect(server).await?).await };
         tokio::select! {
-            never = datagrams(&udp, server) => match never {},
+            never = datagrams(&udp, move || Some(server)) => match never {},
             never = accept::serve(&tcp, IN_FLIGHT_MAX, to_server) => match never {},
         }
     }
@@ -76,36 +69,4 @@ async fn to_store(client: TcpStream, data_dir: PathBuf) -> anyhow::Result<()> {
     let stream = pod_network::in_namespace(master.namespace("net")?.into(), connect).await??;
     stream.set_nonblocking(true)?;
     pass(client, TcpStream::from_std(stream)?).await
-}
-
-/// A client learns of a failure by the end of its connection.
-async fn pass(mut client: TcpStream, mut server: TcpStream) -> anyhow::Result<()> {
-    client.set_nodelay(true)?;
-    server.set_nodelay(true)?;
-    tokio::io::copy_bidirectional(&mut client, &mut server).await?;
-    Ok(())
-}
-
-async fn datagrams(socket: &UdpSocket, server: SocketAddr) -> Infallible {
-    let pass = async |query: Vec<u8>, client: SocketAddr| {
-        let own: IpAddr = if server.is_ipv4() { [0; 4].into() } else { [0_u8; 16].into() };
-        let upstream = UdpSocket::bind((own, 0)).await?;
-        upstream.connect(server).await?;
-        upstream.send(&query).await?;
-        let mut answer = vec![0; DATAGRAM_BYTES];
-        let length = tokio::time::timeout(QUERY_TIMEOUT, upstream.recv(&mut answer)).await??;
-        socket.send_to(&answer[..length], client).await
-    };
-    let mut open = FuturesUnordered::new();
-    let mut query = vec![0; DATAGRAM_BYTES];
-    loop {
-        tokio::select! {
-            received = socket.recv_from(&mut query), if open.len() < IN_FLIGHT_MAX => match received {
-                Ok((length, client)) => open.push(pass(query[..length].to_vec(), client)),
-                Err(_) => tokio::time::sleep(PAUSE).await,
-            },
-            // A client that gets no answer asks again.
-            Some(_) = open.next() => {}
-        }
-    }
 }

@@ -20,6 +20,7 @@ use host::data_dir::{self, DataDir};
 use host::footprint::Footprint;
 use host::progress::Progress;
 use host::record::{NodeTrace, Record, forget};
+use host::user::ROOT_DATA_DIR;
 use host::{absolute, claim, root};
 use kubelet::RunningPods;
 
@@ -32,7 +33,9 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
     let path = absolute(&args.data.data_dir)?;
     let at = || format!("cannot read data directory {}", path.display());
     let record = Record::read(&path).with_context(at)?;
-    let had_node = record.as_ref().is_none_or(|record| record.node.is_some());
+    // Root's node may have lost its record. An ordinary user's would have brought us inside.
+    let may_be_lost = nix::unistd::geteuid().is_root() || path == Path::new(ROOT_DATA_DIR);
+    let had_node = record.as_ref().map_or(may_be_lost, |record| record.node.is_some());
     if had_node {
         root::require("taking pods and their network down")?;
     }

@@ -88,6 +88,9 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     swap::finish(data.path())?;
     duplicate::ensure_not_refused(data.path())?;
     federating::check(&config)?;
+    if config.has_node() {
+        rootless::fallback::forget(data.path());
+    }
     // A restore may have brought another name.
     let named = config.flags.node.node_name.as_deref();
     config.node_name = node_name::resolve(named, data.path(), &host::name()?)?;

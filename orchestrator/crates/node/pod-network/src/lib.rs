@@ -38,6 +38,7 @@ mod ruleset;
 mod sync;
 mod sysctl;
 mod tables;
+pub mod uplink;
 
 use base::resolv_conf;
 pub use link::in_namespace;

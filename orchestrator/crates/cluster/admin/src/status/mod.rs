@@ -109,6 +109,8 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
             lines
         }
     };
+    let without_node = rootless::fallback::recorded(&data_dir);
+    lines.extend(without_node.iter().map(|text| Health::Warning.line("node", text)));
     lines.extend(files::certificates(&data_dir, jiff::Timestamp::now()));
     lines.extend(disk_and_host());
     failing_tasks::remove_explained(&mut lines);

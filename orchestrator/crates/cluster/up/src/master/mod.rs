@@ -5,6 +5,7 @@
 //! | `start` | the order in which the components start |
 //! | `settings`, `shared_flags`, `range_change` | the flags against what the cluster has stored |
 //! | `exposure`, `tunnels`, `vip` | ingress and load balancers; the way to other masters; their shared address |
+//! | `published` | the host's ports of a cluster without root |
 //! | `definitions` | installs the built-in CRDs |
 //! | `pushed_images` | where the images are that are pushed to the cluster |
 //! | `volume_snapshots` | the definitions and the controller of VolumeSnapshots |
@@ -18,6 +19,7 @@ mod shared_flags;
 mod range_change;
 mod definitions;
 mod exposure;
+mod published;
 mod tunnels;
 mod pushed_images;
 mod vip;
@@ -80,6 +82,8 @@ pub(crate) struct Master<'a> {
     data: &'a DataDir,
     signals: Signals,
     listeners: Listeners,
+    /// Keeps the host's ports open.
+    _published: Option<rootless::Session>,
     footprint: Footprint,
     ranges: Ranges,
     /// The routes that overlap the ranges, as far as they have been reported.
@@ -157,6 +161,7 @@ impl<'a> Master<'a> {
             data,
             signals,
             listeners,
+            _published: published::open(config, progress)?,
             footprint,
             ranges,
             overlaps,
@@ -632,6 +637,10 @@ fn print_ready(ready: Ready, progress: &Progress, kubeconfig: &KubeconfigEntry, 
         (advice::command!("dashboard"), "the cluster in a browser"),
         (advice::command!("env"), "variables for etcdctl"),
     ]);
+    if host::user::entered_cluster().is_some() {
+        let command = advice::command!("enter -- curl CLUSTER-IP");
+        progress.print(&format!("Pods and Services have a network of their own: {command}"));
+    }
     progress.print(if setup.config.has_node() {
         "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     } else {

@@ -120,9 +120,13 @@ fn all(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
     findings.extend(system.node_findings());
     if nix::unistd::geteuid().is_root() {
         findings.extend(component_findings(data_dir, footprint));
-    } else {
+        let unenforced = node_host::unenforced::list().into_iter();
+        findings.extend(unenforced.map(|text| Severity::Warning.finding(text)));
+    } else if data_dir == Path::new(host::user::ROOT_DATA_DIR) {
         let text = "a node needs root, and so do some checks; use sudo, or --no-node";
         findings.push(Severity::Fatal.finding(text));
+    } else if let Err(cause) = rootless::probe() {
+        findings.push(Severity::Fatal.finding(rootless::fallback::refusal(&cause)));
     }
     findings
 }

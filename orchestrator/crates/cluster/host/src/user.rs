@@ -1,0 +1,40 @@
+//! Who runs this process, and where their cluster is unless they say otherwise.
+
+use std::path::{Path, PathBuf};
+
+/// The default data directory of root.
+pub const ROOT_DATA_DIR: &str = "/var/lib/orchestrator";
+/// Names the data directory of the cluster in whose own namespaces this process runs.
+pub const INSIDE_VARIABLE: &str = "ORCHESTRATOR_INSIDE";
+const ROOT_SETTINGS: &str = "/etc/orchestrator/config.yaml";
+
+/// The value of [`INSIDE_VARIABLE`].
+pub fn entered_cluster() -> Option<PathBuf> {
+    std::env::var_os(INSIDE_VARIABLE).map(PathBuf::from)
+}
+
+/// Whether the user is not root, or only within their cluster's namespaces.
+pub fn is_ordinary() -> bool {
+    !nix::unistd::geteuid().is_root()
+        || (entered_cluster().is_some() && linux::user_namespace::is_unprivileged())
+}
+
+/// The default of `--data-dir`.
+pub fn default_data_dir() -> PathBuf {
+    own_data_dir().unwrap_or_else(|| ROOT_DATA_DIR.into())
+}
+
+/// An ordinary user's default data directory. `None` if only root has a cluster on this machine:
+/// then the user has probably forgotten `sudo`, and is told so.
+pub fn own_data_dir() -> Option<PathBuf> {
+    if !is_ordinary() {
+        return None;
+    }
+    let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|it| it.has_root());
+    let data_home =
+        folder("XDG_DATA_HOME").or_else(|| Some(folder("HOME")?.join(".local/share")))?;
+    let own = data_home.join("orchestrator");
+
+    let root_has_cluster = [ROOT_DATA_DIR, ROOT_SETTINGS].iter().any(|it| Path::new(it).exists());
+    (own.exists() || !root_has_cluster).then_some(own)
+}

@@ -1,0 +1,154 @@
+//! Sends commands into the namespaces of a cluster without root, and decides whether a new cluster
+//! gets such namespaces, or no node at all.
+
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+
+use anyhow::Context as _;
+use clap::ArgMatches;
+use nix::unistd::geteuid;
+
+use host::data_dir::DataDir;
+use host::progress::Progress;
+use host::record::Record;
+use host::{root, user};
+use rootless::{Purpose, fallback};
+
+use super::arguments::Image;
+use super::grammar::Command;
+use super::image;
+
+/// Flags of `enter`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Enter {
+    #[command(flatten)]
+    data: flags::Data,
+    /// The program and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    words: Vec<OsString>,
+}
+
+impl Enter {
+    /// Returns only after a failure. The node of root's cluster is the machine itself.
+    pub(super) fn run(&self) -> anyhow::Result<()> {
+        let data_dir = &self.data.data_dir;
+        join(data_dir, Purpose::Program, &self.words)?;
+        // Without a node, packets for a Service would follow the machine's default route.
+        let lacks_node = Record::read(data_dir).is_ok_and(|record| !has_node(record.as_ref()));
+        anyhow::ensure!(!lacks_node, "{} holds no cluster with a node", data_dir.display());
+
+        let (program, arguments) = self.words.split_first().context("name a program")?;
+        let error = std::process::Command::new(program).args(arguments).exec();
+        Err(error).with_context(|| format!("cannot run {}", program.display()))
+    }
+}
+
+/// Returns only if the command is to run in this process. `words` were typed.
+pub(super) fn route(
+    command: &mut Command,
+    matches: &ArgMatches,
+    words: &[OsString],
+) -> anyhow::Result<()> {
+    let Some(data_dir) = super::local::data_dir(matches) else { return Ok(()) };
+    let purpose = match command {
+        // The child of `status` joins, since only that may look at the disk.
+        Command::Status(_) | Command::Enter(_) | Command::Env(_) => return Ok(()),
+        Command::Up { local, .. }
+            if local.is_requested() || local_cluster::is_cluster(data_dir) =>
+        {
+            return Ok(());
+        }
+        Command::Up { args, .. } => {
+            prepare_node(args)?;
+            Purpose::Up
+        }
+        Command::Image(image::Command::Image(Image::Pull(_) | Image::Import(_))) => {
+            if !geteuid().is_root() && never_had_node(data_dir) {
+                let _held = DataDir::open(data_dir)?;
+                rootless::create(data_dir).map_err(|cause| fallback::refusal(&cause))?;
+            }
+            Purpose::Command
+        }
+        Command::Down(_) => Purpose::Down,
+        _ => Purpose::Command,
+    };
+    join(data_dir, purpose, words)
+}
+
+/// Continues inside the cluster's namespaces, if it has some and this process is outside.
+pub(super) fn join(data_dir: &Path, purpose: Purpose, words: &[OsString]) -> anyhow::Result<()> {
+    let Some(owner) = rootless::owner(data_dir) else { return Ok(()) };
+    // The pids in the data directory would name other processes anywhere else.
+    if let Some(entered) = user::entered_cluster() {
+        let is_same = entered.canonicalize().ok() == data_dir.canonicalize().ok();
+        anyhow::ensure!(is_same, "this runs on the node of {}; leave it first", entered.display());
+        return Ok(());
+    }
+    anyhow::ensure!(
+        owner == geteuid().as_raw(),
+        "the cluster in {} belongs to another user; run this with sudo -u '#{owner}'",
+        data_dir.display()
+    );
+    match rootless::enter(data_dir, purpose, words)? {}
+}
+
+/// Before a cluster's first node: makes an ordinary user's namespaces, or leaves the node out where
+/// no container can run. In other cases `up` says itself what it lacks.
+fn prepare_node(args: &mut flags::Up) -> anyhow::Result<()> {
+    let data_dir = host::absolute(&args.data.data_dir)?;
+    let is_root = geteuid().is_root();
+    if args.no_node || (is_root && root::check_node_capabilities().is_ok()) {
+        return Ok(());
+    }
+    let membership = join::Membership::read(&data_dir).ok().flatten();
+    if args.join.join.is_some() || membership.is_some_and(|own| own.joined_at.is_some()) {
+        return root::require("a node that joins other machines");
+    }
+    if args.node.pods.container_runtime_socket().is_some() {
+        return root::require("--container-runtime-endpoint");
+    }
+    if !never_had_node(&data_dir) || (is_root && !may_lack_node(args)) {
+        return Ok(());
+    }
+
+    // A mistake in the flags leaves no directory behind.
+    flags::config::Config::of_this_machine(args.clone())?;
+    let _held = DataDir::open(&data_dir)?;
+    let tried = if is_root {
+        root::check_node_capabilities()
+    } else {
+        rootless::create(&data_dir).map(drop)
+    };
+    let Err(cause) = tried else { return Ok(()) };
+    if !may_lack_node(args) {
+        return Err(fallback::refusal(&cause));
+    }
+
+    for line in fallback::record(&data_dir, &cause)? {
+        Progress::new().print(&line);
+    }
+    args.no_node = true;
+    if let Some(address) = args.publish_address.take() {
+        args.api.api_address = address;
+    }
+    Ok(())
+}
+
+fn never_had_node(data_dir: &Path) -> bool {
+    rootless::owner(data_dir).is_none()
+        && Record::read(data_dir).is_ok_and(|record| !has_node(record.as_ref()))
+}
+
+fn has_node(record: Option<&Record>) -> bool {
+    record.is_some_and(|record| record.node.is_some())
+}
+
+/// Nobody reads what a service prints, and a cluster from a backup or another store is not new.
+fn may_lack_node(args: &flags::Up) -> bool {
+    let main_pid = std::env::var("SYSTEMD_EXEC_PID").ok().and_then(|pid| pid.parse::<u32>().ok());
+    let is_service = host::notify::is_service() || main_pid == Some(std::process::id());
+    !is_service
+        && args.snapshots.continuous.restore_from.is_none()
+        && args.store.remote.store_endpoints.is_empty()
+}
