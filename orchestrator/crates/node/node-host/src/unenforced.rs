@@ -1,12 +1,12 @@
 //! What a node without root does not enforce or cannot do.
 //!
-//! Such a node is uid 0 of a user namespace with its own mount, network, pid and cgroup namespaces,
+//! Such a node is uid 0 of a user namespace with its own mount, network and pid namespaces,
 //! a `/proc` of that pid namespace, and a writable `/run` that lasts as long as the pods. It finds
 //! its mode in `/sys/fs/cgroup`:
 //!
 //! | mode | `/sys/fs/cgroup` |
 //! |---|---|
-//! | delegated v2 | cgroup2, mounted inside the cgroup namespace, whose root is the delegated cgroup. No process from outside the pid namespace is in that root itself. Controllers may be missing |
+//! | delegated v2 | cgroup2, mounted inside a cgroup namespace whose root is the delegated cgroup. No process from outside the pid namespace is in that root itself. Controllers may be missing |
 //! | delegated v1 | every controller that the host has mounted is mounted again, at the same path, inside the cgroup namespace, and is writable |
 //! | none | anything else, such as the host's mounts or an empty tmpfs. Cgroups are [emulated](linux::cgroupfs::emulated) |
 //!

@@ -1,8 +1,8 @@
 //! A stand-in for cgroups, on a node without root to which none are delegated. It finds, counts and
 //! stops the processes of a container, and limits nothing.
 //!
-//! A group is an empty directory below [`ROOT`]. Its processes bear a tag, which is made of that
-//! directory's inode number, as their hard `RLIMIT_LOCKS`. Linux has ignored that limit since 2.4.25,
+//! A group is an empty directory below [`ROOT`]. Its processes bear a tag, which identifies
+//! that directory, as their hard `RLIMIT_LOCKS`. Linux has ignored that limit since 2.4.25,
 //! but children inherit it. So the tag survives `setsid`, `chroot`, new namespaces and the death of
 //! the shim. A process can shed it by lowering the limit, and still ends with its pid namespace.
 
@@ -12,9 +12,11 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::time::UNIX_EPOCH;
 
 use nix::libc;
 use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -69,6 +71,10 @@ fn can_join(cgroup: &Path) -> bool {
 /// Covers the cgroups with a read-only v2 in the caller's mount namespace, also on a v1 host. Only
 /// there does libcontainer do without a cgroup, for a spec with neither path nor limits.
 pub fn cover_real_cgroups() -> io::Result<()> {
+    // Only the owner of a cgroup namespace may mount cgroups, and the node may be in the host's.
+    unshare(CloneFlags::CLONE_NEWCGROUP)
+        .map_err(|errno| io::Error::other(format!("cannot make a cgroup namespace: {errno}")))?;
+
     // A tmpfs lies between, since the kernel refuses to mount a file system on top of itself. Only
     // our mount becomes read-only, and not the file system, which the host shares.
     let new = MsFlags::empty();
@@ -110,8 +116,20 @@ fn members(directory: &Path) -> BTreeSet<i32> {
     ids_in("/proc").filter(is_tagged).filter(|pid| live_threads(*pid).next().is_some()).collect()
 }
 
+/// The inode number alone would also match the processes of other nodes, since every tmpfs counts
+/// from 1. The time of birth, where the kernel has it, tells apart the users of a recycled number.
 fn tag_of_group(directory: &Path) -> io::Result<u64> {
-    Ok(directory.metadata()?.ino() | TAG_BIT)
+    let metadata = directory.metadata()?;
+    let birth = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let birth_ns = birth.and_then(|birth| u64::try_from(birth.as_nanos()).ok()).unwrap_or(0);
+    Ok(tag_of_inode(metadata.dev(), metadata.ino(), birth_ns))
+}
+
+/// Never the value for "unlimited", which all untagged processes have. Running pods bear these tags,
+/// so a later release must compute the same.
+fn tag_of_inode(device: u64, inode: u64, birth_ns: u64) -> u64 {
+    let sum = (device << 32).wrapping_add(inode).wrapping_add(birth_ns);
+    TAG_BIT | (sum % TAG_BIT)
 }
 
 fn tag_of_process(pid: i32) -> Option<u64> {
@@ -211,6 +229,13 @@ mod tests {
     use nix::sys::wait::{Id, WaitPidFlag, waitid};
 
     use super::*;
+
+    #[test]
+    fn a_tag_is_not_that_of_another_node_or_of_untagged_processes() {
+        assert_ne!(tag_of_inode(44, 5, 0), tag_of_inode(45, 5, 0));
+        assert_ne!(tag_of_inode(44, 5, 1), tag_of_inode(44, 5, 2));
+        assert_ne!(tag_of_inode(0, u64::MAX, 0), libc::RLIM_INFINITY);
+    }
 
     #[test]
     fn a_tagged_process_is_in_its_group_and_above_until_it_exits() {
