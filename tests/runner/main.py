@@ -144,14 +144,15 @@ class Run:
         folder = "debug" if main.profile == "dev" else main.profile
         variables = {"CARGO_OPTIONS": " ".join(main.cargo_options()), "BINARIES": TARGET / folder}
         self.commands += 1
-        if suite in EMULATED and not (system.is_root() and os.uname().machine == "x86_64"):
+        refusal = system.refusal_of_root() if suite.needs.startswith("root") else ""
+        if refusal or (suite in EMULATED and os.uname().machine != "x86_64"):
             code = CANNOT_RUN_HERE
         else:
             environment = {**main.environment, **{k: str(v) for k, v in variables.items()}}
             code = subprocess.run(command, shell=True, env=environment).returncode
         if code == CANNOT_RUN_HERE and suite.needs:
             with SKIPPED.open("a") as skipped:
-                print(f"{suite.name}: needs {suite.needs}", file=skipped)
+                print(f"{suite.name}:", refusal or f"needs {suite.needs}", file=skipped)
         elif code != 0:
             print(f"FAILED: {command}")
             self.failed += 1
@@ -185,8 +186,8 @@ class Run:
             print("\nskipped:", *sorted(set(skips)), sep="\n  ")
         if DEFAULT in self.suites and (left := [one for one in ALL if one not in self.suites]):
             print("\nleft to --all:", *(suite.name for suite in left))
-        # To its harness, a test that skips itself has passed.
-        passed = len(tests) + self.commands - self.failed - len(skips)
+        # To its harness, a test that skips itself has passed. It may skip several checks.
+        passed = max(0, len(tests) + self.commands - self.failed - len(skips))
         print(f"\n{passed} passed, {self.failed} failed, {len(skips)} skipped")
         if os.environ.get("CI") == "true" and skips:
             print("tests/run: with CI=true a skipped test fails the run", file=sys.stderr)

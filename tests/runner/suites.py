@@ -15,7 +15,8 @@ class Suite:
     environment: Mapping[str, str] = field(default_factory=dict)
     # Checks that are not tests of a Rust executable; each counts as one test.
     commands: tuple[str, ...] = ()
-    # What a machine lacks if one of them exits with 3. It then counts as skipped.
+    # What a machine lacks if one of them exits with 3. It then counts as skipped. If this begins
+    # with "root", they start only where tests/src/probe.sh passes.
     needs: str = ""
     # Names for tests/tools/fetch, and for apt; both in addition to those of the default.
     tools: str = ""

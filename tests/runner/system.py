@@ -60,6 +60,12 @@ def is_root() -> bool:
     return os.geteuid() == 0
 
 
+def refusal_of_root() -> str:
+    """Why the tests that need root cannot run here, as the harness says it. Empty if they can."""
+    probe = Path(__file__).resolve().parents[1] / "src/probe.sh"
+    return subprocess.run([probe, "root"], stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
 def is_installed(package: str) -> bool:
     evidence = EVIDENCE[package]
     return Path(evidence).exists() if evidence.startswith("/") else bool(shutil.which(evidence))

@@ -24,15 +24,44 @@ pub mod tools;
 pub mod world;
 
 use std::io::Write as _;
+use std::process::Command;
 
-/// True when the caller is root. Otherwise calls [`skip`] for `test`.
+/// True when the caller is root, and the machine lets root make containers. Otherwise calls
+/// [`skip`] for `test`.
 #[track_caller]
 pub fn root(test: &str) -> bool {
-    let root = nix::unistd::geteuid().is_root();
-    if !root {
-        skip(test, "needs root");
+    probe(test, "root")
+}
+
+/// True when the machine lets an ordinary user make containers. Otherwise calls [`skip`].
+#[track_caller]
+pub fn user_namespaces(test: &str) -> bool {
+    probe(test, "user-namespaces")
+}
+
+#[track_caller]
+fn probe(test: &str, need: &str) -> bool {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", include_str!("probe.sh"), "probe.sh", need]);
+    let output = shell.output().expect("the shell starts");
+    if !output.status.success() {
+        skip(test, world::text(&output).trim());
     }
-    root
+    output.status.success()
+}
+
+/// True when all `programs` are on the `PATH`. Otherwise calls [`skip`]. Without root, `tests/run`
+/// installs no package.
+#[track_caller]
+pub fn installed(test: &str, programs: &[&str]) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    for program in programs {
+        if !std::env::split_paths(&path).any(|folder| folder.join(program).exists()) {
+            skip(test, &format!("needs {program}"));
+            return false;
+        }
+    }
+    true
 }
 
 /// Reports that `test`, or a check of it, cannot run on this machine. `reason` names what it needs.

@@ -19,6 +19,10 @@ fn the_orchestrator_says_what_is_wrong_with_its_flags() {
         (vec!["up", "--no-node", "--cluster-cidr", "banana"], "banana"),
         (vec!["image", "import", "/no/such/image.tar"], "/no/such/image.tar"),
     ] {
+        // For an ordinary user it would first make a node's namespaces, on the real host.
+        if args[0] == "image" && !tests::root("bad_input, of `image import`") {
+            continue;
+        }
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let output = Command::new(tools::ours("orchestrator"))
             .args(&args)

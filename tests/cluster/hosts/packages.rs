@@ -35,6 +35,9 @@ fn write(path: impl AsRef<Path>, text: &str) {
 
 /// Has systemd read a unit, whose program lies below `root`. It must have no complaint.
 fn verify_unit(root: &Path, unit: &str) {
+    if !tests::installed("packages::verify_unit", &["systemd-analyze"]) {
+        return;
+    }
     let text = read(root.join(unit));
     let copy = root.join("verified.service");
     write(&copy, &text.replace("ExecStart=", &format!("ExecStart={}", root.display())));

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::sys::signal::Signal;
+use nix::unistd::geteuid;
 use tempfile::TempDir;
 
 use tests::process::{Process, eventually};
@@ -17,9 +18,9 @@ const NOBODY: u32 = 65534;
 const DATA: &str = ".local/share/orchestrator";
 
 /// The ends of a script, which start the program as a certain user on a certain kind of machine.
-const AS_USER: &str = "exec setpriv --reuid 65534 --regid 65534 --clear-groups";
+const AS_USER: &str = "exec $BECOME_USER";
 const AS_USER_IN_DOCKER: &str = "mount --bind /dev/null /proc/uptime
-    exec setpriv --reuid 65534 --regid 65534 --clear-groups";
+    exec $BECOME_USER";
 const AS_ROOT_IN_DOCKER: &str = "export ORCHESTRATOR_DATA_DIR=$HOME/data
     exec setpriv --inh-caps=-all --bounding-set=-sys_admin,-net_admin";
 
@@ -50,8 +51,13 @@ struct Host {
 impl Host {
     fn new(launcher: &'static str, subordinate_ids: &str) -> Self {
         let home = tempfile::tempdir().expect("a folder for the test");
-        chown(&home, Some(NOBODY), Some(NOBODY)).expect("root gives folders away");
-        let host = Self { world: World::new("rootless"), home, launcher };
+        let world = if geteuid().is_root() {
+            chown(&home, Some(NOBODY), Some(NOBODY)).expect("root gives folders away");
+            World::new("rootless")
+        } else {
+            World::without_root()
+        };
+        let host = Self { world, home, launcher };
         host.write("orchestrator", "");
         host.write("subids", subordinate_ids);
         host.write("resolv.conf", "nameserver 127.0.0.53\n");
@@ -76,7 +82,14 @@ impl Host {
     }
 
     fn orchestrator_by(&self, launcher: &str, line: &str) -> Command {
+        // An ordinary tester has one id, which is the host's root. A nested namespace renames it.
+        let become_user = if geteuid().is_root() {
+            "setpriv --reuid 65534 --regid 65534 --clear-groups"
+        } else {
+            "unshare --map-user 65534 --map-group 65534"
+        };
         let mut command = self.command("unshare --mount sh -ec");
+        command.env("BECOME_USER", become_user);
         command.arg(format!("{MOUNTS}\n{launcher} ./orchestrator \"$@\""));
         command.arg(tools::ours("orchestrator")).args(line.split_whitespace());
         command
@@ -121,6 +134,8 @@ impl Host {
 
         servers[0].wait_for("listening on", 0);
         let mut copy = self.command("skopeo --insecure-policy copy --dest-tls-verify=false");
+        // Else skopeo looks for logins in a folder of the real root.
+        copy.env("XDG_RUNTIME_DIR", self.home.path());
         run(copy.args(["docker-archive:box.tar", "docker://192.0.2.1:5000/box:1"]));
         servers
     }
@@ -145,6 +160,11 @@ impl Drop for Host {
     }
 }
 
+/// Whether the tester can make a [`Host`]. Otherwise skips the test.
+fn can_make_host(test: &str) -> bool {
+    tests::user_namespaces(test) && (!geteuid().is_root() || tests::root(test))
+}
+
 /// Repeats a command until it prints `wanted`.
 fn says(mut command: Command, wanted: &str) {
     let what = format!("{command:?} says {wanted:?}");
@@ -162,27 +182,34 @@ fn fails(mut command: Command, wanted: &str) {
 
 #[test]
 fn a_user_with_one_id_runs_pods() {
-    if tests::root("rootless::a_user_with_one_id_runs_pods") {
-        life_of_a_cluster(&Host::new(AS_USER, ""), NOBODY);
+    const NAME: &str = "rootless::a_user_with_one_id_runs_pods";
+    let has_static_busybox = Path::new("/usr/share/doc/busybox-static").exists();
+    if !has_static_busybox || tools::theirs("docker-registry").is_none() {
+        return tests::skip(NAME, "needs busybox-static and docker-registry");
+    }
+    if !geteuid().is_root() && !Path::new("/proc/sys/net/bridge").exists() {
+        return tests::skip(NAME, "needs the module br_netfilter");
+    }
+    if can_make_host(NAME) && tests::installed(NAME, &["skopeo"]) {
+        life_of_a_cluster(&Host::new(AS_USER, ""), None);
     }
 }
 
 #[test]
 fn a_user_with_subordinate_ids_runs_pods() {
     const NAME: &str = "rootless::a_user_with_subordinate_ids_runs_pods";
-    if !Path::new("/usr/bin/newuidmap").exists() {
-        return tests::skip(NAME, "needs uidmap");
-    }
-    if tests::root(NAME) {
-        life_of_a_cluster(&Host::new(AS_USER, "65534:300001:65536\n"), 301_000);
+    if tests::root(NAME) && tests::user_namespaces(NAME) && tests::installed(NAME, &["newuidmap"]) {
+        life_of_a_cluster(&Host::new(AS_USER, "65534:300001:65536\n"), Some(301_000));
     }
 }
 
-/// `owner` is the host's id for the user 1000 of a pod.
-fn life_of_a_cluster(host: &Host, owner: u32) {
+/// `subordinate` is the host's id for the user 1000 of a pod, if there are subordinate ids.
+fn life_of_a_cluster(host: &Host, subordinate: Option<u32>) {
+    let user = host.home.path().metadata().expect("the home exists").uid();
+    let owner = subordinate.unwrap_or(user);
     let _servers = host.start_servers();
     let mut up = host.up("--private-registry registries.yaml --disable-default-registry-endpoint");
-    assert_eq!(up.output().contains("share one user id"), owner == NOBODY, "{}", up.output());
+    assert_eq!(up.output().contains("share one user id"), owner == user, "{}", up.output());
     says(host.orchestrator("status"), "are not enforced");
 
     host.run("image push box:1 --from box.tar");
@@ -237,6 +264,10 @@ fn the_host_is_closed(host: &Host) {
     for address in ["127.0.0.1", "192.0.0.1", "192.0.2.1"] {
         fails(in_pod(&format!("wget -qO- {address}:7001")), "wget: ");
     }
+
+    if !tests::root("rootless::the_host_is_closed, between two users") {
+        return;
+    }
     fails(in_pod("cat /home/only-for-root"), "Permission denied");
 
     // Root would take the pids in the data directory for the host's.
@@ -245,7 +276,7 @@ fn the_host_is_closed(host: &Host) {
 
 #[test]
 fn only_a_new_cluster_falls_back_to_no_node() {
-    if !tests::root("rootless::only_a_new_cluster_falls_back_to_no_node") {
+    if !can_make_host("rootless::only_a_new_cluster_falls_back_to_no_node") {
         return;
     }
     for (launcher, cause) in
@@ -268,7 +299,7 @@ fn only_a_new_cluster_falls_back_to_no_node() {
 
 #[test]
 fn a_cluster_that_had_a_node_fails_with_the_cause() {
-    if !tests::root("rootless::a_cluster_that_had_a_node_fails_with_the_cause") {
+    if !can_make_host("rootless::a_cluster_that_had_a_node_fails_with_the_cause") {
         return;
     }
     let host = Host::new(AS_USER, "");

@@ -98,6 +98,8 @@ fn private_settings_stop_only_commands_that_change_something() {
         let mut unshare = Command::new("unshare");
         unshare.args(["--mount", "--net", "sh", "-c", script]).arg(tools::ours("orchestrator"));
         unshare.env_remove("ORCHESTRATOR_CONFIG").env_remove("ORCHESTRATOR_DATA_DIR");
+        // `down` must not find a cluster in the tester's home.
+        unshare.env("HOME", "/var/lib/home").env_remove("XDG_DATA_HOME");
         let output = unshare.arg(command).output().expect("it starts");
         assert!(output.status.code() == Some(code) && text(&output).contains(says), "{output:?}");
     }

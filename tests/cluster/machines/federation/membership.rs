@@ -14,6 +14,9 @@ const SECRET: &str = "secret hub -n federation-system";
 
 #[test]
 fn members_join_reach_only_their_share_and_leave() {
+    if !tests::root("members_join_reach_only_their_share_and_leave") {
+        return;
+    }
     let federation = Federation::up("membership", &["eu"], &["--member-grace-period=4s"]);
     let (hub, eu) = (&federation.hub, federation.member("eu"));
     hub.kubectl("create deployment template --image=testbox:v1");

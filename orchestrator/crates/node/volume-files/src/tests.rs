@@ -95,10 +95,6 @@ fn overwrite(path: PathBuf, offset: u64, data: &[u8]) -> std::io::Result<()> {
     File::options().write(true).open(path)?.write_all_at(data, offset)
 }
 
-fn is_root() -> bool {
-    nix::unistd::geteuid().is_root()
-}
-
 fn make_one_of_each(root: &Path) -> Outcome {
     let at = |name: &str| root.join(name);
     fs::create_dir_all(at("a/empty"))?;
@@ -119,7 +115,7 @@ fn make_one_of_each(root: &Path) -> Outcome {
         \x04\0\x05\0\xff\xff\xff\xff\x10\0\x05\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
     rustix::fs::setxattr(at("a"), "system.posix_acl_default", acl, XattrFlags::empty())?;
     rustix::fs::setxattr(at("a0"), "system.posix_acl_access", acl, XattrFlags::empty())?;
-    if is_root() {
+    if ::tests::root("volume_files, with devices, owners and trusted attributes") {
         // This number is set aside for experiments, so opening one would fail the copy.
         let unused = rustix::fs::makedev(60, 1);
         rustix::fs::mknodat(CWD, at("char"), FileType::CharacterDevice, Mode::RUSR, unused)?;

@@ -84,9 +84,13 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
 /// holds the open files of the others for a moment, and with them their mounts.
 fn use_loop_devices() -> Option<MutexGuard<'static, ()>> {
     static TURN: Mutex<()> = Mutex::new(());
-    if !nix::unistd::geteuid().is_root() || File::open("/dev/loop-control").is_err() {
-        let thread = std::thread::current();
-        ::tests::skip(thread.name().unwrap_or("local_path"), "needs root and loop devices");
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or("local_path");
+    if !::tests::root(test) {
+        return None;
+    }
+    if let Err(error) = File::open("/dev/loop-control") {
+        ::tests::skip(test, &format!("needs loop devices ({error})"));
         return None;
     }
     Some(TURN.lock())
