@@ -92,7 +92,7 @@ const FLAGS: &Table = &[
          pause-image nonroot-devices prefer-bundled-bin",
         "leave it out: the container runtime is built in, or see --container-runtime-endpoint",
     ),
-    ("rootless", "a node needs root; with --no-node the control plane runs without"),
+    ("rootless", "leave it out: `orchestrator up` runs pods for an ordinary user too"),
     ("selinux", "containers get no SELinux labels"),
     ("protect-kernel-defaults", "`orchestrator check` reports the kernel's settings"),
     ("enable-pprof supervisor-metrics", "leave it out: there is no supervisor"),

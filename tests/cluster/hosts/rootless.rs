@@ -25,11 +25,10 @@ const AS_ROOT_IN_DOCKER: &str = "export ORCHESTRATOR_DATA_DIR=$HOME/data
     exec setpriv --inh-caps=-all --bounding-set=-sys_admin,-net_admin";
 
 /// The user may be unable to reach the build's folder, and root may have a cluster in /var/lib.
+/// Root's settings are private, as a package installs them.
 const MOUNTS: &str = r#"mount --bind "$0" orchestrator
-    mount --bind subids /etc/subuid
-    mount --bind subids /etc/subgid
-    mount --bind resolv.conf /etc/resolv.conf
-    mount -t tmpfs none /var/lib"#;
+    mount -t overlay -o "lowerdir=$PWD/etc:/etc" none /etc
+    mount --bind var-lib /var/lib"#;
 
 const NO_WAY_OUT: &str = "
 apiVersion: networking.k8s.io/v1
@@ -59,8 +58,12 @@ impl Host {
         };
         let host = Self { world, home, launcher };
         host.write("orchestrator", "");
-        host.write("subids", subordinate_ids);
-        host.write("resolv.conf", "nameserver 127.0.0.53\n");
+        run(&mut host.command("install -d var-lib etc etc/orchestrator"));
+        run(&mut host.command("install -m600 /dev/null etc/orchestrator/config.yaml"));
+        run(&mut host.command("install -m600 /dev/null etc/orchestrator/registries.yaml"));
+        host.write("etc/subuid", subordinate_ids);
+        host.write("etc/subgid", subordinate_ids);
+        host.write("etc/resolv.conf", "nameserver 127.0.0.53\n");
         host
     }
 

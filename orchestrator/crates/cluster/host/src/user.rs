@@ -30,11 +30,20 @@ pub fn own_data_dir() -> Option<PathBuf> {
     if !is_ordinary() {
         return None;
     }
-    let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|it| it.has_root());
-    let data_home =
-        folder("XDG_DATA_HOME").or_else(|| Some(folder("HOME")?.join(".local/share")))?;
-    let own = data_home.join("orchestrator");
+    let own = data_home()?.join("orchestrator");
 
-    let root_has_cluster = [ROOT_DATA_DIR, ROOT_SETTINGS].iter().any(|it| Path::new(it).exists());
+    // Root's settings may name another directory. But packages install them unreadable, and that
+    // alone must not keep a user from starting a cluster.
+    let is_up = std::env::args_os().nth(1).is_some_and(|command| command == "up");
+    let settings = Path::new(ROOT_SETTINGS);
+    let has_settings =
+        if is_up { std::fs::File::open(settings).is_ok() } else { settings.exists() };
+    let root_has_cluster = has_settings || Path::new(ROOT_DATA_DIR).exists();
     (own.exists() || !root_has_cluster).then_some(own)
+}
+
+/// The folder for an ordinary user's data, by the XDG Base Directory Specification.
+pub(crate) fn data_home() -> Option<PathBuf> {
+    let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|it| it.has_root());
+    folder("XDG_DATA_HOME").or_else(|| Some(folder("HOME")?.join(".local/share")))
 }

@@ -99,7 +99,10 @@ fn mount_private_folders(data_dir: &Path) -> anyhow::Result<()> {
     }
 
     let logs = data_dir.join(crate::FOLDER).join("log");
-    fs::create_dir_all(&logs)?;
+    // Not its parents: `down` may just have removed the data directory.
+    if !logs.exists() {
+        fs::create_dir(&logs)?;
+    }
     bind(&hold(&logs)?, Path::new("/var/log"))
 }
 

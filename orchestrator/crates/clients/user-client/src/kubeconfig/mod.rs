@@ -203,7 +203,11 @@ fn set_owner(path: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     if !Uid::effective().is_root() {
         return Ok(());
     }
-    chown(path, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))).map_err(io::Error::from)
+    match chown(path, Some(Uid::from_raw(user)), Some(Gid::from_raw(group))) {
+        // A user namespace has no ids for the user's further groups.
+        Ok(()) | Err(nix::Error::EINVAL) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 #[cfg(test)]

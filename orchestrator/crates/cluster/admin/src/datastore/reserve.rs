@@ -58,7 +58,7 @@ impl Reserve {
         let size = disk.size_bytes;
         let anyones = disk.available_bytes;
         let roots = disk.free_bytes.saturating_sub(UNWRITABLE_BYTES_MAX.min(size / 50));
-        let own = if nix::unistd::geteuid().is_root() { roots.max(anyones) } else { anyones };
+        let own = if host::user::is_ordinary() { anyones } else { roots.max(anyones) };
 
         let piece_bytes = (size / DISK_SHARE / WHOLE).clamp(1, PIECE_BYTES_MAX);
         let inodes = disk.room_inodes();

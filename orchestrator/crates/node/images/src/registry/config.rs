@@ -105,9 +105,16 @@ impl Registries {
     /// is not asked itself.
     pub fn read(file: Option<&Path>, mirrors_only: bool) -> Result<Self, String> {
         let path = file.unwrap_or_else(|| Path::new(DEFAULT_FILE));
+        // Root's private file does not apply to the cluster of another user.
+        let is_absent = |error: &std::io::Error| match error.kind() {
+            std::io::ErrorKind::PermissionDenied => {
+                !nix::unistd::geteuid().is_root() || linux::user_namespace::is_unprivileged()
+            }
+            kind => kind == std::io::ErrorKind::NotFound,
+        };
         let text = match std::fs::read(path).and_then(|bytes| base::text::decode(&bytes)) {
             Ok(text) => text,
-            Err(error) if file.is_none() && error.kind() == std::io::ErrorKind::NotFound => {
+            Err(error) if file.is_none() && is_absent(&error) => {
                 return Ok(Self { mirrors_only, ..Self::default() });
             }
             Err(error) => return Err(format!("{}: {error}", path.display())),
