@@ -133,6 +133,16 @@ ALL = (
         minutes=0.5,
     ),
     Suite(
+        "twenty-clusters",
+        "twenty of `up --rm` side by side: of a user, of root, and without a node",
+        paths=(
+            *crates("cluster/rootless/", "cluster/up/src/free_ports.rs"),
+            *(f"orchestrator/src/cli/{name}.rs" for name in ("background", "temporary")),
+            "tests/cluster/hosts/rootless",
+        ),
+        minutes=2,
+    ),
+    Suite(
         "jepsen",
         "faults of five members, and of disks and clocks; the checkers of a cluster",
         paths=(*RAFT, "tests/src/jepsen/"),

@@ -24,6 +24,7 @@ In a second terminal:
 /// A Kubernetes-compatible cluster in one binary.
 #[derive(Debug, Parser)]
 #[command(name = "orchestrator", version, after_help = AFTER_HELP)]
+#[command(mut_subcommands(super::clusters::with_name_flag))]
 pub(super) struct Args {
     #[command(subcommand)]
     pub(super) command: Command,
@@ -44,11 +45,15 @@ pub(super) enum Command {
         args: Box<flags::Up>,
         #[command(flatten)]
         local: flags::LocalFlags,
+        #[command(flatten)]
+        background: super::background::Background,
     },
     /// Stop `up` if it runs, and its pods, then remove every mount, namespace, cgroup, table and bridge it made
     Down(flags::Down),
     /// Say whether the cluster is well, and if not why; exits with 0 if well, 1 if not, 3 if not running
     Status(flags::Data),
+    /// List your clusters on this machine: the default one, and those of `up --name` and `up --rm`
+    Clusters,
     #[command(flatten)]
     Ctl(Box<super::volume::Command>),
     /// Open the cluster in a browser, with your own rights: what is wrong, objects, logs, terminals

@@ -5,7 +5,7 @@ use clap::{Command, CommandFactory as _};
 
 /// Each heading of `--help`, and its commands in their order. The last takes all that are left.
 const COMMANDS: [(&str, &str); 8] = [
-    ("Run a cluster", "up down status check service env enter image"),
+    ("Run a cluster", "up down status clusters check service env enter image"),
     ("See what runs", "get describe why logs top history api-resources cluster-info dashboard"),
     ("Deploy from files", "apply diff replace delete compile"),
     ("Make and change objects", "create run expose autoscale edit patch label annotate set"),
@@ -24,10 +24,13 @@ No flag is needed: `sudo orchestrator up` starts a cluster and makes it kubectl'
   sudo orchestrator up --join URL --token TOKEN     join a cluster; see `orchestrator token create`
   sudo orchestrator up --masters 3 --nodes 5        a cluster of several machines on this one
   orchestrator up --no-node --data-dir ./cluster    the API alone, without root and without pods
-Every flag can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
+  orchestrator up -d --name dev                     a further cluster, in the background
+  orchestrator up --rm -- make test                 a new cluster for one command
+Every flag but --name, -d and --rm can be a key of /etc/orchestrator/config.yaml, such as `api-port: 6444`.";
 
 /// Each heading, and its flags in their order. Flags that are not named here come first.
-const SECTIONS: [(&str, &str); 20] = [
+const SECTIONS: [(&str, &str); 21] = [
+    ("Clusters that come and go", "name detach rm"),
     ("Joining a cluster", "join token token-file cluster-signing-duration"),
     ("Several machines on this one", "masters nodes"),
     ("Hub of a federation", "member-grace-period"),

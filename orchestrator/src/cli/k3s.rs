@@ -124,13 +124,19 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
         }
         ErrorKind::UnknownArgument => {
             let typed = error.get(ContextKind::InvalidArg)?.to_string();
+            let follows_d = words.windows(2).any(|pair| pair[0] == "-d" && pair[1] == typed);
+            if follows_d && !typed.starts_with('-') {
+                return Some(
+                    "-d means --detach, and takes no directory: use --data-dir".to_owned(),
+                );
+            }
             let name = typed.strip_prefix('-')?.trim_start_matches('-');
             let separate = words.windows(2).filter(|pair| pair[0] == typed).map(|pair| pair[1]);
             let attached =
                 words.iter().filter_map(|word| word.strip_prefix(&typed)?.strip_prefix('='));
             let values = Vec::from_iter(separate.chain(attached).map(str::to_owned));
             let hint = if name.len() == 1 {
-                letter_hint(&words, name, &values)?.to_owned()
+                letter_hint(&words, name)?.to_owned()
             } else {
                 flag_hint(Args::command().find_subcommand("up")?, name, &values)?
             };
@@ -141,19 +147,13 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
 }
 
 /// The hint for a flag of one letter, if it suits the typed command. Other programs use the same
-/// letters: `-o` is also kubectl's output, and `-d` is Compose's detach.
-fn letter_hint(words: &[&str], letter: &str, values: &[String]) -> Option<&'static str> {
+/// letters: `-o` is also kubectl's output.
+fn letter_hint(words: &[&str], letter: &str) -> Option<&'static str> {
     let mut grammar = Args::command();
     grammar.build();
     let command =
         words.iter().fold(&grammar, |above, word| above.find_subcommand(*word).unwrap_or(above));
     let is_up = command.get_name() == "up";
-
-    if is_up && letter == "d" && values.iter().all(|value| value.starts_with('-')) {
-        return Some(
-            "`up` stays in the foreground; `orchestrator service install` makes a service",
-        );
-    }
 
     let hint = look_up(FLAGS, letter)?;
     let named_flag = hint.strip_prefix("use --").and_then(|long| flag(command, long));

@@ -33,17 +33,18 @@ pub(super) fn run(
     let Some((name, matches)) = matches.subcommand() else { return otherwise(command) };
     let replaces_store = name == "cluster-reset" || matches.subcommand_name() == Some("restore");
     match (command, cluster) {
-        (Command::Up { args, local }, _) if local.is_requested() || cluster.is_some() => {
+        (Command::Up { args, local, .. }, _) if local.is_requested() || cluster.is_some() => {
+            anyhow::ensure!(args.api.api_port != 0, "several machines need an --api-port above 0");
             local_cluster::up(*args, local, flags(matches)?).map(|()| ExitCode::SUCCESS)
         }
-        (Command::Up { mut args, local }, _) => {
+        (Command::Up { mut args, local, background }, _) => {
             args.given_for_masters = flags(matches)?.only_for_masters();
             // This switch is the cluster's, so off is not the same as left out.
             let switch = "no-cloud-controller";
             if super::settings::is_switched_off(words, switch) {
                 args.given_for_masters.push(switch.to_owned());
             }
-            otherwise(Command::Up { args, local })
+            otherwise(Command::Up { args, local, background })
         }
         (Command::Down(args), Some(_)) => local_cluster::down(&args).map(|()| ExitCode::SUCCESS),
         (_, Some(data_dir)) if replaces_store => {

@@ -7,7 +7,9 @@
 //! configuration file was wrong.
 
 pub(crate) mod arguments;
+mod background;
 mod certificate;
+mod clusters;
 pub mod env;
 mod federation;
 mod grammar;
@@ -24,6 +26,7 @@ mod namespaces;
 mod selection;
 mod service;
 mod settings;
+mod temporary;
 mod volume;
 
 pub use crate::released::cli::{args, logging, root};
@@ -87,7 +90,7 @@ fn main_with_version(version: &str) -> ExitCode {
         let _ = help::overview().print_help();
         return ExitCode::SUCCESS;
     }
-    let (mut args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
+    let (args, sources) = match settings::parse(&words, settings::DEFAULT_FILE.as_ref()) {
         Ok(parsed) => parsed,
         // Version and help are "errors" of the parser too.
         Err(Failure::Usage(error)) if error.kind() == clap::error::ErrorKind::DisplayVersion => {
@@ -105,11 +108,8 @@ fn main_with_version(version: &str) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    print_sources(&args.command, &sources);
     selection::select(&sources);
-    let run = |command| run(command, version);
-    let ended = namespaces::route(&mut args.command, &sources.matches, &words)
-        .and_then(|()| local::run(args.command, &sources.matches, &words, run));
+    let ended = route(args.command, &sources, &words, version);
     ::logging::flush();
     ended.unwrap_or_else(|error| {
         let mut message = sources.annotate(format!("{error:#}"));
@@ -117,6 +117,28 @@ fn main_with_version(version: &str) -> ExitCode {
         print_error(&anyhow::Error::msg(message));
         ExitCode::FAILURE
     })
+}
+
+/// Runs a command where it belongs: in the background, in namespaces, on a local cluster, or here.
+fn route(
+    mut command: Command,
+    sources: &settings::Sources,
+    words: &[OsString],
+    version: &str,
+) -> anyhow::Result<ExitCode> {
+    clusters::apply_name(&mut command, &sources.matches)?;
+    match &command {
+        Command::Up { args, background, .. } if background.rm => {
+            return temporary::run(args, &sources.matches, words, &background.program);
+        }
+        Command::Up { args, background, .. } if background.detach => {
+            return background::detach(args, words);
+        }
+        _ => print_sources(&command, sources),
+    }
+
+    namespaces::route(&mut command, &sources.matches, words)?;
+    local::run(command, &sources.matches, words, |command| run(command, version))
 }
 
 /// Says where the settings came from, unless the same command has done so outside the namespaces.
@@ -133,11 +155,16 @@ fn print_sources(command: &Command, sources: &settings::Sources) {
     }
 }
 
-/// The hidden role that holds one pod's containers, or a cluster's namespaces. No thread may exist
-/// when this is called.
+/// The hidden role that holds one pod's containers, or a cluster's namespaces, or removes a cluster
+/// of `up --rm`. No thread may exist when this is called.
 pub fn shim(args: Vec<OsString>) -> ExitCode {
     if args.first().is_some_and(|role| role == rootless::ROLE) {
         return rootless::main(&args[1..]);
+    }
+    if let [role, data_dir] = &args[..]
+        && role == temporary::ROLE
+    {
+        return temporary::clean_up(data_dir.as_ref());
     }
     shim::main(args)
 }
@@ -148,6 +175,7 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Up { args, .. } => up::run(*args),
         Command::Down(args) => up::down::run(&args),
         Command::Status(args) => return watchdog::run(&args.data_dir),
+        Command::Clusters => clusters::list(),
         Command::Ctl(command) => return command.run(),
         Command::Dashboard(dashboard) => dashboard.run(),
         Command::Check(args) => return check::run(*args),
@@ -262,8 +290,12 @@ mod tests {
             (&["rollout", "-n", "a", "undo", "--frob"], "see `orchestrator rollout undo --help`"),
             (&["create", "-l", "a=b", "ns", "c"], "required arguments were not provided"),
             (&["get", "pods", "--frob"], "unknown flag --frob: see `orchestrator get --help`"),
-            (&["up", "-d", "/data"], "unknown flag -d: use --data-dir"),
-            (&["up", "-d", "--no-node"], "unknown flag -d: `up` stays in the foreground"),
+            (&["up", "-d", "/data"], "takes no directory: use --data-dir"),
+            (&["up", "--rm"], "required arguments were not provided"),
+            (&["up", "--rm", "-d", "--", "true"], "cannot be used with"),
+            (&["up", "--rm", "--data-dir", "/d", "--", "true"], "leave out --data-dir"),
+            (&["down", "--name", "a", "--data-dir", "/d"], "leave out --data-dir"),
+            (&["down", "--name", "../a"], "lower-case letters"),
             (&["status", "-o", "json"], "unexpected argument '-o' found"),
         ] {
             let words = Vec::from_iter(["orchestrator"].iter().chain(words).map(OsString::from));

@@ -1,5 +1,5 @@
-//! Sends commands into the namespaces of a cluster without root, and decides whether a new cluster
-//! gets such namespaces, or no node at all.
+//! Sends commands into the namespaces of a cluster without root or with a name, and decides whether
+//! a new cluster gets such namespaces, or no node at all.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
@@ -93,12 +93,13 @@ pub(super) fn join(data_dir: &Path, purpose: Purpose, words: &[OsString]) -> any
     match rootless::enter(data_dir, purpose, words)? {}
 }
 
-/// Before a cluster's first node: makes an ordinary user's namespaces, or leaves the node out where
+/// Before a cluster's first node: makes its namespaces if it needs some, or leaves the node out where
 /// no container can run. In other cases `up` says itself what it lacks.
 fn prepare_node(args: &mut flags::Up) -> anyhow::Result<()> {
     let data_dir = host::absolute(&args.data.data_dir)?;
     let is_root = geteuid().is_root();
-    if args.no_node || (is_root && root::check_node_capabilities().is_ok()) {
+    let is_on_host = is_root && host::named::name_of(&data_dir).is_none();
+    if args.no_node || (is_on_host && root::check_node_capabilities().is_ok()) {
         return Ok(());
     }
     let membership = join::Membership::read(&data_dir).ok().flatten();
@@ -108,18 +109,15 @@ fn prepare_node(args: &mut flags::Up) -> anyhow::Result<()> {
     if args.node.pods.container_runtime_socket().is_some() {
         return root::require("--container-runtime-endpoint");
     }
-    if !never_had_node(&data_dir) || (is_root && !may_lack_node(args)) {
+    if !never_had_node(&data_dir) || (is_on_host && !may_lack_node(args)) {
         return Ok(());
     }
 
     // A mistake in the flags leaves no directory behind.
     flags::config::Config::of_this_machine(args.clone())?;
     let _held = DataDir::open(&data_dir)?;
-    let tried = if is_root {
-        root::check_node_capabilities()
-    } else {
-        rootless::create(&data_dir).map(drop)
-    };
+    let allowed = if is_root { root::check_node_capabilities() } else { Ok(()) };
+    let tried = allowed.and_then(|()| rootless::create(&data_dir).map(drop));
     let Err(cause) = tried else { return Ok(()) };
     if !may_lack_node(args) {
         return Err(fallback::refusal(&cause));

@@ -69,10 +69,20 @@ pub(super) fn complete(mut selection: Selection, data_dir: &Path) -> Selection {
         selection.machine = Some(machine);
         data_dir = cluster_dir;
     }
+    if let Some(name) = host::named::name_of(&data_dir)
+        && host::named::folder().is_ok_and(|folder| data_dir.starts_with(folder))
+    {
+        selection.add("--name", name);
+    }
     selection.is_default_installation =
         selection.value("--data-dir").is_none() && selection.value("--config").is_none();
+    with_context(selection, &data_dir)
+}
 
-    let recorded = Record::read(&data_dir).ok().flatten().and_then(|record| record.kubeconfig);
+/// Adds the context that `up` has recorded.
+pub(super) fn with_context(mut selection: Selection, data_dir: &Path) -> Selection {
+    selection.flags.retain(|(flag, _)| flag != "--context");
+    let recorded = Record::read(data_dir).ok().flatten().and_then(|record| record.kubeconfig);
     if let Some(entry) = recorded
         && selection.value("--kubeconfig").is_none_or(|given| Path::new(given) == entry.path)
     {
@@ -94,7 +104,7 @@ mod tests {
     use host::record::KubeconfigEntry;
 
     use super::*;
-    use crate::cli::{grammar, settings};
+    use crate::cli::{clusters, grammar, settings};
 
     #[test]
     fn each_sub_command_accepts_the_flags_that_advice_gives_it() {
@@ -127,6 +137,11 @@ mod tests {
             for long in ["data-dir", "context", "store-endpoints"] {
                 assert_eq!(given.contains(&long), accepts(long), "{line}: --{long}");
             }
+
+            let mut named = selection.clone();
+            named.add("--name", "x");
+            let takes_name = command.get_arguments().any(|arg| arg.get_id() == clusters::NAME);
+            assert_eq!(named.command(path.trim(), &[]).contains(" --name x"), takes_name, "{path}");
         }
     }
 

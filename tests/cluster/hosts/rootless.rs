@@ -1,6 +1,8 @@
 //! `up` by an ordinary user, and where no container can run. The host is a network namespace
 //! without a way out, whose own servers stand for the outside.
 
+mod side_by_side;
+
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};

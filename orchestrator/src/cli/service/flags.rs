@@ -9,6 +9,7 @@ use clap::CommandFactory as _;
 use clap::error::ErrorKind;
 
 use crate::cli::grammar::Args;
+use crate::cli::settings::ONLY_TYPED;
 use crate::cli::settings::secrets::is_secret;
 
 /// Checks the flags, and makes each path absolute and one word with its flag: the service has
@@ -36,6 +37,8 @@ pub(super) fn prepare(words: &[String]) -> anyhow::Result<Vec<String>> {
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let (flag, attached) = word.split_once('=').map_or((&**word, None), |(a, b)| (a, Some(b)));
+        let is_only_typed = flag.strip_prefix("--").is_some_and(|long| ONLY_TYPED.contains(&long));
+        anyhow::ensure!(!is_only_typed && flag != "-d", "a service cannot have {flag}");
         if !flag.starts_with("--") || !takes_path(flag) {
             flags.push(word.clone());
             continue;

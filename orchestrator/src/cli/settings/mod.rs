@@ -17,10 +17,13 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory as _, FromArgMatches as _};
 
 use self::file::Setting;
+use super::clusters;
 use super::grammar::Args;
 
 pub(super) const DEFAULT_FILE: &str = "/etc/orchestrator/config.yaml";
 const DATA_DIR: &str = "data-dir";
+/// The flags of `up` that neither a file nor a service may have.
+pub(super) const ONLY_TYPED: [&str; 3] = ["name", "detach", "rm"];
 /// The commands that change nothing, and so may run without a default file that only root can read.
 const READ_ONLY: [&str; 6] = ["check", "enter", "env", "list", "ls", "status"];
 
@@ -89,6 +92,30 @@ impl Level<'_> {
         self.is_given(arg) || given.any(|other| excludes(arg, other) || excludes(other, arg))
     }
 
+    /// The data directory that `--name` stands for. It wins over the variable and the file.
+    fn named_data_dir(&self) -> Result<Option<PathBuf>, String> {
+        let name = clusters::given_name(self.matches);
+        if (name.is_some() || self.is_temporary())
+            && self.matches.value_source("data_dir") == Some(ValueSource::CommandLine)
+        {
+            return Err("--name and --rm choose the directory; leave out --data-dir".to_owned());
+        }
+        let Some(name) = name else { return Ok(None) };
+        Ok(Some(host::named::folder().map_err(|error| error.to_string())?.join(name)))
+    }
+
+    fn is_temporary(&self) -> bool {
+        self.command.get_name() == "up"
+            && flag(self.command, "rm").is_some_and(|arg| self.is_given(arg))
+    }
+
+    /// Whether the command is for a cluster with a name, to which the default file does not apply.
+    fn has_name(&self) -> bool {
+        self.is_temporary()
+            || clusters::given_name(self.matches).is_some()
+            || self.given_data_dir().and_then(host::named::name_of).is_some()
+    }
+
     fn given_data_dir(&self) -> Option<&Path> {
         let arg = flag(self.command, DATA_DIR).filter(|arg| self.is_given(arg))?;
         self.matches.get_raw(arg.get_id().as_str())?.next().map(Path::new)
@@ -118,17 +145,22 @@ pub(super) fn parse(words: &[OsString], default_file: &Path) -> Result<(Args, So
         && levels.iter().any(|level| level.command.get_name() == "restore");
     // The default file is that of the machine's ordinary cluster, beside which a hub may run.
     let is_hub = named.is_none() && matches.subcommand_name() == Some("federation");
+    let mut settings = Settings::new();
     if !is_restored && !is_hub && levels.iter().any(|level| flag(level.command, DATA_DIR).is_some())
     {
-        let loaded = load(up, named, default_file, &levels, &mut sources.warnings)
+        (settings, sources.note) = load(up, named, default_file, &levels, &mut sources.warnings)
             .map_err(Failure::Settings)?;
-        let (mut settings, note) = loaded;
         settings.retain(|key, _| !switched_off.contains(key));
-        sources.note = note;
-        for level in levels.iter().rev() {
-            let added = words_for(level, &settings, &mut sources);
-            words.splice(level.position..level.position, added);
+    }
+
+    for level in levels.iter().rev() {
+        let mut added = Vec::new();
+        if let Some(data_dir) = level.named_data_dir().map_err(Failure::Settings)? {
+            settings.remove(DATA_DIR);
+            added.extend([OsString::from("--data-dir"), data_dir.into_os_string()]);
         }
+        added.extend(words_for(level, &settings, &mut sources));
+        words.splice(level.position..level.position, added);
     }
     let parsed = grammar.try_get_matches_from(words);
     match parsed.and_then(|matches| Ok((Args::from_arg_matches(&matches)?, matches))) {
@@ -213,6 +245,9 @@ fn load(
     levels: &[Level<'_>],
     warnings: &mut Vec<String>,
 ) -> Result<(Settings, Option<String>), String> {
+    if named.is_none() && levels.iter().any(Level::has_name) {
+        return Ok(Default::default());
+    }
     let data_dir = levels.iter().find_map(Level::given_data_dir);
     let command = levels.last().map_or("", |level| level.command.get_name());
     let path = named.unwrap_or(default_file);
@@ -283,6 +318,9 @@ fn merge(up: &Command, read: Vec<Setting>) -> Result<Settings, String> {
     let mut settings = Settings::new();
     for mut setting in read {
         let at = |why| format!("{}: {why}", setting.place());
+        if ONLY_TYPED.contains(&setting.key.as_str()) {
+            return Err(at(format!("give {:?} on the command line instead", setting.key)));
+        }
         let arg = flag(up, &setting.key).ok_or_else(|| at(value::unknown_key(up, &setting)))?;
         setting.values = value::checked(arg, &setting).map_err(at)?;
         setting.key = arg.get_long().map_or(setting.key, str::to_owned);

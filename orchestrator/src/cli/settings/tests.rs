@@ -157,7 +157,7 @@ fn a_later_error_about_a_flag_names_the_line_that_set_it() {
 fn every_flag_of_up_is_a_switch_or_takes_one_value_at_a_time() {
     let grammar = Args::command();
     let up = grammar.find_subcommand("up").expect("it has `up`");
-    for arg in up.get_arguments() {
+    for arg in up.get_arguments().filter(|arg| !arg.is_last_set()) {
         let takes_value = matches!(arg.get_action(), ArgAction::Set | ArgAction::Append);
         assert!(arg.get_long().is_some() && (takes_value || is_switch(arg)), "{arg:?}");
     }

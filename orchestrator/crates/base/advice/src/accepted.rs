@@ -8,12 +8,14 @@ const CONTEXT: &[&str] = &["--kubeconfig", "--context"];
 const OVERRIDES: &[&str] = &["--cluster", "--server", "--as", "--as-group"];
 const USER: &[&str] = &["--user"];
 const NAMESPACE: &[&str] = &["-n"];
-const DATA: &[&str] = &["--data-dir", "--config"];
+const DATA: &[&str] = &["--data-dir", "--name", "--config"];
 const STORE: &[&str] = &["--store-endpoints", "--store-cacert", "--store-cert", "--store-key"];
 
 /// The commands that work on the files of the machine that they run on.
 const ON_FILES: &str = "down, status, env, enter, cluster-reset, node rejoin, node accept-disk, \
     snapshot ls, snapshot restore, image pull, image import, image ls, image rm, image prune";
+/// They have a data directory, but no `--name` that stands for it.
+const WITHOUT_NAME: &str = "image import, snapshot save, machine, federation";
 /// Clients of the API for which a namespace means nothing.
 const CLUSTER_WIDE: &str = "cordon, uncordon, drain, taint, describe node, label node, \
     label namespace, delete node, get nodes, get componentstatuses, certificate approve, \
@@ -23,7 +25,7 @@ const DESTRUCTIVE: &str =
 
 /// The first row that matches counts. Any other command is a client of the API.
 const ROWS: &[(&str, &[&[&str]])] = &[
-    ("compile, completion, man, service, version", &[]),
+    ("clusters, compile, completion, man, service, version", &[]),
     ("up, check, federation up", &[DATA, STORE, KUBECONFIG]),
     ("config", &[KUBECONFIG]),
     ("federation plan", &[CONTEXT, NAMESPACE]),
@@ -46,6 +48,9 @@ pub(crate) fn flags(command: &str) -> Vec<&'static str> {
     };
     if command.split(' ').any(|word| word == "-A") {
         flags.retain(|flag| *flag != "-n");
+    }
+    if is_among(command, WITHOUT_NAME) {
+        flags.retain(|flag| *flag != "--name");
     }
     flags
 }

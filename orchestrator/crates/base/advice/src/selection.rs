@@ -93,6 +93,13 @@ impl Selection {
             wanted.retain(|flag| *flag != "--data-dir");
         }
 
+        // A name is short for a data directory.
+        let uses_name = self.value("--name").is_some()
+            && wanted.contains(&"--name")
+            && wanted.contains(&"--data-dir");
+        let unused = if uses_name { "--data-dir" } else { "--name" };
+        wanted.retain(|flag| *flag != unused);
+
         let mut flags = self.flags.clone();
         if accepted::is_destructive(own) {
             flags.extend(self.only_context.clone().map(|name| ("--context".to_owned(), name)));

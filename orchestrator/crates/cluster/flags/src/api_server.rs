@@ -18,7 +18,7 @@ pub struct ApiFlags {
     /// Address the API server listens on
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub api_address: IpAddr,
-    /// Port of the API server
+    /// Port of the API server; with 0, `up` takes a free one
     #[arg(long, value_name = "PORT", default_value_t = DEFAULT_API_PORT)]
     pub api_port: u16,
     /// Further name or address by which clients reach the API server, for its certificate; may be

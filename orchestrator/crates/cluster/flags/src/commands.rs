@@ -37,7 +37,7 @@ pub struct Up {
     /// Run the control plane alone, without a node on this machine (needs no privileges)
     #[arg(long)]
     pub no_node: bool,
-    /// Without root: address of the host at which the API, Ingresses and node ports are reached
+    /// Without root or with --name: address of the host at which the API, Ingresses and node ports are reached
     /// [default: 127.0.0.1]
     #[arg(long, value_name = "IP")]
     pub publish_address: Option<IpAddr>,

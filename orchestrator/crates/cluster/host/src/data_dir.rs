@@ -28,6 +28,9 @@ pub const LOG_FILE: &str = "orchestrator.log";
 pub const HUB_FILE: &str = "federation-hub";
 /// Holds the address at which the API server listens.
 pub const API_ADDRESS_FILE: &str = "api-address";
+/// Hold the host's addresses for the Ingresses of a node that has a network of its own.
+pub const HTTP_ADDRESS_FILE: &str = "http-address";
+pub const HTTPS_ADDRESS_FILE: &str = "https-address";
 /// Says where the audit log is, while there is one.
 const AUDIT_LOG_PATH_FILE: &str = "audit-log-path";
 /// Says why the last start was refused as that of a clone.
@@ -289,15 +292,16 @@ pub fn audit_log(data_dir: &Path) -> Option<String> {
     fs::read_to_string(data_dir.join(AUDIT_LOG_PATH_FILE)).ok()
 }
 
-/// Writes only a change, so that it works on a full disk.
-fn record(path: &Path, text: Option<&str>) {
+/// Leaves a fact for other commands, or removes it. Writes only a change, so that it works on a
+/// full disk.
+pub fn record(path: &Path, text: Option<&str>) {
     let recorded = match text {
         _ if fs::read_to_string(path).ok().as_deref() == text => Ok(()),
         Some(text) => base::file::write_atomic(path, text.as_bytes(), 0o600),
         None => fs::remove_file(path),
     };
     if let Err(error) = recorded {
-        logging::warn!(%error, "cannot write {} for `status`", path.display());
+        logging::warn!(%error, "cannot write {} for other commands", path.display());
     }
 }
 

@@ -2,11 +2,12 @@
 //!
 //! | subject | modules |
 //! |---|---|
-//! | the data directory | `data_dir` locks it; `record` and `node_name` are files in it; `swap` replaces entries |
+//! | the data directory | `data_dir` locks it; `named` finds it by a name; `record` and `node_name` are files in it; `swap` replaces entries |
 //! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes; `discovery` of masters that have moved; a `relay` between namespaces |
 //! | this process | `progress` on the terminal, `notify` for systemd, `report` for a local cluster, `signals`, the check for `root`, its `user` |
 
 pub mod data_dir;
+pub mod named;
 pub mod record;
 pub mod node_name;
 pub mod swap;
@@ -24,11 +25,11 @@ pub mod signals;
 pub mod root;
 pub mod user;
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 /// The kubelet's own value: below that of any container.
 const OOM_SCORE_ADJ: &str = "-999";
@@ -48,6 +49,16 @@ pub fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
 pub async fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
     let bound = TcpListener::bind(address).await;
     bound.with_context(|| format!("cannot listen on {address} (choose another with {flag})"))
+}
+
+/// Holds a free TCP port, `preferred` if possible. The kernel gives it to nobody who asks for any
+/// port, but a listener that names it can bind it: both sockets have `SO_REUSEADDR`.
+pub fn reserve_port(preferred: u16) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    let bind = |port: u16| socket.bind((Ipv4Addr::UNSPECIFIED, port).into());
+    bind(preferred).or_else(|_| bind(0))?;
+    Ok(socket)
 }
 
 /// A handle to the socket for one run of a component.

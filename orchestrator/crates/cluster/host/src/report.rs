@@ -1,4 +1,4 @@
-//! What the `up` of a local machine reports to the process that has started it.
+//! What an `up` reports to the process that has started it: a local cluster, `up -d` or `up --rm`.
 //!
 //! Reports are lines of JSON in a file, because `up` may outlive its reader.
 
@@ -9,6 +9,14 @@ use serde::{Deserialize, Serialize};
 
 /// The environment variable that names the file. Without it nothing is reported.
 pub const FILE_VARIABLE: &str = "ORCHESTRATOR_REPORTS";
+
+/// Set for an `up` that runs in the background.
+pub const DETACHED_VARIABLE: &str = "ORCHESTRATOR_DETACHED";
+
+/// Whether `up -d` or `up --rm` has started this process, so that no Ctrl-C reaches it.
+pub fn is_detached() -> bool {
+    std::env::var_os(DETACHED_VARIABLE).is_some()
+}
 
 /// One line of the file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,7 +40,7 @@ impl Report {
             File::options().append(true).open(path)?.write_all(line.as_bytes())
         };
         if let Err(error) = append() {
-            logging::warn!(%error, "cannot report to the local cluster");
+            logging::warn!(%error, "cannot report to the process that has started this one");
         }
     }
 }

@@ -406,8 +406,9 @@ fn print_ready(
 ) {
     let total = progress.total();
     let path = path.display();
-    if notify::is_service() {
-        return progress.print(&format!("{headline} after {total}; its kubeconfig is {path}."));
+    if notify::is_service() || host::report::is_detached() {
+        progress.print(&format!("{headline} after {total}; its kubeconfig is {path}."));
+        return host::report::Report::Ready.send();
     }
 
     progress.print(&format!("{headline} after {total}. In a second terminal:"));

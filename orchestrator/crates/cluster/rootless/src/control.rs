@@ -31,6 +31,8 @@ pub(crate) struct Node {
 pub(crate) enum Request {
     /// Replaces the ports of this session. The answer has a [`Bound`] for each.
     Publish(Vec<Port>),
+    /// Holds a free port of the host for this session, this one if possible. The answer is its number.
+    Reserve(u16),
     /// Ends the namespaces. The answer is the end of the connection.
     Stop,
 }
@@ -67,6 +69,12 @@ impl Session {
     /// Replaces the ports of this session. Those that stay keep their connections. It blocks.
     pub fn publish(&self, ports: &[Port]) -> io::Result<Vec<Bound>> {
         (&self.stream).write_all(&line(&Request::Publish(ports.to_vec()))?)?;
+        receive(&self.stream)
+    }
+
+    /// [`host::reserve_port`] on the host, for as long as this session lasts. It blocks.
+    pub fn reserve_port(&self, preferred: u16) -> io::Result<u16> {
+        (&self.stream).write_all(&line(&Request::Reserve(preferred))?)?;
         receive(&self.stream)
     }
 

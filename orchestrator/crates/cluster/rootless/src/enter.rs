@@ -94,8 +94,13 @@ pub(crate) fn run(
     if purpose == Purpose::Down && status.success() {
         session.stop()?;
     }
+    Ok(exit_code(status))
+}
+
+/// A child's exit code, as a shell reports it.
+pub fn exit_code(status: ExitStatus) -> ExitCode {
     let code = status.code().or_else(|| Some(128 + status.signal()?));
-    Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
+    code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
 /// Enters those namespaces of a process that differ from ours.
@@ -112,7 +117,9 @@ fn join(pid: u32) -> std::io::Result<()> {
 
 /// Runs a child to its end. In its own process group it gets each signal exactly once, also one
 /// that was sent to our whole group, but it cannot read the terminal.
-fn supervise(mut command: Command, has_own_group: bool) -> anyhow::Result<ExitStatus> {
+///
+/// Other threads must block all signals, as that of the allocator does.
+pub fn supervise(mut command: Command, has_own_group: bool) -> anyhow::Result<ExitStatus> {
     let mask = SigSet::from_iter(PASSED_ON.into_iter().chain([Signal::SIGCHLD]));
     mask.thread_block()?;
     let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC)?;
@@ -124,7 +131,7 @@ fn supervise(mut command: Command, has_own_group: bool) -> anyhow::Result<ExitSt
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         Ok(mask.thread_unblock()?)
     };
-    // SAFETY: this process has one thread, and the closure only makes system calls.
+    // SAFETY: the closure only makes system calls.
     #[expect(unsafe_code, reason = "only the child itself can ask to die with its parent")]
     let command = unsafe { command.pre_exec(prepare) };
     let mut child = command.spawn()?;

@@ -24,6 +24,7 @@ use crate::{init, launch, scope};
 
 pub(crate) const ROLE: &str = "hold";
 const SESSIONS_MAX: usize = 256;
+const RESERVED_PORTS_MAX: usize = 8;
 /// Without a session, the time between two looks for processes inside.
 const IDLE_CHECK: Duration = Duration::from_secs(3);
 /// At a stop, the time for an `up` that has released the data directory to exit with its own code.
@@ -140,12 +141,22 @@ async fn session(
     stream.write_all(&greeting).await?;
 
     let mut published = Published::new(networks);
+    let mut reserved = Vec::new();
     loop {
         let mut line = String::new();
         BufReader::new((&mut stream).take(control::LINE_BYTES_MAX)).read_line(&mut line).await?;
         let request: Request = serde_json::from_str(&line)?;
-        let Request::Publish(ports) = request else { return Ok(stream) };
-        let answer = control::line(&published.replace(&ports).await)?;
+        let answer = match request {
+            Request::Publish(ports) => control::line(&published.replace(&ports).await)?,
+            Request::Reserve(preferred) => {
+                anyhow::ensure!(reserved.len() < RESERVED_PORTS_MAX, "too many ports");
+                let socket = host::reserve_port(preferred)?;
+                let port = socket.local_addr()?.port();
+                reserved.push(socket);
+                control::line(&port)?
+            }
+            Request::Stop => return Ok(stream),
+        };
         stream.write_all(&answer).await?;
     }
 }

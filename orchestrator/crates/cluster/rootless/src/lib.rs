@@ -41,7 +41,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 pub use self::control::{Bound, Port, Session};
-pub use self::enter::{Purpose, enter};
+pub use self::enter::{Purpose, enter, exit_code, supervise};
 pub use self::router::NODE_ADDRESS;
 
 /// The word after `shim` that selects [`main`]. Like a shim, these processes must begin with one

@@ -29,6 +29,7 @@ pub mod standalone;
 mod monitoring;
 mod duplicate;
 mod disk_guard;
+mod free_ports;
 mod failure;
 mod stall;
 pub mod down;
@@ -91,6 +92,7 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     if config.has_node() {
         rootless::fallback::forget(data.path());
     }
+    let _ports = free_ports::choose(&mut config)?;
     // A restore may have brought another name.
     let named = config.flags.node.node_name.as_deref();
     config.node_name = node_name::resolve(named, data.path(), &host::name()?)?;

@@ -14,10 +14,14 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::unistd::{Gid, Uid, User, chown};
 
 pub use merge::{Entry, MergeError};
+
+const LOCK_ATTEMPTS: u32 = 3000;
+const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// The kubeconfig's path, and the owner for new files.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,6 +103,9 @@ pub fn add(target: &Target, entry: &Entry) -> Result<String, Error> {
 /// [`add`] under `name`, with a number added if another cluster has that name.
 pub fn add_as(target: &Target, entry: &Entry, name: &str) -> Result<String, Error> {
     let path = real_path(&target.path)?;
+    make_folder(&path, target.owner)
+        .map_err(|source| Error::File { path: path.clone(), source })?;
+    let _lock = lock_folder(&path);
     let before = read(&path)?;
     let (text, context) = merge::with(before.as_deref(), entry, name)
         .map_err(|source| Error::Content { path: target.path.clone(), source })?;
@@ -112,6 +119,7 @@ pub fn add_as(target: &Target, entry: &Entry, name: &str) -> Result<String, Erro
 /// has set it, and a context that the user has removed stays away.
 pub fn refresh(target: &Target, context: &str, entry: &Entry) -> Result<(), Error> {
     let path = real_path(&target.path)?;
+    let _lock = lock_folder(&path);
     let Some(before) = read(&path)? else { return Ok(()) };
     let after = merge::refreshed(&before, context, entry)
         .map_err(|source| Error::Content { path: target.path.clone(), source })?;
@@ -125,6 +133,7 @@ pub fn refresh(target: &Target, context: &str, entry: &Entry) -> Result<(), Erro
 /// somebody else's and stays.
 pub fn remove(target: &Target, context: &str, ca_pem: &str) -> Result<bool, Error> {
     let path = real_path(&target.path)?;
+    let _lock = lock_folder(&path);
     let Some(before) = read(&path)? else { return Ok(false) };
     let after = merge::without(&before, context, ca_pem)
         .map_err(|source| Error::Content { path: target.path.clone(), source })?;
@@ -148,6 +157,7 @@ pub fn set_context(file: &Path, context: &str, fields: &[(&str, &str)]) -> Resul
 fn edit(file: &Path, change: impl FnOnce(&str) -> Result<String, MergeError>) -> Result<(), Error> {
     let file_error = |source| Error::File { path: file.to_owned(), source };
     let path = real_path(file)?;
+    let _lock = lock_folder(&path);
     let metadata = fs::metadata(&path).map_err(file_error)?;
     // `/dev/null` is often the first in `$KUBECONFIG`, and must not be replaced.
     if !metadata.is_file() {
@@ -185,14 +195,28 @@ fn read(path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
+fn make_folder(file: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
+    let Some(folder) = file.parent().filter(|folder| !folder.exists()) else { return Ok(()) };
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    set_owner(folder, owner)
+}
+
+/// Keeps clusters that start side by side from losing each other's entries. The file cannot hold
+/// the lock, since it is replaced. Without a lock, as on NFS, the change is made all the same.
+fn lock_folder(file: &Path) -> Option<fs::File> {
+    let folder = fs::File::open(file.parent()?).ok()?;
+    for _ in 0..LOCK_ATTEMPTS {
+        if !matches!(folder.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            return Some(folder);
+        }
+        std::thread::sleep(LOCK_RETRY);
+    }
+    None
+}
+
 fn write(path: &Path, text: &str, owner: Option<(u32, u32)>) -> Result<(), Error> {
     let file_error = |source| Error::File { path: path.to_owned(), source };
     let previous_owner = fs::metadata(path).map(|metadata| (metadata.uid(), metadata.gid())).ok();
-    if let Some(parent) = path.parent().filter(|parent| !parent.exists()) {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(parent).map_err(file_error)?;
-        set_owner(parent, owner).map_err(file_error)?;
-    }
-
     base::file::write_atomic(path, text.as_bytes(), 0o600).map_err(file_error)?;
     set_owner(path, previous_owner.or(owner)).map_err(file_error)
 }

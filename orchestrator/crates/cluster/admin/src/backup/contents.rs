@@ -54,7 +54,11 @@ pub(crate) fn files(data_dir: &Path, settings: &Settings) -> anyhow::Result<Vec<
     for (name, path) in
         data.into_iter().chain(configuration(settings)).chain([registries(settings)])
     {
-        collect(name, path, &mut files)?;
+        // A user's cluster runs without root's private settings.
+        let is_private = || path.starts_with("/etc/orchestrator") && fs::File::open(&path).is_err();
+        if !(host::user::is_ordinary() && is_private()) {
+            collect(name, path, &mut files)?;
+        }
     }
 
     // `base::file::write_atomic` may be about to rename these.

@@ -4,6 +4,7 @@
 //! etcd's API through [`Store`], so it cannot tell the two apart.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -52,6 +53,27 @@ pub struct Waiting(pub String);
 #[error("this master cannot join yet")]
 pub struct NotAdmitted;
 
+/// For a cluster of `up --rm`: the usual folders, with a small log and without fsync. A store in
+/// memory would be lost when the components restart.
+fn temporary_devices(data_dir: &Path) -> std::io::Result<Option<store::engine::Devices>> {
+    /// Half a segment must hold the largest request.
+    const SEGMENT_BYTES: u64 = 5 << 20;
+
+    if !host::named::is_temporary(data_dir) {
+        return Ok(None);
+    }
+    let open = |name: &str| -> std::io::Result<Arc<dyn store::wal::Disk>> {
+        let folder = data_dir.join("store/member").join(name);
+        Ok(Arc::new(store::wal::RealDisk::open(&folder)?.without_sync()))
+    };
+    Ok(Some(store::engine::Devices {
+        log: open("wal")?,
+        database: open("db")?,
+        segment_bytes: SEGMENT_BYTES,
+        tune: Arc::new(|_| ()),
+    }))
+}
+
 /// A store in use.
 pub struct Backend {
     /// The client everybody shares.
@@ -99,6 +121,7 @@ impl Backend {
         config.disk.cache_bytes = CACHE_BYTES;
         config.disk.quota_bytes = Some(QUOTA_BYTES);
         config.cluster.catch_up_entries = CATCH_UP_ENTRIES;
+        config.devices = temporary_devices(data_dir).context("store: cannot open its folders")?;
 
         let node = store::Node::start(config).await.map_err(|error| match error {
             // The other members cannot be reached, or have changed meanwhile.

@@ -90,8 +90,12 @@ impl Reserve {
         self.shrink_to(self.held().saturating_sub(pieces));
     }
 
-    /// Takes as many missing pieces as leave the store two steps of room.
+    /// Takes as many missing pieces as leave the store two steps of room. A cluster of `up --rm`
+    /// takes none.
     pub fn refill(&self) -> io::Result<()> {
+        if host::named::is_temporary(&self.data_dir) {
+            return Ok(());
+        }
         let room = self.room();
         let missing = (0..WHOLE).map(|nth| self.piece(nth)).filter(|piece| !holds_room(piece));
         for (piece, _) in missing.zip(2 * STEP..room.anyones) {

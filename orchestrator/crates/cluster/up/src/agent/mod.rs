@@ -271,7 +271,7 @@ fn announce(progress: &mut Progress, state: &str, again: bool) {
     let word = if again { " again" } else { "" };
     progress.print(&format!("The node {outcome}{word} after {total}."));
     Report::Ready.send();
-    if !again && !notify::is_service() {
+    if !again && !notify::is_service() && !host::report::is_detached() {
         progress.print("Ctrl-C stops the pods and this process; pressed twice, the pods stay.");
     }
 }

@@ -511,6 +511,8 @@ impl<'a> Master<'a> {
         let target = target?;
         let context = if self.is_hub {
             kubeconfig::add_as(&target, &entry, federation::hub::CONTEXT)?
+        } else if let Some(name) = host::named::name_of(self.data.path()) {
+            kubeconfig::add_as(&target, &entry, name)?
         } else {
             kubeconfig::add(&target, &entry)?
         };
@@ -612,7 +614,7 @@ async fn choose_ranges(
 fn print_ready(ready: Ready, progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<'_>) {
     let KubeconfigEntry { path, context } = kubeconfig;
     let headline = ready.headline();
-    if notify::is_service() {
+    if notify::is_service() || host::report::is_detached() {
         let total = progress.total();
         let path = path.display();
         return progress.print(&format!("{headline} after {total}; its kubeconfig is {path}."));

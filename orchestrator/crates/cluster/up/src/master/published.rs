@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use controller_runtime::Cache;
 use controller_runtime::view::Service;
 use flags::config::{Config, StoreConfig};
+use host::data_dir::{HTTP_ADDRESS_FILE, HTTPS_ADDRESS_FILE};
 use host::progress::Progress;
 use host::user::entered_cluster;
 use master_runtime::Context;
@@ -31,7 +32,7 @@ pub(super) fn open(config: &Config, progress: &mut Progress) -> anyhow::Result<O
     let Some(data_dir) = entered_cluster() else {
         ensure!(
             flags.publish_address.is_none(),
-            "--publish-address is for a node without root; use --api-address and --ingress-address"
+            "--publish-address is for a node without root, or with --name; use --api-address and --ingress-address"
         );
         return Ok(None);
     };
@@ -48,13 +49,26 @@ pub(super) fn open(config: &Config, progress: &mut Progress) -> anyhow::Result<O
     }
     if config.has_node() && !flags.exposure.no_ingress {
         let ingress = flags.exposure.ingress;
-        let at = |number: u16| port(address, (ingress.ingress_address, number).into());
+        let is_named = host::named::name_of(&config.data_dir).is_some();
+        let at = |number: u16| {
+            let mut port = port(address, (ingress.ingress_address, number).into());
+            if is_named && number < FIRST_UNPRIVILEGED {
+                port.host.set_port(0);
+            }
+            port
+        };
         wanted.push(("HTTP", "--ingress-http-port", at(ingress.ingress_http_port.get())));
         wanted.push(("HTTPS", "--ingress-https-port", at(ingress.ingress_https_port.get())));
     }
 
     let session = Session::connect(&data_dir).context("cannot reach the host")?;
     let answers = session.publish(&Vec::from_iter(wanted.iter().map(|(_, _, port)| *port)))?;
+    for (server, file) in [("HTTP", HTTP_ADDRESS_FILE), ("HTTPS", HTTPS_ADDRESS_FILE)] {
+        let index = wanted.iter().position(|(name, ..)| *name == server);
+        let bound = index.and_then(|index| answers.get(index)?.as_ref().ok());
+        host::data_dir::record(&data_dir.join(file), bound.map(ToString::to_string).as_deref());
+    }
+
     let mut listening = Vec::new();
     for ((name, flag, port), answer) in wanted.into_iter().zip(answers) {
         let refusal = format!("cannot listen on {} (choose another with {flag})", port.host);

@@ -1,0 +1,147 @@
+//! `up --rm -- COMMAND`: a cluster with a name, which lasts as long as one command.
+//!
+//! ```text
+//! up --rm ─┬─ the cleaner: waits for the lock on the cluster's marker, then runs `down --purge`
+//!          ├─ up --name NAME
+//!          └─ COMMAND
+//! ```
+//!
+//! The kernel releases the lock however `up --rm` ends, so SIGKILL takes the same path as success.
+//! If the cleaner dies too, that of the next `up --rm` finds the unlocked marker.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode, Stdio};
+
+use anyhow::Context as _;
+use clap::ArgMatches;
+use nix::sys::signal::Signal;
+
+use host::data_dir::{DataDir, HTTP_ADDRESS_FILE, HTTPS_ADDRESS_FILE};
+use host::named::{self, TEMPORARY_FILE};
+use host::record::Record;
+
+use super::background::{Started, own_program, without_own_flags};
+
+/// The word after `shim` that selects [`clean_up`].
+pub(super) const ROLE: &str = "cleaner";
+const KUBECONFIG_FILE: &str = "kubeconfig";
+const ADDRESS_VARIABLES: [(&str, &str); 2] = [
+    ("ORCHESTRATOR_HTTP_ADDRESS", HTTP_ADDRESS_FILE),
+    ("ORCHESTRATOR_HTTPS_ADDRESS", HTTPS_ADDRESS_FILE),
+];
+
+/// Runs `up --rm`. `words` were typed, and end with `program`.
+pub(super) fn run(
+    args: &flags::Up,
+    matches: &ArgMatches,
+    words: &[OsString],
+    program: &[OsString],
+) -> anyhow::Result<ExitCode> {
+    anyhow::ensure!(
+        args.snapshots.continuous.restore_from.is_none(),
+        "--rm makes a new cluster; for --restore-from use -d and --name"
+    );
+    let mut up = own_program(Some(Signal::SIGTERM))?;
+    up.args(without_own_flags(words));
+    let given = matches.subcommand().and_then(|(_, flags)| super::clusters::given_name(flags));
+    let name = given.cloned().unwrap_or_else(|| format!("tmp-{:08x}", rand::random::<u32>()));
+    if given.is_none() {
+        up.arg("--name").arg(&name);
+    }
+
+    let folder = named::folder()?;
+    base::file::create_dir_synced(&folder, 0o700)
+        .with_context(|| format!("cannot create {}", folder.display()))?;
+    let data_dir = folder.join(&name);
+    let marker = create(&data_dir).with_context(|| format!("cannot make the cluster {name}"))?;
+    let mut cleaner = own_program(None)?.args(["shim", ROLE]).arg(&data_dir).spawn()?;
+
+    up.arg("--kubeconfig").arg(data_dir.join(KUBECONFIG_FILE));
+    let mut up = Started::spawn(&mut up, &data_dir)?;
+    let outcome = up.becomes_ready(&mut io::stderr()).and_then(|is_ready| {
+        if is_ready { run_program(program, &data_dir) } else { Ok(ExitCode::FAILURE) }
+    });
+
+    drop(marker);
+    let is_removed = cleaner.wait()?.success();
+    up.kill();
+    outcome
+        .map(|code| if code == ExitCode::SUCCESS && !is_removed { ExitCode::FAILURE } else { code })
+}
+
+/// Makes the data directory, and returns its locked marker.
+fn create(data_dir: &Path) -> anyhow::Result<File> {
+    match fs::create_dir(data_dir) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            anyhow::bail!("it exists, and --rm would delete it; choose another --name");
+        }
+        created => created?,
+    }
+    DataDir::prepare(data_dir)?;
+
+    // No other cleaner may see the marker before it is locked.
+    let path = data_dir.join(TEMPORARY_FILE);
+    let unlocked = path.with_extension("new");
+    let marker = File::create(&unlocked)?;
+    marker.lock()?;
+    fs::rename(unlocked, path)?;
+    Ok(marker)
+}
+
+fn run_program(words: &[OsString], data_dir: &Path) -> anyhow::Result<ExitCode> {
+    let (program, arguments) = words.split_first().context("name a program")?;
+    let mut command = Command::new(program);
+    command.args(arguments).env("KUBECONFIG", data_dir.join(KUBECONFIG_FILE));
+    command.env("ORCHESTRATOR_DATA_DIR", data_dir);
+    for (variable, file) in ADDRESS_VARIABLES {
+        command.env(variable, fs::read_to_string(data_dir.join(file)).unwrap_or_default());
+    }
+
+    let status = rootless::supervise(command, false);
+    status.map(rootless::exit_code).with_context(|| format!("cannot run {}", program.display()))
+}
+
+/// The cleaner. It first removes the clusters whose own cleaner was killed.
+pub(super) fn clean_up(own: &Path) -> ExitCode {
+    let open = |dir: &Path| File::options().write(true).open(dir.join(TEMPORARY_FILE));
+    // The command may have run `down --purge` itself.
+    let Ok(own_marker) = open(own) else { return ExitCode::SUCCESS };
+
+    for other in named::all().into_iter().filter(|dir| dir != own) {
+        if let Ok(marker) = open(&other)
+            && marker.try_lock().is_ok()
+            && let Err(error) = remove(&other, &marker)
+        {
+            super::print_note(&format!("warning: {error:#}"));
+        }
+    }
+
+    let locked = own_marker.lock().context("cannot wait for the command");
+    let removed = locked.and_then(|()| remove(own, &own_marker));
+    removed.inspect_err(super::print_error).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+/// Removes the cluster of a locked marker, unless another process has done so.
+fn remove(data_dir: &Path, marker: &File) -> anyhow::Result<()> {
+    if marker.metadata()?.nlink() == 0 {
+        return Ok(());
+    }
+
+    // Nothing but files: root's `down` would look for a node, which takes capabilities.
+    if rootless::owner(data_dir).is_none() && matches!(Record::read(data_dir), Ok(None)) {
+        return Ok(DataDir::take_over(data_dir, |_| ())?.map_or(Ok(()), DataDir::purge)?);
+    }
+
+    // The command may have deleted the working directory, or built this program anew.
+    let mut down = Command::new("/proc/self/exe");
+    down.arg0("orchestrator").current_dir("/").env_remove("ORCHESTRATOR_CONFIG");
+    down.args(["down", "--purge", "--grace-period=0", "--data-dir"]).arg(data_dir);
+    let status = down.stdout(Stdio::null()).status()?;
+    anyhow::ensure!(status.success(), "cannot remove the cluster in {}", data_dir.display());
+    Ok(())
+}

@@ -1,0 +1,193 @@
+//! Clusters that come and go: `up -d`, `--name` and `up --rm`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use nix::sys::signal::Signal;
+
+use tests::process::{Process, eventually};
+use tests::world::text;
+
+use super::{AS_ROOT_IN_DOCKER, AS_USER, AS_USER_IN_DOCKER, Host, fails, says};
+
+/// With the default directory, the `down` of a dropped [`Host`] would end a real cluster's pods.
+const AS_ROOT: &str = "export ORCHESTRATOR_DATA_DIR=$HOME/data; exec";
+const FOLDERS: [&str; 2] = [".local/share/orchestrator-clusters", "var-lib/orchestrator-clusters"];
+
+/// Each cluster makes the same objects, which fails if two commands reach one cluster.
+const WITH_POD: &str = r#"
+    ./orchestrator create deployment web --image testbox:v1
+    ./orchestrator expose deployment web --port 80 --target-port 8080
+    ./orchestrator create -f ingress.yaml
+    until curl -fsm2 "${ORCHESTRATOR_HTTP_ADDRESS:?}" | grep 'web v1'; do sleep 0.2; done"#;
+const WITHOUT_POD: &str = "./orchestrator create namespace mine";
+const INGRESS: &str = "
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: web}
+spec:
+  rules:
+    - http:
+        paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]
+";
+/// Files that only the pods' users can read are left out of the size.
+const THEN_WAIT: &str = r#"
+    megabytes=$(du -sm "$ORCHESTRATOR_DATA_DIR" | cut -f1)
+    echo "$megabytes MB"
+    test "$megabytes" -lt 20
+    echo checked
+    until test -e finish; do sleep 0.2; done
+    exit 7"#;
+
+fn temporary(host: &Host, script: &str) -> Command {
+    let mut command = host.orchestrator("up --rm -- sh -ec");
+    command.arg(script);
+    command
+}
+
+fn has_data(host: &Host) -> bool {
+    FOLDERS.iter().any(|it| host.path(it).read_dir().is_ok_and(|mut all| all.next().is_some()))
+}
+
+/// Every process of the test has its folder as `HOME`, and a shim has a cluster's name as argument.
+fn await_no_process(host: &Host, names: &[String]) {
+    let home = format!("HOME={}\0", host.home.path().display());
+    let is_ours = |process: fs::DirEntry| {
+        let read = |file: &str| fs::read_to_string(process.path().join(file)).unwrap_or_default();
+        let line = read("cmdline");
+        read("environ").contains(&home) || names.iter().any(|name| line.contains(name.as_str()))
+    };
+    eventually("no process is left", || {
+        (!fs::read_dir("/proc").ok()?.flatten().any(is_ours)).then_some(())
+    });
+}
+
+/// One column of `clusters`.
+fn listed(host: &Host, column: usize) -> Vec<String> {
+    let table = host.run("clusters");
+    let cells = table.lines().skip(1).filter_map(|row| row.split_whitespace().nth(column));
+    cells.map(str::to_owned).collect()
+}
+
+/// Of the commands one is killed, one is terminated, and the others end by themselves.
+fn run_at_once(launcher: &'static str, work: &str, count: usize) {
+    let host = Host::new(launcher, "");
+    host.write("ingress.yaml", INGRESS);
+    let script = format!("{work}{THEN_WAIT}");
+    let mut runs = Vec::from_iter((0..count).map(|nth| {
+        Process::start(&mut temporary(&host, &script), &host.path(&format!("{nth}.log")))
+    }));
+    for run in &mut runs {
+        run.wait_for("\nchecked\n", 0);
+    }
+    let names = listed(&host, 0);
+    assert_eq!(listed(&host, 1), vec!["Running"; count]);
+    assert_eq!(BTreeSet::from_iter(listed(&host, 3)).len(), count);
+
+    runs[0].kill();
+    runs[1].signal(Signal::SIGTERM);
+    assert_eq!(runs[1].wait().code(), Some(143));
+    host.write("finish", "");
+    for run in &mut runs[2..] {
+        assert_eq!(run.wait().code(), Some(7), "{}", run.output());
+    }
+    await_no_process(&host, &names);
+    assert!(!has_data(&host) && !host.path(".kube/config").exists());
+}
+
+#[test]
+fn three_of_a_user() {
+    if tests::root("rootless::side_by_side::three_of_a_user") {
+        run_at_once(AS_USER, WITH_POD, 3);
+    }
+}
+
+#[test]
+fn three_of_root() {
+    if tests::root("rootless::side_by_side::three_of_root") {
+        run_at_once(AS_ROOT, WITH_POD, 3);
+    }
+}
+
+#[test]
+fn three_without_a_node() {
+    if tests::root("rootless::side_by_side::three_without_a_node") {
+        run_at_once(AS_USER_IN_DOCKER, WITHOUT_POD, 3);
+        run_at_once(AS_ROOT_IN_DOCKER, WITHOUT_POD, 3);
+    }
+}
+
+#[test]
+#[ignore = "suite twenty-clusters"]
+fn twenty_in_each_setting() {
+    if tests::root("rootless::side_by_side::twenty_in_each_setting") {
+        run_at_once(AS_USER, WITH_POD, 20);
+        run_at_once(AS_ROOT, WITH_POD, 20);
+        run_at_once(AS_USER_IN_DOCKER, WITHOUT_POD, 20);
+    }
+}
+
+#[test]
+fn only_the_command_prints_and_failures_leave_nothing() {
+    if !tests::root("rootless::side_by_side::only_the_command_prints_and_failures_leave_nothing") {
+        return;
+    }
+    let host = Host::new(AS_USER, "");
+    fails(host.orchestrator("up --rm --cluster-cidr banana -- true"), "banana");
+    let output = host.orchestrator("up --rm --no-node -- ./absent").output().expect("it starts");
+    assert!(!output.status.success() && text(&output).contains("cannot run ./absent"));
+    assert!(!has_data(&host));
+
+    // As a power cut leaves it.
+    host.run("up -d --name abandoned --no-node");
+    host.run("down --name abandoned");
+    let abandoned = host.path(FOLDERS[0]).join("abandoned");
+    fs::hard_link(abandoned.join("format"), abandoned.join("temporary")).expect("a marker");
+
+    let output = temporary(&host, "echo mine").output().expect("it starts");
+    assert!(output.status.success() && output.stdout == b"mine\n", "{}", text(&output));
+    assert!(!has_data(&host));
+}
+
+/// Dropping it removes the detached clusters, also after a failure.
+struct Named<'a>(&'a Host, [&'static str; 3]);
+
+impl Drop for Named<'_> {
+    fn drop(&mut self) {
+        for name in self.1 {
+            let _ = self.0.orchestrator(&format!("down --purge --name {name}")).output();
+        }
+    }
+}
+
+#[test]
+fn named_clusters_run_in_the_background() {
+    if !tests::root("rootless::side_by_side::named_clusters_run_in_the_background") {
+        return;
+    }
+    let host = Host::new(AS_USER, "");
+    let named = Named(&host, ["a", "b", "c"]);
+    let starts = named.1.map(|name| {
+        Process::start(&mut host.orchestrator(&format!("up -d --name {name}")), &host.path(name))
+    });
+    for (name, mut up) in named.1.into_iter().zip(starts) {
+        assert!(up.wait().success(), "{}", up.output());
+        assert!(up.output().contains(&format!("down --name {name} ")), "{}", up.output());
+        host.run(&format!("create namespace mine --context {name}"));
+    }
+    let addresses = listed(&host, 3);
+    says(host.orchestrator("status --name b"), "orchestrator-clusters/b is ");
+    fails(host.orchestrator("up -d --name a"), "is in use");
+    fails(host.orchestrator("up --rm --name a -- true"), "it exists");
+
+    host.run("down --name b");
+    assert_eq!(listed(&host, 1), ["Running", "Stopped", "Running"]);
+    host.run("up -d --name b");
+    host.run("get namespace mine --context b");
+    assert_eq!(listed(&host, 3), addresses);
+
+    drop(named);
+    await_no_process(&host, &[]);
+    assert!(!has_data(&host));
+}
