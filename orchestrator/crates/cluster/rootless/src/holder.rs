@@ -34,7 +34,10 @@ const EXIT_POLL: Duration = Duration::from_millis(10);
 pub(crate) fn run(data_dir: &Path) -> anyhow::Result<()> {
     nix::unistd::setsid()?;
     let mut delegated = None;
-    if !geteuid().is_root() {
+    if geteuid().is_root() {
+        // In a container. The node cannot move processes that it does not see, and warns if any remain.
+        let _ = linux::cgroupfs::evacuate_root();
+    } else {
         delegated = scope::start();
         unshare(CloneFlags::CLONE_NEWUSER).context("cannot make a user namespace")?;
     }
