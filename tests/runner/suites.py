@@ -15,7 +15,8 @@ class Suite:
     environment: Mapping[str, str] = field(default_factory=dict)
     # Checks that are not tests of a Rust executable; each counts as one test.
     commands: tuple[str, ...] = ()
-    # What a machine lacks if one of them exits with 3. It then counts as skipped.
+    # What a machine lacks if one of them exits with 3. It then counts as skipped. If this begins
+    # with "root", they start only where tests/src/probe.sh passes.
     needs: str = ""
     # Names for tests/tools/fetch, and for apt; both in addition to those of the default.
     tools: str = ""
@@ -130,6 +131,16 @@ ALL = (
         packages="rpm binutils skopeo systemd",
         paths=("orchestrator/packaging/", "tests/cluster/hosts/packages"),
         minutes=0.5,
+    ),
+    Suite(
+        "twenty-clusters",
+        "twenty of `up --rm` side by side: of a user, of root, and without a node",
+        paths=(
+            *crates("cluster/rootless/", "cluster/up/src/free_ports.rs"),
+            *(f"orchestrator/src/cli/{name}.rs" for name in ("background", "temporary")),
+            "tests/cluster/hosts/rootless",
+        ),
+        minutes=2,
     ),
     Suite(
         "jepsen",
@@ -449,5 +460,5 @@ DEFAULT = Suite(
     "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
     "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jq jsonnet make nftables openssl "
-    "restic skopeo systemd util-linux",
+    "restic skopeo systemd uidmap util-linux",
 )

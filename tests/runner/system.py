@@ -49,6 +49,7 @@ EVIDENCE = {
     "skopeo": "skopeo",
     "strace": "strace",
     "systemd": "systemd-analyze",
+    "uidmap": "newuidmap",
     "util-linux": "nsenter",
 }
 # Without root, the tests that need any other package are skipped.
@@ -57,6 +58,12 @@ INDISPENSABLE = frozenset({"curl", "gcc", "git", "make", "openssl"})
 
 def is_root() -> bool:
     return os.geteuid() == 0
+
+
+def refusal_of_root() -> str:
+    """Why the tests that need root cannot run here, as the harness says it. Empty if they can."""
+    probe = Path(__file__).resolve().parents[1] / "src/probe.sh"
+    return subprocess.run([probe, "root"], stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def is_installed(package: str) -> bool:

@@ -29,23 +29,22 @@ pub(super) fn run(
     if matches!(command, Command::Status(_)) {
         return otherwise(command);
     }
-    let levels = std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand());
-    let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
-    let cluster = data_dir.last().filter(|data_dir| local_cluster::is_cluster(data_dir));
+    let cluster = data_dir(matches).filter(|data_dir| local_cluster::is_cluster(data_dir));
     let Some((name, matches)) = matches.subcommand() else { return otherwise(command) };
     let replaces_store = name == "cluster-reset" || matches.subcommand_name() == Some("restore");
     match (command, cluster) {
-        (Command::Up { args, local }, _) if local.is_requested() || cluster.is_some() => {
+        (Command::Up { args, local, .. }, _) if local.is_requested() || cluster.is_some() => {
+            anyhow::ensure!(args.api.api_port != 0, "several machines need an --api-port above 0");
             local_cluster::up(*args, local, flags(matches)?).map(|()| ExitCode::SUCCESS)
         }
-        (Command::Up { mut args, local }, _) => {
+        (Command::Up { mut args, local, background }, _) => {
             args.given_for_masters = flags(matches)?.only_for_masters();
             // This switch is the cluster's, so off is not the same as left out.
             let switch = "no-cloud-controller";
             if super::settings::is_switched_off(words, switch) {
                 args.given_for_masters.push(switch.to_owned());
             }
-            otherwise(Command::Up { args, local })
+            otherwise(Command::Up { args, local, background })
         }
         (Command::Down(args), Some(_)) => local_cluster::down(&args).map(|()| ExitCode::SUCCESS),
         (_, Some(data_dir)) if replaces_store => {
@@ -56,6 +55,13 @@ pub(super) fn run(
         }
         (command, _) => otherwise(command),
     }
+}
+
+/// The data directory of the typed command, if it has one.
+pub(super) fn data_dir(matches: &ArgMatches) -> Option<&PathBuf> {
+    let levels = std::iter::successors(matches.subcommand(), |(_, level)| level.subcommand());
+    let data_dir = levels.filter_map(|(_, level)| level.try_get_one::<PathBuf>("data_dir").ok()?);
+    data_dir.last()
 }
 
 /// The report of `status`, on a local cluster or on one machine.

@@ -7,7 +7,9 @@
 //! configuration file was wrong.
 
 pub(crate) mod arguments;
+mod background;
 mod certificate;
+mod clusters;
 pub mod env;
 mod federation;
 mod grammar;
@@ -20,9 +22,11 @@ mod local;
 mod manual;
 #[cfg(test)]
 mod named_commands;
+mod namespaces;
 mod selection;
 mod service;
 mod settings;
+mod temporary;
 mod volume;
 
 pub use crate::released::cli::{args, logging, root};
@@ -82,7 +86,8 @@ fn main_with_version(version: &str) -> ExitCode {
         && let Some(data_dir) = std::env::var_os(watchdog::DATA_DIR_VARIABLE)
     {
         advice::select(selection::complete(selection::of_words(selected), data_dir.as_ref()));
-        return watchdog::finish(&local::status(data_dir.as_ref()));
+        let joined = namespaces::join(data_dir.as_ref(), rootless::Purpose::Command, &words);
+        return watchdog::finish(&joined.and_then(|()| local::status(data_dir.as_ref())));
     }
     if matches!(&words[..], [_, word] if word == "--help" || word == "-h" || word == "help") {
         let _ = help::overview().print_help();
@@ -106,16 +111,8 @@ fn main_with_version(version: &str) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if let (Command::Up { .. } | Command::Check(_), Some(note)) = (&args.command, &sources.note) {
-        let _ = writeln!(std::io::stdout(), "{note}");
-    }
-    for warning in &sources.warnings {
-        print_note(&format!("warning: {warning}"));
-        Report::Warning(warning.clone()).send();
-    }
     selection::select(&sources);
-    let run = |command| run(command, version);
-    let ended = local::run(args.command, &sources.matches, &words, run);
+    let ended = route(args.command, &sources, &words, version);
     ::logging::flush();
     ended.unwrap_or_else(|error| {
         let mut message = sources.annotate(format!("{error:#}"));
@@ -125,8 +122,53 @@ fn main_with_version(version: &str) -> ExitCode {
     })
 }
 
-/// The hidden role that holds one pod's containers. No thread may exist when this is called.
+/// Runs a command where it belongs: in the background, in namespaces, on a local cluster, or here.
+fn route(
+    mut command: Command,
+    sources: &settings::Sources,
+    words: &[OsString],
+    version: &str,
+) -> anyhow::Result<ExitCode> {
+    clusters::apply_name(&mut command, &sources.matches)?;
+    match &command {
+        Command::Up { args, background, .. } if background.rm => {
+            return temporary::run(args, &sources.matches, words, &background.program);
+        }
+        Command::Up { args, background, .. } if background.detach => {
+            return background::detach(args, words);
+        }
+        _ => print_sources(&command, sources),
+    }
+
+    namespaces::route(&mut command, &sources.matches, words)?;
+    local::run(command, &sources.matches, words, |command| run(command, version))
+}
+
+/// Says where the settings came from, unless the same command has done so outside the namespaces.
+fn print_sources(command: &Command, sources: &settings::Sources) {
+    if host::user::entered_cluster().is_some() {
+        return;
+    }
+    if let (Command::Up { .. } | Command::Check(_), Some(note)) = (command, &sources.note) {
+        let _ = writeln!(std::io::stdout(), "{note}");
+    }
+    for warning in &sources.warnings {
+        print_note(&format!("warning: {warning}"));
+        Report::Warning(warning.clone()).send();
+    }
+}
+
+/// The hidden role that holds one pod's containers, or a cluster's namespaces, or removes a cluster
+/// of `up --rm`. No thread may exist when this is called.
 pub fn shim(args: Vec<OsString>) -> ExitCode {
+    if args.first().is_some_and(|role| role == rootless::ROLE) {
+        return rootless::main(&args[1..]);
+    }
+    if let [role, data_dir] = &args[..]
+        && role == temporary::ROLE
+    {
+        return temporary::clean_up(data_dir.as_ref());
+    }
     shim::main(args)
 }
 
@@ -136,10 +178,12 @@ fn run(command: Command, version: &str) -> anyhow::Result<ExitCode> {
         Command::Up { args, .. } => up::run(*args),
         Command::Down(args) => up::down::run(&args),
         Command::Status(args) => return watchdog::run(&args.data_dir),
+        Command::Clusters => clusters::list(),
         Command::Ctl(command) => return command.run(),
         Command::Dashboard(dashboard) => dashboard.run(),
         Command::Check(args) => return check::run(*args),
         Command::Env(args) => env::run(&args),
+        Command::Enter(enter) => enter.run(),
         Command::Image(command) => command.run(),
         Command::Token(command) => members::token::run(&command),
         Command::Snapshot(command) => backup::run(&command),
@@ -250,8 +294,12 @@ mod tests {
             (&["rollout", "-n", "a", "undo", "--frob"], "see `orchestrator rollout undo --help`"),
             (&["create", "-l", "a=b", "ns", "c"], "required arguments were not provided"),
             (&["get", "pods", "--frob"], "unknown flag --frob: see `orchestrator get --help`"),
-            (&["up", "-d", "/data"], "unknown flag -d: use --data-dir"),
-            (&["up", "-d", "--no-node"], "unknown flag -d: `up` stays in the foreground"),
+            (&["up", "-d", "/data"], "takes no directory: use --data-dir"),
+            (&["up", "--rm"], "required arguments were not provided"),
+            (&["up", "--rm", "-d", "--", "true"], "cannot be used with"),
+            (&["up", "--rm", "--data-dir", "/d", "--", "true"], "leave out --data-dir"),
+            (&["down", "--name", "a", "--data-dir", "/d"], "leave out --data-dir"),
+            (&["down", "--name", "../a"], "lower-case letters"),
             (&["status", "-o", "json"], "unexpected argument '-o' found"),
         ] {
             let words = Vec::from_iter(["orchestrator"].iter().chain(words).map(OsString::from));

@@ -30,6 +30,7 @@ pub mod envtest;
 mod monitoring;
 mod duplicate;
 mod disk_guard;
+mod free_ports;
 mod failure;
 mod stall;
 pub mod down;
@@ -89,6 +90,10 @@ pub fn run(flags: flags::Up) -> anyhow::Result<()> {
     swap::finish(data.path())?;
     duplicate::ensure_not_refused(data.path())?;
     federating::check(&config)?;
+    if config.has_node() {
+        rootless::fallback::forget(data.path());
+    }
+    let _ports = free_ports::choose(&mut config)?;
     // A restore may have brought another name.
     let named = config.flags.node.node_name.as_deref();
     config.node_name = node_name::resolve(named, data.path(), &host::name()?)?;

@@ -58,7 +58,7 @@ impl Reserve {
         let size = disk.size_bytes;
         let anyones = disk.available_bytes;
         let roots = disk.free_bytes.saturating_sub(UNWRITABLE_BYTES_MAX.min(size / 50));
-        let own = if nix::unistd::geteuid().is_root() { roots.max(anyones) } else { anyones };
+        let own = if host::user::is_ordinary() { anyones } else { roots.max(anyones) };
 
         let piece_bytes = (size / DISK_SHARE / WHOLE).clamp(1, PIECE_BYTES_MAX);
         let inodes = disk.room_inodes();
@@ -90,8 +90,12 @@ impl Reserve {
         self.shrink_to(self.held().saturating_sub(pieces));
     }
 
-    /// Takes as many missing pieces as leave the store two steps of room.
+    /// Takes as many missing pieces as leave the store two steps of room. A cluster of `up --rm`
+    /// takes none.
     pub fn refill(&self) -> io::Result<()> {
+        if host::named::is_temporary(&self.data_dir) {
+            return Ok(());
+        }
         let room = self.room();
         let missing = (0..WHOLE).map(|nth| self.piece(nth)).filter(|piece| !holds_room(piece));
         for (piece, _) in missing.zip(2 * STEP..room.anyones) {

@@ -5,6 +5,7 @@
 //! | `start` | the order in which the components start |
 //! | `settings`, `shared_flags`, `range_change` | the flags against what the cluster has stored |
 //! | `exposure`, `tunnels`, `vip` | ingress and load balancers; the way to other masters; their shared address |
+//! | `published` | the host's ports of a cluster without root |
 //! | `definitions` | installs the built-in CRDs |
 //! | `pushed_images` | where the images are that are pushed to the cluster |
 //! | `volume_snapshots` | the definitions and the controller of VolumeSnapshots |
@@ -18,6 +19,7 @@ mod shared_flags;
 mod range_change;
 mod definitions;
 mod exposure;
+mod published;
 mod tunnels;
 mod pushed_images;
 mod vip;
@@ -80,6 +82,8 @@ pub(crate) struct Master<'a> {
     data: &'a DataDir,
     signals: Signals,
     listeners: Listeners,
+    /// Keeps the host's ports open.
+    _published: Option<rootless::Session>,
     footprint: Footprint,
     ranges: Ranges,
     /// The routes that overlap the ranges, as far as they have been reported.
@@ -157,6 +161,7 @@ impl<'a> Master<'a> {
             data,
             signals,
             listeners,
+            _published: published::open(config, progress)?,
             footprint,
             ranges,
             overlaps,
@@ -506,6 +511,8 @@ impl<'a> Master<'a> {
         let target = target?;
         let context = if self.is_hub {
             kubeconfig::add_as(&target, &entry, federation::hub::CONTEXT)?
+        } else if let Some(name) = host::named::name_of(self.data.path()) {
+            kubeconfig::add_as(&target, &entry, name)?
         } else {
             kubeconfig::add(&target, &entry)?
         };
@@ -607,7 +614,7 @@ async fn choose_ranges(
 fn print_ready(ready: Ready, progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<'_>) {
     let KubeconfigEntry { path, context } = kubeconfig;
     let headline = ready.headline();
-    if notify::is_service() {
+    if notify::is_service() || host::report::is_detached() {
         let total = progress.total();
         let path = path.display();
         return progress.print(&format!("{headline} after {total}; its kubeconfig is {path}."));
@@ -632,6 +639,10 @@ fn print_ready(ready: Ready, progress: &Progress, kubeconfig: &KubeconfigEntry, 
         (advice::command!("dashboard"), "the cluster in a browser"),
         (advice::command!("env"), "variables for etcdctl"),
     ]);
+    if host::user::entered_cluster().is_some() {
+        let command = advice::command!("enter -- curl CLUSTER-IP");
+        progress.print(&format!("Pods and Services have a network of their own: {command}"));
+    }
     progress.print(if setup.config.has_node() {
         "Ctrl-C stops the pods and this process; pressed twice, the pods stay."
     } else {
