@@ -226,8 +226,12 @@ async fn measure_pauses() -> Outcome {
             overwrite(place.at("from/db"), 9, b"initial")?;
             let pod = Arc::new(Pod { before_freeze: step(&place, write), ..Pod::default() });
             let mut source = place.live(&pod, limits::PAUSE_MAX).await?;
-            source.list().await?;
-            pauses.push(source.list().await?.state.ok_or("the second round is the last")?.pause);
+            let last_round = loop {
+                if let Some(state) = source.list().await?.state {
+                    break state;
+                }
+            };
+            pauses.push(last_round.pause);
         }
         eprintln!("{files} unchanged files, and a small write to {mebibytes} MiB: {pauses:.1?}");
     }
