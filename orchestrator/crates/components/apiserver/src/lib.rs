@@ -88,6 +88,7 @@ use api::Status;
 use master_runtime::Context;
 use pki::jwt::SigningKeys;
 use registry::custom::Definitions;
+use registry::history::History;
 use registry::{ClaimError, Registry, Validator};
 use tasks::{Failure, Tasks};
 
@@ -232,8 +233,7 @@ async fn serve(
         config.oidc,
         credentials.clone(),
     );
-    let history =
-        registry::history::History::new(config.registry.clone(), config.history_retention);
+    let history = History::new(config.registry.clone(), config.history_retention);
     let guard = config.guard.unwrap_or_else(|| Box::new(|validator| validator));
 
     let server = Arc::new(dispatch::Server {
