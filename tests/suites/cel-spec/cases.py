@@ -26,6 +26,8 @@ class Case:
     # True if the expression has the expected value; None if the case is not applicable.
     condition: str | None
     expects_error: bool
+    # The specification runs the case without the type check, which Kubernetes always makes.
+    is_unchecked: bool
 
 
 def read(folder: Path) -> Iterator[Case]:
@@ -37,7 +39,8 @@ def read(folder: Path) -> Iterator[Case]:
                 except NotApplicable:
                     holds = None
                 name = f"{file.stem}/{text(section, 'name')}/{text(test, 'name')}"
-                yield Case(name, text(test, "expr"), holds, "eval_error" in test)
+                is_unchecked = test.get("disable_check") == ["true"]
+                yield Case(name, text(test, "expr"), holds, "eval_error" in test, is_unchecked)
 
 
 def text(message: Message, field: str) -> str:
