@@ -200,7 +200,11 @@ pub(super) fn explain(error: &clap::Error) -> String {
 }
 
 fn grammar() -> Command {
-    Arguments::command().args(FIXED.map(|(name, value)| {
+    // The help of `up` names a default in the data directory, which this server lacks.
+    let command = Arguments::command().mut_arg("audit_log_path", |flag| {
+        flag.help("File in which requests are recorded; - is standard output [default: none]")
+    });
+    command.args(FIXED.map(|(name, value)| {
         let flag = Arg::new(name).long(name).value_name("VALUE").help_heading("Fixed");
         let flag = flag.value_parser([value]).ignore_case(true);
         if matches!(value, "true" | "false") { flag.switch(value) } else { flag }
@@ -267,7 +271,7 @@ mod tests {
         let arguments = read(
             "--secure-port=1 --secure_port 2 --allow-privileged -v=5 --anonymous-auth=F \
              --client-ca-file= --disable-admission-plugins=A,B --disable-admission-plugins=C \
-             --feature-gates=MutatingAdmissionPolicy=true --runtime-config=api/alpha=false,batch/v1",
+             --feature-gates=MutatingAdmissionPolicy=true, --runtime-config=api/alpha=false,batch/v1",
         );
         let arguments = arguments.expect("all are valid");
         assert_eq!((arguments.secure_port.get(), arguments.verbosity), (2, 5));

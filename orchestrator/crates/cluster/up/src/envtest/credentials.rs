@@ -112,7 +112,7 @@ fn static_token(line: &str) -> Option<StaticToken> {
     Some(StaticToken { token, user: Actor { user, uid, groups, ..Actor::default() } })
 }
 
-fn read(flag: &str, path: &Path) -> anyhow::Result<String> {
+pub(super) fn read(flag: &str, path: &Path) -> anyhow::Result<String> {
     let text = std::fs::read(path).and_then(|bytes| base::text::decode(&bytes));
     text.with_context(|| format!("{flag}: cannot read {}", path.display()))
 }

@@ -73,6 +73,11 @@ pub(super) fn compatibility(modes: &[String], anonymous: bool) -> anyhow::Result
 
 /// Accepts an item of `--feature-gates` that changes nothing.
 pub(super) fn check_gate(item: &str) -> Result<String, String> {
+    // As upstream, a list may end with a comma.
+    if item.is_empty() {
+        return Ok(String::new());
+    }
+
     let (name, wanted) = setting(item.trim_start_matches("kube:"))?;
     let actual = GATES.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
     match actual {

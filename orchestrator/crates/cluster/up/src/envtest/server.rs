@@ -4,18 +4,19 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use admin::datastore::backend;
+use apiserver::Audit;
 use host::ranges::Ranges;
 use registry::{Plugin, Registry};
 use tasks::{Supervisor, Tasks};
 
-use super::arguments::{self, Arguments};
+use super::arguments::{self, Arguments, Policy};
 use super::controllers::Selection;
-use super::credentials::Credentials;
+use super::credentials::{self, Credentials};
 use super::features;
 use crate::components::{Stage, access, api_server};
 
@@ -69,7 +70,8 @@ async fn start(arguments: &Arguments, stage: &Stage) -> anyhow::Result<()> {
     let listener = host::bind("--secure-port", address).await?;
     let credentials = Credentials::read(&arguments.keys)?;
 
-    let (store, _) = backend::connect(&storage.store()).await.context("--etcd-servers")?;
+    let (store, _) =
+        backend::connect(&storage.store()).await.map_err(|why| with_etcd_flags(&why))?;
     registry::claim(&store).await?;
     let registry = Registry::new(store, storage.registry());
     registry.set_admission(admission);
@@ -98,13 +100,6 @@ fn config(
     listener: TcpListener,
 ) -> anyhow::Result<apiserver::Config> {
     let policy = &arguments.policy;
-    // As upstream, a policy without a path records nothing.
-    let audit = if policy.access.audit_log_path.is_some() {
-        access::audit(&policy.access, Some(policy.audit_log_maxbackup), false, Path::new(""))?
-    } else {
-        None
-    };
-
     Ok(apiserver::Config {
         advertise: advertised(arguments, listener.local_addr()?)?,
         listeners: vec![listener],
@@ -115,7 +110,7 @@ fn config(
         tokens: credentials.tokens,
         token_keys: credentials.token_keys,
         oidc: access::oidc(&policy.access)?,
-        audit,
+        audit: audit(policy)?,
         registry,
         compact_every: arguments.storage.etcd_compaction_interval,
         registrar: None,
@@ -134,6 +129,36 @@ fn config(
     })
 }
 
+/// As upstream, an audit policy without a log is checked, and records nothing.
+fn audit(policy: &Policy) -> anyhow::Result<Option<Audit>> {
+    if policy.access.audit_log_path.is_some() {
+        return access::audit(
+            &policy.access,
+            Some(policy.audit_log_maxbackup),
+            false,
+            Path::new(""),
+        );
+    }
+
+    if let Some(path) = &policy.access.audit_policy_file {
+        let text = credentials::read("--audit-policy-file", path)?;
+        if let Err(why) = Audit::new(&text, Box::new(std::io::sink())) {
+            bail!("--audit-policy-file {}: {why}", path.display());
+        }
+    }
+    Ok(None)
+}
+
+/// An error of [`backend::connect`], with kube-apiserver's flags in place of those of `up`.
+fn with_etcd_flags(error: &anyhow::Error) -> anyhow::Error {
+    let text = format!("{error:#}")
+        .replace("--store-endpoints ", "")
+        .replace("--store-cacert", "--etcd-cafile")
+        .replace("--store-cert", "--etcd-certfile")
+        .replace("--store-key", "--etcd-keyfile");
+    anyhow!("--etcd-servers: {text}")
+}
+
 /// The endpoint of the Service `kubernetes`. A loopback address is never published.
 fn advertised(arguments: &Arguments, bound: SocketAddr) -> anyhow::Result<SocketAddr> {
     if arguments.endpoint_reconciler_type == "none" {
@@ -143,5 +168,24 @@ fn advertised(arguments: &Arguments, bound: SocketAddr) -> anyhow::Result<Socket
         Some(address) => Ok(SocketAddr::new(address, bound.port())),
         None => host::addresses::advertised(bound, Ranges::default())
             .context("cannot list this machine's addresses; give --advertise-address"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn errors_about_files_name_the_flags_of_kube_apiserver() {
+        let words =
+            ["--etcd-servers=https://127.0.0.1:1", "--cert-dir=/x", "--audit-policy-file=/"];
+        let arguments = Arguments::read(&words.map(str::to_owned)).expect("the syntax is valid");
+
+        let error = audit(&arguments.policy).map(drop).unwrap_err().to_string();
+        assert!(error.contains("--audit-policy-file"), "{error}");
+
+        let error = backend::connect(&arguments.storage.store()).await.map(drop).unwrap_err();
+        let error = with_etcd_flags(&error).to_string();
+        assert!(error.contains("--etcd-cafile") && !error.contains("--store"), "{error}");
     }
 }
