@@ -42,6 +42,10 @@ pub(super) fn detach(args: &flags::Up, words: &[OsString]) -> anyhow::Result<Exi
     let data_dir = flags::config::Config::of_this_machine(args.clone())?.data_dir;
     drop(DataDir::open(&data_dir)?);
 
+    // The shell's `<(command)` names an inherited file.
+    if !words.iter().any(|word| word.to_string_lossy().contains("/fd/")) {
+        keep_files_from_children();
+    }
     let mut up = Started::spawn(own_program(None)?.args(without_own_flags(words)), &data_dir)?;
     if !up.becomes_ready(&mut io::stdout())? {
         return Ok(ExitCode::FAILURE);
@@ -54,6 +58,15 @@ pub(super) fn detach(args: &flags::Up, words: &[OsString]) -> anyhow::Result<Exi
         (advice::command!("down"), "stops it; with --purge it deletes the data too"),
     ]);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Otherwise the cluster would hold the caller's locks and pipes, as those of `flock` and Bats.
+fn keep_files_from_children() {
+    use nix::libc::{CLOSE_RANGE_CLOEXEC, SYS_close_range, syscall};
+
+    // SAFETY: the call takes no pointer, and with this flag closes nothing in this process.
+    #[expect(unsafe_code, reason = "nix has no close_range")]
+    let _ = unsafe { syscall(SYS_close_range, 3_u32, u32::MAX, CLOSE_RANGE_CLOEXEC) };
 }
 
 /// The arguments for the child.

@@ -130,6 +130,9 @@ pub(super) fn explain(error: &clap::Error, words: &[OsString]) -> Option<String>
                     "-d means --detach, and takes no directory: use --data-dir".to_owned(),
                 );
             }
+            if words.contains(&"up") && words.contains(&"--rm") && !typed.starts_with('-') {
+                return Some(format!("put -- before the command: --rm -- {typed}"));
+            }
             let name = typed.strip_prefix('-')?.trim_start_matches('-');
             let separate = words.windows(2).filter(|pair| pair[0] == typed).map(|pair| pair[1]);
             let attached =

@@ -130,6 +130,12 @@ fn route(
     version: &str,
 ) -> anyhow::Result<ExitCode> {
     clusters::apply_name(&mut command, &sources.matches)?;
+    if let Command::Up { args, background, .. } = &command
+        && !background.rm
+    {
+        temporary::ensure_not_abandoned(&args.data.data_dir)?;
+    }
+
     match &command {
         Command::Up { args, background, .. } if background.rm => {
             return temporary::run(args, &sources.matches, words, &background.program);
@@ -295,6 +301,7 @@ mod tests {
             (&["create", "-l", "a=b", "ns", "c"], "required arguments were not provided"),
             (&["get", "pods", "--frob"], "unknown flag --frob: see `orchestrator get --help`"),
             (&["up", "-d", "/data"], "takes no directory: use --data-dir"),
+            (&["up", "--rm", "make"], "put -- before the command"),
             (&["up", "--rm"], "required arguments were not provided"),
             (&["up", "--rm", "-d", "--", "true"], "cannot be used with"),
             (&["up", "--rm", "--data-dir", "/d", "--", "true"], "leave out --data-dir"),

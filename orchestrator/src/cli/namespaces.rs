@@ -2,11 +2,13 @@
 //! a new cluster gets such namespaces, or no node at all.
 
 use std::ffi::OsString;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::ArgMatches;
+use clap::parser::ValueSource;
 use nix::unistd::geteuid;
 
 use host::data_dir::DataDir;
@@ -60,7 +62,17 @@ pub(super) fn route(
             return Ok(());
         }
         Command::Up { args, .. } => {
+            let published = args.publish_address;
             prepare_node(args)?;
+            if host::named::name_of(data_dir).is_some() && rootless::owner(data_dir).is_none() {
+                listen_as_if_published(args, published, matches);
+            }
+            if user::entered_cluster().is_some() && args.kubeconfig.is_none() {
+                let files = std::env::var_os("KUBECONFIG").unwrap_or_default();
+                std::env::split_paths(&files)
+                    .take(1)
+                    .try_for_each(|file| rootless::ensure_shared(&file))?;
+            }
             Purpose::Up
         }
         Command::Image(image::Command::Image(Image::Pull(_) | Image::Import(_))) => {
@@ -70,10 +82,44 @@ pub(super) fn route(
             }
             Purpose::Command
         }
+        Command::Image(image::Command::Image(_) | image::Command::Prune { .. }) => {
+            if let Some(absence) = host::named::absence(data_dir) {
+                anyhow::bail!(absence);
+            }
+            Purpose::Command
+        }
         Command::Down(_) => Purpose::Down,
         _ => Purpose::Command,
     };
-    join(data_dir, purpose, words)
+    join(data_dir, purpose, words)?;
+
+    if user::entered_cluster().is_some() && purpose != Purpose::Down {
+        ensure_paths_are_shared(matches)?;
+    }
+    Ok(())
+}
+
+/// On the node: checks each path among the arguments.
+fn ensure_paths_are_shared(matches: &ArgMatches) -> anyhow::Result<()> {
+    for id in matches.ids().map(clap::Id::as_str) {
+        if let Ok(Some(mut paths)) = matches.try_get_many::<PathBuf>(id)
+            && matches.value_source(id) != Some(ValueSource::DefaultValue)
+        {
+            paths.try_for_each(|path| rootless::ensure_shared(path))?;
+        }
+    }
+    matches.subcommand().map_or(Ok(()), |(_, below)| ensure_paths_are_shared(below))
+}
+
+/// A cluster with a name but no node is in the host's network, and must be no more open there.
+fn listen_as_if_published(args: &mut flags::Up, published: Option<IpAddr>, matches: &ArgMatches) {
+    const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+    let source = matches.subcommand().and_then(|(_, up)| up.value_source("api_address"));
+    if published.is_some() || source == Some(ValueSource::DefaultValue) {
+        args.api.api_address = published.unwrap_or(LOOPBACK);
+        args.publish_address = None;
+    }
 }
 
 /// Continues inside the cluster's namespaces, if it has some and this process is outside.

@@ -58,6 +58,9 @@ pub(super) fn run(
     base::file::create_dir_synced(&folder, 0o700)
         .with_context(|| format!("cannot create {}", folder.display()))?;
     let data_dir = folder.join(&name);
+    if let Some(abandoned) = abandoned_marker(&data_dir) {
+        remove(&data_dir, &abandoned)?;
+    }
     let marker = create(&data_dir).with_context(|| format!("cannot make the cluster {name}"))?;
     let mut cleaner = own_program(None)?.args(["shim", ROLE]).arg(&data_dir).spawn()?;
 
@@ -106,15 +109,33 @@ fn run_program(words: &[OsString], data_dir: &Path) -> anyhow::Result<ExitCode> 
     status.map(rootless::exit_code).with_context(|| format!("cannot run {}", program.display()))
 }
 
+fn open_marker(data_dir: &Path) -> io::Result<File> {
+    File::options().write(true).open(data_dir.join(TEMPORARY_FILE))
+}
+
+/// The locked marker of a cluster whose `up --rm` has ended.
+fn abandoned_marker(data_dir: &Path) -> Option<File> {
+    open_marker(data_dir).ok().filter(|marker| marker.try_lock().is_ok())
+}
+
+/// Refuses to start a cluster that the next cleaner would delete.
+pub(super) fn ensure_not_abandoned(data_dir: &Path) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !named::is_temporary(data_dir) || abandoned_marker(data_dir).is_none(),
+        "{} is left over from --rm; remove it with `{}`",
+        data_dir.display(),
+        advice::command!("down --purge")
+    );
+    Ok(())
+}
+
 /// The cleaner. It first removes the clusters whose own cleaner was killed.
 pub(super) fn clean_up(own: &Path) -> ExitCode {
-    let open = |dir: &Path| File::options().write(true).open(dir.join(TEMPORARY_FILE));
     // The command may have run `down --purge` itself.
-    let Ok(own_marker) = open(own) else { return ExitCode::SUCCESS };
+    let Ok(own_marker) = open_marker(own) else { return ExitCode::SUCCESS };
 
     for other in named::all().into_iter().filter(|dir| dir != own) {
-        if let Ok(marker) = open(&other)
-            && marker.try_lock().is_ok()
+        if let Some(marker) = abandoned_marker(&other)
             && let Err(error) = remove(&other, &marker)
         {
             super::print_note(&format!("warning: {error:#}"));

@@ -40,6 +40,10 @@ const THEN_WAIT: &str = r#"
     until test -e finish; do sleep 0.2; done
     exit 7"#;
 
+fn can_run_as_user(test: &str) -> bool {
+    tests::root(test) && tests::user_namespaces(test)
+}
+
 fn temporary(host: &Host, script: &str) -> Command {
     let mut command = host.orchestrator("up --rm -- sh -ec");
     command.arg(script);
@@ -98,7 +102,7 @@ fn run_at_once(launcher: &'static str, work: &str, count: usize) {
 
 #[test]
 fn three_of_a_user() {
-    if tests::root("rootless::side_by_side::three_of_a_user") {
+    if can_run_as_user("rootless::side_by_side::three_of_a_user") {
         run_at_once(AS_USER, WITH_POD, 3);
     }
 }
@@ -121,7 +125,7 @@ fn three_without_a_node() {
 #[test]
 #[ignore = "suite twenty-clusters"]
 fn twenty_in_each_setting() {
-    if tests::root("rootless::side_by_side::twenty_in_each_setting") {
+    if can_run_as_user("rootless::side_by_side::twenty_in_each_setting") {
         run_at_once(AS_USER, WITH_POD, 20);
         run_at_once(AS_ROOT, WITH_POD, 20);
         run_at_once(AS_USER_IN_DOCKER, WITHOUT_POD, 20);
@@ -130,11 +134,14 @@ fn twenty_in_each_setting() {
 
 #[test]
 fn only_the_command_prints_and_failures_leave_nothing() {
-    if !tests::root("rootless::side_by_side::only_the_command_prints_and_failures_leave_nothing") {
+    if !can_run_as_user(
+        "rootless::side_by_side::only_the_command_prints_and_failures_leave_nothing",
+    ) {
         return;
     }
     let host = Host::new(AS_USER, "");
     fails(host.orchestrator("up --rm --cluster-cidr banana -- true"), "banana");
+    says(host.orchestrator("up --rm --backup-url /var/lib/saved -- true"), "its own /var/lib");
     let output = host.orchestrator("up --rm --no-node -- ./absent").output().expect("it starts");
     assert!(!output.status.success() && text(&output).contains("cannot run ./absent"));
     assert!(!has_data(&host));
@@ -144,6 +151,7 @@ fn only_the_command_prints_and_failures_leave_nothing() {
     host.run("down --name abandoned");
     let abandoned = host.path(FOLDERS[0]).join("abandoned");
     fs::hard_link(abandoned.join("format"), abandoned.join("temporary")).expect("a marker");
+    fails(host.orchestrator("up -d --name abandoned --no-node"), "left over from --rm");
 
     let output = temporary(&host, "echo mine").output().expect("it starts");
     assert!(output.status.success() && output.stdout == b"mine\n", "{}", text(&output));
@@ -163,7 +171,7 @@ impl Drop for Named<'_> {
 
 #[test]
 fn named_clusters_run_in_the_background() {
-    if !tests::root("rootless::side_by_side::named_clusters_run_in_the_background") {
+    if !can_run_as_user("rootless::side_by_side::named_clusters_run_in_the_background") {
         return;
     }
     let host = Host::new(AS_USER, "");
@@ -180,6 +188,8 @@ fn named_clusters_run_in_the_background() {
     says(host.orchestrator("status --name b"), "orchestrator-clusters/b is ");
     fails(host.orchestrator("up -d --name a"), "is in use");
     fails(host.orchestrator("up --rm --name a -- true"), "it exists");
+    fails(host.orchestrator("token create --name a"), "no machine can join");
+    says(host.orchestrator("down --name mistyped"), "holds no cluster");
 
     host.run("down --name b");
     assert_eq!(listed(&host, 1), ["Running", "Stopped", "Running"]);

@@ -31,6 +31,8 @@ pub const API_ADDRESS_FILE: &str = "api-address";
 /// Hold the host's addresses for the Ingresses of a node that has a network of its own.
 pub const HTTP_ADDRESS_FILE: &str = "http-address";
 pub const HTTPS_ADDRESS_FILE: &str = "https-address";
+/// Marks a cluster with namespaces of its own.
+pub const NAMESPACES_FOLDER: &str = "namespaces";
 /// Says where the audit log is, while there is one.
 const AUDIT_LOG_PATH_FILE: &str = "audit-log-path";
 /// Says why the last start was refused as that of a clone.
@@ -60,7 +62,7 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
-    #[error("data directory {} is in use by process {holder}; stop it, or choose another with --data-dir", .path.display())]
+    #[error("data directory {} is in use by process {holder}{}", .path.display(), remedy_for_use(.path))]
     InUse { path: PathBuf, holder: String },
     #[error("data directory {} was written by a later version (layout {found}, this one knows {FORMAT}); use that version", .path.display())]
     Future { path: PathBuf, found: u32 },
@@ -68,6 +70,15 @@ pub enum Error {
     Foreign { path: PathBuf },
     #[error("process {holder} does not let go of data directory {}; if it hangs, end it with `kill -KILL` and try again", .path.display())]
     Stuck { path: PathBuf, holder: String },
+}
+
+/// On the host, a pid of a node with its own namespaces names another process.
+fn remedy_for_use(data_dir: &Path) -> String {
+    if data_dir.join(NAMESPACES_FOLDER).exists() {
+        format!(" of its node; `{}` stops it", advice::command!("down"))
+    } else {
+        "; stop it, or choose another with --data-dir".to_owned()
+    }
 }
 
 /// A data directory that is ours until this is dropped.

@@ -46,6 +46,16 @@ pub fn name_of(data_dir: &Path) -> Option<&str> {
     if data_dir.parent()?.ends_with(FOLDER) { data_dir.file_name()?.to_str() } else { None }
 }
 
+/// What to say if the data directory is missing, and `--name` was probably mistyped or forgotten.
+pub fn absence(data_dir: &Path) -> Option<String> {
+    let is_missing = matches!(data_dir.try_exists(), Ok(false));
+    let is_forgotten = || user::own_data_dir().as_deref() == Some(data_dir) && !all().is_empty();
+    (is_missing && (name_of(data_dir).is_some() || is_forgotten())).then(|| {
+        let list = advice::command!("clusters");
+        format!("{} holds no cluster; `{list}` lists the names for --name", data_dir.display())
+    })
+}
+
 /// Whether the cluster is one of `up --rm`, whose data need not survive a failure.
 pub fn is_temporary(data_dir: &Path) -> bool {
     name_of(data_dir).is_some() && data_dir.join(TEMPORARY_FILE).exists()

@@ -77,8 +77,9 @@ pub(crate) fn run(
     join(session.node.init).context("cannot enter the cluster's namespaces")?;
     // `sudo -u` may leave a user in a folder that is closed to them.
     if was_accessible {
-        std::env::set_current_dir(&folder)
-            .with_context(|| format!("the node does not see {}", folder.display()))?;
+        std::env::set_current_dir(&folder).with_context(|| {
+            format!("run this in another folder: the node does not see {}", folder.display())
+        })?;
     }
 
     let mut command =

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -102,6 +102,23 @@ fn mount_private_folders(data_dir: &Path) -> anyhow::Result<()> {
         fs::create_dir(&logs)?;
     }
     bind(&hold(&logs)?, Path::new("/var/log"))
+}
+
+/// On the node: refuses a path in one of its private folders. The host's file is hidden there, and
+/// what is written, such as a backup, would end with the node.
+pub fn ensure_shared(path: &Path) -> anyhow::Result<()> {
+    let nearest = path.ancestors().find_map(|above| above.metadata().ok());
+    // A file that exists is the node's own, such as its resolv.conf.
+    let Some(nearest) = nearest.filter(fs::Metadata::is_dir) else { return Ok(()) };
+    for folder in PRIVATE {
+        anyhow::ensure!(
+            fs::metadata(folder)?.dev() != nearest.dev(),
+            "cannot use {}: this cluster's node has its own {folder}, in memory; choose a path \
+             outside it",
+            path.display()
+        );
+    }
+    Ok(())
 }
 
 fn set_resolver(text: &str) -> anyhow::Result<()> {

@@ -42,13 +42,13 @@ use std::process::ExitCode;
 
 pub use self::control::{Bound, Port, Session};
 pub use self::enter::{Purpose, enter, exit_code, supervise};
+pub use self::init::ensure_shared;
 pub use self::router::NODE_ADDRESS;
 
 /// The word after `shim` that selects [`main`]. Like a shim, these processes must begin with one
 /// thread: the kernel lets no other process change its user namespace.
 pub const ROLE: &str = "namespaces";
-/// The folder in the data directory that marks a cluster with namespaces of its own.
-const FOLDER: &str = "namespaces";
+const FOLDER: &str = host::data_dir::NAMESPACES_FOLDER;
 
 /// The user who owns the cluster, if it has namespaces of its own.
 pub fn owner(data_dir: &Path) -> Option<u32> {

@@ -34,7 +34,12 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
     let at = || format!("cannot read data directory {}", path.display());
     let record = Record::read(&path).with_context(at)?;
     // Root's node may have lost its record. An ordinary user's would have brought us inside.
-    let may_be_lost = nix::unistd::geteuid().is_root() || path == Path::new(ROOT_DATA_DIR);
+    let may_be_lost = if nix::unistd::geteuid().is_root() {
+        root::check_node_capabilities().is_ok()
+    } else {
+        path == Path::new(ROOT_DATA_DIR)
+    };
+    let absence = host::named::absence(&path);
     let had_node = record.as_ref().map_or(may_be_lost, |record| record.node.is_some());
     if had_node {
         root::require("taking pods and their network down")?;
@@ -64,7 +69,7 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
             progress.done("data", &format!("removed {}", path.display()));
         }
     }
-    progress.print("Down.");
+    progress.print(absence.as_deref().unwrap_or("Down."));
     Ok(())
 }
 

@@ -90,6 +90,10 @@ async fn create(
     ttl: Duration,
     description: &str,
 ) -> anyhow::Result<()> {
+    ensure!(
+        host::user::entered_cluster().is_none(),
+        "no machine can join a cluster that runs without root, or with --name"
+    );
     let pin = join::authority(dir)?.context("the cluster has no CA yet")?;
     let ranges = Record::read(dir)?.map(|record| record.ranges()).unwrap_or_default();
     let server = own_address(dir, ranges)?;

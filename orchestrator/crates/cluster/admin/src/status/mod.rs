@@ -88,7 +88,9 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
             "holds no cluster; `{}` makes one, or give another --data-dir",
             advice::command!("up")
         );
-        print(&format!("{} {text}\n", data_dir.display()))?;
+        let line = host::named::absence(&data_dir)
+            .unwrap_or_else(|| format!("{} {text}", data_dir.display()));
+        print(&format!("{line}\n"))?;
         return Ok(ExitCode::from(NOT_RUNNING));
     }
 
