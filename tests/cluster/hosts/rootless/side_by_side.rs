@@ -190,6 +190,7 @@ fn named_clusters_run_in_the_background() {
     fails(host.orchestrator("up --rm --name a -- true"), "it exists");
     fails(host.orchestrator("token create --name a"), "no machine can join");
     says(host.orchestrator("down --name mistyped"), "holds no cluster");
+    says(host.orchestrator("snapshot save --name a"), "--name names the snapshot");
 
     host.run("down --name b");
     assert_eq!(listed(&host, 1), ["Running", "Stopped", "Running"]);
@@ -200,4 +201,27 @@ fn named_clusters_run_in_the_background() {
     drop(named);
     await_no_process(&host, &[]);
     assert!(!has_data(&host));
+}
+
+#[test]
+fn a_remembered_backup_folder_in_memory_fails() {
+    if !can_run_as_user("rootless::side_by_side::a_remembered_backup_folder_in_memory_fails") {
+        return;
+    }
+    let host = Host::new(AS_USER, "");
+    let _named = Named(&host, ["a"; 3]);
+    let disk = host.path("disk");
+    host.run(&format!("up -d --name a --backup-url {}/saved", disk.display()));
+    eventually("the backups have begun", || disk.exists().then_some(()));
+    host.run("down --name a");
+
+    fs::remove_dir_all(&disk).expect("the folder is ours");
+    std::os::unix::fs::symlink("/var/lib", &disk).expect("the name is free");
+    host.run("up -d --name a");
+    says(host.orchestrator("status --name a"), "its own /var/lib");
+
+    let save = format!("snapshot save --data-dir {}/a", host.path(FOLDERS[0]).display());
+    let output = host.orchestrator(&save).output().expect("it starts");
+    let said = text(&output);
+    assert!(!output.status.success() && said.contains("its own /var/lib"), "{said}");
 }

@@ -68,11 +68,25 @@ pub enum Error {
     Future { path: PathBuf, found: u32 },
     #[error("{} holds other files and is not a data directory of orchestrator; choose another with --data-dir", .path.display())]
     Foreign { path: PathBuf },
-    #[error("process {holder} does not let go of data directory {}; if it hangs, end it with `kill -KILL` and try again", .path.display())]
+    #[error("{} does not let go of data directory {}; if it hangs, end it with `{}` and try again", process(.path, .holder), .path.display(), kill_command(.path, .holder))]
     Stuck { path: PathBuf, holder: String },
 }
 
-/// On the host, a pid of a node with its own namespaces names another process.
+/// Names a process of the cluster in a message. On the host, a pid of a node with its own
+/// namespaces names another process.
+pub fn process(data_dir: &Path, pid: impl std::fmt::Display) -> String {
+    let place = if data_dir.join(NAMESPACES_FOLDER).exists() { " inside the node" } else { "" };
+    format!("process {pid}{place}")
+}
+
+fn kill_command(data_dir: &Path, pid: &str) -> String {
+    if data_dir.join(NAMESPACES_FOLDER).exists() {
+        advice::command!("enter -- kill -KILL {}", pid)
+    } else {
+        "kill -KILL".to_owned()
+    }
+}
+
 fn remedy_for_use(data_dir: &Path) -> String {
     if data_dir.join(NAMESPACES_FOLDER).exists() {
         format!(" of its node; `{}` stops it", advice::command!("down"))
@@ -337,6 +351,18 @@ mod tests {
         assert!(error.to_string().contains(&says), "{error}");
         drop(held);
         DataDir::open(&path).expect("it is free again");
+    }
+
+    #[test]
+    fn a_pid_of_the_node_is_never_advised_for_the_host() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let stuck = Error::Stuck { path: dir.path().to_owned(), holder: "7".to_owned() };
+        assert!(stuck.to_string().contains("`kill -KILL`"), "{stuck}");
+
+        fs::create_dir(dir.path().join(NAMESPACES_FOLDER)).expect("made");
+        for part in ["process 7 inside the node", " enter ", " -- kill -KILL 7`"] {
+            assert!(stuck.to_string().contains(part), "{stuck}");
+        }
     }
 
     #[test]

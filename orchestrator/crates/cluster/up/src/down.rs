@@ -51,7 +51,7 @@ pub fn run(args: &flags::Down) -> anyhow::Result<()> {
         runtime.block_on(interrupt_up(&path, &mut progress));
     }
     let data = DataDir::take_over(&path, |holder| {
-        progress.begin(&format!("stopping process {holder}"));
+        progress.begin(&format!("stopping {}", data_dir::process(&path, holder)));
     })?;
     if had_node {
         let trace = record.as_ref().and_then(|record| record.node.as_ref());
@@ -85,7 +85,7 @@ async fn interrupt_up(data_dir: &Path, progress: &mut Progress) {
         return;
     }
 
-    progress.begin(&format!("stopping process {pid}"));
+    progress.begin(&format!("stopping {}", data_dir::process(data_dir, pid)));
     announce(&pods, None, progress);
     // Ordinary pods, then critical ones.
     let deadline = Instant::now() + 2 * pods.grace_period() + STOP_TIMEOUT;

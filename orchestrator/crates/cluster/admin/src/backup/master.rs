@@ -77,6 +77,8 @@ impl Master {
         }
 
         let snapshot_folder = self.folder()?;
+        ensure_outlives_node(&snapshot_folder)?;
+
         // The folder may not exist yet.
         let device = |path: &Path| path.ancestors().find_map(|it| Some(it.metadata().ok()?.dev()));
         Ok(Some(Backups {
@@ -154,6 +156,7 @@ impl Master {
         let settings = settings.clone();
         let path = path.to_owned();
         let gather = move || {
+            ensure_outlives_node(path.parent().unwrap_or(&path))?;
             let spare_bytes = if leaves_room { this.spare_bytes(&path) } else { 0 };
             let passphrase = this.local_place()?.writing_passphrase()?;
             let files = contents::files(&this.data_dir, &settings)?;
@@ -179,6 +182,12 @@ impl Master {
         let threshold = self.thresholds.iter().map(|amount| amount.of(size.cast_signed())).max();
         threshold.map_or(0, i64::unsigned_abs) + reserve::bytes_wanted(&self.data_dir)
     }
+}
+
+/// Refuses a folder in the node's memory. The check of the flags misses a folder that the cluster
+/// remembers, or has from a restore.
+fn ensure_outlives_node(folder: &Path) -> anyhow::Result<()> {
+    if host::user::entered_cluster().is_some() { rootless::ensure_shared(folder) } else { Ok(()) }
 }
 
 pub(crate) fn disk_thresholds(policy: &Policy) -> Vec<Amount> {

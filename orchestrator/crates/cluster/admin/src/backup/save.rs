@@ -34,6 +34,7 @@ struct Saving<'a> {
 }
 
 pub(crate) async fn run(args: &Save) -> anyhow::Result<()> {
+    warn_if_cluster_is_meant(args)?;
     let master = &Master::of_command(&args.target, &args.places)?;
     let in_effect = &master.flags.places;
     let unused_bucket = args.places.unused_bucket(in_effect);
@@ -56,6 +57,20 @@ pub(crate) async fn run(args: &Save) -> anyhow::Result<()> {
     let saved = Box::pin(Saving { args, master, store, is_beside_up: true }.run(backups)).await;
     master::stop(&tasks).await;
     saved
+}
+
+/// Most other commands choose a cluster by `--name`.
+fn warn_if_cluster_is_meant(args: &Save) -> anyhow::Result<()> {
+    if let Some(named) = host::named::all().iter().find(|dir| dir.ends_with(&args.name))
+        && args.target.data_dir().ok().as_ref() != Some(named)
+    {
+        print(&format!(
+            "warning: --name names the snapshot; to save the cluster {}, give --data-dir {}",
+            args.name,
+            named.display()
+        ))?;
+    }
+    Ok(())
 }
 
 impl Saving<'_> {

@@ -252,8 +252,9 @@ pub(crate) fn take_master(dir: &Path) -> anyhow::Result<DataDir> {
 pub(crate) fn take(dir: &Path) -> anyhow::Result<DataDir> {
     let held = match DataDir::open(dir) {
         Err(data_dir::Error::InUse { holder, .. }) => bail!(
-            "the cluster in {} runs (process {holder}); stop `up` or its service first",
-            dir.display()
+            "the cluster in {} runs ({}); stop `up` or its service first",
+            dir.display(),
+            data_dir::process(dir, holder)
         ),
         Err(error @ data_dir::Error::Foreign { .. }) => {
             bail!("{error}, or move the files away: volumes are copied in after the restore")

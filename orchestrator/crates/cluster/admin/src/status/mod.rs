@@ -97,9 +97,12 @@ pub fn report(data_dir: &Path) -> anyhow::Result<ExitCode> {
     let disk_and_host = disk::start_checks(&data_dir, record.clone());
     let mut lines = match (holder, &record) {
         (None, _) => vec![files::not_running(&data_dir)],
-        (Some(pid), None) => vec![Health::Problem.line("up", format!("process {pid} is starting"))],
+        (Some(pid), None) => vec![
+            Health::Problem
+                .line("up", format!("{} is starting", host::data_dir::process(&data_dir, pid))),
+        ],
         (Some(pid), Some(record)) => {
-            let mut lines = vec![Health::Ok.line("up", format!("process {pid}"))];
+            let mut lines = vec![Health::Ok.line("up", host::data_dir::process(&data_dir, pid))];
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             lines.extend(match &as_node {
                 Some(membership) => runtime.block_on(node::all(&data_dir, membership)),
