@@ -20,7 +20,7 @@ const WITH_POD: &str = r#"
     ./orchestrator create deployment web --image testbox:v1
     ./orchestrator expose deployment web --port 80 --target-port 8080
     ./orchestrator create -f ingress.yaml
-    until curl -fsm2 "${ORCHESTRATOR_HTTP_ADDRESS:?}" | grep 'web v1'; do sleep 0.2; done"#;
+    until curl -fsm2 "${ORCHESTRATOR_HTTP_ADDRESS:?}" | grep '^web-.* v1'; do sleep 0.2; done"#;
 const WITHOUT_POD: &str = "./orchestrator create namespace mine";
 const INGRESS: &str = "
 apiVersion: networking.k8s.io/v1

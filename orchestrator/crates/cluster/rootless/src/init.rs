@@ -24,6 +24,8 @@ const PRIVATE: [&str; 2] = ["/run", "/var/lib"];
 /// cluster, whose presence decides which settings apply.
 const KEPT: [&str; 4] =
     ["/var/lib/ca-certificates", "/run/current-system", "/run/media", host::user::ROOT_DATA_DIR];
+/// The node has a folder of the data directory here.
+const LOGS: &str = "/var/log";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 const OWN_RESOLV_CONF: &str = "/run/resolv.conf";
 const RESOLVER_CHECK: Duration = Duration::from_secs(5);
@@ -101,12 +103,18 @@ fn mount_private_folders(data_dir: &Path) -> anyhow::Result<()> {
     if !logs.exists() {
         fs::create_dir(&logs)?;
     }
-    bind(&hold(&logs)?, Path::new("/var/log"))
+    bind(&hold(&logs)?, Path::new(LOGS))
 }
 
 /// On the node: refuses a path in one of its private folders. The host's file is hidden there, and
 /// what is written, such as a backup, would end with the node.
 pub fn ensure_shared(path: &Path) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !path.starts_with(LOGS),
+        "cannot use {}: this cluster's node has its own {LOGS}; choose a path outside it",
+        path.display()
+    );
+
     let nearest = path.ancestors().find_map(|above| above.metadata().ok());
     // A file that exists is the node's own, such as its resolv.conf.
     let Some(nearest) = nearest.filter(fs::Metadata::is_dir) else { return Ok(()) };
