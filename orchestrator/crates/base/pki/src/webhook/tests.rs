@@ -1,3 +1,5 @@
+//! Which certificates of a webhook are accepted.
+
 use std::time::Duration;
 
 use rcgen::ExtendedKeyUsagePurpose::{Any, ClientAuth};
