@@ -21,6 +21,13 @@ KNOWN_FAILURES = {
         "TestApplyAll_MigrateAPIVersion": STALE_MANAGER,
         "TestApply_MigrateAPIVersion_RealWorldExternalSecrets": STALE_MANAGER,
     },
+    "jobset/controller": {
+        "JobSet controller when the ElasticJobSet feature gate is disabled Elastic scaling "
+        "behavior is blocked rejects updates to parallelism and completions": (
+            "expects the refusal of a webhook that the suite does not install, so it passes only "
+            "if its update conflicts with one of the controller"
+        ),
+    },
 }
 
 PASS, FAIL, SKIP, KNOWN = "PASS", "FAIL", "SKIP", "KNOWN"

@@ -190,7 +190,8 @@ fn named_clusters_run_in_the_background() {
     fails(host.orchestrator("up --rm --name a -- true"), "it exists");
     fails(host.orchestrator("token create --name a"), "no machine can join");
     says(host.orchestrator("down --name mistyped"), "holds no cluster");
-    says(host.orchestrator("snapshot save --name a"), "--name names the snapshot");
+    let save = format!("snapshot save --name a --data-dir {}/b", host.path(FOLDERS[0]).display());
+    says(host.orchestrator(&save), "--name names the snapshot");
 
     host.run("down --name b");
     assert_eq!(listed(&host, 1), ["Running", "Stopped", "Running"]);
