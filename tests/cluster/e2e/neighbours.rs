@@ -53,7 +53,8 @@ fn a_range_in_use_is_refused_with_the_name_of_its_cluster() {
     let first = Cluster::up("range");
     let world = || {
         let output = first.world.command("ip").args(["route"]).output().expect("ip starts");
-        text(&output)
+        // The kernel marks a bridge without ports only after a delay.
+        text(&output).replace(" linkdown", "")
     };
     let before = world();
     for (flag, range) in [("--cluster-cidr", "10.244.0.0/16"), ("--service-cidr", "10.96.0.0/16")] {
