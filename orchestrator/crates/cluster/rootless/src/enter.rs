@@ -67,7 +67,10 @@ pub(crate) fn run(
 ) -> anyhow::Result<ExitCode> {
     let session = launch::connect_or_start(data_dir).map_err(|cause| fallback::refusal(&cause))?;
     if let (Purpose::Up, Some(cgroup)) = (purpose, &session.node.cgroup) {
-        scope::join(cgroup).context("cannot enter the cluster's cgroup")?;
+        scope::join(cgroup).context(
+            "run this in a login session of your user, where `busctl --user` works: cannot enter \
+             the cluster's cgroup",
+        )?;
     }
 
     let is_ordinary = host::user::is_ordinary();

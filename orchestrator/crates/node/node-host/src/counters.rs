@@ -30,9 +30,7 @@ pub fn cpu(group: &str) -> Option<i64> {
         return Some(emulated::usage(group)?.cpu_ns);
     }
     if cgroup::is_v2() {
-        // The file is there even without the controller cpu, which older systemd does not delegate.
-        let read = |controller: &str| cgroup::read(group, controller, "cpu.stat");
-        let stat = read("cpu").or_else(|| read("memory"))?;
+        let stat = linux::cgroupfs::cpu_stat(group)?;
         return Some(field(&stat, "usage_usec").saturating_mul(1000));
     }
     number(group, "cpuacct", "cpuacct.usage")
@@ -78,7 +76,7 @@ pub fn working_set(group: &str) -> Option<i64> {
 }
 
 fn memory_in_use(group: &str) -> Option<Memory> {
-    if emulated::is_active() {
+    if emulated::stands_in_for("memory") {
         let bytes = emulated::usage(group)?.anonymous_bytes;
         return Some(Memory {
             usage_bytes: bytes,
@@ -131,7 +129,7 @@ pub fn memory_limit(group: &str) -> Option<i64> {
 
 /// The number of processes and threads in a cgroup.
 pub fn tasks(group: &str) -> Option<i64> {
-    if emulated::is_active() {
+    if emulated::stands_in_for("pids") {
         return Some(emulated::usage(group)?.threads);
     }
     number(group, "pids", "pids.current")

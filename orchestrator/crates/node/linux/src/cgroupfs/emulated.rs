@@ -196,9 +196,16 @@ pub struct Usage {
     pub threads: i64,
 }
 
-/// The usage of a group that has processes. The group `/` has all of this pid namespace.
+/// Whether [`usage`] stands in for a controller's counters. A node without root may also lack a
+/// controller in real cgroups, as a Raspberry Pi lacks `memory`.
+pub fn stands_in_for(controller: &str) -> bool {
+    user_namespace::is_unprivileged() && !super::has_controller(controller)
+}
+
+/// The usage of an emulated or real group that has processes. The group `/` has all of this pid
+/// namespace.
 pub fn usage(cgroup: &str) -> Option<Usage> {
-    let pids = if cgroup == "/" { ids_in("/proc").collect() } else { processes(cgroup) };
+    let pids = if cgroup == "/" { ids_in("/proc").collect() } else { super::processes(cgroup) };
     if pids.is_empty() { None } else { Some(usage_of(&pids)) }
 }
 

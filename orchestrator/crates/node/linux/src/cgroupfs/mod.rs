@@ -99,6 +99,12 @@ pub fn read(cgroup: &str, controller: &str, name: &str) -> Option<String> {
     std::fs::read_to_string(file(cgroup, controller, name)?).ok()
 }
 
+/// On v2, the text of a cgroup's `cpu.stat`, which is there without any controller.
+pub fn cpu_stat(cgroup: &str) -> Option<String> {
+    let directory = Path::new(MOUNT).join(cgroup.trim_start_matches('/'));
+    std::fs::read_to_string(directory.join("cpu.stat")).ok()
+}
+
 /// The bytes that are charged to a cgroup, with its page cache.
 pub fn memory_usage(cgroup: &str) -> Option<i64> {
     let name = if is_v2() { "memory.current" } else { "memory.usage_in_bytes" };
