@@ -199,7 +199,8 @@ pub struct Usage {
 /// Whether [`usage`] stands in for a controller's counters. A node without root may also lack a
 /// controller in real cgroups, as a Raspberry Pi lacks `memory`.
 pub fn stands_in_for(controller: &str) -> bool {
-    user_namespace::is_unprivileged() && !super::has_controller(controller)
+    // Counters are read often, and `file` remembers the controllers that it has found.
+    super::file("/", controller, "").is_none() && user_namespace::is_unprivileged()
 }
 
 /// The usage of an emulated or real group that has processes. The group `/` has all of this pid
