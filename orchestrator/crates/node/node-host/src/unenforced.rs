@@ -8,7 +8,7 @@
 //! |---|---|
 //! | delegated v2 | cgroup2, mounted inside a cgroup namespace whose root is the delegated cgroup. No process from outside the pid namespace is in that root itself. Controllers may be missing |
 //! | delegated v1 | every controller that the host has mounted is mounted again, at the same path, inside the cgroup namespace, and is writable. We never set this up, but root of an unprivileged LXC container may find it |
-//! | none | anything else, such as the host's mounts or an empty tmpfs. Cgroups are [emulated](linux::cgroupfs::emulated) |
+//! | none | anything else, such as the host's mounts or an empty tmpfs. Cgroups are [emulated] |
 //!
 //! With delegated cgroups, every kubelet must start in or below the delegated cgroup: the kernel
 //! lets it move no process in from outside.
