@@ -44,6 +44,9 @@ spec:
 
 /// A machine with one user. Dropping it runs `down --purge`.
 struct Host {
+    /// An ordinary tester has one id, which is the host's root. This process keeps a nested user
+    /// namespace that renames it.
+    user: Option<Process>,
     world: World,
     home: TempDir,
     launcher: &'static str,
@@ -58,7 +61,16 @@ impl Host {
         } else {
             World::without_root()
         };
-        let host = Self { world, home, launcher };
+        let user = (!geteuid().is_root()).then(|| {
+            let mut command = world.command("unshare");
+            command.args(["--map-user=65534", "--map-group=65534", "sh", "-c"]);
+            command.arg("echo ready; exec sleep 1000");
+            let mut user = Process::start(&mut command, &home.path().join("user.log"));
+            user.wait_for("ready", 0);
+            user
+        });
+
+        let host = Self { user, world, home, launcher };
         host.write("orchestrator", "");
         run(&mut host.command("install -d var-lib etc etc/orchestrator"));
         run(&mut host.command("install -m600 /dev/null etc/orchestrator/config.yaml"));
@@ -87,11 +99,9 @@ impl Host {
     }
 
     fn orchestrator_by(&self, launcher: &str, line: &str) -> Command {
-        // An ordinary tester has one id, which is the host's root. A nested namespace renames it.
-        let become_user = if geteuid().is_root() {
-            "setpriv --reuid 65534 --regid 65534 --clear-groups"
-        } else {
-            "unshare --map-user 65534 --map-group 65534"
+        let become_user = match &self.user {
+            Some(user) => format!("nsenter --preserve-credentials --user --target {}", user.pid()),
+            None => "setpriv --reuid 65534 --regid 65534 --clear-groups".to_owned(),
         };
         let mut command = self.command("unshare --mount sh -ec");
         command.env("BECOME_USER", become_user);

@@ -80,6 +80,7 @@ mod tests {
             std::fs::set_permissions(&file, Permissions::from_mode(before)).expect("is ours");
             set_group(dir.path(), own, access).expect("is ours");
             assert_eq!(mode(&file), after, "{access:?} {before:o}");
+            std::fs::remove_file(&file).expect("is ours");
         }
         assert_eq!(mode(dir.path()), 0o2770);
     }

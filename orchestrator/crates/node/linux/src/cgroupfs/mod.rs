@@ -311,7 +311,8 @@ fn remove_tree(root: &Path, cgroup: &Path, errors: &mut BTreeSet<String>) -> boo
         return false;
     }
     match std::fs::remove_dir(&directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+        // A read-only mount refuses also the removal of a cgroup that is not there.
+        Err(error) if !matches!(directory.try_exists(), Ok(false)) => {
             errors.insert(format!("cgroup /{}: {error}", cgroup.display()));
             false
         }
