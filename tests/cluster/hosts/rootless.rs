@@ -73,8 +73,8 @@ impl Host {
         let host = Self { user, world, home, launcher };
         host.write("orchestrator", "");
         run(&mut host.command("install -d var-lib etc etc/orchestrator"));
-        run(&mut host.command("install -m600 /dev/null etc/orchestrator/config.yaml"));
-        run(&mut host.command("install -m600 /dev/null etc/orchestrator/registries.yaml"));
+        run(&mut host.command("install -m000 /dev/null etc/orchestrator/config.yaml"));
+        run(&mut host.command("install -m000 /dev/null etc/orchestrator/registries.yaml"));
         host.write("etc/subuid", subordinate_ids);
         host.write("etc/subgid", subordinate_ids);
         host.write("etc/resolv.conf", "nameserver 127.0.0.53\n");
