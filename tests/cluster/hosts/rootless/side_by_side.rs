@@ -74,7 +74,7 @@ fn listed(host: &Host, column: usize) -> Vec<String> {
     cells.map(str::to_owned).collect()
 }
 
-/// Of the commands one is killed, one is terminated, and the others end by themselves.
+/// Runs `count` of `up --rm` at once. One gets SIGKILL, one SIGTERM, and the others exit normally.
 fn run_at_once(launcher: &'static str, work: &str, count: usize) {
     let host = Host::new(launcher, "");
     host.write("ingress.yaml", INGRESS);

@@ -22,9 +22,9 @@ const NODES: u16 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Selection {
     None,
-    /// Those that keep the API in order, as on a federation's hub. None of them makes a pod.
+    /// The garbage collector, the namespace controller, and other controllers that make no pod.
     GarbageCollection,
-    /// All of them, the scheduler, and simulated nodes.
+    /// All controllers, the scheduler, and simulated nodes.
     All,
 }
 

@@ -75,10 +75,10 @@ impl Opaque for Builder {
 
 /// `authorizer.requestResource`.
 pub(super) fn select(of: &Value, name: &str) -> Option<Value> {
-    let check = value::downcast::<Builder>(of)
-        .filter(|_| name == "requestResource")?
-        .request_resource
-        .clone();
+    if name != "requestResource" {
+        return None;
+    }
+    let check = value::downcast::<Builder>(of)?.request_resource.clone();
     Some(Value::Opaque(Arc::new(Builder { check, ..Builder::default() })))
 }
 
