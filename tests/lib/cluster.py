@@ -13,6 +13,14 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 NODE_ADDRESS = "198.51.100.1"
+NOBODY = 65534
+# Runs a command as that user, with subordinate ids. $0 is their home.
+AS_USER = f"""cd "$0"
+    mount --bind subids /etc/subuid
+    mount --bind subids /etc/subgid
+    exec env -i HOME="$0" PATH=/usr/sbin:/usr/bin:/sbin:/bin ORCHESTRATOR_CONFIG=/dev/null \\
+        setpriv --reuid={NOBODY} --regid={NOBODY} --clear-groups "$@"
+"""
 
 
 class Cluster:
@@ -25,6 +33,8 @@ class Cluster:
         # Called again and again while `up` starts.
         self.meanwhile: Callable[[Cluster], None] | None = None
         self.enter = ["nsenter", f"--net=/run/netns/{namespace}", "--"]
+        # The words before the program in `up`, `down` and `image import`.
+        self.launcher: list[str] = []
         self.kubeconfig = f"--kubeconfig={home}/kubeconfig"
 
     def start(self, log: Path, *command: str | Path) -> subprocess.Popen[bytes]:
@@ -44,7 +54,8 @@ class Cluster:
             self.run("ip", "link", "set", link, "up")
 
     def up(self, *flags: str, command: str = "up") -> None:
-        self.process = self.start(self.log, self.orchestrator, *command.split(), self.kubeconfig, *flags, self.data)
+        words = [*command.split(), self.kubeconfig, *flags, self.data]
+        self.process = self.start(self.log, *self.launcher, self.orchestrator, *words)
         deadline = time.monotonic() + 120
         # The second text says that a container runtime is down.
         while not any(text in self.log.read_text() for text in ("is ready", "has started after")):
@@ -57,7 +68,7 @@ class Cluster:
     def down(self, *flags: str) -> None:
         if self.process:
             end(self.process)
-        self.run(self.orchestrator, "down", self.data, *flags)
+        self.run(*self.launcher, self.orchestrator, "down", self.data, *flags)
 
     def machines(self) -> list[Path]:
         """The folders of the machines of `up --masters`."""
@@ -70,7 +81,7 @@ class Cluster:
             self.run(kubectl, self.kubeconfig, f"--cache-dir={self.home}/cache", "label", "node", folder.name, label)
 
     def import_images(self, archive: Path) -> None:
-        self.run(self.orchestrator, "image", "import", self.data, archive)
+        self.run(*self.launcher, self.orchestrator, "image", "import", self.data, archive)
 
 
 def end(process: subprocess.Popen[bytes]) -> None:
@@ -101,6 +112,34 @@ def started(orchestrator: Path, log: Path, *flags: str) -> Iterator[Cluster]:
     with machine(orchestrator, log) as cluster:
         cluster.add_address()
         cluster.up(*flags)
+        yield cluster
+
+
+@contextlib.contextmanager
+def started_rootless(orchestrator: Path, log: Path, images: Path, *flags: str) -> Iterator[Cluster]:
+    """The cluster of an ordinary user, with these images. Other commands run as root of its host."""
+
+    def keep_log() -> None:
+        with contextlib.suppress(FileNotFoundError):
+            shutil.copy(home / "data/orchestrator.log", log.with_stem(f"{log.stem}-node"))
+
+    with machine(orchestrator, log) as cluster, contextlib.ExitStack() as undo:
+        # The user may be unable to reach the originals.
+        home = Path(cluster.home)
+        cluster.orchestrator = Path(shutil.copy(orchestrator, home / "orchestrator"))
+        archive = Path(shutil.copy(images, home))
+        (home / "subids").write_text(f"{NOBODY}:300001:65536\n")
+        for path in (home, *home.iterdir()):
+            os.chown(path, NOBODY, NOBODY)
+        cluster.launcher = ["unshare", "--mount", "sh", "-ec", AS_USER, cluster.home]
+
+        undo.callback(keep_log)
+        cluster.add_address()
+        cluster.up(*flags)
+        if "has no node" in log.read_text():
+            raise RuntimeError(f"an ordinary user can run no container here: see {log}")
+        cluster.import_images(archive)
+        archive.unlink()
         yield cluster
 
 
