@@ -19,7 +19,7 @@ T = TypeVar("T")
 PACKAGES = (
     "systemd-sysv,udev,dbus,kmod,iproute2,iptables,nftables,procps,sudo,curl,openssh-server,"
     "apparmor,docker.io,docker-cli,ufw,nfs-kernel-server,linux-image-cloud-amd64,tiny-initramfs,"
-    "containerd,containernetworking-plugins,python3"
+    "containerd,containernetworking-plugins,python3,dbus-user-session,libpam-systemd,uidmap"
 )
 ADDRESS = "10.0.2.15"
 # The guest's ports that are open at 127.0.0.1 of QEMU's namespace.
@@ -30,6 +30,8 @@ FILES = {
     "etc/resolv.conf": "nameserver 127.0.0.1\n",
     "etc/systemd/network/ethernet.network": "[Match]\nDriver=virtio_net\n"
     f"[Network]\nAddress={ADDRESS}/24\nGateway=10.0.2.2\nLinkLocalAddressing=no\n",
+    # With pam_systemd here, each command by ssh would wait for a systemd of its user.
+    "etc/pam.d/common-session": "session required pam_unix.so\n",
     # The default would be lost at a reboot.
     "etc/systemd/journald.conf.d/keep.conf": "[Journal]\nStorage=persistent\n",
     "etc/systemd/system.conf.d/emulated.conf": "[Manager]\nDefaultTimeoutStartSec=600\n",
