@@ -109,15 +109,18 @@ fn mount_private_folders(data_dir: &Path) -> anyhow::Result<()> {
 /// On the node: refuses a path in one of its private folders. The host's file is hidden there, and
 /// what is written, such as a backup, would end with the node.
 pub fn ensure_shared(path: &Path) -> anyhow::Result<()> {
+    let anchored = Path::new(".").join(path);
+    let Some(nearest) = anchored.ancestors().find_map(|above| above.canonicalize().ok()) else {
+        return Ok(());
+    };
     anyhow::ensure!(
-        !path.starts_with(LOGS),
+        !fs::canonicalize(LOGS).is_ok_and(|logs| nearest.starts_with(logs)),
         "cannot use {}: this cluster's node has its own {LOGS}; choose a path outside it",
         path.display()
     );
 
-    let nearest = path.ancestors().find_map(|above| above.metadata().ok());
     // A file that exists is the node's own, such as its resolv.conf.
-    let Some(nearest) = nearest.filter(fs::Metadata::is_dir) else { return Ok(()) };
+    let Some(nearest) = nearest.metadata().ok().filter(fs::Metadata::is_dir) else { return Ok(()) };
     for folder in PRIVATE {
         anyhow::ensure!(
             fs::metadata(folder)?.dev() != nearest.dev(),
