@@ -372,6 +372,7 @@ fn only_named_files_run_programs() {
         "orchestrator/crates/cluster/rootless/src/enter.rs",
         "orchestrator/crates/cluster/rootless/src/id_map.rs",
         "orchestrator/crates/cluster/rootless/src/launch.rs",
+        "orchestrator/crates/cluster/rootless/src/reaper.rs",
         "orchestrator/crates/cluster/rootless/src/scope.rs",
         "orchestrator/crates/cluster/host/src/signals.rs",
         "orchestrator/crates/cli/dashboard/src/browser.rs",

@@ -3,7 +3,7 @@
 //! ```text
 //! up --rm ─┬─ the cleaner: waits for the lock on the cluster's marker, then runs `down --purge`
 //!          ├─ up --name NAME
-//!          └─ COMMAND
+//!          └─ the reaper, which ends all processes below it ── COMMAND
 //! ```
 //!
 //! The kernel releases the lock however `up --rm` ends, so SIGKILL takes the same path as success.
@@ -97,16 +97,15 @@ fn create(data_dir: &Path) -> anyhow::Result<File> {
 }
 
 fn run_program(words: &[OsString], data_dir: &Path) -> anyhow::Result<ExitCode> {
-    let (program, arguments) = words.split_first().context("name a program")?;
-    let mut command = Command::new(program);
-    command.args(arguments).env("KUBECONFIG", data_dir.join(KUBECONFIG_FILE));
+    let mut command = rootless::below_reaper(words);
+    command.env("KUBECONFIG", data_dir.join(KUBECONFIG_FILE));
     command.env("ORCHESTRATOR_DATA_DIR", data_dir);
     for (variable, file) in ADDRESS_VARIABLES {
         command.env(variable, fs::read_to_string(data_dir.join(file)).unwrap_or_default());
     }
 
     let status = rootless::supervise(command, false);
-    status.map(rootless::exit_code).with_context(|| format!("cannot run {}", program.display()))
+    status.map(rootless::exit_code).context("cannot run the command")
 }
 
 fn open_marker(data_dir: &Path) -> io::Result<File> {

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, killpg};
 
 use tests::process::{Process, eventually};
 use tests::world::text;
@@ -31,11 +33,14 @@ spec:
     - http:
         paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]
 ";
-/// Files that only the pods' users can read are left out of the size.
+/// Files that only the pods' users can read are left out of the size. The command leaves a
+/// child, and a daemon that ignores SIGTERM.
 const THEN_WAIT: &str = r#"
     megabytes=$(du -sm "$ORCHESTRATOR_DATA_DIR" | cut -f1)
     echo "$megabytes MB"
     test "$megabytes" -lt 20
+    sleep 300 &
+    (trap '' TERM; setsid sleep 300 &)
     echo checked
     until test -e finish; do sleep 0.2; done
     exit 7"#;
@@ -142,6 +147,8 @@ fn only_the_command_prints_and_failures_leave_nothing() {
     let host = Host::new(AS_USER, "");
     fails(host.orchestrator("up --rm --cluster-cidr banana -- true"), "banana");
     says(host.orchestrator("up --rm --backup-url /var/lib/saved -- true"), "its own /var/lib");
+    std::os::unix::fs::symlink("/var/log", host.path("link")).expect("a link");
+    says(host.orchestrator("up --rm --etcd-snapshot-dir link/saved -- true"), "its own /var/log");
     let output = host.orchestrator("up --rm --no-node -- ./absent").output().expect("it starts");
     assert!(!output.status.success() && text(&output).contains("cannot run ./absent"));
     assert!(!has_data(&host));
@@ -156,6 +163,46 @@ fn only_the_command_prints_and_failures_leave_nothing() {
     let output = temporary(&host, "echo mine").output().expect("it starts");
     assert!(output.status.success() && output.stdout == b"mine\n", "{}", text(&output));
     assert!(!has_data(&host));
+}
+
+#[test]
+fn sigkill_for_the_whole_group_leaves_no_daemon() {
+    if !tests::root("rootless::side_by_side::sigkill_for_the_whole_group_leaves_no_daemon") {
+        return;
+    }
+    let host = Host::new(AS_USER_IN_DOCKER, "");
+    let mut command = temporary(&host, "setsid sh -c 'echo detached; sleep 300' & wait");
+    let mut run = Process::start(command.process_group(0), &host.path("log"));
+    run.wait_for("detached\n", 0);
+
+    killpg(run.pid(), Signal::SIGKILL).expect("it leads a group");
+    await_no_process(&host, &[]);
+    assert!(!has_data(&host));
+}
+
+/// Method: a shell with job control runs `up --rm` on a terminal, and resumes it after Ctrl-Z.
+#[test]
+fn the_command_keeps_the_terminal() {
+    const IN_SHELL: &str = r#"exec setsid --ctty $BECOME_USER \
+        sh -mc '"$@"; echo "suspended $?"; fg >/dev/null; echo "ended $?"' sh <"$TERMINAL" "#;
+    if !tests::root("rootless::side_by_side::the_command_keeps_the_terminal") {
+        return;
+    }
+    let host = Host::new(AS_USER, "");
+    let terminal = nix::pty::openpty(None, None).expect("a terminal");
+    let mut command = host.orchestrator_by(IN_SHELL, "up --rm --no-node -- sh -c");
+    command.env("TERMINAL", nix::unistd::ttyname(&terminal.slave).expect("it has a name"));
+    command.arg("trap 'exit 9' INT; while read line; do echo got $line; done");
+    let mut shell = Process::start(&mut command, &host.path("log"));
+
+    let mut keyboard = fs::File::from(terminal.master);
+    for (keys, answer) in
+        [("a\n", "got a"), ("\x1a", "suspended 148"), ("b\n", "got b"), ("\x03", "ended 9")]
+    {
+        keyboard.write_all(keys.as_bytes()).expect("the terminal is open");
+        eventually(answer, || shell.output().contains(answer).then_some(()));
+    }
+    assert!(shell.wait().success() && !has_data(&host));
 }
 
 /// Dropping it removes the detached clusters, also after a failure.

@@ -7,21 +7,18 @@ use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, ExitCode, ExitStatus};
+use std::process::{Command, ExitCode};
 
 use anyhow::Context as _;
 use nix::sched::{CloneFlags, setns};
-use nix::sys::signal::{SigSet, Signal, kill};
-use nix::sys::signalfd::{SfdFlags, SignalFd};
-use nix::unistd::Pid;
 
+use crate::supervised::{exit_code, supervise};
 use crate::{fallback, launch, scope};
 
 /// The user namespace comes first, since it gives the right to enter the others.
 const NAMESPACES: [&str; 7] = ["user", "cgroup", "ipc", "uts", "net", "pid", "mnt"];
-const PASSED_ON: [Signal; 4] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT];
 
 /// What runs inside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,12 +98,6 @@ pub(crate) fn run(
     Ok(exit_code(status))
 }
 
-/// A child's exit code, as a shell reports it.
-pub fn exit_code(status: ExitStatus) -> ExitCode {
-    let code = status.code().or_else(|| Some(128 + status.signal()?));
-    code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from)
-}
-
 /// Enters those namespaces of a process that differ from ours.
 fn join(pid: u32) -> std::io::Result<()> {
     let mut others = Vec::new();
@@ -117,38 +108,4 @@ fn join(pid: u32) -> std::io::Result<()> {
         }
     }
     Ok(others.iter().try_for_each(|file| setns(file, CloneFlags::empty()))?)
-}
-
-/// Runs a child to its end. In its own process group it gets each signal exactly once, also one
-/// that was sent to our whole group, but it cannot read the terminal.
-///
-/// Other threads must block all signals, as that of the allocator does.
-pub fn supervise(mut command: Command, has_own_group: bool) -> anyhow::Result<ExitStatus> {
-    let mask = SigSet::from_iter(PASSED_ON.into_iter().chain([Signal::SIGCHLD]));
-    mask.thread_block()?;
-    let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC)?;
-
-    if has_own_group {
-        command.process_group(0);
-    }
-    let prepare = move || -> std::io::Result<()> {
-        nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
-        Ok(mask.thread_unblock()?)
-    };
-    // SAFETY: the closure only makes system calls.
-    #[expect(unsafe_code, reason = "only the child itself can ask to die with its parent")]
-    let command = unsafe { command.pre_exec(prepare) };
-    let mut child = command.spawn()?;
-
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status);
-        }
-        let Some(received) = signals.read_signal()? else { continue };
-        let signal = Signal::try_from(received.ssi_signo.cast_signed())?;
-        let has_it_from_terminal = !has_own_group && received.ssi_code == nix::libc::SI_KERNEL;
-        if signal != Signal::SIGCHLD && !has_it_from_terminal {
-            kill(Pid::from_raw(child.id().cast_signed()), signal)?;
-        }
-    }
 }

@@ -16,7 +16,8 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `enter` | runs a command inside, and passes on its signals and its exit code |
+//! | `enter` | runs a command inside |
+//! | `supervised`, `reaper` | pass on a child's signals and exit code; end the processes that it leaves |
 //! | `control` | the holder's socket, and its client |
 //! | `launch`, `id_map`, `scope` | start the holder, and give it user ids and a cgroup |
 //! | `holder`, `init` | make and keep the namespaces; mount the node's file systems |
@@ -24,6 +25,8 @@
 //! | [`fallback`] | why no container can run here, and the remedy |
 
 mod enter;
+mod supervised;
+mod reaper;
 mod control;
 mod launch;
 mod id_map;
@@ -41,9 +44,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 pub use self::control::{Bound, Port, Session};
-pub use self::enter::{Purpose, enter, exit_code, supervise};
+pub use self::enter::{Purpose, enter};
 pub use self::init::ensure_shared;
+pub use self::reaper::below_reaper;
 pub use self::router::NODE_ADDRESS;
+pub use self::supervised::{exit_code, supervise};
 
 /// The word after `shim` that selects [`main`]. Like a shim, these processes must begin with one
 /// thread: the kernel lets no other process change its user namespace.
@@ -80,6 +85,7 @@ pub fn main(words: &[OsString]) -> ExitCode {
             let has_cgroup = cgroup == "true";
             return launch::report_end(init::run(&PathBuf::from(data_dir), has_cgroup));
         }
+        [role, name, arguments @ ..] if role == reaper::ROLE => reaper::run(name, arguments),
         [role, data_dir, name, arguments @ ..] => Purpose::of_role(role)
             .and_then(|purpose| enter::run(&PathBuf::from(data_dir), purpose, name, arguments)),
         _ => Err(anyhow::anyhow!("the role {ROLE} is started by other commands only")),

@@ -1,0 +1,95 @@
+//! Runs a program so that no process that it starts outlives the program or its caller.
+//!
+//! A process group would miss daemons, and take the terminal from the rest of a pipeline. A cgroup
+//! or a pid namespace needs rights. So the program's parent is a subreaper, to which the kernel
+//! hands every orphan below it. The program stays in the caller's process group.
+
+use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::io::Write as _;
+use std::os::unix::process::{CommandExt as _, parent_id};
+use std::process::{Command, ExitCode};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use nix::sys::prctl;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, setsid};
+
+use crate::supervised::{Supervised, exit_code, reap};
+
+pub(crate) const ROLE: &str = "reaper";
+const ANY_CHILD: Pid = Pid::from_raw(-1);
+/// Each signal for the processes that are left, and how long they get to end by it.
+const ENDINGS: [(Signal, Duration); 2] =
+    [(Signal::SIGTERM, Duration::from_secs(2)), (Signal::SIGKILL, Duration::from_secs(5))];
+const POLL: Duration = Duration::from_millis(10);
+
+/// The command for [`crate::supervise`] that runs `words` below a reaper.
+pub fn below_reaper(words: &[OsString]) -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("orchestrator").args(["shim", crate::ROLE, ROLE]).args(words);
+    command
+}
+
+/// The reaper.
+pub(crate) fn run(name: &OsStr, arguments: &[OsString]) -> anyhow::Result<ExitCode> {
+    // Until here the caller's end kills this process. Afterwards it only wakes it.
+    let caller = parent_id();
+    prctl::set_pdeathsig(Signal::SIGCHLD)?;
+    prctl::set_child_subreaper(true)?;
+
+    let mut command = Command::new(name);
+    command.args(arguments);
+    let program = Supervised::spawn(command, false)
+        .with_context(|| format!("cannot run {}", name.display()))?;
+    // A SIGKILL for the caller's whole group must miss this process.
+    setsid()?;
+
+    let code = wait(&program, caller);
+    end_descendants();
+    Ok(code?)
+}
+
+/// Waits for the end of the program or of the caller, and reaps orphans meanwhile.
+fn wait(program: &Supervised, caller: u32) -> nix::Result<ExitCode> {
+    while parent_id() == caller {
+        match reap(ANY_CHILD)? {
+            Some((pid, status)) if pid == program.pid => return Ok(exit_code(status)),
+            Some(_) => {}
+            None => program.pass_on_next_signal()?,
+        }
+    }
+    Ok(ExitCode::FAILURE)
+}
+
+/// Signals only children, whose pids cannot be reused before we reap them. As each ends, its own
+/// children become ours.
+fn end_descendants() {
+    for (signal, patience) in ENDINGS {
+        let start = Instant::now();
+        let mut signalled = BTreeSet::new();
+        while start.elapsed() < patience {
+            if reap(ANY_CHILD).is_err() {
+                return;
+            }
+            let children = living_children();
+            for child in children.difference(&signalled) {
+                let _ = kill(*child, signal);
+            }
+            signalled = children;
+            std::thread::sleep(POLL);
+        }
+    }
+
+    for child in living_children() {
+        let _ = writeln!(std::io::stderr(), "warning: cannot end the command's process {child}");
+    }
+}
+
+/// Asks the kernel about each process, since not every kernel lists children in `/proc`.
+fn living_children() -> BTreeSet<Pid> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
+    pids.map(Pid::from_raw).filter(|pid| matches!(reap(*pid), Ok(None))).collect()
+}
