@@ -302,6 +302,55 @@ fn a_suites_further_flags_are_honoured() {
     assert!(updated["spec"]["priority"].is_null() && updated["spec"]["tolerations"].is_null());
 }
 
+#[test]
+fn owner_references_need_permissions_and_all_versions_come_with_a_warning() {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
+    let home = Home::new();
+    fs::write(home.path("tokens.csv"), "secret,jane,1\n").unwrap();
+    let flags = "--token-auth-file=tokens.csv --runtime-config=api/all=true \
+        --enable-admission-plugins=OwnerReferencesPermissionEnforcement";
+    let plane = ControlPlane::start(&home, TEMPORARY, "", flags);
+    assert!(home.read("api.log").contains("has no alpha or beta version"));
+
+    let grant = |name: &str, verbs: &[&str], resource: &str| {
+        let rule = json!({"apiGroups": [""], "resources": [resource], "verbs": verbs});
+        plane.create(
+            &format!("{RBAC}/roles"),
+            &json!({"metadata": {"name": name}, "rules": [rule]}),
+        );
+        let group = "rbac.authorization.k8s.io";
+        let binding = json!({
+            "metadata": {"name": name},
+            "roleRef": {"apiGroup": group, "kind": "Role", "name": name},
+            "subjects": [{"apiGroup": group, "kind": "User", "name": "jane"}],
+        });
+        plane.create(&format!("{RBAC}/rolebindings"), &binding);
+    };
+    let refusal = |method: Method, kind: &str, blocks: bool| {
+        let owner = json!({
+            "apiVersion": "v1", "kind": kind, "name": "o", "uid": "1", "blockOwnerDeletion": blocks,
+        });
+        let body = json!({"metadata": {"name": "a", "ownerReferences": [owner]}}).to_string();
+        let path = format!("{DEFAULT}/configmaps{}", if method == Method::PUT { "/a" } else { "" });
+        let request = component_client::request(method, &path, Some("secret"), Some((JSON, body)));
+        let tls = Arc::unwrap_or_clone(base::tls::unverified::client());
+        let (_, answer) = plane.send(tls, request.unwrap());
+        answer["message"].as_str().unwrap_or_default().to_owned()
+    };
+
+    grant("write", &["create", "update"], "configmaps");
+    assert!(refusal(Method::POST, "Pod", true).contains("can't set finalizers on"));
+    assert!(refusal(Method::POST, "Absent", true).contains("cannot find RESTMapping"));
+    assert_eq!(refusal(Method::POST, "Pod", false), "");
+    assert_eq!(refusal(Method::PUT, "Pod", false), "");
+    assert!(refusal(Method::PUT, "Pod", true).contains("a resource you can't delete"));
+
+    grant("delete", &["delete"], "configmaps");
+    assert!(refusal(Method::PUT, "Pod", true).contains("can't set finalizers on"));
+    grant("finalize", &["update"], "pods/finalizers");
+    assert_eq!(refusal(Method::PUT, "Pod", true), "");
+}
+
 /// Method: a shell stands for the suite, and discards the server's output as envtest does.
 #[test]
 fn the_suite_sees_which_flag_is_refused() {

@@ -171,6 +171,8 @@ pub struct Compatibility {
     pub always_allows: bool,
     /// Nodes have only the permissions of their roles.
     pub is_node_authorizer_disabled: bool,
+    /// The admission plugin `OwnerReferencesPermissionEnforcement` is on.
+    pub checks_owner_references: bool,
 }
 
 /// Wraps the validator that every write of a client passes, to add checks to it.

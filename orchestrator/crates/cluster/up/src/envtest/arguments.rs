@@ -146,7 +146,7 @@ pub(super) struct Policy {
     /// Accepted if it turns stable versions on, or others off
     #[arg(long = "runtime-config", value_name = "GROUP/VERSION=BOOL", value_delimiter = ',')]
     #[arg(value_parser = features::check_api_version)]
-    _runtime_config: Vec<String>,
+    pub(super) runtime_config: Vec<String>,
     #[command(flatten)]
     pub(super) access: flags::Access,
     /// Number of full audit logs that are kept; 0 keeps all
@@ -290,7 +290,8 @@ mod tests {
             "--authorization-mode=RBAC,Webhook",
             "--feature-gates=MutatingAdmissionPolicy=false",
             "--feature-gates=Unknown=false",
-            "--runtime-config=api/all=true",
+            "--runtime-config=api/all=false",
+            "--runtime-config=api/beta=true",
             "--runtime-config=batch/v1=false",
             "--service-cluster-ip-range=10.0.0.0/24,fd00::/108",
         ] {

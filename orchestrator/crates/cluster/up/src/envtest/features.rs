@@ -8,9 +8,13 @@ use anyhow::{bail, ensure};
 use apiserver::Compatibility;
 use registry::{AdmissionConfig, Plugin};
 
+use super::arguments::Policy;
+
 /// Lines of `NAME=BOOL`.
 const GATES: &str = include_str!("feature-gates.txt");
 const DENY_EXTERNAL_IPS: &str = "DenyServiceExternalIPs";
+/// The authorizer runs this plugin: see [`compatibility`].
+const OWNER_REFERENCES: &str = "OwnerReferencesPermissionEnforcement";
 /// The plugins that cannot be turned off.
 const ALWAYS_ON: &str =
     "CertificateApproval CertificateSigning ClusterTrustBundleAttest NamespaceLifecycle";
@@ -19,8 +23,7 @@ const REDUNDANT: &str = "AlwaysAdmit NamespaceExists PodGroupProtection";
 /// The plugins that cannot be turned on.
 const NOT_BUILT: &str = "AlwaysDeny AlwaysPullImages EventRateLimit ExtendedResourceToleration \
     ImagePolicyWebhook LimitPodHardAntiAffinityTopology NamespaceAutoProvision \
-    NodeDeclaredFeatureValidator OwnerReferencesPermissionEnforcement PodNodeSelector \
-    PodTolerationRestriction";
+    NodeDeclaredFeatureValidator PodNodeSelector PodTolerationRestriction";
 
 /// kube-apiserver's default plugins, changed by the two flags.
 pub(super) fn admission(enable: &[String], disable: &[String]) -> anyhow::Result<AdmissionConfig> {
@@ -36,7 +39,9 @@ pub(super) fn admission(enable: &[String], disable: &[String]) -> anyhow::Result
         match Plugin::named(name) {
             Some(plugin) => _ = config.disabled.remove(&plugin),
             None if name == DENY_EXTERNAL_IPS => config.deny_service_external_ips = true,
-            None if is_in(ALWAYS_ON, name) || is_in(REDUNDANT, name) => {}
+            None if name == OWNER_REFERENCES
+                || is_in(ALWAYS_ON, name)
+                || is_in(REDUNDANT, name) => {}
             None => bail!("--enable-admission-plugins: {name:?} is not supported"),
         }
     }
@@ -45,6 +50,7 @@ pub(super) fn admission(enable: &[String], disable: &[String]) -> anyhow::Result
         match Plugin::named(name) {
             Some(plugin) => _ = config.disabled.insert(plugin),
             None if name == DENY_EXTERNAL_IPS
+                || name == OWNER_REFERENCES
                 || is_in(NOT_BUILT, name)
                 || is_in(REDUNDANT, name) => {}
             None if is_in(ALWAYS_ON, name) => {
@@ -56,18 +62,22 @@ pub(super) fn admission(enable: &[String], disable: &[String]) -> anyhow::Result
     Ok(config)
 }
 
-/// The server's behaviour under `--authorization-mode` and `--anonymous-auth`.
-pub(super) fn compatibility(modes: &[String], anonymous: bool) -> anyhow::Result<Compatibility> {
-    let has = |name: &str| modes.iter().any(|mode| mode == name);
+/// The server's behaviour under the flags about users and their permissions.
+pub(super) fn compatibility(policy: &Policy) -> anyhow::Result<Compatibility> {
+    let has = |name: &str| policy.authorization_mode.iter().any(|mode| mode == name);
     let always_allows = has("AlwaysAllow");
     ensure!(always_allows || has("RBAC"), "--authorization-mode needs RBAC or AlwaysAllow");
 
     Ok(Compatibility {
         is_bare: true,
         // As upstream: the two together would open the server to everybody.
-        allows_anonymous: anonymous && !always_allows,
+        allows_anonymous: policy.anonymous_auth && !always_allows,
         always_allows,
         is_node_authorizer_disabled: !has("Node"),
+        checks_owner_references: policy
+            .enable_admission_plugins
+            .iter()
+            .any(|name| name == OWNER_REFERENCES),
     })
 }
 
@@ -92,10 +102,16 @@ pub(super) fn check_api_version(item: &str) -> Result<String, &'static str> {
     let (name, wanted) = setting(item)?;
     let version = name.split('/').nth(1).unwrap_or(name);
     let is_unstable = version.contains("alpha") || version.contains("beta");
-    if version == "all" || wanted == is_unstable {
+    if wanted == is_unstable {
         return Err("all stable versions are served, and no alpha or beta version");
     }
     Ok(item.to_owned())
+}
+
+/// `api/all=true` asks for the versions that a server has, and kube-apiserver has more.
+pub(super) fn api_versions_warning(items: &[String]) -> Option<&'static str> {
+    let warning = "--runtime-config=api/all=true: this server has no alpha or beta version";
+    items.iter().any(|item| setting(item) == Ok(("api/all", true))).then_some(warning)
 }
 
 /// Splits `NAME=BOOL`. A name alone means true.

@@ -82,8 +82,8 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Prints a fatal error. envtest discards its servers' output and calls every failure a time-out,
-/// so a line that would be lost goes to the standard error of the suite: the `parent` process.
+/// Prints a fatal error or a warning. envtest discards its servers' output and calls every failure
+/// a time-out, so a line that would be lost goes to the standard error of the suite: the `parent`.
 fn report(line: &str, parent: u32) {
     let _ = std::io::stderr().write_all(line.as_bytes());
 

@@ -1,6 +1,7 @@
 //! Runs the API server as `kube-apiserver`. It writes no file but an audit log that is asked for.
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use tasks::{Supervisor, Tasks};
 use super::arguments::{self, Arguments, Policy};
 use super::controllers::Selection;
 use super::credentials::{self, Credentials};
-use super::features;
+use super::{API_SERVER, features, report};
 use crate::components::{Stage, access, api_server};
 
 /// How long open connections may delay the end, for which the suite waits. The store has all state.
@@ -34,6 +35,9 @@ pub(super) async fn run(words: &[String], stop: impl Future<Output = ()>) -> any
     };
     let is_verbose = arguments.verbosity >= DEBUG_VERBOSITY;
     logging::to_stderr(if is_verbose { "info,orchestrator=debug" } else { "info" })?;
+    if let Some(warning) = features::api_versions_warning(&arguments.policy.runtime_config) {
+        report(&format!("{API_SERVER} (orchestrator): warning: {warning}\n"), parent_id());
+    }
 
     let tasks = Tasks::new();
     let stage = Stage {
@@ -124,7 +128,7 @@ fn config(
         is_flow_control_disabled: !arguments.enable_priority_and_fairness,
         guard: None,
         images: None,
-        compatibility: features::compatibility(&policy.authorization_mode, policy.anonymous_auth)?,
+        compatibility: features::compatibility(policy)?,
         bootstrapped: watch::Sender::new(false),
     })
 }

@@ -58,6 +58,9 @@ impl Authorizer {
             let create = Attributes::on("create", kind, attempt.namespace(), after.name());
             self.require(actor, &create).await?;
         }
+        if self.compatibility.checks_owner_references {
+            Box::pin(self.check_owner_references(attempt)).await?;
+        }
 
         let matters =
             || before.is_none_or(|before| !equal_except(before, after, OF_GARBAGE_COLLECTION));

@@ -15,6 +15,7 @@ mod node;
 mod node_addresses;
 mod node_restriction;
 mod node_traffic;
+mod owner_references;
 mod signers;
 
 use std::time::Duration;
