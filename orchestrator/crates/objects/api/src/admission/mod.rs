@@ -4,6 +4,7 @@
 //! a webhook's response means. The `registry` crate (`dynamic/`) fetches the inputs and makes the
 //! calls.
 
+mod environment;
 mod matching;
 mod policy;
 pub mod review;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+pub(crate) use self::environment::Environment;
 pub use self::matching::Attributes;
 pub(crate) use self::matching::Criteria;
 pub(crate) use self::policy::Conditions;

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::list;
+use super::{Environment, list};
 use crate::Object;
 use crate::cel::{self, Authorizer, Error, Evaluator, Program};
 use crate::managed::Type;
@@ -72,10 +72,11 @@ pub struct Conditions(Vec<Program>);
 
 impl Conditions {
     pub(super) fn compile(spec: &Value) -> Self {
+        let environment = Environment::new(spec);
         Self(
             list(&spec["matchConditions"])
                 .iter()
-                .map(|condition| compile(spec, condition, "expression"))
+                .map(|condition| environment.compile(text(condition, "expression")))
                 .collect(),
         )
     }
@@ -143,28 +144,34 @@ impl Denial {
 impl Policy {
     pub(super) fn compile(policy: &Object) -> Self {
         let spec = &policy["spec"];
-        let named = |field: &str, name, expression| {
-            let all = list(&spec[field]).iter();
-            all.map(|entry| (text(entry, name).to_owned(), compile(spec, entry, expression)))
-                .collect()
-        };
+        let mut environment = Environment::new(spec);
+        let mut variables = Vec::new();
+        for variable in list(&spec["variables"]) {
+            let name = text(variable, "name");
+            let program = environment.compile_variable(name, text(variable, "expression"));
+            variables.push((name.to_owned(), program));
+        }
+
+        let compile = |owner: &Value, field: &str| environment.compile(text(owner, field));
+        let annotation =
+            |entry: &Value| (text(entry, "key").to_owned(), compile(entry, "valueExpression"));
         let validation = |validation: &Value| {
             let message = validation
                 .get("messageExpression")
-                .map(|_| compile(spec, validation, "messageExpression"));
-            (compile(spec, validation, "expression"), message)
+                .map(|_| compile(validation, "messageExpression"));
+            (compile(validation, "expression"), message)
         };
         let mutation = |mutation: &Value| match mutation.get("jsonPatch") {
-            Some(patch) => (compile(spec, patch, "expression"), true),
-            None => (compile(spec, &mutation["applyConfiguration"], "expression"), false),
+            Some(patch) => (compile(patch, "expression"), true),
+            None => (compile(&mutation["applyConfiguration"], "expression"), false),
         };
         Self {
             name: policy.name().to_owned(),
             spec: spec.clone(),
             conditions: Conditions::compile(spec),
-            variables: named("variables", "name", "expression"),
+            variables,
             validations: list(&spec["validations"]).iter().map(validation).collect(),
-            annotations: named("auditAnnotations", "key", "valueExpression"),
+            annotations: list(&spec["auditAnnotations"]).iter().map(annotation).collect(),
             mutations: list(&spec["mutations"]).iter().map(mutation).collect(),
         }
     }
@@ -238,14 +245,6 @@ fn denial(validation: &Value, computed: Option<String>) -> Denial {
         _ => (422, "Invalid"),
     };
     Denial { message, code, reason, is_error: false, index: 0 }
-}
-
-fn compile(spec: &Value, one: &Value, field: &str) -> Program {
-    let program = Program::compile(text(one, field), &declared(spec));
-    if program.needs_types() {
-        let _ = program.check(&[]);
-    }
-    program
 }
 
 fn failure(program: &Program, error: &Error) -> String {

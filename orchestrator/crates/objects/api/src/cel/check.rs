@@ -62,21 +62,26 @@ impl Program {
                 },
             )
         });
-        let estimate = stacker::grow(16 << 20, || Scope(scope.collect()).node(root));
+        let mut scope = Scope { variables: scope.collect(), allows_mixed_literals: false };
+        let estimate = stacker::grow(16 << 20, || scope.node(root));
         estimate
             .map(|estimate| (estimate.of, estimate.cost.0))
             .map_err(|why| format!("compilation failed: {why}"))
     }
 }
 
-/// Variables, the innermost last.
-struct Scope<'a>(Vec<(&'a str, Estimate)>);
+struct Scope<'a> {
+    /// The innermost is last.
+    variables: Vec<(&'a str, Estimate)>,
+    /// As upstream, only within a call of `format`.
+    allows_mixed_literals: bool,
+}
 
 impl<'a> Scope<'a> {
     fn node(&mut self, node: &'a Node) -> Checked {
         match node {
             Node::Literal(value) => Ok(literal(value)),
-            Node::Variable(name) => Ok(match self.0.iter().rfind(|(one, _)| one == name) {
+            Node::Variable(name) => Ok(match self.variables.iter().rfind(|(one, _)| one == name) {
                 Some((_, estimate)) => estimate.clone(),
                 None => Estimate::computed(Type::DYN, ONE, ZERO),
             }),
@@ -103,6 +108,14 @@ impl<'a> Scope<'a> {
                 {
                     Err(format!("invalid {name} argument"))
                 }
+                ("format", [text, values]) if *method => self.format(text, values),
+                ("@object", [Node::Map(fields)]) => {
+                    let mut cost = MAP;
+                    for (_, value, _) in fields {
+                        cost += self.node(value)?.cost;
+                    }
+                    Ok(Estimate::computed(Type::DYN, cost, ZERO))
+                }
                 _ => call(
                     name,
                     *method,
@@ -128,14 +141,45 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// `text.format(values)`. The clauses are checked if both are literals.
+    fn format(&mut self, text: &'a Node, values: &'a Node) -> Checked {
+        let outer = std::mem::replace(&mut self.allows_mixed_literals, true);
+        let values = match (text, values) {
+            (Node::Literal(Value::String(text)), Node::List(items)) => {
+                let mut cost = LIST;
+                let mut types = Vec::new();
+                for (item, _) in items {
+                    let item = self.node(item)?;
+                    cost += item.cost;
+                    types.push(item.of.name);
+                }
+                library::format::check(text, &types)?;
+                Estimate::computed(Type::DYN, cost, ZERO)
+            }
+            _ => self.node(values)?,
+        };
+        let text = self.node(text)?;
+        self.allows_mixed_literals = outer;
+        call("format", true, &[text, values])
+    }
+
     /// The common type, the cost and the number of the elements of a literal.
     fn elements(&mut self, nodes: impl Iterator<Item = (&'a Node, bool)>) -> Checked {
         let mut all = Estimate::computed(Type::DYN, ZERO, ZERO);
         for (node, optional) in nodes {
             let one = self.node(node)?;
             let of = if optional { one.of.content() } else { &one.of };
-            let of =
-                if all.size == ZERO { of.clone() } else { all.of.unify(of).unwrap_or(Type::DYN) };
+            let of = match all.of.unify(of) {
+                _ if all.size == ZERO => of.clone(),
+                Some(common) => common,
+                None if self.allows_mixed_literals => Type::DYN,
+                None => {
+                    return Err(format!(
+                        "expected type '{}' but found '{of}' in a literal",
+                        all.of
+                    ));
+                }
+            };
             all = Estimate::computed(of, all.cost + one.cost, all.size + ONE);
         }
         Ok(all)
@@ -157,8 +201,8 @@ impl<'a> Scope<'a> {
             }
         };
         let first = if names.len() == 2 || range.of.name == "map" { &key } else { &value };
-        let outer = self.0.len();
-        self.0.extend(
+        let outer = self.variables.len();
+        self.variables.extend(
             names
                 .iter()
                 .zip([first, &value])
@@ -166,7 +210,7 @@ impl<'a> Scope<'a> {
         );
         let filter = filter.as_ref().map(|filter| self.node(filter)).transpose()?;
         let body = self.node(body)?;
-        self.0.truncate(outer);
+        self.variables.truncate(outer);
         filter.as_ref().map(boolean).transpose()?;
         // `overhead` is the per-item cost of the macro's expansion.
         let (of, overhead) = match kind {

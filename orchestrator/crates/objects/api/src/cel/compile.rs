@@ -22,8 +22,8 @@ pub struct Program {
     pub text: String,
     /// A compile error is kept here and returned on evaluation.
     pub(super) root: Result<Node, String>,
-    /// Each use of a declared variable, with the field that is selected from it.
-    pub references: Vec<Vec<String>>,
+    /// Each use of a declared variable.
+    references: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Program {
     }
 
     pub(crate) fn uses(&self, variable: &str) -> bool {
-        self.references.iter().any(|path| path[0] == variable)
+        self.references.iter().any(|name| name == variable)
     }
 }
 
@@ -101,7 +101,7 @@ struct Compiler<'a> {
     declared: &'a [&'a str],
     /// Variables of the enclosing comprehensions.
     bound: Vec<String>,
-    references: Vec<Vec<String>>,
+    references: Vec<String>,
     depth: usize,
 }
 
@@ -137,7 +137,9 @@ impl Compiler<'_> {
         let named_type = match path {
             Some(path) if self.declared.contains(&path[0].as_str()) => {
                 // The parts of a longer path come here too.
-                self.references.extend((path.len() <= 2).then_some(path));
+                if path.len() == 1 {
+                    self.references.extend(path);
+                }
                 None
             }
             Some(path) => {
@@ -170,7 +172,7 @@ impl Compiler<'_> {
             // `Object{…}`, `Object.spec{…}` and `JSONPatch{…}` of mutating policies.
             Expr::Struct(fields) => match fields.type_name.split('.').next() {
                 Some(name) if self.declared.contains(&name) => Node::Call {
-                    name: "dyn".into(),
+                    name: "@object".into(),
                     method: false,
                     args: vec![self.entries(&fields.entries)?],
                 },
@@ -318,6 +320,6 @@ fn unquote(field: &str) -> &str {
     field.trim_matches('`')
 }
 
-fn undeclared(name: &str) -> String {
+pub(super) fn undeclared(name: &str) -> String {
     format!("undeclared reference to '{name}' (in container '')")
 }

@@ -55,7 +55,7 @@ impl Evaluator<'_> {
                 inner.ok_or_else(|| Error::Failed("optional.none() dereference".into()))?
             }
             ("type", [one]) => value::type_of(one),
-            ("dyn", [one]) => one.clone(),
+            ("dyn" | "@object", [one]) => one.clone(),
             _ if authorizer::FUNCTIONS.contains(&name) => self.authorize(name, args)?,
             _ => {
                 args.iter().try_for_each(|arg| self.charge_size(arg))?;

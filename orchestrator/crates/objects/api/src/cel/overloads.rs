@@ -2,12 +2,13 @@
 //!
 //! A line of `overloads.txt` has names (a method's begins with a dot), the types of the arguments and
 //! of the result, and what `T` stands for in turn. `A` and `B` are type parameters. A function that
-//! is not listed is checked when it runs.
+//! is not listed is not upstream's: a new expression cannot call it, and a stored one still does.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::Type;
+use super::compile::undeclared;
 
 /// By name: the result and the arguments of each overload.
 type Overloads = BTreeMap<&'static str, Vec<(Type, Vec<Type>)>>;
@@ -42,9 +43,14 @@ fn parse(text: &'static str, instance: &'static str) -> Type {
 
 /// The type of a call. The receiver of a method is its first argument.
 pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, String> {
-    let listed = if method { format!(".{name}") } else { name.to_owned() };
-    let Some(overloads) = OVERLOADS.get(listed.as_str()) else { return Ok(Type::DYN) };
-    let results = overloads.iter().filter_map(|(result, expected)| {
+    let [as_function, as_method] =
+        [OVERLOADS.get(name), OVERLOADS.get(format!(".{name}").as_str())];
+    if as_function.is_none() && as_method.is_none() {
+        return Err(undeclared(name));
+    }
+
+    let overloads = if method { as_method } else { as_function };
+    let results = overloads.into_iter().flatten().filter_map(|(result, expected)| {
         let mut bound = Bindings::new();
         let fits = expected.len() == args.len()
             && expected.iter().zip(args).all(|(one, arg)| bind(one, arg, &mut bound));

@@ -71,6 +71,25 @@ fn functions_give_upstreams_answers() {
 }
 
 #[test]
+fn what_upstream_does_not_compile_is_refused_but_runs_if_stored() {
+    for (text, why) in [
+        ("math.abs(-1) == 1", "undeclared reference to 'math.abs'"),
+        ("isIPv4('192.0.2.1')", "undeclared reference to 'isIPv4'"),
+        ("min([1, 2]) == 1", "no matching overload for 'min'"),
+        ("'1'.isQuantity()", "no matching overload for 'isQuantity'"),
+        ("format.named('uuid').validate('a').hasValue()", "no matching overload for 'validate'"),
+        ("'%.1f'.format([1]) == '1.0'", "%f cannot be used on int"),
+        ("'%d'.format([1, 2]) == '1'", "too many arguments"),
+        ("'%d'.format([1]) in [1, '1']", "expected type 'int' but found 'string'"),
+        ("{'a': 1, 'b': true}.b", "expected type 'int' but found 'bool'"),
+    ] {
+        let error = Program::compile(text, &[]).check(&[]).expect_err(text);
+        assert!(error.contains(why), "{text}: {error}");
+        assert_eq!(eval_bool(text), Ok(true), "{text}");
+    }
+}
+
+#[test]
 fn failing_expressions() {
     let doubled = format!("['a']{} == []", ".map(x, x + x)".repeat(40));
     let shared = format!("[1]{} == []", ".map(x, [x, x])".repeat(40));

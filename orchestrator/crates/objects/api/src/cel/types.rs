@@ -51,6 +51,23 @@ impl Type {
         Self { fields: Some(Arc::new(fields)), ..Self::plain("object") }
     }
 
+    /// Adds a field to the object `variables` of a policy.
+    pub(crate) fn add_variable(&mut self, name: &str, of: &Self) {
+        Arc::make_mut(self.fields.get_or_insert_default())
+            .insert(name.to_owned(), of.as_variable());
+    }
+
+    /// As upstream, a variable keeps only the types of scalars, lists and maps.
+    fn as_variable(&self) -> Self {
+        match self.name {
+            "bool" | "bytes" | "double" | "duration" | "int" | "string" | "timestamp" | "uint"
+            | "list" | "map" => {
+                Self::generic(self.name, self.params.iter().map(Self::as_variable).collect())
+            }
+            _ => Self::DYN,
+        }
+    }
+
     /// The optional of this type.
     pub fn optional(self) -> Self {
         Self::generic("optional_type", vec![self])

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::webhook::{self, GROUP};
+use crate::admission::Environment;
 use crate::defaults::{each, ensure, fill_unset, inner};
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, list, text};
@@ -79,10 +80,17 @@ impl Validation for Policies {
             Some(one) => resources(one, &field, self, causes),
         }
         webhook::conditions(spec, &path, causes);
-        let known = variables(spec, &path, causes);
-        let expression = |owner: &Value, field: &str, path: &Path, causes: &mut Causes| {
-            webhook::expression(spec, &known, text(owner, field), &path.child(field), causes);
-        };
+        let environment = variables(spec, &path, causes);
+        let expression =
+            |owner: &Value, field: &str, results: &[&str], path: &Path, causes: &mut Causes| {
+                webhook::expression(
+                    &environment,
+                    text(owner, field),
+                    results,
+                    &path.child(field),
+                    causes,
+                );
+            };
         match self {
             Self::Mutating => mutations(spec, &path, &expression, causes),
             Self::Validating => validations(policy, &path, &expression, causes),
@@ -133,11 +141,11 @@ impl TableConvertor for Policies {
 impl_defaults!(Policies: CreateStrategy, DeleteStrategy, Allocation);
 
 /// Checks the expression in a field of a value.
-type Expression<'a> = &'a dyn Fn(&Value, &str, &Path, &mut Causes);
+type Expression<'a> = &'a dyn Fn(&Value, &str, &[&str], &Path, &mut Causes);
 
-/// Validates the variables, each of which may use those before it. Returns their names.
-fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a str> {
-    let mut known = Vec::new();
+/// Validates the variables, each of which may use those before it.
+fn variables(spec: &Value, path: &Path, causes: &mut Causes) -> Environment {
+    let mut environment = Environment::new(spec);
     for (path, variable) in items(spec, "variables", path) {
         let (name, field) = (text(variable, "name"), path.child("name"));
         let is_word = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
@@ -146,16 +154,11 @@ fn variables<'a>(spec: &'a Value, path: &Path, causes: &mut Causes) -> Vec<&'a s
         } else if !is_word || name.starts_with(|first: char| first.is_ascii_digit()) {
             causes.invalid(&field, name, "must be a valid CEL identifier");
         }
-        webhook::expression(
-            spec,
-            &known,
-            text(variable, "expression"),
-            &path.child("expression"),
-            causes,
-        );
-        known.push(name);
+        let given = text(variable, "expression");
+        let of = webhook::expression(&environment, given, &[], &path.child("expression"), causes);
+        environment.add_variable(name, &of);
     }
-    known
+    environment
 }
 
 fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes: &mut Causes) {
@@ -170,9 +173,9 @@ fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes:
         }
     }
     for (path, one) in items(spec, "validations", path) {
-        expression(one, "expression", &path, causes);
+        expression(one, "expression", &["bool"], &path, causes);
         if !text(one, "messageExpression").is_empty() {
-            expression(one, "messageExpression", &path, causes);
+            expression(one, "messageExpression", &["string"], &path, causes);
         }
         if text(one, "message").trim().contains(['\n', '\r']) {
             causes.invalid(
@@ -191,7 +194,7 @@ fn validations(policy: &Object, path: &Path, expression: Expression<'_>, causes:
     for (path, one) in items(spec, "auditAnnotations", path) {
         let key = format!("{}/{}", policy.name(), text(one, "key"));
         causes.invalid_all(&path.child("key"), &key, names::qualified_name(&key));
-        expression(one, "valueExpression", &path, causes);
+        expression(one, "valueExpression", &["string", "null"], &path, causes);
         if !keys.insert(key) {
             causes.duplicate(&path.child("key"), text(one, "key"));
         }
@@ -210,14 +213,14 @@ fn mutations(spec: &Value, path: &Path, expression: Expression<'_>, causes: &mut
     }
     for (path, one) in items(spec, "mutations", path) {
         one_of(one, "patchType", &["ApplyConfiguration", "JSONPatch"], &path, causes);
-        let (wanted, other) = match text(one, "patchType") {
-            "JSONPatch" => ("jsonPatch", "applyConfiguration"),
-            "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
+        let (wanted, other, result) = match text(one, "patchType") {
+            "JSONPatch" => ("jsonPatch", "applyConfiguration", "list"),
+            "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", "Object"),
             _ => continue,
         };
         let when = format!("be specified when patchType is {}", text(one, "patchType"));
         match one.get(wanted) {
-            Some(patch) => expression(patch, "expression", &path.child(wanted), causes),
+            Some(patch) => expression(patch, "expression", &[result], &path.child(wanted), causes),
             None => causes.required(&path.child(wanted), &format!("must {when}")),
         }
         if one.get(other).is_some() {

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use http::Uri;
 use serde_json::{Value, json};
 
-use crate::admission::declared;
+use crate::admission::Environment;
 use crate::admission::review::VERSIONS as REVIEWS;
-use crate::cel::Program;
+use crate::cel::Type;
 use crate::defaults::{each, ensure, fill, fill_unset, inner};
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, number};
@@ -167,37 +167,33 @@ fn check_hook(hook: &Value, path: &Path, causes: &mut Causes) {
     conditions(hook, path, causes);
 }
 
-/// Validates an expression of a webhook or a policy's `spec`, which may use these `variables`.
+/// Validates an expression of a webhook or a policy by [`Environment::check`]. Returns its type.
 pub(super) fn expression(
-    spec: &Value,
-    variables: &[&str],
+    environment: &Environment,
     text: &str,
+    results: &[&str],
     path: &Path,
     causes: &mut Causes,
-) {
+) -> Type {
     if text.trim().is_empty() {
-        return causes.required(path, "");
+        causes.required(path, "");
+        return Type::DYN;
     }
-    let program = Program::compile(text, &declared(spec));
-    let mut used = program
-        .references
-        .iter()
-        .filter(|names| names[0] == "variables")
-        .filter_map(|names| names.get(1));
-    if let Err(why) = program.check(&[]) {
+    environment.check(text, results).unwrap_or_else(|why| {
         causes.invalid(path, text, &why);
-    } else if let Some(name) = used.find(|name| !variables.contains(&name.as_str())) {
-        causes.invalid(path, text, &format!("compilation failed: undefined field '{name}'"));
-    }
+        Type::DYN
+    })
 }
 
 /// Validates `matchConditions`.
 pub(super) fn conditions(hook: &Value, path: &Path, causes: &mut Causes) {
     let mut seen = BTreeSet::new();
     let mut count = 0;
+    let environment = Environment::new(hook);
     for (path, condition) in items(hook, "matchConditions", path) {
         count += 1;
-        expression(hook, &[], text(condition, "expression"), &path.child("expression"), causes);
+        let given = text(condition, "expression");
+        expression(&environment, given, &["bool"], &path.child("expression"), causes);
         let (name, field) = (text(condition, "name"), path.child("name"));
         match name {
             "" => causes.required(&field, ""),

@@ -36,14 +36,57 @@ fn parse(type_name: &str, text: &str) -> Option<Value> {
         ("bool", "0" | "f" | "F" | "false" | "FALSE" | "False") => Some(Value::Bool(false)),
         ("int", _) => text.parse().ok().map(Value::Int),
         ("uint", _) if !text.starts_with('+') => text.parse().ok().map(Value::UInt),
-        ("double", _) => {
-            // Rust rounds a number that is too large to infinity, and allows NaN a sign.
-            let number: f64 = text.parse().ok()?;
-            let is_word = text.contains(['i', 'I']) || text.eq_ignore_ascii_case("nan");
-            (number.is_finite() || is_word).then_some(Value::Float(number))
-        }
+        ("double", _) => parse_double(&text.to_ascii_lowercase()).map(Value::Float),
         _ => None,
     }
+}
+
+/// Go's `ParseFloat`, for a text in lower case.
+fn parse_double(text: &str) -> Option<f64> {
+    let radix = if text.contains('x') { 16 } else { 10 };
+    let is_between_digits = |at: usize| {
+        text[..at].ends_with(|last: char| last.is_digit(radix) || last == 'x')
+            && text[at + 1..].starts_with(|next: char| next.is_digit(radix))
+    };
+    if !text.match_indices('_').all(|(at, _)| is_between_digits(at)) {
+        return None;
+    }
+
+    let text = text.replace('_', "");
+    let number: f64 = match text.split_once("0x") {
+        Some(("" | "+", digits)) => parse_hexadecimal(digits)?,
+        Some(("-", digits)) => -parse_hexadecimal(digits)?,
+        _ => text.parse().ok()?,
+    };
+    // Rust rounds a number that is too large to infinity, and allows NaN a sign.
+    (number.is_finite() || text.contains('i') || text == "nan").then_some(number)
+}
+
+/// `1.8p3`, which is 1.5 · 2³.
+fn parse_hexadecimal(text: &str) -> Option<f64> {
+    let (digits, exponent) = text.split_once('p')?;
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    if whole.is_empty() && fraction.is_empty() {
+        return None;
+    }
+
+    let mut exponent = i64::from(exponent.parse::<i32>().ok()?);
+    exponent -= 4 * i64::try_from(fraction.len()).ok()?;
+    let mut mantissa = 0_u64;
+    for digit in whole.chars().chain(fraction.chars()) {
+        let digit = u64::from(digit.to_digit(16)?);
+        if let Some(shifted) = mantissa.checked_mul(16) {
+            mantissa = shifted + digit;
+        } else {
+            // A digit beyond the precision only breaks a tie in rounding.
+            mantissa |= u64::from(digit != 0);
+            exponent += 4;
+        }
+    }
+
+    // In two steps, since the power alone may be out of range.
+    let exponent = i32::try_from(exponent.clamp(-2000, 2000)).ok()?;
+    Some(mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2))
 }
 
 /// Go's `%g`: `0.5`, `1e+06`, `+Inf`.

@@ -32,6 +32,39 @@ pub(super) fn format(mut rest: &str, values: &[Value]) -> Outcome<String> {
     Ok(out + rest)
 }
 
+/// Checks the clauses against the names of their values' static types.
+pub(in crate::cel) fn check(mut rest: &str, types: &[&str]) -> Result<(), String> {
+    let mut used = 0;
+    while let Some((_, clause)) = rest.split_once('%') {
+        if let Some(after) = clause.strip_prefix('%') {
+            rest = after;
+            continue;
+        }
+
+        let of = *types.get(used).ok_or_else(|| format!("index {used} out of range"))?;
+        let (_, verb, after) = parse_clause(clause).ok_or("could not parse formatting clause")?;
+        let allowed = match verb {
+            's' => "string bool bytes int uint double list map type duration timestamp null",
+            'd' | 'o' => "int uint",
+            'b' => "int uint bool",
+            'x' | 'X' => "int uint string bytes",
+            'f' | 'e' => "double string",
+            _ => return Err(format!("unrecognized formatting clause \"{verb}\"")),
+        };
+        if of != "dyn" && !allowed.split(' ').any(|name| name == of) {
+            return Err(format!("error during formatting: %{verb} cannot be used on {of}"));
+        }
+        used += 1;
+        rest = after;
+    }
+
+    if used < types.len() {
+        let counts = format!("expected {used}, got {}", types.len());
+        return Err(format!("too many arguments supplied to string.format ({counts})"));
+    }
+    Ok(())
+}
+
 /// The precision and the verb after a `%`, and the remaining text.
 fn parse_clause(mut clause: &str) -> Option<(usize, char, &str)> {
     let mut precision = DEFAULT_PRECISION;

@@ -42,9 +42,13 @@ pub(in crate::cel) fn sort_by_key(mut keyed: Vec<(&Value, &Value)>) -> Outcome {
         if discriminant(key) != discriminant(first) {
             return Err(failed("list elements must have the same type"));
         }
-        compare(key, first)?.ok_or_else(|| failed("NaN values cannot be ordered"))?;
+        compare(key, first)?;
     }
-    keyed.sort_by(|a, b| compare(a.0, b.0).ok().flatten().expect("all keys can be compared"));
+
+    // As in Go's insertion sort, no item moves past a NaN.
+    for run in keyed.split_mut(|(key, _)| matches!(key, Value::Float(number) if number.is_nan())) {
+        run.sort_by(|a, b| compare(a.0, b.0).ok().flatten().unwrap_or(Ordering::Equal));
+    }
     Ok(Value::from(Vec::from_iter(keyed.into_iter().map(|(_, item)| item.clone()))))
 }
 

@@ -5,7 +5,7 @@
 
 mod cidr;
 mod conversion;
-mod format;
+pub(super) mod format;
 pub(super) mod lists;
 mod named_format;
 mod quantity;

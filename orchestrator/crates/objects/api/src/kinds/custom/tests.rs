@@ -199,3 +199,21 @@ fn definitions_are_refused_as_upstream_refuses_them() {
         assert!(errors.contains(why), "{errors}");
     }
 }
+
+#[test]
+fn a_stored_definition_keeps_a_rule_that_a_new_one_may_not_have() {
+    let rules = json!([{"rule": "math.abs(self) < 5"}]);
+    let mut schema = json!({"type": "integer", "x-kubernetes-validations": rules});
+    assert!(define(definition(&schema)).contains("undeclared reference"));
+    assert_eq!(create(&schema, &json!(-4)), "");
+    assert!(create(&schema, &json!(-5)).contains("failed rule"));
+
+    let old = Object::from_value(definition(&schema)).expect("an object");
+    schema["maximum"] = json!(3);
+    let new = Object::from_value(definition(&schema)).expect("an object");
+    let kind = &*CUSTOM_RESOURCE_DEFINITION;
+    assert_eq!(
+        lines(&validate::update(kind, Subresource::Main, &old, &new, Limits::default())),
+        ""
+    );
+}

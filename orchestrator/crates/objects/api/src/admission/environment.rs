@@ -1,0 +1,130 @@
+//! The names and types that the expressions of one webhook or policy are compiled with.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use serde_json::{Map, Value, json};
+
+use super::declared;
+use crate::cel::{Program, Type};
+
+/// The types of `request` and `namespaceObject`. Upstream declares only these fields.
+static TYPES: LazyLock<[Type; 2]> = LazyLock::new(|| {
+    let list = |items: &Value| json!({"type": "array", "items": items});
+    let map = |values: &Value| json!({"type": "object", "additionalProperties": values});
+    let string = json!({"type": "string"});
+    let strings = list(&string);
+    let time = json!({"type": "string", "format": "date-time"});
+
+    let user = [("username uid", &string), ("groups", &strings), ("extra", &map(&strings))];
+    let request = object(&[
+        ("name namespace operation subResource requestSubResource", &string),
+        ("kind requestKind", &object(&[("group version kind", &string)])),
+        ("resource requestResource", &object(&[("group version resource", &string)])),
+        ("userInfo", &object(&user)),
+        ("dryRun", &json!({"type": "boolean"})),
+        ("options", &Value::Null),
+    ]);
+
+    let metadata = object(&[
+        ("name generateName namespace UID resourceVersion", &string),
+        ("labels annotations", &map(&string)),
+        ("creationTimestamp deletionTimestamp", &time),
+        ("generation deletionGracePeriodSeconds", &json!({"type": "integer"})),
+        ("finalizers", &strings),
+    ]);
+    let condition =
+        object(&[("type status reason message", &string), ("lastTransitionTime", &time)]);
+    let namespace = object(&[
+        ("metadata", &metadata),
+        ("spec", &object(&[("finalizers", &strings)])),
+        ("status", &object(&[("phase", &string), ("conditions", &list(&condition))])),
+    ]);
+    [request, namespace].map(|schema| Type::of_schema(&schema, false))
+});
+
+/// The schema of an object, from the names that share each schema.
+fn object(fields: &[(&str, &Value)]) -> Value {
+    let mut properties = Map::new();
+    for &(names, schema) in fields {
+        properties.extend(names.split(' ').map(|name| (name.to_owned(), schema.clone())));
+    }
+    json!({"type": "object", "properties": properties})
+}
+
+pub(crate) struct Environment {
+    declared: Vec<&'static str>,
+    variables: Type,
+}
+
+impl Environment {
+    /// The environment of a webhook or a policy's `spec`, as yet without its `variables`.
+    pub(crate) fn new(spec: &Value) -> Self {
+        Self { declared: declared(spec), variables: Type::object(BTreeMap::new()) }
+    }
+
+    /// Compiles a stored expression, which runs even if its types are wrong.
+    pub(super) fn compile(&self, text: &str) -> Program {
+        let program = Program::compile(text, &self.declared);
+        if program.needs_types() {
+            let _ = self.type_of(&program);
+        }
+        program
+    }
+
+    /// Compiles a stored variable, and lets later expressions use it.
+    pub(super) fn compile_variable(&mut self, name: &str, text: &str) -> Program {
+        let program = Program::compile(text, &self.declared);
+        let of = self.type_of(&program).unwrap_or(Type::DYN);
+        self.add_variable(name, &of);
+        program
+    }
+
+    pub(crate) fn add_variable(&mut self, name: &str, of: &Type) {
+        self.variables.add_variable(name, of);
+    }
+
+    /// The type of a new expression, which must be one of `results` if there are any.
+    pub(crate) fn check(&self, text: &str, results: &[&str]) -> Result<Type, String> {
+        let of = self.type_of(&Program::compile(text, &self.declared))?;
+        if results.is_empty() || results.iter().any(|name| of.may_be(name)) {
+            return Ok(of);
+        }
+        Err(format!("must evaluate to {} but got {of}", results.join(" or ")))
+    }
+
+    fn type_of(&self, program: &Program) -> Result<Type, String> {
+        let [request, namespace] = &*TYPES;
+        let types =
+            [("request", request), ("namespaceObject", namespace), ("variables", &self.variables)];
+        program.check(&types).map(|(of, _)| of)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cel::{BUDGET, Evaluator};
+
+    #[test]
+    fn requests_variables_and_results_have_types() {
+        let mut environment = Environment::new(&json!({"variables": [], "mutations": []}));
+        let none = environment.compile_variable("none", "[1.5].filter(x, x < 0.0)");
+        for (text, why) in [
+            ("'a' in request.userInfo.extra['b'] && request.options.any", ""),
+            ("namespaceObject == null || namespaceObject.metadata.labels.a == request.name", ""),
+            ("authorizer.group('').resource('pods').check('get').allowed()", ""),
+            ("Object{a: 1, b: 'c'} == object", ""),
+            ("request.user == 'a'", "undefined field 'user'"),
+            ("variables.other", "undefined field 'other'"),
+            ("variables.none", "must evaluate to bool but got list(double)"),
+        ] {
+            let error = environment.check(text, &["bool"]).err().unwrap_or_default();
+            assert_eq!(error.trim_start_matches("compilation failed: "), why, "{text}");
+        }
+
+        let sum = environment.compile("type(variables.none.sum()) == double");
+        let variables = [("none".to_owned(), none)];
+        assert_eq!(Evaluator::new(BUDGET, &variables).eval_bool(&sum), Ok(true));
+    }
+}
