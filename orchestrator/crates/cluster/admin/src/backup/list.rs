@@ -11,7 +11,7 @@ use crate::backup::{Ls, print, source};
 pub(crate) async fn run(args: &Ls) -> anyhow::Result<()> {
     let data_dir = &args.data.data_dir;
     let places = SnapshotFlags::of_command(&args.places, data_dir)?.places;
-    let dir = places.folder(data_dir)?;
+    let dir = super::master::own_folder(&places, data_dir)?;
     let local = places.place_in(Location::folder(&dir), data_dir)?;
     let mut snapshots = backup_state::folder::list(&dir, local.reading_passphrase()?.as_ref())?;
     let mut timelines = vec![(local.url(), Timelines::read(&local).await?)];

@@ -62,7 +62,7 @@ impl Master {
 
     /// The master's own folder of snapshots, which needs no credentials.
     pub(crate) fn folder(&self) -> anyhow::Result<PathBuf> {
-        self.flags.places.folder(&self.data_dir)
+        own_folder(&self.flags.places, &self.data_dir)
     }
 
     /// The master's own folder as a backup place, with the cluster's passphrase.
@@ -184,6 +184,25 @@ impl Master {
     }
 }
 
+/// A master's folder of snapshots. Beside a bucket it holds only copies, so the default folder
+/// replaces one that the node cannot use, and backups go on.
+pub(crate) fn own_folder(places: &Places, data_dir: &Path) -> anyhow::Result<PathBuf> {
+    choose_folder(places, data_dir, |folder| ensure_outlives_node(folder).is_ok())
+}
+
+fn choose_folder(
+    places: &Places,
+    data_dir: &Path,
+    is_usable: fn(&Path) -> bool,
+) -> anyhow::Result<PathBuf> {
+    let named = places.folder(data_dir)?;
+    if places.has_s3() && !is_usable(&named) {
+        Places::default().folder(data_dir)
+    } else {
+        Ok(named)
+    }
+}
+
 /// Refuses a folder in the node's memory. The check of the flags misses a folder that the cluster
 /// remembers, or has from a restore.
 fn ensure_outlives_node(folder: &Path) -> anyhow::Result<()> {
@@ -235,4 +254,26 @@ pub(crate) async fn prune_unless_up_does(
 pub(crate) async fn stop(tasks: &Tasks) {
     tasks.stop();
     let _ = tasks.wait(STOP_TIMEOUT).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn only_beside_a_bucket_is_an_unusable_folder_replaced() {
+        for (flags, expected) in [
+            ("up --etcd-snapshot-dir=/run/a --etcd-s3", "/data/snapshots"),
+            ("up --etcd-snapshot-dir=/mnt/a --etcd-s3", "/mnt/a"),
+            ("up --etcd-snapshot-dir=/run/a", "/run/a"),
+        ] {
+            let grammar = SnapshotFlags::augment_args(clap::Command::new("up"));
+            let matches = grammar.try_get_matches_from(flags.split(' ')).expect(flags);
+            let places = SnapshotFlags::from_arg_matches(&matches).expect(flags).places;
+            let chosen = choose_folder(&places, Path::new("/data"), |it| !it.starts_with("/run"));
+            assert_eq!(chosen.expect(flags), Path::new(expected));
+        }
+    }
 }

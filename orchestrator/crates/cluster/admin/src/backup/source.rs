@@ -191,7 +191,7 @@ fn locate_file(
     places: &Places,
     data_dir: &Path,
 ) -> anyhow::Result<(Location, String)> {
-    let own = places.folder(data_dir)?;
+    let own = super::master::own_folder(places, data_dir)?;
     let Some(path) = [absolute(given)?, own.join(given)].into_iter().find(|path| path.exists())
     else {
         let bucket = places.bucket()?.with_context(|| {
