@@ -2,7 +2,6 @@
 
 use std::io::Write as _;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::Context as _;
 
@@ -11,9 +10,6 @@ use host::absolute;
 use host::record::Record;
 
 pub use host::root::quote;
-
-/// etcdctl needs this variable up to 3.3, as in Ubuntu 22.04, and 3.7 warns of it.
-const API_VARIABLE: &str = "ETCDCTL_API";
 
 /// Prints one `export` line per variable, quoted for a shell.
 pub fn run(args: &arguments::Env) -> anyhow::Result<()> {
@@ -31,26 +27,17 @@ pub fn run(args: &arguments::Env) -> anyhow::Result<()> {
         !record.store.endpoints.is_empty(),
         "this machine is a node and has no credentials for the cluster; run this on a master"
     );
-
-    let names_api = std::env::var_os(API_VARIABLE).is_some() || !defaults_to_v3("etcdctl");
-    std::io::stdout().write_all(exports(&record, names_api).as_bytes())?;
+    std::io::stdout().write_all(exports(&record).as_bytes())?;
     Ok(())
 }
 
-/// Only the commands of v3 include `version`, which asks no server.
-fn defaults_to_v3(etcdctl: &str) -> bool {
-    Command::new(etcdctl).arg("version").output().is_ok_and(|output| output.status.success())
-}
-
-fn exports(record: &Record, names_api: bool) -> String {
+fn exports(record: &Record) -> String {
     let mut lines = String::new();
     let mut export = |name: &str, value: &str| {
         lines.push_str(&format!("export {name}={}\n", quote(value)));
     };
     let text = |path: &Path| path.to_string_lossy().into_owned();
-    if names_api {
-        export(API_VARIABLE, "3");
-    }
+    export("ETCDCTL_API", "3");
     export("ETCDCTL_ENDPOINTS", &record.store.endpoints.join(","));
     let files = [
         ("ETCDCTL_CACERT", &record.store.cacert),
@@ -74,11 +61,6 @@ mod tests {
     use host::record::{KubeconfigEntry, StoreAccess};
 
     #[test]
-    fn an_etcdctl_that_fails_or_is_absent_may_be_old() {
-        assert_eq!(["true", "false", "/absent"].map(defaults_to_v3), [true, false, false]);
-    }
-
-    #[test]
     fn exports_are_safe_for_a_shell() {
         let record = Record {
             store: StoreAccess {
@@ -90,9 +72,8 @@ mod tests {
             ranges: None,
             node: None,
         };
-        assert!(!exports(&record, false).contains(API_VARIABLE));
         assert_eq!(
-            exports(&record, true),
+            exports(&record),
             "export ETCDCTL_API=3\n\
              export ETCDCTL_ENDPOINTS=https://127.0.0.1:2379\n\
              export ETCDCTL_CACERT='/a b/ca.crt'\n\
