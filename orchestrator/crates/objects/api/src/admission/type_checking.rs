@@ -25,20 +25,19 @@ pub fn type_checking(spec: &Value, kinds: &Kinds) -> Value {
     }
     for kind in kinds.iter().filter(|kind| is_named(spec, kind)).take(KINDS_MAX) {
         let object = Type::of_kind(kind);
-        let mut variables = BTreeMap::new();
-        let check = |program: &Program, variables: &BTreeMap<String, Type>| {
-            let variables = Type::object(variables.clone());
+        let mut variables = Type::object(BTreeMap::new());
+        let check = |program: &Program, variables: &Type| {
             program.check(&[
                 ("object", &object),
                 ("oldObject", &object),
                 ("params", &params),
-                ("variables", &variables),
+                ("variables", variables),
             ])
         };
         for variable in list(&spec["variables"]) {
             let checked = check(&compile(text(variable, "expression")), &variables);
-            variables
-                .insert(text(variable, "name").into(), checked.map_or(Type::DYN, |(of, _)| of));
+            let of = checked.map_or(Type::DYN, |(of, _)| of);
+            variables.add_variable(text(variable, "name"), &of);
         }
         for (_, program, warnings) in &mut expressions {
             if let Err(why) = check(program, &variables) {

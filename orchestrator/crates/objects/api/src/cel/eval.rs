@@ -33,6 +33,8 @@ pub(crate) struct Evaluator<'a> {
     /// The sets and map lists of the variables, and those that `+` has made of them.
     pub(super) imported: Unordered,
     pub(super) merged: Unordered,
+    /// The objects that a mutation has built, by their address, which holding them reserves.
+    pub(super) objects: BTreeMap<usize, Value>,
     pub(super) authorizer: Option<&'a Authorizer>,
     /// Where the variables of comprehensions begin in `bound`.
     declared: usize,
@@ -61,6 +63,7 @@ impl<'a> Evaluator<'a> {
         if self.evaluated.is_empty() {
             self.items = 0;
             self.merged = Unordered::default();
+            self.objects.clear();
         }
         let outcome = self.eval(root(program)?);
         // An exceeded cost limit is an error whatever the operators made of it.

@@ -4,6 +4,7 @@
 //! index, equality, membership) is done here.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use kube_cel::cel::objects::Key;
 
@@ -18,8 +19,10 @@ impl Evaluator<'_> {
             ("!_", [Value::Bool(truth)]) => (!truth).into(),
             ("-_", [Value::Int(i64::MIN)]) => return Err(Error::Failed("integer overflow".into())),
             // The crates would not refuse these calls.
-            ("-_", [Value::Bool(_)])
-            | ("contains", [Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_), _]) => {
+            ("-_", [Value::Bool(_)]) | ("reverse", [Value::String(_)]) => {
+                return Err(Error::Overload);
+            }
+            ("contains", [receiver, _]) if !matches!(receiver, Value::String(_)) => {
                 return Err(Error::Overload);
             }
             ("_==_", [a, b]) => self.equal(a, b)?.into(),
@@ -54,8 +57,9 @@ impl Evaluator<'_> {
                 let inner = as_optional(one).ok_or(Error::Overload)?.cloned();
                 inner.ok_or_else(|| Error::Failed("optional.none() dereference".into()))?
             }
-            ("type", [one]) => value::type_of(one),
-            ("dyn" | "@object", [one]) => one.clone(),
+            ("type", [one]) => self.type_of(one),
+            ("dyn", [one]) => one.clone(),
+            ("@object", [one]) => self.mark_object(one)?,
             _ if authorizer::FUNCTIONS.contains(&name) => self.authorize(name, args)?,
             _ => {
                 args.iter().try_for_each(|arg| self.charge_size(arg))?;
@@ -68,6 +72,24 @@ impl Evaluator<'_> {
                 result
             }
         })
+    }
+
+    /// Remembers that a map was written as `Object{…}` or `JSONPatch{…}`.
+    fn mark_object(&mut self, object: &Value) -> Outcome {
+        let Value::Map(fields) = object else { return Err(Error::Overload) };
+        self.keep(1 + count_items(object))?;
+        self.objects.insert(Arc::as_ptr(&fields.map).addr(), object.clone());
+        Ok(object.clone())
+    }
+
+    /// As upstream, the type of a marked object is `type`.
+    fn type_of(&self, one: &Value) -> Value {
+        match one {
+            Value::Map(fields) if self.objects.contains_key(&Arc::as_ptr(&fields.map).addr()) => {
+                Value::Opaque(Arc::new(value::Type("type".into())))
+            }
+            _ => value::type_of(one),
+        }
     }
 
     fn call_library(&mut self, name: &str, method: bool, args: &[Value]) -> Outcome {

@@ -56,7 +56,12 @@ pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, 
             && expected.iter().zip(args).all(|(one, arg)| bind(one, arg, &mut bound));
         fits.then(|| substitute(result, &bound))
     });
-    results.reduce(|one, other| one.unify(&other).unwrap_or(Type::DYN)).ok_or_else(|| {
+
+    // As upstream, several generic overloads give `dyn`, as for `[?key]` of a `dyn`.
+    let common = |one: Type, other: Type| {
+        if one.name == other.name && one.params.is_empty() { one } else { Type::DYN }
+    };
+    results.reduce(common).ok_or_else(|| {
         let mut args: Vec<String> = args.iter().map(ToString::to_string).collect();
         let receiver = if method { args.remove(0) + "." } else { String::new() };
         format!(

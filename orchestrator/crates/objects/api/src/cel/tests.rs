@@ -48,7 +48,7 @@ fn true_expressions() {
         "self.span == duration('170h') && duration('1000µs') == duration('1ms')",
         "'a1b22'.findAll('[0-9]+') == ['1', '22'] && 'äb'.findAll('.', 1) == ['ä'] && 'ä'.findAll('', -1) == ['', '']",
         "'a1'.find('[0-9]') == '1' && 'a'.find('b') == '' && 'ba'.matches(self.namespace)",
-        "type(ip('::1')) == net.IP",
+        "type(ip('::1')) == net.IP && [Object{}].all(o, type(o) == type) && type({}) == map",
         "Object{spec: Object.spec{a: 1}} == {'spec': {'a': 1}}",
     ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
@@ -78,7 +78,6 @@ fn what_upstream_does_not_compile_is_refused_but_runs_if_stored() {
         ("min([1, 2]) == 1", "no matching overload for 'min'"),
         ("'1'.isQuantity()", "no matching overload for 'isQuantity'"),
         ("format.named('uuid').validate('a').hasValue()", "no matching overload for 'validate'"),
-        ("'%.1f'.format([1]) == '1.0'", "%f cannot be used on int"),
         ("'%d'.format([1, 2]) == '1'", "too many arguments"),
         ("'%d'.format([1]) in [1, '1']", "expected type 'int' but found 'string'"),
         ("{'a': 1, 'b': true}.b", "expected type 'int' but found 'bool'"),

@@ -140,7 +140,7 @@ impl TableConvertor for Policies {
 
 impl_defaults!(Policies: CreateStrategy, DeleteStrategy, Allocation);
 
-/// Checks the expression in a field of a value.
+/// Checks the expression in a field of a value, given the types that its result may have.
 type Expression<'a> = &'a dyn Fn(&Value, &str, &[&str], &Path, &mut Causes);
 
 /// Validates the variables, each of which may use those before it.

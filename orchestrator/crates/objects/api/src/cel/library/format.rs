@@ -99,9 +99,6 @@ fn apply(verb: char, precision: usize, value: &Value) -> Outcome<String> {
         {
             double(verb, precision, text.parse().unwrap_or(f64::NAN))
         }
-        // Upstream refuses integers here; rules stored by earlier releases may have them.
-        ('f' | 'e', Value::Int(number)) => double(verb, precision, *number as f64),
-        ('f' | 'e', Value::UInt(number)) => double(verb, precision, *number as f64),
         _ => {
             let of = value.type_of();
             return Err(failed(format!("error during formatting: %{verb} cannot be used on {of}")));

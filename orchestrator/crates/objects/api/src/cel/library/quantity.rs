@@ -48,10 +48,7 @@ fn method(name: &str, this: Quantity, args: &[Value]) -> Called {
     let quantity = |value: &Value| downcast::<Quantity>(value).copied().ok_or(Error::Overload);
     Ok(Some(match (name, args) {
         ("sign", []) => Value::Int(this.digits.cmp(&0) as i64),
-        ("isInteger", []) => {
-            Value::Bool(!this.is_big && this.exponent >= 0 && this.integer().is_some())
-        }
-        // Upstream fails unless `isInteger`; rules stored by earlier releases convert `1.5Gi` too.
+        ("isInteger", []) => Value::Bool(this.integer().is_some()),
         ("asInteger", []) => {
             Value::Int(this.integer().ok_or_else(|| failed("cannot convert value to integer"))?)
         }
@@ -138,20 +135,18 @@ impl Quantity {
         Self { digits: number.into(), exponent: 0, is_big: false }
     }
 
-    /// The digits for another exponent, if they are exact and fit.
+    /// The digits for the same or a lower exponent, if they fit.
     fn digits_at(self, exponent: i64) -> Option<i128> {
         if self.digits == 0 {
             return Some(0);
         }
-        let factor = ten_to((self.exponent - exponent).abs())?;
-        if exponent <= self.exponent {
-            self.digits.checked_mul(factor)
-        } else {
-            (self.digits % factor == 0).then_some(self.digits / factor)
-        }
+        self.digits.checked_mul(ten_to(self.exponent - exponent)?)
     }
 
     fn integer(self) -> Option<i64> {
+        if self.is_big || self.exponent < 0 {
+            return None;
+        }
         i64::try_from(self.digits_at(0)?).ok()
     }
 
@@ -182,8 +177,10 @@ impl Quantity {
             (0, _) => other.exponent,
             _ => self.exponent.min(other.exponent),
         };
-        let digits = self.digits_at(exponent)?.checked_add(other.digits_at(exponent)?)?;
-        let is_big = self.is_big || other.is_big || i64::try_from(digits).is_err();
+        let (ours, theirs) = (self.digits_at(exponent)?, other.digits_at(exponent)?);
+        let digits = ours.checked_add(theirs)?;
+        let overflows = [ours, theirs, digits].iter().any(|part| i64::try_from(*part).is_err());
+        let is_big = self.is_big || other.is_big || overflows;
         Some(Self { digits, exponent, is_big })
     }
 }
