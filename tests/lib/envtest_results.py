@@ -111,9 +111,13 @@ def all_tests(output: str, specs: list[Test], exit_code: int) -> list[Test]:
         tests.append(Test(FAIL, f"the test binary broke off with exit code {exit_code}"))
     elif not has(tests, PASS) and not has(tests, FAIL):
         tests.append(Test(FAIL, "no test ran"))
-    if re.search(r"panicked at \S+\.rs:", output):
+    if server_panicked(output):
         tests.append(Test(FAIL, "a server panicked"))
     return tests
+
+
+def server_panicked(output: str) -> bool:
+    return bool(re.search(r"panicked at \S+\.rs:", output))
 
 
 def has(tests: list[Test], state: str) -> bool:
