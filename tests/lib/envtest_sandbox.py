@@ -44,6 +44,8 @@ class Job(NamedTuple):
     # A folder that the program may read, and the working directory below it.
     source: Path | None = None
     directory: str = "."
+    # Replaces argv[0], from which client-go takes its user agent and so its field manager.
+    name: str = ""
 
 
 class Outcome(NamedTuple):
@@ -98,8 +100,10 @@ def run_inside(job: Job, home: Path) -> Outcome:
 
     setup_cpu = children_cpu()
     began = time.monotonic()
-    command = [str(program), *job.arguments]
-    child = subprocess.Popen(command, cwd=source / job.directory, stdout=sys.stderr, **user)
+    command = [job.name or str(program), *job.arguments]
+    child = subprocess.Popen(
+        command, executable=program, cwd=source / job.directory, stdout=sys.stderr, **user
+    )
     megabytes = watch_memory(child.pid, began + RUN_SECONDS_MAX)
     seconds = time.monotonic() - began
 
