@@ -6,6 +6,7 @@ package testing
 import (
 	"io"
 	"net/http"
+	"os"
 	"regexp"
 	"strings"
 	"sync"
@@ -59,7 +60,10 @@ func StartTestServer(t Logger, _ *upstream.TestServerInstanceOptions, words []st
 		return &namespaceCreator{client: client, next: next}
 	})
 
-	// Tests read the options and the configuration only to find the store.
+	// Tests read this variable, the options and the configuration only to find the store.
+	if err := os.Setenv("KUBE_INTEGRATION_ETCD_URL", server.StoreURL); err != nil {
+		return TestServer{}, err
+	}
 	serverOptions := options.NewCustomResourceDefinitionsServerOptions(io.Discard, io.Discard)
 	etcd := serverOptions.RecommendedOptions.Etcd
 	etcd.StorageConfig.Prefix = servers.Prefix
