@@ -25,8 +25,8 @@ func NewDefaultTestServerOptions() *TestServerInstanceOptions {
 func StartTestServer(t testing.TB, _ *TestServerInstanceOptions, flags []string, storage *storagebackend.Config) (TestServer, error) {
 	server, err := servers.Start(t, storage.Prefix, flags)
 	if err != nil {
-		// Some tests defer the teardown before they check the error.
-		return TestServer{TearDownFn: func() {}}, err
+		// Some tests use the server before they check the error, and would panic.
+		t.Fatal(err)
 	}
 	// As kube-apiserver's loopback client.
 	server.Config.ContentType = runtime.ContentTypeProtobuf
