@@ -291,8 +291,29 @@ async fn versions_are_converted_by_a_webhook_and_selected_by_their_fields() {
     api.kubectl(&["get", "ropes.v2.example.com"])
         .await
         .failed("conversion webhook for example.com/v1, Kind=Rope failed");
-    // Its manager wrote the other version.
+    api.kubectl(&["delete", "ropes.v2.example.com", "b"]).await.failed("conversion webhook");
+    // It still exists. Its manager wrote the other version.
     api.line("label ropes.v1.example.com b still=writable").await;
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_converted_object_gets_no_defaults_of_the_requested_version() {
+    let Some(api) = Api::start().await else { return };
+    let hook = Hook::start(answer, None).await;
+    let ropes = hook.fill(&ROPES.replace("maximum: 9", "default: 9"));
+    api.apply(&[], &format!("{SERVICE}\n---{ropes}")).await.succeeded();
+    api.line("wait --for=condition=Established crd/ropes.example.com").await;
+    api.apply(&[], "apiVersion: example.com/v1\nkind: Rope\nmetadata: {name: a}").await.succeeded();
+
+    for path in ["ropes", "namespaces/default/ropes/a"] {
+        let text = api.line(&format!("get --raw /apis/example.com/v2/{path}")).await;
+        let body: Value = serde_json::from_str(&text).expect("JSON");
+        let rope = body.pointer("/items/0").unwrap_or(&body);
+        assert_eq!(rope["metadata"]["name"], "a");
+        assert_eq!(rope["apiVersion"], "example.com/v2");
+        assert_eq!(rope.get("length"), None);
+    }
     api.end().await;
 }
 

@@ -184,6 +184,8 @@ async fn managed_fields_are_bounded() {
     }
     // Keys that fit the store once, and not twice.
     assert_eq!(patch("large", (0..4000).map(|nth| (format!("{nth:0240}"), "")).collect()).await, 0);
+    let refused = Box::pin(world.apply(kind, &by("applier", false), &json!({}))).await;
+    assert_eq!(refused.err().map(|status| status.code), Some(413));
     world.end().await;
 }
 

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::protobuf;
+use super::{beta_crd, protobuf};
 use api::failure::Failure;
 use api::object::Stored;
 use api::{Kind, Object, Status};
@@ -33,6 +33,9 @@ pub fn decode_bytes(value: &[u8], revision: i64) -> Result<Object, Status> {
     };
     let mut object =
         Object::from_value(parsed).ok_or_else(|| unreadable("it is not a JSON object"))?;
+    if beta_crd::matches(value) {
+        beta_crd::convert_to_v1(&mut object);
+    }
     object.set_resource_version(revision);
     Ok(object)
 }
@@ -52,6 +55,9 @@ pub fn decode_or_skip(kind: &Kind, key: &[u8], value: &[u8], revision: i64) -> O
 
 /// A stored value as JSON text, for callers that deserialize it into their own types.
 pub fn text(value: &[u8]) -> Result<Cow<'_, [u8]>, Status> {
+    if beta_crd::matches(value) {
+        return Ok(Cow::Owned(encode(&decode_bytes(value, 0)?).to_vec()));
+    }
     if !value.starts_with(protobuf::MAGIC) {
         return Ok(Cow::Borrowed(value));
     }

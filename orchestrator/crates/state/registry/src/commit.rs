@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::history::stamp::{self, Author, Stamp};
+use super::ownership::BEFORE_FIRST_APPLY;
 use super::{Actor, Registry, codec, key};
 use api::managed::MANAGED_FIELDS;
 use api::object::Stored;
@@ -197,13 +198,14 @@ impl Registry {
     }
 
     /// Commits a change. An object that is too large only with its `managedFields` is stored and
-    /// returned without them, unless it has an `Apply` entry: then the write is refused.
+    /// returned without them, unless an apply has made an entry: then the write is refused.
     pub(super) async fn commit_fitting(
         &self,
         change: Change<'_>,
     ) -> Result<(Outcome, Option<Object>), Status> {
         let is_applied = |object: &Object| {
-            object.items(MANAGED_FIELDS).iter().any(|entry| entry["operation"] == "Apply")
+            let mut entries = object.items(MANAGED_FIELDS).iter();
+            entries.any(|one| one["operation"] == "Apply" || one["manager"] == BEFORE_FIRST_APPLY)
         };
 
         match (self.commit(&change).await, change.after) {

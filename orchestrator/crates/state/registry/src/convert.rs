@@ -23,14 +23,6 @@ pub(super) fn webhook(kind: &Kind) -> Option<&Value> {
     kind.scheme().custom_resource()?.conversion_webhook()
 }
 
-/// Gives stored objects the defaults of their own versions, before a webhook converts them.
-fn defaulted(kind: &Kind, mut objects: Vec<Object>) -> Vec<Object> {
-    if let Some(kind) = kind.scheme().custom_resource() {
-        objects.iter_mut().for_each(|object| custom::set_stored_defaults(kind, object));
-    }
-    objects
-}
-
 impl Registry {
     /// All kinds that serve the objects of this one.
     pub(super) fn versions(&self, kind: &Kind) -> Vec<Kind> {
@@ -86,13 +78,13 @@ impl Registry {
         if let Some(webhook) = webhook(kind)
             && stored.api_version() != kind.api_version()
         {
-            let objects = defaulted(kind, vec![stored]);
-            stored = Box::pin(self.review(webhook, kind, objects)).await?.remove(0);
+            stored = Box::pin(self.review_stored(webhook, kind, vec![stored])).await?.remove(0);
         }
         Ok(codec::present(kind, stored))
     }
 
-    /// Converts those values of a page that need the webhook, in one call.
+    /// Converts those values of a page that need the webhook, in one call. They must then be read
+    /// by [`codec::decode_or_skip`].
     pub(super) async fn convert_entries(
         &self,
         kind: &Kind,
@@ -104,14 +96,34 @@ impl Registry {
         let (objects, entries): (Vec<_>, Vec<_>) =
             decoded.filter(|(object, _)| object.api_version() != kind.api_version()).unzip();
         if !objects.is_empty() {
-            let objects = defaulted(kind, objects);
-            let converted = Box::pin(self.review(webhook, kind, objects)).await?;
+            let converted = Box::pin(self.review_stored(webhook, kind, objects)).await?;
             entries
                 .into_iter()
                 .zip(converted)
                 .for_each(|(entry, one)| entry.value = codec::encode(&one));
         }
         Ok(())
+    }
+
+    /// Gives stored objects the defaults of their own versions, and has the webhook convert them.
+    ///
+    /// The results have no `apiVersion`. [`codec::present`] sets it, and finds no version whose
+    /// defaults it would add.
+    async fn review_stored(
+        &self,
+        webhook: &Value,
+        to: &Kind,
+        mut objects: Vec<Object>,
+    ) -> Result<Vec<Object>, Status> {
+        if let Some(kind) = to.scheme().custom_resource() {
+            objects.iter_mut().for_each(|object| custom::set_stored_defaults(kind, object));
+        }
+
+        let mut converted = self.review(webhook, to, objects).await?;
+        for object in &mut converted {
+            object.remove("/apiVersion");
+        }
+        Ok(converted)
     }
 
     async fn review(

@@ -6,7 +6,7 @@ use super::commit::{Change, Outcome};
 use super::options::{Actor, Deleted, ListEnd, ListOptions};
 use super::write::{ATTEMPTS_MAX, Write};
 use super::written::Guess;
-use super::{Attempt, Registry, Subresource, WriteOptions, allocate, codec};
+use super::{Attempt, Registry, Subresource, WriteOptions, allocate, codec, convert};
 use api::kinds::ADMISSION_GROUP;
 use api::lifecycle::{self, DeleteOptions, Deletion};
 use api::{Key, Kind, Object, Status};
@@ -56,6 +56,10 @@ impl Registry {
                 Err(_) if ignores_read_error => placeholder(kind, key, &entry),
                 read => read?,
             };
+            if convert::webhook(kind).is_some() && !ignores_read_error {
+                // A conversion that fails must fail the request while the object still exists.
+                self.present(requested_kind, current.clone()).await?;
+            }
             self.admit_deletion(actor, requested_kind, key, &current, options).await?;
 
             let after = match lifecycle::before_delete(kind, &current, options, super::now())? {

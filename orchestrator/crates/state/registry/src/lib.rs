@@ -11,6 +11,7 @@
 mod admission;
 mod allocate;
 pub mod annotations;
+mod beta_crd;
 mod bind;
 mod cache;
 mod item;

@@ -201,10 +201,11 @@ async fn read(mut response: Response<Incoming>) -> anyhow::Result<Value> {
 
     let status = response.status();
     if !status.is_success() {
-        // The first two are client-go's texts, which users search for.
+        // All but the last are client-go's texts, which users search for.
         let summary = match status.as_u16() {
             400 => "the server rejected our request for an unknown reason".to_owned(),
             404 => "the server could not find the requested resource".to_owned(),
+            422 => "the server rejected our request due to an error in our request".to_owned(),
             _ => format!("the server answered {status}"),
         };
         body.truncate(1024);

@@ -19,7 +19,7 @@ use api::{Kind, Object, Status, schema, time};
 use object_model::kind::custom;
 
 /// Owns all that an object had when it was first applied to, if it had no managers.
-const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+pub(super) const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// The accounts of the controllers that upstream runs in kube-controller-manager.
 const OF_CONTROLLER_MANAGER: &[&str] = &[
     "attachdetach-controller",

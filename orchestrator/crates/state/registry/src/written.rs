@@ -100,6 +100,7 @@ impl Guess {
             // The schema and the rules of a custom resource read all of it anyway.
             _ if kind.scheme().custom_resource().is_some() => None,
             Some((stored, revision)) if *revision == entry.mod_revision => stored.to_object(),
+            _ if super::beta_crd::matches(&entry.value) => None,
             _ => Stored::scan(&entry.value).and_then(|stored| stored.to_object()),
         };
 

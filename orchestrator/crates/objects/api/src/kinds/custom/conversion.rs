@@ -33,10 +33,14 @@ fn one(to: &Kind, sent: &Object, made: &Value) -> Result<Object, String> {
     if expected != received {
         return Err(format!("invalid groupVersion (expected {expected}, received {received})"));
     }
-    for field in ["/kind", "/metadata/name", "/metadata/namespace", "/metadata/uid"] {
+    for (name, field) in [
+        ("kind", "/kind"),
+        ("name", "/metadata/name"),
+        ("namespace", "/metadata/namespace"),
+        ("UID", "/metadata/uid"),
+    ] {
         let [before, after] = [sent, &made].map(|object| object.text(field).unwrap_or(""));
         if before != after {
-            let name = field.rsplit('/').next().unwrap_or(field);
             return Err(format!("must have the same {name}: {before} != {after}"));
         }
     }
