@@ -126,6 +126,7 @@ async fn the_server_tells_of_itself() {
         ("/flagz", "Accept: */*\r\n\r\n", &format!("\nsecure-port={port}\n")),
         ("/flagz", &object("Flagz"), r#""service-node-port-range":"30000-32767""#),
         ("/apis/apps", yaml, "\nkind: APIGroup\n"),
+        ("/api/v1/nodes?watch=1", yaml, "\nreason: NotAcceptable\n"),
         ("/api/v1/nodes/none", yaml, "\nreason: NotFound\n"),
         ("/api/v1/nodes/none?pretty=1", "\r\n", "\n  \"reason\": \"NotFound\""),
     ] {

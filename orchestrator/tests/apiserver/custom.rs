@@ -85,6 +85,25 @@ async fn a_discovered_kind_has_an_established_definition() {
     api.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn discovery_scope_and_applied_nulls_are_as_upstream() {
+    let Some(api) = Api::start().await else { return };
+    assert!(api.feed(&["create", "-f", "-"], DEFINITION).await.ok);
+    api.line("wait --for=condition=Established crd/crontabs.stable.example.com").await;
+
+    let resources = api.line("get --raw /apis/stable.example.com/v1").await;
+    let (_, rest) = resources.split_once("crontabs/status").expect("listed");
+    assert!(rest.contains("crontabs/scale"), "{resources}");
+
+    let refused = api.fail(&["delete", "--raw", "/apis/stable.example.com/v1/crontabs"]).await;
+    assert!(refused.contains("NotFound"), "{refused}");
+
+    let null = OBJECT.replace(r#""0 3 * * *""#, "null");
+    let refused = api.feed(&["apply", "--server-side", "-f", "-"], &null).await;
+    assert!(refused.err.contains("must be of type string"), "{}", refused.err);
+    api.end().await;
+}
+
 /// Goal: names of a group belong to who defined them first, until that definition is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_name_is_refused() {

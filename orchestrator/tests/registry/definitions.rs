@@ -69,6 +69,25 @@ async fn an_old_object_has_the_defaults_of_its_unserved_version() {
 }
 
 #[tokio::test]
+async fn a_status_update_stores_no_other_defaults_of_its_version() {
+    let world = World::new().await;
+    let mut v2 = version("v2", false, &json!({"type": "integer", "default": 4}));
+    v2["served"] = true.into();
+    v2["subresources"] = json!({"status": {}});
+    let mut defined = definition();
+    defined["spec"]["versions"].as_array_mut().expect("a list").push(v2);
+    let cats = kinds_of(&world.create(&DEFINITION, defined).await);
+    create_cat(&world, &cats[0], "tom", &[]).await;
+
+    let (key, options) = (in_a("tom"), WriteOptions::strict());
+    let tom = world.registry.get(&cats[1], &key).await.expect("found");
+    let updated =
+        world.registry.update(&world.actor, &cats[1], &key, Subresource::Status, tom, &options);
+    assert_eq!(updated.await.expect("updated").int("/legs"), None);
+    world.end().await;
+}
+
+#[tokio::test]
 async fn two_servers_finalize_a_definition_and_its_successor() {
     let world = World::new().await;
     let mut servers = JoinSet::new();

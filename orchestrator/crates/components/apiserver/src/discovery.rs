@@ -194,7 +194,13 @@ fn resource_list(kinds: &Kinds, group: &str, version: &str) -> Value {
     served.sort_by(|a, b| a.plural.cmp(&b.plural));
     for kind in served {
         resources.push(resource_entry(kind));
-        for sub in &kind.subresources {
+
+        let mut subresources: Vec<_> = kind.subresources.iter().collect();
+        if kind.scheme().custom_resource().is_some() {
+            // As upstream, `status` comes before `scale` only for a custom resource.
+            subresources.sort_by_key(|sub| sub.name != "status");
+        }
+        for sub in subresources {
             let mut entry = json!({
                 "name": format!("{}/{}", kind.plural, sub.name),
                 "singularName": "",

@@ -40,6 +40,10 @@ pub(crate) struct Negotiated {
 pub(crate) const OFFERED: &[&str] =
     &["application/json", "application/yaml", "application/vnd.kubernetes.protobuf"];
 
+/// The media types of a watch, as a 406 lists them.
+pub(crate) const STREAMED: &[&str] =
+    &["application/json;stream=watch", "application/vnd.kubernetes.protobuf;stream=watch"];
+
 pub(crate) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 const JSON: &str = "application/json";
 pub(crate) const YAML: &str = "application/yaml";

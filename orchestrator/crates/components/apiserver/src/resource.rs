@@ -127,6 +127,7 @@ pub(super) fn check_scope(kind: &Kind, request: &AuthorizedRequest) -> Result<()
     };
     match request.verb {
         verb if fits_path && kind.verbs.contains(&verb) => Ok(()),
+        _ if everywhere && kind.scheme().custom_resource().is_some() => Err(Status::no_such_path()),
         "create" if fits_path && kind.scheme().custom_resource().is_some() => {
             Err(terminating(kind, request))
         }

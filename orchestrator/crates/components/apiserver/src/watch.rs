@@ -23,6 +23,7 @@ use tokio_tungstenite::tungstenite::Message;
 use super::dispatch::{AuthorizedRequest, Server};
 use super::flow_control::InitialEvents;
 use super::listen::when_woken;
+use super::negotiate::{STREAMED, YAML};
 use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::Body;
@@ -53,6 +54,10 @@ pub(crate) async fn handle(
     permit: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let format = ResponseFormat::of_subresource(&request, kind, Subresource::Main)?;
+    if format.encoding.media == YAML {
+        return Err(Status::not_acceptable(STREAMED));
+    }
+
     let mut options = options::watch(kind, &request.query)?;
     if let Some(name) = request.target.name.as_deref() {
         options.selector.fields = FieldSelector::name(name);

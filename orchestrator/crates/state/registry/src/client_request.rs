@@ -1,4 +1,4 @@
-//! The parts of an API client's request that only webhooks and policies are told.
+//! The parts of an API client's request that webhooks and policies are told.
 //!
 //! They are local to the task that handles the request. A component's write has none.
 
@@ -17,6 +17,8 @@ pub struct ClientRequest {
     pub field_manager: Option<String>,
     /// The query parameter `fieldValidation`.
     pub field_validation: Option<String>,
+    /// The verb is `deletecollection`, so the request names no object.
+    pub deletes_collection: bool,
 }
 
 impl ClientRequest {

@@ -30,7 +30,8 @@ impl Registry {
         kinds.iter().filter(|other| other.stored() == kind.stored()).cloned().collect()
     }
 
-    /// Converts an object from one version to another.
+    /// Converts an object from one version to another. A custom object gets no defaults here, only
+    /// where it comes from a client or from the store.
     pub(super) async fn convert(
         &self,
         from: &Kind,
@@ -40,7 +41,12 @@ impl Registry {
         if from == to {
             return Ok(object);
         }
-        self.present(to, from.scheme().convert_to_storage(object)).await
+
+        let mut object = self.convert_partial(from, to, object).await?;
+        if let Some(to) = to.scheme().custom_resource() {
+            custom::prune(to, &mut object);
+        }
+        Ok(object)
     }
 
     /// [`Self::convert`] without a copy when the versions are equal.
@@ -63,8 +69,11 @@ impl Registry {
         to: &Kind,
         mut object: Object,
     ) -> Result<Object, Status> {
-        if from == to || to.scheme().custom_resource().is_none() {
-            return self.convert(from, to, object).await;
+        if from == to {
+            return Ok(object);
+        }
+        if to.scheme().custom_resource().is_none() {
+            return Ok(codec::present(to, from.scheme().convert_to_storage(object)));
         }
         if let Some(webhook) = webhook(to) {
             return Ok(Box::pin(self.review(webhook, to, vec![object])).await?.remove(0));

@@ -271,8 +271,12 @@ fn conflict(definition: &Object, served: &Kinds, own: &[Kind]) -> Option<Conflic
         .or_else(|| Some(("ShortNamesConflict", short.find(|name| is_resource(name))?.into())))
 }
 
-/// Sets a definition's `NamesAccepted` and `Established` conditions, and the status that follows.
+/// Sets a definition's conditions, except `Terminating`, and the status that follows.
 fn accept(definition: &mut Object, conflict: Option<&Conflict>, now: Timestamp) {
+    if let Some((status, reason, message)) = custom::approval_condition(definition) {
+        set(definition, ["KubernetesAPIApprovalPolicyConformant", status, reason, &message], now);
+    }
+
     if let Some((reason, name)) = conflict {
         let message = format!("{name:?} is already in use");
         set(definition, ["NamesAccepted", "False", reason, &message], now);
@@ -308,7 +312,7 @@ pub(super) fn record_storage_version(definition: &mut Object) {
 pub(super) fn set(definition: &mut Object, condition: [&str; 4], now: Timestamp) {
     let [kind, status, reason, message] = condition;
     let old = definition.condition(kind).filter(|old| old["status"] == status);
-    if old.is_none_or(|old| old["reason"] != reason) {
+    if old.is_none_or(|old| old["reason"] != reason || old["message"] != message) {
         let since = old.and_then(|old| old.get("lastTransitionTime").cloned());
         definition.set_condition(json!({
             "type": kind, "status": status, "reason": reason, "message": message,
@@ -344,6 +348,21 @@ mod tests {
         let other = conflict(&definition("felines", "Cat"), &served, &[]);
         assert_eq!(other, Some(("SingularConflict", "cat".into())));
         assert_eq!(conflict(&definition("dogs", "Dog"), &served, &[]), None);
+    }
+
+    #[test]
+    fn the_approval_condition_follows_the_annotation() {
+        let mut cats = definition("cats", "Cat");
+        cats.set("/spec/group", "sigs.k8s.io");
+        for (given, status) in
+            [("unapproved", "False"), ("https://a.test/1", "True"), ("https://a.test/2", "True")]
+        {
+            cats.set("/metadata/annotations", json!({"api-approved.kubernetes.io": given}));
+            accept(&mut cats, None, Timestamp::UNIX_EPOCH);
+            let condition = cats.condition("KubernetesAPIApprovalPolicyConformant").expect("set");
+            assert_eq!(condition["status"], status);
+            assert!(condition["message"].as_str().is_some_and(|text| text.contains(given)));
+        }
     }
 
     #[test]

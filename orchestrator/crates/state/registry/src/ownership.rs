@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
+use super::client_request::ClientRequest;
 use super::write::Write;
 use super::{Actor, protobuf};
 use api::lifecycle::Subresource;
@@ -132,6 +133,12 @@ impl Write<'_> {
         // Before the comparison: `labels: {}`, or `cpu: 1` for "1", changes nothing.
         let checked = schema::unknown_fields_of(self.kind, new.as_value_mut());
         checked.map_err(|why| schema::decoding_error(&self.kind.version, &self.kind.kind, &why))?;
+        // The nulls in the manifests that a master applies stay dropped, as by a client-side apply.
+        if let Some(kind) = self.kind.scheme().custom_resource()
+            && ClientRequest::current().is_some()
+        {
+            api::kinds::custom::restore_nulls(kind.schema(), config.as_value(), new.as_value_mut());
+        }
 
         let mut comparison = self.compare(self.kind, &live, &new);
         // An empty value is stored as absent, yet it replaces another manager's value.

@@ -94,6 +94,11 @@ pub fn set_stored_defaults(kind: &Custom, object: &mut Object) {
     }
 }
 
+/// Drops the fields of a custom object that the version of `kind` does not have.
+pub fn prune(kind: &Custom, object: &mut Object) {
+    kind.own().schema.prune(object.fields_mut());
+}
+
 /// The strategy of one version of a custom resource.
 #[derive(Debug)]
 pub struct Custom {

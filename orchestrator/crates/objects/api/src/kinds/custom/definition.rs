@@ -19,6 +19,9 @@ use object_model::kind::strategy::{
 
 /// Keeps a definition until the objects of its kind are gone.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
+const API_APPROVED: &str = "api-approved.kubernetes.io";
+const MISSING_ANNOTATION: &str = "MissingAnnotation";
+const INVALID_ANNOTATION: &str = "InvalidAnnotation";
 const SELECTABLE_MAX: usize = 8;
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 
@@ -154,7 +157,7 @@ fn check(definition: &Object, causes: &mut Causes) {
                    spec.versions[*].schema instead";
         causes.invalid(&path.child("preserveUnknownFields"), true, why);
     }
-    approval(definition, group, causes);
+    approval(definition, causes);
     stored_versions(definition, causes);
     versions(spec, &path, causes);
     check_names(all, &path.child("names"), causes);
@@ -245,24 +248,39 @@ fn stored_versions(definition: &Object, causes: &mut Causes) {
     }
 }
 
-/// A CRD in a group of the Kubernetes project needs the `api-approved` annotation.
-fn approval(definition: &Object, group: &str, causes: &mut Causes) {
-    const KEY: &str = "api-approved.kubernetes.io";
+/// The status, reason and message of the condition `KubernetesAPIApprovalPolicyConformant`, which
+/// only a CRD in a group of the Kubernetes project has.
+pub fn approval_condition(definition: &Object) -> Option<(&'static str, &'static str, String)> {
     const SEE: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
+    let group = definition.text("/spec/group")?;
     if ![".k8s.io", ".kubernetes.io"].iter().any(|domain| format!(".{group}").ends_with(domain)) {
-        return;
+        return None;
     }
-    let field = Path::root("metadata.annotations").key(KEY);
-    let why = format!("protected groups must have approval annotation {KEY:?}");
-    match definition.annotation(KEY).unwrap_or("") {
-        "" => causes.required(&field, &format!("{why}, {SEE}")),
-        given
-            if given.starts_with("unapproved")
-                || url::Url::parse(given).is_ok_and(|url| url.has_host()) => {}
-        given => {
-            let with = r#"with either a URL or a reason starting with "unapproved""#;
-            causes.invalid(&field, given, &format!("{why} {with}, {SEE}"));
+
+    let why = format!("protected groups must have approval annotation {API_APPROVED:?}");
+    Some(match definition.annotation(API_APPROVED).unwrap_or("") {
+        "" => ("False", MISSING_ANNOTATION, format!("{why}, {SEE}")),
+        given if given.starts_with("unapproved") => {
+            ("False", "UnapprovedAnnotation", format!("not approved: {given:?}"))
         }
+        given if url::Url::parse(given).is_ok_and(|url| url.has_host()) => {
+            ("True", "ApprovedAnnotation", format!("approved in {given}"))
+        }
+        _ => {
+            let with = r#"with either a URL or a reason starting with "unapproved""#;
+            ("False", INVALID_ANNOTATION, format!("{why} {with}, {SEE}"))
+        }
+    })
+}
+
+/// A CRD in a group of the Kubernetes project needs the `api-approved` annotation.
+fn approval(definition: &Object, causes: &mut Causes) {
+    let field = Path::root("metadata.annotations").key(API_APPROVED);
+    let given = definition.annotation(API_APPROVED).unwrap_or("");
+    match approval_condition(definition) {
+        Some((_, MISSING_ANNOTATION, why)) => causes.required(&field, &why),
+        Some((_, INVALID_ANNOTATION, why)) => causes.invalid(&field, given, &why),
+        _ => {}
     }
 }
 

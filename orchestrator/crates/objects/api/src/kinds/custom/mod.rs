@@ -20,9 +20,10 @@ use serde_json::{Map, Value};
 
 pub use self::ca_bundle::awaits_ca_bundle;
 pub(super) use self::definition::Definitions;
-pub use self::definition::{FINALIZER, is_established};
+pub use self::definition::{FINALIZER, approval_condition, is_established};
 use self::rules::Rules;
 use self::structure::Structure;
+pub use self::structure::restore_nulls;
 use crate::schema::{self, METADATA};
 use crate::validate::error::Causes;
 use crate::{Kind, Object};

@@ -9,7 +9,7 @@ use super::{list_type, ratchet, values};
 use crate::decode::memory_bytes;
 use crate::limits::DEFAULTS_MEMORY_MAX;
 use crate::schema::{METADATA, salvage, unknown_fields};
-use crate::validate::error::{Causes, Path};
+use crate::validate::error::{Causes, Path, list};
 
 /// Fields that every object and every embedded object has.
 pub(super) const RESOURCE_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -65,6 +65,10 @@ impl Structure {
 
     /// Reports values that the schema does not allow, unless the stored object `old` has them too.
     pub(super) fn check(&self, old: Option<&Value>, new: &Value, causes: &mut Causes) {
+        // The finalizers of a deleted object stay removable through any version.
+        if old.is_some_and(|old| old["metadata"]["deletionTimestamp"].is_null()) {
+            values::check_type_meta(&self.schema, new, causes);
+        }
         if old.is_some_and(|old| ratchet::changes_only_metadata(old, new)) {
             return;
         }
@@ -246,6 +250,39 @@ fn prune_metadata(object: &mut Map<String, Value>, path: &str, pruned: &mut Prun
     }
 }
 
+/// Puts the nulls of an apply's `config` back into the pruned result, so that validation refuses
+/// them: an applier clears a field by omitting it.
+pub fn restore_nulls(schema: &Value, config: &Value, pruned: &mut Value) {
+    match (config, pruned) {
+        (Value::Object(config), Value::Object(fields)) => {
+            for (name, stated) in config.iter().filter(|(name, _)| *name != "metadata") {
+                let Some(schema) = property(schema, name) else { continue };
+                let has_type = schema.get("type").is_some() || flag(schema, INT_OR_STRING);
+                if let Some(value) = fields.get_mut(name) {
+                    restore_nulls(schema, stated, value);
+                } else if stated.is_null() && has_type {
+                    fields.insert(name.clone(), Value::Null);
+                }
+            }
+        }
+        (Value::Array(config), Value::Array(items)) => {
+            // The stated items keep their order among those of other managers.
+            let keys = list(&schema[list_type::LIST_KEYS]);
+            let mut items = items.iter_mut();
+            for stated in config {
+                let is_same = |item: &Value| {
+                    let mut keys = keys.iter().filter_map(Value::as_str);
+                    keys.all(|key| stated[key].is_null() || stated[key] == item[key])
+                };
+                if let Some(item) = items.find(|item| is_same(item)) {
+                    restore_nulls(&schema["items"], stated, item);
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
 // ---- defaulting ----
 
 fn default(schema: &Value, value: &mut Value) {
@@ -412,6 +449,26 @@ mod tests {
         let mut bare = json!({});
         structure().default(bare.as_object_mut().expect("an object"));
         assert_eq!(bare, json!({}));
+    }
+
+    #[test]
+    fn the_api_version_ratchets_only_for_a_deleted_object() {
+        let structure = Structure::new(json!({"properties": {"apiVersion": {"enum": ["a/v1"]}}}));
+        for (metadata, errors) in [(json!({}), 1), (json!({"deletionTimestamp": "then"}), 0)] {
+            let object = json!({"apiVersion": "a/v2", "metadata": metadata});
+            let mut causes = Causes::default();
+            structure.check(Some(&object), &object, &mut causes);
+            assert_eq!(causes.count(), errors);
+        }
+    }
+
+    #[test]
+    fn an_applied_null_returns_to_its_own_item() {
+        let item = json!({"properties": {"size": {"type": "integer"}, "untyped": {}}});
+        let schema = json!({"x-kubernetes-list-map-keys": ["name"], "items": item});
+        let mut pruned = json!([{"name": "a"}, {"name": "b"}]);
+        restore_nulls(&schema, &json!([{"name": "b", "size": null, "untyped": null}]), &mut pruned);
+        assert_eq!(pruned, json!([{"name": "a"}, {"name": "b", "size": null}]));
     }
 
     #[test]

@@ -31,6 +31,18 @@ pub(super) fn check(
     append(causes, walk.causes);
 }
 
+/// Checks the `apiVersion` and `kind` of an updated object. They do not ratchet: the stored object
+/// was converted to the request's version, so they never seem to change.
+pub(super) fn check_type_meta(schema: &Value, object: &Value, causes: &mut Causes) {
+    let mut walk = Walk::new("");
+    for name in ["apiVersion", "kind"] {
+        if let (Some(schema), Some(value)) = (schema["properties"].get(name), object.get(name)) {
+            walk.value(schema, None, value, name);
+        }
+    }
+    append(causes, walk.causes);
+}
+
 /// The paths that the methods take, and that messages quote, are relative to `root`.
 struct Walk<'a> {
     root: &'a str,
