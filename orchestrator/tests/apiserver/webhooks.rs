@@ -2,6 +2,7 @@
 
 use api::{Key, Object, kinds};
 use base64::Engine as _;
+use registry::annotations::Annotations;
 use registry::{Config, WriteOptions};
 use serde_json::{Value, json};
 
@@ -19,6 +20,7 @@ fn answer(head: &http::request::Parts, review: &Value) -> Value {
     let mut response = match head.uri.path() {
         "/limit" => add("/spec/containers/0/resources/limits", json!({"cpu": containers})),
         "/inject" => add("/spec/containers/-", json!({"name": "sidecar", "image": "s:1"})),
+        "/intolerant" => add("/spec/tolerations", json!([])),
         "/replicas" => add("/spec/replicas", json!(7)),
         "/deny" => json!({"allowed": false, "status": {"code": 403, "message": "not today"}}),
         "/advise" => json!({"allowed": false, "warnings": ["naïve"]}),
@@ -86,7 +88,7 @@ async fn a_request_ends_at_its_timeout_and_a_refusal_has_warnings() {
         let secret = json!({"metadata": {"name": "b"}, "stringData": {"a": "x".repeat(bytes)}});
         let path = "/api/v1/namespaces/default/secrets?timeout=300ms";
         let said = api.feed(&["create", "--raw", path, "-f", "-"], &secret.to_string()).await;
-        assert!(said.err.contains("within the allotted timeout"), "{}", said.err);
+        assert!(said.err.contains("in the time allotted"), "{}", said.err);
     }
     let refused = api.fail(&["delete", "secret", "a"]).await;
     assert!(refused.starts_with("Warning: naïve\n"), "{refused}");
@@ -113,6 +115,64 @@ async fn mutating_webhooks_patch_in_order_and_again() {
     // What the hook takes back is no change.
     let patch = r#"patch deployment/web -p {"spec":{"replicas":2}} -o jsonpath={.spec.replicas},{..generation}"#;
     assert_eq!(api.line(patch).await, "7,2");
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_are_audited_and_repeated_after_a_change_by_a_built_in_plugin() {
+    let Some(api) = Api::start().await else { return };
+    let hook = Hook::start(answer, None).await;
+    let hooks = [
+        ["silent", "CREATE", "pods", "failurePolicy: Ignore\n  timeoutSeconds: 1"],
+        ["intolerant", "CREATE", "pods", "reinvocationPolicy: IfNeeded"],
+    ];
+    api.apply(&[], &hook.fill(&configuration("Mutating", &hooks))).await.succeeded();
+
+    let mut pod = Object::new(&kinds::POD, &Key::namespaced("default", "a"));
+    pod.set("/spec", json!({"containers": [{"name": "a", "image": "i"}]}));
+    let component = api.registry();
+    let (actor, options) = (Actor::system("system:x"), WriteOptions::default());
+    let annotations = Annotations::default();
+    let creation = component.create(&actor, &kinds::POD, pod, &options);
+    annotations.clone().collect(creation).await.expect("it is admitted");
+
+    let noted = annotations.take();
+    assert_eq!(
+        noted["failed-open.mutation.webhook.admission.k8s.io/round_0_index_0"],
+        "silent.example.com"
+    );
+    assert!(noted["patch.webhook.admission.k8s.io/round_0_index_1"].contains("/spec/tolerations"));
+    assert_eq!(
+        noted["mutation.webhook.admission.k8s.io/round_1_index_1"],
+        r#"{"configuration":"hooks","webhook":"intolerant.example.com","mutated":true}"#
+    );
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn policies_and_a_reserved_suffix_guard_the_configurations_of_webhooks() {
+    let Some(api) = Api::start().await else { return };
+    let empty = configuration("Validating", &[]) + " []";
+    let reserved = empty.replace("name: hooks", "name: a.static.k8s.io");
+    api.apply(&[], &reserved).await.failed("reserved for static manifest-based configurations");
+    api.apply(&[], &empty).await.succeeded();
+
+    let groups = [kinds::ADMISSION_GROUP];
+    let rule = json!({"apiGroups": groups, "apiVersions": ["v1"], "operations": ["*"], "resources": ["*"]});
+    api.policy("*", "false", json!({"matchConstraints": {"resourceRules": [rule]}})).await;
+    api.may_not("admin", "label validatingwebhookconfiguration hooks a=b", "denied request").await;
+    api.may_not("admin", "delete validatingwebhookconfiguration hooks", "denied request").await;
+    api.line("delete validatingadmissionpolicy p").await;
+    api.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_deletion_of_a_collection_is_admitted_without_a_name() {
+    let Some(api) = Api::start().await else { return };
+    api.line("create secret generic a").await;
+    api.policy("secrets", "has(request.name)", json!({})).await;
+    api.may_not("admin", "delete --raw /api/v1/namespaces/default/secrets", "denied request").await;
+    api.line("delete secret a").await;
     api.end().await;
 }
 

@@ -436,6 +436,7 @@ impl Server {
                 deadline,
                 field_manager: request.query.get("fieldManager").map(str::to_owned),
                 field_validation: request.query.get("fieldValidation").map(str::to_owned),
+                deletes_collection: request.verb == "deletecollection",
             };
             let handling = match Review::at(&request.target) {
                 _ if request.target.past.is_some() => history::handle(self, request).boxed(),
@@ -543,7 +544,7 @@ fn parse_query(uri: &Uri, route: &Route) -> Result<Query, Status> {
 }
 
 fn timed_out() -> Status {
-    Status::timeout("Timeout: request did not complete within the allotted timeout")
+    Status::timeout(respond::TIMED_OUT)
 }
 
 /// The resource under which the metrics and the audit log show a request.

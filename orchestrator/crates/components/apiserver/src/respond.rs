@@ -16,6 +16,9 @@ use super::negotiate::{PROTOBUF, YAML};
 use api::Status;
 use registry::protobuf;
 
+/// The message for a request that has passed its deadline.
+pub(crate) const TIMED_OUT: &str = "Timeout: request did not complete within the allotted timeout";
+
 /// The body of every answer: whole, or a stream that may fail half way.
 pub(crate) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
@@ -83,6 +86,11 @@ pub(crate) fn bytes(
 /// The response for an error `Status`.
 pub(crate) fn error(status: &Status, encoding: Encoding) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    if status.message == TIMED_OUT {
+        // Upstream labels this JSON as text, so client-go reports a message of its own.
+        return bytes(code, "text/plain; charset=utf-8", status.to_value().to_string());
+    }
+
     let mut response = value(code, &status.to_value(), encoding);
     let retry = status.details.as_ref().and_then(|details| details.retry_after_seconds);
     if let Some(seconds) = retry {

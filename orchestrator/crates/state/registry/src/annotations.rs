@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+/// Starts the keys that hold a webhook's patch, which is as confidential as the request's body.
+pub const PATCH_PREFIX: &str = "patch.webhook.admission.k8s.io/";
+
 tokio::task_local! {
     static CURRENT: Annotations;
 }

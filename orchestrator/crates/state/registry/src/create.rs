@@ -2,6 +2,7 @@
 
 use super::admission::{Plugin, protection_finalizer};
 use super::commit::{Change, Outcome};
+use super::dynamic::Rounds;
 use super::normalize::normalize;
 use super::options::{Actor, WriteOptions};
 use super::write::{ATTEMPTS_MAX, Write, check_name, fill_type, inactive};
@@ -157,20 +158,30 @@ impl Write<'_> {
         }
         let Some(admission) = self.admission("CREATE", "", &key).await? else { return Ok(()) };
 
-        let mut sent = self.as_sent(object).await?;
-        if generated {
-            sent.remove("/metadata/name");
-        }
-        let Some(mutated) = admission.mutate(None, Some(&sent)).await? else { return Ok(()) };
-        *object = self.normalize_sent(mutated);
+        let mut hides_name = generated;
+        let mut rounds = Rounds::default();
+        while rounds.has_next() {
+            let mut sent = self.as_sent(object).await?;
+            if hides_name {
+                sent.remove("/metadata/name");
+            }
+            let mutated = admission.mutate_round(&mut rounds, None, Some(&sent)).await?;
+            let Some(mutated) = mutated else { break };
+            *object = self.normalize_sent(mutated);
 
-        if let Some(prefix) = object.text("/metadata/generateName")
-            && object.name().is_empty()
-        {
-            object.set("/metadata/name", super::generate_name(prefix));
+            hides_name = object.name().is_empty();
+            if hides_name && let Some(prefix) = object.text("/metadata/generateName") {
+                object.set("/metadata/name", super::generate_name(prefix));
+            }
+
+            // A container that a hook has added needs the built-in plugins too.
+            let before_plugins = object.clone();
+            registry.admit_create(self.actor, hub, object).await?;
+            if *object != before_plugins {
+                rounds.note_change();
+            }
         }
-        // A container that a hook has added needs the built-in plugins too.
-        registry.admit_create(self.actor, hub, object).await
+        Ok(())
     }
 
     /// Allocates a valid new object's addresses and ports, and commits it. `is_pinned` is the

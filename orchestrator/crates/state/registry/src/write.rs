@@ -353,7 +353,7 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Runs validating admission policies and webhooks. Objects that configure admission are
+    /// Runs validating admission policies and webhooks. Policies and their bindings are
     /// exempt, so that a broken hook can always be mended.
     pub(super) async fn validate_by_hooks(
         &self,
@@ -361,7 +361,7 @@ impl Write<'_> {
         old: Option<&Object>,
         new: &Object,
     ) -> Result<(), Status> {
-        if self.kind.group == api::kinds::ADMISSION_GROUP {
+        if super::dynamic::is_policy_or_binding(self.kind) {
             return Box::pin(self.authorize_params(old, new)).await;
         }
 

@@ -15,10 +15,12 @@ use api::Cidr;
 use super::{API_SERVER, features};
 
 /// The flags that cannot be changed, with the value that describes this server.
-const FIXED: [(&str, &str); 16] = [
+const FIXED: [(&str, &str); 18] = [
     ("allow-privileged", "true"),
     ("audit-log-format", "json"),
     ("audit-log-maxage", "0"),
+    ("audit-log-mode", "blocking"),
+    ("audit-log-version", "audit.k8s.io/v1"),
     ("contention-profiling", "false"),
     ("enable-aggregator-routing", "true"),
     ("enable-bootstrap-token-auth", "true"),
@@ -270,6 +272,7 @@ mod tests {
     fn flags_have_the_syntax_of_pflag() {
         let arguments = read(
             "--secure-port=1 --secure_port 2 --allow-privileged -v=5 --anonymous-auth=F \
+             --audit-log-mode blocking --audit-log-version audit.k8s.io/v1 \
              --client-ca-file= --disable-admission-plugins=A,B --disable-admission-plugins=C \
              --feature-gates=MutatingAdmissionPolicy=true, --runtime-config=api/alpha=false,batch/v1",
         );
@@ -286,6 +289,7 @@ mod tests {
             "--encryption-provider-config=/x",
             "--allow-privileged=false",
             "--anonymous-auth=",
+            "--audit-log-mode=batch",
             "--profiling",
             "--authorization-mode=RBAC,Webhook",
             "--feature-gates=MutatingAdmissionPolicy=false",

@@ -25,7 +25,7 @@ use super::respond::Body;
 use api::rbac::Attributes;
 use api::{Status, time};
 use registry::Actor;
-use registry::annotations::Annotations;
+use registry::annotations::{Annotations, PATCH_PREFIX};
 
 const API_VERSION: &str = "audit.k8s.io/v1";
 /// The annotation of an event of which a part is cut short or left out.
@@ -276,6 +276,9 @@ impl AuditRecord {
         self.event["stage"] = json!(stage);
         self.event["stageTimestamp"] = time::micros(Timestamp::now()).into();
         for (key, value) in self.annotations.take() {
+            if self.config.level < Level::Request && key.starts_with(PATCH_PREFIX) {
+                continue;
+            }
             let end = value.floor_char_boundary(MESSAGE_BYTES_MAX);
             self.event["annotations"][key] = value[..end].into();
             if end < value.len() {
@@ -357,6 +360,23 @@ mod tests {
             assert_eq!(event["annotations"][TRUNCATED], "true");
             assert_eq!(event["sourceIPs"][SOURCES_MAX - 1], "10.0.0.3");
         }
+    }
+
+    #[test]
+    fn a_webhooks_patch_is_logged_only_with_the_requests_body() {
+        let (audit, file) = open();
+        let key = format!("{PATCH_PREFIX}round_0_index_0");
+        for level in [Level::Metadata, Level::Request] {
+            let record =
+                audit.begin(&head("/", "7", ""), None, None, (&Attributes::default(), "v1"));
+            let mut record = record.expect("it is audited");
+            record.config.level = level;
+            record.annotations.insert(&key, "secret");
+        }
+
+        let events = read(&file);
+        assert_eq!(events[1]["annotations"][&key], Value::Null);
+        assert_eq!(events[3]["annotations"][&key], "secret");
     }
 
     #[test]

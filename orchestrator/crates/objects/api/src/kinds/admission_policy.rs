@@ -61,7 +61,9 @@ impl UpdateStrategy for Policies {
 }
 
 impl Validation for Policies {
-    fn validate(&self, policy: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+    fn validate(&self, policy: &Object, old: Option<&Object>, _: Limits, causes: &mut Causes) {
+        webhook::check_static_suffix(policy, old, causes);
+
         let (spec, path) = (&policy["spec"], Path::root("spec"));
         causes.supported(
             &path.child("failurePolicy"),
@@ -256,7 +258,9 @@ impl UpdateStrategy for Bindings {
 }
 
 impl Validation for Bindings {
-    fn validate(&self, binding: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+    fn validate(&self, binding: &Object, old: Option<&Object>, _: Limits, causes: &mut Causes) {
+        webhook::check_static_suffix(binding, old, causes);
+
         let (spec, path) = (&binding["spec"], Path::root("spec"));
         match text(spec, "policyName") {
             "" => causes.required(&path.child("policyName"), ""),

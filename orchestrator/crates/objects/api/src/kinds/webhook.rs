@@ -22,6 +22,7 @@ use object_model::kind::strategy::{
 /// The group of all that configures admission.
 pub const GROUP: &str = "admissionregistration.k8s.io";
 const TIMEOUT_S: std::ops::RangeInclusive<i64> = 1..=30;
+const STATIC_SUFFIX: &str = ".static.k8s.io";
 const CONDITIONS_MAX: usize = 64;
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
@@ -82,7 +83,8 @@ impl UpdateStrategy for Webhooks {
 }
 
 impl Validation for Webhooks {
-    fn validate(&self, hooks: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+    fn validate(&self, hooks: &Object, old: Option<&Object>, _: Limits, causes: &mut Causes) {
+        check_static_suffix(hooks, old, causes);
         check(hooks, causes);
     }
 
@@ -112,6 +114,17 @@ impl TableConvertor for Webhooks {
 }
 
 impl_defaults!(Webhooks: CreateStrategy, DeleteStrategy, Allocation);
+
+/// Refuses a new object whose name Kubernetes reserves for hooks that come from files.
+pub(super) fn check_static_suffix(new: &Object, old: Option<&Object>, causes: &mut Causes) {
+    if old.is_none() && new.name().ends_with(STATIC_SUFFIX) {
+        let why = format!(
+            "names ending with {STATIC_SUFFIX:?} are reserved for static manifest-based \
+             configurations and cannot be managed via the API"
+        );
+        causes.invalid(&Path::root("metadata").child("name"), new.name(), &why);
+    }
+}
 
 fn check(configuration: &Object, causes: &mut Causes) {
     let mut seen = BTreeSet::new();

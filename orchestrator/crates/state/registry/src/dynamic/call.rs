@@ -3,6 +3,8 @@
 use serde_json::{Value, json};
 
 use super::Admission;
+use super::audit::Invocation;
+use crate::client_request::ClientRequest;
 use crate::protobuf;
 use api::admission::{Action, Attributes, Hook, Input, review};
 use api::managed::{MANAGED_FIELDS, Managers};
@@ -73,10 +75,12 @@ impl Admission<'_> {
             "operation": operation, "userInfo": self.actor,
             "dryRun": self.options.get("dryRun").is_some(), "options": self.options,
         });
+
+        let is_unnamed = ClientRequest::current().is_some_and(|client| client.deletes_collection);
         let texts = [
             ("subResource", subresource),
             ("requestSubResource", subresource),
-            ("name", name),
+            ("name", if is_unnamed { "" } else { name }),
             ("namespace", self.namespace.unwrap_or("")),
         ];
         for (field, text) in texts.into_iter().filter(|(_, text)| !text.is_empty()) {
@@ -99,10 +103,10 @@ impl HookCall<'_> {
     }
 
     /// The new object in the writer's version, if the hook changes it.
-    pub(super) async fn mutate(self) -> Result<Option<Object>, Status> {
+    pub(super) async fn mutate(self, invocation: Invocation) -> Result<Option<Object>, Status> {
         let mutated = match &self.hook.action {
             Action::Policy(policy) => self.mutate_by(policy).await?,
-            Action::Webhook(_) => self.patched(self.review(true).await?)?,
+            Action::Webhook(_) => self.mutate_by_webhook(invocation).await?,
         };
         let Admission { registry, attributes, .. } = self.admission;
         match (mutated.filter(|mutated| Some(mutated) != self.new.as_ref()), self.kind) {
@@ -114,6 +118,21 @@ impl HookCall<'_> {
             }
             (mutated, _) => Ok(mutated),
         }
+    }
+
+    async fn mutate_by_webhook(&self, invocation: Invocation) -> Result<Option<Object>, Status> {
+        let configuration = &self.admission.hooks.configuration_names[invocation.index];
+        let webhook = &self.hook.name;
+        // A call that fails or denies is audited too.
+        invocation.note_mutation(configuration, webhook, false);
+
+        let operations = self.review(true, invocation).await?;
+        let patched = self.patched(operations.clone())?;
+        if patched.is_some() {
+            invocation.note_patch(configuration, webhook, &operations);
+            invocation.note_mutation(configuration, webhook, patched != self.new);
+        }
+        Ok(patched)
     }
 
     fn patched(&self, operations: Vec<Value>) -> Result<Option<Object>, Status> {
@@ -171,12 +190,17 @@ impl HookCall<'_> {
     }
 
     /// Calls the webhook, and returns the operations of its patch.
-    pub(super) async fn review(&self, mutating: bool) -> Result<Vec<Value>, Status> {
+    pub(super) async fn review(
+        &self,
+        mutating: bool,
+        invocation: Invocation,
+    ) -> Result<Vec<Value>, Status> {
         let name = &self.hook.name;
         let (response, patch) = match self.exchange(mutating).await {
             Ok(reply) => reply,
             Err(why) if self.hook.fails_open => {
                 logging::warn!(webhook = name, "failed calling a webhook, failing open: {why}");
+                invocation.note_failed_open(name, mutating);
                 return Ok(Vec::new());
             }
             Err(why) => {

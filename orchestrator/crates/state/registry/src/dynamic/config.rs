@@ -34,6 +34,8 @@ pub(crate) struct HookCache {
 pub(super) struct Hooks {
     pub(super) mutating: Vec<Hook>,
     pub(super) validating: Vec<Hook>,
+    /// For each mutating webhook, the name of its configuration.
+    pub(super) configuration_names: Vec<String>,
     /// Why writes are refused, if a configuration cannot be decoded.
     pub(super) refusal: Option<String>,
     /// Each cache, and its last change before these were read.
@@ -91,8 +93,15 @@ impl Registry {
         let lists = try_join_all(all.map(|kind| self.configurations(kind))).await?;
         let [mutating, validating] = [&lists[..3], &lists[3..]]
             .map(|of| admission::hooks(&of[0].items, &of[1].items, &of[2].items));
+        let mut configuration_names = Vec::new();
+        for configuration in &lists[2].items {
+            let webhooks = configuration.items("/webhooks").iter();
+            configuration_names.extend(webhooks.map(|_| configuration.name().to_owned()));
+        }
+
         let refusal = lists.iter().find_map(|list| list.refusal.clone());
-        let hooks = Arc::new(Hooks { mutating, validating, refusal, sources, writes });
+        let hooks =
+            Arc::new(Hooks { mutating, validating, configuration_names, refusal, sources, writes });
         *latest.hooks.lock() = Some(Arc::clone(&hooks));
         Ok(hooks)
     }

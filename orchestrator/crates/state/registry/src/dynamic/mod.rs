@@ -3,9 +3,10 @@
 //! A *hook* is a webhook or a policy with its binding. Admission is part of the registry, so hooks
 //! see the writes of components as well as those of clients. Mutating hooks run one after another
 //! before validation, and are reinvoked if they ask for it. Validating hooks run afterwards, the
-//! webhooks among them concurrently. No hook sees the objects that configure hooks, so a broken
-//! hook can always be removed.
+//! webhooks among them concurrently. No hook sees policies and bindings, and only policies see the
+//! configurations of webhooks, so a broken hook can always be removed.
 
+mod audit;
 mod call;
 mod config;
 mod policy;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
+use self::audit::Invocation;
 pub(super) use self::config::HookCache;
 use self::config::Hooks;
 use super::client_request::ClientRequest;
@@ -45,11 +47,36 @@ pub(super) struct Admission<'a> {
     failures: Mutex<Vec<Value>>,
 }
 
+/// The progress of a request through the two rounds of mutating hooks.
+#[derive(Default)]
+pub(super) struct Rounds {
+    finished: usize,
+    /// The hooks that allow reinvocation and have seen the current object.
+    invoked: Vec<usize>,
+    /// The hooks of the second round.
+    again: BTreeSet<usize>,
+}
+
+impl Rounds {
+    pub(super) fn has_next(&self) -> bool {
+        self.finished == 0 || (self.finished == 1 && !self.again.is_empty())
+    }
+
+    /// Notes that a hook or a built-in plugin has changed the object.
+    pub(super) fn note_change(&mut self) {
+        self.again.extend(self.invoked.drain(..));
+    }
+}
+
+pub(super) fn is_policy_or_binding(kind: &Kind) -> bool {
+    kind.group == ADMISSION_GROUP && !kind.kind.ends_with("WebhookConfiguration")
+}
+
 /// Whether a write passes although a policy or webhook cannot be decoded. The API server must get
 /// through its start, or nobody could delete the damaged object, and nodes must not look dead.
 fn keeps_cluster_running(actor: &Actor, kind: &Kind) -> bool {
     let is_heartbeat = actor.node().is_some() && (*kind == *NODE || *kind == *LEASE);
-    is_heartbeat || actor.user == "system:apiserver"
+    is_heartbeat || actor.user == "system:apiserver" || kind.group == ADMISSION_GROUP
 }
 
 impl<'a> Write<'a> {
@@ -62,7 +89,7 @@ impl<'a> Write<'a> {
         key: &'a Key,
     ) -> Result<Option<Box<Admission<'a>>>, Status> {
         let Self { registry, actor, kind, options, .. } = *self;
-        if kind.group == ADMISSION_GROUP || !registry.calls_hooks {
+        if is_policy_or_binding(kind) || !registry.calls_hooks {
             return Ok(None);
         }
         let hooks = registry.hooks().await?;
@@ -171,22 +198,38 @@ impl Admission<'_> {
         new: Option<&Object>,
     ) -> Result<Option<Object>, Status> {
         let mut mutated = None;
-        let mut invoked = Vec::new();
-        let mut again = BTreeSet::new();
-        for first in [true, false] {
-            for (nth, hook) in self.hooks.mutating.iter().enumerate() {
-                if !first && !again.contains(&nth) {
-                    continue;
-                }
-                let current = mutated.as_ref().or(new);
-                let Some(call) = Box::pin(self.call(hook, old, current)).await? else { continue };
-                if let Some(changed) = Box::pin(call.mutate()).await? {
-                    mutated = Some(changed);
-                    again.extend(invoked.drain(..));
-                }
-                invoked.extend(hook.reinvoked.then_some(nth));
-            }
+        let mut rounds = Rounds::default();
+        while rounds.has_next() {
+            let changed = self.mutate_round(&mut rounds, old, mutated.as_ref().or(new)).await?;
+            mutated = changed.or(mutated);
         }
+        Ok(mutated)
+    }
+
+    /// One round of [`Self::mutate`].
+    pub(super) async fn mutate_round(
+        &self,
+        rounds: &mut Rounds,
+        old: Option<&Object>,
+        new: Option<&Object>,
+    ) -> Result<Option<Object>, Status> {
+        let round = rounds.finished;
+        let first_webhook = self.hooks.mutating.len() - self.hooks.configuration_names.len();
+        let mut mutated = None;
+        for (nth, hook) in self.hooks.mutating.iter().enumerate() {
+            if round > 0 && !rounds.again.contains(&nth) {
+                continue;
+            }
+            let current = mutated.as_ref().or(new);
+            let Some(call) = Box::pin(self.call(hook, old, current)).await? else { continue };
+            let invocation = Invocation { round, index: nth.saturating_sub(first_webhook) };
+            if let Some(changed) = Box::pin(call.mutate(invocation)).await? {
+                mutated = Some(changed);
+                rounds.note_change();
+            }
+            rounds.invoked.extend(hook.reinvoked.then_some(nth));
+        }
+        rounds.finished += 1;
 
         if let Some(warning) = mutated.as_mut().and_then(lifecycle::dedup_mutated_owner_references)
         {
@@ -210,7 +253,10 @@ impl Admission<'_> {
                 Action::Policy(policy) => {
                     verdict = verdict.and(Box::pin(call.validate_by(policy)).await)
                 }
-                Action::Webhook(_) => webhooks.push(async move { call.review(false).await }),
+                Action::Webhook(_) => {
+                    let invocation = Invocation { round: 0, index: webhooks.len() };
+                    webhooks.push(async move { call.review(false, invocation).await });
+                }
             }
         }
         verdict?;
@@ -224,6 +270,12 @@ impl Admission<'_> {
         old: Option<&Object>,
         new: Option<&Object>,
     ) -> Result<Option<&Kind>, Status> {
+        if self.attributes.kind.group == ADMISSION_GROUP
+            && matches!(hook.action, Action::Webhook(_))
+        {
+            return Ok(None);
+        }
+
         let mut first = None;
         for criteria in &hook.criteria {
             let selected = match self.attributes.operation {
