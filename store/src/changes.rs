@@ -51,6 +51,15 @@ impl Changes {
     }
 }
 
+/// The warning of a restore whose data have these alarms, if NOSPACE is among them.
+pub(crate) fn kept_nospace<'a>(
+    alarms: impl IntoIterator<Item = &'a Alarm>,
+) -> Option<&'static str> {
+    const WARNING: &str = "warning: the alarm NOSPACE is restored too. Puts are refused until you \
+                           make room and run `etcdctl alarm disarm`";
+    alarms.into_iter().any(|alarm| alarm.kind == AlarmKind::NoSpace).then_some(WARNING)
+}
+
 /// Logs the difference between `active` and `now`, and updates `active`.
 fn follow(active: &mut BTreeSet<Alarm>, now: &[Alarm]) {
     let now: BTreeSet<Alarm> = now.iter().copied().collect();
@@ -158,6 +167,13 @@ mod tests {
         let last = said(|| follow(&mut active, &[corrupt]));
         assert_eq!(last.lines().count(), 1, "{last}");
         assert!(last.contains("alarm disarmed alarm=\"NOSPACE\" member=\"ab\""), "{last}");
+    }
+
+    #[test]
+    fn a_restore_warns_of_a_kept_nospace() {
+        let alarm = |kind| Alarm { member: MemberId(7), kind };
+        assert!(kept_nospace(&[alarm(AlarmKind::NoSpace)]).is_some());
+        assert_eq!(kept_nospace(&[alarm(AlarmKind::Corrupt)]), None);
     }
 
     #[test]

@@ -87,6 +87,10 @@ pub(crate) async fn restore(
         }
     };
 
+    if let Some(warning) = crate::changes::kept_nospace(store.engine.reader().view().alarms()) {
+        (replay.progress)(warning);
+    }
+
     let point = store.at;
     let revision = request.bump.revision(point.revision, highest)?;
     let raised = (revision > point.revision).then_some(Revision(revision));

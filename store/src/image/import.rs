@@ -126,6 +126,10 @@ pub struct SmallBuckets {
 }
 
 impl SmallBuckets {
+    pub(crate) fn alarms(&self) -> &BTreeSet<Alarm> {
+        &self.alarms
+    }
+
     /// Reads everything but the versions.
     pub fn read(image: &Image<impl Source>) -> Result<Self, ImportError> {
         let mut small = Self::default();

@@ -142,6 +142,9 @@ impl NewStore {
         let imported = load(image, founder, revisions, &member, &mut report_progress)?;
         unfinished.finish()?;
         report(&imported, &self.data_dir());
+        if let Some(warning) = crate::changes::kept_nospace(SmallBuckets::read(image)?.alarms()) {
+            Context::report(warning);
+        }
         Ok(())
     }
 }

@@ -611,7 +611,7 @@ fn framed<A: prost::Message>(
 
 /// The methods that a learner serves. [`Member::propose`] refuses the transactions and alarm requests
 /// that would write.
-const LEARNER_METHODS: [&str; 9] = [
+const LEARNER_METHODS: [&str; 10] = [
     "/etcdserverpb.Auth/AuthStatus",
     "/etcdserverpb.Auth/Authenticate",
     "/etcdserverpb.KV/Range",
@@ -619,6 +619,7 @@ const LEARNER_METHODS: [&str; 9] = [
     "/etcdserverpb.KV/Txn",
     "/etcdserverpb.Watch/Watch",
     "/etcdserverpb.Maintenance/Alarm",
+    "/etcdserverpb.Maintenance/HashKV",
     "/etcdserverpb.Maintenance/Snapshot",
     "/etcdserverpb.Maintenance/Status",
 ];

@@ -65,6 +65,10 @@ async fn a_learner_serves_reads_and_watches() {
     assert_eq!(refused(kv.txn(write).await), not_for_learners);
     let mut maintenance = pb::maintenance_client::MaintenanceClient::new(cluster.channel(learner));
     maintenance.alarm(signed(token, pb::AlarmRequest::default())).await.expect("the alarms");
+    let hash_kv = || signed(token, pb::HashKvRequest::default());
+    let mut voter = pb::maintenance_client::MaintenanceClient::new(cluster.channel(0));
+    let expected = voter.hash_kv(hash_kv()).await.expect("a hash").into_inner().hash;
+    assert_eq!(maintenance.hash_kv(hash_kv()).await.expect("a hash").into_inner().hash, expected);
     let raise = pb::AlarmRequest { action: 1, member_id: 1, alarm: 1 };
     assert_eq!(refused(maintenance.alarm(signed(token, raise)).await), not_for_learners);
     drop(watch);
