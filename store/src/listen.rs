@@ -145,9 +145,11 @@ impl Workers {
             let open = Arc::new(AtomicUsize::new(0));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let work = run_worker(queue, Arc::clone(router), Arc::clone(&open));
-            let thread = std::thread::Builder::new()
-                .name(format!("client-{nth}"))
-                .spawn(move || runtime.block_on(work))?;
+            let thread =
+                std::thread::Builder::new().name(format!("client-{nth}")).spawn(move || {
+                    crate::engine::forbid_waiting_for_apply();
+                    runtime.block_on(work);
+                })?;
             workers.push(Worker { sender, open });
             threads.push(thread);
         }

@@ -9,6 +9,8 @@ mod bootstrap;
 mod data;
 mod history;
 mod listeners;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -482,6 +484,7 @@ fn start_cluster_tasks(
     };
     spawn("checkpoint turns", stagger_checkpoints(own()).boxed());
     spawn("probes", cluster::probe(own()).boxed());
+    spawn("clocks", rpc::compare_clocks(own()).boxed());
     spawn("links", rpc::link::maintain(own()).boxed());
     spawn("fence", cluster::fence::run(own()).boxed());
     if let Some(delay) = config.cluster.auto_defrag_delay {

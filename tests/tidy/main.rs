@@ -350,6 +350,14 @@ fn nothing_is_unbounded_or_detached() {
 }
 
 #[test]
+fn only_the_engine_waits_for_the_state_machine() {
+    // `Member::attached_keys` waits on a blocking thread.
+    let waiting = [".with_leases(", "reader.lease(", "reader().lease("];
+    forbid(&waiting, &["store/src/"], &["store/src/rpc/lease.rs"]);
+    assert!(read(Path::new("store/src/listen.rs")).contains("forbid_waiting_for_apply();"));
+}
+
+#[test]
 fn the_shim_has_no_thread_and_alone_makes_containers() {
     let shim = &["orchestrator/crates/node/shim/src/"];
     forbid(&["thread::spawn", "thread::scope", "thread::Builder", "runtime::Builder"], shim, &[]);

@@ -2,7 +2,7 @@
 //!
 //! A [`View`] has the versions of keys and the small metadata. Leases and Raft's state are normally
 //! read separately at their current value, but a copy needs all of them from the same instant. So a
-//! snapshot is taken under the apply lock, which blocks writers while the list of leases is copied.
+//! snapshot holds back entries that change leases while the list of leases is copied.
 
 use std::sync::Arc;
 
@@ -49,15 +49,14 @@ impl Reader {
     pub fn consistent_snapshot(&self) -> ConsistentSnapshot {
         // Before the view: what the database has done by then, the view's database has done.
         let swept = self.shared.durable.borrow().compacted;
-        let core = self.shared.core();
-        let leases = core.state.leases.iter();
-        let leases = leases.map(|(id, lease)| (id, lease.ttl, lease.remaining)).collect();
+        let leases = self.shared.leases();
+        let view = View { swept, ..self.view() };
         ConsistentSnapshot {
-            view: View { swept, ..self.view() },
-            leases,
-            applied: core.applied,
-            raft: core.raft.clone(),
-            auth: core.state.auth.clone(),
+            leases: leases.iter().map(|(id, lease)| (id, lease.ttl, lease.remaining)).collect(),
+            applied: view.current.applied,
+            raft: view.current.metadata.raft.clone(),
+            auth: Arc::clone(view.auth()),
+            view,
         }
     }
 }

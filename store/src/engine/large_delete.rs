@@ -48,9 +48,7 @@ impl Reader {
             Command::Txn(txn) => [&txn.success, &txn.failure]
                 .into_iter()
                 .any(|branch| large::deleted_range(branch).is_some_and(is_large)),
-            Command::LeaseRevoke(id) => self.with_leases(|_, leases| {
-                leases.get(*id).is_some_and(|lease| lease.keys.len() as u64 >= keys_min)
-            }),
+            Command::LeaseRevoke(id) => self.shared.leases().may_be_large(*id),
             _ => false,
         }
     }
@@ -102,7 +100,7 @@ impl Engine {
         let mut core = shared.core();
         let outcome = deletion.finish(&mut core.state);
         (core.applied, core.counts) = (after.applied, after.counts.clone());
-        shared.publish(&core);
+        shared.publish(&mut core);
         drop(core);
         shared.return_database(after);
         Ok(Some(outcome))

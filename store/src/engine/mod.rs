@@ -45,6 +45,7 @@ mod recover;
 mod run;
 mod schedule;
 mod shared;
+mod short_read;
 mod snapshot;
 mod spill;
 mod steps;
@@ -84,7 +85,7 @@ pub use self::{
     view::{Reader, StoreSizes, View},
 };
 
-pub(crate) use self::defragment::Usage;
+pub(crate) use self::{defragment::Usage, shared::forbid_waiting_for_apply};
 pub use crate::released::engine::*;
 use crate::{
     command::{Command, Outcome, RevisionEvents},

@@ -66,17 +66,18 @@ pub(super) fn open(
     });
     let state = found.state;
     let counts = spilled.counts.clone();
-    let current = Current {
-        tables,
-        revision: state.revision,
-        compacted: state.compacted,
-        sizes: state.sizes,
-        counts: counts.clone(),
-        metadata: Arc::new(Metadata::of(&state)),
-    };
     let applied = spilled.applied;
     let raft = spilled.raft.clone();
     let core = Core { state, counts, applied, raft, dirty: false };
+    let current = Current {
+        tables,
+        applied,
+        revision: core.state.revision,
+        compacted: core.state.compacted,
+        sizes: core.state.sizes,
+        counts: core.counts.clone(),
+        metadata: Arc::new(Metadata::of(&core)),
+    };
     let mut sealed = VecDeque::from(recovered.runs);
     let contents = Contents { core, current, durable, open: sealed.pop_back() };
     let progress = found.progress;

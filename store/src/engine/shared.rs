@@ -7,18 +7,22 @@
 //!             queue ──▶ spill thread, checkpoint thread
 //! ```
 //!
-//! Three locks, each held for moments. `core` (the machine's state) is taken to apply or to freeze;
-//! `current` (what readers see) and `queue` (what is to be written) may be taken while holding it,
-//! never the other way round.
+//! `core` (the machine's state) is taken to apply or to freeze, and one entry may hold it for seconds.
+//! So readers use only what is published, and a thread that serves connections cannot take it.
+//!
+//! The other locks are held for moments: `leases` and `current` (what readers see, taken in this
+//! order) and `queue` (what is to be written). They may be taken while holding `core`, never the
+//! other way round.
 //!
 //! The locks are std's, because threads wait on them. `parking_lot` queues waiters in one table for
 //! the whole process, which a member that the simulation kills could leave locked for the others.
 
 use std::{
     any::Any,
+    cell::Cell,
     collections::VecDeque,
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock,
+        Arc, Condvar, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -47,9 +51,26 @@ use super::{
 use crate::{
     command::{Alarm, Member, Revision},
     fault::Fault,
-    limits::{APPLY_DELAY_MAX, MEMTABLE_OVERGROWTH_PERCENT, MEMTABLES_FROZEN_MAX},
-    machine::{Quota, State, auth::Auth, size::Sizes},
+    limits::{
+        APPLY_DELAY_MAX, LARGE_DELETES_PER_RUN, MEMTABLE_OVERGROWTH_PERCENT, MEMTABLES_FROZEN_MAX,
+    },
+    machine::{
+        Quota, State,
+        auth::Auth,
+        lease::{Leases, MirrorOptions},
+        size::Sizes,
+    },
 };
+
+thread_local! {
+    static SERVES_CONNECTIONS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Declares that this thread serves connections. From now on a call that could wait for the state
+/// machine panics on it, also while nothing is applied, so that any test of that call fails.
+pub(crate) fn forbid_waiting_for_apply() {
+    SERVES_CONNECTIONS.set(true);
+}
 
 /// How far the engine's own files are durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,20 +93,25 @@ pub(super) struct Metadata {
     pub(super) members: Vec<Member>,
     pub(super) quota: Quota,
     pub(super) auth: Arc<Auth>,
+    pub(super) raft: Bytes,
 }
 
 impl Metadata {
-    pub(super) fn of(state: &State) -> Self {
+    pub(super) fn of(core: &Core) -> Self {
+        let state = &core.state;
         Self {
             alarms: state.alarms.iter().copied().collect(),
             members: state.members.values().cloned().collect(),
             quota: state.quota,
             auth: state.auth.clone(),
+            raft: core.raft.clone(),
         }
     }
 
-    fn is_of(&self, state: &State) -> bool {
+    fn is_of(&self, core: &Core) -> bool {
+        let state = &core.state;
         self.quota == state.quota
+            && self.raft == core.raft
             && Arc::ptr_eq(&self.auth, &state.auth)
             && self.alarms.iter().eq(&state.alarms)
             && self.members.iter().eq(state.members.values())
@@ -96,6 +122,7 @@ impl Metadata {
 #[derive(Clone)]
 pub(super) struct Current {
     pub(super) tables: Arc<Tables>,
+    pub(super) applied: Option<u64>,
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     pub(super) sizes: Sizes,
@@ -117,6 +144,19 @@ pub(super) struct Core {
     pub(super) raft: Bytes,
     /// Something was applied since the last freeze.
     pub(super) dirty: bool,
+}
+
+impl Core {
+    /// What readers need to know of the leases. Only checks of permissions need the keys.
+    fn mirror_options(&self, run_limits: RunLimits) -> MirrorOptions {
+        let large_keys = (run_limits.versions / LARGE_DELETES_PER_RUN).max(1);
+        MirrorOptions { has_keys: self.state.auth.enabled(), large_keys }
+    }
+
+    fn mirror_leases(&mut self, run_limits: RunLimits) -> Leases {
+        let options = self.mirror_options(run_limits);
+        self.state.leases.mirror(options)
+    }
 }
 
 /// The work of the two background threads, and the requests and flags that steer them.
@@ -162,7 +202,9 @@ impl Queue {
 }
 
 pub(super) struct Shared {
-    pub(super) core: Mutex<Core>,
+    core: Mutex<Core>,
+    /// A mirror of the leases in `core`, as of `current`.
+    leases: RwLock<Leases>,
     pub(super) current: RwLock<Current>,
     queue: Mutex<Queue>,
     pub(super) queue_changed: Condvar,
@@ -229,10 +271,11 @@ impl Shared {
         memtable_bytes: usize,
         run_limits: RunLimits,
     ) -> Self {
-        let Contents { core, current, durable, open } = contents;
+        let Contents { mut core, current, durable, open } = contents;
         let auth_enabled = AtomicBool::new(current.metadata.auth.enabled());
         Self {
             auth_enabled,
+            leases: RwLock::new(core.mirror_leases(run_limits)),
             core: Mutex::new(core),
             current: RwLock::new(current),
             queue: Mutex::new(Queue { open, ..Queue::default() }),
@@ -258,8 +301,13 @@ impl Shared {
         let Contents { core, current, durable, open } = contents;
         let mut held = self.core();
         *held = core;
+        let mut mirror = held.mirror_leases(self.run_limits);
+
+        let mut leases = self.leases.write().expect(HELD);
+        std::mem::swap(&mut *leases, &mut mirror);
         self.auth_enabled.store(current.metadata.auth.enabled(), Ordering::Release);
         let before = std::mem::replace(&mut *self.current.write().expect(HELD), current);
+        drop(leases);
 
         // Before taking the lock: waiters read this value while they hold it.
         self.durable.send_replace(durable);
@@ -275,7 +323,13 @@ impl Shared {
     }
 
     pub(super) fn core(&self) -> MutexGuard<'_, Core> {
+        assert!(!SERVES_CONNECTIONS.get(), "a connection's thread must not wait for apply");
         self.core.lock().expect(HELD)
+    }
+
+    /// The published leases. They match `current` for as long as the guard lives.
+    pub(super) fn leases(&self) -> RwLockReadGuard<'_, Leases> {
+        self.leases.read().expect(HELD)
     }
 
     pub(super) fn current(&self) -> Current {
@@ -287,14 +341,33 @@ impl Shared {
     }
 
     /// Shows readers what has been applied.
-    pub(super) fn publish(&self, core: &Core) {
+    pub(super) fn publish(&self, core: &mut Core) {
+        if !core.state.leases.is_mirrored_with(core.mirror_options(self.run_limits)) {
+            // The former mirror is dropped after the guard.
+            let mut mirror = core.mirror_leases(self.run_limits);
+            let mut leases = self.leases.write().expect(HELD);
+            std::mem::swap(&mut *leases, &mut mirror);
+            self.update_current(core);
+        } else if core.state.leases.is_ahead_of_mirror() {
+            let mut leases = self.leases.write().expect(HELD);
+            core.state.leases.update_mirror(&mut leases);
+            self.update_current(core);
+            drop(leases);
+            core.state.leases.catch_up();
+        } else {
+            self.update_current(core);
+        }
+    }
+
+    fn update_current(&self, core: &Core) {
         let mut current = self.current.write().expect(HELD);
+        current.applied = core.applied;
         current.revision = core.state.revision;
         current.compacted = core.state.compacted;
         current.sizes = core.state.sizes;
         current.counts = core.counts.clone();
-        if !current.metadata.is_of(&core.state) {
-            current.metadata = Arc::new(Metadata::of(&core.state));
+        if !current.metadata.is_of(core) {
+            current.metadata = Arc::new(Metadata::of(core));
             self.auth_enabled.store(core.state.auth.enabled(), Ordering::Release);
         }
     }

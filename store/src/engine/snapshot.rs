@@ -27,8 +27,25 @@ pub(super) struct Snapshot<'a> {
 }
 
 impl Snapshot<'_> {
-    fn count_now(&self, range: &KeyRange) -> Result<u64, Fault> {
-        self.counts.count(range, &|part| self.tables.count(part, self.revision))
+    /// Counts the live keys of a range; `walk` counts the parts that the index does not cover.
+    pub(super) fn count_by(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        walk: &impl Fn(&KeyRange, Revision) -> Result<u64, Fault>,
+    ) -> Result<u64, Fault> {
+        let count_now = || self.counts.count(range, &|part| walk(part, self.revision));
+        let later = self.revision.0.saturating_sub(at.0).max(0).cast_unsigned();
+        if later == 0 {
+            return count_now();
+        }
+        if later > self.counts.at_most(range) {
+            return walk(range, at);
+        }
+
+        let grown = self.tables.growth(range, at, self.revision)?;
+        let then = count_now()?.checked_add_signed(-grown);
+        then.ok_or_else(|| Fault::Damaged("the key count index contradicts the history".into()))
     }
 }
 
@@ -70,17 +87,7 @@ impl Rows for Snapshot<'_> {
     }
 
     fn count(&self, range: &KeyRange, at: Revision) -> Result<u64, Fault> {
-        let later = self.revision.0.saturating_sub(at.0).max(0).cast_unsigned();
-        if later == 0 {
-            return self.count_now(range);
-        }
-        if later > self.counts.at_most(range) {
-            return self.tables.count(range, at);
-        }
-
-        let grown = self.tables.growth(range, at, self.revision)?;
-        let then = self.count_now(range)?.checked_add_signed(-grown);
-        then.ok_or_else(|| Fault::Damaged("the key count index contradicts the history".into()))
+        self.count_by(range, at, &|part, at| self.tables.count(part, at))
     }
 
     fn value(&self, at: Version) -> Result<Bytes, Fault> {

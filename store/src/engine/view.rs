@@ -19,13 +19,13 @@ use super::{
 };
 use crate::{
     command::{
-        Alarm, KeyRange, LeaseId, Member, RangeQuery, RangeResult, Refusal, Revision,
-        RevisionEvents, Txn, TxnResult,
+        Alarm, AuthRefusal, KeyRange, LeaseId, Member, RangeQuery, RangeResult, Refusal, Revision,
+        RevisionEvents, Sender, Txn, TxnResult,
     },
     fault::{Error, Fault},
     machine::{
         self, Quota,
-        auth::{Auth, spans::Spans},
+        auth::{Auth, needs::Requirement, spans::Spans},
         digest::{Digest, Hasher},
         lease::{Lease, Leases},
         range::{self, RowSink, Summary},
@@ -86,13 +86,29 @@ impl Reader {
         self.shared.auth_enabled()
     }
 
-    /// Runs `read` on the current auth state and leases. Blocks applying meanwhile.
+    /// Checks a requirement against the users and leases of the last entry applied.
+    pub(crate) fn permits(
+        &self,
+        by: Option<&Sender>,
+        need: Requirement<'_>,
+    ) -> Result<(), AuthRefusal> {
+        let leases = self.shared.leases();
+        self.view().auth().permits(by, need, &leases)
+    }
+
+    /// Whether a lease exists, as of the last entry applied.
+    pub(crate) fn has_lease(&self, id: LeaseId) -> bool {
+        self.shared.leases().contains(id)
+    }
+
+    /// Runs `read` on the current auth state and leases. Waits for the entry that is being applied,
+    /// and blocks the next one meanwhile.
     pub fn with_leases<T>(&self, read: impl FnOnce(&Auth, &Leases) -> T) -> T {
         let core = self.shared.core();
         read(&core.state.auth, &core.state.leases)
     }
 
-    /// A lease with its keys, as of now.
+    /// A lease with its keys. Waits for the entry that is being applied.
     #[must_use]
     pub fn lease(&self, id: LeaseId) -> Option<Lease> {
         self.shared.core().state.leases.get(id).cloned()
@@ -101,14 +117,14 @@ impl Reader {
     /// All leases by id, with the granted seconds and the checkpointed remaining seconds.
     #[must_use]
     pub fn leases(&self) -> Vec<(LeaseId, i64, i64)> {
-        let core = self.shared.core();
-        core.state.leases.iter().map(|(id, lease)| (id, lease.ttl, lease.remaining)).collect()
+        let leases = self.shared.leases();
+        leases.iter().map(|(id, lease)| (id, lease.ttl, lease.remaining)).collect()
     }
 
     /// The last entry applied.
     #[must_use]
     pub fn applied(&self) -> Option<u64> {
-        self.shared.core().applied
+        self.shared.current().applied
     }
 
     /// Subscribes to the progress of spills and checkpoints.

@@ -3,10 +3,14 @@
 //! No time passes here. The leader counts down in `lessor` and proposes revocations; the replicated
 //! state is which leases exist, what they were granted, and which keys go with them.
 
+mod mirror;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+pub(crate) use self::mirror::MirrorOptions;
+use self::mirror::{Change, Journal};
 use crate::{
     command::{KeyRange, LeaseId, Refusal},
     limits::LEASE_TTL_SECONDS_MAX,
@@ -27,7 +31,10 @@ pub struct Lease {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leases {
     by_id: BTreeMap<LeaseId, Lease>,
+    /// See [`Self::may_be_large`].
+    large: BTreeSet<LeaseId>,
     touched: LeaseChanges,
+    journal: Journal,
 }
 
 /// Changes of leases and of their keys that are not in the database yet.
@@ -131,6 +138,7 @@ impl Leases {
 
         self.by_id.insert(id, Lease { ttl, remaining: 0, keys: BTreeSet::new() });
         self.touched.leases.insert(id, Some((ttl, 0)));
+        self.journal.record(Change::Set { id, ttl, remaining: 0 });
         Ok(())
     }
 
@@ -140,6 +148,7 @@ impl Leases {
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.remaining = remaining;
             self.touched.leases.insert(id, Some((lease.ttl, remaining)));
+            self.journal.record(Change::Set { id, ttl: lease.ttl, remaining });
         }
     }
 
@@ -153,11 +162,16 @@ impl Leases {
         let key = Bytes::copy_from_slice(key);
         if let Some(lease) = self.by_id.get_mut(&from) {
             lease.keys.remove(&key);
+            self.journal.record_keys(|| Change::Detach(from, key.clone()));
             self.touched.keys.insert((from, key.clone()), false);
         }
         if to != LeaseId::NONE {
             let lease = self.by_id.get_mut(&to).expect("a put checks that its lease exists");
             lease.keys.insert(key.clone());
+            if self.journal.becomes_large_at(lease.keys.len()) && self.large.insert(to) {
+                self.journal.record(Change::MarkLarge(to));
+            }
+            self.journal.record_keys(|| Change::Attach(to, key.clone()));
             self.touched.keys.insert((to, key), true);
         }
     }
@@ -165,19 +179,23 @@ impl Leases {
     /// Drops a lease with its keys. Records no change: the caller has stored it.
     pub(super) fn forget(&mut self, id: LeaseId) {
         self.by_id.remove(&id);
+        self.large.remove(&id);
+        self.journal.record(Change::Remove(id));
     }
 
     /// Drops a lease's keys in a range. Records no change either.
     pub(super) fn forget_keys(&mut self, id: LeaseId, range: &KeyRange) {
         if let Some(lease) = self.by_id.get_mut(&id) {
             lease.keys.retain(|key| !range.contains(key));
+            self.journal.record_keys(|| Change::DetachRange(id, range.clone()));
         }
     }
 
     /// Ends a lease whose keys are gone.
     pub(super) fn remove(&mut self, id: LeaseId) {
-        let lease = self.by_id.remove(&id);
+        let lease = self.get(id);
         assert!(lease.is_none_or(|lease| lease.keys.is_empty()), "a lease goes after its keys");
+        self.forget(id);
         self.touched.leases.insert(id, None);
     }
 }

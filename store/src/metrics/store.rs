@@ -2,7 +2,7 @@
 
 use super::page::{Kind, Page, SECONDS_PER_NANO};
 use super::process;
-use crate::command::{AlarmKind, KeyRange, RangeQuery};
+use crate::command::AlarmKind;
 use crate::config::Versions;
 use crate::histogram::Histogram;
 use crate::limits::SLOW_READS_MAX;
@@ -12,12 +12,7 @@ use crate::rpc::{Member, SERVER_VERSION};
 pub(super) fn data(page: &mut Page, member: &Member) {
     let view = member.reader.view();
     let sizes = view.sizes();
-    let mut all = RangeQuery::new(KeyRange::all());
-    all.count_only = true;
-    // A database that cannot be read says so elsewhere.
-    if let Ok(keys) = view.range(&all) {
-        page.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", keys.count);
-    }
+    page.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", sizes.keys);
     let name = "etcd_mvcc_db_total_size_in_bytes";
     page.gauge(name, "Bytes of retained revisions, as the quota counts them.", sizes.retained);
     let name = "etcd_mvcc_db_total_size_in_use_in_bytes";

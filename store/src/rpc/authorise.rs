@@ -309,9 +309,7 @@ impl Member {
         let by = caller.0.as_ref();
         Ok(request.each(&mut |need| match need {
             // Only these need the keys attached to leases.
-            Requirement::Lease(..) => {
-                self.reader.with_leases(|auth, leases| auth.permits(by, need, leases))
-            }
+            Requirement::Lease(..) => self.reader.permits(by, need),
             need => view.auth().permits(by, need, &Leases::default()),
         })?)
     }

@@ -175,7 +175,10 @@ impl Kv {
 
         let view = self.member.reader.view();
         if is_cheap(&query, view.revision()) {
-            return frame(&self.member, &view, &caller, &query);
+            let mut frame = begin_frame(&self.member, &view, &caller, &query)?;
+            if let Some(summary) = view.short_range_into(&query, &mut frame) {
+                return frame.finish(summary.map_err(read_error)?);
+            }
         }
 
         drop(view);
@@ -243,11 +246,21 @@ fn frame(
     caller: &Caller,
     query: &RangeQuery,
 ) -> Result<Framed, Status> {
-    caller.may(view, query).map_err(status::refusal)?;
-    let rows = usize::try_from(query.limit).ok().filter(|limit| *limit > 0);
-    let mut frame = RangeFrame::new(&member.header(view.revision()), rows);
+    let mut frame = begin_frame(member, view, caller, query)?;
     let summary = view.range_into(query, &mut frame).map_err(read_error)?;
     frame.finish(summary)
+}
+
+/// Authorizes a range and begins its response.
+fn begin_frame(
+    member: &Member,
+    view: &View,
+    caller: &Caller,
+    query: &RangeQuery,
+) -> Result<RangeFrame, Status> {
+    caller.may(view, query).map_err(status::refusal)?;
+    let rows = usize::try_from(query.limit).ok().filter(|limit| *limit > 0);
+    Ok(RangeFrame::new(&member.header(view.revision()), rows))
 }
 
 /// Authorizes and reads a range.
@@ -272,7 +285,7 @@ fn reads_single_keys(txn: &Txn) -> bool {
     txn.compares.is_empty() && is_short && txn.success.iter().all(is_get)
 }
 
-/// Whether a read is sure to be short.
+/// Whether a read is short, unless it meets many deleted keys.
 fn is_cheap(query: &RangeQuery, current: Revision) -> bool {
     match query.range {
         KeyRange::Key(_) => true,

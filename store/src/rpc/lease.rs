@@ -8,14 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use proto::etcdserverpb as pb;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Credentials, Member, status};
+use super::{Caller, Credentials, Member, run_blocking, status};
 use crate::command::{Command, LeaseId, Outcome, Refusal, Response as Answer, Sender};
 use crate::engine::Reader;
 use crate::lessor::{Lessor, Remaining};
@@ -38,6 +39,8 @@ pub(crate) struct Leases {
     epoch: tokio::time::Instant,
     /// A deadline may be nearer than the revoker thinks, or a lease has gone.
     changed: Notify,
+    /// The one permit for [`Member::attached_keys`].
+    key_reads: Arc<Semaphore>,
     /// For the metrics.
     renewed: AtomicU64,
     expired: AtomicU64,
@@ -50,6 +53,7 @@ impl Leases {
             lessor: Mutex::new(Lessor::new(checkpoints)),
             epoch: tokio::time::Instant::now(),
             changed: Notify::new(),
+            key_reads: Arc::new(Semaphore::new(1)),
             renewed: AtomicU64::new(0),
             expired: AtomicU64::new(0),
         }
@@ -316,8 +320,7 @@ impl pb::lease_server::Lease for LeaseService {
             };
             return Ok(Response::new(unknown));
         };
-        let lease = if request.keys { self.0.reader.lease(id) } else { None };
-        let keys = lease.map_or_else(Vec::new, |lease| lease.keys.into_iter().collect());
+        let keys = if request.keys { self.0.attached_keys(caller, id).await? } else { Vec::new() };
         Ok(Response::new(pb::LeaseTimeToLiveResponse {
             header,
             id: request.id,
@@ -347,6 +350,22 @@ impl pb::lease_server::Lease for LeaseService {
 }
 
 impl Member {
+    /// The keys of a lease. Only the state machine is sure to have them, so a blocking thread waits
+    /// for it. The entry that it waits for may attach keys, which are authorized too.
+    async fn attached_keys(&self, caller: Caller, id: LeaseId) -> Result<Vec<Bytes>, Status> {
+        let reader = self.reader.clone();
+        let by = caller.into_sender();
+        let read = move || {
+            reader.with_leases(|auth, leases| -> Result<Vec<Bytes>, Refusal> {
+                auth.permits(by.as_ref(), Requirement::Lease(KeyAccess::Read, id), leases)?;
+                Ok(leases.get(id).into_iter().flat_map(|lease| &lease.keys).cloned().collect())
+            })
+        };
+
+        let permit = Arc::clone(&self.leases.key_reads).acquire_owned().await;
+        run_blocking(permit.expect("never closed"), read).await?.map_err(status::refusal)
+    }
+
     /// Answers one request of a keep-alive stream.
     async fn keep_alive(
         &self,
@@ -372,7 +391,9 @@ impl Member {
         if has_checkpoint {
             self.raft.propose(Command::LeaseCheckpoint(vec![(id, 0)]).by(Sender::Store)).await?;
         }
-        self.leases.renew(id, self.deadline).await
+        let ttl = self.leases.renew(id, self.deadline).await?;
+        // Readers see a revocation before the lessor hears of it.
+        Ok(if self.reader.has_lease(id) { ttl } else { 0 })
     }
 
     /// A deposed leader must not promise a TTL that the new leader does not know of. So each

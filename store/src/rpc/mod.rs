@@ -58,7 +58,7 @@ pub(crate) use lease::{Leases, observe};
 pub use maintenance::{API_VERSION, SERVER_VERSION};
 pub(crate) use peer::{
     ClusterInfo, Dialer, History, HistoryRecord, MemberInfo, PROTOCOL, PeerClient, PeerStats,
-    SnapshotStats, Transport, link,
+    SnapshotStats, Transport, compare_clocks, link,
 };
 pub(crate) use router::embedded::{EmbeddedClient, TxnHandler, WatchHandler};
 pub(crate) use router::{PendingResponse, ReceivedAt, Reply, Router, Surface};

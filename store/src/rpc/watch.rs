@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 use tonic::codec::{Codec, EncodeBuf, Encoder};
 use tonic::{Status, Streaming};
 
+use super::watching::FEW_EVENTS_MAX;
 use super::{Credentials, Member, convert, read_error, status};
 use crate::command::{KeyRange, Refusal, Revision};
 use crate::engine::Budget;
@@ -163,6 +164,10 @@ impl Session {
                 self.poll_requests().await?;
             }
 
+            self.refill();
+            if self.fragments.is_empty() && self.taken.front().is_some_and(has_many_events) {
+                self.encode_ahead().await?;
+            }
             if let Some(frame) = self.frame() {
                 self.sent_since_poll += 1;
                 return Ok(frame);
@@ -267,13 +272,21 @@ impl Session {
         }
     }
 
+    /// Has a blocking thread encode the events of the next message. Their group keeps the result.
+    async fn encode_ahead(&mut self) -> Result<(), Status> {
+        if let Some(Message::Events { group, picks, form, .. }) = self.taken.front().cloned() {
+            let measure = self.measure;
+            self.member.catch_up(move || measure(&group, &picks, form)).await?;
+        }
+        Ok(())
+    }
+
     /// Turns waiting messages into the next frame.
     fn frame(&mut self) -> Option<Frame> {
         if let Some(fragment) = self.fragments.pop_front() {
             return Some(fragment);
         }
 
-        self.refill();
         let header = |revision| self.member.header(revision);
         let response = match self.taken.pop_front()? {
             Message::Events { id, group, picks, form, fragment, now } => {
@@ -335,6 +348,9 @@ impl Session {
         let mut batches = vec![first];
         while bytes < WATCH_RESPONSE_BYTES && !Bug::SplitRevision.is_seeded() {
             self.refill();
+            if self.taken.front().is_some_and(has_many_events) {
+                break;
+            }
             let fits = |message: &mut Message| match message {
                 Message::Events { id: next, group, picks, form, .. } if *next == id => {
                     bytes += measure(group, picks, *form);
@@ -365,6 +381,10 @@ impl Session {
     }
 }
 
+fn has_many_events(message: &Message) -> bool {
+    matches!(message, Message::Events { group, picks, .. } if picks.count(group) > FEW_EVENTS_MAX)
+}
+
 /// Reads one step of history for a stream's lagging watchers. Returns false if none lags.
 pub(super) async fn catch_up(member: &Member, stream: StreamId) -> Result<bool, Status> {
     let Some(wanted) = member.watching.lock().hub.lagging(stream) else {
@@ -372,21 +392,21 @@ pub(super) async fn catch_up(member: &Member, stream: StreamId) -> Result<bool, 
     };
 
     let reader = member.reader.clone();
-    let read = move || match wanted.with_previous {
-        true => reader.view().history(wanted.from, CATCH_UP),
-        false => reader.view().bare_history(wanted.from, CATCH_UP),
+    let read = move || -> Result<(Vec<Arc<Group>>, Revision), Error> {
+        let history = match wanted.with_previous {
+            true => reader.view().history(wanted.from, CATCH_UP)?,
+            false => reader.view().bare_history(wanted.from, CATCH_UP)?,
+        };
+        let groups = history.revised.into_iter().map(|revised| Arc::new(Group::new(revised)));
+        Ok((groups.collect(), Revision(history.next.0 - 1)))
     };
-    let history = member.catch_up(read).await?;
 
-    let hub = &mut member.watching.lock().hub;
-    match history {
-        Ok(history) => {
-            let groups: Vec<_> =
-                history.revised.into_iter().map(|revised| Arc::new(Group::new(revised))).collect();
-            hub.caught_up(stream, &groups, Revision(history.next.0 - 1));
+    match member.catch_up(read).await? {
+        Ok((groups, upto)) => {
+            member.watching.lock().hub.caught_up(stream, &groups, upto);
         }
         Err(Error::Refused(Refusal::Compacted { compacted })) => {
-            hub.compacted(stream, compacted);
+            member.watching.lock().hub.compacted(stream, compacted);
         }
         Err(error) => return Err(read_error(error)),
     }

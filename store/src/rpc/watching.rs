@@ -11,7 +11,10 @@ use tokio::sync::Notify;
 use crate::command::{Revision, RevisionEvents};
 use crate::engine::View;
 use crate::fault::Fault;
-use crate::watch::{Group, Hub, StreamId};
+use crate::watch::{Audience, Group, Hub, StreamId};
+
+/// More events than this are neither matched under the hub's lock nor encoded on a connection's thread.
+pub(super) const FEW_EVENTS_MAX: usize = 4096;
 
 /// The hub and its streams' wakers. Locked only briefly, never across an await.
 #[derive(Debug)]
@@ -60,7 +63,20 @@ impl SharedHub {
     fn distribute(&self, changes: Vec<Arc<RevisionEvents>>) {
         let groups: Vec<_> =
             changes.into_iter().map(|revised| Arc::new(Group::new(revised))).collect();
-        self.change(|hub, wake| hub.publish(&groups, wake));
+        let is_small = |group: &Arc<Group>| group.events().len() <= FEW_EVENTS_MAX;
+        for batch in groups.chunk_by(|left, right| is_small(left) && is_small(right)) {
+            if is_small(&batch[0]) {
+                self.change(|hub, wake| hub.publish(batch, wake));
+            } else {
+                let audience = self.lock().hub.audience();
+                self.distribute_large(audience, &batch[0]);
+            }
+        }
+    }
+
+    fn distribute_large(&self, mut audience: Audience, group: &Arc<Group>) {
+        audience.pick(group);
+        self.change(|hub, wake| hub.publish_to(audience, group, wake));
     }
 
     /// Hands the view's newest revision, a large delete, to the watchers. Only the events that they
@@ -69,7 +85,9 @@ impl SharedHub {
         if !self.advance(view.revision()) {
             let watched = self.lock().hub.watched();
             let group = Arc::new(Group::new(Arc::new(view.deleted(&watched)?)));
-            self.change(|hub, wake| hub.publish_part(group, &watched, wake));
+            let mut audience = self.lock().hub.audience();
+            audience.restrict_to(&watched);
+            self.distribute_large(audience, &group);
         }
         self.published.notify_waiters();
         Ok(())

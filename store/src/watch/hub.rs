@@ -29,13 +29,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Slot;
+use super::audience::Audience;
 use super::group::{Form, Group};
 use super::message::{CatchUp, Create, CreateRefusal, Message, StreamId, TakeResult};
 use super::ranges::{End, Ranges};
 use super::stream::{Stream, Watcher};
 use crate::command::{KeyRange, Revision};
 use crate::limits::CATCH_UP_CHECKS_MAX;
-use crate::machine::auth::spans::{self, Spans};
+use crate::machine::auth::spans::Spans;
 use crate::seeded_bugs::Bug;
 
 /// Capacity kept for [`Hub::find_matches`]: some thousand watchers of one event.
@@ -288,7 +289,7 @@ impl Hub {
     /// Skips revisions whose events are not available here, as after a snapshot is installed:
     /// watchers that may need them become lagging. Adds the streams to wake to `wake`, each once.
     pub fn jump(&mut self, revision: Revision, wake: &mut Vec<StreamId>) {
-        self.unsync(revision, wake, |_| true);
+        self.unsync(revision, wake, |_, _| true);
         self.revision = self.revision.max(revision);
     }
 
@@ -297,30 +298,61 @@ impl Hub {
         self.slots.iter().flatten().map(|watcher| &watcher.range).collect()
     }
 
-    /// Publishes the next revision, of which the group has only the events of the `watched` keys.
-    /// Watchers of other keys become lagging.
-    pub(crate) fn publish_part(
-        &mut self,
-        group: Arc<Group>,
-        watched: &Spans,
-        wake: &mut Vec<StreamId>,
-    ) {
-        let is_missing = |range: &KeyRange| !spans::cover([watched].into_iter(), range);
-        self.unsync(group.revision(), wake, is_missing);
-        self.publish(&[group], wake);
+    /// The present watchers, for [`Self::publish_to`].
+    pub(crate) fn audience(&self) -> Audience {
+        let mut audience = Audience::default();
+        for (slot, watcher) in (0u32..).map(Slot).zip(&self.slots) {
+            if let Some(watcher) = watcher {
+                audience.add(slot, watcher);
+            }
+        }
+        audience
     }
 
-    /// Makes the synced watchers of the affected ranges read up to `revision` from history.
+    /// Publishes the next revision to an audience that has picked its events. Other watchers become
+    /// lagging. The cost does not depend on the number of events.
+    pub(crate) fn publish_to(
+        &mut self,
+        audience: Audience,
+        group: &Arc<Group>,
+        wake: &mut Vec<StreamId>,
+    ) {
+        let revision = group.revision();
+        assert!(revision > self.revision, "{revision} published after {}", self.revision);
+        self.unsync(revision, wake, |slot, watcher| !audience.includes(slot, watcher));
+        self.revision = revision;
+
+        for (slot, picks) in audience.into_picks() {
+            let Some(watcher) = &mut self.slots[slot.0 as usize] else { continue };
+            if !watcher.synced || watcher.next > revision {
+                continue;
+            }
+
+            let stream = self.streams[watcher.stream.0].as_mut();
+            let stream = stream.expect("a watcher's stream is open");
+            if !stream.offer(watcher, group, picks) {
+                watcher.synced = false;
+                watcher.next = revision;
+                stream.lagging.insert(slot);
+            }
+            if !stream.notified {
+                stream.notified = true;
+                wake.push(watcher.stream);
+            }
+        }
+    }
+
+    /// Makes the affected synced watchers read up to `revision` from history.
     fn unsync(
         &mut self,
         revision: Revision,
         wake: &mut Vec<StreamId>,
-        is_affected: impl Fn(&KeyRange) -> bool,
+        is_affected: impl Fn(Slot, &Watcher) -> bool,
     ) {
         let first = self.revision.next();
         for (slot, watcher) in (0u32..).map(Slot).zip(&mut self.slots) {
             let Some(watcher) = watcher else { continue };
-            if !watcher.synced || !is_affected(&watcher.range) {
+            if !watcher.synced || !is_affected(slot, watcher) {
                 continue;
             }
             // A watcher that starts at a later revision has missed nothing.

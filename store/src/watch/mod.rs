@@ -5,6 +5,7 @@
 //! - [`message`]: clients' requests, and the messages they get.
 //! - [`stream`]: one client's call, its watchers and its bounded outbox.
 //! - [`hub`]: tracks synced and lagging (unsynced) watchers, and dispatches events to them.
+//! - [`audience`]: matches a large revision to its watchers outside the hub.
 //!
 //! Pure: no clock, no tasks, no sockets. `rpc/watch.rs` is the shell that moves
 //! requests in and messages out.
@@ -14,7 +15,9 @@ mod ranges;
 mod message;
 mod stream;
 mod hub;
+mod audience;
 
+pub(crate) use audience::Audience;
 pub use group::{Form, Group};
 pub use hub::Hub;
 pub use message::{

@@ -51,6 +51,10 @@ impl Watchdog {
         self.is_applying_long.store(is_applying, Relaxed);
     }
 
+    pub(crate) fn is_applying_long(&self) -> bool {
+        self.is_applying_long.load(Relaxed)
+    }
+
     /// This member's vitals, for a keepalive.
     pub(crate) fn vitals(&self) -> String {
         self.detector.lock().verdict.vitals.encode()
@@ -150,7 +154,7 @@ pub(super) async fn run(
         let patience = ticks(if progress.is_sole_voter() { FAILED } else { BLOCKED });
         *progress.watchdog.blocked_at.lock() = Some(Instant::now() + patience);
         sleep(ticks(1)).await;
-        let steps = progress.watchdog.is_applying_long.load(Relaxed).then(|| machine.steps());
+        let steps = progress.watchdog.is_applying_long().then(|| machine.steps());
         if progress.watchdog.tick(sample(&progress, &wal, steps, election_timeout)) {
             wal.probe();
         }

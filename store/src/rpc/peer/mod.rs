@@ -8,6 +8,7 @@
 
 mod bootstrap;
 mod client;
+mod clock;
 mod dial;
 mod history;
 mod locate;
@@ -23,6 +24,7 @@ use tonic::Status;
 
 pub(crate) use bootstrap::{ClusterInfo, MemberInfo};
 pub(crate) use client::PeerClient;
+pub(crate) use clock::compare_clocks;
 pub(crate) use dial::Dialer;
 pub(super) use dial::{reason, secure};
 pub(crate) use history::{History, HistoryRecord};

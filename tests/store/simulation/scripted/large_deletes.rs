@@ -75,3 +75,27 @@ fn a_leader_whose_disk_hangs_in_a_long_delete_hands_over() {
         a.assert_handover(term).await;
     });
 }
+
+/// Method: the applied indexes show that the slow members were still deleting when they answered.
+#[test]
+fn renewals_and_health_checks_go_on_during_a_long_delete() {
+    passes(async || {
+        let (members, [leader, slow, quick]) = start().await;
+        quick.grant(7, 600).await;
+        fill(&quick, 7).await;
+        sleep(SECOND).await;
+        members.slow_database(leader.number, 1200);
+        members.slow_database(slow.number, 1200);
+        delete_all(&quick).await;
+        let delete = quick.status().await.raft_applied_index;
+
+        for client in [&leader, &slow] {
+            assert_eq!(client.renew(7).await, 600);
+            for path in ["/livez", "/readyz", "/health"] {
+                let page = client.page(path).await;
+                assert!(page.starts_with("HTTP/1.1 200"), "{page}");
+            }
+            assert!(client.status().await.raft_applied_index < delete, "it has waited");
+        }
+    });
+}

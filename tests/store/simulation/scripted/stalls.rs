@@ -91,7 +91,7 @@ impl Client {
         self.leases().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
     }
 
-    async fn renew(&self, id: i64) -> i64 {
+    pub(super) async fn renew(&self, id: i64) -> i64 {
         let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
         let mut responses = self.leases().lease_keep_alive(renewal).await.unwrap().into_inner();
         responses.message().await.unwrap().unwrap().ttl
@@ -102,7 +102,7 @@ impl Client {
         self.leases().lease_time_to_live(request).await.unwrap().into_inner().granted_ttl
     }
 
-    async fn page(&self, path: &str) -> String {
+    pub(super) async fn page(&self, path: &str) -> String {
         let mut stream = UnixStream::connect(format!("n{}.client", self.number)).await.unwrap();
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");

@@ -1,0 +1,75 @@
+//! Warns when another member's wall clock differs from this one's. Consensus and leases use no wall
+//! clock, but the times in backups and logs do, and so does the expiry of JWTs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::duration::format_latency;
+use jiff::Timestamp;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::{sleep, timeout};
+
+use crate::raft::PeerAddress;
+use crate::rpc::Member;
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// As in etcd.
+const DRIFT_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_BYTES_MAX: u64 = 4096;
+
+/// Runs until dropped.
+pub(crate) async fn compare_clocks(member: Arc<Member>) {
+    loop {
+        sleep(INTERVAL).await;
+        for other in member.others() {
+            let asked = Timestamp::now();
+            let response = timeout(member.deadline, Box::pin(ask(&member, &other))).await;
+            if let Ok(Some(response)) = response
+                && let Some(drift) = least_drift(&response, asked, Timestamp::now())
+                && drift > DRIFT_MAX
+            {
+                tracing::warn!(
+                    "remote-peer-id" = format!("{:x}", other.id),
+                    "clock-drift" = format_latency(drift),
+                    "prober found high clock drift"
+                );
+            }
+        }
+    }
+}
+
+/// The page with a member's clock. Other probes report a member that does not answer.
+async fn ask(member: &Member, other: &PeerAddress) -> Option<String> {
+    let mut stream = member.peers.dial(other).await.ok()?;
+    stream.write_all(b"GET /raft/probing HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
+    stream.flush().await.ok()?;
+
+    let mut response = String::new();
+    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.ok()?;
+    Some(response)
+}
+
+/// How far the clock in a response lies outside the time of the call. A slow call is no drift.
+fn least_drift(response: &str, asked: Timestamp, answered: Timestamp) -> Option<Duration> {
+    let (_, body) = response.split_once("\r\n\r\n")?;
+    let page: serde_json::Value = serde_json::from_str(body).ok()?;
+    let theirs: Timestamp = page["Now"].as_str()?.parse().ok()?;
+    let drift = asked.duration_since(theirs).max(theirs.duration_since(answered));
+    Some(Duration::try_from(drift).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_clock_outside_the_call_has_drifted() {
+        let response = "HTTP/1.0 200 OK\r\n\r\n{\"Now\":\"1970-01-01T00:00:20.000000000Z\"}\n";
+        let at = |second| Timestamp::from_second(second).unwrap();
+        for (asked, answered, drift) in [(15, 25, 0), (4, 5, 15), (23, 29, 3)] {
+            let found = least_drift(response, at(asked), at(answered));
+            assert_eq!(found, Some(Duration::from_secs(drift)));
+        }
+        assert_eq!(least_drift("HTTP/1.0 404 Not Found\r\n\r\n", at(0), at(1)), None);
+    }
+}
