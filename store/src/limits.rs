@@ -329,6 +329,12 @@ pub const LOAD_BATCH_BYTES: usize = 32 * 1024 * 1024;
 /// Versions that an import writes at once.
 pub const LOAD_BATCH_VERSIONS: usize = 100_000;
 
+/// The last writes of etcd that one member sends to another in a take-over; both hold them in memory.
+pub(crate) const TAKEOVER_TAIL_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// How long a member waits for those writes. Without them it may need a snapshot.
+pub(crate) const TAKEOVER_TAIL_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// A record of etcd's log: one entry, which etcd bounds by its `--max-request-bytes`. Bounds what a
 /// damaged length can make us allocate.
 pub const ETCD_RECORD_BYTES_MAX: u64 = 1 << 30;

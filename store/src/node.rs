@@ -9,6 +9,7 @@ mod bootstrap;
 mod data;
 mod history;
 mod listeners;
+mod managed;
 #[cfg(test)]
 mod tests;
 
@@ -41,7 +42,7 @@ use crate::ids::Ids;
 use crate::limits::{ABANDONED_WAITERS_MAX, SPILL_LAST_DEADLINE};
 use crate::listen::{Threads, Workers};
 use crate::metrics::Metrics;
-use crate::offline::{TakeoverError, rejoin};
+use crate::offline::{KEPT_ETCD_DATABASE, TakeoverError, rejoin};
 use crate::raft::{self, Peer, RaftConfig, Unavailable};
 use crate::random::Random;
 use crate::rpc::{self, Leases, Member, Router, SharedHub};
@@ -211,7 +212,7 @@ impl Node {
         let listeners = Listeners::bind(&config).await?;
         let random = Random::from_system();
         let Bootstrapped { engine, wal, ids, peers, members, taken_over, check } =
-            Box::pin(bootstrap::bootstrap(&config, &random)).await?;
+            Box::pin(bootstrap::bootstrap(&config, &listeners, &random)).await?;
         let reader = engine.reader();
 
         let observers = ApplyObservers::new(&config, &reader, gate, wal.tail());
@@ -239,6 +240,7 @@ impl Node {
             peers,
             links: transport.links,
             taken_over,
+            etcd_database: config.disk.data_dir.join(KEPT_ETCD_DATABASE),
             promotions: 0.into(),
             wal: wal_timings,
             hashes: rpc::HashKvCache::default(),
@@ -487,6 +489,10 @@ fn start_cluster_tasks(
     spawn("clocks", rpc::compare_clocks(own()).boxed());
     spawn("links", rpc::link::maintain(own()).boxed());
     spawn("fence", cluster::fence::run(own()).boxed());
+    if let Some(path) = config.cluster.desired_members_file.clone() {
+        spawn("desired members", cluster::managed::remove_unlisted(own(), path).boxed());
+        spawn("removal", managed::mark_when_removed(own(), config.disk.data_dir.clone()).boxed());
+    }
     if let Some(delay) = config.cluster.auto_defrag_delay {
         spawn("automatic defragmentation", cluster::auto_defrag::run(own(), delay).boxed());
     }

@@ -110,6 +110,12 @@ impl Server {
         self.process = Process::start(&mut command, &log_path(&self.dir));
     }
 
+    /// [`Server::start_again`] with another program.
+    pub fn start_as(&mut self, program: Program) {
+        self.program = program;
+        self.start_again();
+    }
+
     /// Starts it again as [`Server::start_again`] does, and waits until it serves.
     pub fn restart(&mut self) {
         let from = self.process.output().len();

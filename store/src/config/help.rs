@@ -11,7 +11,7 @@ Usage:
   store [flags]
     Start a server. One or two dashes, `=` or a space before the value; booleans need `=`.
     Every flag is also a variable: --data-dir is ETCD_DATA_DIR. Giving an option both ways is
-    an error.
+    an error. The experimental flags of etcd 3.4 to 3.6 set their successors.
 
   store --config-file FILE
     Take everything from a YAML file with etcd's keys, and look at nothing else. Durations are
@@ -35,6 +35,7 @@ Sub-commands, for data that no server is using (`store COMMAND --help`):
                                the same from a continuous backup
   backup ls, backup verify     what a continuous backup holds; proves that it can be restored
   import SOURCE                takes over etcd's backup, or its stopped data directory
+  move check, move prepare     beside a running etcd: what stops a take-over; converts ahead
   export FILE                  writes a backup that etcd can restore
   verify                       checks the log and the database
   repair                       shows what a damaged log would lose, and cuts it on demand

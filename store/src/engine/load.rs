@@ -10,6 +10,8 @@
 //! The database is not an opened store until [`Loader::finish`] has written the facts: before that
 //! it says that it is empty, at revision 1.
 
+mod resume;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
@@ -19,6 +21,7 @@ use std::{
 use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadableDatabase as _, WriteTransaction};
 
+pub(crate) use self::resume::SourceMarks;
 use super::{
     backend::{DbDirectory, Storage, Store},
     base::{CUR, HIST},
@@ -69,6 +72,8 @@ pub struct Loader {
     batch: Vec<KeyValue>,
     versions: Vec<Version>,
     batch_bytes: usize,
+    /// Committed with every batch, for a load that is resumed.
+    pub(crate) marks: SourceMarks,
 }
 
 /// The newest version of a key that came before.
@@ -101,6 +106,7 @@ impl Loader {
             batch: Vec::new(),
             versions: Vec::new(),
             batch_bytes: 0,
+            marks: SourceMarks::default(),
         })
     }
 
@@ -147,6 +153,7 @@ impl Loader {
         spill_state.counts.write(&transaction, None)?;
         meta::write(&transaction, &spill_state, progress)?;
         meta::write_installed(&transaction, facts.applied)?;
+        resume::clear(&transaction)?;
         Ok(transaction.commit()?)
     }
 
@@ -203,7 +210,7 @@ impl Loader {
         let transaction = self.store.database.begin_write()?;
         write_history(&transaction, &batch, &metas)?;
         write_current(&transaction, &batch, &metas, &current)?;
-        Ok(transaction.commit()?)
+        self.commit(transaction)
     }
 
     fn count(&mut self, meta: &Meta, cost: u64, prior: Option<Prior>) {

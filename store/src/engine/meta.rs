@@ -347,12 +347,12 @@ pub(super) fn alarm_kind(number: u8) -> Option<AlarmKind> {
     [AlarmKind::NoSpace, AlarmKind::Corrupt].into_iter().find(|kind| alarm_number(*kind) == number)
 }
 
-fn numbers<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
+pub(super) fn numbers<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
 }
 
 /// Reads a record of `meta` that consists of `N` numbers of `WIDTH` bytes each.
-fn read<T, const N: usize, const WIDTH: usize>(
+pub(super) fn read<T, const N: usize, const WIDTH: usize>(
     meta: &impl ReadableTable<&'static str, &'static [u8]>,
     name: &str,
     number: impl Fn([u8; WIDTH]) -> T,

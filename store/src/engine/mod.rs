@@ -86,6 +86,7 @@ pub use self::{
 };
 
 pub(crate) use self::{defragment::Usage, shared::forbid_waiting_for_apply};
+pub(crate) use self::load::SourceMarks;
 pub use crate::released::engine::*;
 use crate::{
     command::{Command, Outcome, RevisionEvents},

@@ -5,17 +5,20 @@ use http::{HeaderValue, Method, Response, request::Parts};
 use tonic::body::Body;
 
 use super::{Query, TEXT, health, not_found, only_get, refuse, respond, version};
-use crate::rpc::{Member, PROTOCOL, Router, SERVER_VERSION};
+use crate::rpc::{Member, PROTOCOL, Router, SERVER_VERSION, TAIL_PATH};
 
 pub(super) async fn handle(router: &Router, request: &Parts) -> Response<Body> {
     let member = router.member();
     let mut response = match request.uri.path() {
-        "/version" | "/members" | "/health" if request.method != Method::GET => only_get(),
+        "/version" | "/members" | "/health" | TAIL_PATH if request.method != Method::GET => {
+            only_get()
+        }
         "/version" => respond(200, "application/json", version(member)),
         "/members" => respond(200, "application/json", members(member)),
         "/health" => {
             health::health(member, router.metrics(), Query(request.uri.query().unwrap_or(""))).await
         }
+        TAIL_PATH => member.serve_tail(&request.headers).await.unwrap_or_else(not_found),
         "/raft/probing" => respond(200, TEXT, probing()),
         path if path == "/raft" || path.starts_with("/raft/") => refuse_etcd(request),
         _ => return not_found(),

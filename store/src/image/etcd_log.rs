@@ -61,6 +61,14 @@ pub struct LogSummary {
 
 /// Reads the log in a directory; `applied` is the last entry that the database holds.
 pub fn read(directory: &Path, applied: u64) -> Result<LogSummary, LogError> {
+    read_with_vote(directory, applied).map(|(summary, _)| summary)
+}
+
+/// [`read`], and the member that this one has voted for in its last term; 0 for none.
+pub(crate) fn read_with_vote(
+    directory: &Path,
+    applied: u64,
+) -> Result<(LogSummary, u64), LogError> {
     let fail = |source| LogError::Io { path: directory.into(), source };
     let mut files = Vec::new();
     let mut is_closed = true;
@@ -76,18 +84,28 @@ pub fn read(directory: &Path, applied: u64) -> Result<LogSummary, LogError> {
     if files.is_empty() {
         return Err(LogError::Missing { path: directory.into() });
     }
+
+    // Every segment repeats the ids and the vote, so those before the applied entry add nothing.
+    let is_early = |path: &PathBuf| first_index(path).is_some_and(|first| first <= applied);
+    let files = &files[files.iter().rposition(is_early).unwrap_or(0)..];
     let mut log = Log { applied, ..Log::default() };
     for (nth, path) in files.iter().enumerate() {
         log.file(path, nth + 1 == files.len())?;
     }
     log.summary.unapplied = log.changing.first().copied();
-    Ok(LogSummary { is_closed, ..log.summary })
+    Ok((LogSummary { is_closed, ..log.summary }, log.vote))
+}
+
+fn first_index(segment: &Path) -> Option<u64> {
+    let (_, index) = segment.file_stem()?.to_str()?.split_once('-')?;
+    u64::from_str_radix(index, 16).ok()
 }
 
 #[derive(Default)]
 struct Log {
     applied: u64,
     crc: u32,
+    vote: u64,
     summary: LogSummary,
     /// Entries beyond the applied one that change something.
     changing: BTreeSet<u64>,
@@ -160,7 +178,8 @@ impl Log {
     }
 
     fn state(&mut self, data: &[u8]) -> Result<(), Malformed> {
-        let wire::HardState { commit } = wire::decode(data)?;
+        let wire::HardState { vote, commit } = wire::decode(data)?;
+        self.vote = vote;
         self.summary.commit = commit;
         Ok(())
     }
@@ -253,7 +272,7 @@ mod tests {
         writer.entry(0, 4, b"put");
         // A new leader replaces what the old one had not committed.
         writer.entry(0, 4, b"");
-        let state = wire::encode(&wire::HardState { commit: 4 });
+        let state = wire::encode(&wire::HardState { vote: 0xabc, commit: 4 });
         writer.record(STATE, &state);
         writer
     }

@@ -21,7 +21,7 @@ use super::{
     wire::Malformed,
 };
 use crate::{
-    command::{Alarm, LeaseId, Permission, Revision, User},
+    command::{Alarm, KeyValue, LeaseId, Permission, Revision, User},
     engine::{Identity, LoadedFacts, Loader, Storage},
     fault::Fault,
     machine::{auth::Auth, rows::Version},
@@ -116,6 +116,8 @@ pub struct SmallBuckets {
     pub(super) leases: BTreeMap<LeaseId, (i64, i64)>,
     pub(super) alarms: BTreeSet<Alarm>,
     pub(super) members: Vec<StoredMember>,
+    /// The voters of Raft's own configuration, which etcd stores since 3.5.
+    voters: Vec<u64>,
     auth_enabled: bool,
     auth_revision: u64,
     users: Vec<User>,
@@ -136,12 +138,46 @@ impl SmallBuckets {
         for bucket in Bucket::ALL.iter().filter(|bucket| **bucket != Bucket::KEY) {
             image.walk_only(bucket, &mut |entry: &Entry<'_>| {
                 let (Some(value), [_]) = (entry.value, entry.path) else { return Ok(()) };
-                small.take(bucket, entry.key, value).map_err(|Malformed| ImportError::Entry {
-                    bucket: String::from_utf8_lossy(bucket).into_owned(),
-                })
+                small.add(bucket, entry.key, value)
             })?;
         }
         Ok(small)
+    }
+
+    /// Takes an item of a bucket.
+    pub(super) fn add(
+        &mut self,
+        bucket: &[u8],
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<(), ImportError> {
+        self.take(bucket, key, value).map_err(|Malformed| ImportError::Entry {
+            bucket: String::from_utf8_lossy(bucket).into_owned(),
+        })
+    }
+
+    /// The metadata of the new store.
+    pub(super) fn into_facts(
+        self,
+        revision: Revision,
+        is_swept: bool,
+        cluster: Option<NewCluster>,
+    ) -> LoadedFacts {
+        // etcd counts changes from one; a file of an old version may hold no number.
+        let auth_revision = self.auth_revision.max(1);
+        let auth = Auth::restore(self.auth_enabled, auth_revision, self.users, self.roles);
+        let applied = cluster.as_ref().map(|cluster| cluster.at.index);
+        let raft = cluster
+            .map_or_else(Bytes::new, |cluster| raft::bootstrap_state(cluster.voters, cluster.at));
+        LoadedFacts {
+            revision,
+            is_swept,
+            leases: self.leases,
+            alarms: self.alarms,
+            auth,
+            raft,
+            applied,
+        }
     }
 
     fn take(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Result<(), Malformed> {
@@ -162,6 +198,7 @@ impl SmallBuckets {
                 self.consistent_index = schema::read_number(value)?;
             }
             Bucket::META if key == fact::TERM => self.term = schema::read_number(value)?,
+            Bucket::META if key == fact::CONF_STATE => self.voters = schema::read_voters(value),
             _ => {}
         }
         Ok(())
@@ -179,7 +216,10 @@ impl SmallBuckets {
     /// Whether one of them is a learner.
     #[must_use]
     pub fn has_learner(&self) -> bool {
-        self.members.iter().any(|member| member.is_learner)
+        // etcd 3.5.1 to 3.5.19 leave the mark on a promoted member (etcd-io/etcd#19557). Raft's
+        // configuration alone is not enough either: after a restore it is that of the old cluster.
+        let mut marked = self.members.iter().filter(|member| member.is_learner);
+        marked.any(|member| !self.voters.contains(&member.attributes.id.0))
     }
 
     /// The member that the file is of, if it was the only one: its id and name.
@@ -237,14 +277,11 @@ pub(crate) fn import_until(
     let mut last = Version::NONE;
     image.walk_only(Bucket::KEY, &mut |entry: &Entry<'_>| {
         let (Some(value), [_]) = (entry.value, entry.path) else { return Ok(()) };
-        let (at, is_tombstone, stored) = version(entry.key, value, last)?;
+        let (at, kv) = loadable(entry.key, value, last)?;
         last = at;
-        if is_revision_mark(&stored) || until.is_some_and(|until| at.main.0 > until) {
+        let Some(kv) = kv else { return Ok(()) };
+        if until.is_some_and(|until| at.main.0 > until) {
             return Ok(());
-        }
-        let mut kv = stored.owned();
-        if is_tombstone {
-            (kv.version, kv.create, kv.lease) = (0, Revision(0), LeaseId::NONE);
         }
         if until.is_some() && kv.lease != LeaseId::NONE {
             small.leases.entry(kv.lease).or_insert((ENDED_LEASE_SECONDS, 0));
@@ -256,18 +293,26 @@ pub(crate) fn import_until(
         }
         Ok::<(), ImportError>(())
     })?;
-    // etcd counts changes from one; a file of an old version may hold no number.
-    let auth = small.auth_revision.max(1);
-    let auth = Auth::restore(small.auth_enabled, auth, small.users, small.roles);
-    let leases = small.leases;
-    let alarms = small.alarms;
-    let count = leases.len();
-    let applied = options.cluster.as_ref().map(|cluster| cluster.at.index);
-    let raft = options
-        .cluster
-        .map_or_else(Bytes::new, |cluster| raft::bootstrap_state(cluster.voters, cluster.at));
-    loader.finish(LoadedFacts { revision, is_swept, leases, alarms, auth, raft, applied })?;
-    Ok(Imported { revision: revision.0, compacted: compacted.0, versions, leases: count })
+    let leases = small.leases.len();
+    loader.finish(small.into_facts(revision, is_swept, options.cluster))?;
+    Ok(Imported { revision: revision.0, compacted: compacted.0, versions, leases })
+}
+
+/// A checked [`version`] as the loader takes it; `None` for an item that only marks a revision.
+pub(super) fn loadable(
+    key: &[u8],
+    value: &[u8],
+    last: Version,
+) -> Result<(Version, Option<KeyValue>), ImportError> {
+    let (at, is_tombstone, stored) = version(key, value, last)?;
+    if is_revision_mark(&stored) {
+        return Ok((at, None));
+    }
+    let mut kv = stored.owned();
+    if is_tombstone {
+        (kv.version, kv.create, kv.lease) = (0, Revision(0), LeaseId::NONE);
+    }
+    Ok((at, Some(kv)))
 }
 
 /// A restore that raised the revision leaves an empty pair at the new one.
@@ -288,7 +333,7 @@ fn newest(image: &Image<impl Source>) -> Result<i64, ImportError> {
 }
 
 /// Reads a version and checks what the store relies on.
-fn version<'a>(
+pub(super) fn version<'a>(
     key: &[u8],
     value: &'a [u8],
     last: Version,

@@ -16,16 +16,21 @@
 //! - Writing streams: a first pass over the versions only counts, because the length and the root
 //!   stand in front of the file and are sent to clients beforehand. Memory is a page per level.
 //! - Reading trusts nothing: see [`read`].
+//! - A take-over uses [`convert`], which can begin while etcd runs ([`live`]) and end with the
+//!   [`tail`] of another member.
 //!
 //! `docs/image.md` says what is in the file.
 
+mod convert;
 mod etcd_log;
 mod export;
 mod import;
+mod live;
 mod page;
 mod read;
 mod schema;
 mod summary;
+mod tail;
 mod tree;
 mod wire;
 mod write;
@@ -33,6 +38,8 @@ mod write;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use convert::{Conversion, ConvertError, scan_versions};
+pub(crate) use etcd_log::read_with_vote as read_etcd_log_with_vote;
 pub use etcd_log::{LogError, LogSummary, read as read_etcd_log};
 pub use export::Export;
 pub use import::{ImportError, Imported, NewCluster, Options, SmallBuckets, check_digest, import};
@@ -41,6 +48,7 @@ pub use read::{Entry, Image, ReadError, Source};
 pub(crate) use schema::REVISION_MAX;
 pub use schema::{Bucket, STORAGE_VERSION};
 pub use summary::{HashKv, Status, SummaryError, hash_kv, status};
+pub(crate) use tail::cut_tail;
 pub use write::Sink;
 
 pub use crate::released::image::*;

@@ -9,7 +9,7 @@
 //!
 //! The first thing that is wrong ends the reading with a typed error that names the page.
 
-use std::{fs::File, io, os::unix::fs::FileExt as _};
+use std::{fs::File, io, ops::ControlFlow, os::unix::fs::FileExt as _};
 
 use super::page::{
     self, BUCKET_HEADER, ELEMENT, Element, HEADER, Header, IS_BUCKET, Meta, NO_FREELIST,
@@ -153,7 +153,7 @@ impl<S: Source> Image<S> {
         &self,
         visit: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.walk_through(None, visit).map(drop)
+        self.walk_through(None, &[], visit).map(drop)
     }
 
     /// Visits the items of one bucket of the top, in order.
@@ -162,7 +162,24 @@ impl<S: Source> Image<S> {
         bucket: &[u8],
         visit: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.walk_through(Some(bucket), visit).map(drop)
+        self.walk_through(Some(bucket), &[], visit).map(drop)
+    }
+
+    /// [`Self::walk_only`] from a key on, until `visit` breaks off.
+    pub(super) fn walk_from(
+        &self,
+        bucket: &[u8],
+        from: &[u8],
+        visit: &mut dyn FnMut(&Entry<'_>) -> ControlFlow<()>,
+    ) -> Result<(), ReadError> {
+        // The error `None` ends the walk without a failure.
+        let mut visit = |entry: &Entry<'_>| -> Result<(), Option<ReadError>> {
+            if visit(entry).is_break() { Err(None) } else { Ok(()) }
+        };
+        match self.walk_through::<Option<ReadError>>(Some(bucket), from, &mut visit) {
+            Err(Some(error)) => Err(error),
+            Ok(_) | Err(None) => Ok(()),
+        }
     }
 
     /// Visits everything, and then checks that each page is either in use or free.
@@ -170,17 +187,18 @@ impl<S: Source> Image<S> {
         &self,
         visit: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let visited = self.walk_through(None, visit)?;
+        let visited = self.walk_through(None, &[], visit)?;
         self.check_free(visited).map_err(E::from)
     }
 
     fn walk_through<E: From<ReadError>>(
         &self,
         only: Option<&[u8]>,
+        from: &[u8],
         visit: &mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
     ) -> Result<VisitedPages, E> {
         let visited = VisitedPages::new(self.meta.high_water);
-        let mut walk = Walk { image: self, only, visited, path: Vec::new(), visit };
+        let mut walk = Walk { image: self, only, from, visited, path: Vec::new(), visit };
         walk.visited.first(0, 2);
         walk.page(self.meta.root, Bounds::default(), 0)?;
         Ok(walk.visited)
@@ -271,6 +289,11 @@ impl<S: Source> Image<S> {
     }
 }
 
+/// The number of the last transaction that was committed to a file.
+pub(super) fn newest_transaction(source: &impl Source) -> Option<u64> {
+    newest_meta(source, u64::MAX).map(|meta| meta.transaction)
+}
+
 /// The sound meta page with the newer transaction.
 fn newest_meta(source: &impl Source, body: u64) -> Option<Meta> {
     let read = |offset: u64| {
@@ -352,6 +375,8 @@ struct Walk<'a, S, E> {
     image: &'a Image<S>,
     /// Of the top, only this bucket is entered.
     only: Option<&'a [u8]>,
+    /// In a bucket of the top, smaller keys are skipped.
+    from: &'a [u8],
     visited: VisitedPages,
     path: Vec<Vec<u8>>,
     visit: &'a mut dyn FnMut(&Entry<'_>) -> Result<(), E>,
@@ -458,6 +483,9 @@ impl<S: Source, E: From<ReadError>> Walk<'_, S, E> {
             let (element, key, _) = elements.get(nth)?;
             let next =
                 if nth + 1 < elements.count { Some(elements.get(nth + 1)?.1) } else { bounds.to };
+            if self.path.len() == 1 && next.is_some_and(|next| next <= self.from) {
+                continue;
+            }
             self.page(element.child, Bounds { from: Some(key), to: next }, depth + 1)?;
         }
         Ok(())
@@ -466,6 +494,9 @@ impl<S: Source, E: From<ReadError>> Walk<'_, S, E> {
     fn leaf(&mut self, elements: &Elements<'_>, depth: usize) -> Result<(), E> {
         for nth in 0..elements.count {
             let (element, key, value) = elements.get(nth)?;
+            if self.path.len() == 1 && key < self.from {
+                continue;
+            }
             let is_bucket = element.flags & IS_BUCKET != 0;
             let value_or_bucket = (!is_bucket).then_some(value);
             (self.visit)(&Entry { path: &self.path, key, value: value_or_bucket })?;

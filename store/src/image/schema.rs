@@ -93,6 +93,11 @@ pub(super) fn revision_key(at: Version, is_tombstone: bool) -> Vec<u8> {
     key
 }
 
+/// The key of the bucket `key` at which a revision begins.
+pub(super) fn first_key(revision: Revision) -> Vec<u8> {
+    revision_key(Version { main: revision.max(Revision(0)), sub: 0 }, false)
+}
+
 /// Reads a key of the bucket `key`: the version, and whether it is a tombstone.
 pub(super) fn read_revision_key(key: &[u8]) -> Result<(Version, bool), Malformed> {
     let (at, mark) = key.split_at_checked(REVISION_BYTES).ok_or(Malformed)?;
@@ -285,6 +290,12 @@ pub(super) fn conf_state(voters: &[u64], learners: &[u64]) -> Vec<u8> {
     }
     state.insert("auto_leave".into(), false.into());
     Json::Object(state).to_string().into_bytes()
+}
+
+/// The voters of a [`conf_state`]; none if it cannot be read.
+pub(super) fn read_voters(bytes: &[u8]) -> Vec<u64> {
+    let state: Json = serde_json::from_slice(bytes).unwrap_or_default();
+    state["voters"].as_array().into_iter().flatten().filter_map(Json::as_u64).collect()
 }
 
 /// A number of the bucket `meta` or `auth`.

@@ -1,15 +1,20 @@
 //! Out and in again: what a store holds survives its image, whatever the history, and a damaged
 //! image is refused or read, never believed and never fatal.
 
+use std::{cell::Cell, path::Path};
+
 use bytes::Bytes;
 
-use super::{Export, Image, ImportError, Options, ReadError, Source, hash_kv, import, status};
+use super::{
+    Conversion, ConvertError, Export, Image, ImportError, NewCluster, Options, ReadError,
+    SmallBuckets, Source, cut_tail, hash_kv, import, page, status,
+};
 use crate::{
     command::{
         Alarm, AlarmKind, Command, DeleteRange, KeyRange, LeaseId, MemberId, Op, Put, RangeQuery,
         Revision, Txn,
     },
-    engine::{Budget, Engine, EngineConfig, Identity, Storage},
+    engine::{Budget, Engine, EngineConfig, Identity, Storage, maintenance},
     limits::LEASE_TTL_SECONDS_MAX,
     machine::rows::Version,
 };
@@ -255,7 +260,7 @@ fn elements_that_overlap_are_refused() {
 /// Bytes that count what is read, so that a hostile length shows.
 struct Counted<'a> {
     bytes: &'a [u8],
-    read: std::cell::Cell<usize>,
+    read: Cell<usize>,
 }
 
 impl Source for Counted<'_> {
@@ -333,4 +338,146 @@ fn numbers_have_bounds() {
     assert!(read_revision_key(&key(REVISION_MAX + 1)).is_err());
     let read = read_lease(&encode_lease((LeaseId(7), i64::MAX, -5)));
     assert_eq!(read.expect("a lease"), (LeaseId(7), LEASE_TTL_SECONDS_MAX, 0));
+}
+
+const MEMBER: Identity = Identity { cluster: 1, member: 2 };
+
+/// One round of a conversion, as a new process runs it.
+fn round(dir: &Path, origin: u64, file: &dyn Source) -> Result<Conversion, ConvertError> {
+    let mut conversion = Conversion::open(Storage::Directory(dir.to_owned()), MEMBER, origin)?;
+    conversion.catch_up(file, &mut |_| {})?;
+    Ok(conversion)
+}
+
+/// Finishes a conversion, and compares it with the store now and after further commands.
+fn finish_and_compare(conversion: Conversion, dir: &Path, file: &[u8], mut store: Store) {
+    let small = SmallBuckets::read_live(&file).expect("sound");
+    let cluster = NewCluster { voters: [(2, Vec::new())].into(), at: NewCluster::RESTORED };
+    conversion.finish(&file, small, cluster).expect("room");
+    let checked = maintenance::check(dir, &mut |_| {}).expect("it is a store");
+    assert_eq!(checked.problems, Vec::<String>::new());
+
+    let engine = Engine::open(EngineConfig::new(Storage::Directory(dir.to_owned()), MEMBER));
+    let mut twin = Store { engine: engine.expect("it is a store"), index: 1 };
+    assert_eq!(contents(&twin.engine), contents(&store.engine));
+    for each in [&mut store, &mut twin] {
+        each.steps(&mut Random::new(100), 10);
+        each.apply(Command::Compact(Revision(each.revision() - 12)));
+        each.engine.checkpoint().expect("room");
+    }
+    assert_eq!(contents(&twin.engine), contents(&store.engine), "later");
+}
+
+impl Store {
+    fn steps(&mut self, random: &mut Random, count: usize) {
+        for _ in 0..count {
+            self.step(random);
+        }
+    }
+}
+
+#[test]
+fn rounds_between_compactions_give_the_same_store() {
+    for seed in 0..12 {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut random = Random::new(seed);
+        let mut store = Store::new();
+        for _ in 0..3 {
+            round(dir.path(), 7, &store.image().as_slice()).expect("it continues");
+            store.steps(&mut random, 40);
+            let back = [0, 5, 20, 45][random.below(4)];
+            store.apply(Command::Compact(Revision((store.revision() - back).max(1))));
+        }
+        let file = store.image();
+        let conversion = round(dir.path(), 7, &file.as_slice()).expect("it continues");
+        finish_and_compare(conversion, dir.path(), &file, store);
+    }
+}
+
+/// A file whose pages are all replaced by those of a later transaction after some reads.
+struct Changing {
+    files: [Vec<u8>; 2],
+    reads_left: Cell<usize>,
+}
+
+impl Changing {
+    fn now(&self) -> &[u8] {
+        &self.files[usize::from(self.reads_left.get() == 0)]
+    }
+}
+
+impl Source for Changing {
+    fn size(&self) -> std::io::Result<u64> {
+        Ok(self.now().len() as u64)
+    }
+
+    fn fill(&self, offset: u64, into: &mut [u8]) -> std::io::Result<()> {
+        self.reads_left.set(self.reads_left.get().saturating_sub(1));
+        Source::fill(&self.now(), offset, into)
+    }
+}
+
+#[test]
+fn a_commit_and_a_compaction_in_the_midst_of_a_round_do_no_harm() {
+    for reads in (20..200).step_by(17) {
+        let mut random = Random::new(3);
+        let mut store = Store::new();
+        store.steps(&mut random, 80);
+        let before = store.image();
+        store.steps(&mut random, 40);
+        store.apply(Command::Compact(Revision(store.revision() - 10)));
+        let mut after = store.image();
+        let meta = page::Meta::decode(&after[page::HEADER..]).expect("sound");
+        let meta = page::Meta { transaction: 4, ..meta }.encode();
+        after[page::HEADER..][..meta.len()].copy_from_slice(&meta);
+
+        let dir = tempfile::tempdir().expect("a directory");
+        let changing = Changing { files: [before, after.clone()], reads_left: Cell::new(reads) };
+        round(dir.path(), 7, &changing).expect("the piece is read again");
+        let conversion = round(dir.path(), 7, &after.as_slice()).expect("it continues");
+        finish_and_compare(conversion, dir.path(), &after, store);
+    }
+}
+
+#[test]
+fn a_tail_brings_a_member_to_the_state_of_another() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut store = Store::new();
+    store.steps(&mut Random::new(1), 200);
+    let mut conversion = round(dir.path(), 7, &store.image().as_slice()).expect("it begins");
+    store.apply(Command::Compact(Revision(store.revision() - 3)));
+    store.apply(Command::LeaseGrant { id: LeaseId(77), ttl: 60 });
+    store.apply(Command::Put(Put { key: "last".into(), lease: LeaseId(77), ..Put::default() }));
+
+    let tail = cut_tail(&store.image().as_slice(), conversion.next_round_from()).expect("sound");
+    conversion.add_tail(&tail.as_slice()).expect("it continues");
+    finish_and_compare(conversion, dir.path(), &tail, store);
+}
+
+#[test]
+fn another_history_does_not_continue_a_conversion() {
+    let image = |keys: &[&'static str]| {
+        let mut store = Store::new();
+        for &key in keys {
+            store.apply(Command::Put(Put { key: key.into(), ..Put::default() }));
+        }
+        store.image()
+    };
+    let dir = tempfile::tempdir().expect("a directory");
+    let own = image(&["a", "b"]);
+    round(dir.path(), 7, &own.as_slice()).expect("it begins");
+    for (origin, file) in [(8, own), (7, image(&["a"])), (7, image(&["x", "b", "c"]))] {
+        let outcome = round(dir.path(), origin, &file.as_slice());
+        assert!(matches!(outcome, Err(ConvertError::Mismatch(_))));
+    }
+}
+
+#[test]
+fn a_promoted_learner_is_a_voter_despite_its_mark() {
+    let mut small = SmallBuckets::default();
+    small.add(b"members", b"2", br#"{"id":2,"isLearner":true}"#).expect("sound");
+    small.add(b"meta", b"confState", br#"{"voters":[1],"learners":[2]}"#).expect("sound");
+    assert!(small.has_learner());
+    small.add(b"meta", b"confState", br#"{"voters":[1,2]}"#).expect("sound");
+    assert!(!small.has_learner());
 }

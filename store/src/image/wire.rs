@@ -111,6 +111,8 @@ pub(super) struct Metadata {
 /// `raftpb.HardState`
 #[derive(Message)]
 pub(super) struct HardState {
+    #[prost(uint64, tag = "2")]
+    pub(super) vote: u64,
     #[prost(uint64, tag = "3")]
     pub(super) commit: u64,
 }

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{StartError, data, history};
+use super::{Listeners, StartError, data, history, managed};
 use crate::cluster::{corruption, discovery::discover, fence, join, replace::replace};
-use crate::config::{Config, ConfigError, Discovery, Gate, MemberConfig, StorageKind, Url};
+use crate::config::{
+    ClusterConfig, Config, ConfigError, Discovery, Gate, MemberConfig, StorageKind, Url,
+};
 use crate::engine::Engine;
 use crate::fault::Fault;
 use crate::ids::{self, Ids};
 use crate::image::NewCluster;
-use crate::offline::{etcd_peers, rejoin};
+use crate::offline::{Takeover, etcd_peers, rejoin};
 use crate::raft::{self, Peer, PeerAddress};
 use crate::random::Random;
 use crate::rpc::{Dialer, History, PeerClient};
@@ -56,8 +58,33 @@ pub(super) async fn refuse_partial_takeover(config: &Config) -> Result<(), Start
     join::refuse_etcd(&Dialer::new(config), &urls).await.map_err(refused)
 }
 
+/// Takes over etcd's data, if there are any, with the last writes that only its leader has applied.
+async fn take_over(config: &Config, dialer: &Dialer) -> Result<(), StartError> {
+    if config.disk.storage == StorageKind::Memory || config.devices.is_some() {
+        return Ok(());
+    }
+    let failed = |reason| StartError::Takeover { path: config.disk.data_dir.clone(), reason };
+    let data_dir = config.disk.data_dir.clone();
+    let wal_dir = config.disk.wal_dir.clone().unwrap_or_else(|| data_dir.join("member/wal"));
+    let begun = tokio::task::spawn_blocking(move || Takeover::begin(&data_dir, &wal_dir)).await;
+    let Some(takeover) = begun.expect("converting does not panic").map_err(failed)? else {
+        return Ok(());
+    };
+
+    let tail = match takeover.tail_request() {
+        Some(request) if !config.cluster.force_new_cluster => {
+            tracing::info!("waiting for the member that has led etcd, to fetch its last writes");
+            dialer.fetch_tail(&request).await
+        }
+        _ => None,
+    };
+    let finished = tokio::task::spawn_blocking(move || takeover.finish(tail)).await;
+    finished.expect("converting does not panic").map_err(failed)
+}
+
 pub(super) async fn bootstrap(
     config: &Config,
+    listeners: &Listeners,
     random: &Random,
 ) -> Result<Bootstrapped, StartError> {
     let data_dir = &config.disk.data_dir;
@@ -66,6 +93,7 @@ pub(super) async fn bootstrap(
         path: data_dir.clone(),
         reason: error.to_string(),
     };
+    Box::pin(take_over(config, &dialer)).await?;
     let directories = data::Directories::prepare(config).await?;
     let new = directories.as_ref().is_none_or(|directories| directories.new);
     let repair = match directories {
@@ -75,9 +103,10 @@ pub(super) async fn bootstrap(
     let mut member = config.member.clone();
     let discovery = config.cluster.discovery.as_ref();
     let force_new = config.cluster.force_new_cluster;
-    let ids = match new {
-        true => identify(&mut member, discovery, &dialer, repair.as_deref(), random).await?,
-        false => derive(&member),
+    let ids = match &config.cluster.desired_members_file {
+        _ if !new => derive(&member),
+        Some(path) => managed::identify(config, path, listeners, ids::added_id(random)).await,
+        None => identify(&mut member, discovery, &dialer, repair.as_deref(), random).await?,
     };
     let data::Data { engine, wal, ids, database } =
         data::open(config, directories, ids, random.salt()).await?;
@@ -88,7 +117,7 @@ pub(super) async fn bootstrap(
     } else if !new && let Some(flag) = member.discovery {
         tracing::warn!("--{flag} changes nothing: the member has its data already");
     }
-    let members = first_members(&member, ids, kept, force_new);
+    let members = first_members(&member, ids, kept, &config.cluster);
     let reader = engine.reader();
     let start = history::Start {
         disk: database,
@@ -102,8 +131,16 @@ pub(super) async fn bootstrap(
     history.process = Some(u64::from_be_bytes(random.secret()));
     let peers = PeerClient::new(ids, config.raft.election_timeout, dialer.with_history(history));
 
+    // Unlike the snapshot of a running cluster, etcd's data come without the members' names.
+    let taken_over = engine
+        .installed()
+        .filter(|entry| *entry > NewCluster::RESTORED.index && reader.view().members().is_empty());
     let mut check = if repair.is_some() { PendingCheck::Repaired } else { PendingCheck::None };
-    if !new && repair.is_none() && config.gates.enabled(Gate::InitialCorruptCheck) {
+    let is_due = !new && repair.is_none() && config.gates.enabled(Gate::InitialCorruptCheck);
+    if is_due && taken_over.is_some() && members.len() > 1 && wal.state().last.is_none() {
+        // The peers may be waiting for this member, and the clients for all of them.
+        check = PendingCheck::Initial;
+    } else if is_due {
         let others = members.iter().filter(|(id, _)| **id != ids.member.0 && !force_new);
         let others: Vec<_> =
             others.map(|(id, peer)| PeerAddress { id: *id, urls: peer.urls.clone() }).collect();
@@ -116,10 +153,6 @@ pub(super) async fn bootstrap(
             }
         }
     }
-    // Unlike the snapshot of a running cluster, etcd's data come without the members' names.
-    let taken_over = engine
-        .installed()
-        .filter(|entry| *entry > NewCluster::RESTORED.index && reader.view().members().is_empty());
     Ok(Bootstrapped { engine, wal, ids, peers, members, taken_over, check })
 }
 
@@ -162,14 +195,17 @@ fn first_members(
     member: &MemberConfig,
     ids: Ids,
     kept: Vec<raft::ClusterMember>,
-    force_new: bool,
+    cluster: &ClusterConfig,
 ) -> BTreeMap<u64, Peer> {
     let mut members: BTreeMap<_, _> =
         kept.into_iter().map(|member| (member.id, member.urls)).collect();
     if members.is_empty() && derive(member) == ids && !(member.existing && member.has_others()) {
         members = ids::founders(&member.initial_cluster, &member.cluster_token);
     }
-    if force_new {
+    let founds_alone = cluster.desired_members_file.is_some()
+        && members.is_empty()
+        && ids == managed::founder_ids(ids.member);
+    if cluster.force_new_cluster || founds_alone {
         let own = member.advertise_peer_urls.iter().map(Url::to_string);
         members.entry(ids.member.0).or_insert_with(|| own.collect());
     }

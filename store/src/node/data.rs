@@ -15,7 +15,7 @@ use crate::engine::{Devices, Engine, EngineConfig, Identity, Storage, maintenanc
 use crate::fault::Fault;
 use crate::ids::Ids;
 use crate::limits::{DATA_DIRECTORY_LOCK_TIMEOUT, VOLATILE_SEGMENT_BYTES};
-use crate::offline::{take_over, unfinished};
+use crate::offline::unfinished;
 use crate::wal::{self, RealDisk, VolatileDisk, Wal};
 
 /// Where things are on disk: `<data-dir>/member/{db,wal}`. A volatile store has none.
@@ -28,7 +28,7 @@ pub(super) struct Directories {
 }
 
 impl Directories {
-    /// Makes them, unless nothing is to be kept. Off the runtime: etcd's data may have to be taken over.
+    /// Makes them, unless nothing is to be kept. Off the runtime: it waits for the disk.
     pub(super) async fn prepare(config: &Config) -> Result<Option<Self>, StartError> {
         let config = config.clone();
         let prepared = tokio::task::spawn_blocking(move || Self::make(&config));
@@ -45,10 +45,14 @@ impl Directories {
         }
         make_directory(root)?;
         warn_if_open(root);
+        if config.cluster.desired_members_file.is_some() {
+            super::managed::set_aside_if_removed(root).map_err(|error| StartError::Directory {
+                path: root.clone(),
+                reason: error.to_string(),
+            })?;
+        }
         let member = root.join("member");
         let wal = config.disk.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-        take_over(root, &wal)
-            .map_err(|reason| StartError::Takeover { path: root.clone(), reason })?;
         let devices = config.devices.as_ref();
         let new = !devices.map_or_else(|| has_begun(&member.join("db"), &wal), Devices::are_used);
         make_directory(&member)?;

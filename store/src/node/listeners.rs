@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
+
 use super::StartError;
-use crate::config::{Config, PeerRules, StorageKind, Url};
-use crate::listen::{Security, Workers};
+use crate::config::{Config, StorageKind, Url};
+use crate::listen::{Security, Workers, waiting};
 use crate::rpc::Surface;
 use crate::socket::Listener;
 use crate::tasks::Tasks;
@@ -23,23 +25,9 @@ impl Listeners {
             StorageKind::Disk => Some(config.disk.data_dir.join("fixtures/client")),
             StorageKind::Memory => None,
         };
-        let mut places =
-            listen.client_urls.iter().chain(&listen.client_http_urls).chain(&listen.metrics_urls);
-        let secure = places.any(|url| url.tls());
-        let peer_tls = match config.cluster.tls.as_ref() {
-            Some(tls) if listen.peer_urls.iter().any(Url::tls) => {
-                let fixtures = fixtures.as_ref().map(|folder| folder.with_file_name("peer"));
-                Some(Arc::new(Tls::load(&tls.listener, tls.rules.clone(), fixtures.as_deref())?))
-            }
-            _ => None,
-        };
-        // As in etcd, certificate files may be missing if no listener uses them.
-        let tls = match &listen.tls {
-            Some(tls) if secure => {
-                Some(Arc::new(Tls::load(tls, PeerRules::default(), fixtures.as_deref())?))
-            }
-            _ => None,
-        };
+        let peer_fixtures = fixtures.as_ref().map(|folder| folder.with_file_name("peer"));
+        let peer_tls = Tls::for_peers(config, peer_fixtures.as_deref())?.map(Arc::new);
+        let tls = Tls::for_clients(config, fixtures.as_deref())?.map(Arc::new);
         let surface = match listen.client_http_urls.is_empty() {
             true => Surface::Client,
             false => Surface::Grpc,
@@ -64,6 +52,17 @@ impl Listeners {
             bound.push((listener, security, surface));
         }
         Ok(Self { bound })
+    }
+
+    /// Tells peers that this process has no data. Returns only if there is no peer listener.
+    pub(super) async fn answer_waiting(&self, ticket: u64) {
+        let mut servers = Vec::new();
+        for (listener, security, surface) in &self.bound {
+            if *surface == Surface::Peers {
+                servers.push(waiting::serve(listener, security, ticket));
+            }
+        }
+        join_all(servers).await;
     }
 
     pub(super) fn serve(self, workers: &Workers, tasks: &Tasks) -> Vec<SocketAddr> {

@@ -5,6 +5,7 @@
 //!  store snapshot restore …    as `etcdutl` has it, into a data directory of ours
 //!  store backup ls, verify     a continuous backup, which `snapshot restore` also reads
 //!  store import etcd-dir       etcd's data directory or backup, into ours;   store export: back
+//!  store move check, prepare   beside a running etcd, before the server takes its place
 //!  store verify, repair, …     looking after a data directory
 //! ```
 //!
@@ -33,13 +34,13 @@ use clap::{Args, Parser, Subcommand};
 
 pub use self::continuous::restore_backup;
 use self::print::Format;
-pub(crate) use self::takeover::etcd_peers;
+pub(crate) use self::takeover::{KEPT_ETCD_DATABASE, Takeover, etcd_peers};
 pub use self::takeover::{TakeoverError, take_over};
 pub use crate::config::SUB_COMMANDS as SUMMARY;
 
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "snapshot", "backup", "import", "export", "verify", "repair", "defrag", "hashkv", "dump-log",
-    "dump-db", "version", "help",
+    "dump-db", "move", "version", "help",
 ];
 
 /// Tools for data that no server is using. Without a sub-command the server starts.
@@ -70,6 +71,9 @@ enum Action {
     Backup(continuous::Backup),
     /// Makes a data directory from etcd's backup or from etcd's stopped data directory
     Import(Box<restore::Import>),
+    /// Beside a running etcd: checks and prepares the take-over of its data directory
+    #[command(subcommand)]
+    Move(takeover::Move),
     /// Writes a stopped data directory as a backup that etcd can restore
     Export(backup::Export),
     /// Checks the log and the database of a stopped data directory
@@ -202,6 +206,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Action::Snapshot(Snapshot::Status(status)) => status.run(&context),
         Action::Backup(backup) => backup.run(&context),
         Action::Import(import) => import.run(&context),
+        Action::Move(step) => step.run(&context),
         Action::Export(export) => export.run(&context),
         Action::Verify(verify) => verify.run(&context),
         Action::Repair(repair) => repair.run(&context),

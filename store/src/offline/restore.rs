@@ -14,14 +14,14 @@ use std::{
 
 use clap::Args;
 
-use super::{Context, Failure, continuous, print, unfinished::Unfinished};
+use super::{Context, Failure, continuous, print, takeover::Etcd, unfinished::Unfinished};
 use crate::{
     backup::Bump,
     config::{Url, same_urls, urls},
     engine::{Identity, Storage},
     ids,
-    image::{self, Image, Imported, NewCluster, SmallBuckets},
-    wal::{LogId, disk},
+    image::{self, Image, Imported, NewCluster},
+    wal::disk,
 };
 
 /// Who the new store is.
@@ -172,8 +172,8 @@ pub(super) fn load(
 }
 
 /// Renames the filled database into place, atomically.
-pub(super) fn publish(member: &Path) -> Result<(), Failure> {
-    let part = member.join(PART);
+pub(super) fn publish(member: &Path, name: &str) -> Result<(), Failure> {
+    let part = member.join(name);
     fs::rename(&part, member.join("db")).map_err(|error| failed("rename", &part, &error))?;
     sync(member)
 }
@@ -313,8 +313,11 @@ impl Import {
     fn directory(mut self, context: &Context) -> Result<(), Failure> {
         let member = self.source.join("member");
         let wal = self.source_wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-        let data = EtcdData::open(&member.join("snap/db"), &wal, context)?;
-        let EtcdData { image, small, log } = &data;
+        let data = Etcd::open_stopped(&member.join("snap/db"), &wal, context)?;
+        if let Some(reason) = data.unclean_stop() {
+            return Err(Failure::new(reason));
+        }
+        let Etcd { small, log, .. } = &data;
         let founder = match small.only_member() {
             Some((id, name)) if !self.target.names_cluster() && id == log.node => {
                 if self.target.data_dir.is_none() && self.target.name == "default" {
@@ -324,62 +327,11 @@ impl Import {
                     "keeping member {:x} ({name}) of cluster {:x}",
                     log.node, log.cluster
                 ));
-                data.founder()
+                Founder { identity: data.identity(), cluster: data.cluster() }
             }
             _ => self.target.founder()?,
         };
-        self.target.fill(image, founder, Revisions::default())
-    }
-}
-
-/// What a stopped member of etcd's has left.
-pub(super) struct EtcdData {
-    pub(super) image: Image<File>,
-    pub(super) small: SmallBuckets,
-    pub(super) log: image::LogSummary,
-}
-
-impl EtcdData {
-    /// The same member of the same cluster. Terms go on, too: Patroni takes a member with a lower one
-    /// for stale.
-    pub(super) fn founder(&self) -> Founder {
-        let term = self.small.term.max(self.log.applied_term).max(1);
-        let at = LogId { term, index: self.small.consistent_index.max(1) };
-        Founder {
-            identity: Identity { cluster: self.log.cluster, member: self.log.node },
-            cluster: NewCluster { voters: self.small.peer_urls(), at },
-        }
-    }
-
-    /// Opens its database under its lock. Refuses one that lacks what is in the log.
-    pub(super) fn open(db: &Path, wal: &Path, context: &Context) -> Result<Self, Failure> {
-        let file = File::open(db).map_err(|error| failed("open", db, &error))?;
-        // etcd holds this lock for as long as it runs.
-        super::stopped::retry_while_locked(context, || match file.try_lock() {
-            Ok(()) => Ok(()),
-            Err(fs::TryLockError::WouldBlock) => {
-                Err(crate::fault::Fault::Locked { path: db.to_owned() })
-            }
-            Err(fs::TryLockError::Error(error)) => {
-                Err(crate::fault::Fault::io(format!("lock {}", db.display()), error))
-            }
-        })?;
-        let image = Image::open(file)?;
-        let small = SmallBuckets::read(&image)?;
-        let log = image::read_etcd_log(wal, small.consistent_index)?;
-        // A member of several that stops under load leaves entries that it has not acknowledged to any
-        // client. If another member has, that one's database holds them.
-        let is_clean = log.is_closed && small.only_member().is_none();
-        if !is_clean && let Some(index) = log.unapplied {
-            return Err(Failure::new(format!(
-                "etcd was not stopped cleanly: its log holds changes from entry {index} on that \
-                 its database (at entry {}) lacks, and only etcd can apply them. Start etcd on \
-                 this directory again, then either stop it with SIGTERM and try once more, or \
-                 take a backup with `etcdctl snapshot save FILE` and `store import FILE`",
-                small.consistent_index
-            )));
-        }
-        Ok(Self { image, small, log })
+        self.target.fill(&Image::open(data.database)?, founder, Revisions::default())
     }
 }
 

@@ -5,7 +5,8 @@
 //! To serve an empty store there would look like a loss of everything. So a first start takes over
 //! what is there, exactly as `store import` does: only from a member that was stopped cleanly, and
 //! with the ids that clients know. Each member of a cluster does so for itself; the one that has
-//! most then leads (`rpc/peer/takeover`).
+//! most then leads (`rpc/peer/takeover`). Most of the data may have been converted while etcd still
+//! ran ([`ahead`]), and the last writes may come from another member (`rpc/peer/tail`).
 //!
 //! From then on our database and log decide, and nobody may take the old state for the new one. So
 //! etcd's database is put aside as `snap/db.before-store`, and in its place stands an empty
@@ -23,16 +24,32 @@
 //! Where of ours only the log is left the start is refused too, for what was written since would be
 //! gone without a word.
 
+mod ahead;
+mod etcd;
+mod flags;
+mod prepared;
+
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
 
-use super::{Context, print::Format, restore};
-use crate::{engine::maintenance, image::SmallBuckets, limits::DATA_DIRECTORY_LOCK_TIMEOUT, wal};
+use self::prepared::{PREPARED, Round};
+pub(super) use self::{ahead::Move, etcd::Etcd};
+use super::{Context, Failure, print::Format, restore};
+use crate::{
+    config::Url,
+    engine::maintenance,
+    image::{Conversion, ConvertError, Imported, NewCluster, SmallBuckets},
+    limits::DATA_DIRECTORY_LOCK_TIMEOUT,
+    rpc::{Tail, TailRequest},
+    wal::{self, LogId},
+};
 
-/// Versions between two lines of progress.
-const PROGRESS_EVERY: u64 = 500_000;
+/// etcd's database in a data directory.
+const ETCD_DATABASE: &str = "member/snap/db";
+/// The same file after the take-over.
+pub(crate) const KEPT_ETCD_DATABASE: &str = "member/snap/db.before-store";
 
 /// Why etcd's data are not taken over, and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +106,7 @@ pub enum TakeoverError {
 /// The peer URLs of the cluster of several that a take-over would continue. What cannot be read here
 /// is reported by the take-over.
 pub(crate) fn etcd_peers(data_dir: &Path) -> Vec<String> {
-    let image = restore::open(&data_dir.join("member/snap/db")).ok();
+    let image = restore::open(&data_dir.join(ETCD_DATABASE)).ok();
     let small = image.and_then(|image| SmallBuckets::read(&image).ok());
     let members = small.map(|small| small.peer_urls()).filter(|members| members.len() > 1);
     members.unwrap_or_default().into_values().flatten().collect()
@@ -97,53 +114,132 @@ pub(crate) fn etcd_peers(data_dir: &Path) -> Vec<String> {
 
 /// Takes over etcd's data, if there are any and none of ours.
 pub fn take_over(data_dir: &Path, wal_dir: &Path) -> Result<(), TakeoverError> {
-    let member = data_dir.join("member");
-    let live = member.join("snap/db");
-    let aside = member.join("snap/db.before-store");
-    let database = member.join("db");
+    Takeover::begin(data_dir, wal_dir)?.map_or(Ok(()), |takeover| takeover.finish(None))
+}
+
+/// The etcd database that a start would take over, by the table above.
+fn locate(data_dir: &Path, wal_dir: &Path) -> Result<Option<PathBuf>, TakeoverError> {
+    let live = data_dir.join(ETCD_DATABASE);
+    let database = data_dir.join("member/db");
     if maintenance::exists(&database) {
         return match live.is_file() {
             true => Err(TakeoverError::Both { etcds: live, ours: database }),
-            false => Ok(()),
+            false => Ok(None),
         };
     }
-    let Some(etcds) = [&live, &aside].into_iter().find(|path| path.is_file()) else {
-        return Ok(());
-    };
-    if let Some(segment) = segment_of_ours(wal_dir)? {
+    let found = [live, data_dir.join(KEPT_ETCD_DATABASE)].into_iter().find(|path| path.is_file());
+    if found.is_some()
+        && let Some(segment) = segment_of_ours(wal_dir)?
+    {
         return Err(TakeoverError::DatabaseLost { database, segment });
     }
-    let context = Context { format: Format::Simple, timeout: DATA_DIRECTORY_LOCK_TIMEOUT };
-    let failed = |failure: super::Failure| TakeoverError::Unusable(failure.text);
-    let data = restore::EtcdData::open(etcds, wal_dir, &context).map_err(failed)?;
-    let node = data.log.node;
-    let founder = data.founder();
-    if data.small.has_learner() || !founder.cluster.voters.contains_key(&node) {
-        return Err(TakeoverError::OneOfSeveral);
-    }
-    let path = etcds.display().to_string();
-    tracing::info!(path, member = format!("{node:x}"), "taking over etcd's data");
-    let mut progress = |versions: u64| {
-        if versions.is_multiple_of(PROGRESS_EVERY) {
-            tracing::info!(versions, "taking over etcd's data");
+    Ok(found)
+}
+
+fn unusable(failure: Failure) -> TakeoverError {
+    TakeoverError::Unusable(failure.text)
+}
+
+/// A take-over that has converted the member's own versions, and has not changed etcd's files.
+pub(crate) struct Takeover {
+    data_dir: PathBuf,
+    etcd: Etcd,
+    conversion: Conversion,
+}
+
+impl Takeover {
+    /// `None` if there is nothing to take over.
+    pub(crate) fn begin(data_dir: &Path, wal_dir: &Path) -> Result<Option<Self>, TakeoverError> {
+        let Some(path) = locate(data_dir, wal_dir)? else { return Ok(None) };
+        let context = Context { format: Format::Simple, timeout: DATA_DIRECTORY_LOCK_TIMEOUT };
+        let etcd = Etcd::open_stopped(&path, wal_dir, &context).map_err(unusable)?;
+        if let Some(obstacle) = etcd.obstacles(false).into_iter().next() {
+            return Err(obstacle);
         }
-    };
-    let imported = restore::load(&data.image, founder, Default::default(), &member, &mut progress);
-    let imported = imported.map_err(failed)?;
-    put_aside(&live, &aside).and_then(|()| restore::publish(&member)).map_err(failed)?;
-    tracing::info!(
-        revision = imported.revision,
-        compacted = imported.compacted,
-        versions = imported.versions,
-        leases = imported.leases,
-        kept = %aside.display(),
-        "took over etcd's data; its database is kept under another name and not read again"
-    );
-    Ok(())
+
+        let member = data_dir.join("member");
+        tracing::info!(
+            path = %path.display(),
+            member = format!("{:x}", etcd.log.node),
+            prepared = member.join(PREPARED).exists(),
+            "taking over etcd's data"
+        );
+        let round = Round {
+            member: &member,
+            database: &etcd.database,
+            identity: etcd.identity(),
+            spared_bytes: None,
+            report: |text| tracing::info!("{text}"),
+        };
+        let conversion = round.run(&context).map_err(unusable)?;
+        Ok(Some(Self { data_dir: data_dir.to_owned(), etcd, conversion }))
+    }
+
+    /// What to ask the peers for, if one of them has led etcd and may have later writes.
+    pub(crate) fn tail_request(&self) -> Option<TailRequest> {
+        let others = self.etcd.other_members();
+        let is_restored = self.etcd.cluster().at.term == NewCluster::RESTORED.term;
+        // A leader has voted for itself, so one member at least does not wait.
+        if others.is_empty() || is_restored || self.etcd.vote == self.etcd.log.node {
+            return None;
+        }
+        Some(TailRequest {
+            urls: others.values().flatten().filter_map(|url| Url::parse(url).ok()).collect(),
+            cluster: self.etcd.log.cluster,
+            from: self.conversion.next_round_from(),
+        })
+    }
+
+    /// Completes our database, and puts it in the place of etcd's.
+    pub(crate) fn finish(self, tail: Option<Tail>) -> Result<(), TakeoverError> {
+        let Self { data_dir, etcd, conversion } = self;
+        let imported = complete(conversion, &etcd, tail).map_err(unusable)?;
+
+        let aside = data_dir.join(KEPT_ETCD_DATABASE);
+        put_aside(&data_dir.join(ETCD_DATABASE), &aside).map_err(unusable)?;
+        restore::publish(&data_dir.join("member"), PREPARED).map_err(unusable)?;
+        tracing::info!(
+            revision = imported.revision,
+            compacted = imported.compacted,
+            versions = imported.versions,
+            leases = imported.leases,
+            kept = %aside.display(),
+            "took over etcd's data; its database is kept under another name"
+        );
+        Ok(())
+    }
+}
+
+/// Ends a conversion at a peer's state if the tail leads there, and else at the member's own.
+fn complete(
+    mut conversion: Conversion,
+    etcd: &Etcd,
+    tail: Option<Tail>,
+) -> Result<Imported, Failure> {
+    let cluster = etcd.cluster();
+    if let Some(tail) = tail {
+        let file: &[u8] = &tail.file;
+        let small = SmallBuckets::read_live(&file)?;
+        let at = LogId { term: tail.term, index: small.consistent_index };
+        if at.index > cluster.at.index && small.peer_urls() == cluster.voters {
+            match conversion.add_tail(&file) {
+                Ok(()) => {
+                    let entries = at.index - cluster.at.index;
+                    tracing::info!(entries, "added etcd's last writes from another member");
+                    return Ok(conversion.finish(&file, small, NewCluster { at, ..cluster })?);
+                }
+                Err(ConvertError::Mismatch(reason)) => {
+                    tracing::warn!(reason, "this member is behind, and will need a snapshot");
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(conversion.finish(&etcd.database, etcd.small.clone(), cluster)?)
 }
 
 /// Leaves a directory where etcd's database was. Done already, it changes nothing.
-fn put_aside(live: &Path, aside: &Path) -> Result<(), super::Failure> {
+fn put_aside(live: &Path, aside: &Path) -> Result<(), Failure> {
     if live.is_file() {
         fs::rename(live, aside).map_err(|error| restore::failed("rename", live, &error))?;
     }

@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use super::Failure;
-use super::restore::{failed, make_directory, publish, sync};
+use super::restore::{PART, failed, make_directory, publish, sync};
 
 const MARKER: &str = "restore-unfinished";
 
@@ -64,7 +64,7 @@ impl Unfinished {
     }
 
     pub(super) fn finish(mut self) -> Result<(), Failure> {
-        publish(&self.member())?;
+        publish(&self.member(), PART)?;
         make_directory(&self.wal_dir)?;
         sync(&self.data_dir)?;
         let path = self.data_dir.join(MARKER);

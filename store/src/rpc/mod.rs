@@ -58,7 +58,7 @@ pub(crate) use lease::{Leases, observe};
 pub use maintenance::{API_VERSION, SERVER_VERSION};
 pub(crate) use peer::{
     ClusterInfo, Dialer, History, HistoryRecord, MemberInfo, PROTOCOL, PeerClient, PeerStats,
-    SnapshotStats, Transport, compare_clocks, link,
+    SnapshotStats, TAIL_PATH, Tail, TailRequest, Transport, WAITING, compare_clocks, link,
 };
 pub(crate) use router::embedded::{EmbeddedClient, TxnHandler, WatchHandler};
 pub(crate) use router::{PendingResponse, ReceivedAt, Reply, Router, Surface};
@@ -92,6 +92,8 @@ pub(crate) struct Member {
     pub(crate) links: link::Links,
     /// The last entry of etcd's log, if the member was started with nothing but etcd's data.
     pub(crate) taken_over: Option<u64>,
+    /// Where a take-over has left etcd's database.
+    pub(crate) etcd_database: std::path::PathBuf,
     /// Learners that this member has promoted as the leader.
     pub(crate) promotions: AtomicU64,
     pub(crate) wal: Arc<Timings>,

@@ -35,7 +35,7 @@ use rustls::{InconsistentKeys, ServerConfig, SupportedProtocolVersion};
 
 use read::Stamp;
 
-use crate::config::{Identity, PeerRules, TlsConfig, TlsVersion};
+use crate::config::{Config, Identity, PeerRules, TlsConfig, TlsVersion, Url};
 
 pub(crate) use outgoing::{to_discovery, to_peers};
 pub(crate) use peer::PeerCertificate;
@@ -141,6 +141,35 @@ impl Pair {
 }
 
 impl Tls {
+    /// Loads the certificates of all but the peer listeners. As in etcd, their files may be missing
+    /// if no listener uses them.
+    pub(crate) fn for_clients(
+        config: &Config,
+        fixtures: Option<&Path>,
+    ) -> Result<Option<Self>, TlsError> {
+        let listen = &config.listen;
+        let mut urls =
+            listen.client_urls.iter().chain(&listen.client_http_urls).chain(&listen.metrics_urls);
+        let is_used = urls.any(Url::tls);
+        match &listen.tls {
+            Some(tls) if is_used => Self::load(tls, PeerRules::default(), fixtures).map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Loads the certificates of the peer listeners, if one uses them.
+    pub(crate) fn for_peers(
+        config: &Config,
+        fixtures: Option<&Path>,
+    ) -> Result<Option<Self>, TlsError> {
+        match &config.cluster.tls {
+            Some(tls) if config.listen.peer_urls.iter().any(Url::tls) => {
+                Self::load(&tls.listener, tls.rules.clone(), fixtures).map(Some)
+            }
+            _ => Ok(None),
+        }
+    }
+
     /// Loads the files, or generates a self-signed certificate: in `fixtures`, or in memory only.
     /// `rules` are the further checks of a peer listener.
     pub(crate) fn load(

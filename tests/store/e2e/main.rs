@@ -17,6 +17,7 @@ mod jepsen;
 mod load;
 mod members;
 mod metrics;
+mod moving;
 mod offline;
 mod operations;
 mod pings;

@@ -13,6 +13,7 @@ mod dial;
 mod history;
 mod locate;
 mod stats;
+mod tail;
 mod takeover;
 mod service;
 mod convert;
@@ -22,7 +23,7 @@ mod transport;
 use http::HeaderMap;
 use tonic::Status;
 
-pub(crate) use bootstrap::{ClusterInfo, MemberInfo};
+pub(crate) use bootstrap::{ClusterInfo, MemberInfo, WAITING};
 pub(crate) use client::PeerClient;
 pub(crate) use clock::compare_clocks;
 pub(crate) use dial::Dialer;
@@ -30,6 +31,7 @@ pub(super) use dial::{reason, secure};
 pub(crate) use history::{History, HistoryRecord};
 pub(super) use service::PeerService;
 pub(crate) use stats::{PeerStats, SnapshotStats};
+pub(crate) use tail::{TAIL_PATH, Tail, TailRequest};
 pub(crate) use transport::Transport;
 
 use self::link::Links;

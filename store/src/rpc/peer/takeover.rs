@@ -2,12 +2,15 @@
 //!
 //! Each member has the state that its etcd had applied, but not etcd's log. A write that etcd
 //! acknowledged last may be in the database of one member only, so Raft's rule, the newest of a
-//! majority, is not enough here: the first leader must be the newest of all. The others then get
-//! its snapshot.
+//! majority, is not enough here: the first leader must be the newest of all. A member that is
+//! still behind it (see [`super::tail`]) then gets its snapshot.
+//!
+//! Directories that `etcdutl snapshot restore` has made hold no such write, so a majority is enough.
 
 use futures_util::future::join_all;
 use tonic::Status;
 
+use crate::image::NewCluster;
 use crate::raft::RequestVote;
 use crate::rpc::Member;
 use crate::rpc::status::{self, PeerRefusal};
@@ -24,7 +27,16 @@ impl Member {
         if self.as_taken_over().is_none() {
             return Ok(());
         }
+        // A restore ends in the first term, in which etcd has no leader. Raft gives such a candidate
+        // only the votes of restored members, and without those etcd has committed nothing.
         let others = self.others();
+        let is_restored = request.last.is_some_and(|last| {
+            last.term == NewCluster::RESTORED.term && last.index <= others.len() as u64 + 1
+        });
+        if is_restored {
+            return Ok(());
+        }
+
         let requested = others.iter().map(async |other| match self.peers.probe(other).await {
             // It was restored from another backup, so its data do not count.
             Err(error) if error.refusal == Some(PeerRefusal::History) => None,

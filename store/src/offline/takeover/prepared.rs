@@ -1,0 +1,90 @@
+//! `member/db.prepared`: the database that `store move prepare` fills and a take-over finishes.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::UNIX_EPOCH,
+};
+
+use crate::{
+    engine::{Identity, Storage},
+    fault::Fault,
+    image::{Conversion, ConvertError},
+    logging::in_full,
+    offline::{Context, Failure, restore::failed, stopped::retry_while_locked},
+};
+
+pub(super) const PREPARED: &str = "db.prepared";
+
+/// Versions between two lines of progress.
+const PROGRESS_EVERY: u64 = 500_000;
+
+/// One round of conversion in a member's directory.
+pub(super) struct Round<'a> {
+    pub(super) member: &'a Path,
+    pub(super) database: &'a File,
+    pub(super) identity: Identity,
+    /// The disk space to leave to etcd, if it may be running.
+    pub(super) spared_bytes: Option<u64>,
+    /// Takes the lines for the operator.
+    pub(super) report: fn(&str),
+}
+
+impl Round<'_> {
+    /// Continues the preparation, or converts everything if none is usable. A failure leaves
+    /// nothing on the disk.
+    pub(super) fn run(&self, context: &Context) -> Result<Conversion, Failure> {
+        if self.directory().exists() {
+            match self.attempt(context)? {
+                Ok(conversion) => return Ok(conversion),
+                Err(error) => (self.report)(&format!(
+                    "the preparation cannot be used, so all data are converted: {}",
+                    in_full(&error)
+                )),
+            }
+        }
+        Ok(self.attempt(context)??)
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.member.join(PREPARED)
+    }
+
+    /// After the inner error the directory is gone, and another attempt may succeed.
+    fn attempt(&self, context: &Context) -> Result<Result<Conversion, ConvertError>, Failure> {
+        let outcome = retry_while_locked(context, || match self.convert() {
+            Err(ConvertError::Store(fault @ Fault::Locked { .. })) => Err(fault),
+            outcome => Ok(outcome),
+        })?;
+        let directory = self.directory();
+        if outcome.is_err() && directory.exists() {
+            fs::remove_dir_all(&directory).map_err(|error| failed("remove", &directory, &error))?;
+        }
+        Ok(outcome)
+    }
+
+    fn convert(&self) -> Result<Conversion, ConvertError> {
+        let storage = Storage::Directory(self.directory());
+        let mut conversion = Conversion::open(storage, self.identity, self.origin()?)?;
+        if let Some(bytes) = self.spared_bytes {
+            conversion.share_disk(bytes);
+        }
+        conversion.catch_up(self.database, &mut |versions: u64| {
+            if versions.is_multiple_of(PROGRESS_EVERY) {
+                (self.report)(&format!("{versions} versions converted so far"));
+            }
+        })?;
+        Ok(conversion)
+    }
+
+    /// Identifies etcd's directory `snap`. A restore may repeat ids and revisions, but makes this
+    /// directory anew. A defragmentation or a snapshot from the leader keeps it, and the history.
+    fn origin(&self) -> Result<u64, Fault> {
+        let snap = self.member.join("snap");
+        let found = fs::metadata(&snap)
+            .map_err(|error| Fault::io(format!("read {}", snap.display()), error))?;
+        let born = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Ok(found.ino() ^ (u64::from(born.unwrap_or_default().subsec_nanos()) << 32))
+    }
+}

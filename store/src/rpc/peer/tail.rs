@@ -1,0 +1,130 @@
+//! Levels the members of a cluster that is being taken over from etcd.
+//!
+//! Members that stop under load end at different entries. No log is taken over, so Raft could bring
+//! a member up to date only with a snapshot of all data, and writes would wait for that. Instead
+//! etcd's last leader starts first, and the others fetch the tail of its etcd database before they
+//! finish their own conversion. This only saves time: [`super::takeover`] keeps it safe.
+
+use std::fs::File;
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use http::{HeaderMap, Response};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+
+use super::{Dialer, number, set_number};
+use crate::command::Revision;
+use crate::config::Url;
+use crate::image::{SmallBuckets, cut_tail};
+use crate::limits::{TAKEOVER_TAIL_BYTES_MAX, TAKEOVER_TAIL_TIMEOUT};
+use crate::rpc::Member;
+
+/// The route on the peer port.
+pub(crate) const TAIL_PATH: &str = "/takeover/tail";
+const CLUSTER: &str = "store-tail-cluster";
+const FROM: &str = "store-tail-from";
+const TERM: &str = "store-tail-term";
+
+/// Between two calls to a peer that has not started. Clients are waiting, so it does not grow.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// What a member asks its peers for.
+pub(crate) struct TailRequest {
+    pub(crate) urls: Vec<Url>,
+    pub(crate) cluster: u64,
+    pub(crate) from: Revision,
+}
+
+/// The tail of a peer's etcd database.
+pub(crate) struct Tail {
+    pub(crate) file: Bytes,
+    /// The term of the last entry in the file.
+    pub(crate) term: u64,
+}
+
+impl Member {
+    /// Responds to a [`TailRequest`], but only until the cluster has had its first leader.
+    pub(crate) async fn serve_tail(&self, headers: &HeaderMap) -> Option<Response<Body>> {
+        let entry = self.as_taken_over()?;
+        let from = Revision(i64::try_from(number(headers, FROM)?).ok()?);
+        if number(headers, CLUSTER)? != self.ids.cluster {
+            return None;
+        }
+
+        let _turn = self.snapshots.acquire().await.ok()?;
+        let path = self.etcd_database.clone();
+        let reader = self.reader.clone();
+        let cut = tokio::task::spawn_blocking(move || -> io::Result<Option<Tail>> {
+            let database = File::open(path)?;
+            let small = SmallBuckets::read_live(&database).map_err(io::Error::other)?;
+            let snapshot = reader.consistent_snapshot();
+            // A member that has added a tail itself is ahead of its etcd database.
+            if small.consistent_index != entry || snapshot.applied != Some(entry) {
+                return Ok(None);
+            }
+            let state = crate::raft::describe(snapshot.raft.clone()).map_err(io::Error::other)?;
+            Ok(Some(Tail { file: cut_tail(&database, from)?.into(), term: state.term }))
+        });
+        let tail = cut.await.ok()?.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot send etcd's last writes to another member");
+            None
+        })?;
+
+        let mut response = Response::new(Body::new(Full::new(tail.file)));
+        set_number(response.headers_mut(), TERM, tail.term);
+        Some(response)
+    }
+}
+
+impl Dialer {
+    /// Waits for the first tail that a peer sends. `None` if all refuse, or time is up.
+    pub(crate) async fn fetch_tail(&self, request: &TailRequest) -> Option<Tail> {
+        let mut calls = FuturesUnordered::new();
+        for url in &request.urls {
+            calls.push(self.tail_at(url, request));
+        }
+        let first = async {
+            loop {
+                if let Some(tail) = calls.next().await? {
+                    return Some(tail);
+                }
+            }
+        };
+        timeout(TAKEOVER_TAIL_TIMEOUT, first).await.ok().flatten()
+    }
+
+    /// Calls a peer until it responds. A refusal has no term.
+    async fn tail_at(&self, url: &Url, request: &TailRequest) -> Option<Tail> {
+        loop {
+            if let Some((headers, file)) = Box::pin(self.call_for_tail(url, request)).await {
+                return Some(Tail { file, term: number(&headers, TERM)? });
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn call_for_tail(&self, url: &Url, wanted: &TailRequest) -> Option<(HeaderMap, Bytes)> {
+        let stream = TokioIo::new(self.dial(url, "http/1.1").await.ok()?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
+        let request = http::Request::get(TAIL_PATH).header("host", "peer");
+        let mut request = request.body(String::new()).ok()?;
+        set_number(request.headers_mut(), CLUSTER, wanted.cluster);
+        set_number(request.headers_mut(), FROM, wanted.from.0.cast_unsigned());
+
+        let response = sender.send_request(request);
+        let received = async {
+            let (head, body) = response.await.ok()?.into_parts();
+            let body = Limited::new(body, TAKEOVER_TAIL_BYTES_MAX).collect().await.ok()?;
+            Some((head.headers, body.to_bytes()))
+        };
+        tokio::select! {
+            received = received => received,
+            Err(_) = connection => None,
+        }
+    }
+}

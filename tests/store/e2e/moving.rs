@@ -1,0 +1,167 @@
+//! The move from a real etcd: the check, the preparation, and the first start of a cluster.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use serde_json::Value;
+use tests::server::{Program, Server, free_port};
+use tests::tools;
+use tests::world::text;
+
+use super::snapshot::{Tools, contents, fill, good, json, path, run};
+
+const FALLBACK: &str = "the preparation cannot be used";
+
+fn store(args: &[&str]) -> Command {
+    let mut command = Command::new(tools::ours("store"));
+    command.args(args);
+    command
+}
+
+/// A step of `store move` for a running etcd.
+fn beside(etcd: &Server, step: &str) -> Command {
+    store(&["move", step, "--pid", &etcd.process.pid().to_string()])
+}
+
+fn status(tools: &Tools, server: &Server) -> Value {
+    json(&tools.ctl(server, &["endpoint", "status", "-w", "json"]))[0]["Status"].take()
+}
+
+fn revision(tools: &Tools, server: &Server) -> i64 {
+    status(tools, server)["header"]["revision"].as_i64().expect("a number")
+}
+
+/// Starts the store in the place of stopped members, and waits until all serve.
+fn switch(members: &mut [Server]) {
+    let logged: Vec<_> = members.iter().map(|member| member.process.output().len()).collect();
+    for member in &mut *members {
+        member.start_as(Program::Ours);
+    }
+    for (member, from) in members.iter_mut().zip(logged) {
+        member.process.wait_for("ready to serve client requests", from);
+    }
+}
+
+fn start_three(tools: &Tools, dir: &Path) -> Vec<Server> {
+    Server::start_cluster(&Program::Peer(tools.etcd.clone()), dir, 3, &[])
+}
+
+#[test]
+fn the_check_names_all_obstacles_at_once() {
+    let Some(tools) = Tools::find("moving::the_check_names_all_obstacles_at_once") else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let etcd = Server::start(Program::Peer(tools.etcd.clone()), &data, &[]);
+    // A defragmentation makes etcd commit its database.
+    tools.ctl(&etcd, &["defrag"]);
+    let said = good(&mut beside(&etcd, "check"));
+    assert!(said.contains("pause") && said.contains("nothing stops"), "{said}");
+
+    let url = format!("--peer-urls=http://127.0.0.1:{}", free_port());
+    tools.ctl(&etcd, &["member", "add", "second", "--learner", &url]);
+    tools.ctl(&etcd, &["defrag"]);
+    let flags = ["--no-such", "1", "--data-dir", path(&data), "--nor-this"];
+    let output = run(store(&["move", "check", "--"]).args(flags));
+    assert_eq!(output.status.code(), Some(1));
+    for obstacle in ["-no-such", "-nor-this", "with a learner", "does not answer"] {
+        assert!(text(&output).contains(obstacle), "{obstacle}: {}", text(&output));
+    }
+}
+
+#[test]
+fn prepared_and_rest_equal_the_whole() {
+    let Some(tools) = Tools::find("moving::prepared_and_rest_equal_the_whole") else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let [data, copy, imported] = ["data", "copy", "imported"].map(|name| dir.path().join(name));
+    let mut server = Server::start(Program::Peer(tools.etcd.clone()), &data, &[]);
+    for key in ["gone/for-good", "gone/and-back", "stays"] {
+        tools.ctl(&server, &["put", key, "old"]);
+        tools.ctl(&server, &["defrag"]);
+        assert!(good(&mut beside(&server, "prepare")).contains(": 1 new versions"));
+    }
+
+    // The compaction in `fill` removes these tombstones.
+    tools.ctl(&server, &["del", "--prefix", "gone/"]);
+    let leases = fill(&tools, &server);
+    tools.ctl(&server, &["put", "gone/and-back", "new"]);
+    let now = revision(&tools, &server);
+    let expected = contents(&tools, &server, now, &leases);
+    server.process.stop();
+    good(Command::new("cp").args(["-a", path(&data), path(&copy)]));
+    good(&mut store(&["import", path(&data), "--data-dir", path(&imported)]));
+
+    switch(std::slice::from_mut(&mut server));
+    let foreign = Server::start(Program::Ours, &copy, &[]);
+    let whole = Server::start(Program::Ours, &imported, &[]);
+    assert!(!server.process.output().contains(FALLBACK));
+    assert!(foreign.process.output().contains(FALLBACK));
+    for each in [&server, &foreign, &whole] {
+        assert_eq!(contents(&tools, each, now, &leases), expected);
+    }
+}
+
+#[test]
+fn a_member_that_stopped_early_fetches_the_last_writes() {
+    let test = "moving::a_member_that_stopped_early_fetches_the_last_writes";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut members = start_three(&tools, dir.path());
+    members.sort_by_cached_key(|member| {
+        let status = status(&tools, member);
+        status["leader"] == status["header"]["member_id"]
+    });
+    tools.ctl(&members[0], &["put", "early", "1"]);
+    good(&mut beside(&members[0], "prepare"));
+
+    // A follower that has lost an election has voted for itself, and would not ask.
+    let successor = status(&tools, &members[1])["header"]["member_id"].as_u64().expect("an id");
+    tools.ctl(&members[2], &["move-leader", &format!("{successor:x}")]);
+    tools.ctl(&members[0], &["put", "early", "2"]);
+    members[0].process.stop();
+    for nth in 0..21 {
+        tools.ctl(&members[1], &["put", "late", &nth.to_string()]);
+    }
+    let now = revision(&tools, &members[1]);
+    let expected = contents(&tools, &members[1], now, &[]);
+    members[2].process.stop();
+    members[1].process.stop();
+
+    switch(&mut members);
+    assert!(members[0].process.output().contains("added etcd's last writes"));
+    for member in &members {
+        assert_eq!(contents(&tools, member, now, &[]), expected);
+    }
+}
+
+#[test]
+fn a_majority_that_etcdutl_restored_serves() {
+    let test = "moving::a_majority_that_etcdutl_restored_serves";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("backup.db");
+    let mut members = start_three(&tools, dir.path());
+    tools.ctl(&members[0], &["put", "saved", "1"]);
+    tools.ctl(&members[0], &["snapshot", "save", path(&file)]);
+    let list = tools.ctl(&members[0], &["member", "list"]);
+    for member in &mut members {
+        member.process.kill();
+    }
+
+    // The columns are id, status, name and peer URL.
+    let rows: Vec<Vec<&str>> = list.lines().map(|row| row.split(", ").collect()).collect();
+    let cluster = Vec::from_iter(rows.iter().map(|row| row[2..4].join("="))).join(",");
+    for row in &rows {
+        let data = dir.path().join(row[2]);
+        fs::remove_dir_all(&data).expect("it is stopped");
+        let mut restore = Command::new(&tools.etcdutl);
+        restore.args(["snapshot", "restore", path(&file), "--data-dir", path(&data)]);
+        restore.args(["--name", row[2], "--initial-advertise-peer-urls", row[3]]);
+        good(restore.args(["--initial-cluster", &cluster]));
+    }
+
+    switch(&mut members[..2]);
+    tools.ctl(&members[0], &["put", "written", "2"]);
+    switch(&mut members[2..]);
+    assert_eq!(tools.ctl(&members[2], &["get", "--prefix", ""]), "saved\n1\nwritten\n2\n");
+}
