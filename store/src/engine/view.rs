@@ -96,9 +96,9 @@ impl Reader {
         self.view().auth().permits(by, need, &leases)
     }
 
-    /// Whether a lease exists, as of the last entry applied.
-    pub(crate) fn has_lease(&self, id: LeaseId) -> bool {
-        self.shared.leases().contains(id)
+    /// The granted seconds of a lease, if it exists as of the last entry applied.
+    pub(crate) fn lease_ttl(&self, id: LeaseId) -> Option<i64> {
+        self.shared.leases().get(id).map(|lease| lease.ttl)
     }
 
     /// Runs `read` on the current auth state and leases. Waits for the entry that is being applied,

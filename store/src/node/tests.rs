@@ -187,3 +187,17 @@ async fn many_deleted_keys_are_watched_and_passed_by_a_limited_read() {
     drop((watch, watches, kv));
     node.shutdown().await;
 }
+
+/// Method: a member asks its own peer port, whose clock cannot differ.
+#[tokio::test]
+async fn a_clock_is_read_from_the_peer_port() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut config = Config::new("test", dir.path().join("data"));
+    config.listen.peer_urls = vec![Url::parse("http://127.0.0.1:0").unwrap()];
+    let node = Box::pin(Node::start(config)).await.unwrap();
+
+    let urls = vec![format!("http://{}", node.addresses()[0])];
+    let drift = node.member.measure_drift(&crate::raft::PeerAddress { id: 7, urls }).await;
+    assert_eq!(drift, Some(Duration::ZERO));
+    node.shutdown().await;
+}

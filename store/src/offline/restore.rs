@@ -20,7 +20,7 @@ use crate::{
     config::{Url, same_urls, urls},
     engine::{Identity, Storage},
     ids,
-    image::{self, Image, Imported, NewCluster},
+    image::{self, Image, Imported, NewCluster, SmallBuckets},
     wal::disk,
 };
 

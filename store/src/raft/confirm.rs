@@ -46,18 +46,23 @@ pub(super) async fn read_index(
         // Until then the commit index may be lower than an earlier leader's.
         progress.wait_for_later_term(term - 1).await;
         let index = progress.committed();
-        let round = progress.acks.next_round();
-        let is_confirmed =
-            || progress.quorum_acked(term, follower).is_some_and(|acked| acked.round >= round);
-        let mut acks = progress.acks.subscribe();
-        if !is_confirmed() {
-            progress.acks.wanted.send_modify(|wanted| *wanted = round.max(*wanted));
-            // The sender lives as long as `progress`.
-            while acks.changed().await.is_ok() && !is_confirmed() {}
-        }
+        wait_for_quorum(progress, term, follower).await;
         index
     };
     timeout(time_limit, confirmed).await.map_err(|_| NO_LEADER)
+}
+
+/// Waits until a quorum has confirmed this member as the leader of `term`, which may be never.
+pub(super) async fn wait_for_quorum(progress: &Progress, term: u64, follower: Option<u64>) {
+    let round = progress.acks.next_round();
+    let is_confirmed =
+        || progress.quorum_acked(term, follower).is_some_and(|acked| acked.round >= round);
+    let mut acks = progress.acks.subscribe();
+    if !is_confirmed() {
+        progress.acks.wanted.send_modify(|wanted| *wanted = round.max(*wanted));
+        // The sender lives as long as `progress`.
+        while acks.changed().await.is_ok() && !is_confirmed() {}
+    }
 }
 
 /// Sends an empty append to the voters for each round that reads wait for, one at a time to each.

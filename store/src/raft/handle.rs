@@ -201,6 +201,16 @@ impl Handle {
         confirm::read_index(&self.progress, None, time_limit).await.map(drop)
     }
 
+    /// Whether this member is a new leader that still applies the entries of earlier terms, knows
+    /// their revocations, and is confirmed by a quorum. The next heartbeat brings the confirmation.
+    pub(crate) async fn confirm_new_leadership(&self, time_limit: Duration) -> bool {
+        let progress = &self.progress;
+        let term = progress.revocations.inherited_in();
+        progress.elected_term() == Some(term)
+            && progress.applied_term() < term
+            && timeout(time_limit, confirm::wait_for_quorum(progress, term, None)).await.is_ok()
+    }
+
     /// Whether this leader's log has a revocation of the lease that is not applied yet.
     pub(crate) fn is_revoking(&self, id: LeaseId) -> bool {
         self.progress.revocations.is_pending(id, self.progress.applied())

@@ -169,6 +169,11 @@ impl LogStore {
         self.read(from, until, MESSAGE_BYTES_MAX, true)
     }
 
+    /// The committed entries from an index on, about a megabyte of them.
+    pub(super) fn read_committed_from(&self, from: u64) -> io::Result<Vec<Entry>> {
+        self.read(from, self.progress.committed() + 1, MESSAGE_BYTES_MAX, false)
+    }
+
     /// The index up to which the log can be purged once everything up to `covered` is durable in
     /// the engine. Within [`KEPT_BYTES_MAX`] it retains the entries that the backup has not saved,
     /// and in a cluster the newest `entries`, which spare slightly lagging followers a snapshot.

@@ -9,17 +9,19 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::future::{Either, ready};
 use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
 use proto::etcdserverpb as pb;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Caller, Credentials, Member, run_blocking, status};
 use crate::command::{Command, LeaseId, Outcome, Refusal, Response as Answer, Sender};
 use crate::engine::Reader;
-use crate::lessor::{Lessor, Remaining};
+use crate::lessor::{CHECKPOINT_EVERY, Lessor, Remaining};
 use crate::limits::{LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_PER_SECOND, LEASE_TTL_SECONDS_MAX};
 use crate::machine::auth::needs::{KeyAccess, Requirement};
 use crate::raft::{self, PeerAddress, Unavailable};
@@ -30,6 +32,10 @@ const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// Renewals of one stream that are under way together, and so share a confirmation of the leader.
 const RENEWALS_IN_FLIGHT_MAX: usize = 64;
+
+/// Renewals of one stream that may wait while later ones are answered. etcd's Go client repeats an
+/// unanswered renewal twice a second.
+const RENEWALS_OVERTAKEN_MAX: usize = 512;
 
 /// The lessor with a clock.
 #[derive(Debug)]
@@ -282,12 +288,19 @@ impl pb::lease_server::Lease for LeaseService {
             };
             Ok(request.map(|request| (request.id, (stopping, requests, false))))
         });
-        let responses = requests.map(move |id| {
+
+        // The error that ends the requests must not overtake a renewal.
+        let (fail, failure) = mpsc::channel::<Status>(1);
+        let ids = requests.filter_map(move |id: Result<i64, Status>| {
+            ready(id.map_err(|status| drop(fail.try_send(status))).ok())
+        });
+        let renewals = ids.map(move |id| {
             let member = Arc::clone(&member);
             let credentials = Arc::clone(&credentials);
-            async move { member.keep_alive(&credentials, id?).await }
+            async move { member.keep_alive(&credentials, id).await }
         });
-        Ok(Response::new(responses.buffered(RENEWALS_IN_FLIGHT_MAX).boxed()))
+        let responses = run_renewals(renewals, self.0.election_timeout / 4);
+        Ok(Response::new(responses.chain(ReceiverStream::new(failure).map(Err)).boxed()))
     }
 
     async fn lease_time_to_live(
@@ -349,6 +362,22 @@ impl pb::lease_server::Lease for LeaseService {
     }
 }
 
+/// Answers the renewals of a stream in order, except that one which takes longer than `patience` is
+/// overtaken. It may wait for a long entry, and clients put all their leases on one stream.
+fn run_renewals<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+    renewals: impl Stream<Item = F> + Send + 'static,
+    patience: Duration,
+) -> BoxStream<'static, T> {
+    let attempts = renewals.map(Box::pin).map(move |mut renewal| async move {
+        let response = tokio::time::timeout(patience, &mut renewal).await;
+        match response {
+            Ok(response) => Either::Left(ready(response)),
+            Err(_) => Either::Right(renewal),
+        }
+    });
+    attempts.buffered(RENEWALS_IN_FLIGHT_MAX).buffer_unordered(RENEWALS_OVERTAKEN_MAX).boxed()
+}
+
 impl Member {
     /// The keys of a lease. Only the state machine is sure to have them, so a blocking thread waits
     /// for it. The entry that it waits for may attach keys, which are authorized too.
@@ -386,14 +415,32 @@ impl Member {
 
     /// Renews a lease on this member, after clearing its checkpoint.
     pub(super) async fn renew_locally(&self, id: LeaseId) -> Result<i64, Unavailable> {
+        if !self.leases.leading() {
+            let ttl = self.renew_before_promotion(id).await;
+            return ttl.ok_or(Unavailable::NoLeader { leader: None });
+        }
+
         self.confirm_lease(id).await?;
         let has_checkpoint = self.leases.lock().has_checkpoint(id);
         if has_checkpoint {
+            // The lease must not expire while the proposal waits behind a long entry.
+            self.leases.lock().renew(id, self.leases.now());
             self.raft.propose(Command::LeaseCheckpoint(vec![(id, 0)]).by(Sender::Store)).await?;
         }
         let ttl = self.leases.renew(id, self.deadline).await?;
         // Readers see a revocation before the lessor hears of it.
-        Ok(if self.reader.has_lease(id) { ttl } else { 0 })
+        Ok(if self.reader.lease_ttl(id).is_some() { ttl } else { 0 })
+    }
+
+    /// Renews a lease on a new leader that still applies the entries of earlier terms. Nothing has to
+    /// be recorded: the next lessor to be promoted, on any member, gives the lease its full TTL.
+    async fn renew_before_promotion(&self, id: LeaseId) -> Option<i64> {
+        let is_confirmed = self.raft.confirm_new_leadership(self.election_timeout).await;
+        if !is_confirmed || self.raft.is_revoking(id) {
+            return None;
+        }
+        // A checkpoint would cut that TTL short. Only long leases get one, and those can wait.
+        self.reader.lease_ttl(id).filter(|ttl| *ttl <= seconds(CHECKPOINT_EVERY / 2))
     }
 
     /// A deposed leader must not promise a TTL that the new leader does not know of. So each
@@ -418,11 +465,9 @@ impl Member {
     async fn renew(&self, id: LeaseId) -> Result<i64, Unavailable> {
         let renewed = async {
             loop {
-                if self.leases.leading() {
-                    match self.renew_locally(id).await {
-                        Err(Unavailable::NoLeader { .. }) => {}
-                        renewed => return renewed,
-                    }
+                match self.renew_locally(id).await {
+                    Err(Unavailable::NoLeader { .. }) => {}
+                    renewed => return renewed,
                 }
                 let mut leadership = self.raft.subscribe();
                 if let Some(leader) = self.remote_leader() {

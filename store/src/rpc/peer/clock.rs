@@ -22,10 +22,7 @@ pub(crate) async fn compare_clocks(member: Arc<Member>) {
     loop {
         sleep(INTERVAL).await;
         for other in member.others() {
-            let asked = Timestamp::now();
-            let response = timeout(member.deadline, Box::pin(ask(&member, &other))).await;
-            if let Ok(Some(response)) = response
-                && let Some(drift) = least_drift(&response, asked, Timestamp::now())
+            if let Some(drift) = member.measure_drift(&other).await
                 && drift > DRIFT_MAX
             {
                 tracing::warn!(
@@ -35,6 +32,15 @@ pub(crate) async fn compare_clocks(member: Arc<Member>) {
                 );
             }
         }
+    }
+}
+
+impl Member {
+    /// How far another member's clock is from this one's, at least.
+    pub(crate) async fn measure_drift(&self, other: &PeerAddress) -> Option<Duration> {
+        let asked = Timestamp::now();
+        let response = timeout(self.deadline, Box::pin(ask(self, other))).await.ok()??;
+        least_drift(&response, asked, Timestamp::now())
     }
 }
 

@@ -175,13 +175,9 @@ impl pb::peer_server::Peer for PeerService {
         request: Request<pb::LeaseRequest>,
     ) -> Result<Response<pb::LeaseResponse>, Status> {
         let id = LeaseId(request.into_inner().id);
-        if !self.0.leases.leading() {
-            return Ok(Response::new(pb::LeaseResponse::default()));
-        }
-
         let ttl = match self.0.renew_locally(id).await {
             Ok(ttl) => ttl,
-            // This member has just lost the leadership.
+            // This member does not lead, or cannot answer for this lease yet.
             Err(Unavailable::NoLeader { .. }) => {
                 return Ok(Response::new(pb::LeaseResponse::default()));
             }

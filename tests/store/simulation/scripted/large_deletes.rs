@@ -3,7 +3,7 @@
 
 use proto::etcdserverpb as pb;
 use tests::jepsen::cluster::Cluster as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::passes;
 use super::stalls::{Client, SECOND, start};
@@ -97,5 +97,30 @@ fn renewals_and_health_checks_go_on_during_a_long_delete() {
             }
             assert!(client.status().await.raft_applied_index < delete, "it has waited");
         }
+    });
+}
+
+/// Method: the databases of both followers hang in the delete, so neither applies the revocation.
+#[test]
+fn a_leader_elected_during_a_long_delete_renews_all_but_revoked_leases() {
+    passes(async || {
+        let (members, [leader, a, b]) = start().await;
+        leader.grant(7, 60).await;
+        leader.grant(8, 60).await;
+        fill(&leader, 0).await;
+        sleep(SECOND).await;
+        members.stall_database(a.number, true);
+        members.stall_database(b.number, true);
+        delete_all(&leader).await;
+        leader.leases().lease_revoke(pb::LeaseRevokeRequest { id: 8 }).await.unwrap();
+        members.kill(leader.number);
+
+        for client in [&a, &b] {
+            assert_eq!(client.renew(7).await, 60);
+            timeout(SECOND, client.renew(8)).await.unwrap_err();
+        }
+        members.stall_database(a.number, false);
+        members.stall_database(b.number, false);
+        assert_eq!([a.renew(7).await, a.renew(8).await], [60, 0]);
     });
 }

@@ -221,6 +221,13 @@ fn a_renewal_waits_for_apply_only_behind_a_grant_or_a_revocation() {
         timeout(SECOND, follower.renew(3)).await.unwrap_err();
         timeout(SECOND, follower.granted_ttl(3)).await.unwrap_err();
 
+        // Waiting renewals do not hold up another lease of their stream.
+        let ids = std::iter::repeat_n(2, 100).chain([1]);
+        let renewals: Vec<_> = ids.map(|id| pb::LeaseKeepAliveRequest { id }).collect();
+        let stream = follower.leases().lease_keep_alive(tokio_stream::iter(renewals)).await;
+        let first = stream.unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!((first.id, first.ttl), (1, 60));
+
         // A sole voter whose log another member may have, as with a learner.
         let id = follower.status().await.header.unwrap().member_id;
         let mut cluster = pb::cluster_client::ClusterClient::new(leader.channel.clone());
