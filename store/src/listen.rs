@@ -18,6 +18,7 @@ mod opening;
 mod peers;
 mod pressure;
 mod resets;
+pub(crate) mod waiting;
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,6 @@
 //! A member's cluster duties outside Raft: discovery ([`discovery`]), bootstrap ([`join`],
-//! [`replace`]), publishing its attributes, probing peers, corruption checks ([`corruption`]),
+//! [`replace`]), following a list of desired members ([`managed`]), publishing its attributes,
+//! probing peers, corruption checks ([`corruption`]),
 //! defragmenting in turns ([`auto_defrag`]), leadership transfer before shutdown, and exiting after
 //! its removal or for a foreign history ([`fence`]).
 
@@ -8,6 +9,7 @@ pub(crate) mod corruption;
 pub(crate) mod discovery;
 pub(crate) mod fence;
 pub(crate) mod join;
+pub(crate) mod managed;
 pub(crate) mod replace;
 mod verdict;
 

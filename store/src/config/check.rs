@@ -9,6 +9,7 @@ use base::duration;
 
 use super::flags::RawOptions;
 use super::places::ResolvedUrls;
+use super::table::{self, Support};
 use super::{
     Allowed, AuthConfig, AutoCompaction, CheckConfig, ClusterConfig, ClusterMap, CompactionPace,
     Config, ConfigError, Discovery, DiskConfig, FeatureGates, HttpConfig, KeepaliveConfig,
@@ -34,11 +35,17 @@ pub(super) fn with_warnings(mut options: RawOptions) -> Result<(Config, Vec<Stri
 
 /// Checks everything.
 pub(super) fn everything(options: &RawOptions) -> Result<Config, ConfigError> {
+    if options.text("proxy") != "off" {
+        return Err(invalid("--proxy: etcd's v2 proxy is not part of this program"));
+    }
+
     let log = logging::log(options)?;
     let listen = listen(options)?;
     let cluster = cluster(options, &listen.peer_urls)?;
     let member = member(options)?;
-    let has_peers = member.initial_cluster.len() > 1 || member.discovery.is_some();
+    let has_peers = member.initial_cluster.len() > 1
+        || member.discovery.is_some()
+        || cluster.desired_members_file.is_some();
     Ok(Config {
         member,
         listen,
@@ -62,14 +69,6 @@ fn add_warnings(options: &RawOptions, config: &Config, warnings: &mut Vec<String
     let mut warn = |text: String| warnings.push(text);
     if config.member.name == "default" {
         warn("no --name given: members of one cluster need names of their own".to_owned());
-    }
-    for (old, new) in [
-        ("experimental-watch-progress-notify-interval", "watch-progress-notify-interval"),
-        ("experimental-initial-corrupt-check", "feature-gates=InitialCorruptCheck=true"),
-    ] {
-        if options.set(old).is_some() {
-            warn(format!("--{old} is now --{new}"));
-        }
     }
     logging::add_warnings(options, &mut warn);
 
@@ -201,6 +200,8 @@ fn peer_listen_urls(options: &RawOptions) -> Result<Vec<Url>, ConfigError> {
     const FLAG: &str = "listen-peer-urls";
     let urls = bind_list(options, FLAG)?;
     let several = options.set("initial-cluster").is_some_and(|members| members.contains(','))
+        || options.set("desired-members-file").is_some()
+        || options.set("discovery").is_some()
         || matches!(discovery::read(options), Some(Discovery::Dns { .. } | Discovery::Service(_)));
     Ok(if options.set(FLAG).is_some() || several { urls } else { Vec::new() })
 }
@@ -297,7 +298,24 @@ fn cluster(options: &RawOptions, peer_urls: &[Url]) -> Result<ClusterConfig, Con
         auto_defrag_delay: Some(options.time("auto-defrag-delay")).filter(|time| !time.is_zero()),
         backup: super::backup::read(options)?,
         turns_backup_off: super::backup::is_turned_off(options),
+        desired_members_file: desired_members_file(options)?,
+        client_rules: tls::client_rules(options)?,
     })
+}
+
+fn desired_members_file(options: &RawOptions) -> Result<Option<PathBuf>, ConfigError> {
+    let Some(path) = options.set("desired-members-file") else { return Ok(None) };
+
+    // The file alone names the members, and one rename sets a removed member's data and log aside.
+    let conflicts =
+        ["initial-cluster", "initial-cluster-state", "initial-cluster-token", "wal-dir", "storage"];
+    let defaults = RawOptions::default();
+    for flag in conflicts.into_iter().chain(discovery::FLAGS) {
+        if options.text(flag) != defaults.text(flag) {
+            return Err(invalid(format!("--desired-members-file cannot be used with --{flag}")));
+        }
+    }
+    Ok(Some(PathBuf::from(path)))
 }
 
 impl MemberConfig {
@@ -386,8 +404,7 @@ fn raft(options: &RawOptions) -> Result<RaftConfig, ConfigError> {
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 
 fn requests(options: &RawOptions) -> Result<RequestConfig, ConfigError> {
-    const OLD: &str = "experimental-watch-progress-notify-interval";
-    let flag = if options.set(OLD).is_some() { OLD } else { "watch-progress-notify-interval" };
+    const PROGRESS: &str = "watch-progress-notify-interval";
     let max_bytes = options.number("max-request-bytes")?;
     if max_bytes > i32::MAX as usize {
         return Err(invalid("--max-request-bytes is above 2 GiB, the most one message can carry"));
@@ -395,7 +412,10 @@ fn requests(options: &RawOptions) -> Result<RequestConfig, ConfigError> {
     Ok(RequestConfig {
         max_bytes,
         max_txn_ops: options.number("max-txn-ops")?,
-        watch_progress_interval: options.time(flag).max(PROGRESS_MIN),
+        watch_progress_interval: match options.time(PROGRESS) {
+            Duration::ZERO => RawOptions::default().time(PROGRESS),
+            interval => interval.max(PROGRESS_MIN),
+        },
     })
 }
 
@@ -442,7 +462,7 @@ fn compaction(options: &RawOptions) -> Result<AutoCompaction, ConfigError> {
     const FLAG: &str = "auto-compaction-retention";
     let text = options.text(FLAG);
     let bad = || invalid(format!("error parsing --{FLAG} {text:?}"));
-    match options.text_or_empty("auto-compaction-mode") {
+    match options.text("auto-compaction-mode") {
         "revision" => match text.parse::<i64>().map_err(|_| bad())? {
             0 => Ok(AutoCompaction::Off),
             keep if keep < 0 => Err(bad()),
@@ -459,7 +479,6 @@ fn compaction(options: &RawOptions) -> Result<AutoCompaction, ConfigError> {
                 period => Ok(AutoCompaction::Periodic(period)),
             }
         }
-        "" => Err(invalid("undefined auto-compaction-mode")),
         other => Err(invalid(format!("unknown auto-compaction-mode {other:?}"))),
     }
 }
@@ -488,12 +507,15 @@ fn pace(options: &RawOptions) -> Result<CompactionPace, ConfigError> {
 }
 
 fn gates(options: &RawOptions) -> Result<FeatureGates, ConfigError> {
-    let mut list = options.text("feature-gates").to_owned();
-    if let Some(value) = options.set("experimental-initial-corrupt-check")
-        && !list.contains("InitialCorruptCheck")
-    {
-        list.push_str(&format!(",InitialCorruptCheck={value}"));
+    // The last value of a gate counts, so `--feature-gates` overrides the old flags.
+    let mut list = String::new();
+    for flag in table::DROPPED {
+        if let (Support::Gate(gate), Some(value)) = (flag.support, options.set(flag.name)) {
+            list.push_str(&format!("{gate}={value},"));
+        }
     }
+    list.push_str(options.text("feature-gates"));
+
     FeatureGates::parse(&list).map_err(|reason| {
         let value = options.text("feature-gates");
         ConfigError::Usage(format!("invalid value {value:?} for flag -feature-gates: {reason}"))

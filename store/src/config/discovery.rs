@@ -7,8 +7,8 @@ use super::flags::RawOptions;
 use super::{ConfigError, Url, invalid};
 
 /// The flags that ask for discovery.
-pub(super) const FLAGS: [&str; 4] =
-    ["discovery-token", "discovery-endpoints", "discovery-srv", "discovery-srv-name"];
+pub(super) const FLAGS: [&str; 5] =
+    ["discovery", "discovery-token", "discovery-endpoints", "discovery-srv", "discovery-srv-name"];
 
 /// A way to find the other members.
 #[derive(Clone, Debug)]
@@ -56,6 +56,13 @@ pub(super) fn read(options: &RawOptions) -> Option<Discovery> {
 }
 
 fn checked(options: &RawOptions) -> Result<Option<Discovery>, ConfigError> {
+    if options.set("discovery").is_some() {
+        return Err(invalid(
+            "--discovery needs etcd's v2 API, which this store lacks: use --initial-cluster, \
+             --discovery-srv or --discovery-endpoints",
+        ));
+    }
+
     let domain = options.set("discovery-srv");
     let name = options.set("discovery-srv-name");
     let token = options.set("discovery-token");

@@ -95,6 +95,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("client-cert-auth", "client-cert-auth"),
             ("trusted-ca-file", "trusted-ca-file"),
             ("auto-tls", "auto-tls"),
+            ("allowed-cn", "client-cert-allowed-cn"),
             ("allowed-hostname", "client-cert-allowed-hostname"),
             // etcd's file has no place for this flag.
             ("crl-file", "client-crl-file"),
@@ -122,8 +123,50 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
     ),
     (
         "discovery-config",
-        &[("discovery-token", "discovery-token"), ("discovery-endpoints", "discovery-endpoints")],
+        &[
+            ("token", "discovery-token"),
+            ("discovery-token", "discovery-token"),
+            ("discovery-endpoints", "discovery-endpoints"),
+        ],
     ),
+];
+
+/// The maps inside maps, by their paths.
+const SUBGROUPS: &[(&str, &[(&str, &str)])] = &[
+    (
+        "discovery-config.client",
+        &[
+            ("endpoints", "discovery-endpoints"),
+            ("dial-timeout", "discovery-dial-timeout"),
+            ("request-timeout", "discovery-request-timeout"),
+            ("keepalive-time", "discovery-keepalive-time"),
+            ("keepalive-timeout", "discovery-keepalive-timeout"),
+        ],
+    ),
+    (
+        "discovery-config.client.secure",
+        &[
+            ("cert", "discovery-cert"),
+            ("key", "discovery-key"),
+            ("cacert", "discovery-cacert"),
+            ("insecure-transport", "discovery-insecure-transport"),
+            ("insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+        ],
+    ),
+    (
+        "discovery-config.client.auth",
+        &[("username", "discovery-user"), ("password", "discovery-password")],
+    ),
+];
+
+/// etcd's keys that have no flag, and why they change nothing.
+const IDLE_KEYS: &[(&str, &str)] = &[
+    ("grpc-additional-server-options", "it is for Go programs that embed etcd"),
+    ("client-transport-security.skip-client-san-verification", "clients may have any address"),
+    ("discovery-config.client.max-request-bytes", "the messages of discovery are small"),
+    ("discovery-config.client.max-recv-bytes", "the messages of discovery are small"),
+    ("discovery-config.client.secure.server-name", "the certificate must name the endpoint"),
+    ("discovery-config.client.auth.token", "discovery logs in by username and password"),
 ];
 
 fn take(options: &mut RawOptions, key: &str, value: Value) -> Result<(), ConfigError> {
@@ -137,11 +180,11 @@ fn take(options: &mut RawOptions, key: &str, value: Value) -> Result<(), ConfigE
     }
     // Go matches keys without regard to case.
     let name = key.to_ascii_lowercase();
-    let outside = ["config-file", "version", "discovery-fallback"];
+    let outside = ["config-file", "version"];
     match table::find(&name).filter(|flag| !outside.contains(&flag.name)) {
         Some(flag) => put(options, flag, key, value),
         None => {
-            options.warnings.push(unknown_key(key));
+            options.warnings.push(unread_key(key));
             Ok(())
         }
     }
@@ -160,13 +203,26 @@ fn take_group(
     };
     for (key, value) in inner {
         let path = format!("{group}.{key}");
+        let subgroup = SUBGROUPS.iter().find(|(name, _)| name.eq_ignore_ascii_case(&path));
+        if let Some((subgroup, keys)) = subgroup {
+            take_group(options, subgroup, keys, value)?;
+            continue;
+        }
         let flag = keys.iter().find(|(name, _)| name.eq_ignore_ascii_case(&key));
         match flag.and_then(|(_, flag)| table::find(flag)) {
             Some(flag) => put(options, flag, &path, value)?,
-            None => options.warnings.push(unknown_key(&path)),
+            None => options.warnings.push(unread_key(&path)),
         }
     }
     Ok(())
+}
+
+/// The warning of a key that stands for no flag.
+fn unread_key(path: &str) -> String {
+    match IDLE_KEYS.iter().find(|(key, _)| key.eq_ignore_ascii_case(path)) {
+        Some((key, reason)) => format!("{key} changes nothing: {reason}"),
+        None => unknown_key(path),
+    }
 }
 
 /// The warning of an unknown key. It names the key only if that looks like the name of a flag,
@@ -220,7 +276,9 @@ fn whole(number: &serde_json::Number) -> Option<String> {
 fn text(flag: &Flag, value: &Value) -> Option<String> {
     match (flag.kind, value) {
         (Kind::Switch, Value::Bool(on)) => Some(on.to_string()),
-        (Kind::Count | Kind::Integer, Value::Number(number)) => whole(number),
+        (Kind::Count | Kind::Integer | Kind::Text, Value::Number(number)) => whole(number),
+        // To YAML the value of `proxy: off` is a boolean.
+        (_, Value::Bool(false)) if flag.name == "proxy" => Some("off".to_owned()),
         (Kind::Time, Value::Number(number)) => Some(format!("{}ns", whole(number)?)),
         (Kind::List, Value::Array(items)) if is_list(flag) => {
             let items: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();

@@ -31,6 +31,8 @@ pub(super) enum Source<'a> {
 #[derive(Default)]
 pub(super) struct RawOptions {
     values: BTreeMap<&'static str, String>,
+    /// The values given under old names, by the new name. They override `values`.
+    renamed: BTreeMap<&'static str, String>,
     /// Warnings to log.
     pub(super) warnings: Vec<String>,
     /// `-h` or `--help`.
@@ -59,7 +61,7 @@ impl RawOptions {
     fn value(&self, name: &str) -> Option<&str> {
         #[cfg(test)]
         self.queried.borrow_mut().insert(name.to_owned());
-        self.values.get(name).map(String::as_str)
+        self.renamed.get(name).or_else(|| self.values.get(name)).map(String::as_str)
     }
 
     /// Whether nothing but this was given.
@@ -121,6 +123,11 @@ impl RawOptions {
                 )),
             });
         }
+
+        // Of a repeated flag the last value counts, also if that is the default.
+        if let Support::Renamed(successor) = flag.support {
+            self.renamed.remove(successor);
+        }
         let said = OptionName(flag, source);
         match flag.support {
             Support::Works => {}
@@ -128,6 +135,16 @@ impl RawOptions {
             Support::Idle(reason) => {
                 self.warnings.extend(table::deprecation_warning(flag.name).map(str::to_owned));
                 self.warnings.push(format!("{said} changes nothing: {reason}"));
+            }
+            Support::Renamed(successor) => {
+                self.warnings.push(match line(successor).support {
+                    Support::Idle(reason) => format!("{said} changes nothing: {reason}"),
+                    _ => format!("{said} is now --{successor}"),
+                });
+                self.renamed.insert(successor, value.clone());
+            }
+            Support::Gate(gate) => {
+                self.warnings.push(format!("{said} is now --feature-gates={gate}={value}"));
             }
             Support::Dead => {
                 self.warnings.push(format!("{said} changes nothing, nor does it in etcd"))
@@ -211,6 +228,10 @@ pub(super) fn add_env(
     env: impl Iterator<Item = (String, String)>,
 ) -> Result<(), ConfigError> {
     let typed: Vec<&str> = options.values.keys().copied().collect();
+    let env: Vec<(String, String)> = env.collect();
+    let has_backup = options.set("backup-url").is_some()
+        || env.iter().any(|(key, value)| key == "ETCD_BACKUP_URL" && !value.is_empty());
+
     for (key, value) in env {
         let Some(rest) = key.strip_prefix("ETCD_") else { continue };
         if value.is_empty() || key == "ETCD_UNSUPPORTED_ARCH" {
@@ -224,6 +245,10 @@ pub(super) fn add_env(
             options.warnings.push(format!("unrecognized environment variable {key}"));
             continue;
         };
+        if let Some(reason) = meant_for_another_program(flag, &value, has_backup) {
+            options.warnings.push(format!("{key} is ignored: {reason}"));
+            continue;
+        }
         if typed.contains(&flag.name) {
             return Err(ConfigError::Invalid(format!(
                 "conflicting environment variable {key} is shadowed by the command-line flag \
@@ -233,6 +258,19 @@ pub(super) fn add_env(
         options.put(flag, value, Source::Env(&key))?;
     }
     Ok(())
+}
+
+/// Scripts around etcd have variables of their own, like `ETCD_BACKUP_RETENTION=7`, which etcd 3.7
+/// ignores. Says why a variable is taken for one of those.
+fn meant_for_another_program(flag: &Flag, value: &str, has_backup: bool) -> Option<&'static str> {
+    let is_in = |group: &[Flag]| group.iter().any(|other| other.name == flag.name);
+    if is_in(table::BACKUP) && !has_backup {
+        Some("there is no --backup-url")
+    } else if is_in(table::DROPPED) && shape(flag, value).is_err() {
+        Some("no etcd takes its value")
+    } else {
+        None
+    }
 }
 
 /// The variable of a flag.
@@ -332,7 +370,7 @@ fn go_integer(text: &str) -> Option<i128> {
 fn nearest(name: &str) -> String {
     table::groups()
         .flat_map(|(_, flags)| flags)
-        .filter(|flag| flag.support == Support::Works)
+        .filter(|flag| flag.support == Support::Works && !flag.help.is_empty())
         .map(|flag| (distance(name, flag.name), flag.name))
         .min()
         .filter(|(distance, _)| *distance <= 2)

@@ -76,12 +76,12 @@ pub(super) fn slow(options: &RawOptions) -> SlowConfig {
 
 pub(super) fn log(options: &RawOptions) -> Result<LogConfig, ConfigError> {
     match options.text("logger") {
-        "zap" => {}
-        "capnslog" => return Err(invalid("--logger=capnslog is removed in v3.5")),
+        "zap" | "capnslog" => {}
         other => return Err(invalid(format!("unknown logger option {other:?}"))),
     }
     // In any case of letters, as etcd reads it.
     let level = match options.text("log-level").to_ascii_lowercase().as_str() {
+        _ if options.switch("debug") => tracing::Level::DEBUG,
         "debug" => tracing::Level::DEBUG,
         "info" => tracing::Level::INFO,
         "warn" => tracing::Level::WARN,
@@ -156,6 +156,9 @@ fn rotation(options: &RawOptions, outputs: &[LogOutput]) -> Result<Rotation, Con
 }
 
 pub(super) fn add_warnings(options: &RawOptions, warn: &mut impl FnMut(String)) {
+    if options.text("logger") == "capnslog" {
+        warn("--logger=capnslog changes nothing: --log-format=console gives plain text".to_owned());
+    }
     if options.list("log-outputs").iter().any(|name| name == JOURNAL) {
         warn(format!("{JOURNAL}: lines go to standard error, which systemd brings to the journal"));
     }

@@ -143,6 +143,10 @@ pub struct ClusterConfig {
     pub backup: Option<BackupConfig>,
     /// `--backup-url none`.
     pub(crate) turns_backup_off: bool,
+    /// The list that the membership follows, in place of `initial_cluster`.
+    pub(crate) desired_members_file: Option<PathBuf>,
+    /// What is asked of clients' certificates beyond [`TlsConfig`], which can gain no field.
+    pub(crate) client_rules: PeerRules,
 }
 
 /// Listeners. Plain and TLS ones may stand side by side.

@@ -1,4 +1,4 @@
-//! The table of options: every flag of etcd 3.7 and the few of our own, one line each.
+//! The table of options: every flag of etcd 3.4 to 3.7 and the few of our own, one line each.
 //!
 //! A line gives what a value must look like ([`Kind`]), what it is when nobody gives one, and
 //! whether it is supported ([`Support`]). An option that means nothing here is not dropped
@@ -35,6 +35,10 @@ pub(super) enum Support {
     Idle(&'static str),
     /// Nothing, and nothing in etcd either.
     Dead,
+    /// It sets this flag, its successor.
+    Renamed(&'static str),
+    /// It sets this feature gate.
+    Gate(&'static str),
 }
 
 /// One line of the table.
@@ -81,6 +85,7 @@ pub(super) fn groups() -> impl Iterator<Item = (&'static str, &'static [Flag])> 
         ("Continuous backup", BACKUP),
         ("Logs, metrics, traces", LOGGING),
         ("Kept for old scripts", OLD),
+        ("Dropped by etcd", DROPPED),
     ]
     .into_iter()
 }
@@ -99,6 +104,20 @@ const fn dead(name: &'static str) -> Flag {
     Flag { name, default: "", kind: Text, support: Support::Dead, help: "" }
 }
 
+const fn renamed(name: &'static str, default: &'static str, kind: Kind, to: &'static str) -> Flag {
+    Flag { name, default, kind, support: Support::Renamed(to), help: "" }
+}
+
+/// A flag whose successor has its name without the prefix.
+const fn graduated(name: &'static str, default: &'static str, kind: Kind) -> Flag {
+    renamed(name, default, kind, name.split_at("experimental-".len()).1)
+}
+
+const fn gate(name: &'static str, default: &'static str, gate: &'static str) -> Flag {
+    Flag { name, default, kind: Switch, support: Support::Gate(gate), help: "" }
+}
+
+const NO_V2: &str = "there is no v2 API";
 const BY_ELECTION_TIMEOUT: &str = "an unresponsive peer times out after --election-timeout";
 const POLLED: &str = "the discovery service is polled, so no connection is idle";
 const NO_BBOLT: &str = "writes go to the log at once and to the database by checkpoints";
@@ -238,6 +257,13 @@ const CLUSTER: &[Flag] = &[
         Switch,
         "Refuse changes of the members that endanger the majority.",
     ),
+    works(
+        "desired-members-file",
+        "",
+        Text,
+        "A file of name=url lines, in place of --initial-cluster. The members then found, join \
+         and leave the cluster by themselves.",
+    ),
     works("max-learners", "1", Integer, "Most learners (non-voting members) in the cluster."),
     works("discovery-srv", "", Text, "Domain whose SRV records name the members at first start."),
     works("discovery-srv-name", "", Text, "Suffix of the service name in the SRV records."),
@@ -279,7 +305,12 @@ const CLUSTER: &[Flag] = &[
     works("discovery-password", "", Text, "Password of --discovery-user."),
     idle("discovery-keepalive-time", "2s", Time, POLLED),
     idle("discovery-keepalive-timeout", "6s", Time, POLLED),
-    idle("discovery-fallback", "exit", Choice(&["exit"]), "there is no proxy to fall back to"),
+    idle(
+        "discovery-fallback",
+        "exit",
+        Choice(&["exit", "proxy"]),
+        "there is no proxy to fall back to",
+    ),
 ];
 
 const OWN_CLIENT: &str = "the JSON gateway calls its services directly and needs no certificate";
@@ -291,6 +322,7 @@ const SECURITY: &[Flag] = &[
     works("trusted-ca-file", "", Text, "CA bundle that client certificates are checked against."),
     works("client-crl-file", "", Text, "Revocation list for client certificates (PEM or DER)."),
     works("client-cert-allowed-hostname", "", List, "Names a client's certificate must cover."),
+    works("client-cert-allowed-cn", "", List, "Common names that a client's certificate may have."),
     works("auto-tls", "false", Switch, "Generate a self-signed certificate when none is given."),
     works(
         "self-signed-cert-validity",
@@ -428,12 +460,9 @@ const OLD: &[Flag] = &[
     idle(
         "v2-deprecation",
         "write-only",
-        Choice(&["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
+        Choice(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]),
         "there is no v2 store",
     ),
-    // kubeadm up to 1.33 gives these two, which etcd 3.7 no longer knows.
-    works("experimental-initial-corrupt-check", "false", Switch, ""),
-    works("experimental-watch-progress-notify-interval", "10m", Time, ""),
     dead("cluster-active-size"),
     dead("cluster-remove-delay"),
     dead("cluster-sync-interval"),
@@ -449,4 +478,49 @@ const OLD: &[Flag] = &[
     dead("vv"),
     dead("test.coverprofile"),
     dead("test.outputdir"),
+];
+
+/// The flags of etcd 3.4 to 3.6 that 3.7 no longer knows.
+pub(super) const DROPPED: &[Flag] = &[
+    graduated("experimental-backend-bbolt-freelist-type", "map", Text),
+    graduated("experimental-bootstrap-defrag-threshold-megabytes", "0", Count),
+    graduated("experimental-compact-hash-check-time", "1m0s", Time),
+    graduated("experimental-compaction-batch-limit", "1000", Integer),
+    graduated("experimental-compaction-sleep-interval", "10ms", Time),
+    graduated("experimental-corrupt-check-time", "0s", Time),
+    graduated("experimental-distributed-tracing-address", "localhost:4317", Text),
+    graduated("experimental-distributed-tracing-instance-id", "", Text),
+    graduated("experimental-distributed-tracing-sampling-rate", "0", Count),
+    graduated("experimental-distributed-tracing-service-name", "etcd", Text),
+    graduated("experimental-downgrade-check-time", "5s", Time),
+    graduated("experimental-enable-distributed-tracing", "false", Switch),
+    graduated("experimental-memory-mlock", "false", Switch),
+    graduated("experimental-peer-skip-client-san-verification", "false", Switch),
+    graduated("experimental-snapshot-catchup-entries", "100000", Count),
+    graduated("experimental-warning-apply-duration", "100ms", Time),
+    graduated("experimental-warning-unary-request-duration", "300ms", Time),
+    graduated("experimental-watch-progress-notify-interval", "10m", Time),
+    gate("experimental-compact-hash-check-enabled", "false", "CompactHashCheck"),
+    gate("experimental-enable-lease-checkpoint", "false", "LeaseCheckpoint"),
+    gate("experimental-enable-lease-checkpoint-persist", "false", "LeaseCheckpointPersist"),
+    gate("experimental-initial-corrupt-check", "false", "InitialCorruptCheck"),
+    gate("experimental-stop-grpc-service-on-defrag", "false", "StopGRPCServiceOnDefrag"),
+    gate("experimental-txn-mode-write-with-shared-buffer", "true", "TxnModeWriteWithSharedBuffer"),
+    // The spelling of the configuration file.
+    renamed("experimental-snapshot-catch-up-entries", "100000", Count, "snapshot-catchup-entries"),
+    renamed("log-output", "default", List, "log-outputs"),
+    works("debug", "false", Switch, ""),
+    idle("log-package-levels", "", Text, "--log-level applies to all modules"),
+    idle("next-cluster-version-compatible", "false", Switch, "there is no downgrade to etcd 3.4"),
+    // These two are read in order to refuse them: if ignored, they would found a cluster of one.
+    works("discovery", "", Text, ""),
+    works("proxy", "off", Choice(&["off", "readonly", "on"]), ""),
+    idle("enable-v2", "false", Switch, NO_V2),
+    idle("experimental-enable-v2v3", "", Text, NO_V2),
+    idle("discovery-proxy", "", Text, NO_V2),
+    idle("proxy-dial-timeout", "1000", Count, NO_V2),
+    idle("proxy-failure-wait", "5000", Count, NO_V2),
+    idle("proxy-read-timeout", "0", Count, NO_V2),
+    idle("proxy-refresh-interval", "30000", Count, NO_V2),
+    idle("proxy-write-timeout", "5000", Count, NO_V2),
 ];

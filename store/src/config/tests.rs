@@ -119,6 +119,38 @@ fn environment_counts_and_conflicts() {
 }
 
 #[test]
+fn variables_of_other_programs_do_not_end_the_start() {
+    let retention = ("ETCD_BACKUP_RETENTION", "7");
+    for variable in [retention, ("ETCD_BACKUP_S3_REGION", "r"), ("ETCD_DEBUG", "yes")] {
+        let said = warnings(&["--name=x"], &[variable]);
+        assert!(said[0].contains("is ignored"), "{said:?}");
+    }
+    assert_eq!(refusal(&[], &[retention, ("ETCD_BACKUP_URL", "d")]).0, 1);
+}
+
+#[test]
+fn a_file_of_an_older_etcd_is_read() {
+    let text = "
+debug: true
+proxy: off
+discovery: http://127.0.0.1:1/token
+discovery-fallback: proxy
+auto-compaction-mode: ''
+auto-compaction-retention: 1
+experimental-watch-progress-notify-interval: 0
+experimental-snapshot-catch-up-entries: 7
+client-transport-security: {trusted-ca-file: ca, allowed-cn: [a]}
+";
+    let (config, _) = Config::from_yaml(text).expect("a member with data can use it");
+    assert_eq!(config.log.level, tracing::Level::DEBUG);
+    assert_eq!(config.compaction, AutoCompaction::Periodic(Duration::from_secs(3600)));
+    assert_eq!(config.requests.watch_progress_interval, Duration::from_secs(600));
+    assert_eq!(config.cluster.catch_up_entries, 7);
+    assert_eq!(config.cluster.client_rules.common_names, ["a"]);
+    assert!(matches!(config.cluster.discovery, Some(Discovery::Invalid(_))));
+}
+
+#[test]
 fn numbers_and_switches_are_gos() {
     for (text, bytes) in [("0x100000", 1 << 20), ("0b10", 2), ("0o17", 15), ("017", 15), ("+5", 5)]
     {
@@ -148,6 +180,10 @@ fn what_changes_nothing_says_why() {
         ("--feature-gates=PriorityRequest=true", "feature gate PriorityRequest changes"),
         ("--feature-gates=LeaseCheckpoint=true", "without LeaseCheckpointPersist"),
         ("--experimental-initial-corrupt-check=true", "is now --feature-gates=InitialCorruptCheck"),
+        ("--experimental-corrupt-check-time=240m", "is now --corrupt-check-time"),
+        ("--experimental-enable-distributed-tracing", "changes nothing: traces"),
+        ("--enable-v2", "there is no v2 API"),
+        ("--logger=capnslog", "--logger=capnslog changes nothing"),
         ("--bcrypt-cost=40", "10 is used"),
         ("--metrics=all", "basic is used"),
         ("--log-outputs=systemd/journal", "standard error"),
@@ -326,7 +362,6 @@ const BAD: &[(&[&str], i32, &str)] = &[
     (&["--auto-compaction-mode=revision", "--auto-compaction-retention=-5"], 1, "error parsing"),
     (&["--auto-compaction-retention=-1h"], 1, "error parsing"),
     (&["--auto-compaction-mode=x"], 1, "unknown auto-compaction-mode \"x\""),
-    (&["--auto-compaction-mode="], 1, "undefined auto-compaction-mode"),
     (&["--compaction-batch-limit=-1"], 1, "must not be negative"),
     (&["--feature-gates=Foo=true"], 2, "unrecognized feature gate: Foo"),
     (&["--feature-gates=PriorityRequest"], 2, "missing bool value for PriorityRequest"),
@@ -341,7 +376,9 @@ const BAD: &[(&[&str], i32, &str)] = &[
     (&["--log-format=x"], 1, "unknown log format: x, supported values json, console"),
     (&["--log-outputs=stdout,default"], 1, "multi logoutput for \"default\""),
     (&["--logger=x"], 1, "unknown logger option \"x\""),
-    (&["--logger=capnslog"], 1, "removed in v3.5"),
+    (&["--proxy=on"], 1, "--proxy: etcd's v2 proxy"),
+    (&["--client-cert-allowed-cn=a"], 1, "needs --trusted-ca-file"),
+    (&["--desired-members-file=f", "--wal-dir=w"], 1, "cannot be used with --wal-dir"),
     (&["--enable-log-rotation"], 1, "requires a single file path"),
     (
         &["--enable-log-rotation", "--log-outputs=f", "--log-rotation-config-json={"],

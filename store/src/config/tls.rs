@@ -93,8 +93,13 @@ impl TlsConfig {
 }
 
 /// What is demanded of clients, which can be done over TLS only.
-pub(super) const CLIENT_FLAGS: &[&str] =
-    &["client-cert-auth", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname"];
+pub(super) const CLIENT_FLAGS: &[&str] = &[
+    "client-cert-auth",
+    "trusted-ca-file",
+    "client-crl-file",
+    "client-cert-allowed-hostname",
+    "client-cert-allowed-cn",
+];
 
 /// What is of use only between members that speak TLS.
 pub(super) const PEER_FLAGS: &[&str] = &[
@@ -156,6 +161,19 @@ pub(super) fn peer_tls(
         Err(_) if !places.iter().any(|url| url.tls()) => Ok(None),
         read => read,
     }
+}
+
+/// The common names that clients may have.
+pub(super) fn client_rules(options: &RawOptions) -> Result<PeerRules, ConfigError> {
+    let common_names = options.list("client-cert-allowed-cn");
+    let cannot_apply = options.set(CLIENTS.ca).is_none() || options.set(CLIENTS.names).is_some();
+    if cannot_apply && !common_names.is_empty() {
+        return Err(invalid(
+            "--client-cert-allowed-cn needs --trusted-ca-file, and cannot be used with \
+             --client-cert-allowed-hostname",
+        ));
+    }
+    Ok(PeerRules { common_names, address_check: false })
 }
 
 fn read_peer_tls(

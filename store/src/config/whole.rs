@@ -50,92 +50,53 @@ fn every_flag_that_works_is_asked_for() {
     assert_eq!(forgotten, [""; 0]);
 }
 
-/// All keys of etcd's file, by the tags of its structures.
-const KEYS: &[&str] = &[
-    "advertise-client-urls",
-    "auth-token",
-    "auth-token-ttl",
-    "auto-compaction-mode",
-    "auto-compaction-retention",
-    "backend-batch-interval",
-    "backend-batch-limit",
-    "backend-bbolt-freelist-type",
-    "bcrypt-cost",
-    "bootstrap-defrag-threshold-megabytes",
-    "cipher-suites",
-    "client-transport-security",
-    "compact-hash-check-time",
-    "compaction-batch-limit",
-    "compaction-sleep-interval",
-    "corrupt-check-time",
-    "cors",
-    "data-dir",
-    "discovery-config",
-    "discovery-srv",
-    "discovery-srv-name",
-    "distributed-tracing-address",
-    "distributed-tracing-instance-id",
-    "distributed-tracing-sampling-rate",
-    "distributed-tracing-service-name",
-    "downgrade-check-time",
-    "election-timeout",
-    "enable-distributed-tracing",
-    "enable-grpc-gateway",
-    "enable-log-rotation",
-    "enable-pprof",
-    "feature-gates",
-    "force-new-cluster",
-    "grpc-keepalive-interval",
-    "grpc-keepalive-min-time",
-    "grpc-keepalive-timeout",
-    "heartbeat-interval",
-    "host-whitelist",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "initial-cluster-state",
-    "initial-cluster-token",
-    "initial-election-tick-advance",
-    "listen-client-http-urls",
-    "listen-client-urls",
-    "listen-metrics-urls",
-    "listen-peer-urls",
-    "log-format",
-    "log-level",
-    "log-outputs",
-    "log-rotation-config-json",
-    "logger",
-    "max-concurrent-streams",
-    "max-learners",
-    "max-request-bytes",
-    "max-snapshots",
-    "max-txn-ops",
-    "max-wals",
-    "memory-mlock",
-    "metrics",
-    "name",
-    "peer-transport-security",
-    "pre-vote",
-    "quota-backend-bytes",
-    "self-signed-cert-validity",
-    "snapshot-catchup-entries",
-    "snapshot-count",
-    "socket-options",
-    "strict-reconfig-check",
-    "tls-max-version",
-    "tls-min-version",
-    "unsafe-no-fsync",
-    "v2-deprecation",
-    "wal-dir",
-    "warning-apply-duration",
-    "warning-unary-request-duration",
-    "watch-progress-notify-interval",
-];
+/// The options of etcd 3.4 to 3.7: each one's type, or `key`, and its name.
+fn options_of_etcd() -> Vec<(&'static str, &'static str)> {
+    let lines = include_str!("etcd-options.txt").lines().filter_map(|line| line.split_once(": "));
+    let options = lines.flat_map(|(kind, names)| names.split(' ').map(move |name| (kind, name)));
+    let options: Vec<_> = options.collect();
+    assert!(options.len() > 250, "the list is not understood");
+    options
+}
+
+#[test]
+fn every_flag_and_variable_of_etcd_is_taken() {
+    for (kind, name) in options_of_etcd().into_iter().filter(|(kind, _)| *kind != "key") {
+        let flag = table::find(name).expect(name);
+        assert_eq!(flag.kind == table::Kind::Switch, kind == "bool", "{name}");
+        let value = match kind {
+            "bool" => "true",
+            "number" => "7",
+            "duration" => "7s",
+            _ => flag.default,
+        };
+        flags::from_args(std::iter::once(format!("--{name}={value}"))).expect(name);
+
+        let mut options = flags::RawOptions::default();
+        let variable = (flags::env_name(flag), value.to_owned());
+        flags::add_env(&mut options, std::iter::once(variable)).expect(name);
+        assert!(options.text(name) == value || name == "version", "{name}");
+
+        if let table::Support::Renamed(successor) = flag.support {
+            let new = table::find(successor).expect(successor);
+            assert_eq!((new.kind, new.default), (flag.kind, flag.default), "{name}");
+            assert_eq!(options.text(successor), value, "{name}");
+        }
+        if let table::Support::Gate(gate) = flag.support {
+            let gates = check::everything(&options).expect(name).gates;
+            assert!(gates.iter().any(|(other, _, is_on)| other == gate && is_on), "{name}");
+        }
+    }
+}
 
 #[test]
 fn every_key_of_etcds_file_is_known() {
-    let file: String = KEYS.iter().map(|key| format!("{key}: null\n")).collect();
-    let options = file::from_yaml(&file).expect("keys without values");
-    assert_eq!(options.warnings, [""; 0]);
+    for (_, path) in options_of_etcd().into_iter().filter(|(kind, _)| *kind == "key") {
+        let text =
+            path.rsplit('.').fold("null".to_owned(), |inner, key| format!("{{{key}: {inner}}}"));
+        let said = file::from_yaml(&text).expect(path).warnings;
+        assert!(said.iter().all(|line| line.contains("changes nothing: ")), "{said:?}");
+    }
     let options = file::from_yaml("no-such-key: null\n").expect("only a warning");
     assert_eq!(options.warnings.len(), 1);
 }

@@ -152,7 +152,9 @@ impl Tls {
             listen.client_urls.iter().chain(&listen.client_http_urls).chain(&listen.metrics_urls);
         let is_used = urls.any(Url::tls);
         match &listen.tls {
-            Some(tls) if is_used => Self::load(tls, PeerRules::default(), fixtures).map(Some),
+            Some(tls) if is_used => {
+                Self::load(tls, config.cluster.client_rules.clone(), fixtures).map(Some)
+            }
             _ => Ok(None),
         }
     }

@@ -15,16 +15,8 @@ use tests::tools;
 const VALUES: [&str; 3] = ["banana", "-1", "99999999999999999999"];
 
 /// Flags of old versions, and of none.
-const UNLISTED: [&str; 8] = [
-    "cluster-active-size",
-    "max-retry-attempts",
-    "snapshot",
-    "vv",
-    "enable-v2",
-    "proxy",
-    "experimental-compaction-batch-limit",
-    "no-such-flag",
-];
+const UNLISTED: [&str; 5] =
+    ["cluster-active-size", "max-retry-attempts", "snapshot", "vv", "no-such-flag"];
 
 /// What differs, by flag and value (empty: any), each with its reason.
 const DIFFERS: [(&str, &str, &str); 1] =

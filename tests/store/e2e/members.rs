@@ -4,6 +4,7 @@ mod addresses;
 mod connections;
 mod discovery;
 mod history;
+mod managed;
 mod moving;
 mod recovery;
 mod upgrade;

@@ -12,6 +12,9 @@ use crate::command::MemberId;
 use crate::config::Url;
 use crate::ids::Ids;
 
+/// The header in which a process without data shows its ticket (`cluster/managed`).
+pub(crate) const WAITING: &str = "store-waiting";
+
 /// A cluster's id and members, as reported to a starting process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterInfo {
@@ -52,6 +55,17 @@ impl Dialer {
 
     /// Whether it is etcd that listens at a URL.
     pub(crate) async fn is_etcd(&self, url: &Url, time_limit: Duration) -> bool {
+        let head = self.probe_http(url, time_limit).await;
+        head.is_some_and(|head| head.status.is_success() && !head.headers.contains_key(PROTOCOL))
+    }
+
+    /// The ticket of the process at a URL, if it has no data and waits for a cluster.
+    pub(crate) async fn waiting_ticket(&self, url: &Url, time_limit: Duration) -> Option<u64> {
+        let head = self.probe_http(url, time_limit).await?;
+        head.headers.get(WAITING)?.to_str().ok()?.parse().ok()
+    }
+
+    async fn probe_http(&self, url: &Url, time_limit: Duration) -> Option<http::response::Parts> {
         let requested = async {
             let stream = TokioIo::new(self.dial(url, "http/1.1").await.ok()?);
             let (mut sender, connection) =
@@ -62,8 +76,8 @@ impl Dialer {
                 response = response => response.ok()?,
                 Err(_) = connection => return None,
             };
-            Some(response.status().is_success() && !response.headers().contains_key(PROTOCOL))
+            Some(response.into_parts().0)
         };
-        timeout(time_limit, requested).await == Ok(Some(true))
+        timeout(time_limit, requested).await.ok()?
     }
 }

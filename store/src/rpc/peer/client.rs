@@ -290,7 +290,13 @@ impl PeerClient {
 
     fn reached(&self, to: &PeerAddress) {
         self.if_current(to, |remote| {
-            remote.stats.active.store(true, Relaxed);
+            if !remote.stats.active.swap(true, Relaxed) {
+                // In etcd's words, for which the start script of Bitnami's image waits.
+                tracing::info!(
+                    "remote-peer-id" = format!("{:x}", to.id),
+                    "established TCP streaming connection with remote peer"
+                );
+            }
             remote.reached_at = Instant::now();
             if remote.last_error.take().is_some() {
                 let member = format!("{:x}", to.id);
