@@ -47,6 +47,7 @@ VOLUMES = crates("addons/volume-copies/", "node/volume-files/")
 RAFT = ("store/src/raft/", "store/src/wal/", "store/src/cluster/", "store/src/engine/")
 MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/src/command")
 RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
+INSTALLERS = 'python3 -B tests/suites/installers/run --binaries "$BINARIES"'
 NGINX = 'python3 -B tests/suites/nginx/run --binaries "$BINARIES"'
 
 SEEDED_BUGS = Suite(
@@ -359,6 +360,28 @@ ALL = (
         ),
         minutes=1,
         guards_data=True,
+    ),
+    Suite(
+        "store-chart",
+        "the store's Helm chart loses no write in scaling, an upgrade, lost volumes and a restore",
+        commands=(f"{INSTALLERS} chart",),
+        needs="root and Helm",
+        packages="binutils",
+        paths=(
+            *(f"store/{name}/" for name in ("packaging/chart", "src/cluster", "src/node")),
+            "tests/suites/installers/",
+        ),
+        minutes=3,
+        guards_data=True,
+    ),
+    Suite(
+        "kubeadm",
+        "kubeadm's static pod runs the store's image in etcd's place, under kube-apiserver",
+        commands=(f"{INSTALLERS} kubeadm",),
+        needs="root and Go",
+        packages="binutils",
+        paths=("orchestrator/packaging/build", "tests/suites/installers/"),
+        minutes=15,
     ),
     Suite(
         "cel-spec",
