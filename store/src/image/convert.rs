@@ -158,6 +158,11 @@ impl Conversion {
                 "etcd's compaction is older than the converted one",
             ));
         }
+
+        // Another member's database may still hold versions that this member's etcd had removed.
+        if !compaction.is_finished {
+            self.loader.marks.swept = Revision(-1);
+        }
         Ok(compacted)
     }
 

@@ -34,6 +34,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use self::etcd::open_locked;
 use self::prepared::{PREPARED, Round};
 pub(super) use self::{ahead::Move, etcd::Etcd};
 use super::{Context, Failure, print::Format, restore};
@@ -145,6 +146,9 @@ pub(crate) struct Takeover {
     data_dir: PathBuf,
     etcd: Etcd,
     conversion: Conversion,
+    /// On the directory `member`. A preparation would remove a database that is finished and not
+    /// yet renamed.
+    lock: fs::File,
 }
 
 impl Takeover {
@@ -158,6 +162,7 @@ impl Takeover {
         }
 
         let member = data_dir.join("member");
+        let lock = open_locked(&member, &context).map_err(unusable)?;
         tracing::info!(
             path = %path.display(),
             member = format!("{:x}", etcd.log.node),
@@ -171,8 +176,8 @@ impl Takeover {
             spared_bytes: None,
             report: |text| tracing::info!("{text}"),
         };
-        let conversion = round.run(&context).map_err(unusable)?;
-        Ok(Some(Self { data_dir: data_dir.to_owned(), etcd, conversion }))
+        let conversion = round.run().map_err(unusable)?;
+        Ok(Some(Self { data_dir: data_dir.to_owned(), etcd, conversion, lock }))
     }
 
     /// What to ask the peers for, if one of them has led etcd and may have later writes.
@@ -192,12 +197,14 @@ impl Takeover {
 
     /// Completes our database, and puts it in the place of etcd's.
     pub(crate) fn finish(self, tail: Option<Tail>) -> Result<(), TakeoverError> {
-        let Self { data_dir, etcd, conversion } = self;
+        let Self { data_dir, etcd, conversion, lock } = self;
         let imported = complete(conversion, &etcd, tail).map_err(unusable)?;
 
         let aside = data_dir.join(KEPT_ETCD_DATABASE);
         put_aside(&data_dir.join(ETCD_DATABASE), &aside).map_err(unusable)?;
         restore::publish(&data_dir.join("member"), PREPARED).map_err(unusable)?;
+        drop(lock);
+
         tracing::info!(
             revision = imported.revision,
             compacted = imported.compacted,

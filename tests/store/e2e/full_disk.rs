@@ -24,10 +24,10 @@ const VALUE_BYTES: usize = 700_000;
 const PUTS_MAX: u32 = 200;
 
 /// A file system in memory, gone with this value, however the test ends.
-struct Volume(PathBuf);
+pub(super) struct Volume(PathBuf);
 
 impl Volume {
-    fn new(path: &Path) -> Self {
+    pub(super) fn new(path: &Path) -> Self {
         std::fs::create_dir(path).expect("a folder can be made");
         let volume = Self(path.to_path_buf());
         volume.mount(SMALL, MsFlags::empty());

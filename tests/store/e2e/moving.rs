@@ -1,14 +1,18 @@
 //! The move from a real etcd: the check, the preparation, and the first start of a cluster.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::process::Command;
+use std::time::Instant;
 
 use serde_json::Value;
+use tests::process::Process;
 use tests::server::{Program, Server, free_port};
 use tests::tools;
-use tests::world::text;
+use tests::world::{assert_error, text};
 
+use super::full_disk::Volume;
 use super::snapshot::{Tools, contents, fill, good, json, path, run};
 
 const FALLBACK: &str = "the preparation cannot be used";
@@ -102,6 +106,60 @@ fn prepared_and_rest_equal_the_whole() {
 }
 
 #[test]
+fn killed_preparations_do_no_harm() {
+    let Some(tools) = Tools::find("moving::killed_preparations_do_no_harm") else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let mut server = Server::start(Program::Peer(tools.etcd.clone()), &data, &[]);
+    let began = Instant::now();
+    good(&mut beside(&server, "prepare"));
+    let whole_run = began.elapsed();
+
+    for nth in (0..21_u32).rev() {
+        tools.ctl(&server, &["put", &format!("key/{}", nth % 5), &"v".repeat(50_000)]);
+        let mut prepare = Process::start(&mut beside(&server, "prepare"), &dir.path().join("log"));
+        std::thread::sleep(whole_run * nth / 20);
+        prepare.kill();
+    }
+    let now = revision(&tools, &server);
+    let expected = contents(&tools, &server, now, &[]);
+    server.process.stop();
+
+    switch(std::slice::from_mut(&mut server));
+    assert!(!server.process.output().contains(FALLBACK));
+    assert_eq!(contents(&tools, &server, now, &[]), expected);
+}
+
+#[test]
+fn a_preparation_respects_the_owner_the_lock_and_the_disk() {
+    let test = "moving::a_preparation_respects_the_owner_the_lock_and_the_disk";
+    let Some(tools) = Tools::find(test) else { return };
+    if !tests::root(test) {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let [data, small] = ["data", "small"].map(|name| dir.path().join(name));
+    Server::start(Program::Peer(tools.etcd.clone()), &data, &[]).process.stop();
+    let prepare =
+        |data: &Path| store(&["move", "prepare", "--timeout=1ms", "--", "--data-dir", path(data)]);
+
+    let _volume = Volume::new(&small);
+    good(Command::new("cp").args(["-a", "--sparse=always"]).arg(data.join("member")).arg(&small));
+    assert_error(&run(&mut prepare(&small)), "must be free");
+    assert!(!small.join("member/db.prepared").exists());
+
+    // The directory above stays closed to the owner.
+    good(Command::new("chown").args(["-R", "65532:65532"]).arg(data.join("member")));
+    good(&mut prepare(&data));
+    let file = fs::metadata(data.join("member/db.prepared/state.redb")).expect("it is prepared");
+    assert_eq!((file.uid(), file.gid()), (65532, 65532));
+
+    let member = fs::File::open(data.join("member")).expect("it is there");
+    member.lock().expect("as a take-over does");
+    assert_error(&run(&mut prepare(&data)), "in use");
+}
+
+#[test]
 fn a_member_that_stopped_early_fetches_the_last_writes() {
     let test = "moving::a_member_that_stopped_early_fetches_the_last_writes";
     let Some(tools) = Tools::find(test) else { return };
@@ -128,6 +186,7 @@ fn a_member_that_stopped_early_fetches_the_last_writes() {
     members[1].process.stop();
 
     switch(&mut members);
+    assert!(members[1].process.output().contains("sending etcd's last writes"));
     assert!(members[0].process.output().contains("added etcd's last writes"));
     for member in &members {
         assert_eq!(contents(&tools, member, now, &[]), expected);

@@ -17,6 +17,7 @@ use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
 use super::{
     Etcd,
+    etcd::open_locked,
     flags::{EtcdFlags, Parsed},
     locate,
     prepared::{PREPARED, Round},
@@ -150,6 +151,7 @@ fn prepare(parsed: Parsed, context: &Context) -> Result<(), Failure> {
     let (Some(config), true) = (parsed.config, parsed.refusals.is_empty()) else {
         return Err(Failure::new(parsed.refusals.join("; ")));
     };
+    let _lock = open_locked(&config.disk.data_dir.join("member"), context)?;
     let (etcd, member) = open(&config)?;
     enter_as_owner(&member)?;
 
@@ -160,7 +162,7 @@ fn prepare(parsed: Parsed, context: &Context) -> Result<(), Failure> {
         spared_bytes: Some(SPARED_BYTES),
         report: Context::report,
     };
-    let conversion = round.run(context)?;
+    let conversion = round.run()?;
     Ok(writeln!(
         io::stdout(),
         "prepared up to revision {}: {} new versions in {}",

@@ -15,6 +15,18 @@ use crate::{
     wal::LogId,
 };
 
+/// Opens a file or a directory, and waits for its lock.
+pub(super) fn open_locked(path: &Path, context: &Context) -> Result<File, Failure> {
+    let file = File::open(path).map_err(|error| failed("open", path, &error))?;
+    retry_while_locked(context, || {
+        file.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => Fault::Locked { path: path.to_owned() },
+            TryLockError::Error(error) => Fault::io(format!("lock {}", path.display()), error),
+        })
+    })?;
+    Ok(file)
+}
+
 /// etcd's open database, with all that it and the log say beside the versions.
 pub(in crate::offline) struct Etcd {
     pub(in crate::offline) database: File,
@@ -31,14 +43,7 @@ impl Etcd {
         wal: &Path,
         context: &Context,
     ) -> Result<Self, Failure> {
-        let file = File::open(db).map_err(|error| failed("open", db, &error))?;
-        retry_while_locked(context, || {
-            file.try_lock().map_err(|error| match error {
-                TryLockError::WouldBlock => Fault::Locked { path: db.to_owned() },
-                TryLockError::Error(error) => Fault::io(format!("lock {}", db.display()), error),
-            })
-        })?;
-        Self::read(file, wal)
+        Self::read(open_locked(db, context)?, wal)
     }
 
     /// etcd may be running.

@@ -12,7 +12,7 @@ use crate::{
     fault::Fault,
     image::{Conversion, ConvertError},
     logging::in_full,
-    offline::{Context, Failure, restore::failed, stopped::retry_while_locked},
+    offline::{Failure, restore::failed},
 };
 
 pub(super) const PREPARED: &str = "db.prepared";
@@ -20,7 +20,7 @@ pub(super) const PREPARED: &str = "db.prepared";
 /// Versions between two lines of progress.
 const PROGRESS_EVERY: u64 = 500_000;
 
-/// One round of conversion in a member's directory.
+/// One round of conversion in a member's directory, whose lock the caller holds.
 pub(super) struct Round<'a> {
     pub(super) member: &'a Path,
     pub(super) database: &'a File,
@@ -34,34 +34,26 @@ pub(super) struct Round<'a> {
 impl Round<'_> {
     /// Continues the preparation, or converts everything if none is usable. A failure leaves
     /// nothing on the disk.
-    pub(super) fn run(&self, context: &Context) -> Result<Conversion, Failure> {
-        if self.directory().exists() {
-            match self.attempt(context)? {
+    pub(super) fn run(&self) -> Result<Conversion, Failure> {
+        let directory = self.directory();
+        if directory.exists() {
+            match self.convert() {
                 Ok(conversion) => return Ok(conversion),
                 Err(error) => (self.report)(&format!(
                     "the preparation cannot be used, so all data are converted: {}",
                     in_full(&error)
                 )),
             }
+            fs::remove_dir_all(&directory).map_err(|error| failed("remove", &directory, &error))?;
         }
-        Ok(self.attempt(context)??)
+
+        Ok(self.convert().inspect_err(|_| {
+            let _ = fs::remove_dir_all(&directory);
+        })?)
     }
 
     fn directory(&self) -> PathBuf {
         self.member.join(PREPARED)
-    }
-
-    /// After the inner error the directory is gone, and another attempt may succeed.
-    fn attempt(&self, context: &Context) -> Result<Result<Conversion, ConvertError>, Failure> {
-        let outcome = retry_while_locked(context, || match self.convert() {
-            Err(ConvertError::Store(fault @ Fault::Locked { .. })) => Err(fault),
-            outcome => Ok(outcome),
-        })?;
-        let directory = self.directory();
-        if outcome.is_err() && directory.exists() {
-            fs::remove_dir_all(&directory).map_err(|error| failed("remove", &directory, &error))?;
-        }
-        Ok(outcome)
     }
 
     fn convert(&self) -> Result<Conversion, ConvertError> {

@@ -7,6 +7,7 @@
 
 use std::fs::File;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use tonic::body::Body;
 use super::{Dialer, number, set_number};
 use crate::command::Revision;
 use crate::config::Url;
-use crate::image::{SmallBuckets, cut_tail};
+use crate::image::{NewCluster, SmallBuckets, cut_tail};
 use crate::limits::{TAKEOVER_TAIL_BYTES_MAX, TAKEOVER_TAIL_TIMEOUT};
 use crate::rpc::Member;
 
@@ -32,6 +33,10 @@ const TERM: &str = "store-tail-term";
 
 /// Between two calls to a peer that has not started. Clients are waiting, so it does not grow.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// A refusal shows that etcd's leader has probably started. The silent peers may be waiting for a
+/// tail themselves, so they get only this much more time.
+const TIMEOUT_AFTER_REFUSAL: Duration = Duration::from_secs(3);
 
 /// What a member asks its peers for.
 pub(crate) struct TailRequest {
@@ -56,10 +61,12 @@ impl Member {
             return None;
         }
 
-        let _turn = self.snapshots.acquire().await.ok()?;
+        let turn = Arc::clone(&self.snapshots).acquire_owned().await.ok()?;
         let path = self.etcd_database.clone();
         let reader = self.reader.clone();
         let cut = tokio::task::spawn_blocking(move || -> io::Result<Option<Tail>> {
+            // This thread goes on when the caller hangs up.
+            let _turn = turn;
             let database = File::open(path)?;
             let small = SmallBuckets::read_live(&database).map_err(io::Error::other)?;
             let snapshot = reader.consistent_snapshot();
@@ -68,6 +75,10 @@ impl Member {
                 return Ok(None);
             }
             let state = crate::raft::describe(snapshot.raft.clone()).map_err(io::Error::other)?;
+            // Restored members have equal data, and never ask.
+            if state.term == NewCluster::RESTORED.term {
+                return Ok(None);
+            }
             Ok(Some(Tail { file: cut_tail(&database, from)?.into(), term: state.term }))
         });
         let tail = cut.await.ok()?.unwrap_or_else(|error| {
@@ -75,6 +86,7 @@ impl Member {
             None
         })?;
 
+        tracing::info!(from = from.0, bytes = tail.file.len(), "sending etcd's last writes");
         let mut response = Response::new(Body::new(Full::new(tail.file)));
         set_number(response.headers_mut(), TERM, tail.term);
         Some(response)
@@ -86,16 +98,19 @@ impl Dialer {
     pub(crate) async fn fetch_tail(&self, request: &TailRequest) -> Option<Tail> {
         let mut calls = FuturesUnordered::new();
         for url in &request.urls {
-            calls.push(self.tail_at(url, request));
-        }
-        let first = async {
-            loop {
-                if let Some(tail) = calls.next().await? {
-                    return Some(tail);
-                }
+            // The sender supplies keys and users, so it must prove as much as on the peer port.
+            if url.tls() || !self.listens_only_with_tls {
+                calls.push(self.tail_at(url, request));
             }
-        };
-        timeout(TAKEOVER_TAIL_TIMEOUT, first).await.ok().flatten()
+        }
+
+        let mut time_limit = TAKEOVER_TAIL_TIMEOUT;
+        loop {
+            match timeout(time_limit, calls.next()).await.ok()?? {
+                Some(tail) => return Some(tail),
+                None => time_limit = TIMEOUT_AFTER_REFUSAL,
+            }
+        }
     }
 
     /// Calls a peer until it responds. A refusal has no term.
