@@ -85,8 +85,7 @@ pub use self::{
     view::{Reader, StoreSizes, View},
 };
 
-pub(crate) use self::{defragment::Usage, shared::forbid_waiting_for_apply};
-pub(crate) use self::load::SourceMarks;
+pub(crate) use self::{defragment::Usage, load::SourceMarks, shared::forbid_waiting_for_apply};
 pub use crate::released::engine::*;
 use crate::{
     command::{Command, Outcome, RevisionEvents},
