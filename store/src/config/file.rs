@@ -249,10 +249,14 @@ fn put(
     if value.is_null() {
         return Ok(());
     }
-    let text = text(flag, &value).ok_or_else(|| {
-        ConfigError::Invalid(format!("{key} in the configuration file must be {}", wanted(flag)))
-    })?;
-    options.put(flag, text, Source::File(key))
+    match text(flag, &value) {
+        Some(text) => options.put(flag, text, Source::File(key)),
+        None if table::is_in(table::DROPPED, flag) => {
+            options.warnings.push(format!("{key} is ignored: it must be {}", wanted(flag)));
+            Ok(())
+        }
+        None => Err(invalid(format!("{key} in the configuration file must be {}", wanted(flag)))),
+    }
 }
 
 /// Kinds of text whose value the file writes as a list.
@@ -278,7 +282,9 @@ fn text(flag: &Flag, value: &Value) -> Option<String> {
         (Kind::Switch, Value::Bool(on)) => Some(on.to_string()),
         (Kind::Count | Kind::Integer | Kind::Text, Value::Number(number)) => whole(number),
         // To YAML the value of `proxy: off` is a boolean.
-        (_, Value::Bool(false)) if flag.name == "proxy" => Some("off".to_owned()),
+        (_, Value::Bool(on)) if flag.name == "proxy" => {
+            Some(if *on { "on" } else { "off" }.to_owned())
+        }
         (Kind::Time, Value::Number(number)) => Some(format!("{}ns", whole(number)?)),
         (Kind::List, Value::Array(items)) if is_list(flag) => {
             let items: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();

@@ -103,6 +103,13 @@ impl RawOptions {
         value: String,
         source: Source<'_>,
     ) -> Result<(), ConfigError> {
+        if let Source::Env(key) | Source::File(key) = source
+            && let Some(reason) = reason_to_ignore(flag, &value)
+        {
+            self.warnings.push(format!("{key} is ignored: {reason}"));
+            return Ok(());
+        }
+
         if let Err(reason) = shape(flag, &value) {
             return Err(match source {
                 Source::Flag if flag.kind == Kind::Switch => ConfigError::Usage(format!(
@@ -245,8 +252,9 @@ pub(super) fn add_env(
             options.warnings.push(format!("unrecognized environment variable {key}"));
             continue;
         };
-        if let Some(reason) = meant_for_another_program(flag, &value, has_backup) {
-            options.warnings.push(format!("{key} is ignored: {reason}"));
+        // Backup scripts around etcd have variables of their own, like `ETCD_BACKUP_RETENTION=7`.
+        if table::is_in(table::BACKUP, flag) && !has_backup {
+            options.warnings.push(format!("{key} is ignored: there is no --backup-url"));
             continue;
         }
         if typed.contains(&flag.name) {
@@ -260,14 +268,13 @@ pub(super) fn add_env(
     Ok(())
 }
 
-/// Scripts around etcd have variables of their own, like `ETCD_BACKUP_RETENTION=7`, which etcd 3.7
-/// ignores. Says why a variable is taken for one of those.
-fn meant_for_another_program(flag: &Flag, value: &str, has_backup: bool) -> Option<&'static str> {
-    let is_in = |group: &[Flag]| group.iter().any(|other| other.name == flag.name);
-    if is_in(table::BACKUP) && !has_backup {
-        Some("there is no --backup-url")
-    } else if is_in(table::DROPPED) && shape(flag, value).is_err() {
-        Some("no etcd takes its value")
+/// Why the variable or key of a dropped flag is ignored, where the flag itself would be refused.
+/// etcd 3.7 and our release 0.2.0 start with such variables and keys.
+fn reason_to_ignore(flag: &Flag, value: &str) -> Option<&'static str> {
+    if matches!(flag.name, "proxy" | "discovery") && value != flag.default {
+        Some(table::NO_V2)
+    } else if table::is_in(table::DROPPED, flag) && shape(flag, value).is_err() {
+        Some("its value is invalid")
     } else {
         None
     }

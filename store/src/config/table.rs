@@ -117,7 +117,7 @@ const fn gate(name: &'static str, default: &'static str, gate: &'static str) -> 
     Flag { name, default, kind: Switch, support: Support::Gate(gate), help: "" }
 }
 
-const NO_V2: &str = "there is no v2 API";
+pub(super) const NO_V2: &str = "there is no v2 API";
 const BY_ELECTION_TIMEOUT: &str = "an unresponsive peer times out after --election-timeout";
 const POLLED: &str = "the discovery service is polled, so no connection is idle";
 const NO_BBOLT: &str = "writes go to the log at once and to the database by checkpoints";
@@ -261,8 +261,8 @@ const CLUSTER: &[Flag] = &[
         "desired-members-file",
         "",
         Text,
-        "A file of name=url lines, in place of --initial-cluster. The members then found, join \
-         and leave the cluster by themselves.",
+        "A file of name=url lines and the line `end`, in place of --initial-cluster. The members \
+         then found, join and leave the cluster by themselves.",
     ),
     works("max-learners", "1", Integer, "Most learners (non-voting members) in the cluster."),
     works("discovery-srv", "", Text, "Domain whose SRV records name the members at first start."),
@@ -480,6 +480,11 @@ const OLD: &[Flag] = &[
     dead("test.outputdir"),
 ];
 
+/// Whether a group has this flag.
+pub(super) fn is_in(group: &[Flag], flag: &Flag) -> bool {
+    group.iter().any(|other| other.name == flag.name)
+}
+
 /// The flags of etcd 3.4 to 3.6 that 3.7 no longer knows.
 pub(super) const DROPPED: &[Flag] = &[
     graduated("experimental-backend-bbolt-freelist-type", "map", Text),
@@ -512,7 +517,7 @@ pub(super) const DROPPED: &[Flag] = &[
     works("debug", "false", Switch, ""),
     idle("log-package-levels", "", Text, "--log-level applies to all modules"),
     idle("next-cluster-version-compatible", "false", Switch, "there is no downgrade to etcd 3.4"),
-    // These two are read in order to refuse them: if ignored, they would found a cluster of one.
+    // These two flags are read in order to refuse them: the member would found a cluster of one.
     works("discovery", "", Text, ""),
     works("proxy", "off", Choice(&["off", "readonly", "on"]), ""),
     idle("enable-v2", "false", Switch, NO_V2),

@@ -133,7 +133,6 @@ fn a_file_of_an_older_etcd_is_read() {
     let text = "
 debug: true
 proxy: off
-discovery: http://127.0.0.1:1/token
 discovery-fallback: proxy
 auto-compaction-mode: ''
 auto-compaction-retention: 1
@@ -141,13 +140,27 @@ experimental-watch-progress-notify-interval: 0
 experimental-snapshot-catch-up-entries: 7
 client-transport-security: {trusted-ca-file: ca, allowed-cn: [a]}
 ";
-    let (config, _) = Config::from_yaml(text).expect("a member with data can use it");
+    let (config, _) = Config::from_yaml(text).expect("it is valid");
     assert_eq!(config.log.level, tracing::Level::DEBUG);
     assert_eq!(config.compaction, AutoCompaction::Periodic(Duration::from_secs(3600)));
     assert_eq!(config.requests.watch_progress_interval, Duration::from_secs(600));
     assert_eq!(config.cluster.catch_up_entries, 7);
     assert_eq!(config.cluster.client_rules.common_names, ["a"]);
-    assert!(matches!(config.cluster.discovery, Some(Discovery::Invalid(_))));
+}
+
+#[test]
+fn unusable_variables_and_keys_of_dropped_flags_only_warn() {
+    for variable in [("ETCD_PROXY", "on"), ("ETCD_DISCOVERY", "x")] {
+        let said = warnings(&["--name=x"], &[variable]);
+        assert!(said[0].contains("is ignored"), "{said:?}");
+    }
+    for text in ["proxy: on", "discovery: x", "experimental-corrupt-check-time: 5m"] {
+        let (config, said) = Config::from_yaml(text).expect(text);
+        assert!(config.cluster.discovery.is_none() && said[0].contains("is ignored"), "{said:?}");
+    }
+
+    let options = flags::from_args(std::iter::once("--discovery=x".to_owned())).expect("known");
+    assert!(matches!(discovery::read(&options), Some(Discovery::Invalid(_))));
 }
 
 #[test]
