@@ -490,6 +490,8 @@ fn start_cluster_tasks(
     spawn("links", rpc::link::maintain(own()).boxed());
     spawn("fence", cluster::fence::run(own()).boxed());
     if let Some(path) = config.cluster.desired_members_file.clone() {
+        let asks = cluster::managed::ask_if_removed(own(), path.clone(), rpc::Dialer::new(config));
+        spawn("early removal", asks.boxed());
         spawn("desired members", cluster::managed::remove_unlisted(own(), path).boxed());
         spawn("removal", managed::mark_when_removed(own(), config.disk.data_dir.clone()).boxed());
     }

@@ -28,6 +28,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// An unlisted member is removed after this many failed probes in a row, an election timeout apart.
 const MISSED_PROBES_MAX: u32 = 5;
 
+/// An outdated list of fewer members would let one or two lost disks found a second cluster.
+const LISTED_MIN: usize = 3;
+
 /// Reads the file, which must list this member.
 pub(crate) async fn read(path: &Path, member: &MemberConfig) -> Result<ClusterMap, String> {
     let file = path.to_owned();
@@ -40,7 +43,13 @@ pub(crate) async fn read(path: &Path, member: &MemberConfig) -> Result<ClusterMa
 }
 
 fn parse(text: &str, member: &MemberConfig) -> Result<ClusterMap, String> {
-    let listed = urls::parse_cluster(&text.replace(char::is_whitespace, ","))?;
+    // The first lines of a half-written file would pass for a smaller cluster.
+    let lines = text.trim_end().strip_suffix("\nend").ok_or("its last line must be `end`")?;
+    let listed = urls::parse_cluster(&lines.replace(char::is_whitespace, ","))?;
+
+    if listed.len() < LISTED_MIN {
+        return Err(format!("it must list at least {LISTED_MIN} members"));
+    }
     no_duplicates(&listed).map_err(|error| error.to_string())?;
     if listed.get(&member.name) != Some(&member.advertise_peer_urls) {
         return Err(format!("it lacks {} with its --initial-advertise-peer-urls", member.name));
@@ -98,6 +107,32 @@ async fn is_in_cluster(dialer: &Dialer, urls: &[Url], ticket: u64) -> Result<boo
         }
     }
     Err(last_error)
+}
+
+/// Until this member is ready, asks the listed members whether it was removed. A member normally
+/// learns that from the peers in its log, but the log of a joiner may name none yet.
+pub(crate) async fn ask_if_removed(member: Arc<Member>, path: PathBuf, dialer: Dialer) {
+    loop {
+        tokio::time::sleep(member.election_timeout).await;
+        if member.ready.is_cancelled() {
+            return;
+        }
+        let Ok(listed) = read(&path, &member.config).await else { continue };
+
+        let urls: Vec<Url> = listed.into_values().flatten().collect();
+        for url in &urls {
+            let Ok(info) = dialer.members_at(url, CALL_TIMEOUT).await else { continue };
+            let is_member = info.members.iter().any(|other| other.id == member.ids.member);
+            if is_member || info.cluster != member.ids.cluster {
+                continue;
+            }
+            // That peer may only lag. The proof is a refused probe, which `peers` records.
+            for other in info.members {
+                let peer = PeerAddress { id: other.id.0, urls: other.urls };
+                drop(member.peers.probe(&peer).await);
+            }
+        }
+    }
 }
 
 /// While this member leads, removes the voters that have left the file and stopped.

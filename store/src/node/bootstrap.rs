@@ -105,6 +105,7 @@ pub(super) async fn bootstrap(
     let force_new = config.cluster.force_new_cluster;
     let ids = match &config.cluster.desired_members_file {
         _ if !new => derive(&member),
+        Some(_) if force_new => return Err(refused(managed::NO_SURVIVOR.to_owned())),
         Some(path) => managed::identify(config, path, listeners, ids::added_id(random)).await,
         None => identify(&mut member, discovery, &dialer, repair.as_deref(), random).await?,
     };

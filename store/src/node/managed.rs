@@ -25,6 +25,10 @@ const PAUSE: Duration = Duration::from_millis(250);
 const REMOVED_MARKER: &str = "member/removed";
 const REMOVED_DATA: &str = "member.removed";
 
+/// Such a member would join its cluster, and then serve an empty one under the same cluster id.
+pub(super) const NO_SURVIVOR: &str =
+    "--force-new-cluster: this member has no data; give the flag to a member that has";
+
 /// Makes a process without data the member `id` of a cluster, however long that takes.
 pub(super) fn identify<'a>(
     config: &'a Config,

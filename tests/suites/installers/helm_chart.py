@@ -29,12 +29,17 @@ class Release:
         self.cluster = cluster
         self.api = api
 
-    def upgrade(self, values: str) -> None:
+    def helm(self, values: str) -> str | None:
+        """Returns Helm's output if it fails."""
         print(f"helm upgrade --set {values}", flush=True)
         log = self.cluster.log.with_name("helm.log")
         words = ["upgrade", "--install", "--reuse-values", "db", str(CHART), f"--set={values}"]
         code = self.cluster.start(log, HELM, self.cluster.kubeconfig, *words).wait()
-        assert code == 0, log.read_text()
+        return log.read_text() if code else None
+
+    def upgrade(self, values: str) -> None:
+        failure = self.helm(values)
+        assert failure is None, failure
         until("the pods are up to date and ready", self.is_rolled_out, 150)
 
     def is_rolled_out(self) -> bool:
@@ -62,6 +67,9 @@ class Release:
         print(f"the volumes {numbers} are lost", flush=True)
         self.api.send("DELETE", STATEFUL_SET)
         until("the pods are gone", lambda: not self.api.get(PODS)["items"])
+        self.delete_claims(*numbers)
+
+    def delete_claims(self, *numbers: int) -> None:
         left = len(self.api.get(CLAIMS)["items"]) - len(numbers)
         for number in numbers:
             self.api.send("DELETE", f"{CLAIMS}/data-db-{number}")
@@ -92,14 +100,16 @@ def expect_members(release: Release, checker: Checker, count: int) -> None:
         assert checker.has_all_writes(address), f"{address} lacks an acknowledged write"
 
 
-def change_under_load(release: Release, checker: Checker) -> None:
+def change_under_load(release: Release, checker: Checker, etcd_tag: str) -> None:
     # The second growth finds the volumes of removed members.
     for count in (5, 3, 5, 3):
         release.upgrade(f"members={count}")
         expect_members(release, checker, count)
 
     voters = checker.voters()
-    release.upgrade("backup.retention=48h")
+    release.upgrade(f"image.repository=store/etcd,image.tag={etcd_tag},backup.retention=48h")
+    images = {pod["spec"]["containers"][0]["image"] for pod in release.api.get(PODS)["items"]}
+    assert images == {f"store/etcd:{etcd_tag}"}, images
     assert checker.voters() == voters, "an upgrade has replaced a member"
 
     print("the founder loses its volume", flush=True)
@@ -112,12 +122,14 @@ def change_under_load(release: Release, checker: Checker) -> None:
 def recover(release: Release, checker: Checker) -> None:
     release.lose_volumes(0, 2)
     release.upgrade("recover.survivor=1")
+    assert "data-db-3 is from before" in (release.helm("recover.survivor=-1") or "")
+    release.delete_claims(3, 4)
     release.upgrade("recover.survivor=-1")
     expect_members(release, checker, 3)
 
     revision = int(checker.call("maintenance/status", {})["header"]["revision"])
     until("the backup", lambda: max(map(saved_revision, release.addresses())) >= revision)
-    release.lose_volumes(*range(5))
+    release.lose_volumes(0, 1, 2)
     # The survivor has begun a second timeline.
     backups = Path(release.cluster.home).glob("data/**/db/2*Z-*")
     timeline = max(path.name for path in backups)
@@ -126,7 +138,7 @@ def recover(release: Release, checker: Checker) -> None:
     expect_members(release, checker, 3)
 
 
-def check(cluster: Cluster, api: Api) -> None:
+def check(cluster: Cluster, api: Api, etcd_tag: str) -> None:
     # All members run on the one node, and so can share this claim.
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     api.send("POST", CLAIMS, manifest("PersistentVolumeClaim", "backup", spec=claim))
@@ -137,7 +149,7 @@ def check(cluster: Cluster, api: Api) -> None:
 
     checker = release.checker()
     with checker.writing():
-        change_under_load(release, checker)
+        change_under_load(release, checker, etcd_tag)
     expect_members(release, checker, 3)
     print(f"{len(checker.acknowledged)} writes; the longest pause: {checker.longest_pause:.1f} s")
 

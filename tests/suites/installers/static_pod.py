@@ -71,15 +71,14 @@ def write_and_watch(api: Api, name: str) -> None:
     assert event["object"]["metadata"].get("name") == name, event
 
 
-def check(cluster: Cluster, node: Api, peer: Path, store: Path) -> None:
+def check(cluster: Cluster, node: Api, peer: Path, etcd_tag: str) -> None:
     home = Path(cluster.home)
     run_kubeadm(peer / "kubeadm", home / "root", home)
     written = home / "root/etc/kubernetes"
 
     print("kubeadm's pod starts with another image name", flush=True)
-    version = subprocess.check_output([store, "--version"], text=True).split()[2]
     original = (written / "manifests/etcd.yaml").read_text()
-    pod, changes = re.subn(r"image: \S+", f"image: store/etcd:v{version}", original)
+    pod, changes = re.subn(r"image: \S+", f"image: store/etcd:{etcd_tag}", original)
     assert changes == 1, original
     path = home / "data/pod-manifests/etcd.yaml"
     start_pod(node, path, pod)

@@ -8,6 +8,20 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ .Release.Name }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* After a recovery, members with their old volumes could serve the old cluster beside the new. */}}
+{{- define "store.refuseOldVolumes" }}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- if eq (dig "metadata" "annotations" "store/recovering" "" $running) "true" }}
+  {{- $kept := int (dig "spec" "ordinals" "start" 0 $running) }}
+  {{- range without (until 5) $kept }}
+    {{- $claim := printf "data-%s-%d" $.Release.Name . }}
+    {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+      {{- fail (printf "the claim %s is from before the recovery: check that pod %d serves your data, then delete the other pods' claims" $claim $kept) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
 {{/* What the server and the restore share. It ends in `args`, to which each adds its own. */}}
 {{- define "store.container" -}}
 {{- $backup := .Values.backup -}}

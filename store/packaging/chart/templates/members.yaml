@@ -9,6 +9,7 @@ data:
     {{- range until (int .Values.members) }}
     {{ $.Release.Name }}-{{ . }}=https://{{ $.Release.Name }}-{{ . }}.{{ include "store.domain" $ }}:2380
     {{- end }}
+    end
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

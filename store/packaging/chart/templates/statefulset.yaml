@@ -13,11 +13,16 @@
 {{- else if and (not $backup.url) (or $backup.claimName $backup.credentialsSecret $backup.passphraseSecret $backup.s3Args) }}
   {{- fail "the values of backup need backup.url" }}
 {{- end }}
+{{- if not (or $hasSurvivor $recover.fromBackup) }}
+  {{- include "store.refuseOldVolumes" . }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "store.labels" . | nindent 4 }}
+  annotations:
+    store/recovering: {{ or $hasSurvivor $recover.fromBackup | quote }}
 spec:
   replicas: {{ if or $hasSurvivor $recover.fromBackup }}1{{ else }}{{ .Values.members }}{{ end }}
   {{- if $hasSurvivor }}

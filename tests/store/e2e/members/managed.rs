@@ -6,8 +6,13 @@ const FLAG: &str = "--desired-members-file=desired";
 const WAITS: &str = "waits for its cluster";
 
 fn desire(members: &Members, count: usize) {
+    write_list(members, count, "end");
+}
+
+fn write_list(members: &Members, count: usize, last_line: &str) {
     let lines: Vec<_> = (0..count).map(|nth| format!("m{nth}={}", members.peers[nth])).collect();
-    std::fs::write(members.dir.path().join("desired"), lines.join("\n")).expect("it is written");
+    let text = format!("{}\n{last_line}", lines.join("\n"));
+    std::fs::write(members.dir.path().join("desired"), text).expect("it is written");
 }
 
 fn three() -> Option<Members> {
@@ -41,6 +46,36 @@ fn a_founder_that_lost_its_disk_waits_for_the_others_and_gets_a_new_id() {
     assert_eq!(members.get(0, "k"), "v");
     assert_ne!(members.id(0), old_id);
     assert_eq!(count(&members), 3);
+}
+
+#[test]
+fn an_empty_member_never_goes_on_alone() {
+    let Some(mut members) = Members::new() else { return };
+    members.listed = 0;
+    for (last_line, reason) in [("", "its last line must be"), ("end", "at least 3 members")] {
+        write_list(&members, 1, last_line);
+        members.start(0, FLAG).wait_for(reason, 0);
+        members.running[0].take().expect("it runs").kill();
+    }
+
+    members.is_refused(0, &format!("{FLAG} --force-new-cluster"), "give the flag to a member");
+}
+
+#[test]
+fn a_joiner_that_is_removed_before_its_first_entry_joins_again() {
+    let Some(mut members) = three() else { return };
+    desire(&members, 4);
+    let unreachable = format!("{FLAG} --listen-peer-urls=http://127.0.0.1:0");
+    members.start(3, &unreachable).wait_for("serving client traffic", 0);
+    eventually("its addition", || (count(&members) == 4).then_some(()));
+
+    desire(&members, 3);
+    eventually("its removal", || (count(&members) == 3).then_some(()));
+
+    desire(&members, 4);
+    assert!(members.running[3].take().expect("it runs").wait().success());
+    members.start(3, FLAG).wait_for(READY, 0);
+    assert_eq!(members.get(3, "k"), "v");
 }
 
 #[test]
