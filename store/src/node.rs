@@ -162,6 +162,13 @@ struct Applying {
     checkpoints: CountedCheckpoints,
 }
 
+impl Applying {
+    fn new(config: &Config, reader: &Reader, observers: &ApplyObservers) -> Self {
+        let checkpoints = CountedCheckpoints::new(config, reader.clone());
+        Self { observers: observers.clone(), checkpoints }
+    }
+}
+
 impl raft::Observer for Applying {
     fn applied(&mut self, commands: &[Command], applied: &mut Applied, took: Duration) {
         self.observers.on_applied(commands, applied, took);
@@ -219,9 +226,7 @@ impl Node {
         let tasks = Tasks::new();
         let stop = CancellationToken::new();
         let wal_timings = wal.timings();
-        let checkpoints = CountedCheckpoints::new(&config, reader.clone());
-        let applying = Applying { observers: observers.clone(), checkpoints };
-        let machine = raft::Applier::new(engine, applying);
+        let machine = raft::Applier::new(engine, Applying::new(&config, &reader, &observers));
         let deadline = Duration::from_secs(5) + 2 * config.raft.election_timeout;
         let raft_config = raft_config(&config, ids, members, deadline, &random);
         let transport = rpc::Transport::new(peers.clone(), config.raft.election_timeout);

@@ -184,14 +184,24 @@ impl Member {
     ) -> Box<dyn FnOnce()> {
         let checkpoints = machine.checkpoints();
         let log = LogStore::new(self.wal.clone(), self.progress.clone());
-        let raft = match self.start_raft(log.clone(), machine, peers.clone()).await {
-            Ok(raft) => raft,
+        match self.start_raft(log.clone(), machine, peers.clone()).await {
+            Ok(raft) => self.serve(raft, log, checkpoints, peers, started).await,
             Err(error) => {
                 self.wal.close();
-                return Box::new(move || drop(started.send(Err(error))));
+                Box::new(move || drop(started.send(Err(error))))
             }
-        };
+        }
+    }
 
+    /// Runs the tasks around a started Raft until it stops.
+    async fn serve<S: StateMachine>(
+        self,
+        raft: Node<S>,
+        log: LogStore,
+        checkpoints: S::Checkpoints,
+        peers: impl Peers,
+        started: oneshot::Sender<Result<Started, StartError>>,
+    ) -> Box<dyn FnOnce()> {
         let progress = self.progress;
         let RaftConfig { segment_bytes, heartbeat, election_timeout, request_timeout, .. } =
             self.config;

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{Either, ready};
+use futures_util::future::ready;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use proto::etcdserverpb as pb;
@@ -370,12 +370,15 @@ fn run_renewals<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
 ) -> BoxStream<'static, T> {
     let attempts = renewals.map(Box::pin).map(move |mut renewal| async move {
         let response = tokio::time::timeout(patience, &mut renewal).await;
-        match response {
-            Ok(response) => Either::Left(ready(response)),
-            Err(_) => Either::Right(renewal),
+        response.map_err(|_| renewal)
+    });
+    let responses = attempts.buffered(RENEWALS_IN_FLIGHT_MAX).map(|attempt| async move {
+        match attempt {
+            Ok(response) => response,
+            Err(overtaken) => overtaken.await,
         }
     });
-    attempts.buffered(RENEWALS_IN_FLIGHT_MAX).buffer_unordered(RENEWALS_OVERTAKEN_MAX).boxed()
+    responses.buffer_unordered(RENEWALS_OVERTAKEN_MAX).boxed()
 }
 
 impl Member {
