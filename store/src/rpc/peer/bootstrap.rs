@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use proto::peer as pb;
 use tokio::time::timeout;
 
@@ -55,29 +54,15 @@ impl Dialer {
 
     /// Whether it is etcd that listens at a URL.
     pub(crate) async fn is_etcd(&self, url: &Url, time_limit: Duration) -> bool {
-        let head = self.probe_http(url, time_limit).await;
-        head.is_some_and(|head| head.status.is_success() && !head.headers.contains_key(PROTOCOL))
+        let page = timeout(time_limit, self.get_probing_page(url)).await.ok().flatten();
+        page.is_some_and(|page| {
+            page.status().is_success() && !page.headers().contains_key(PROTOCOL)
+        })
     }
 
     /// The ticket of the process at a URL, if it has no data and waits for a cluster.
     pub(crate) async fn waiting_ticket(&self, url: &Url, time_limit: Duration) -> Option<u64> {
-        let head = self.probe_http(url, time_limit).await?;
-        head.headers.get(WAITING)?.to_str().ok()?.parse().ok()
-    }
-
-    async fn probe_http(&self, url: &Url, time_limit: Duration) -> Option<http::response::Parts> {
-        let requested = async {
-            let stream = TokioIo::new(self.dial(url, "http/1.1").await.ok()?);
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(stream).await.ok()?;
-            let request = http::Request::get("/raft/probing").header("host", "peer");
-            let response = sender.send_request(request.body(String::new()).ok()?);
-            let response = tokio::select! {
-                response = response => response.ok()?,
-                Err(_) = connection => return None,
-            };
-            Some(response.into_parts().0)
-        };
-        timeout(time_limit, requested).await.ok()?
+        let page = timeout(time_limit, self.get_probing_page(url)).await.ok()??;
+        page.headers().get(WAITING)?.to_str().ok()?.parse().ok()
     }
 }

@@ -332,10 +332,15 @@ impl PeerClient {
         remote.map(|remote| Arc::clone(&remote.stats)).unwrap_or_default()
     }
 
+    /// The URL that the calls to a member use now, and the dialer for it.
+    pub(super) fn current_route(&self, to: &PeerAddress) -> io::Result<(Url, Dialer)> {
+        let attempt = self.with_remote(to, |remote| remote.attempt).map_err(io::Error::other)?;
+        self.route(to, attempt).map_err(io::Error::other)
+    }
+
     /// Opens a connection for a link, to the URL that the calls use.
     pub(super) async fn dial(&self, to: &PeerAddress) -> io::Result<PeerStream> {
-        let attempt = self.with_remote(to, |remote| remote.attempt).map_err(io::Error::other)?;
-        let (url, dialer) = self.route(to, attempt).map_err(io::Error::other)?;
+        let (url, dialer) = self.current_route(to)?;
         // The other end makes calls too, so it must prove as much as on the peer port.
         if dialer.listens_only_with_tls && !url.tls() {
             return Err(io::Error::other("this member takes calls only over TLS"));

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use base::duration::format_latency;
 use jiff::Timestamp;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 
 use crate::raft::PeerAddress;
@@ -15,7 +14,6 @@ use crate::rpc::Member;
 const INTERVAL: Duration = Duration::from_secs(60);
 /// As in etcd.
 const DRIFT_MAX: Duration = Duration::from_secs(1);
-const RESPONSE_BYTES_MAX: u64 = 4096;
 
 /// Runs until dropped.
 pub(crate) async fn compare_clocks(member: Arc<Member>) {
@@ -36,29 +34,19 @@ pub(crate) async fn compare_clocks(member: Arc<Member>) {
 }
 
 impl Member {
-    /// How far another member's clock is from this one's, at least.
+    /// How far another member's clock is from this one's, at least. Other probes report a member
+    /// that does not answer.
     pub(crate) async fn measure_drift(&self, other: &PeerAddress) -> Option<Duration> {
+        let (url, dialer) = self.peers.current_route(other).ok()?;
         let asked = Timestamp::now();
-        let response = timeout(self.deadline, Box::pin(ask(self, other))).await.ok()??;
-        least_drift(&response, asked, Timestamp::now())
+        let page = timeout(self.deadline, dialer.get_probing_page(&url)).await.ok()??;
+        least_drift(page.body(), asked, Timestamp::now())
     }
 }
 
-/// The page with a member's clock. Other probes report a member that does not answer.
-async fn ask(member: &Member, other: &PeerAddress) -> Option<String> {
-    let mut stream = member.peers.dial(other).await.ok()?;
-    stream.write_all(b"GET /raft/probing HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
-    stream.flush().await.ok()?;
-
-    let mut response = String::new();
-    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await.ok()?;
-    Some(response)
-}
-
-/// How far the clock in a response lies outside the time of the call. A slow call is no drift.
-fn least_drift(response: &str, asked: Timestamp, answered: Timestamp) -> Option<Duration> {
-    let (_, body) = response.split_once("\r\n\r\n")?;
-    let page: serde_json::Value = serde_json::from_str(body).ok()?;
+/// How far the clock on a page lies outside the time of the call. A slow call is no drift.
+fn least_drift(page: &[u8], asked: Timestamp, answered: Timestamp) -> Option<Duration> {
+    let page: serde_json::Value = serde_json::from_slice(page).ok()?;
     let theirs: Timestamp = page["Now"].as_str()?.parse().ok()?;
     let drift = asked.duration_since(theirs).max(theirs.duration_since(answered));
     Some(Duration::try_from(drift).unwrap_or_default())
@@ -70,12 +58,12 @@ mod tests {
 
     #[test]
     fn only_a_clock_outside_the_call_has_drifted() {
-        let response = "HTTP/1.0 200 OK\r\n\r\n{\"Now\":\"1970-01-01T00:00:20.000000000Z\"}\n";
+        let page = b"{\"Now\":\"1970-01-01T00:00:20.000000000Z\"}\n";
         let at = |second| Timestamp::from_second(second).unwrap();
         for (asked, answered, drift) in [(15, 25, 0), (4, 5, 15), (23, 29, 3)] {
-            let found = least_drift(response, at(asked), at(answered));
+            let found = least_drift(page, at(asked), at(answered));
             assert_eq!(found, Some(Duration::from_secs(drift)));
         }
-        assert_eq!(least_drift("HTTP/1.0 404 Not Found\r\n\r\n", at(0), at(1)), None);
+        assert_eq!(least_drift(b"404 page not found", at(0), at(1)), None);
     }
 }

@@ -10,6 +10,7 @@ mod bootstrap;
 mod client;
 mod clock;
 mod dial;
+mod get;
 mod history;
 mod locate;
 mod stats;

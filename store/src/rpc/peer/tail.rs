@@ -12,9 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use http::{HeaderMap, Response};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http::{HeaderMap, Response, StatusCode};
+use http_body_util::Full;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
@@ -34,7 +33,7 @@ const TERM: &str = "store-tail-term";
 /// Between two calls to a peer that has not started. Clients are waiting, so it does not grow.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A refusal shows that etcd's leader has probably started. The silent peers may be waiting for a
+/// A refusal shows that etcd's leader has probably started. The other peers may be waiting for a
 /// tail themselves, so they get only this much more time.
 const TIMEOUT_AFTER_REFUSAL: Duration = Duration::from_secs(3);
 
@@ -113,33 +112,21 @@ impl Dialer {
         }
     }
 
-    /// Calls a peer until it responds. A refusal has no term.
+    /// Calls a peer until it has started. A refusal has no term.
     async fn tail_at(&self, url: &Url, request: &TailRequest) -> Option<Tail> {
+        let mut headers = HeaderMap::new();
+        set_number(&mut headers, CLUSTER, request.cluster);
+        set_number(&mut headers, FROM, request.from.0.cast_unsigned());
+
         loop {
-            if let Some((headers, file)) = Box::pin(self.call_for_tail(url, request)).await {
-                return Some(Tail { file, term: number(&headers, TERM)? });
+            let call = self.get(url, TAIL_PATH, headers.clone(), TAKEOVER_TAIL_BYTES_MAX);
+            if let Some(response) = Box::pin(call).await
+                && response.status() != StatusCode::SERVICE_UNAVAILABLE
+            {
+                let term = number(response.headers(), TERM)?;
+                return Some(Tail { file: response.into_body(), term });
             }
             sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    async fn call_for_tail(&self, url: &Url, wanted: &TailRequest) -> Option<(HeaderMap, Bytes)> {
-        let stream = TokioIo::new(self.dial(url, "http/1.1").await.ok()?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
-        let request = http::Request::get(TAIL_PATH).header("host", "peer");
-        let mut request = request.body(String::new()).ok()?;
-        set_number(request.headers_mut(), CLUSTER, wanted.cluster);
-        set_number(request.headers_mut(), FROM, wanted.from.0.cast_unsigned());
-
-        let response = sender.send_request(request);
-        let received = async {
-            let (head, body) = response.await.ok()?.into_parts();
-            let body = Limited::new(body, TAKEOVER_TAIL_BYTES_MAX).collect().await.ok()?;
-            Some((head.headers, body.to_bytes()))
-        };
-        tokio::select! {
-            received = received => received,
-            Err(_) = connection => None,
         }
     }
 }
