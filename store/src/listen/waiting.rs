@@ -1,6 +1,8 @@
-//! The peer port of a process that has no data and belongs to no cluster yet (`cluster/managed`).
+//! The peer port of a process that waits for others before it can start: for a cluster to join
+//! (`cluster/managed`), or for etcd's last writes (`rpc/peer/tail`).
 //!
-//! It answers every HTTP/1 request with 503 and its ticket. gRPC calls and links fail at once.
+//! It answers every HTTP/1 request with 503, and with its ticket if it has no data. gRPC calls and
+//! links fail at once.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,7 +20,7 @@ use crate::socket::{Listener, Socket};
 const CONNECTIONS_MAX: usize = 64;
 
 /// Serves until the future is dropped.
-pub(crate) async fn serve(listener: &Listener, security: &Security, ticket: u64) {
+pub(crate) async fn serve(listener: &Listener, security: &Security, ticket: Option<u64>) {
     let mut connections = FuturesUnordered::new();
     loop {
         let accepted = base::accept::next_from(|| listener.accept(), log);
@@ -36,7 +38,7 @@ fn log(error: &io::Error) {
     tracing::warn!(%error, "a connection could not be accepted");
 }
 
-async fn answer(socket: Socket, security: Security, ticket: u64) -> Option<()> {
+async fn answer(socket: Socket, security: Security, ticket: Option<u64>) -> Option<()> {
     let stream = socket.into_stream().ok()?;
     let tls = security.detect(&stream).await.ok()?;
     let stream = match tls {
@@ -47,7 +49,9 @@ async fn answer(socket: Socket, security: Security, ticket: u64) -> Option<()> {
     let service = hyper::service::service_fn(move |_: http::Request<hyper::body::Incoming>| {
         let mut response = http::Response::new(String::new());
         *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
-        response.headers_mut().insert(WAITING, http::HeaderValue::from(ticket));
+        if let Some(ticket) = ticket {
+            response.headers_mut().insert(WAITING, http::HeaderValue::from(ticket));
+        }
         std::future::ready(Ok::<_, Infallible>(response))
     });
     let builder = hyper::server::conn::http1::Builder::new();

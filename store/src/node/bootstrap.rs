@@ -59,7 +59,11 @@ pub(super) async fn refuse_partial_takeover(config: &Config) -> Result<(), Start
 }
 
 /// Takes over etcd's data, if there are any, with the last writes that only its leader has applied.
-async fn take_over(config: &Config, dialer: &Dialer) -> Result<(), StartError> {
+async fn take_over(
+    config: &Config,
+    listeners: &Listeners,
+    dialer: &Dialer,
+) -> Result<(), StartError> {
     if config.disk.storage == StorageKind::Memory || config.devices.is_some() {
         return Ok(());
     }
@@ -74,7 +78,11 @@ async fn take_over(config: &Config, dialer: &Dialer) -> Result<(), StartError> {
     let tail = match takeover.tail_request() {
         Some(request) if !config.cluster.force_new_cluster => {
             tracing::info!("waiting for the member that has led etcd, to fetch its last writes");
-            dialer.fetch_tail(&request).await
+            // That member first asks whether etcd still runs here, and silence would delay it.
+            tokio::select! {
+                tail = dialer.fetch_tail(&request) => tail,
+                () = listeners.answer_waiting(None) => None,
+            }
         }
         _ => None,
     };
@@ -93,7 +101,7 @@ pub(super) async fn bootstrap(
         path: data_dir.clone(),
         reason: error.to_string(),
     };
-    Box::pin(take_over(config, &dialer)).await?;
+    Box::pin(take_over(config, listeners, &dialer)).await?;
     let directories = data::Directories::prepare(config).await?;
     let new = directories.as_ref().is_none_or(|directories| directories.new);
     let repair = match directories {
@@ -120,10 +128,15 @@ pub(super) async fn bootstrap(
     }
     let members = first_members(&member, ids, kept, &config.cluster);
     let reader = engine.reader();
+    // Unlike the snapshot of a running cluster, etcd's data come without the members' names.
+    let taken_over = engine
+        .installed()
+        .filter(|entry| *entry > NewCluster::RESTORED.index && reader.view().members().is_empty());
     let start = history::Start {
         disk: database,
         reader: reader.clone(),
         has_log: wal.state().last.is_some(),
+        is_taken_over: taken_over.is_some(),
         members: members.len(),
         force_new_cluster: force_new,
         random: u64::from_be_bytes(random.secret()),
@@ -132,10 +145,6 @@ pub(super) async fn bootstrap(
     history.process = Some(u64::from_be_bytes(random.secret()));
     let peers = PeerClient::new(ids, config.raft.election_timeout, dialer.with_history(history));
 
-    // Unlike the snapshot of a running cluster, etcd's data come without the members' names.
-    let taken_over = engine
-        .installed()
-        .filter(|entry| *entry > NewCluster::RESTORED.index && reader.view().members().is_empty());
     let mut check = if repair.is_some() { PendingCheck::Repaired } else { PendingCheck::None };
     let is_due = !new && repair.is_none() && config.gates.enabled(Gate::InitialCorruptCheck);
     if is_due && taken_over.is_some() && members.len() > 1 && wal.state().last.is_none() {

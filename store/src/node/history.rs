@@ -4,7 +4,8 @@
 //! |---|---|
 //! | founds a cluster alone: empty, restored or with `--force-new-cluster` | random |
 //! | founds one with others, empty or restored | a hash of its data and their log index |
-//! | joins, or has data of etcd's or of an older release | unknown |
+//! | continues a cluster of etcd's with others | [`TAKEN_OVER`] |
+//! | joins, continues etcd alone, or has data of an older release | unknown |
 
 use std::sync::Arc;
 
@@ -18,12 +19,19 @@ use crate::rpc::{History, HistoryRecord};
 use crate::wal::Disk;
 use crate::{ids, raft};
 
+/// The members of etcd stop at different entries, so no hash of their data is common to them. A
+/// constant still separates them from members that were restored under the same ids, whose lower
+/// term would let etcd's old data win. Members of different releases compare it: never change it.
+const TAKEN_OVER: u64 = 1;
+
 /// What a starting member's history depends on.
 pub(super) struct Start {
     /// The database's directory; `None` for a store in memory.
     pub(super) disk: Option<Arc<dyn Disk>>,
     pub(super) reader: Reader,
     pub(super) has_log: bool,
+    /// The database holds nothing but what etcd or `etcdutl` has left.
+    pub(super) is_taken_over: bool,
     /// The size of the membership; 0 for a member that joins.
     pub(super) members: usize,
     pub(super) force_new_cluster: bool,
@@ -66,6 +74,7 @@ impl Start {
         match self.members {
             1 if is_founder => Ok(Some(self.random)),
             2.. if is_founder => hash(&snapshot).map(Some),
+            2.. if self.is_taken_over && !self.has_log => Ok(Some(TAKEN_OVER)),
             _ => Ok(None),
         }
     }

@@ -54,8 +54,8 @@ impl Listeners {
         Ok(Self { bound })
     }
 
-    /// Tells peers that this process has no data. Returns only if there is no peer listener.
-    pub(super) async fn answer_waiting(&self, ticket: u64) {
+    /// Tells peers that this process cannot serve yet. Returns only if there is no peer listener.
+    pub(super) async fn answer_waiting(&self, ticket: Option<u64>) {
         let mut servers = Vec::new();
         for (listener, security, surface) in &self.bound {
             if *surface == Surface::Peers {

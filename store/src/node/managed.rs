@@ -54,6 +54,7 @@ async fn attempt(
     id: u64,
 ) -> Result<Ids, String> {
     let listed = managed::read(path, &config.member).await?;
+    let ticket = managed::ticket(&config.member.name, &listed);
     let dialer = Dialer::new(config);
 
     // Data that were set aside prove that a cluster exists, so none may be founded.
@@ -61,7 +62,7 @@ async fn attempt(
     let step = match rejoin::requested(data_dir) {
         Ok(None) if !data_dir.join(REMOVED_DATA).exists() => tokio::select! {
             step = await_others(&config.member, path, &listed, &dialer).boxed() => step,
-            () = listeners.answer_waiting(managed::ticket(&config.member.name, &listed)) => {
+            () = listeners.answer_waiting(Some(ticket)) => {
                 Step::Wait("--listen-peer-urls is empty".to_owned())
             }
         },

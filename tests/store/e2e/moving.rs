@@ -193,34 +193,62 @@ fn a_member_that_stopped_early_fetches_the_last_writes() {
     }
 }
 
-#[test]
-fn a_majority_that_etcdutl_restored_serves() {
-    let test = "moving::a_majority_that_etcdutl_restored_serves";
-    let Some(tools) = Tools::find(test) else { return };
-    let dir = tempfile::tempdir().expect("a directory");
-    let file = dir.path().join("backup.db");
-    let mut members = start_three(&tools, dir.path());
+/// Three stopped members of etcd. The first `restored` are restored from a backup, with the same ids.
+fn restore_with_etcdutl(tools: &Tools, dir: &Path, restored: usize) -> Vec<Server> {
+    let file = dir.join("backup.db");
+    let mut members = start_three(tools, dir);
     tools.ctl(&members[0], &["put", "saved", "1"]);
     tools.ctl(&members[0], &["snapshot", "save", path(&file)]);
     let list = tools.ctl(&members[0], &["member", "list"]);
-    for member in &mut members {
+    for member in &mut members[restored..] {
+        tools.ctl(member, &["put", "discarded", "1"]);
+        member.process.stop();
+    }
+    for member in &mut members[..restored] {
         member.process.kill();
     }
 
     // The columns are id, status, name and peer URL.
-    let rows: Vec<Vec<&str>> = list.lines().map(|row| row.split(", ").collect()).collect();
+    let mut rows: Vec<Vec<&str>> = list.lines().map(|row| row.split(", ").collect()).collect();
     let cluster = Vec::from_iter(rows.iter().map(|row| row[2..4].join("="))).join(",");
-    for row in &rows {
-        let data = dir.path().join(row[2]);
+    rows.sort_by_key(|row| row[2]);
+    for row in &rows[..restored] {
+        let data = dir.join(row[2]);
         fs::remove_dir_all(&data).expect("it is stopped");
         let mut restore = Command::new(&tools.etcdutl);
         restore.args(["snapshot", "restore", path(&file), "--data-dir", path(&data)]);
         restore.args(["--name", row[2], "--initial-advertise-peer-urls", row[3]]);
         good(restore.args(["--initial-cluster", &cluster]));
     }
+    members
+}
+
+#[test]
+fn a_majority_that_etcdutl_restored_serves() {
+    let test = "moving::a_majority_that_etcdutl_restored_serves";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut members = restore_with_etcdutl(&tools, dir.path(), 3);
 
     switch(&mut members[..2]);
     tools.ctl(&members[0], &["put", "written", "2"]);
     switch(&mut members[2..]);
     assert_eq!(tools.ctl(&members[2], &["get", "--prefix", ""]), "saved\n1\nwritten\n2\n");
+}
+
+#[test]
+fn etcds_old_data_do_not_replace_restored_ones() {
+    let test = "moving::etcds_old_data_do_not_replace_restored_ones";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut members = restore_with_etcdutl(&tools, dir.path(), 2);
+    switch(&mut members[..2]);
+    tools.ctl(&members[0], &["put", "written", "2"]);
+
+    members[2].start_as(Program::Ours);
+    assert!(!members[2].process.wait().success());
+    assert!(members[2].process.output().contains("history differs"));
+    for member in &members[..2] {
+        assert_eq!(tools.ctl(member, &["get", "--prefix", ""]), "saved\n1\nwritten\n2\n");
+    }
 }

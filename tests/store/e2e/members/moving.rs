@@ -21,12 +21,15 @@ fn a_cluster_moves_in_and_out() {
     cluster.is_refused(3, "--initial-cluster-state=existing", MIXED);
     cluster.listed = 3;
     cluster.ctl(2, "put k2 two");
+    // Member 0 cannot fetch a compacted write, and needs a snapshot.
+    cluster.ctl(2, "compact 3");
     let before = cluster.header(2);
     (1..3).for_each(|nth| cluster.stop(nth));
 
+    // Member 2 has led etcd last. Without it the others would not even begin an election.
     cluster.start(0, "");
-    cluster.start(1, "").wait_for("the first election after etcd waits for member", 0);
-    cluster.start(2, "");
+    cluster.start(2, "").wait_for("the first election after etcd waits for member", 0);
+    cluster.start(1, "");
     cluster.wait_ready();
     assert_eq!(cluster.get(0, "--prefix k"), "all\ntwo");
     assert_eq!(cluster.ctl(0, "member list"), members);
