@@ -19,8 +19,11 @@ const UNLISTED: [&str; 5] =
     ["cluster-active-size", "max-retry-attempts", "snapshot", "vv", "no-such-flag"];
 
 /// What differs, by flag and value (empty: any), each with its reason.
-const DIFFERS: [(&str, &str, &str); 1] =
-    [("distributed-tracing-sampling-rate", "-1", "refused at once: it can mean nothing")];
+const DIFFERS: [(&str, &str, &str); 3] = [
+    ("discovery", "", "a flag of 3.6, which only the help of 3.7 still names"),
+    ("discovery-proxy", "", "likewise"),
+    ("distributed-tracing-sampling-rate", "-1", "refused at once: it can mean nothing"),
+];
 
 /// Flags whose refusal says more than etcd's: which values there are, or what is wrong with one.
 const OWN_WORDS: [&str; 5] = [
