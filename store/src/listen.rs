@@ -18,6 +18,7 @@ mod opening;
 mod peers;
 mod pressure;
 mod resets;
+pub(crate) mod waiting;
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -145,9 +146,11 @@ impl Workers {
             let open = Arc::new(AtomicUsize::new(0));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let work = run_worker(queue, Arc::clone(router), Arc::clone(&open));
-            let thread = std::thread::Builder::new()
-                .name(format!("client-{nth}"))
-                .spawn(move || runtime.block_on(work))?;
+            let thread =
+                std::thread::Builder::new().name(format!("client-{nth}")).spawn(move || {
+                    crate::engine::forbid_waiting_for_apply();
+                    runtime.block_on(work);
+                })?;
             workers.push(Worker { sender, open });
             threads.push(thread);
         }

@@ -9,6 +9,9 @@ mod bootstrap;
 mod data;
 mod history;
 mod listeners;
+mod managed;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -39,7 +42,7 @@ use crate::ids::Ids;
 use crate::limits::{ABANDONED_WAITERS_MAX, SPILL_LAST_DEADLINE};
 use crate::listen::{Threads, Workers};
 use crate::metrics::Metrics;
-use crate::offline::{TakeoverError, rejoin};
+use crate::offline::{KEPT_ETCD_DATABASE, TakeoverError, rejoin};
 use crate::raft::{self, Peer, RaftConfig, Unavailable};
 use crate::random::Random;
 use crate::rpc::{self, Leases, Member, Router, SharedHub};
@@ -159,6 +162,13 @@ struct Applying {
     checkpoints: CountedCheckpoints,
 }
 
+impl Applying {
+    fn new(config: &Config, reader: &Reader, observers: &ApplyObservers) -> Self {
+        let checkpoints = CountedCheckpoints::new(config, reader.clone());
+        Self { observers: observers.clone(), checkpoints }
+    }
+}
+
 impl raft::Observer for Applying {
     fn applied(&mut self, commands: &[Command], applied: &mut Applied, took: Duration) {
         self.observers.on_applied(commands, applied, took);
@@ -209,16 +219,14 @@ impl Node {
         let listeners = Listeners::bind(&config).await?;
         let random = Random::from_system();
         let Bootstrapped { engine, wal, ids, peers, members, taken_over, check } =
-            Box::pin(bootstrap::bootstrap(&config, &random)).await?;
+            Box::pin(bootstrap::bootstrap(&config, &listeners, &random)).await?;
         let reader = engine.reader();
 
         let observers = ApplyObservers::new(&config, &reader, gate, wal.tail());
         let tasks = Tasks::new();
         let stop = CancellationToken::new();
         let wal_timings = wal.timings();
-        let checkpoints = CountedCheckpoints::new(&config, reader.clone());
-        let applying = Applying { observers: observers.clone(), checkpoints };
-        let machine = raft::Applier::new(engine, applying);
+        let machine = raft::Applier::new(engine, Applying::new(&config, &reader, &observers));
         let deadline = Duration::from_secs(5) + 2 * config.raft.election_timeout;
         let raft_config = raft_config(&config, ids, members, deadline, &random);
         let transport = rpc::Transport::new(peers.clone(), config.raft.election_timeout);
@@ -237,6 +245,7 @@ impl Node {
             peers,
             links: transport.links,
             taken_over,
+            etcd_database: config.disk.data_dir.join(KEPT_ETCD_DATABASE),
             promotions: 0.into(),
             wal: wal_timings,
             hashes: rpc::HashKvCache::default(),
@@ -482,8 +491,15 @@ fn start_cluster_tasks(
     };
     spawn("checkpoint turns", stagger_checkpoints(own()).boxed());
     spawn("probes", cluster::probe(own()).boxed());
+    spawn("clocks", rpc::compare_clocks(own()).boxed());
     spawn("links", rpc::link::maintain(own()).boxed());
     spawn("fence", cluster::fence::run(own()).boxed());
+    if let Some(path) = config.cluster.desired_members_file.clone() {
+        let asks = cluster::managed::ask_if_removed(own(), path.clone(), rpc::Dialer::new(config));
+        spawn("early removal", asks.boxed());
+        spawn("desired members", cluster::managed::remove_unlisted(own(), path).boxed());
+        spawn("removal", managed::mark_when_removed(own(), config.disk.data_dir.clone()).boxed());
+    }
     if let Some(delay) = config.cluster.auto_defrag_delay {
         spawn("automatic defragmentation", cluster::auto_defrag::run(own(), delay).boxed());
     }

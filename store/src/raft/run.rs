@@ -20,7 +20,7 @@ use super::propose::{self, Proposal};
 use super::reads::{READS_WAITING_MAX, ReadIndexer};
 use super::replies::Caller;
 use super::types::{Peer, Types};
-use super::{check_quorum, confirm, election, watchdog};
+use super::{check_quorum, confirm, election, revocations, watchdog};
 use crate::limits::PROPOSALS_WAITING_MAX;
 use crate::wal::writer::AbortOnPanic;
 use crate::wal::{self, Wal};
@@ -184,14 +184,24 @@ impl Member {
     ) -> Box<dyn FnOnce()> {
         let checkpoints = machine.checkpoints();
         let log = LogStore::new(self.wal.clone(), self.progress.clone());
-        let raft = match self.start_raft(log.clone(), machine, peers.clone()).await {
-            Ok(raft) => raft,
+        match self.start_raft(log.clone(), machine, peers.clone()).await {
+            Ok(raft) => self.serve(raft, log, checkpoints, peers, started).await,
             Err(error) => {
                 self.wal.close();
-                return Box::new(move || drop(started.send(Err(error))));
+                Box::new(move || drop(started.send(Err(error))))
             }
-        };
+        }
+    }
 
+    /// Runs the tasks around a started Raft until it stops.
+    async fn serve<S: StateMachine>(
+        self,
+        raft: Node<S>,
+        log: LogStore,
+        checkpoints: S::Checkpoints,
+        peers: impl Peers,
+        started: oneshot::Sender<Result<Started, StartError>>,
+    ) -> Box<dyn FnOnce()> {
         let progress = self.progress;
         let RaftConfig { segment_bytes, heartbeat, election_timeout, request_timeout, .. } =
             self.config;
@@ -240,6 +250,7 @@ impl Member {
             spawn(confirm::request_acks(progress.clone(), peers)),
             spawn(changes.run(self.changing)),
             spawn(deliver_heartbeats),
+            spawn(revocations::inherit(progress.clone(), log.clone(), heartbeat)),
             spawn(check_quorum::watch(raft.clone(), progress.clone(), heartbeat, election_timeout)),
             spawn(election::run(raft.clone(), progress.clone(), election_timeout)),
             spawn(snapshot_receiver.expire_partial()),

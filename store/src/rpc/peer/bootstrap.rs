@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
 use proto::peer as pb;
 use tokio::time::timeout;
 
@@ -11,6 +10,9 @@ use super::{Dialer, PROTOCOL, reason};
 use crate::command::MemberId;
 use crate::config::Url;
 use crate::ids::Ids;
+
+/// The header in which a process without data shows its ticket (`cluster/managed`).
+pub(crate) const WAITING: &str = "store-waiting";
 
 /// A cluster's id and members, as reported to a starting process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,18 +54,15 @@ impl Dialer {
 
     /// Whether it is etcd that listens at a URL.
     pub(crate) async fn is_etcd(&self, url: &Url, time_limit: Duration) -> bool {
-        let requested = async {
-            let stream = TokioIo::new(self.dial(url, "http/1.1").await.ok()?);
-            let (mut sender, connection) =
-                hyper::client::conn::http1::handshake(stream).await.ok()?;
-            let request = http::Request::get("/raft/probing").header("host", "peer");
-            let response = sender.send_request(request.body(String::new()).ok()?);
-            let response = tokio::select! {
-                response = response => response.ok()?,
-                Err(_) = connection => return None,
-            };
-            Some(response.status().is_success() && !response.headers().contains_key(PROTOCOL))
-        };
-        timeout(time_limit, requested).await == Ok(Some(true))
+        let page = timeout(time_limit, self.get_probing_page(url)).await.ok().flatten();
+        page.is_some_and(|page| {
+            page.status().is_success() && !page.headers().contains_key(PROTOCOL)
+        })
+    }
+
+    /// The ticket of the process at a URL, if it has no data and waits for a cluster.
+    pub(crate) async fn waiting_ticket(&self, url: &Url, time_limit: Duration) -> Option<u64> {
+        let page = timeout(time_limit, self.get_probing_page(url)).await.ok()??;
+        page.headers().get(WAITING)?.to_str().ok()?.parse().ok()
     }
 }

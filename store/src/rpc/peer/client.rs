@@ -290,7 +290,13 @@ impl PeerClient {
 
     fn reached(&self, to: &PeerAddress) {
         self.if_current(to, |remote| {
-            remote.stats.active.store(true, Relaxed);
+            if !remote.stats.active.swap(true, Relaxed) {
+                // In etcd's words, for which the start script of Bitnami's image waits.
+                tracing::info!(
+                    "remote-peer-id" = format!("{:x}", to.id),
+                    "established TCP streaming connection with remote peer"
+                );
+            }
             remote.reached_at = Instant::now();
             if remote.last_error.take().is_some() {
                 let member = format!("{:x}", to.id);
@@ -326,10 +332,15 @@ impl PeerClient {
         remote.map(|remote| Arc::clone(&remote.stats)).unwrap_or_default()
     }
 
+    /// The URL that the calls to a member use now, and the dialer for it.
+    pub(super) fn current_route(&self, to: &PeerAddress) -> io::Result<(Url, Dialer)> {
+        let attempt = self.with_remote(to, |remote| remote.attempt).map_err(io::Error::other)?;
+        self.route(to, attempt).map_err(io::Error::other)
+    }
+
     /// Opens a connection for a link, to the URL that the calls use.
     pub(super) async fn dial(&self, to: &PeerAddress) -> io::Result<PeerStream> {
-        let attempt = self.with_remote(to, |remote| remote.attempt).map_err(io::Error::other)?;
-        let (url, dialer) = self.route(to, attempt).map_err(io::Error::other)?;
+        let (url, dialer) = self.current_route(to)?;
         // The other end makes calls too, so it must prove as much as on the peer port.
         if dialer.listens_only_with_tls && !url.tls() {
             return Err(io::Error::other("this member takes calls only over TLS"));

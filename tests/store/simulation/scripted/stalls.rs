@@ -91,7 +91,7 @@ impl Client {
         self.leases().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap();
     }
 
-    async fn renew(&self, id: i64) -> i64 {
+    pub(super) async fn renew(&self, id: i64) -> i64 {
         let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
         let mut responses = self.leases().lease_keep_alive(renewal).await.unwrap().into_inner();
         responses.message().await.unwrap().unwrap().ttl
@@ -102,7 +102,7 @@ impl Client {
         self.leases().lease_time_to_live(request).await.unwrap().into_inner().granted_ttl
     }
 
-    async fn page(&self, path: &str) -> String {
+    pub(super) async fn page(&self, path: &str) -> String {
         let mut stream = UnixStream::connect(format!("n{}.client", self.number)).await.unwrap();
         let request =
             format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
@@ -220,6 +220,13 @@ fn a_renewal_waits_for_apply_only_behind_a_grant_or_a_revocation() {
         timeout(SECOND, follower.renew(2)).await.unwrap_err();
         timeout(SECOND, follower.renew(3)).await.unwrap_err();
         timeout(SECOND, follower.granted_ttl(3)).await.unwrap_err();
+
+        // Waiting renewals do not hold up another lease of their stream.
+        let ids = std::iter::repeat_n(2, 100).chain([1]);
+        let renewals: Vec<_> = ids.map(|id| pb::LeaseKeepAliveRequest { id }).collect();
+        let stream = follower.leases().lease_keep_alive(tokio_stream::iter(renewals)).await;
+        let first = stream.unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!((first.id, first.ttl), (1, 60));
 
         // A sole voter whose log another member may have, as with a learner.
         let id = follower.status().await.header.unwrap().member_id;
