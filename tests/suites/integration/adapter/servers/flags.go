@@ -11,11 +11,7 @@ import (
 // The server would refuse these flags, and the tests that set them also make sense without.
 var omitted = []string{
 	// These tests visit the resources that discovery lists.
-	"--runtime-config=api/all=true",
 	"--feature-gates=AllAlpha=true,AllBeta=true",
-	// These are the defaults of kube-apiserver.
-	"--audit-log-mode=blocking",
-	"--audit-log-version=audit.k8s.io/v1",
 }
 
 var defaultVersion = feature.DefaultMutableFeatureGate.EmulationVersion()
