@@ -55,8 +55,8 @@ impl Changes {
 pub(crate) fn kept_nospace<'a>(
     alarms: impl IntoIterator<Item = &'a Alarm>,
 ) -> Option<&'static str> {
-    const WARNING: &str = "warning: the alarm NOSPACE is restored too. Puts are refused until you \
-                           make room and run `etcdctl alarm disarm`";
+    const WARNING: &str = "warning: the alarm NOSPACE is restored too. Puts are refused until \
+                           there is room and the alarm is disarmed";
     alarms.into_iter().any(|alarm| alarm.kind == AlarmKind::NoSpace).then_some(WARNING)
 }
 

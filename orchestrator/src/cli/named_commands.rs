@@ -15,7 +15,7 @@ use super::grammar::Args;
 
 /// What only the `store` binary prints: its command line, and features that `up` never turns on.
 const ONLY_STORE_BINARY: &str = "config/ offline/ logging/ main.rs manual.rs remedy.rs auth/jwt.rs \
-    cluster/discovery.rs cluster/replace.rs http/access.rs";
+    cluster/discovery.rs cluster/managed.rs cluster/replace.rs http/access.rs node/managed.rs";
 /// Files, with names in them that the program need not have.
 const EXCEPTIONS: &[(&str, &str)] = &[
     // Of sysctl, kubectl, docker, helm and firewall-cmd, which the text names.
@@ -44,6 +44,9 @@ const EXCEPTIONS: &[(&str, &str)] = &[
     ("image/import.rs", "--skip-hash-check"),
     ("node.rs", "--initial-cluster, --initial-cluster-state"),
     ("rpc/peer/dial.rs", "--peer-auto-tls, --peer-cert-file"),
+    // Flags of etcd 3.5 that the text refuses.
+    ("config/check.rs", "--proxy"),
+    ("config/discovery.rs", "--discovery"),
     // The description of a metric.
     ("metrics/applied.rs", "--warning-apply-duration"),
 ];
