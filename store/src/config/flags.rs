@@ -131,7 +131,7 @@ impl RawOptions {
             });
         }
 
-        // Of a repeated flag the last value counts, also if that is the default.
+        // The last value of a repeated flag counts, even if it is the default.
         if let Support::Renamed(successor) = flag.support {
             self.renamed.remove(successor);
         }
