@@ -183,7 +183,8 @@ fn sigkill_for_the_whole_group_leaves_no_daemon() {
 /// Method: a shell with job control runs `up --rm` on a terminal, and resumes it after Ctrl-Z.
 #[test]
 fn the_command_keeps_the_terminal() {
-    const IN_SHELL: &str = r#"exec setsid --ctty $BECOME_USER \
+    // Tests that run as a background job ignore SIGINT, and a shell cannot trap it then.
+    const IN_SHELL: &str = r#"exec env --default-signal=INT setsid --ctty $BECOME_USER \
         sh -mc '"$@"; echo "suspended $?"; fg >/dev/null; echo "ended $?"' sh <"$TERMINAL" "#;
     if !tests::root("rootless::side_by_side::the_command_keeps_the_terminal") {
         return;
