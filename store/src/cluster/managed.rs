@@ -58,7 +58,7 @@ fn parse(text: &str, member: &MemberConfig) -> Result<ClusterMap, String> {
 }
 
 /// The answer of a process without data. It is a hash of the name and the list, so that an answer
-/// counts neither from a stranger at a reused address nor from one that expects another founder.
+/// counts neither from another process at a reused address nor from one with a different list.
 pub(crate) fn ticket(name: &str, listed: &ClusterMap) -> u64 {
     ids::member_id(&[name], &urls::cluster_text(listed)).0
 }
