@@ -149,8 +149,13 @@ fn only_the_command_prints_and_failures_leave_nothing() {
     says(host.orchestrator("up --rm --backup-url /var/lib/saved -- true"), "its own /var/lib");
     std::os::unix::fs::symlink("/var/log", host.path("link")).expect("a link");
     says(host.orchestrator("up --rm --etcd-snapshot-dir link/saved -- true"), "its own /var/log");
-    let output = host.orchestrator("up --rm --no-node -- ./absent").output().expect("it starts");
-    assert!(!output.status.success() && text(&output).contains("cannot run ./absent"));
+    fs::write(host.path("plain"), "").expect("a file");
+    for (program, code) in [("./absent", 127), ("./plain", 126)] {
+        let output =
+            host.orchestrator("up --rm --no-node --").arg(program).output().expect("it starts");
+        assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+        assert!(text(&output).contains(&format!("cannot run {program}")));
+    }
     assert!(!has_data(&host));
 
     // As a power cut leaves it.

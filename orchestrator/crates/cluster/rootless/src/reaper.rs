@@ -6,12 +6,11 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::io::Write as _;
+use std::io::{ErrorKind, Write as _};
 use std::os::unix::process::{CommandExt as _, parent_id};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use anyhow::Context as _;
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, setsid};
@@ -41,14 +40,23 @@ pub(crate) fn run(name: &OsStr, arguments: &[OsString]) -> anyhow::Result<ExitCo
 
     let mut command = Command::new(name);
     command.args(arguments);
-    let program = Supervised::spawn(command, false)
-        .with_context(|| format!("cannot run {}", name.display()))?;
+    let program = match Supervised::spawn(command, false) {
+        Ok(program) => program,
+        Err(error) => return Ok(report_failed_start(name, &error)),
+    };
     // A SIGKILL for the caller's whole group must miss this process.
     setsid()?;
 
     let code = wait(&program, caller);
     end_descendants();
     Ok(code?)
+}
+
+/// Returns a shell's exit code: 127 for a missing program, and 126 for one that cannot run.
+fn report_failed_start(name: &OsStr, error: &anyhow::Error) -> ExitCode {
+    let _ = writeln!(std::io::stderr(), "error: cannot run {}: {error:#}", name.display());
+    let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+    ExitCode::from(if kind == Some(ErrorKind::NotFound) { 127 } else { 126 })
 }
 
 /// Waits for the end of the program or of the caller, and reaps orphans meanwhile.
