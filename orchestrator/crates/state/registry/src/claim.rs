@@ -21,7 +21,7 @@ pub enum ClaimError {
     /// Another API server uses it.
     #[error(
         "a kube-apiserver is running on the store ({0}): stop it and its cluster first, or use \
-         another store"
+         another store; a killed one counts as running until its lease ends, so wait and try again"
     )]
     InUse(String),
     /// It holds objects that cannot be read.
