@@ -87,7 +87,7 @@ impl Environment {
     /// The type of a new expression, which must be one of `results` if there are any.
     pub(crate) fn check(&self, text: &str, results: &[&str]) -> Result<Type, String> {
         let of = self.type_of(&Program::compile(text, &self.declared))?;
-        if results.is_empty() || results.iter().any(|name| of.may_be(name)) {
+        if results.is_empty() || results.iter().any(|name| of.may_be_exactly(name)) {
             return Ok(of);
         }
         Err(format!("must evaluate to {} but got {of}", results.join(" or ")))
@@ -95,8 +95,15 @@ impl Environment {
 
     fn type_of(&self, program: &Program) -> Result<Type, String> {
         let [request, namespace] = &*TYPES;
-        let types =
-            [("request", request), ("namespaceObject", namespace), ("variables", &self.variables)];
+        let any = Type::certain_dyn();
+        let types = [
+            ("object", &any),
+            ("oldObject", &any),
+            ("params", &any),
+            ("request", request),
+            ("namespaceObject", namespace),
+            ("variables", &self.variables),
+        ];
         program.check(&types).map(|(of, _)| of)
     }
 }
@@ -115,12 +122,26 @@ mod tests {
             ("namespaceObject == null || namespaceObject.metadata.labels.a == request.name", ""),
             ("authorizer.group('').resource('pods').check('get').allowed()", ""),
             ("Object{a: 1, b: 'c'} == object", ""),
+            ("object.a && object.b.all(x, x)", ""),
+            ("dyn(optional.of(true)).orValue(false)", ""),
+            ("object.spec.paused", "must evaluate to bool but got dyn"),
+            ("true ? object['a'] : false", "must evaluate to bool but got dyn"),
+            ("1 in [1, object.a]", "expected type 'int' but found 'dyn' in a literal"),
             ("request.user == 'a'", "undefined field 'user'"),
             ("variables.other", "undefined field 'other'"),
             ("variables.none", "must evaluate to bool but got list(double)"),
         ] {
             let error = environment.check(text, &["bool"]).err().unwrap_or_default();
             assert_eq!(error.trim_start_matches("compilation failed: "), why, "{text}");
+        }
+
+        for (text, result, fits) in [
+            ("Object{}", "Object", true),
+            ("{'a': 1}", "Object", false),
+            ("true ? [JSONPatch{}] : []", "list(JSONPatch)", true),
+            ("[{'op': 'add'}]", "list(JSONPatch)", false),
+        ] {
+            assert_eq!(environment.check(text, &[result]).is_ok(), fits, "{text}");
         }
 
         let sum = environment.compile("type(variables.none.sum()) == double");

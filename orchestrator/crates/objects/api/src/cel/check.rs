@@ -6,7 +6,8 @@
 
 use std::num::Saturating;
 
-use super::compile::{Comprehension, Macro, Node};
+use super::compile::{Comprehension, Macro, Node, undeclared};
+use super::object::{OBJECT, PATCH, PATCH_STRINGS};
 use super::{Program, Type, Value, library, overloads, unescape};
 
 type Count = Saturating<u64>;
@@ -81,10 +82,7 @@ impl<'a> Scope<'a> {
     fn node(&mut self, node: &'a Node) -> Checked {
         match node {
             Node::Literal(value) => Ok(literal(value)),
-            Node::Variable(name) => Ok(match self.variables.iter().rfind(|(one, _)| one == name) {
-                Some((_, estimate)) => estimate.clone(),
-                None => Estimate::computed(Type::DYN, ONE, ZERO),
-            }),
+            Node::Variable(name) => self.variable(name),
             Node::Select(of, name) => select(&self.node(of)?, name, false),
             Node::Has(of, name) => {
                 let of = self.node(of)?;
@@ -109,12 +107,13 @@ impl<'a> Scope<'a> {
                     Err(format!("invalid {name} argument"))
                 }
                 ("format", [text, values]) if *method => self.format(text, values),
-                ("@object", [Node::Map(fields)]) => {
-                    let mut cost = MAP;
-                    for (_, value, _) in fields {
-                        cost += self.node(value)?.cost;
-                    }
-                    Ok(Estimate::computed(Type::DYN, cost, ZERO))
+                ("quantity", [Node::Literal(Value::String(text))])
+                    if library::quantity::is_too_long(text) =>
+                {
+                    Err(library::quantity::TOO_LONG.to_owned())
+                }
+                ("@object", [Node::Literal(Value::String(type_name)), Node::Map(fields)]) => {
+                    self.object(type_name, fields)
                 }
                 _ => call(
                     name,
@@ -139,6 +138,43 @@ impl<'a> Scope<'a> {
             }
             Node::Comprehension(comprehension) => self.comprehension(comprehension),
         }
+    }
+
+    fn variable(&self, name: &str) -> Checked {
+        match self.variables.iter().rfind(|(one, _)| *one == name) {
+            Some((_, estimate)) => Ok(estimate.clone()),
+            // As upstream, the types of mutations are not values.
+            None if matches!(name, OBJECT | PATCH) => {
+                Err(format!("reference to undefined type: {name}"))
+            }
+            None => Ok(Estimate::computed(Type::DYN, ONE, ZERO)),
+        }
+    }
+
+    /// `JSONPatch{…}`, or `Object{…}` with any path after `Object`.
+    fn object(&mut self, type_name: &str, fields: &'a [(Node, Node, bool)]) -> Checked {
+        let of = match type_name.split_once('.') {
+            None if type_name == PATCH => PATCH,
+            None if type_name == OBJECT => OBJECT,
+            Some((OBJECT, _)) => OBJECT,
+            _ => return Err(undeclared(type_name)),
+        };
+
+        let mut object = Estimate::computed(Type::plain(of), MAP, ZERO);
+        for (name, value, optional) in fields {
+            let Node::Literal(Value::String(name)) = name else {
+                unreachable!("a field's name is a string")
+            };
+            let expected = select(&object, name, *optional)?.of;
+            let Estimate { of: given, cost, .. } = self.node(value)?;
+            if expected.unify(&given).is_none() {
+                return Err(format!(
+                    "expected type of field '{name}' is '{expected}' but provided type is '{given}'"
+                ));
+            }
+            object.cost += cost;
+        }
+        Ok(object)
     }
 
     /// `text.format(values)`. The clauses are checked if both are literals.
@@ -169,7 +205,7 @@ impl<'a> Scope<'a> {
         for (node, optional) in nodes {
             let one = self.node(node)?;
             let of = if optional { one.of.content() } else { &one.of };
-            let of = match all.of.unify(of) {
+            let of = match all.of.unify(of).filter(|_| !all.of.differs_by_dyn(of)) {
                 _ if all.size == ZERO => of.clone(),
                 Some(common) => common,
                 None if self.allows_mixed_literals => Type::DYN,
@@ -194,6 +230,9 @@ impl<'a> Scope<'a> {
                 (Type::plain("int"), item.clone())
             }
             ("map", [key, value], false) => (key.clone(), value.clone()),
+            ("dyn", _, false) if range.of.is_certain_dyn => {
+                (Type::certain_dyn(), Type::certain_dyn())
+            }
             ("dyn", ..) => (Type::DYN, Type::DYN),
             _ => {
                 let why = "cannot be range of a comprehension (must be list, map, or dynamic)";
@@ -226,7 +265,7 @@ impl<'a> Scope<'a> {
         let step = filter.map_or(ZERO, |filter| filter.cost) + body.cost + Saturating(overhead);
         let steps = if once { ONE } else { range.size };
         let size = if of.name == "bool" { ONE } else { steps };
-        Ok(Estimate::computed(of, range.cost + steps * step + ONE, size))
+        Ok(Estimate::computed(of.uncertain(), range.cost + steps * step + ONE, size))
     }
 }
 
@@ -251,12 +290,16 @@ fn boolean(estimate: &Estimate) -> Checked<Type> {
 
 fn select(from: &Estimate, name: &str, optional: bool) -> Checked {
     let owner = from.of.content();
+    let (string, any) = (Type::plain("string"), Type::certain_dyn());
     let field = match (&owner.fields, owner.name) {
         (Some(fields), _) => {
             let field = fields.get(name).or_else(|| fields.get(&unescape(name)));
             field.ok_or_else(|| format!("undefined field '{name}'"))?
         }
         (_, "map") => &owner.params[1],
+        (_, PATCH) if PATCH_STRINGS.contains(&name) => &string,
+        (_, PATCH) if name != "value" => return Err(format!("undefined field '{name}'")),
+        (_, OBJECT | PATCH) => &any,
         (_, "dyn") => owner,
         _ => return Err(format!("type '{owner}' does not support field selection")),
     };
@@ -277,6 +320,10 @@ fn call(name: &str, method: bool, args: &[Estimate]) -> Checked {
         }
         ("_?_:_", [test, a, b]) => {
             Estimate::computed(of, test.cost + a.cost.max(b.cost), a.size.max(b.size))
+        }
+        ("dyn", _) => Estimate::computed(Type::certain_dyn(), cost + ONE, ZERO),
+        ("_[_]", [from, _]) if from.of.is_certain_dyn => {
+            from.part(&Type::certain_dyn(), cost + ONE)
         }
         ("_[_]", [from, _]) => from.part(&of, cost + ONE),
         _ => {

@@ -174,7 +174,10 @@ impl Compiler<'_> {
                 Some(name) if self.declared.contains(&name) => Node::Call {
                     name: "@object".into(),
                     method: false,
-                    args: vec![self.entries(&fields.entries)?],
+                    args: vec![
+                        Node::Literal(fields.type_name.as_str().into()),
+                        self.entries(&fields.entries)?,
+                    ],
                 },
                 _ => return Err(undeclared(&fields.type_name)),
             },

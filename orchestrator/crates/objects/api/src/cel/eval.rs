@@ -9,6 +9,7 @@ use kube_cel::cel::objects::Key;
 
 use super::compile::{Comprehension, Macro, Node};
 use super::library::lists;
+use super::object::{self, Object};
 use super::unordered::Unordered;
 use super::value::{self, as_optional, optional};
 use super::{Authorizer, CALL_LIMIT, Error, Outcome, Program, Value};
@@ -33,8 +34,6 @@ pub(crate) struct Evaluator<'a> {
     /// The sets and map lists of the variables, and those that `+` has made of them.
     pub(super) imported: Unordered,
     pub(super) merged: Unordered,
-    /// The objects that a mutation has built, by their address, which holding them reserves.
-    pub(super) objects: BTreeMap<usize, Value>,
     pub(super) authorizer: Option<&'a Authorizer>,
     /// Where the variables of comprehensions begin in `bound`.
     declared: usize,
@@ -63,7 +62,6 @@ impl<'a> Evaluator<'a> {
         if self.evaluated.is_empty() {
             self.items = 0;
             self.merged = Unordered::default();
-            self.objects.clear();
         }
         let outcome = self.eval(root(program)?);
         // An exceeded cost limit is an error whatever the operators made of it.
@@ -117,7 +115,7 @@ impl<'a> Evaluator<'a> {
     fn charge_within(&mut self, value: &Value, depth: usize) -> Outcome<()> {
         let depth = depth.checked_sub(1).ok_or(Error::CallLimit)?;
         self.charge(2)?;
-        match value {
+        match object::contents(value) {
             Value::String(text) => self.charge(text.len()),
             Value::Bytes(bytes) => self.charge(bytes.len()),
             Value::List(items) => items.iter().try_for_each(|item| self.charge_within(item, depth)),
@@ -335,6 +333,9 @@ fn decide(decisive: bool, operands: impl Iterator<Item = Outcome>) -> Outcome {
 pub(super) fn select(of: &Value, name: &str, maybe: bool) -> Outcome {
     if let Some(inner) = as_optional(of) {
         return inner.map_or_else(|| Ok(optional(None)), |inner| select(inner, name, true));
+    }
+    if let Some(object) = value::downcast::<Object>(of) {
+        return Ok(object.select(name, maybe));
     }
     let found = value::field(of, name).or_else(|| value::field(of, &value::unescape(name)));
     let found = found.cloned().or_else(|| super::authorizer::select(of, name));

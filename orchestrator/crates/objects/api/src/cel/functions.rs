@@ -4,12 +4,12 @@
 //! index, equality, membership) is done here.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
 
 use kube_cel::cel::objects::Key;
 
 use super::eval::{STEP, no_such_key, select};
-use super::value::{self, as_optional, optional};
+use super::object::{self, Object};
+use super::value::{self, as_optional, downcast, optional};
 use super::{Error, Evaluator, Outcome, Value, authorizer, library};
 
 impl Evaluator<'_> {
@@ -57,9 +57,13 @@ impl Evaluator<'_> {
                 let inner = as_optional(one).ok_or(Error::Overload)?.cloned();
                 inner.ok_or_else(|| Error::Failed("optional.none() dereference".into()))?
             }
-            ("type", [one]) => self.type_of(one),
+            ("type", [one]) => value::type_of(one),
             ("dyn", [one]) => one.clone(),
-            ("@object", [one]) => self.mark_object(one)?,
+            ("@object", [Value::String(type_name), all @ Value::Map(fields)]) => {
+                self.keep(1 + count_items(all))?;
+                object::build(type_name, fields)
+            }
+            ("optional.ofNonZeroValue", [one]) if object::is_empty(one) => optional(None),
             _ if authorizer::FUNCTIONS.contains(&name) => self.authorize(name, args)?,
             _ => {
                 args.iter().try_for_each(|arg| self.charge_size(arg))?;
@@ -72,24 +76,6 @@ impl Evaluator<'_> {
                 result
             }
         })
-    }
-
-    /// Remembers that a map was written as `Object{…}` or `JSONPatch{…}`.
-    fn mark_object(&mut self, object: &Value) -> Outcome {
-        let Value::Map(fields) = object else { return Err(Error::Overload) };
-        self.keep(1 + count_items(object))?;
-        self.objects.insert(Arc::as_ptr(&fields.map).addr(), object.clone());
-        Ok(object.clone())
-    }
-
-    /// As upstream, the type of a marked object is `type`.
-    fn type_of(&self, one: &Value) -> Value {
-        match one {
-            Value::Map(fields) if self.objects.contains_key(&Arc::as_ptr(&fields.map).addr()) => {
-                Value::Opaque(Arc::new(value::Type("type".into())))
-            }
-            _ => value::type_of(one),
-        }
     }
 
     fn call_library(&mut self, name: &str, method: bool, args: &[Value]) -> Outcome {
@@ -105,6 +91,9 @@ impl Evaluator<'_> {
         self.charge(1)?;
         if let (Some(Some(a)), Some(Some(b))) = (as_optional(a), as_optional(b)) {
             return self.equal(a, b);
+        }
+        if let (Some(a), Some(b)) = (downcast::<Object>(a), downcast::<Object>(b)) {
+            return Ok(a.type_name == b.type_name && self.equal(&a.fields, &b.fields)?);
         }
         match (a, b) {
             (Value::List(a), Value::List(b)) if a.len() == b.len() => {
@@ -148,6 +137,11 @@ fn index(of: &Value, at: &Value, maybe: bool) -> Outcome {
     if let Some(inner) = as_optional(of) {
         return inner.map_or_else(|| Ok(optional(None)), |inner| index(inner, at, true));
     }
+    if let (Some(object), Value::String(name)) = (downcast::<Object>(of), at)
+        && object.is_patch()
+    {
+        return Ok(object.select(name, maybe));
+    }
     let found = match (of, value::lookup_key(at)) {
         (Value::List(items), Some(key)) => {
             let nth = match key {
@@ -167,7 +161,7 @@ fn index(of: &Value, at: &Value, maybe: bool) -> Outcome {
 
 /// The items and entries at all depths of a value whose size has been charged.
 fn count_items(value: &Value) -> usize {
-    match value {
+    match object::contents(value) {
         Value::List(items) => items.iter().map(|item| 1 + count_items(item)).sum(),
         // A hash table takes as much for an entry as a list for several items.
         Value::Map(fields) => fields.map.values().map(|field| 4 + count_items(field)).sum(),

@@ -11,6 +11,7 @@ mod compile;
 mod eval;
 mod functions;
 mod library;
+mod object;
 mod overloads;
 mod source;
 mod types;

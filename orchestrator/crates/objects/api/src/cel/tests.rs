@@ -4,6 +4,8 @@ use serde_json::json;
 
 use super::*;
 
+const DECLARED: [&str; 3] = ["self", "Object", "JSONPatch"];
+
 fn eval_bool(text: &str) -> Outcome<bool> {
     let schema = json!({"properties": {
         "set": {"x-kubernetes-list-type": "set"}, "at": {"format": "date-time"}, "n": {"type": "number"},
@@ -14,7 +16,7 @@ fn eval_bool(text: &str) -> Outcome<bool> {
         "set": [1, 2], "list": [1, 2], "at": "2020-01-01T00:00:00Z", "n": 1, "a-b": {"x": "ü"}, "namespace": "a",
         "span": "1w 2 Hours", "ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2}],
     });
-    let program = Program::compile(text, &["self", "Object"]);
+    let program = Program::compile(text, &DECLARED);
     let mut evaluator = Evaluator::new(BUDGET, &[]);
     let object = evaluator.import(&object, &schema);
     evaluator.bind("self", object);
@@ -49,7 +51,7 @@ fn true_expressions() {
         "'a1b22'.findAll('[0-9]+') == ['1', '22'] && 'äb'.findAll('.', 1) == ['ä'] && 'ä'.findAll('', -1) == ['', '']",
         "'a1'.find('[0-9]') == '1' && 'a'.find('b') == '' && 'ba'.matches(self.namespace)",
         "type(ip('::1')) == net.IP && [Object{}].all(o, type(o) == type) && type({}) == map",
-        "Object{spec: Object.spec{a: 1}} == {'spec': {'a': 1}}",
+        "Object{spec: Object.spec{a: 1}} != {'spec': {'a': 1}}",
     ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
@@ -60,7 +62,7 @@ fn functions_give_upstreams_answers() {
     let lines = include_str!("test_cases.txt").lines();
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let (text, error) = line.split_once(" ; ").unwrap_or((line, ""));
-        let checked = Program::compile(text, &["self"]).check(&[]);
+        let checked = Program::compile(text, &DECLARED).check(&[]);
         match checked.and_then(|_| eval_bool(text).map_err(|why| why.to_string())) {
             Ok(true) if error.is_empty() => {}
             Err(why) if !error.is_empty() && why.contains(error) => {}
@@ -117,6 +119,7 @@ fn failing_expressions() {
         ),
         (&format!("[{}1] == []", "1,".repeat(20_000)), "more than 10000 operators"),
         (&format!("{}{}1", " ".repeat(40_000), "--".repeat(20_000)), "must evaluate to bool"),
+        (&format!("[1]{} == []", ".map(x, Object{a: x, b: x})".repeat(40)), "cost limit exceeded"),
         (&shared, "cost limit exceeded"),
         (&format!("1{}", "+1".repeat(5000)), "max recursion depth exceeded"),
         (&format!("{}1{}", "(".repeat(500), ")".repeat(500)), "compilation failed"),
@@ -147,6 +150,7 @@ fn types_are_checked_and_costs_estimated() {
         ("self.words.exists(w, w.startsWith(1))", "applied to 'string.(int)'"),
         ("has(self.metadata.labels)", "undefined field 'labels'"),
         ("self.words[0].x", "type 'string' does not support field selection"),
+        ("[self.port, 1]", "expected type 'dyn' but found 'int' in a literal"),
         ("self.n || true", "expected type 'bool' but found 'int'"),
         (&format!("[1]{}.size()", ".map(x, {x: x})".repeat(60)), "int 2711"),
     ] {

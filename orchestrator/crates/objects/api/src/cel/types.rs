@@ -26,6 +26,8 @@ pub struct Type {
     pub(super) size_max: u64,
     /// The length of the shortest value in JSON.
     bytes_min: u64,
+    /// Upstream's type is `dyn` too. Any other `dyn` may stand for a type that only upstream infers.
+    pub(super) is_certain_dyn: bool,
 }
 
 impl Type {
@@ -33,7 +35,28 @@ impl Type {
     pub(crate) const DYN: Self = Self::plain("dyn");
 
     pub(super) const fn plain(name: &'static str) -> Self {
-        Self { name, params: Vec::new(), fields: None, size_max: 0, bytes_min: 2 }
+        Self {
+            name,
+            params: Vec::new(),
+            fields: None,
+            size_max: 0,
+            bytes_min: 2,
+            is_certain_dyn: false,
+        }
+    }
+
+    /// The type of a value that is `dyn` for upstream too.
+    pub(crate) fn certain_dyn() -> Self {
+        Self { is_certain_dyn: true, ..Self::DYN }
+    }
+
+    /// This type, without the claim that it is `dyn` for upstream.
+    pub(super) fn uncertain(self) -> Self {
+        Self { is_certain_dyn: false, ..self }
+    }
+
+    fn is_unknown(&self) -> bool {
+        self.name == "dyn" && !self.is_certain_dyn
     }
 
     pub(super) fn generic(name: &'static str, params: Vec<Self>) -> Self {
@@ -64,7 +87,7 @@ impl Type {
             | "list" | "map" => {
                 Self::generic(self.name, self.params.iter().map(Self::as_variable).collect())
             }
-            _ => Self::DYN,
+            _ => Self { is_certain_dyn: self.is_certain_dyn, ..Self::DYN },
         }
     }
 
@@ -79,8 +102,27 @@ impl Type {
     }
 
     /// Whether a value of this type can be of the named one.
-    pub(crate) fn may_be(&self, name: &str) -> bool {
+    pub(super) fn may_be(&self, name: &str) -> bool {
         self.name == name || self.name == "dyn"
+    }
+
+    /// Whether upstream may infer exactly the named type, as it demands of an expression's result.
+    pub(crate) fn may_be_exactly(&self, name: &str) -> bool {
+        let item = name.strip_prefix("list(").and_then(|rest| rest.strip_suffix(')'));
+        match item {
+            Some(item) if self.name == "list" => self.params[0].may_be_exactly(item),
+            _ => self.name == name || self.is_unknown(),
+        }
+    }
+
+    /// Whether upstream certainly has `dyn` in one of two types where the other has something else.
+    pub(super) fn differs_by_dyn(&self, other: &Self) -> bool {
+        if self.name == other.name {
+            return self.params.iter().zip(&other.params).any(|(a, b)| a.differs_by_dyn(b));
+        }
+        // Our `list(dyn)` may be upstream's `dyn`, as after `sort`.
+        let is_static = |one: &Self| one.params.first().unwrap_or(one).name != "dyn";
+        (self.is_certain_dyn && is_static(other)) || (other.is_certain_dyn && is_static(self))
     }
 
     /// How many values of it fit into a request.
@@ -95,7 +137,8 @@ impl Type {
             (!never.contains(&candidate.name)).then(|| candidate.clone())
         };
         match (self.name, other.name) {
-            ("dyn", _) | (_, "dyn") => Some(Self::DYN),
+            _ if self.is_unknown() || other.is_unknown() => Some(Self::DYN),
+            ("dyn", _) | (_, "dyn") => Some(Self::certain_dyn()),
             ("null", _) => nullable(other),
             (_, "null") => nullable(self),
             (ours, theirs) if ours != theirs => None,
@@ -139,7 +182,7 @@ impl Type {
             ("integer", _) => ("int", 1, 0),
             _ => return Self::DYN,
         };
-        Self { bytes_min, size_max, ..Self::plain(name) }
+        Self { bytes_min, size_max, is_certain_dyn: name == "dyn", ..Self::plain(name) }
     }
 
     fn of_properties(schema: &Json, resource: bool) -> Self {

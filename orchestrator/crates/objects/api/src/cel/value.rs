@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kube_cel::cel::objects::{Key, KeyRef, Map, Opaque, OptionalValue};
 use serde_json::Value as Json;
 
+use super::object::{self, Object};
 use super::unordered::Keys;
 use super::{Error, Evaluator, Outcome, Value, library};
 use crate::validate::error::list;
@@ -61,7 +62,7 @@ impl Evaluator<'_> {
 }
 
 pub(super) fn json(value: &Value) -> Outcome<Json> {
-    Ok(match value {
+    Ok(match object::contents(value) {
         Value::Null => Json::Null,
         Value::Bool(truth) => (*truth).into(),
         Value::Int(number) => (*number).into(),
@@ -176,6 +177,8 @@ pub(super) fn type_of(value: &Value) -> Value {
         Value::Null => "null_type".into(),
         Value::Timestamp(_) => TIMESTAMP.into(),
         Value::Duration(_) => DURATION.into(),
+        // As upstream, the type of a mutation's object is `type`.
+        Value::Opaque(_) if downcast::<Object>(value).is_some() => "type".into(),
         Value::Opaque(opaque) => opaque.runtime_type_name().into(),
         other => other.type_of().to_string(),
     })))

@@ -216,7 +216,7 @@ fn mutations(spec: &Value, path: &Path, expression: Expression<'_>, causes: &mut
     for (path, one) in items(spec, "mutations", path) {
         one_of(one, "patchType", &["ApplyConfiguration", "JSONPatch"], &path, causes);
         let (wanted, other, result) = match text(one, "patchType") {
-            "JSONPatch" => ("jsonPatch", "applyConfiguration", "list"),
+            "JSONPatch" => ("jsonPatch", "applyConfiguration", "list(JSONPatch)"),
             "ApplyConfiguration" => ("applyConfiguration", "jsonPatch", "Object"),
             _ => continue,
         };

@@ -1,0 +1,89 @@
+//! The values of `Object{…}`, `Object.spec{…}` and `JSONPatch{…}` in mutating policies.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kube_cel::cel::objects::{Key, Map, Opaque};
+
+use super::Value;
+use super::value::{self, downcast};
+
+pub(super) const OBJECT: &str = "Object";
+pub(super) const PATCH: &str = "JSONPatch";
+/// The fields of a `JSONPatch` beside `value`. An empty one counts as not set.
+pub(super) const PATCH_STRINGS: [&str; 3] = ["op", "path", "from"];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Object {
+    pub(super) type_name: Arc<String>,
+    /// A map of the fields.
+    pub(super) fields: Value,
+    /// The fields as a selection gives them: as upstream, objects within an `Object` become maps.
+    selectable: Value,
+}
+
+impl Opaque for Object {
+    fn runtime_type_name(&self) -> &str {
+        self.type_name.as_str()
+    }
+}
+
+impl Object {
+    pub(super) fn is_patch(&self) -> bool {
+        self.type_name.as_str() == PATCH
+    }
+
+    /// The value of `object.name`, or of `object.?name`.
+    pub(super) fn select(&self, name: &str, maybe: bool) -> Value {
+        let found = value::field(&self.selectable, &value::unescape(name)).cloned();
+        let is_string = self.is_patch() && PATCH_STRINGS.contains(&name);
+        match found.filter(|found| !(is_string && found.is_zero())) {
+            found if maybe => value::optional(found),
+            Some(found) => found,
+            None if is_string => Value::from(""),
+            None => Value::Null,
+        }
+    }
+}
+
+/// An object of the named type.
+pub(super) fn build(type_name: &Arc<String>, given: &Map) -> Value {
+    let is_patch = type_name.as_str() == PATCH;
+    let fields = if is_patch { patch_fields(given) } else { Value::Map(given.clone()) };
+    let selectable = if is_patch { fields.clone() } else { with_maps(&fields) };
+    Value::Opaque(Arc::new(Object { type_name: Arc::clone(type_name), fields, selectable }))
+}
+
+/// The map of an object's fields; any other value is itself.
+pub(super) fn contents(one: &Value) -> &Value {
+    downcast::<Object>(one).map_or(one, |object| &object.fields)
+}
+
+/// Whether a value is an object without fields, which a patch never is.
+pub(super) fn is_empty(one: &Value) -> bool {
+    downcast::<Object>(one).is_some_and(|object| object.fields.is_zero())
+}
+
+/// As upstream, a patch always has `op` and `path`, and never an empty `from`.
+fn patch_fields(given: &Map) -> Value {
+    let [op, path, from] = PATCH_STRINGS.map(Key::from);
+    let empty = Value::from("");
+    let mut fields = BTreeMap::from([(op, empty.clone()), (path, empty.clone())]);
+    fields.extend(value::entries(given));
+    if fields.get(&from) == Some(&empty) {
+        fields.remove(&from);
+    }
+    value::map(fields)
+}
+
+/// A copy of a value whose size has been charged, with a map for each `Object` in it.
+fn with_maps(one: &Value) -> Value {
+    match (one, downcast::<Object>(one)) {
+        (Value::List(items), _) => Value::List(Arc::new(items.iter().map(with_maps).collect())),
+        (Value::Map(fields), _) => {
+            value::map(fields.map.iter().map(|(key, field)| (key.clone(), with_maps(field))))
+        }
+        (_, Some(object)) if !object.is_patch() => object.selectable.clone(),
+        _ => one.clone(),
+    }
+}
