@@ -124,6 +124,10 @@ mod tests {
             ("Object{a: 1, b: 'c'} == object", ""),
             ("object.a && object.b.all(x, x)", ""),
             ("dyn(optional.of(true)).orValue(false)", ""),
+            ("object.?a['b'].orValue(false)", ""),
+            ("object.a[?'b'].orValue(false)", ""),
+            ("(true ? {'a': object.a} : {object.b: true})['a']", ""),
+            ("object.?a.orValue(false)", "must evaluate to bool but got dyn"),
             ("object.spec.paused", "must evaluate to bool but got dyn"),
             ("true ? object['a'] : false", "must evaluate to bool but got dyn"),
             ("1 in [1, object.a]", "expected type 'int' but found 'dyn' in a literal"),
@@ -137,6 +141,7 @@ mod tests {
 
         for (text, result, fits) in [
             ("Object{}", "Object", true),
+            ("Object.spec{}", "Object", false),
             ("{'a': 1}", "Object", false),
             ("true ? [JSONPatch{}] : []", "list(JSONPatch)", true),
             ("[{'op': 'add'}]", "list(JSONPatch)", false),

@@ -16,6 +16,8 @@ const ONE: Count = Saturating(1);
 /// The cost of building a list, and a map.
 const LIST: Count = Saturating(10);
 const MAP: Count = Saturating(30);
+/// The one type of `Object.spec{…}` and of all other paths.
+const OBJECT_PART: &str = "Object.*";
 
 /// The inferred type, cost and size of an expression.
 #[derive(Debug, Clone)]
@@ -107,11 +109,6 @@ impl<'a> Scope<'a> {
                     Err(format!("invalid {name} argument"))
                 }
                 ("format", [text, values]) if *method => self.format(text, values),
-                ("quantity", [Node::Literal(Value::String(text))])
-                    if library::quantity::is_too_long(text) =>
-                {
-                    Err(library::quantity::TOO_LONG.to_owned())
-                }
                 ("@object", [Node::Literal(Value::String(type_name)), Node::Map(fields)]) => {
                     self.object(type_name, fields)
                 }
@@ -156,7 +153,7 @@ impl<'a> Scope<'a> {
         let of = match type_name.split_once('.') {
             None if type_name == PATCH => PATCH,
             None if type_name == OBJECT => OBJECT,
-            Some((OBJECT, _)) => OBJECT,
+            Some((OBJECT, _)) => OBJECT_PART,
             _ => return Err(undeclared(type_name)),
         };
 
@@ -299,7 +296,7 @@ fn select(from: &Estimate, name: &str, optional: bool) -> Checked {
         (_, "map") => &owner.params[1],
         (_, PATCH) if PATCH_STRINGS.contains(&name) => &string,
         (_, PATCH) if name != "value" => return Err(format!("undefined field '{name}'")),
-        (_, OBJECT | PATCH) => &any,
+        (_, OBJECT | OBJECT_PART | PATCH) => &any,
         (_, "dyn") => owner,
         _ => return Err(format!("type '{owner}' does not support field selection")),
     };

@@ -235,7 +235,7 @@ impl<'a> Evaluator<'a> {
 
     fn comprehension(&mut self, one: &'a Comprehension) -> Outcome {
         let range = self.eval(&one.range)?;
-        let pairs: Vec<(Value, Value)> = match (&range, one.kind) {
+        let pairs: Vec<(Value, Value)> = match (object::contents(&range), one.kind) {
             (_, Macro::OptMap | Macro::OptFlatMap) => {
                 let inner = as_optional(&range).ok_or(Error::Overload)?;
                 inner.map(|inner| (Value::Null, inner.clone())).into_iter().collect()

@@ -52,6 +52,11 @@ impl Evaluator<'_> {
                 self.charge(text.len() / 100)?;
                 size(text.chars().count())
             }
+            // A stored expression may read an object as a map.
+            ("size" | "@in", [.., last]) if downcast::<Object>(last).is_some() => {
+                let args: Vec<Value> = args.iter().map(object::contents).cloned().collect();
+                self.function(name, method, &args)?
+            }
             ("hasValue", [one]) => as_optional(one).ok_or(Error::Overload)?.is_some().into(),
             ("value", [one]) => {
                 let inner = as_optional(one).ok_or(Error::Overload)?.cloned();
@@ -142,7 +147,7 @@ fn index(of: &Value, at: &Value, maybe: bool) -> Outcome {
     {
         return Ok(object.select(name, maybe));
     }
-    let found = match (of, value::lookup_key(at)) {
+    let found = match (object::contents(of), value::lookup_key(at)) {
         (Value::List(items), Some(key)) => {
             let nth = match key {
                 Key::Int(nth) => usize::try_from(nth).ok(),
@@ -171,7 +176,7 @@ fn count_items(value: &Value) -> usize {
 
 /// About how many bytes `format` makes of the scalars in a value, apart from its strings and bytes.
 fn printed_bytes(value: &Value) -> usize {
-    match value {
+    match object::contents(value) {
         Value::List(items) => items.iter().map(printed_bytes).sum(),
         Value::Map(fields) => fields.map.values().map(printed_bytes).sum(),
         // The largest double has 309 digits.

@@ -52,6 +52,8 @@ fn true_expressions() {
         "'a1'.find('[0-9]') == '1' && 'a'.find('b') == '' && 'ba'.matches(self.namespace)",
         "type(ip('::1')) == net.IP && [Object{}].all(o, type(o) == type) && type({}) == map",
         "Object{spec: Object.spec{a: 1}} != {'spec': {'a': 1}}",
+        "[Object{a: 1}].all(o, size(o) == 1 && 'a' in o && o.all(key, o[key] == 1))",
+        "'%s'.format([Object{a: 1}]) == '%s'.format([{'a': 1}])",
     ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }

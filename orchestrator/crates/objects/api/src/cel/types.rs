@@ -142,6 +142,12 @@ impl Type {
             ("null", _) => nullable(other),
             (_, "null") => nullable(self),
             (ours, theirs) if ours != theirs => None,
+            // Upstream picks one of the two maps, so its values need not be the more general ones.
+            ("map", _) if self.params[0].name != other.params[0].name => {
+                let key = self.params[0].unify(&other.params[0])?;
+                let value = self.params[1].unify(&other.params[1])?;
+                Some(Self { params: vec![key.uncertain(), value.uncertain()], ..self.clone() })
+            }
             _ => {
                 let params = self.params.iter().zip(&other.params).map(|(a, b)| a.unify(b));
                 Some(Self { params: params.collect::<Option<_>>()?, ..self.clone() })

@@ -8,7 +8,7 @@ mod conversion;
 pub(super) mod format;
 pub(super) mod lists;
 mod named_format;
-pub(super) mod quantity;
+mod quantity;
 mod semver;
 mod strings;
 mod time;

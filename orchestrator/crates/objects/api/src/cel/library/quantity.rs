@@ -15,7 +15,7 @@ use crate::cel::{Error, Value};
 const MALFORMED: &str =
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
 const BAD_SUFFIX: &str = "unable to parse quantity's suffix";
-pub(in crate::cel) const TOO_LONG: &str = "quantities of more than 38 digits are not supported";
+const TOO_LONG: &str = "quantities of more than 38 digits are not supported";
 /// The exponent of the smallest amount.
 const NANO: i64 = -9;
 
@@ -42,11 +42,6 @@ pub(super) fn call(name: &str, args: &[Value]) -> Called {
         },
         _ => Ok(None),
     }
-}
-
-/// Whether a text is a quantity, but has more digits than we can hold.
-pub(in crate::cel) fn is_too_long(text: &str) -> bool {
-    matches!(parse(text), Err(TOO_LONG))
 }
 
 fn method(name: &str, this: Quantity, args: &[Value]) -> Called {
