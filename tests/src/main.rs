@@ -39,7 +39,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// request (or row, or event), memory that of its process; bytes written are those of the whole
 /// disk. The client is a light one on one thread, since it shares the machine with the server.
 /// A job that writes ends with a checkpoint on each member of ours that `load` has started, and is
-/// charged its time, CPU and bytes.
+/// charged its time, CPU and bytes. Switches are the context switches of the server's threads,
+/// flushes those of the whole disk.
 #[derive(Parser)]
 #[command(name = "load")]
 struct Args {
@@ -80,6 +81,12 @@ enum Command {
         /// Bytes of each value in the rows that it answers
         #[arg(long, default_value_t = 256)]
         value_size: usize,
+        /// A running follower; once for each. A put is answered when a quorum has synced it
+        #[arg(long = "follower", value_name = "ADDRESS")]
+        followers: Vec<SocketAddr>,
+        /// Be a follower: only receive, sync and acknowledge a leader's batches
+        #[arg(long, conflicts_with_all = ["followers", "value_size"])]
+        follow: bool,
     },
     /// The Kubernetes API: ours and kube-apiserver on etcd alternately; prints Markdown
     Api(api_load::Args),
@@ -269,8 +276,11 @@ fn main() -> ExitCode {
         Command::Puts { rounds, seconds, keys } => {
             tests::measure::compare_puts(rounds, Duration::from_secs(seconds), keys);
         }
-        Command::Limit { listen, dir, value_size } => {
-            return done(load::limit::serve(listen, &dir, value_size));
+        Command::Limit { listen, dir, follow: true, .. } => {
+            return done(load::limit::follow(listen, &dir));
+        }
+        Command::Limit { listen, dir, value_size, followers, follow: false } => {
+            return done(load::limit::serve(listen, &dir, value_size, &followers));
         }
         Command::Api(args) => {
             return done(load::job::block_on(api_load::compare(args, &machine())));

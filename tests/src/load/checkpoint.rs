@@ -40,6 +40,8 @@ pub(super) async fn charge(
         rate: tally.units as f64 / (tally.time.as_secs_f64() + took),
         cpu: figures.cpu + cost.cpu,
         written: figures.written + cost.written,
+        switches: figures.switches + cost.switches,
+        flushes: figures.flushes + cost.flushes,
         peak: cost.peak,
         note: note.trim_end_matches("; ").to_owned(),
         ..figures

@@ -11,6 +11,7 @@ use nix::sys::signal::Signal;
 
 use super::endpoint::{Endpoint, TlsFiles};
 use super::failure::Failure;
+use super::limit;
 use super::members::{self, Members};
 use super::meter::{Reading, Subject};
 use crate::process::Process;
@@ -48,10 +49,10 @@ const SETTLE: Duration = Duration::from_millis(300);
 /// Who is compared, and how the stores among them are started.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Servers {
-    /// Who is compared; the limit takes part only beside single members
+    /// Who is compared; the limit takes part in the jobs that it can do
     #[arg(long, value_delimiter = ',', default_value = "ours,etcd,limit")]
     pub against: Vec<Who>,
-    /// Members of each store; CPU and memory are those of all together
+    /// Members of each store and of the limit; CPU and memory are those of all together
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=7))]
     pub members: u8,
     /// A flag for both stores, such as `--flag=--election-timeout=300`; may be given several times
@@ -60,15 +61,14 @@ pub struct Servers {
 }
 
 impl Servers {
-    /// The servers in `against` that can take part, and the `store` of an earlier release.
+    /// The servers in `against`, and the `store` of an earlier release.
     pub(super) fn sides(&self, baseline: Option<&Path>) -> Vec<Side> {
-        let whos = self.against.iter().filter(|who| self.members == 1 || **who != Who::Limit);
         let baseline = baseline.map(|path| Side {
             name: BASELINE,
             who: Who::Ours,
             program: Some(Program::Peer(path.to_path_buf())),
         });
-        whos.map(|who| Side::new(*who)).chain(baseline).collect()
+        self.against.iter().map(|who| Side::new(*who)).chain(baseline).collect()
     }
 
     pub(super) fn store_flags(&self) -> Vec<&str> {
@@ -110,7 +110,34 @@ pub struct Contestant {
 
 enum Running {
     Store(Members),
-    Limit { process: Process, url: String },
+    Limit { processes: Vec<Process>, url: String },
+}
+
+impl Running {
+    /// Starts the limit's followers, and then its leader.
+    fn limit(dir: &Path, members: u8, value_size: usize) -> Self {
+        std::fs::create_dir_all(dir).expect("the limit's folder can be made");
+        let program = std::env::current_exe().expect("this program has a path");
+        let mut processes = Vec::new();
+        let mut start = |nth: u8, flags: &[String]| {
+            let (listen, data) = (format!("127.0.0.1:{}", free_port()), dir.join(nth.to_string()));
+            let mut command = Command::new(&program);
+            command.args(["limit", "--listen", &listen, "--dir"]).arg(&data).args(flags);
+            let log = data.with_extension("log");
+            std::fs::write(&log, "").expect("the output of an earlier run can be emptied");
+            let mut process = Process::start(&mut command, &log);
+            process.wait_for(limit::READY, 0);
+            processes.push(process);
+            listen
+        };
+
+        let mut flags = vec![format!("--value-size={value_size}")];
+        for nth in 1..members {
+            flags.push(format!("--follower={}", start(nth, &["--follow".to_owned()])));
+        }
+        let url = format!("http://{}", start(0, &flags));
+        Self::Limit { processes, url }
+    }
 }
 
 impl Contestant {
@@ -129,16 +156,7 @@ impl Contestant {
             Some(program) => {
                 Running::Store(Members::start(program, &data, servers.members.into(), &flags))
             }
-            None => {
-                let listen = format!("127.0.0.1:{}", free_port());
-                let program = std::env::current_exe().expect("this program has a path");
-                let mut command = Command::new(program);
-                command.args(["limit", "--listen", &listen, "--value-size"]);
-                command.arg(value_size.to_string()).arg("--dir").arg(&data);
-                let mut process = Process::start(&mut command, &data.with_extension("log"));
-                process.wait_for("ready to serve client requests", 0);
-                Running::Limit { process, url: format!("http://{listen}") }
-            }
+            None => Running::limit(&data, servers.members, value_size),
         };
         Self { who, name, running, dir: dir.to_path_buf() }
     }
@@ -184,7 +202,7 @@ impl Contestant {
     fn processes(&self) -> Vec<&Process> {
         match &self.running {
             Running::Store(store) => store.servers.iter().map(|server| &server.process).collect(),
-            Running::Limit { process, .. } => vec![process],
+            Running::Limit { processes, .. } => processes.iter().collect(),
         }
     }
 
@@ -219,7 +237,7 @@ pub(super) fn rest(subject: &Subject) -> Duration {
     loop {
         let (took, before) = (began.elapsed(), Reading::now(subject));
         std::thread::sleep(QUIET);
-        if Reading::since(subject, before).0 < QUIET / 15 || took.as_secs() >= 60 {
+        if Reading::since(subject, before).cpu < QUIET / 15 || took.as_secs() >= 60 {
             return took;
         }
     }

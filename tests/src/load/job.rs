@@ -14,7 +14,7 @@ use super::failure::Failure;
 use super::fan::{Fan, fan_out, watch_latency};
 use super::keepalive::keep_alive;
 use super::kube;
-use super::meter::{self, Reading, Subject};
+use super::meter::{self, Reading, Subject, Used};
 use super::table::Figures;
 use super::work::{ADDED, DOOMED, FILLED, Fill, Grants, KvRequest};
 
@@ -112,8 +112,8 @@ impl Job {
         }
     }
 
-    /// Whether the limit can do it too.
-    pub fn suits(&self, who: Who) -> bool {
+    /// Whether the limit can do it too. Its followers serve no client and confirm no read.
+    pub fn suits(&self, who: Who, members: u8) -> bool {
         let simple = matches!(
             self.kind,
             Kind::Keys(
@@ -124,7 +124,12 @@ impl Job {
                     | KvRequest::Mixed
             )
         );
-        who != Who::Limit || simple
+        let replicated = self.route == Route::Leader
+            && matches!(
+                self.kind,
+                Kind::Keys(KvRequest::Put | KvRequest::Get { serializable: true })
+            );
+        who != Who::Limit || if members == 1 { simple } else { replicated }
     }
 
     pub(super) fn shape(&self, setting: Setting) -> Shape {
@@ -294,13 +299,15 @@ impl Stopwatch {
     }
 
     pub(super) fn stop(self, tally: &Tally) -> Figures {
-        let (cpu, written) = Reading::since(&self.subject, self.before);
+        let Used { cpu, written, switches, flushes } = Reading::since(&self.subject, self.before);
         let done = tally.units.max(1) as f64;
         let memory =
             |read: fn(Pid) -> u64| self.subject.pids.iter().map(|pid| read(*pid) as f64).sum();
         Figures {
             cpu: cpu.as_secs_f64() * 1e6 / done,
             written: written as f64 / done,
+            switches: switches as f64 / done,
+            flushes: flushes as f64 / done,
             resident: memory(meter::resident),
             peak: memory(meter::peak),
             ..Figures::of(tally)

@@ -5,11 +5,11 @@
 //! file of 64 MiB that it goes round in. A range answers the same rows each time. No Raft, no
 //! apply, no index, nothing to lose: a store that answers three quarters of this is close to what
 //! any store on this stack could.
+//!
+//! With followers, which only receive and sync, a put is answered when a quorum has synced it.
 
 use std::collections::HashMap;
-use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
-use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
@@ -22,10 +22,11 @@ use tokio::sync::oneshot;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::limit_log::Log;
 use super::work::value;
 
-/// The log's size; writing starts again at its beginning.
-const LOG_BYTES: usize = 64 << 20;
+/// What a member prints when it listens.
+pub(super) const READY: &str = "ready to serve client requests";
 
 /// Puts that may wait for the log thread.
 const WAITING_MAX: usize = 16_384;
@@ -43,18 +44,20 @@ struct Entry {
 /// # Errors
 /// When it cannot listen or write.
 #[expect(clippy::print_stdout, reason = "whoever starts it waits for this line")]
-pub fn serve(listen: SocketAddr, dir: &Path, value_size: usize) -> std::io::Result<()> {
-    std::fs::create_dir_all(dir)?;
-    let file = File::options().create(true).truncate(true).write(true).open(dir.join("log"))?;
-    file.write_all_at(&vec![0; LOG_BYTES], 0)?;
-    file.sync_all()?;
+pub fn serve(
+    listen: SocketAddr,
+    dir: &Path,
+    value_size: usize,
+    followers: &[SocketAddr],
+) -> std::io::Result<()> {
+    let log = Log::create(dir, followers)?;
     let (queue, waiting) = sync_channel(WAITING_MAX);
-    std::thread::spawn(move || write(&file, &waiting));
+    std::thread::spawn(move || write(log, &waiting));
     let limit = Limit { queue, rows: Arc::default(), value_size };
     let listener = TcpListener::bind(listen)?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let workers: Vec<_> = (0..cores).map(|_| worker(limit.clone())).collect();
-    println!("ready to serve client requests");
+    println!("{READY}");
     for (nth, socket) in listener.incoming().enumerate() {
         let socket = socket?;
         socket.set_nodelay(true)?;
@@ -63,6 +66,18 @@ pub fn serve(listen: SocketAddr, dir: &Path, value_size: usize) -> std::io::Resu
         handed.map_err(|_| std::io::Error::other("a worker has ended"))?;
     }
     Ok(())
+}
+
+/// Follows the first leader that connects, until that leader ends.
+///
+/// # Errors
+/// When it cannot listen or write.
+#[expect(clippy::print_stdout, reason = "whoever starts it waits for this line")]
+pub fn follow(listen: SocketAddr, dir: &Path) -> std::io::Result<()> {
+    let mut log = Log::create(dir, &[])?;
+    let listener = TcpListener::bind(listen)?;
+    println!("{READY}");
+    log.follow(&listener.accept()?.0)
 }
 
 /// A thread with a runtime of its own that serves the connections it is handed.
@@ -82,8 +97,8 @@ fn worker(limit: Limit) -> tokio::sync::mpsc::Sender<std::net::TcpStream> {
 }
 
 /// The log thread: one write and one sync for all that waits.
-fn write(file: &File, waiting: &Receiver<Entry>) {
-    let (mut at, mut revision) = (0, 0);
+fn write(mut log: Log, waiting: &Receiver<Entry>) {
+    let mut revision = 0;
     let (mut bytes, mut answers) = (Vec::new(), Vec::new());
     while let Ok(first) = waiting.recv() {
         for entry in std::iter::once(first).chain(std::iter::from_fn(|| waiting.try_recv().ok())) {
@@ -91,12 +106,7 @@ fn write(file: &File, waiting: &Receiver<Entry>) {
             bytes.extend_from_slice(&entry.put.value);
             answers.push(entry.done);
         }
-        if at + bytes.len() > LOG_BYTES {
-            at = 0;
-        }
-        file.write_all_at(&bytes, at as u64).expect("the log can be written");
-        file.sync_data().expect("the log can be synced");
-        at += bytes.len();
+        log.append(&bytes).expect("a quorum syncs the batch");
         bytes.clear();
         for answer in answers.drain(..) {
             revision += 1;

@@ -1,5 +1,6 @@
 //! What a process has used, as the kernel counts it.
 
+use std::collections::HashMap;
 use std::os::linux::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,16 +32,36 @@ pub fn peak(pid: Pid) -> u64 {
 /// pages, which for small writes is a multiple of what reaches the disk.
 pub fn written(dir: &Path) -> u64 {
     const SECTOR: u64 = 512;
+    disk_counter(dir, 9) * SECTOR
+}
+
+/// Flushes of that device's cache so far. Syncs at the same time may share one.
+fn flushes(dir: &Path) -> u64 {
+    disk_counter(dir, 18)
+}
+
+/// A column of `/proc/diskstats`, counted from zero, for the device that a folder lies on.
+fn disk_counter(dir: &Path, column: usize) -> u64 {
     let Ok(found) = std::fs::metadata(dir) else { return 0 };
     let (major, minor) =
         (nix::sys::stat::major(found.st_dev()), nix::sys::stat::minor(found.st_dev()));
     let disks = std::fs::read_to_string("/proc/diskstats").unwrap_or_default();
-    let sectors = disks.lines().find_map(|line| {
+    let counter = disks.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let is_it = fields.first()?.parse() == Ok(major) && fields.get(1)?.parse() == Ok(minor);
-        is_it.then(|| fields.get(9)?.parse::<u64>().ok()).flatten()
+        is_it.then(|| fields.get(column)?.parse::<u64>().ok()).flatten()
     });
-    sectors.unwrap_or_default() * SECTOR
+    counter.unwrap_or_default()
+}
+
+/// Context switches, voluntary or not, of each thread by its id.
+fn switches(pid: Pid) -> impl Iterator<Item = (u64, u64)> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten();
+    threads.filter_map(|thread| {
+        let status = std::fs::read_to_string(thread.ok()?.path().join("status")).ok()?;
+        let of = |name| number(&status, name);
+        Some((of("Pid:"), of("voluntary_ctxt_switches:") + of("nonvoluntary_ctxt_switches:")))
+    })
 }
 
 fn kib(pid: Pid, name: &str) -> u64 {
@@ -63,11 +84,27 @@ pub struct Subject {
     pub dir: Option<PathBuf>,
 }
 
-/// A reading of the two counters that only grow.
-#[derive(Clone, Copy, Debug)]
+/// A reading of the counters that only grow.
+#[derive(Clone, Debug)]
 pub struct Reading {
     cpu: Duration,
     written: u64,
+    /// By thread, because a thread that ends takes its count with it.
+    switches: HashMap<u64, u64>,
+    flushes: u64,
+}
+
+/// The difference of two readings.
+#[derive(Clone, Copy, Debug)]
+pub struct Used {
+    /// CPU time.
+    pub cpu: Duration,
+    /// Bytes written to the whole disk.
+    pub written: u64,
+    /// Context switches of the threads that still exist.
+    pub switches: u64,
+    /// Flushes of the whole disk.
+    pub flushes: u64,
 }
 
 impl Reading {
@@ -76,18 +113,28 @@ impl Reading {
         Self {
             cpu: subject.pids.iter().copied().map(cpu).sum(),
             written: subject.dir.as_deref().map_or(0, written),
+            switches: subject.pids.iter().copied().flat_map(switches).collect(),
+            flushes: subject.dir.as_deref().map_or(0, flushes),
         }
     }
 
     /// As if the process had been started at this moment.
     pub fn newborn(subject: &Subject) -> Self {
-        Self { cpu: Duration::ZERO, ..Self::now(subject) }
+        Self { cpu: Duration::ZERO, switches: HashMap::new(), ..Self::now(subject) }
     }
 
-    /// CPU time and bytes written since then.
-    pub fn since(subject: &Subject, before: Self) -> (Duration, u64) {
+    /// What was used since then.
+    pub fn since(subject: &Subject, before: Self) -> Used {
         let now = Self::now(subject);
-        (now.cpu.saturating_sub(before.cpu), now.written.saturating_sub(before.written))
+        let switches = now.switches.iter().map(|(thread, count)| {
+            count.saturating_sub(before.switches.get(thread).copied().unwrap_or_default())
+        });
+        Used {
+            cpu: now.cpu.saturating_sub(before.cpu),
+            written: now.written.saturating_sub(before.written),
+            switches: switches.sum(),
+            flushes: now.flushes.saturating_sub(before.flushes),
+        }
     }
 }
 
@@ -111,7 +158,7 @@ mod tests {
         };
         let end = worked() + TimeVal::milliseconds(100);
         while worked() < end {}
-        let (used, _) = Reading::since(&subject, before);
+        let used = Reading::since(&subject, before).cpu;
         assert!(used >= Duration::from_millis(20), "{used:?} of 100 ms of work");
         assert!(peak(pid) >= resident(pid) / 2 && resident(pid) > 1 << 20);
     }

@@ -9,7 +9,7 @@
 //! - [`members`], [`outage`]: a cluster, and the jobs that kill its members.
 //! - [`large`]: the upkeep of a large database.
 //! - [`contest`], [`meter`], [`table`]: who is compared, what they used, what is printed.
-//! - [`limit`]: the server that stores nothing.
+//! - [`limit`]: the server that stores nothing; `limit_log`: its file and its followers.
 
 pub mod wire;
 pub mod link;
@@ -34,6 +34,7 @@ pub mod list;
 pub mod contest;
 pub mod table;
 pub mod limit;
+mod limit_log;
 
 use std::path::Path;
 
@@ -101,7 +102,9 @@ impl Contest<'_> {
         for &(job, client) in jobs {
             let rounds = if matches!(job.kind, Kind::Fill | Kind::Sustained) { 1 } else { rounds };
             for _ in 0..rounds {
-                for contestant in contestants.iter_mut().filter(|one| job.suits(one.who)) {
+                for contestant in
+                    contestants.iter_mut().filter(|one| job.suits(one.who, servers.members))
+                {
                     contestant.thaw();
                     for (name, outcome) in one(job, client, contestant, setting) {
                         table.report(&name, contestant.name, outcome);

@@ -20,6 +20,10 @@ pub struct Figures {
     pub cpu: f64,
     /// Bytes written to disk for each thing done.
     pub written: f64,
+    /// Context switches of the server's threads for each thing done.
+    pub switches: f64,
+    /// Flushes of the disk for each thing done.
+    pub flushes: f64,
     /// Bytes of memory held at the end.
     pub resident: f64,
     /// The most bytes of memory held so far.
@@ -60,6 +64,8 @@ impl Figures {
             longest: rounds.iter().map(|f| f.longest).fold(0.0, f64::max),
             cpu: median(|f| f.cpu),
             written: median(|f| f.written),
+            switches: median(|f| f.switches),
+            flushes: median(|f| f.flushes),
             resident: median(|f| f.resident),
             peak: rounds.iter().map(|f| f.peak).fold(0.0, f64::max),
             note: rounds.last().map(|f| f.note.clone()).unwrap_or_default(),
@@ -69,8 +75,9 @@ impl Figures {
 
 /// The head of [`Table::figures`].
 pub const HEAD: &str = "| job | server | per second | p50 ms | p99 ms | longest ms | \
-    server CPU µs each | written B each | resident MiB | peak MiB | |\n\
-    |---|---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n";
+    server CPU µs each | written B each | resident MiB | peak MiB | \
+    switches each | flushes each | |\n\
+    |---|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|---|\n";
 
 /// All results of a run, in the order of the jobs.
 #[derive(Debug, Default)]
@@ -196,13 +203,14 @@ impl Row {
 /// One line of [`Table::figures`].
 pub fn line(job: &str, who: &str, outcome: Result<&Figures, &String>) -> String {
     let figures = match outcome {
-        Err(why) => return format!("| {job} | {who} | | | | | | | | | {why} |"),
+        Err(why) => return format!("| {job} | {who} | | | | | | | | | | | {why} |"),
         Ok(figures) => figures,
     };
     let mib = |bytes: &f64| whole(&(bytes / f64::from(1 << 20)));
-    let Figures { rate, p50, p99, longest, cpu, written, resident, peak, note } = figures;
+    let Figures { rate, p50, p99, longest, cpu, written, switches, flushes, resident, peak, note } =
+        figures;
     format!(
-        "| {job} | {who} | {} | {} | {} | {} | {} | {} | {} | {} | {note} |",
+        "| {job} | {who} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {} | {note} |",
         whole(rate),
         fine(p50),
         fine(p99),
@@ -211,6 +219,8 @@ pub fn line(job: &str, who: &str, outcome: Result<&Figures, &String>) -> String 
         whole(written),
         mib(resident),
         mib(peak),
+        fine(switches),
+        fine(flushes),
     )
 }
 
@@ -222,6 +232,7 @@ fn whole(value: &f64) -> String {
 fn fine(value: &f64) -> String {
     match *value {
         v if v <= 0.0 => "–".to_owned(),
+        v if v < 0.01 => format!("{v:.4}"),
         v if v < 1.0 => format!("{v:.3}"),
         v if v < 100.0 => format!("{v:.2}"),
         v => format!("{v:.0}"),
@@ -254,7 +265,9 @@ mod tests {
         let mut table = Table::default();
         table.add("snapshot", Who::Ours, Err("not built: later".to_owned()));
         table.add("snapshot", Who::Etcd, Ok(figures(5.0, 1.0)));
-        assert!(table.figures().contains("| snapshot | ours | | | | | | | | | not built: later |"));
+        assert!(
+            table.figures().contains("| snapshot | ours | | | | | | | | | | | not built: later |")
+        );
         assert!(!table.ratios().contains("snapshot"), "there is nothing to divide");
     }
 }

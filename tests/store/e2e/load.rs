@@ -69,6 +69,24 @@ fn load_measures_changes_of_leader() {
     }
 }
 
+/// Goal: the limit's puts reach its followers' files, and its context switches are counted.
+#[test]
+#[ignore = "suite tools"]
+fn load_measures_the_limit_with_followers() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let mut command = Command::new(tests::tools::ours("load"));
+    command.args(["run", "put", "--against=limit", "--members=3", "--rounds=1", "--seconds=1"]);
+    let printed = tests::world::run(command.arg("--dir").arg(dir.path()));
+
+    let row = printed.lines().find(|line| line.starts_with("| put | limit"));
+    let switches = row.and_then(|row| row.split('|').nth(11)?.trim().parse::<f64>().ok());
+    assert!(switches.is_some(), "{printed}");
+    for member in 0..3 {
+        let log = std::fs::read(dir.path().join(format!("limit/{member}/log"))).expect("a log");
+        assert!(log.starts_with(b"load/"), "member {member} has no put");
+    }
+}
+
 /// Goal: `large` runs to its last step, also on a baseline, and divides by that one's figures.
 #[test]
 #[ignore = "suite tools"]
