@@ -27,8 +27,9 @@ use super::{
     memtable::Memtable,
     meta::{self, Progress, SpillState},
     record::{self, hist_key},
+    retired::Retired,
     run::Run,
-    shared::{Retired, Shared},
+    shared::Shared,
 };
 use crate::{
     command::{KeyRange, Revision},

@@ -8,7 +8,8 @@ use super::{
     memtable::{Log, Memtable},
     meta::{Opened, Progress, SpillState},
     recover::{Open, Recovered},
-    shared::{Core, Current, Durable, Metadata, Retired},
+    retired::Retired,
+    shared::{Core, Current, Durable, Metadata},
     tables::Tables,
 };
 use crate::fault::Fault;

@@ -15,8 +15,9 @@ use super::{
     meta::SpillState,
     reclaim::reclaim,
     recover::Open,
+    retired::Retired,
     run::Run,
-    shared::{HELD, Retired, Shared},
+    shared::{HELD, Shared},
     spill_state,
 };
 use crate::fault::Fault;

@@ -11,10 +11,11 @@ use tokio::time::Instant;
 use super::{
     backend::DbDirectory,
     checkpoint::Writer,
+    queue::Queue,
     reclaim::reclaim,
     recover::Open,
     schedule::{Phase, Schedule},
-    shared::{HELD, Queue, Shared},
+    shared::{HELD, Shared},
 };
 use crate::fault::Fault;
 
