@@ -194,6 +194,33 @@ impl Counts {
         }
     }
 
+    /// Notes that all keys of a range are deleted; `walk` counts those that a part of a bucket had.
+    pub(super) fn remove_range(&mut self, range: &KeyRange, walk: Walk<'_>) -> Result<(), Fault> {
+        let first = self.bucket(range.start());
+        let inner_fences =
+            self.fences[first + 1..].iter().take_while(|fence| range.contains(fence));
+        let last = first + inner_fences.count();
+
+        for bucket in first..=last {
+            let start = std::cmp::max(range.start(), &self.fences[bucket]).clone();
+            let part = match range {
+                _ if bucket < last => KeyRange::Span(start, self.fences[bucket + 1].clone()),
+                KeyRange::Key(_) => KeyRange::Key(start),
+                KeyRange::Span(_, end) => KeyRange::Span(start, end.clone()),
+                KeyRange::From(_) => KeyRange::From(start),
+            };
+            let deleted = self.count(&part, walk)?;
+
+            let live = &mut Arc::make_mut(&mut self.live)[bucket];
+            let left = u32::try_from(deleted).ok().and_then(|deleted| live.checked_sub(deleted));
+            *live = left.expect("only live keys are deleted");
+            self.total -= deleted;
+        }
+
+        (first..=last + 1).rev().for_each(|joint| self.join(joint));
+        Ok(())
+    }
+
     /// Joins a bucket to the one before if both are nearly empty: far below what is split, so that
     /// a key coming and going does not split and join.
     fn join(&mut self, bucket: usize) {

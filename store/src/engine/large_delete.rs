@@ -10,24 +10,22 @@
 //!
 //! The delete has no events in memory. Those that watchers want are read from the history afterwards.
 
-use std::{ops::Bound, sync::Arc};
+mod write;
 
-use redb::{ReadableDatabase as _, WriteTransaction};
+use std::sync::Arc;
 
+use self::write::write_tombstones;
 use super::{
     Applied, Engine, Reader,
-    base::{Base, CUR, HIST, LEASE, LEASE_KEYS},
-    counts::Counts,
+    base::Base,
     meta::{self, SpillState},
-    record::{self, HistKey, hist_key},
     snapshot::Snapshot,
-    tables::Tables,
 };
 use crate::{
-    command::{Command, KeyRange, LeaseId, Outcome},
+    command::{Command, KeyRange, Outcome},
     fault::Fault,
     limits::{CHECKPOINT_HURRY_MAX, LARGE_DELETES_PER_RUN},
-    machine::large::{self, Deletion, Keys},
+    machine::large::{self, Deletion},
 };
 
 impl Reader {
@@ -122,72 +120,6 @@ impl Engine {
             || SpillState::of(&core.state, core.counts.clone(), core.applied, core.raft.clone());
         Ok(deletion.map(|deletion| (deletion, before())))
     }
-}
-
-/// Writes all rows that a deletion changes. `tables` have everything in their base.
-fn write_tombstones(
-    transaction: &WriteTransaction,
-    tables: &Tables,
-    deletion: &mut Deletion<'_>,
-    counts: &mut Counts,
-) -> Result<(), Fault> {
-    if let Keys::Lease(id) = deletion.keys {
-        transaction.open_table(LEASE)?.remove(id.0)?;
-    }
-    let mut cur = transaction.open_table(CUR)?;
-    let mut attached = transaction.open_table(LEASE_KEYS)?;
-    let mut hist = transaction.open_table(HIST)?;
-    let mut end = hist.upper_bound_mut(Bound::<&HistKey>::Unbounded)?;
-    let mut buffer = Vec::new();
-    each_row(&tables.base, deletion.keys, &mut |key, row| {
-        let (live, value_bytes) = record::read_cur_size(row)?;
-        if live.is_tombstone() {
-            return Ok(());
-        }
-        let tombstone = deletion.tombstone(tables, key, &live, value_bytes)?;
-        record::write_cur(&mut buffer, &tombstone, &[]);
-        cur.insert(key, &buffer[..])?;
-        record::write_hist(&mut buffer, &tombstone, deletion.sizes.dead, key, &[]);
-        end.insert_before(&hist_key(tombstone.at), &buffer[..])?;
-        if live.lease != LeaseId::NONE {
-            attached.remove((live.lease.0, key))?;
-        }
-        counts.remove(key);
-        super::steps::step();
-        Ok(())
-    })?;
-    Ok(end.close()?)
-}
-
-/// Looks at a key and its row of `cur`.
-type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Fault>;
-
-/// Visits the rows of the keys, ascending.
-fn each_row(base: &Base, keys: Keys<'_>, visit: RowVisitor<'_>) -> Result<(), Fault> {
-    match keys {
-        Keys::Range(range) => {
-            let mut walk = base.walk(range)?;
-            while let Some((key, row)) = walk.key().zip(walk.row()) {
-                visit(key, row)?;
-                walk.advance()?;
-            }
-        }
-        Keys::Lease(id) => {
-            let read = base.store()?.database.begin_read()?;
-            let cur = read.open_table(CUR)?;
-            for row in read.open_table(LEASE_KEYS)?.range::<(i64, &[u8])>((id.0, &[][..])..)? {
-                let (row, _) = row?;
-                let (lease, key) = row.value();
-                if lease != id.0 {
-                    break;
-                }
-                if let Some(row) = cur.get(key)? {
-                    visit(key, row.value())?;
-                }
-            }
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

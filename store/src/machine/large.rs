@@ -70,7 +70,7 @@ pub(crate) struct Deletion<'a> {
     pub(crate) sizes: Sizes,
     deleted: u32,
     /// The leases of the deleted keys.
-    leases: BTreeSet<LeaseId>,
+    pub(crate) leases: BTreeSet<LeaseId>,
 }
 
 impl<'a> Deletion<'a> {

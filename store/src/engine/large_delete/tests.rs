@@ -6,8 +6,8 @@ use bytes::Bytes;
 use super::super::{EngineConfig, Identity, Storage};
 use super::*;
 use crate::command::{
-    Alarm, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRange, MemberId, Op, Put,
-    Revision, Txn,
+    Alarm, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRange, LeaseId, MemberId, Op,
+    Put, Revision, Txn,
 };
 use crate::machine::auth::spans::Spans;
 use crate::wal::memory::{Fault as DiskFault, MemoryDisk};
@@ -138,6 +138,8 @@ fn ranges_leases_and_transactions_leave_what_a_draft_leaves() {
     let revision = pair.plain.reader().view().revision();
     pair.apply(&[Command::Compact(revision)]);
     pair.direct.checkpoint().unwrap();
+    pair = pair.restart();
+    pair.delete(Command::Delete(DeleteRange { range: KeyRange::From(key(160)), prev_kv: false }));
     pair.restart();
 }
 

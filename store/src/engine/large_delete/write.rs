@@ -1,0 +1,179 @@
+//! Writes the rows of a large delete into the database.
+//!
+//! An insert searches from the root and moves the rest of its leaf. So the rows of a range are replaced
+//! in batches: redb drops the old ones a leaf at a time, and a cursor packs the new ones into the gap.
+
+use std::ops::Bound;
+
+use redb::{ReadableDatabase as _, Table, WriteTransaction};
+
+use crate::{
+    command::{KeyRange, LeaseId},
+    engine::{
+        base::{Base, CUR, HIST, LEASE, LEASE_KEYS},
+        counts::Counts,
+        record::{self, HistKey, hist_key},
+        steps::step,
+        tables::Tables,
+    },
+    fault::Fault,
+    machine::{
+        large::{Deletion, Keys},
+        rows::Rows as _,
+    },
+};
+
+/// The size of a [`Batch`]: so small that the leaves which it replaces are still in the cache. Unit
+/// tests fill several batches with a few keys.
+const BATCH_BYTES: usize = if cfg!(test) { 512 } else { 128 * 1024 };
+
+/// Writes all rows that a deletion changes. `tables` have everything in their base.
+pub(super) fn write_tombstones(
+    transaction: &WriteTransaction,
+    tables: &Tables,
+    deletion: &mut Deletion<'_>,
+    counts: &mut Counts,
+) -> Result<(), Fault> {
+    let mut cur = transaction.open_table(CUR)?;
+    let mut hist = transaction.open_table(HIST)?;
+    let mut end = hist.upper_bound_mut(Bound::<&HistKey>::Unbounded)?;
+    let mut batch = Batch::default();
+    let mut buffer = Vec::new();
+
+    let keys = deletion.keys;
+    each_row(&tables.base, keys, &mut |key, row| {
+        step();
+        if batch.bytes.len() >= BATCH_BYTES {
+            batch.write(&mut cur)?;
+        }
+
+        let (live, value_bytes) = record::read_cur_size(row)?;
+        if live.is_tombstone() {
+            // A batch must have every row from its first key to its last.
+            if !batch.bytes.is_empty() {
+                batch.push(key, row);
+            }
+            return Ok(());
+        }
+
+        let tombstone = deletion.tombstone(tables, key, &live, value_bytes)?;
+        record::write_hist(&mut buffer, &tombstone, deletion.sizes.dead, key, &[]);
+        end.insert_before(&hist_key(tombstone.at), &buffer[..])?;
+
+        record::write_cur(&mut buffer, &tombstone, &[]);
+        match keys {
+            Keys::Range(_) => batch.push(key, &buffer),
+            // Other keys may lie between those of a lease.
+            Keys::Lease(_) => {
+                cur.insert(key, &buffer[..])?;
+                counts.remove(key);
+            }
+        }
+        Ok(())
+    })?;
+    batch.write(&mut cur)?;
+    end.close()?;
+
+    let mut attached = transaction.open_table(LEASE_KEYS)?;
+    match keys {
+        Keys::Range(range) => {
+            counts.remove_range(range, &|part| tables.count(part, tables.base.revision))?;
+            deletion.leases.iter().try_for_each(|id| detach(&mut attached, *id, range))
+        }
+        Keys::Lease(id) => {
+            transaction.open_table(LEASE)?.remove(id.0)?;
+            detach(&mut attached, id, &KeyRange::all())
+        }
+    }
+}
+
+/// New rows for consecutive keys of `cur`.
+#[derive(Default)]
+struct Batch {
+    /// Keys and rows, alternating.
+    bytes: Vec<u8>,
+    /// Where each key begins, where its row begins, and where that ends.
+    offsets: Vec<[usize; 3]>,
+}
+
+impl Batch {
+    fn push(&mut self, key: &[u8], row: &[u8]) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(row);
+        self.offsets.push([start, start + key.len(), self.bytes.len()]);
+    }
+
+    fn key_and_row(&self, nth: usize) -> (&[u8], &[u8]) {
+        let [key, row, end] = self.offsets[nth];
+        (&self.bytes[key..row], &self.bytes[row..end])
+    }
+
+    /// Replaces all rows from the first key to the last, and empties the batch.
+    fn write(&mut self, cur: &mut Table<'_, &'static [u8], &'static [u8]>) -> Result<(), Fault> {
+        if self.offsets.is_empty() {
+            return Ok(());
+        }
+        let (first, _) = self.key_and_row(0);
+        let (last, _) = self.key_and_row(self.offsets.len() - 1);
+        cur.retain_in::<&[u8], _>(first..=last, |_, _| false)?;
+
+        let mut gap = cur.upper_bound_mut(Bound::Excluded(first))?;
+        for nth in 0..self.offsets.len() {
+            let (key, row) = self.key_and_row(nth);
+            gap.insert_before(key, row)?;
+        }
+        gap.close()?;
+
+        self.bytes.clear();
+        self.offsets.clear();
+        Ok(())
+    }
+}
+
+/// Removes a lease's keys in a range from `lease_keys`.
+fn detach(
+    attached: &mut Table<'_, (i64, &'static [u8]), ()>,
+    LeaseId(id): LeaseId,
+    range: &KeyRange,
+) -> Result<(), Fault> {
+    let lower = Bound::Included((id, &range.start()[..]));
+    let upper = match range {
+        KeyRange::Key(_) => lower,
+        KeyRange::Span(_, end) => Bound::Excluded((id, &end[..])),
+        KeyRange::From(_) if id == i64::MAX => Bound::Unbounded,
+        KeyRange::From(_) => Bound::Excluded((id + 1, &[][..])),
+    };
+    Ok(attached.retain_in::<(i64, &[u8]), _>((lower, upper), |_, _| false)?)
+}
+
+/// Looks at a key and its row of `cur`.
+type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Fault>;
+
+/// Visits the rows of the keys, ascending.
+fn each_row(base: &Base, keys: Keys<'_>, visit: RowVisitor<'_>) -> Result<(), Fault> {
+    match keys {
+        Keys::Range(range) => {
+            let mut walk = base.walk(range)?;
+            while let Some((key, row)) = walk.key().zip(walk.row()) {
+                visit(key, row)?;
+                walk.advance()?;
+            }
+        }
+        Keys::Lease(id) => {
+            let read = base.store()?.database.begin_read()?;
+            let cur = read.open_table(CUR)?;
+            for row in read.open_table(LEASE_KEYS)?.range::<(i64, &[u8])>((id.0, &[][..])..)? {
+                let (row, _) = row?;
+                let (lease, key) = row.value();
+                if lease != id.0 {
+                    break;
+                }
+                if let Some(row) = cur.get(key)? {
+                    visit(key, row.value())?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
