@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os/exec"
+	"strings"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -23,12 +24,20 @@ type storeEntry struct {
 	Requests    []json.RawMessage
 }
 
+// CountSnapshots returns how many snapshots the running members have installed. The suite only assumes
+// that a member which fell behind needs one.
+func CountSnapshots(cluster *e2e.EtcdProcessCluster) (count int) {
+	for _, member := range cluster.Procs {
+		if member.IsRunning() {
+			count += strings.Count(strings.Join(member.Logs().Lines(), ""), "installed the snapshot of another member")
+		}
+	}
+	return count
+}
+
 // The members have converged by now, so of two entries at one index that of the later term counts.
 func storeEntries(cluster *e2e.EtcdProcessCluster) (map[uint64]storeEntry, error) {
 	entries := map[uint64]storeEntry{}
-	for _, member := range cluster.Procs {
-		member.Kill()
-	}
 	for _, member := range cluster.Procs {
 		dump, err := exec.Command(e2e.BinPath.Etcd, "dump-log", "-w", "json", "--data-dir", memberDataDir(member)).Output()
 		if err != nil {
