@@ -1,6 +1,7 @@
 //! The database below the memtables: tables, and reading versions from them.
 //!
-//! A [`Base`] is one read transaction, so everything read through it belongs to one checkpoint.
+//! A [`Base`] is one read transaction, so everything read through it belongs to one checkpoint. That
+//! of a large delete is read before it is written: a [`RangeTombstone`] supplies the missing rows.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -8,11 +9,13 @@ use bytes::Bytes;
 use redb::{AccessGuard, Database, ReadOnlyTable, ReadableDatabase as _, TableDefinition};
 
 use super::backend::Store;
+use super::range_tombstone::RangeTombstone;
 use super::record::{self, HistKey, ValueLocation, hist_key, read_hist_key};
 use crate::{
     command::{KeyRange, LeaseId, Revision},
     fault::Fault,
     machine::{
+        large::Tally,
         links,
         rows::{Links, Meta, Version},
     },
@@ -45,7 +48,9 @@ type CurEntry = (AccessGuard<'static, &'static [u8]>, AccessGuard<'static, &'sta
 /// One checkpoint, open for reading.
 pub(super) struct Base {
     /// `None` once the engine has been closed.
-    stored: Option<Stored>,
+    stored: Option<Arc<Stored>>,
+    /// The newest revision, if it is a large delete that `stored` lacks.
+    pub(super) pending: Option<Arc<RangeTombstone>>,
     /// The newest revision in the checkpoint.
     pub(super) revision: Revision,
 }
@@ -68,17 +73,30 @@ impl Base {
         let read = store.database.begin_read()?;
         let cur = read.open_table(CUR)?;
         let hist = read.open_table(HIST)?;
-        let stored = Some(Stored { cur, hist, store: Arc::clone(store) });
-        Ok(Arc::new(Self { stored, revision }))
+        let stored = Some(Arc::new(Stored { cur, hist, store: Arc::clone(store) }));
+        Ok(Arc::new(Self { stored, pending: None, revision }))
+    }
+
+    /// The checkpoint that a large delete will leave.
+    pub(super) fn after(delete: RangeTombstone) -> Arc<Self> {
+        assert!(delete.below.pending.is_none(), "one large delete is pending at a time");
+        let stored = delete.below.stored.clone();
+        let revision = delete.end.revision;
+        Arc::new(Self { stored, pending: Some(Arc::new(delete)), revision })
     }
 
     /// Stands in for a checkpoint that must no longer be read.
     pub(super) fn closed(revision: Revision) -> Arc<Self> {
-        Arc::new(Self { stored: None, revision })
+        Arc::new(Self { stored: None, pending: None, revision })
     }
 
     fn stored(&self) -> Result<&Stored, Fault> {
-        self.stored.as_ref().ok_or(Fault::Stopped)
+        self.stored.as_deref().ok_or(Fault::Stopped)
+    }
+
+    /// The pending delete, if it has made this revision.
+    fn pending_at(&self, revision: Revision) -> Option<&RangeTombstone> {
+        self.pending.as_deref().filter(|_| revision == self.revision)
     }
 
     /// The database that holds the checkpoint.
@@ -94,6 +112,13 @@ impl Base {
     /// The newest version of a key at or below a revision.
     pub(super) fn get(&self, key: &[u8], at: Revision) -> Result<Option<(Meta, Bytes)>, Fault> {
         let Some(row) = self.stored()?.cur.get(key)? else { return Ok(None) };
+        if let Some(pending) = &self.pending
+            && at >= self.revision
+            && let Some(tombstone) = pending.replace(&mut None, key, row.value())?
+        {
+            return Ok(Some((tombstone, Bytes::new())));
+        }
+
         let (meta, place) = record::read_cur(row.value())?;
         if meta.at.main > at {
             return Ok(self.older(&meta, at)?.map(|found| (found.meta, found.value)));
@@ -125,19 +150,21 @@ impl Base {
     }
 
     pub(super) fn value(&self, at: Version) -> Result<Bytes, Fault> {
-        let row = self.stored()?.hist.get(&hist_key(at))?.ok_or_else(|| {
+        self.look_at(at, |row| row.value())?.ok_or_else(|| {
             Fault::Damaged(format!("the history lacks revision {}, which is in use", at.main))
-        })?;
-        Ok(record::read_hist(at, row.value())?.value())
+        })
     }
 
     pub(super) fn links(&self, at: Version) -> Result<Option<Links>, Fault> {
-        let Some(row) = self.stored()?.hist.get(&hist_key(at))? else { return Ok(None) };
-        Ok(Some(record::read_hist(at, row.value())?.meta.links))
+        self.look_at(at, |row| row.meta.links)
     }
 
     /// The bytes counted as dead after the last change of a revision.
     pub(super) fn dead(&self, at: Revision) -> Result<Option<u64>, Fault> {
+        if let Some(pending) = self.pending_at(at) {
+            return Ok(Some(pending.end.sizes.dead));
+        }
+
         let last = hist_key(Version { main: at, sub: u32::MAX });
         let first = hist_key(Version { main: at, sub: 0 });
         let Some(row) = self.stored()?.hist.range::<&HistKey>(&first..=&last)?.next_back() else {
@@ -151,13 +178,13 @@ impl Base {
     pub(super) fn walk(&self, range: &KeyRange) -> Result<Walk, Fault> {
         let start = range.start().as_ref();
         let (lower, upper) = match range {
-            _ if range.is_empty() => return Ok(Walk { rows: None, row: None }),
+            _ if range.is_empty() => return Ok(Walk::default()),
             KeyRange::Key(_) => (Bound::Included(start), Bound::Included(start)),
             KeyRange::Span(_, end) => (Bound::Included(start), Bound::Excluded(end.as_ref())),
             KeyRange::From(_) => (Bound::Included(start), Bound::Unbounded),
         };
         let rows = self.stored()?.cur.range::<&[u8]>((lower, upper))?;
-        let mut walk = Walk { rows: Some(rows), row: None };
+        let mut walk = Walk { rows: Some(rows), pending: self.pending.clone(), ..Walk::default() };
         walk.advance()?;
         Ok(walk)
     }
@@ -178,10 +205,14 @@ impl Base {
         for row in self.stored()?.hist.range::<&HistKey>(&first..=&last)? {
             let (key, row) = row?;
             if !visit(&record::read_hist(read_hist_key(key.value()), row.value())?)? {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+
+        match &self.pending {
+            Some(pending) if (from..=upto).contains(&self.revision) => pending.versions(0, visit),
+            _ => Ok(()),
+        }
     }
 
     /// Looks up a version, if it is retained.
@@ -193,17 +224,32 @@ impl Base {
     pub(super) fn look_at<T>(
         &self,
         at: Version,
-        look: impl FnOnce(&record::HistRow<'_>) -> T,
+        look: impl Fn(&record::HistRow<'_>) -> T,
     ) -> Result<Option<T>, Fault> {
+        if let Some(pending) = self.pending_at(at.main) {
+            let mut found = None;
+            pending.versions(at.sub, &mut |row| {
+                found = Some(look(row));
+                Ok(false)
+            })?;
+            return Ok(found);
+        }
+
         let Some(row) = self.stored()?.hist.get(&hist_key(at))? else { return Ok(None) };
         Ok(Some(look(&record::read_hist(at, row.value())?)))
     }
 }
 
 /// A cursor over the rows of `cur`.
+#[derive(Default)]
 pub(super) struct Walk {
     rows: Option<redb::Range<'static, &'static [u8], &'static [u8]>>,
     row: Option<CurEntry>,
+    pending: Option<Arc<RangeTombstone>>,
+    /// See [`RangeTombstone::replace`].
+    tally: Option<Tally>,
+    /// The pending delete's row in place of `row`, or empty.
+    tombstone: Vec<u8>,
 }
 
 impl Walk {
@@ -212,7 +258,8 @@ impl Walk {
     }
 
     pub(super) fn row(&self) -> Option<&[u8]> {
-        self.row.as_ref().map(|(_, row)| row.value())
+        let (_, row) = self.row.as_ref()?;
+        Some(if self.tombstone.is_empty() { row.value() } else { &self.tombstone[..] })
     }
 
     pub(super) fn advance(&mut self) -> Result<(), Fault> {
@@ -220,6 +267,13 @@ impl Walk {
             Some(rows) => rows.next().transpose()?,
             None => None,
         };
+
+        self.tombstone.clear();
+        if let (Some(pending), Some((key, row))) = (&self.pending, &self.row)
+            && let Some(meta) = pending.replace(&mut self.tally, key.value(), row.value())?
+        {
+            record::write_cur(&mut self.tombstone, &meta, &[]);
+        }
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use crate::{
     limits::REPLACED_BYTES_MAX,
     machine::{
         auth::spans::Spans,
-        rows::{Rows as _, Version},
+        rows::{Meta, Rows as _, Version},
         size::ChangeMeta,
     },
 };
@@ -89,11 +89,11 @@ pub(super) fn read_deleted(
 ) -> Result<RevisionEvents, Fault> {
     let mut events = Vec::new();
     let mut replaced_bytes = 0;
-    tables.versions(revision, revision, &mut |row| {
-        if watched.contains(row.key) {
-            let key = Bytes::copy_from_slice(row.key);
+    let mut add = |key: &[u8], meta: &Meta| -> Result<bool, Fault> {
+        if meta.at.main == revision && watched.contains(key) {
+            let key = Bytes::copy_from_slice(key);
             let prev = match replaced_bytes <= REPLACED_BYTES_MAX {
-                true => replaced(tables, &key, row.meta.links.prev)?,
+                true => replaced(tables, &key, meta.links.prev)?,
                 false => None,
             };
             replaced_bytes += prev.as_ref().map_or(0, |prev| prev.value.len());
@@ -101,7 +101,17 @@ pub(super) fn read_deleted(
             events.push(Event { kind: EventKind::Delete, kv, prev });
         }
         Ok(true)
-    })?;
+    };
+
+    // Where the deleted range is known, only its watched parts are read.
+    if let Some(pending) = &tables.base.pending {
+        for part in watched.within(&pending.range) {
+            tables.scan_all(&part, revision, &mut |row| add(row.key.as_slice(), &row.meta))?;
+        }
+    } else {
+        tables.versions(revision, revision, &mut |row| add(row.key, &row.meta))?;
+    }
+
     let bare = replaced_bytes > REPLACED_BYTES_MAX;
     if bare {
         events.iter_mut().for_each(|event| event.prev = None);

@@ -1,8 +1,12 @@
 //! Deletes very many keys in bounded memory, by writing their tombstones straight into the database.
 //!
 //! ```text
-//! memtables and runs ──checkpoint──▶ database ──one transaction: tombstones, metadata──▶ publish
+//! a lease   checkpoint ──▶ one transaction: tombstones, metadata ──▶ publish
+//! a range   checkpoint ──▶ read the range ──▶ publish ──▶ that transaction, on the checkpoint thread
 //! ```
+//!
+//! Until its transaction is durable the delete of a range is *pending*: a [`RangeTombstone`] stands in
+//! for its rows, and later entries stay in memtables, since a run must begin where the database ends.
 //!
 //! The transaction is a checkpoint of one log entry, so that entry must hold nothing else. A crash
 //! before it is durable finds the checkpoint before, and the entry in the log. The rows are those that
@@ -14,18 +18,18 @@ mod write;
 
 use std::sync::Arc;
 
-use self::write::write_tombstones;
 use super::{
-    Applied, Engine, Reader,
-    base::Base,
-    meta::{self, SpillState},
-    snapshot::Snapshot,
+    Applied, Engine, Reader, base::Base, counts::Counts, meta::SpillState,
+    range_tombstone::RangeTombstone, shared::Shared, snapshot::Snapshot,
 };
 use crate::{
     command::{Command, KeyRange, Outcome},
     fault::Fault,
-    limits::{CHECKPOINT_HURRY_MAX, LARGE_DELETES_PER_RUN},
-    machine::large::{self, Deletion},
+    limits::LARGE_DELETES_PER_RUN,
+    machine::{
+        large::{self, Deletion, Keys},
+        rows::Rows as _,
+    },
 };
 
 impl Reader {
@@ -73,34 +77,39 @@ impl Engine {
         let shared = &self.reader.shared;
         self.checkpoint()?;
         shared.set_urgent(false);
-        shared.wait_for_log()?;
         shared.take_database()?;
         // Logs of revisions must follow one another without a gap.
         drop(shared.take_recent());
 
         // The state's lock is free meanwhile: only this thread changes the state.
         let tables = shared.current().tables;
-        let store = Arc::clone(tables.base.store()?);
-        store.pace.hurry(CHECKPOINT_HURRY_MAX);
-        let mut transaction = store.database.begin_write()?;
-        transaction.set_quick_repair(true);
-        let mut counts = before.counts.clone();
-        write_tombstones(&transaction, &tables, &mut deletion, &mut counts)?;
-        counts.write(&transaction, Some(&before.counts))?;
-        let revision = deletion.revision;
-        let sizes = deletion.sizes;
-        let after = SpillState { applied: Some(index), revision, sizes, counts, ..before };
-        meta::write_state(&transaction, &after)?;
-        transaction.commit()?;
-        store.written.clear();
+        let base = &tables.base;
+        let keys = deletion.keys;
+        let written = before.counts.clone();
+        let revision = deletion.tally.revision;
+        let mut after = SpillState { applied: Some(index), revision, ..before };
+        if let Keys::Range(range) = keys {
+            // A look-up walks about as far as a count does at the end of a range.
+            let rows_per_mark = self.config.bucket_keys.max(1);
+            let pending =
+                RangeTombstone::survey(Arc::clone(base), range, &mut deletion, rows_per_mark)?;
+            after.sizes = pending.end.sizes;
+            after.counts.remove_range(range, &|part| tables.count(part, base.revision))?;
+            shared.rebase(Base::after(pending));
+        } else {
+            write::commit(shared, base, &written, keys, &mut deletion.tally, &mut after)?;
+        }
 
-        shared.rebase(Base::open(&store, revision)?);
         let mut core = shared.core();
         let outcome = deletion.finish(&mut core.state);
         (core.applied, core.counts) = (after.applied, after.counts.clone());
         shared.publish(&mut core);
         drop(core);
-        shared.return_database(after);
+
+        match keys {
+            Keys::Range(_) => shared.request_delete(after),
+            Keys::Lease(_) => shared.return_database(after),
+        }
         Ok(Some(outcome))
     }
 
@@ -120,6 +129,19 @@ impl Engine {
             || SpillState::of(&core.state, core.counts.clone(), core.applied, core.raft.clone());
         Ok(deletion.map(|deletion| (deletion, before())))
     }
+}
+
+/// Writes the pending delete. `written` are the counts in the database.
+pub(super) fn write_pending(
+    shared: &Shared,
+    written: &Counts,
+    after: &mut SpillState,
+) -> Result<(), Fault> {
+    let pending = shared.current().tables.base.pending.clone().expect("a delete is pending");
+    let mut tally = pending.start;
+    write::commit(shared, &pending.below, written, Keys::Range(&pending.range), &mut tally, after)?;
+    assert_eq!(tally, pending.end, "a delete is written as it was published");
+    Ok(())
 }
 
 #[cfg(test)]

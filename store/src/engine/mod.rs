@@ -40,6 +40,7 @@ mod meta;
 mod opening;
 mod consistent_snapshot;
 mod queue;
+mod range_tombstone;
 mod reclaim;
 mod record;
 mod recover;

@@ -38,8 +38,10 @@ pub(super) struct Queue {
     pub(super) keep: bool,
     /// A defragmentation is in its last step: nothing is written into the database.
     pub(super) hold: bool,
-    /// A large delete writes into the database, or waits to: the checkpoint thread leaves it alone.
+    /// A large delete writes into the database, or waits to: no checkpoint or spill begins.
     pub(super) deleting: bool,
+    /// The state after a pending delete, until the checkpoint thread begins to write it.
+    pub(super) pending: Option<SpillState>,
     /// The state that such a delete has left, until the checkpoint thread has taken it.
     pub(super) written: Option<SpillState>,
     /// The same state, until the spill thread has taken it.
@@ -118,9 +120,15 @@ impl Shared {
 
     /// Makes the caller the database's only writer, until [`Self::return_database`] or a fault.
     pub(super) fn take_database(&self) -> Result<(), Fault> {
-        let mut queue = self.queue();
+        let mut queue = self.wait_while(self.queue(), |queue| queue.deleting)?;
         queue.deleting = true;
         self.wait_while(queue, |queue| queue.busy || queue.hold).map(drop)
+    }
+
+    /// Passes the database on to the checkpoint thread, which writes the pending delete and returns it.
+    pub(super) fn request_delete(&self, after: SpillState) {
+        self.queue().pending = Some(after);
+        self.queue_changed.notify_all();
     }
 
     /// Lets the background threads go on from the state that the caller has written.

@@ -96,7 +96,7 @@ impl Spiller {
                 return Job::Free;
             }
             if let Some(oldest) = queue.frozen.front().cloned() {
-                if !shared.is_full(&queue) {
+                if !shared.is_full(&queue) && !queue.deleting {
                     queue.spilling = true;
                     return Job::Spill(oldest, queue.open.take().map(Box::new));
                 }
@@ -107,7 +107,7 @@ impl Spiller {
 
             let mut left = match queue.frozen.is_empty() {
                 true => self.age.saturating_sub(self.spilled.elapsed()),
-                // Waiting for room in a run, which is signalled.
+                // Waiting for room in a run or for a large delete, which is signalled.
                 false => self.age,
             };
             if !self.retired.is_empty() {

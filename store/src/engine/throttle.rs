@@ -67,8 +67,9 @@ impl Shared {
 
     /// Rests between two batches of removal; false if there is something more pressing to do.
     pub(super) fn rest(&self, time: Duration) -> bool {
-        let calm =
-            |queue: &mut Queue| !queue.keep && !queue.stop && !queue.force && !self.is_full(queue);
+        let calm = |queue: &mut Queue| {
+            !queue.keep && !queue.deleting && !queue.stop && !queue.force && !self.is_full(queue)
+        };
         let waited = self.queue_changed.wait_timeout_while(self.queue(), time, calm);
         calm(&mut waited.expect(HELD).0)
     }

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 use super::{
     backend::DbDirectory,
     checkpoint::Writer,
+    large_delete::write_pending,
+    meta::SpillState,
     queue::Queue,
     reclaim::reclaim,
     recover::Open,
@@ -22,6 +24,8 @@ use crate::fault::Fault;
 enum Job {
     /// Checkpoint a run. The flag allows removing compacted versions in the same transaction.
     Write(Box<Open>, bool),
+    /// Write the pending delete, which leaves this state.
+    Delete(Box<SpillState>),
     /// Remove compacted versions.
     Compact,
     /// Freeze the active memtable, so that it reaches the run.
@@ -80,6 +84,7 @@ impl Worker {
                     continue;
                 }
                 Job::Write(open, compact) => self.write(*open, compact),
+                Job::Delete(after) => self.delete(*after),
                 Job::Compact => {
                     let compacted = self.writer.compact(&self.shared);
                     compacted.map(|base| self.shared.rebase(base))
@@ -108,6 +113,13 @@ impl Worker {
         self.db_dir.remove_run(run.number)?;
         self.writer.retired.push(run);
         self.written = Instant::now();
+        Ok(())
+    }
+
+    fn delete(&mut self, mut after: SpillState) -> Result<(), Fault> {
+        write_pending(&self.shared, &self.writer.last.counts, &mut after)?;
+        self.writer.last = after.clone();
+        self.shared.return_database(after);
         Ok(())
     }
 
@@ -141,6 +153,10 @@ impl Worker {
 
             if self.writer.retired.has_unused() {
                 return Job::Free;
+            }
+            if let Some(after) = queue.pending.take() {
+                queue.busy = true;
+                return Job::Delete(Box::new(after));
             }
             if !queue.hold
                 && !queue.deleting

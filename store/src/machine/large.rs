@@ -6,11 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
 use super::{
     State, links,
-    rows::{Meta, Rows, Version},
+    rows::{Links, Meta, Rows, Version},
     size::{self, Sizes},
     space, txn,
 };
@@ -61,14 +59,39 @@ pub(crate) enum Keys<'a> {
     Lease(LeaseId),
 }
 
+/// The totals of a [`Deletion`] up to some key. They determine the tombstone of the next one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Tally {
+    pub(crate) revision: Revision,
+    pub(crate) sizes: Sizes,
+    pub(crate) deleted: u32,
+}
+
+impl Tally {
+    /// Counts the next live key. Keys must ascend.
+    pub(crate) fn count(&mut self, key: &[u8], value_bytes: usize) {
+        self.deleted = self.deleted.checked_add(1).expect("a revision changes fewer keys");
+        let cost = size::cost(key, &[]);
+        self.sizes.change(cost, Some(cost + value_bytes as u64), true);
+    }
+
+    /// The tombstone of the key that was counted last; `look_up` finds the links of an older version.
+    pub(crate) fn tombstone(
+        &self,
+        live: &Meta,
+        look_up: impl FnOnce(Version) -> Result<Option<Links>, Fault>,
+    ) -> Result<Meta, Fault> {
+        let at = Version { main: self.revision, sub: self.deleted - 1 };
+        Ok(Meta { at, links: links::after(Some(live), look_up)?, ..Meta::default() })
+    }
+}
+
 /// A command that only deletes keys and cannot be refused, while its tombstones are made.
 pub(crate) struct Deletion<'a> {
     pub(crate) keys: Keys<'a>,
     /// Of a transaction: whether its compares hold.
     succeeded: Option<bool>,
-    pub(crate) revision: Revision,
-    pub(crate) sizes: Sizes,
-    deleted: u32,
+    pub(crate) tally: Tally,
     /// The leases of the deleted keys.
     pub(crate) leases: BTreeSet<LeaseId>,
 }
@@ -103,34 +126,16 @@ impl<'a> Deletion<'a> {
         let mut sizes = state.sizes;
         let leases = BTreeSet::new();
         sizes.next_revision();
-        let deletion = Self { keys, succeeded, revision, sizes, deleted: 0, leases };
+        let deletion =
+            Self { keys, succeeded, tally: Tally { revision, sizes, deleted: 0 }, leases };
         Ok((count >= keys_min.max(1)).then_some(deletion))
     }
 
-    /// The tombstone of the next key. Keys must ascend.
-    pub(crate) fn tombstone(
-        &mut self,
-        rows: &impl Rows,
-        key: &[u8],
-        live: &Meta,
-        value_bytes: usize,
-    ) -> Result<Meta, Fault> {
-        let at = Version { main: self.revision, sub: self.deleted };
-        self.deleted = self.deleted.checked_add(1).expect("a revision changes fewer keys");
-        let cost = size::cost(key, &[]);
-        self.sizes.change(cost, Some(cost + value_bytes as u64), true);
-        if live.lease != LeaseId::NONE {
-            self.leases.insert(live.lease);
-        }
-        let look_up = |older| rows.links(&Bytes::copy_from_slice(key), older);
-        Ok(Meta { at, links: links::after(Some(live), look_up)?, ..Meta::default() })
-    }
-
-    /// Changes the state, once all tombstones and their changes of leases are stored.
+    /// Changes the state, once all keys are counted. The caller stores the changes of leases.
     pub(crate) fn finish(self, state: &mut State) -> Outcome {
-        let revision = self.revision;
-        (state.revision, state.sizes) = (revision, self.sizes);
-        let result = DeleteResult { revision, deleted: self.deleted.into(), prevs: Vec::new() };
+        let Tally { revision, sizes, deleted } = self.tally;
+        (state.revision, state.sizes) = (revision, sizes);
+        let result = DeleteResult { revision, deleted: deleted.into(), prevs: Vec::new() };
         let response = match self.keys {
             Keys::Lease(id) => {
                 state.leases.forget(id);

@@ -127,6 +127,9 @@ pub(crate) struct Machine<S: StateMachine> {
     log: Option<LogStore>,
     /// Time used of the current [`APPLY_SLICE`].
     busy: Duration,
+    /// The last long entry that came right after a checkpoint, as a large delete does. The state
+    /// machine may still be writing it.
+    long_entry: Option<u64>,
 }
 
 /// What openraft hands around as a snapshot. Boxed, because its size is that of every message and
@@ -171,7 +174,15 @@ impl<S: StateMachine> Machine<S> {
         }
 
         let inner = Arc::new(Mutex::new(inner));
-        Ok(Self { inner, applied, state, progress, log: None, busy: Duration::ZERO })
+        Ok(Self {
+            inner,
+            applied,
+            state,
+            progress,
+            log: None,
+            busy: Duration::ZERO,
+            long_entry: None,
+        })
     }
 
     pub(super) fn with_log(self, log: LogStore) -> Self {
@@ -224,6 +235,11 @@ impl<S: StateMachine> Machine<S> {
         self.inner.lock().backpressure()
     }
 
+    /// Whether an entry is the first after the newest durable checkpoint.
+    fn follows_checkpoint(&self, index: u64) -> bool {
+        self.inner.lock().checkpoints().durable().is_some_and(|durable| durable.index + 1 == index)
+    }
+
     /// Whether `id` is the only voter of the applied membership. Also true before the first entry,
     /// when nothing can have been replicated.
     pub(super) fn is_sole_voter(&self, id: u64) -> bool {
@@ -252,6 +268,9 @@ impl<S: StateMachine> Machine<S> {
             self.progress.watchdog.set_applying_long(true);
             let applied = tokio::task::spawn_blocking(move || work.apply(&inner)).await;
             self.progress.watchdog.set_applying_long(false);
+            if self.follows_checkpoint(entry.log_id.index) {
+                self.long_entry = Some(entry.log_id.index);
+            }
             applied??
         } else {
             work.apply(&self.inner)?
@@ -339,8 +358,12 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
 
             // Sleep instead of blocking: this thread also sends and answers heartbeats.
             while let Some(wait) = self.backpressure() {
+                // Waiting for a long entry to be written is no stall while that makes progress.
+                let is_long = self.long_entry.is_some_and(|index| self.follows_checkpoint(index));
+                self.progress.watchdog.set_applying_long(is_long);
                 tokio::time::sleep(wait).await;
             }
+            self.progress.watchdog.set_applying_long(false);
 
             let began = Instant::now();
             let entry = self.load(entry, entries.size_hint().0, &mut ahead)?;

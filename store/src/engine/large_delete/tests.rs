@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::super::{EngineConfig, Identity, Storage};
+use super::super::{Budget, EngineConfig, Identity, Storage};
 use super::*;
 use crate::command::{
     Alarm, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRange, LeaseId, MemberId, Op,
@@ -103,6 +103,22 @@ impl Pair {
         assert_eq!(read.events, expected);
     }
 
+    /// Holds the checkpoint thread before it writes the next delete, until the result is dropped.
+    fn hold(&self) -> std::sync::mpsc::SyncSender<()> {
+        self.direct.checkpoint().unwrap();
+        let (hold, held) = std::sync::mpsc::sync_channel(0);
+        let held = parking_lot::Mutex::new(held);
+        self.direct.reader.shared.log_barrier.get_or_init(|| {
+            Box::new(move || {
+                if std::thread::current().name() == Some("checkpoint") {
+                    held.lock().recv().unwrap_err();
+                }
+                Ok(())
+            })
+        });
+        hold
+    }
+
     /// Checks what is on the disk once all is spilled.
     #[track_caller]
     fn restart(self) -> Self {
@@ -187,7 +203,8 @@ fn a_power_cut_leaves_all_of_a_large_delete_or_nothing() {
         let before = contents(&plain);
         plain.apply(next, None, std::slice::from_ref(&command)).unwrap();
         disk.fail_after(operations * 3, DiskFault::PowerCut);
-        let is_done = direct.apply_large_delete(next, &command).is_ok();
+        let is_done =
+            direct.apply_large_delete(next, &command).is_ok() && direct.checkpoint().is_ok();
         drop(direct);
         let found = contents(&open(&disk.power_cut()));
         assert!(found == contents(&plain) || !is_done && found == before, "after {operations}");
@@ -195,4 +212,69 @@ fn a_power_cut_leaves_all_of_a_large_delete_or_nothing() {
             return assert!(operations > 0);
         }
     }
+}
+
+/// The hashes, keys and events of each revision from one on, as text.
+fn past(engine: &Engine, from: Revision) -> Vec<String> {
+    let view = engine.reader().view();
+    let at = |revision| {
+        let query = crate::command::RangeQuery {
+            revision,
+            ..crate::command::RangeQuery::new(span(31, 99))
+        };
+        let events = view.history(revision, Budget { revisions: 1, bytes: 1 });
+        format!("{:?} {:?} {events:?}", view.hash_kv(revision), view.range(&query))
+    };
+    (from.0..=view.revision().0).map(Revision).map(at).collect()
+}
+
+#[test]
+fn reads_and_writes_go_on_while_a_delete_is_pending() {
+    let mut pair = Pair::filled();
+    let before = pair.plain.reader().view().revision();
+    let hold = pair.hold();
+    pair.delete(Command::Delete(delete(10, 60)));
+
+    // Later versions link and jump to the pending tombstones.
+    (0..10).for_each(|_| pair.apply(&puts(30..33)));
+    pair.apply(&puts(55..65));
+    pair.apply(&[Command::Delete(delete(5, 31)), Command::LeaseRevoke(LeaseId(2))]);
+    assert_eq!(past(&pair.direct, before), past(&pair.plain, before));
+
+    pair.apply(&[Command::Compact(before.next())]);
+    assert_eq!(contents(&pair.direct), contents(&pair.plain));
+    assert!(pair.direct.reader.shared.current().tables.base.pending.is_some());
+    drop(hold);
+    pair.restart();
+}
+
+#[test]
+fn nothing_is_spilled_before_a_pending_delete_is_written() {
+    let mut pair = Pair::filled();
+    let before = contents(&pair.plain);
+    let durable = Some(pair.next - 1);
+    let _hold = pair.hold();
+    pair.delete(Command::Delete(delete(10, 60)));
+    pair.apply(&puts(0..20));
+
+    pair.direct.reader.shared.freeze();
+    std::thread::sleep(std::time::Duration::from_millis(50));
+    assert_eq!(pair.direct.reader().durable().borrow().index, durable);
+    assert_eq!(contents(&open(&pair.disk.power_cut())), before);
+}
+
+#[test]
+fn a_second_delete_and_a_defragmentation_follow_a_pending_delete() {
+    let mut pair = Pair::filled();
+    let reader = pair.direct.reader();
+    let hold = pair.hold();
+    pair.delete(Command::Delete(delete(10, 60)));
+
+    std::thread::scope(|scope| {
+        scope.spawn(move || reader.defragment_now().unwrap());
+        scope.spawn(|| pair.delete(Command::Delete(delete(50, 150))));
+        std::thread::sleep(std::time::Duration::from_millis(50));
+        drop(hold);
+    });
+    pair.restart();
 }

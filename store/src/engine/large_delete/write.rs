@@ -3,7 +3,7 @@
 //! An insert searches from the root and moves the rest of its leaf. So the rows of a range are replaced
 //! in batches: redb drops the old ones a leaf at a time, and a cursor packs the new ones into the gap.
 
-use std::ops::Bound;
+use std::{collections::BTreeSet, ops::Bound};
 
 use redb::{ReadableDatabase as _, Table, WriteTransaction};
 
@@ -12,26 +12,58 @@ use crate::{
     engine::{
         base::{Base, CUR, HIST, LEASE, LEASE_KEYS},
         counts::Counts,
+        meta::{self, SpillState},
+        range_tombstone::count,
         record::{self, HistKey, hist_key},
+        shared::Shared,
         steps::step,
-        tables::Tables,
     },
     fault::Fault,
-    machine::{
-        large::{Deletion, Keys},
-        rows::Rows as _,
-    },
+    limits::CHECKPOINT_HURRY_MAX,
+    machine::large::{Keys, Tally},
 };
+
+/// Tombstones between two looks at whether the engine has stopped.
+const ROWS_AT_ONCE: u32 = 512;
 
 /// The size of a [`Batch`]: so small that the leaves which it replaces are still in the cache. Unit
 /// tests fill several batches with a few keys.
 const BATCH_BYTES: usize = if cfg!(test) { 512 } else { 128 * 1024 };
 
-/// Writes all rows that a deletion changes. `tables` have everything in their base.
-pub(super) fn write_tombstones(
+/// Writes a delete on top of the checkpoint `base`, which has the counts `written`, and switches
+/// readers to the result. Completes the state `after` it: the sizes, and for a lease the counts.
+pub(super) fn commit(
+    shared: &Shared,
+    base: &Base,
+    written: &Counts,
+    keys: Keys<'_>,
+    tally: &mut Tally,
+    after: &mut SpillState,
+) -> Result<(), Fault> {
+    shared.wait_for_log()?;
+    let store = base.store()?;
+    store.pace.hurry(CHECKPOINT_HURRY_MAX);
+    let mut transaction = store.database.begin_write()?;
+    transaction.set_quick_repair(true);
+
+    write_tombstones(&transaction, shared, base, keys, tally, &mut after.counts)?;
+    after.sizes = tally.sizes;
+    after.counts.write(&transaction, Some(written))?;
+    meta::write_state(&transaction, after)?;
+
+    transaction.commit()?;
+    store.written.clear();
+    shared.rebase(Base::open(store, after.revision)?);
+    Ok(())
+}
+
+/// Writes the rows of keys and leases that a delete changes.
+fn write_tombstones(
     transaction: &WriteTransaction,
-    tables: &Tables,
-    deletion: &mut Deletion<'_>,
+    shared: &Shared,
+    base: &Base,
+    keys: Keys<'_>,
+    tally: &mut Tally,
     counts: &mut Counts,
 ) -> Result<(), Fault> {
     let mut cur = transaction.open_table(CUR)?;
@@ -39,25 +71,30 @@ pub(super) fn write_tombstones(
     let mut end = hist.upper_bound_mut(Bound::<&HistKey>::Unbounded)?;
     let mut batch = Batch::default();
     let mut buffer = Vec::new();
+    let mut leases = BTreeSet::new();
 
-    let keys = deletion.keys;
-    each_row(&tables.base, keys, &mut |key, row| {
+    each_row(base, keys, &mut |key, row| {
         step();
         if batch.bytes.len() >= BATCH_BYTES {
             batch.write(&mut cur)?;
         }
 
-        let (live, value_bytes) = record::read_cur_size(row)?;
-        if live.is_tombstone() {
+        let Some(live) = count(tally, key, row)? else {
             // A batch must have every row from its first key to its last.
             if !batch.bytes.is_empty() {
                 batch.push(key, row);
             }
             return Ok(());
+        };
+        if live.lease != LeaseId::NONE {
+            leases.insert(live.lease);
+        }
+        if tally.deleted.is_multiple_of(ROWS_AT_ONCE) {
+            shared.check_running()?;
         }
 
-        let tombstone = deletion.tombstone(tables, key, &live, value_bytes)?;
-        record::write_hist(&mut buffer, &tombstone, deletion.sizes.dead, key, &[]);
+        let tombstone = tally.tombstone(&live, |older| base.links(older))?;
+        record::write_hist(&mut buffer, &tombstone, tally.sizes.dead, key, &[]);
         end.insert_before(&hist_key(tombstone.at), &buffer[..])?;
 
         record::write_cur(&mut buffer, &tombstone, &[]);
@@ -76,10 +113,7 @@ pub(super) fn write_tombstones(
 
     let mut attached = transaction.open_table(LEASE_KEYS)?;
     match keys {
-        Keys::Range(range) => {
-            counts.remove_range(range, &|part| tables.count(part, tables.base.revision))?;
-            deletion.leases.iter().try_for_each(|id| detach(&mut attached, *id, range))
-        }
+        Keys::Range(range) => leases.iter().try_for_each(|id| detach(&mut attached, *id, range)),
         Keys::Lease(id) => {
             transaction.open_table(LEASE)?.remove(id.0)?;
             detach(&mut attached, id, &KeyRange::all())

@@ -70,6 +70,19 @@ impl Spans {
     pub fn contains(&self, key: &[u8]) -> bool {
         self.around(key).is_some()
     }
+
+    /// The parts of a range that are in this set, ascending.
+    pub(crate) fn within(&self, range: &KeyRange) -> Vec<KeyRange> {
+        let (lower, upper) = span(range);
+        let parts = self.0.iter().map(|(start, end)| {
+            let start = std::cmp::max(start, &lower).clone();
+            match std::cmp::min(end, &upper) {
+                End::Before(end) => KeyRange::Span(start, end.clone()),
+                End::Open => KeyRange::From(start),
+            }
+        });
+        parts.filter(|part| !part.is_empty()).collect()
+    }
 }
 
 /// Whether sets of keys together hold all of a range.

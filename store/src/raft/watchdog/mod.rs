@@ -42,7 +42,7 @@ pub(crate) struct Watchdog {
     blocked_at: Mutex<Option<Instant>>,
     /// Somebody has asked for this member's health since the last tick.
     is_checked: AtomicBool,
-    /// An entry is being applied on another thread.
+    /// An entry is being applied on another thread, or later entries wait until it is written.
     is_applying_long: AtomicBool,
 }
 
