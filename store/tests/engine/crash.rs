@@ -27,8 +27,9 @@ use store::{
 
 use crate::{
     disk::{Disk, DiskFault},
+    driver::Driver,
     model::Model,
-    world::{IDENTITY, config},
+    world::config,
 };
 
 const LOG: wal::Config =
@@ -106,7 +107,7 @@ impl From<fault::Fault> for Stopped {
 }
 
 struct Member {
-    engine: Engine,
+    engine: Driver,
     log: Log,
 }
 
@@ -117,8 +118,7 @@ impl Member {
             storage: Storage::Disk(Arc::new(disk.clone())),
             ..config(disk, memtable_bytes)
         };
-        let mut engine = Engine::open(config)?;
-        assert_eq!(engine.identity(), IDENTITY);
+        let mut engine = Driver::new(Engine::open(config)?);
         let log = Log::open(Arc::new(disk.clone()), LOG)?;
         let applied = engine.applied().0.unwrap_or(0);
         let state = log.state();
@@ -246,6 +246,11 @@ fn command(random: &mut Random) -> Command {
             value: vec![b'w'; 3_000 + random.size(9_000)].into(),
             ..Put::default()
         }),
+        // Alone in its entry, this is mostly a large delete.
+        6 => {
+            let range = KeyRange::From(key(random.below(3)));
+            Command::Delete(DeleteRange { range, prev_kv: false })
+        }
         _ => Command::Put(Put {
             key: key(random.below(8)),
             value: vec![b'v'; random.size(600)].into(),
@@ -290,8 +295,8 @@ fn crashed(disk: &Disk, honest: bool, random: &mut Random) -> Disk {
     if honest && !random.one_in(4) { disk.power_cut() } else { disk.killed() }
 }
 
-/// One member's lives; returns how often it recovered.
-fn lives(seed: u64) -> u64 {
+/// One member's lives; returns how often it recovered. Counts the crashes with a `pending` delete.
+fn lives(seed: u64, pending: &mut u64) -> u64 {
     let mut random = Random::new(seed);
     let memtable_bytes = if random.one_in(4) { 4_000 } else { 1 << 30 };
     let honest = !random.one_in(8);
@@ -303,6 +308,7 @@ fn lives(seed: u64) -> u64 {
         // Whether it stopped or was still well, it ends here.
         drop(member.live(&mut truth, &mut random));
         let left = crashed(&disk, honest, &mut random);
+        *pending += u64::from(member.engine.has_pending_delete());
         drop(member);
         (disk, member) = restart(left, memtable_bytes, &mut random, honest, seed);
         member.check(&mut truth, seed);
@@ -312,7 +318,9 @@ fn lives(seed: u64) -> u64 {
 
 /// Half of the recoveries; the other half runs beside it.
 fn crash(seeds: impl Iterator<Item = u64>) {
-    let recoveries: u64 = seeds.map(|seed| lives(seed + crate::other_seeds())).sum();
+    let mut pending = 0;
+    let recoveries: u64 = seeds.map(|seed| lives(seed + crate::other_seeds(), &mut pending)).sum();
+    assert!(pending >= 10, "only {pending} crashes met a pending delete");
     assert!(recoveries >= 7_500, "only {recoveries} recoveries");
 }
 

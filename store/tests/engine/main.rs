@@ -17,6 +17,7 @@ mod checkpoints;
 mod compaction;
 mod crash;
 mod disk;
+mod driver;
 mod faults;
 mod large;
 mod model;

@@ -55,6 +55,7 @@ fn the_engine_does_what_the_model_does() {
         ..Config::default()
     };
     let commands = Cell::new(0);
+    let pending = Cell::new(0);
     let steps = vec(step(), STEPS_MAX / 2..STEPS_MAX);
     let sizes = prop_oneof![Just(1), Just(5_000), Just(50_000), Just(1 << 30)];
     TestRunner::new(config)
@@ -64,7 +65,11 @@ fn the_engine_does_what_the_model_does() {
                 if let Step::Entry(entry) = &step {
                     commands.set(commands.get() + entry.len());
                 }
+                let was_pending = world.engine().has_pending_delete();
                 take(&mut world, step);
+                if was_pending && world.engine().has_pending_delete() {
+                    pending.set(pending.get() + 1);
+                }
             }
             take(&mut world, Step::Small);
             world.check_tables();
@@ -74,6 +79,8 @@ fn the_engine_does_what_the_model_does() {
         .unwrap_or_else(|failure| panic!("{failure}"));
     let commands = commands.get();
     assert!(commands >= 100_000, "only {commands} commands were tried");
+    let pending = pending.get();
+    assert!(pending >= 100, "only {pending} steps met a pending delete");
 }
 
 fn take(world: &mut World, step: Step) {
@@ -170,6 +177,11 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         60 => vec(sent(), 1..4).prop_map(Step::Entry),
         2 => Just(Step::Entry(users())),
+        // From three keys on, this is a large delete.
+        6 => range().prop_map(|range| {
+            let delete = Command::Delete(DeleteRange { range, prev_kv: false });
+            Step::Entry(vec![delete.by(Sender::Store)])
+        }),
         30 => query().prop_map(Step::Range),
         4 => (vec(compare(), 0..3), vec(query(), 0..3), vec(query(), 0..2)).prop_map(
             |(compares, success, failure)| {

@@ -19,6 +19,7 @@ use store::{
 
 use crate::{
     disk::{Disk, with_database},
+    driver::Driver,
     model::Model,
     transfer::transfer,
 };
@@ -55,10 +56,19 @@ struct Entry {
     revision: Revision,
 }
 
+impl Entry {
+    /// Raft's state for this entry. Only one without it can be a large delete.
+    fn raft(&self, index: u64) -> Option<Bytes> {
+        let may_delete =
+            matches!(&self.commands[..], [command] if !matches!(command, Command::Put(_)));
+        if may_delete { None } else { Some(Bytes::copy_from_slice(&index.to_le_bytes())) }
+    }
+}
+
 pub(crate) struct World {
     disk: Disk,
     memtable_bytes: usize,
-    pub(crate) engine: Option<Engine>,
+    pub(crate) engine: Option<Driver>,
     pub(crate) model: Model,
     log: Vec<Entry>,
 }
@@ -66,11 +76,11 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(memtable_bytes: usize, seed: u64) -> Self {
         let disk = Disk::new(seed);
-        let engine = Some(open(&disk, memtable_bytes));
+        let engine = Some(Driver::new(open(&disk, memtable_bytes)));
         Self { disk, memtable_bytes, engine, model: Model::default(), log: Vec::new() }
     }
 
-    pub(crate) fn engine(&mut self) -> &mut Engine {
+    pub(crate) fn engine(&mut self) -> &mut Driver {
         self.engine.as_mut().expect("between steps there is an engine")
     }
 
@@ -96,15 +106,15 @@ impl World {
 
     fn replay(&mut self, nth: usize) {
         let index = nth as u64;
-        let raft = Bytes::copy_from_slice(&index.to_le_bytes());
         let entry = &self.log[nth];
         let engine = self.engine.as_mut().expect("between steps there is an engine");
-        let applied = engine.apply(index, Some(raft), &entry.commands).expect("the disk works");
+        let applied =
+            engine.apply(index, entry.raft(index), &entry.commands).expect("the disk works");
         assert_eq!(applied.index, index);
         for (nth, command) in entry.commands.iter().enumerate() {
             assert_eq!(applied.outcomes[nth], entry.outcomes[nth], "{command:?}");
         }
-        let events: Vec<_> = applied.events.into_iter().map(Arc::unwrap_or_clone).collect();
+        let events: Vec<_> = engine.events(applied).into_iter().map(Arc::unwrap_or_clone).collect();
         assert_eq!(events, entry.events);
     }
 
@@ -122,7 +132,7 @@ impl World {
         let source = self.engine.take().expect("between steps there is an engine");
         let snapshot = source.reader().consistent_snapshot();
         self.disk = Disk::new(self.log.len() as u64);
-        self.engine = Some(open(&self.disk, self.memtable_bytes));
+        self.engine = Some(Driver::new(open(&self.disk, self.memtable_bytes)));
         (0..self.log.len() * percent / 100).for_each(|nth| self.replay(nth));
         let engine = self.engine();
         let (view, all) = (engine.reader().view(), RangeQuery::new(KeyRange::all()));
@@ -156,15 +166,14 @@ impl World {
     /// Opens what is there, which must be exactly the state after some entry, and applies the rest
     /// of the log again: everything must come out as the first time.
     fn recover(&mut self, durable: Option<u64>) {
-        let engine = self.engine.insert(open(&self.disk, self.memtable_bytes));
-        assert_eq!(engine.identity(), IDENTITY);
+        let engine = self.engine.insert(Driver::new(open(&self.disk, self.memtable_bytes)));
         let (applied, raft) = engine.applied();
         assert!(applied >= durable, "what was told to be durable is gone");
         let next = applied.map_or(0, |index| index + 1);
         assert!(next <= self.log.len() as u64, "the database is ahead of the log");
-        if let Some(index) = applied {
-            assert_eq!(raft, Bytes::copy_from_slice(&index.to_le_bytes()));
-        }
+        let mut states =
+            (0..next).rev().map(|index| self.log[usize::try_from(index).unwrap()].raft(index));
+        assert_eq!(raft, states.find(Option::is_some).flatten().unwrap_or_default());
         let view = engine.reader().view();
         let nth = usize::try_from(next).unwrap();
         let expected = nth.checked_sub(1).map_or(Revision(1), |last| self.log[last].revision);
@@ -193,7 +202,7 @@ impl World {
             assert_eq!(read.open_table(hist).unwrap().len().unwrap(), versions);
             assert_eq!(read.open_table(cur).unwrap().len().unwrap(), keys);
         });
-        self.engine = Some(open(&self.disk, self.memtable_bytes));
+        self.engine = Some(Driver::new(open(&self.disk, self.memtable_bytes)));
     }
 
     pub(crate) fn check_range(&mut self, query: &RangeQuery) {

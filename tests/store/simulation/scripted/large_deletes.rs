@@ -9,8 +9,12 @@ use super::passes;
 use super::stalls::{Client, SECOND, start};
 
 async fn fill(client: &Client, lease: i64) {
+    fill_prefix(client, "k", lease).await;
+}
+
+async fn fill_prefix(client: &Client, prefix: &str, lease: i64) {
     for number in 0..100 {
-        let key = format!("k{number:02}").into();
+        let key = format!("{prefix}{number:02}").into();
         client
             .kv()
             .put(pb::PutRequest { key, value: "v".into(), lease, ..Default::default() })
@@ -22,6 +26,51 @@ async fn fill(client: &Client, lease: i64) {
 async fn delete_all(client: &Client) {
     let all = pb::DeleteRangeRequest { key: "k0".into(), range_end: "k:".into(), prev_kv: false };
     assert_eq!(client.kv().delete_range(all).await.unwrap().get_ref().deleted, 100);
+}
+
+/// Gives a lease so many keys that its revocation is a large delete.
+async fn fill_lease(client: &Client) {
+    client.grant(9, 600).await;
+    fill_prefix(client, "leased", 9).await;
+}
+
+/// Unlike the delete of a range, this is applied only once it is in the database.
+async fn revoke_all(client: &Client) {
+    client.leases().lease_revoke(pb::LeaseRevokeRequest { id: 9 }).await.unwrap();
+}
+
+/// Method: a revocation leaves nothing to checkpoint; then no database takes a write.
+#[test]
+fn clients_are_served_before_the_delete_of_a_range_is_written() {
+    passes(async || {
+        let (members, clients) = start::<3>().await;
+        let leader = &clients[0];
+        fill(leader, 0).await;
+        fill_lease(leader).await;
+        revoke_all(leader).await;
+        sleep(5 * SECOND).await;
+        let create = pb::WatchCreateRequest { key: "k20".into(), ..Default::default() };
+        let mut watch = leader.watch(create, true).await;
+        assert!(watch.message().await.unwrap().unwrap().created);
+
+        clients.iter().for_each(|client| members.stall_database(client.number, true));
+        delete_all(leader).await;
+        assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+        for client in &clients {
+            client
+                .kv()
+                .put(pb::PutRequest { key: "k50".into(), ..Default::default() })
+                .await
+                .unwrap();
+            let all =
+                pb::RangeRequest { key: "k0".into(), range_end: "k:".into(), ..Default::default() };
+            assert_eq!(client.kv().range(all).await.unwrap().get_ref().count, 1);
+        }
+
+        clients.iter().for_each(|client| members.stall_database(client.number, false));
+        fill(leader, 0).await;
+        delete_all(leader).await;
+    });
 }
 
 /// Method: only the leader is slow, so the others could take over; they go on writing.
@@ -69,9 +118,9 @@ fn a_leader_whose_disk_hangs_in_a_long_delete_hands_over() {
     passes(async || {
         let (members, [leader, a, _]) = start().await;
         let term = a.term().await;
-        fill(&a, 0).await;
+        fill_lease(&a).await;
         members.stall_database(leader.number, true);
-        delete_all(&a).await;
+        revoke_all(&a).await;
         a.assert_handover(term).await;
     });
 }
@@ -82,11 +131,11 @@ fn renewals_and_health_checks_go_on_during_a_long_delete() {
     passes(async || {
         let (members, [leader, slow, quick]) = start().await;
         quick.grant(7, 600).await;
-        fill(&quick, 7).await;
+        fill_lease(&quick).await;
         sleep(SECOND).await;
         members.slow_database(leader.number, 1200);
         members.slow_database(slow.number, 1200);
-        delete_all(&quick).await;
+        revoke_all(&quick).await;
         let delete = quick.status().await.raft_applied_index;
 
         for client in [&leader, &slow] {
@@ -107,11 +156,11 @@ fn a_leader_elected_during_a_long_delete_renews_all_but_revoked_leases() {
         let (members, [leader, a, b]) = start().await;
         leader.grant(7, 60).await;
         leader.grant(8, 60).await;
-        fill(&leader, 0).await;
+        fill_lease(&leader).await;
         sleep(SECOND).await;
         members.stall_database(a.number, true);
         members.stall_database(b.number, true);
-        delete_all(&leader).await;
+        revoke_all(&leader).await;
         leader.leases().lease_revoke(pb::LeaseRevokeRequest { id: 8 }).await.unwrap();
         members.kill(leader.number);
 
