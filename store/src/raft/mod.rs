@@ -32,6 +32,7 @@
 mod acks;
 mod replies;
 mod applier;
+mod batch_target;
 mod check_quorum;
 mod coalesce;
 mod commit_delay;

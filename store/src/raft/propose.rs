@@ -6,7 +6,8 @@
 //! once. openraft's own cost, and that of the log, is paid per entry.
 //!
 //! In a cluster an entry also costs messages, and a sync on every member. There a small entry waits
-//! for those in flight, but not longer than [`HOLD_MAX`] after the last of them.
+//! for those in flight, but not longer than [`HOLD_MAX`] after the last of them. Under load it
+//! then waits a little more, for its [`BatchTarget`].
 //!
 //! The batcher runs on the Raft thread: handing an entry to openraft and taking its response back
 //! then costs no thread switch.
@@ -15,6 +16,7 @@
 //! not and will not be applied. After that only an outcome is definite: a caller that stops waiting
 //! must treat the result as unknown.
 
+use super::batch_target::{BatchTarget, GATHER_MAX};
 use super::coalesce::HOLD_BYTES_MAX;
 use super::commit_delay::{CommitDelay, ENOUGH_PROPOSALS};
 use super::forward::Reply;
@@ -28,7 +30,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// The least time between two small entries in flight. Members that are further apart, or have
 /// slower disks, keep several in flight.
@@ -105,6 +107,7 @@ pub(crate) async fn batch(
     let mut carried_over: Option<Proposal> = None;
     let mut hold = pin!(sleep(HOLD_MAX));
     let mut delay = CommitDelay::default();
+    let mut target = BatchTarget::default();
 
     loop {
         let permit = in_flight.clone().acquire_owned().await.expect("never closed");
@@ -131,12 +134,20 @@ pub(crate) async fn batch(
             hold.as_mut().reset(Instant::now() + HOLD_MAX);
         }
 
-        // Fill the entry with the proposals that are queued by now.
+        // Fill the entry with the proposals that are queued by now, or come in time for the target.
+        let deadline = Instant::now() + GATHER_MAX;
         let mut pending = PendingEntry { bytes_max, ..PendingEntry::default() };
         let is_alone = first.is_alone;
         pending.take(first);
         while !is_alone && pending.has_room() {
-            let Ok(next) = proposals.try_recv() else { break };
+            let is_small = pending.bytes < HOLD_BYTES_MAX && !target.is_met(pending.waiting.len());
+            let next = if is_small && origin.is_some() {
+                timeout_at(deadline, proposals.recv()).await.ok().flatten()
+            } else {
+                proposals.try_recv().ok()
+            };
+
+            let Some(next) = next else { break };
             if next.is_alone || !pending.fits(&next) {
                 carried_over = Some(next);
                 break;
@@ -144,6 +155,7 @@ pub(crate) async fn batch(
             pending.take(next);
         }
         waiting.fetch_sub(pending.bytes, Ordering::Relaxed);
+        target.record(pending.waiting.len());
 
         let pause = delay.after(pending.waiting.len());
         pending.send(&entries, origin, permit, segment_bytes).await;
