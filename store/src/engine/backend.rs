@@ -1,13 +1,8 @@
-//! The database's files on a disk, and the pacing of writes to them.
+//! The database's files on a disk.
 //!
 //! The seam is the log's own, [`crate::wal::Disk`]: a real directory in production, memory for a volatile
 //! store, and in tests a disk that loses what was not synced. One implementation of redb's
 //! `StorageBackend` stands on it.
-//!
-//! A checkpoint writes up to a hundred megabytes and then syncs. On a disk that the log shares, that
-//! one sync would hold up the log's. So the backend syncs early, every few hundred kilobytes, and
-//! rests in between: what is left for anybody's sync to wait for stays small. Syncing early never
-//! harms: what is written before the commit's own sync is not referred to until then.
 
 use std::{
     io,
@@ -16,24 +11,23 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
-    thread::JoinHandle,
 };
 
-use parking_lot::Mutex;
-use redb::{BackendError, Database, StorageBackend};
-use tokio::time::Instant;
+use redb::{BackendError, Database, ReadableDatabase as _, StorageBackend, WriteTransaction};
 
 use super::{
     meta::{self, FORMAT, Identity},
+    pace::Pace,
     steps::step,
+    write_buffer::WriteBuffer,
     written_pages::WrittenPages,
 };
 use crate::{
     fault::Fault,
     histogram::Histogram,
-    limits::{CHECKPOINT_REST_MAX, CHECKPOINT_SYNC_BYTES, DEFRAGMENT_SPARED_BYTES},
+    limits::DEFRAGMENT_SPARED_BYTES,
     wal::{Disk, RealDisk, VolatileDisk, disk::File},
 };
 
@@ -87,10 +81,19 @@ pub(super) struct Store {
     /// The length of the file.
     bytes: Arc<AtomicU64>,
     pub(super) pace: Arc<Pace>,
-    pub(super) written: Arc<WrittenPages>,
+    written: Arc<WrittenPages>,
 }
 
 impl Store {
+    pub(super) fn commit(&self, transaction: WriteTransaction) -> Result<(), Fault> {
+        // Without a reader redb frees pages in a second, non-durable commit. Until the next durable
+        // one, each miss of a full cache would then search all stripes of its write buffer.
+        let _reader = self.database.begin_read()?;
+        transaction.commit()?;
+        self.written.clear();
+        Ok(())
+    }
+
     pub(super) fn file_bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -267,7 +270,7 @@ impl DbDirectory {
         let pace = Arc::new(Pace::new(&self.syncs));
         let written = Arc::default();
         let backend = DatabaseFile {
-            file: Arc::clone(&file),
+            file: Arc::new(WriteBuffer::new(Arc::clone(&file))),
             written: Arc::clone(&written),
             bytes: Arc::clone(&bytes),
             pace: Arc::clone(&pace),
@@ -321,112 +324,6 @@ fn run_number(name: &str) -> Option<u64> {
     (run_name(number) == name).then_some(number)
 }
 
-/// Bytes written between two background syncs: some tens of milliseconds of the disk's time.
-const BACKGROUND_SYNC_BYTES: u64 = 16 * 1024 * 1024;
-
-/// Paces the writes and syncs of a file.
-pub(super) struct Pace {
-    unsynced: AtomicU64,
-    hurry: AtomicU8,
-    /// Bytes to leave free on the disk, if the file is optional.
-    spared: AtomicU64,
-    /// A sync has failed. The kernel may then mark unwritten pages clean and let the next sync
-    /// succeed, so all later syncs fail here.
-    failed: AtomicBool,
-    in_background: AtomicBool,
-    background_sync: Mutex<Option<JoinHandle<io::Result<()>>>>,
-    syncs: Arc<Histogram>,
-}
-
-impl Pace {
-    fn new(syncs: &Arc<Histogram>) -> Self {
-        Self {
-            unsynced: AtomicU64::new(0),
-            hurry: AtomicU8::new(0),
-            spared: AtomicU64::new(0),
-            failed: AtomicBool::new(false),
-            in_background: AtomicBool::new(false),
-            background_sync: Mutex::new(None),
-            syncs: Arc::clone(syncs),
-        }
-    }
-
-    /// Above 0, writers wait for this file: skip the pauses, and write `hurry` times as much per
-    /// sync.
-    pub(super) fn hurry(&self, hurry: u8) {
-        self.hurry.store(hurry, Ordering::Relaxed);
-    }
-
-    /// Sets the free space below which writes fail; 0 for a file that the store cannot do without.
-    pub(super) fn spare(&self, bytes: u64) {
-        self.spared.store(bytes, Ordering::Relaxed);
-    }
-
-    /// While enabled, early syncs are large and run beside the writer, one at a time.
-    pub(super) fn sync_in_background(&self, enabled: bool) {
-        self.in_background.store(enabled, Ordering::Relaxed);
-    }
-
-    /// Waits for the background sync, if any, and returns its result.
-    pub(super) fn join_background_sync(&self) -> io::Result<()> {
-        let Some(thread) = self.background_sync.lock().take() else { return Ok(()) };
-        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-    }
-
-    fn start_background_sync(self: &Arc<Self>, file: &Arc<dyn File>) -> io::Result<()> {
-        self.join_background_sync()?;
-        self.unsynced.store(0, Ordering::Relaxed);
-        let pace = Arc::clone(self);
-        let file = Arc::clone(file);
-        let thread = std::thread::Builder::new().name("sync".into());
-        let thread = thread.spawn(move || pace.sync_file(&*file))?;
-        *self.background_sync.lock() = Some(thread);
-        Ok(())
-    }
-
-    /// Counts a write. Once enough is unsynced, syncs the file, and then pauses unless in a hurry.
-    fn wrote(self: &Arc<Self>, bytes: usize, file: &Arc<dyn File>) -> io::Result<()> {
-        let unsynced = self.unsynced.fetch_add(bytes as u64, Ordering::Relaxed) + bytes as u64;
-        if self.in_background.load(Ordering::Relaxed) {
-            let is_due = unsynced >= BACKGROUND_SYNC_BYTES;
-            return if is_due { self.start_background_sync(file) } else { Ok(()) };
-        }
-
-        let hurry = self.hurry.load(Ordering::Relaxed);
-        if unsynced < CHECKPOINT_SYNC_BYTES * u64::from(hurry.max(1)) {
-            return Ok(());
-        }
-
-        let started = Instant::now();
-        self.sync(&**file)?;
-        if hurry == 0 {
-            std::thread::sleep(started.elapsed().min(CHECKPOINT_REST_MAX));
-        }
-        Ok(())
-    }
-
-    fn sync(&self, file: &dyn File) -> io::Result<()> {
-        // The kernel reports a write error to only one of two concurrent syncs.
-        self.join_background_sync()?;
-        self.unsynced.store(0, Ordering::Relaxed);
-        self.sync_file(file)
-    }
-
-    fn sync_file(&self, file: &dyn File) -> io::Result<()> {
-        if self.failed.load(Ordering::Relaxed) {
-            return Err(io::Error::other("an earlier sync has failed"));
-        }
-
-        let started = Instant::now();
-        let synced = file.sync();
-        self.syncs.observe_time(started.elapsed());
-        if synced.is_err() {
-            self.failed.store(true, Ordering::Relaxed);
-        }
-        synced
-    }
-}
-
 /// A file as redb wants it. Its locks always succeed: the directory as a whole is locked, for as
 /// long as any file in it is open.
 struct DatabaseFile {
@@ -466,7 +363,7 @@ impl StorageBackend for DatabaseFile {
 
     fn sync_data(&self) -> io::Result<()> {
         step();
-        self.pace.sync(&*self.file)
+        self.pace.commit(&self.file)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -475,16 +372,12 @@ impl StorageBackend for DatabaseFile {
             return Ok(());
         }
 
-        let spared = self.pace.spared.load(Ordering::Relaxed);
-        // Asks the file system after each sync, and whenever 1/64 of the reserve has been written.
-        let interval = (spared / 64).max(1);
-        let unchecked = self.pace.unsynced.load(Ordering::Relaxed) % interval;
-        if spared > 0 && (unchecked == 0 || unchecked + data.len() as u64 > interval) {
+        if let Some(spared) = self.pace.reserve_to_check(data.len() as u64) {
             spare_room(&*self.disk, data.len() as u64, spared)?;
         }
 
         self.file.write_at(offset, data)?;
-        self.pace.wrote(data.len(), &self.file)
+        self.pace.wrote(data.len(), &*self.file)
     }
 
     fn try_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {
@@ -501,26 +394,5 @@ impl StorageBackend for DatabaseFile {
 
     fn query_lock_range(&self, _: Bound<u64>, _: Bound<u64>) -> Result<bool, BackendError> {
         Ok(false)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::wal::memory::{Fault as DiskFault, MemoryDisk};
-
-    #[test]
-    fn a_failed_background_sync_fails_all_later_syncs() {
-        let disk = MemoryDisk::new(1);
-        let file = disk.create("file").unwrap();
-        let pace = Arc::new(Pace::new(&Arc::new(Histogram::of_disk())));
-        pace.sync_in_background(true);
-        disk.fail_after(1, DiskFault::Io);
-        for _ in 0..2 {
-            pace.wrote(usize::try_from(BACKGROUND_SYNC_BYTES).unwrap(), &file).unwrap();
-        }
-        for _ in 0..2 {
-            pace.sync(&*file).unwrap_err();
-        }
     }
 }

@@ -140,7 +140,7 @@ impl Backpressure {
         }
     }
 
-    /// How the checkpoint should [hurry](super::backend::Pace::hurry).
+    /// How the checkpoint should [hurry](super::pace::Pace::hurry).
     pub(super) fn hurry(&self, now: Instant) -> u8 {
         let state = self.state();
         match state.held_up {

@@ -142,8 +142,7 @@ impl Writer {
         meta::write(&transaction, spill_state, progress)?;
 
         let written = Instant::now();
-        transaction.commit()?;
-        self.store.written.clear();
+        self.store.commit(transaction)?;
         self.counters.commit.observe_time(written.elapsed());
         self.progress = progress;
         Base::open(&self.store, spill_state.revision)

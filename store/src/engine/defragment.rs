@@ -31,7 +31,7 @@ use redb::{
     Key, ReadTransaction, ReadableDatabase as _, ReadableTable as _, ReadableTableMetadata as _,
     TableDefinition, TableError, TableHandle as _, Value, WriteTransaction,
 };
-use tokio::{sync::OwnedMutexGuard, time::Instant};
+use tokio::sync::OwnedMutexGuard;
 
 use super::{
     backend::{DbDirectory, Draft, Store},
@@ -44,10 +44,7 @@ use super::{
 use crate::{
     command::Revision,
     fault::Fault,
-    limits::{
-        CHECKPOINT_HURRY_MAX, CHECKPOINT_REST_MAX, DEFRAGMENT_LAST_VERSIONS, DEFRAGMENT_ROUNDS_MAX,
-        DEFRAGMENT_STEP_ROWS,
-    },
+    limits::{DEFRAGMENT_LAST_VERSIONS, DEFRAGMENT_ROUNDS_MAX, DEFRAGMENT_STEP_ROWS},
     machine::rows::Version,
 };
 
@@ -164,12 +161,13 @@ impl Copy<'_> {
         let read = self.from.database.begin_read()?;
         let write = begin(&self.to)?;
         let mut copied = self.small_tables(&read, &write)?;
-        self.commit(write)?;
-        // redb flushes a commit's pages out of order: an early sync would write them one by one.
-        self.to.pace.hurry(CHECKPOINT_HURRY_MAX);
+        self.to.commit(write)?;
+
+        self.to.pace.sync_in_background(true);
         copied.insert(self.large_table(&read, CUR)?);
         copied.insert(self.large_table(&read, HIST)?);
-        self.to.pace.hurry(0);
+        self.to.pace.sync_in_background(false);
+
         for table in read.list_tables()? {
             if !copied.contains(table.name()) {
                 let unknown = format!("the database has a table `{}`, unknown here", table.name());
@@ -180,7 +178,7 @@ impl Copy<'_> {
         Ok(())
     }
 
-    /// Copies a table of versions, resting after each transaction, and gives its name.
+    /// Copies a table of versions, and gives its name.
     fn large_table<K: Key + 'static>(
         &self,
         read: &ReadTransaction,
@@ -204,22 +202,11 @@ impl Copy<'_> {
             }
             end.close()?;
             drop(to);
-            let started = Instant::now();
-            self.commit(write)?;
+            self.to.commit(write)?;
             if bytes < TRANSACTION_BYTES {
                 return Ok(table.name().to_owned());
             }
-            std::thread::sleep(started.elapsed().min(CHECKPOINT_REST_MAX));
         }
-    }
-
-    fn commit(&self, write: WriteTransaction) -> Result<(), Fault> {
-        // Without a reader redb frees pages in a second, non-durable commit. Until the next durable
-        // one, each miss of a full cache would then search all stripes of the write buffer.
-        let _reader = self.to.database.begin_read()?;
-        write.commit()?;
-        self.to.written.clear();
-        Ok(())
     }
 
     /// Copies what has changed since, as the history tells.
@@ -246,7 +233,7 @@ impl Copy<'_> {
             }
         }
         self.small_tables(&read, &write)?;
-        self.commit(write)?;
+        self.to.commit(write)?;
         self.upto = meta::revision(&read)?;
         Ok(())
     }

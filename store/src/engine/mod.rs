@@ -39,6 +39,7 @@ mod memtable;
 mod meta;
 mod opening;
 mod consistent_snapshot;
+mod pace;
 mod queue;
 mod range_tombstone;
 mod reclaim;
@@ -59,6 +60,7 @@ pub mod transfer;
 pub mod maintenance;
 mod view;
 mod worker;
+mod write_buffer;
 mod written_pages;
 
 use std::{sync::Arc, thread::JoinHandle, time::Duration};

@@ -51,8 +51,7 @@ pub(super) fn commit(
     after.counts.write(&transaction, Some(written))?;
     meta::write_state(&transaction, after)?;
 
-    transaction.commit()?;
-    store.written.clear();
+    store.commit(transaction)?;
     shared.rebase(Base::open(store, after.revision)?);
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! The receiving side: chunks become a database beside the one in use.
 //!
 //! Each chunk is one transaction, so redb computes the checksums of its pages while they are still
-//! cached. Few of them are durable, since a restart discards an unfinished file anyway.
+//! cached. Only the last one is durable, since a restart discards an unfinished file anyway.
 //!
 //! The sender is a member like this one but may be of another version, and networks damage things:
 //! an invalid chunk is refused, and fails only the transfer.
@@ -9,7 +9,7 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use redb::{Durability, Key, TableDefinition, WriteTransaction};
+use redb::{Key, TableDefinition, WriteTransaction};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{FORMAT, Head, Position, chunk::Chunk, send::empty_spill_state};
@@ -46,10 +46,6 @@ pub enum ReceiveError {
 const VERSION: ReceiveError = ReceiveError::Damaged("a version");
 const KEY: ReceiveError = ReceiveError::Damaged("a key");
 
-/// One commit is durable after so many bytes. Until then redb keeps a record of every new page in
-/// memory, which takes a hundredth of their size.
-const DURABLE_BYTES: u64 = 64 << 20;
-
 /// The file of a snapshot, removed unless the snapshot is installed.
 struct Partial {
     db_dir: DbDirectory,
@@ -59,18 +55,9 @@ struct Partial {
 }
 
 impl Partial {
-    /// Begins a non-durable transaction. Fails once a write to the file has failed.
+    /// Begins a transaction. Fails once a write to the file has failed.
     fn begin_write(&self) -> Result<WriteTransaction, Fault> {
-        let mut transaction = self.store.database.begin_write()?;
-        transaction.set_durability(Durability::None)?;
-        Ok(transaction)
-    }
-
-    /// Makes all earlier transactions durable.
-    fn commit_durably(&self) -> Result<(), Fault> {
-        self.store.database.begin_write()?.commit()?;
-        self.store.written.clear();
-        Ok(())
+        Ok(self.store.database.begin_write()?)
     }
 }
 
@@ -193,11 +180,7 @@ impl Receiving {
             }
             Position::End => return Err(ReceiveError::Gap),
         }
-        let is_due = bytes / DURABLE_BYTES > self.bytes / DURABLE_BYTES;
         (self.next, self.bytes) = (chunk.next, bytes);
-        if is_due {
-            self.partial.commit_durably()?;
-        }
         Ok(())
     }
 
@@ -260,7 +243,7 @@ impl Receiving {
             }
             end.close()?;
             drop(table);
-            Ok(transaction.commit()?)
+            self.partial.store.commit(transaction)
         };
         Ok(append()?)
     }
@@ -287,16 +270,16 @@ impl Receiving {
         attached.keys.retain(|(lease, _), _| state.touched.leases.contains_key(lease));
         state.touched.extend(attached);
         state.counts = counts;
-        let mut transaction = partial.store.database.begin_write().map_err(Fault::from)?;
+
+        partial.store.pace.sync_in_background(false);
+        let mut transaction = partial.begin_write()?;
         transaction.set_quick_repair(true);
         state.counts.write(&transaction, None)?;
         let done = state.compacted;
         let progress = Progress { done, target: done, next: Version::NONE };
         meta::write(&transaction, &state, progress)?;
         meta::write_installed(&transaction, state.applied)?;
-        transaction.commit().map_err(Fault::from)?;
-        partial.store.pace.sync_in_background(false);
-        partial.store.written.clear();
+        partial.store.commit(transaction)?;
         let opened = meta::open(&partial.store.database)?;
         Ok(Received { partial, opened })
     }

@@ -18,7 +18,7 @@ use crate::{
 pub(super) const PREPARED: &str = "db.prepared";
 
 /// Versions between two lines of progress.
-const PROGRESS_EVERY: u64 = 500_000;
+const PROGRESS_EVERY: u64 = 100_000;
 
 /// One round of conversion in a member's directory, whose lock the caller holds.
 pub(super) struct Round<'a> {
