@@ -17,7 +17,7 @@ use crate::{
     fault::Fault,
     machine::{
         auth::Auth,
-        rows::{Meta, Rows as _, Version},
+        rows::{Meta, Version},
     },
 };
 
@@ -90,9 +90,7 @@ impl View {
         if row.meta.is_tombstone() {
             return Ok(at.main < compacted);
         }
-        let key = Bytes::copy_from_slice(row.key);
-        let newest = self.current.tables.get(&key, compacted)?;
-        Ok(newest.is_none_or(|(newest, _)| newest.at != at))
+        Ok(!self.current.tables.is_live_at(row, compacted)?)
     }
 }
 

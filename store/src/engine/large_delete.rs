@@ -57,6 +57,10 @@ impl Reader {
 }
 
 impl Engine {
+    pub(crate) fn has_pending_delete(&self) -> bool {
+        self.reader.shared.current().tables.base.pending.is_some()
+    }
+
     /// Applies an entry of one command, if that is a large delete. The result has no events.
     pub(crate) fn apply_large_delete(
         &mut self,

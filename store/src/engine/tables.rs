@@ -105,6 +105,20 @@ impl Tables {
         self.run_of(at.main).map_or(Ok(None), |run| run.version(at))
     }
 
+    /// Whether a version, which is no tombstone, is the newest of its key at a revision.
+    pub(super) fn is_live_at(&self, row: &HistRow<'_>, at: Revision) -> Result<bool, Fault> {
+        // Callers pass the whole history, and each look-up of a pending tombstone costs a walk.
+        if let Some(pending) = &self.base.pending
+            && (row.meta.at.main..=at).contains(&pending.end.revision)
+            && pending.range.contains(row.key)
+        {
+            return Ok(false);
+        }
+
+        let newest = self.get(&Bytes::copy_from_slice(row.key), at)?;
+        Ok(newest.is_some_and(|(meta, _)| meta.at == row.meta.at))
+    }
+
     /// By how many live keys a range has grown from one revision to a later one.
     pub(super) fn growth(
         &self,

@@ -347,10 +347,7 @@ impl View {
         if row.meta.is_tombstone() {
             return Ok(false);
         }
-
-        let key = bytes::Bytes::copy_from_slice(row.key);
-        let newest = self.current.tables.get(&key, needed_at)?;
-        Ok(newest.is_some_and(|(meta, _)| meta.at == row.meta.at))
+        self.current.tables.is_live_at(row, needed_at)
     }
 
     /// Visits all versions from one revision to another, both included, that are still here, in

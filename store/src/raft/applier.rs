@@ -73,6 +73,10 @@ impl<O: Observer> StateMachine for Applier<O> {
         self.engine.backpressure()
     }
 
+    fn is_writing_long_entry(&self) -> bool {
+        self.engine.has_pending_delete()
+    }
+
     fn apply(
         &mut self,
         index: u64,

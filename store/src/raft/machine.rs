@@ -62,6 +62,11 @@ pub trait StateMachine: Send + Sync + 'static {
         None
     }
 
+    /// Whether a long entry is applied and still being written, which may delay later entries.
+    fn is_writing_long_entry(&self) -> bool {
+        false
+    }
+
     /// Applies one entry. `raft_state` replaces the one before; `None` leaves it.
     fn apply(
         &mut self,
@@ -127,9 +132,6 @@ pub(crate) struct Machine<S: StateMachine> {
     log: Option<LogStore>,
     /// Time used of the current [`APPLY_SLICE`].
     busy: Duration,
-    /// The last long entry that came right after a checkpoint, as a large delete does. The state
-    /// machine may still be writing it.
-    long_entry: Option<u64>,
 }
 
 /// What openraft hands around as a snapshot. Boxed, because its size is that of every message and
@@ -174,15 +176,7 @@ impl<S: StateMachine> Machine<S> {
         }
 
         let inner = Arc::new(Mutex::new(inner));
-        Ok(Self {
-            inner,
-            applied,
-            state,
-            progress,
-            log: None,
-            busy: Duration::ZERO,
-            long_entry: None,
-        })
+        Ok(Self { inner, applied, state, progress, log: None, busy: Duration::ZERO })
     }
 
     pub(super) fn with_log(self, log: LogStore) -> Self {
@@ -235,11 +229,6 @@ impl<S: StateMachine> Machine<S> {
         self.inner.lock().backpressure()
     }
 
-    /// Whether an entry is the first after the newest durable checkpoint.
-    fn follows_checkpoint(&self, index: u64) -> bool {
-        self.inner.lock().checkpoints().durable().is_some_and(|durable| durable.index + 1 == index)
-    }
-
     /// Whether `id` is the only voter of the applied membership. Also true before the first entry,
     /// when nothing can have been replicated.
     pub(super) fn is_sole_voter(&self, id: u64) -> bool {
@@ -268,9 +257,6 @@ impl<S: StateMachine> Machine<S> {
             self.progress.watchdog.set_applying_long(true);
             let applied = tokio::task::spawn_blocking(move || work.apply(&inner)).await;
             self.progress.watchdog.set_applying_long(false);
-            if self.follows_checkpoint(entry.log_id.index) {
-                self.long_entry = Some(entry.log_id.index);
-            }
             applied??
         } else {
             work.apply(&self.inner)?
@@ -359,7 +345,7 @@ impl<S: StateMachine> RaftStateMachine<Types> for Machine<S> {
             // Sleep instead of blocking: this thread also sends and answers heartbeats.
             while let Some(wait) = self.backpressure() {
                 // Waiting for a long entry to be written is no stall while that makes progress.
-                let is_long = self.long_entry.is_some_and(|index| self.follows_checkpoint(index));
+                let is_long = self.inner.lock().is_writing_long_entry();
                 self.progress.watchdog.set_applying_long(is_long);
                 tokio::time::sleep(wait).await;
             }

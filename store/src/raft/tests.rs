@@ -41,6 +41,8 @@ struct Recorded {
     durable: Option<Checkpoint>,
     commands: Vec<Command>,
     entries: u64,
+    backpressure: Option<Duration>,
+    is_writing_long_entry: bool,
 }
 
 impl Recorder {
@@ -74,6 +76,14 @@ impl StateMachine for Recorder {
 
     fn applied(&self) -> Option<Checkpoint> {
         self.recorded.lock().unwrap().applied.clone()
+    }
+
+    fn backpressure(&mut self) -> Option<Duration> {
+        self.recorded.lock().unwrap().backpressure
+    }
+
+    fn is_writing_long_entry(&self) -> bool {
+        self.recorded.lock().unwrap().is_writing_long_entry
     }
 
     fn apply(
@@ -506,6 +516,28 @@ async fn committed_commands_wait_in_the_log() {
     let mut machine = Machine::new(recorder.clone(), progress).expect("empty").with_log(log);
     machine.apply(stream::iter(ahead).map(|entry| Ok((entry, None)))).await.expect("it applies");
     assert!(recorder.commands() == expected);
+}
+
+/// Goal: the watchdog excuses the wait for a pending delete, but no other backpressure.
+#[tokio::test]
+async fn waiting_for_a_long_entry_to_be_written_counts_as_applying_it() {
+    for is_writing in [false, true] {
+        let recorder = Recorder::new();
+        recorder.recorded.lock().unwrap().backpressure = Some(Duration::from_millis(1));
+        recorder.recorded.lock().unwrap().is_writing_long_entry = is_writing;
+        let progress = Arc::new(Progress::new(ID));
+        let mut machine = Machine::new(recorder.clone(), progress.clone()).expect("empty");
+
+        let log_id = log_id(wal::LogId { term: 1, index: 0 });
+        let entry = Entry { log_id, payload: EntryPayload::Blank };
+        let mut applying = Box::pin(machine.apply(stream::iter([Ok((entry, None))])));
+        assert!(applying.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        assert_eq!(progress.watchdog.is_applying_long(), is_writing);
+
+        recorder.recorded.lock().unwrap().backpressure = None;
+        applying.await.expect("it applies");
+        assert!(!progress.watchdog.is_applying_long());
+    }
 }
 
 /// Goal: only our timer starts elections. openraft's own would raise the term without PreVote.

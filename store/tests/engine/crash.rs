@@ -16,7 +16,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use store::{
     command::{Command, DeleteRange, KeyRange, Put, RangeQuery, Revision, decode, encode},
-    engine::{Engine, EngineConfig, Storage},
     fault,
     wal::{
         self, Entry, LogId, Record,
@@ -29,7 +28,6 @@ use crate::{
     disk::{Disk, DiskFault},
     driver::Driver,
     model::Model,
-    world::config,
 };
 
 const LOG: wal::Config =
@@ -114,11 +112,7 @@ struct Member {
 impl Member {
     /// Opens both and applies what the engine lacks.
     fn start(disk: &Disk, memtable_bytes: usize) -> Result<Self, Stopped> {
-        let config = EngineConfig {
-            storage: Storage::Disk(Arc::new(disk.clone())),
-            ..config(disk, memtable_bytes)
-        };
-        let mut engine = Driver::new(Engine::open(config)?);
+        let mut engine = Driver::open(disk, memtable_bytes)?;
         let log = Log::open(Arc::new(disk.clone()), LOG)?;
         let applied = engine.applied().0.unwrap_or(0);
         let state = log.state();
@@ -140,22 +134,40 @@ impl Member {
     /// Takes part until something breaks, or for a while.
     fn live(&mut self, truth: &mut Truth, random: &mut Random) -> Result<(), Stopped> {
         for _ in 0..random.below(ENTRIES_MAX) {
-            let mut records = Vec::new();
             for _ in 0..=random.below(3) {
-                let commands: Vec<_> = (0..=random.below(3)).map(|_| command(random)).collect();
-                let body = Bytes::from(encode(&commands));
-                truth.entries.push(commands);
-                let index = truth.entries.len() as u64;
-                records.push(Record::Entry(Entry { id: LogId { term: 1, index }, tag: 1, body }));
+                truth.entries.push((0..=random.below(3)).map(|_| command(random)).collect());
             }
-            self.log.write(&records)?;
-            for nth in truth.acknowledged..truth.entries.len() {
-                self.engine.apply(nth as u64 + 1, None, &truth.entries[nth])?;
-            }
-            truth.acknowledged = truth.entries.len();
+            self.commit(truth)?;
             self.keep_house(random)?;
         }
         Ok(())
+    }
+
+    /// Writes, applies and acknowledges the new entries.
+    fn commit(&mut self, truth: &mut Truth) -> Result<(), Stopped> {
+        let new = truth.acknowledged..truth.entries.len();
+        let mut records = Vec::new();
+        for nth in new.clone() {
+            let id = LogId { term: 1, index: nth as u64 + 1 };
+            let body = Bytes::from(encode(&truth.entries[nth]));
+            records.push(Record::Entry(Entry { id, tag: 1, body }));
+        }
+        self.log.write(&records)?;
+
+        for nth in new {
+            self.engine.apply(nth as u64 + 1, None, &truth.entries[nth])?;
+        }
+        truth.acknowledged = truth.entries.len();
+        Ok(())
+    }
+
+    /// Acknowledges a large delete and a later write, while the delete is not in the database.
+    fn leave_delete_pending(&mut self, truth: &mut Truth) {
+        let put = |number| Command::Put(Put { key: key(number), ..Put::default() });
+        let delete = Command::Delete(DeleteRange { range: KeyRange::From(key(2)), prev_kv: false });
+        truth.entries.extend([vec![put(2), put(3), put(4)], vec![delete], vec![put(3)]]);
+        self.commit(truth).expect("the disk works");
+        assert!(self.engine.has_pending_delete());
     }
 
     /// What goes on beside writing.
@@ -165,7 +177,7 @@ impl Member {
         }
         if random.one_in(12) {
             // Where it fails without stopping the store, the store goes on with what it had.
-            let _ = self.engine.reader().defragment_now();
+            let _ = self.engine.defragment();
             let fault = self.engine.reader().fault().borrow().clone();
             if let Some(fault) = fault {
                 return Err(fault.into());
@@ -227,8 +239,11 @@ fn read(log: &Log, index: u64) -> Result<Vec<Command>, std::io::Error> {
     }
 }
 
+fn key(number: u64) -> Bytes {
+    format!("key/{number}").into()
+}
+
 fn command(random: &mut Random) -> Command {
-    let key = |n: u64| Bytes::from(format!("key/{n}"));
     match random.below(20) {
         0..=1 => {
             let range = KeyRange::Span(key(random.below(8)), key(random.below(8)));
@@ -295,20 +310,23 @@ fn crashed(disk: &Disk, honest: bool, random: &mut Random) -> Disk {
     if honest && !random.one_in(4) { disk.power_cut() } else { disk.killed() }
 }
 
-/// One member's lives; returns how often it recovered. Counts the crashes with a `pending` delete.
-fn lives(seed: u64, pending: &mut u64) -> u64 {
+/// One member's lives; returns how often it recovered.
+fn lives(seed: u64) -> u64 {
     let mut random = Random::new(seed);
     let memtable_bytes = if random.one_in(4) { 4_000 } else { 1 << 30 };
     let honest = !random.one_in(8);
     let mut disk = Disk::new(seed);
     let mut truth = Truth::default();
     let mut member = Member::start(&disk, memtable_bytes).expect("an empty, healthy disk");
-    for _ in 0..LIVES {
-        disk.fail_after(random.below(90), fault(&mut random, honest));
-        // Whether it stopped or was still well, it ends here.
-        drop(member.live(&mut truth, &mut random));
+    for life in 0..LIVES {
+        if life == LIVES / 2 && seed.is_multiple_of(4) {
+            member.leave_delete_pending(&mut truth);
+        } else {
+            disk.fail_after(random.below(90), fault(&mut random, honest));
+            // Whether it stopped or was still well, it ends here.
+            drop(member.live(&mut truth, &mut random));
+        }
         let left = crashed(&disk, honest, &mut random);
-        *pending += u64::from(member.engine.has_pending_delete());
         drop(member);
         (disk, member) = restart(left, memtable_bytes, &mut random, honest, seed);
         member.check(&mut truth, seed);
@@ -318,9 +336,7 @@ fn lives(seed: u64, pending: &mut u64) -> u64 {
 
 /// Half of the recoveries; the other half runs beside it.
 fn crash(seeds: impl Iterator<Item = u64>) {
-    let mut pending = 0;
-    let recoveries: u64 = seeds.map(|seed| lives(seed + crate::other_seeds(), &mut pending)).sum();
-    assert!(pending >= 10, "only {pending} crashes met a pending delete");
+    let recoveries: u64 = seeds.map(|seed| lives(seed + crate::other_seeds())).sum();
     assert!(recoveries >= 7_500, "only {recoveries} recoveries");
 }
 

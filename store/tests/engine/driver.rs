@@ -1,4 +1,6 @@
 //! An engine that is driven as Raft drives it, so that large deletes take their own way.
+//!
+//! The delete of a range stays pending for a few entries, or until a call would wait for it.
 
 use std::{
     sync::{Arc, mpsc},
@@ -8,12 +10,17 @@ use std::{
 use bytes::Bytes;
 use store::{
     command::{Command, RevisionEvents},
-    engine::{Applied, Budget, Engine, Reader, transfer::Received},
+    engine::{Applied, Budget, Engine, EngineConfig, Reader, Storage, transfer::Received},
     fault::Fault,
+    limits::MEMTABLES_FROZEN_MAX,
     raft::{Applier, Failure, Observer, StateMachine as _},
 };
 
-use crate::world::IDENTITY;
+use crate::{
+    disk::Disk,
+    gate::{Gate, Gated},
+    world::{IDENTITY, config},
+};
 
 pub(crate) struct Driver {
     applier: Applier<Reporter>,
@@ -21,6 +28,19 @@ pub(crate) struct Driver {
     reports: mpsc::Receiver<Applied>,
     /// The entry of the last large delete.
     large_delete: Option<u64>,
+    gate: Arc<Gate>,
+    /// For how many more entries that delete is kept pending.
+    pending_for: usize,
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+pub(crate) fn may_be_large_delete(commands: &[Command]) -> bool {
+    matches!(commands, [command] if !matches!(command, Command::Put(_)))
 }
 
 struct Reporter(mpsc::SyncSender<Applied>);
@@ -42,16 +62,23 @@ fn as_fault(failure: Failure) -> Fault {
 }
 
 impl Driver {
-    pub(crate) fn new(engine: Engine) -> Self {
+    pub(crate) fn open(disk: &Disk, memtable_bytes: usize) -> Result<Self, Fault> {
+        let gate = Arc::new(Gate::default());
+        let gated = Gated { inner: disk.clone(), gate: Arc::clone(&gate) };
+        let storage = Storage::Disk(Arc::new(gated));
+        let engine = Engine::open(EngineConfig { storage, ..config(disk, memtable_bytes) })?;
         assert_eq!(engine.identity(), IDENTITY);
+
         let reader = engine.reader();
         let (report, reports) = mpsc::sync_channel(1);
-        Self {
-            applier: Applier::new(engine, Reporter(report)),
-            reader,
-            reports,
-            large_delete: None,
-        }
+        let applier = Applier::new(engine, Reporter(report));
+        Ok(Self { applier, reader, reports, large_delete: None, gate, pending_for: 0 })
+    }
+
+    /// Lets a pending delete be written.
+    fn release(&mut self) {
+        self.pending_for = 0;
+        self.gate.open();
     }
 
     pub(crate) fn reader(&self) -> Reader {
@@ -68,12 +95,24 @@ impl Driver {
         raft: Option<Bytes>,
         commands: &[Command],
     ) -> Result<Applied, Fault> {
+        self.pending_for = self.pending_for.saturating_sub(1);
+        if may_be_large_delete(commands) {
+            self.release();
+            self.gate.close_once_applied(self.reader(), index);
+        }
         let before = self.reader.view().revision();
         self.applier.apply(index, raft, commands).map_err(as_fault)?;
 
         let applied = self.reports.recv().unwrap();
         if applied.events.is_empty() && self.reader.view().revision() > before {
             self.large_delete = Some(index);
+            // That of a lease is written already. Each later entry may freeze a memtable.
+            if self.reader.durable().borrow().written < Some(index) {
+                self.pending_for = MEMTABLES_FROZEN_MAX;
+            }
+        }
+        if !self.has_pending_delete() {
+            self.release();
         }
         Ok(applied)
     }
@@ -87,17 +126,25 @@ impl Driver {
         view.history(view.revision(), Budget { revisions: 1, bytes: 1 }).unwrap().revised
     }
 
-    /// Whether a large delete is applied and not yet in the database.
+    /// Whether a large delete is applied and kept out of the database.
     pub(crate) fn has_pending_delete(&self) -> bool {
-        self.reader.durable().borrow().written < self.large_delete
+        self.pending_for > 0
     }
 
     pub(crate) fn install(&mut self, snapshot: Received) -> Result<(), Fault> {
+        self.release();
         self.applier.install(snapshot).map_err(as_fault)
     }
 
-    pub(crate) fn checkpoint(&self) -> Result<(), Fault> {
+    pub(crate) fn defragment(&mut self) -> Result<(), Fault> {
+        self.release();
+        self.reader.defragment_now()
+    }
+
+    pub(crate) fn checkpoint(&mut self) -> Result<(), Fault> {
         let wanted = self.reader.request_checkpoint();
+        self.release();
+
         let mut durable = self.reader.durable();
         let mut failed = self.reader.fault();
         tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {

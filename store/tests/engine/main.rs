@@ -19,6 +19,7 @@ mod crash;
 mod disk;
 mod driver;
 mod faults;
+mod gate;
 mod large;
 mod model;
 mod random;

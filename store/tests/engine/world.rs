@@ -19,7 +19,7 @@ use store::{
 
 use crate::{
     disk::{Disk, with_database},
-    driver::Driver,
+    driver::{Driver, may_be_large_delete},
     model::Model,
     transfer::transfer,
 };
@@ -59,9 +59,8 @@ struct Entry {
 impl Entry {
     /// Raft's state for this entry. Only one without it can be a large delete.
     fn raft(&self, index: u64) -> Option<Bytes> {
-        let may_delete =
-            matches!(&self.commands[..], [command] if !matches!(command, Command::Put(_)));
-        if may_delete { None } else { Some(Bytes::copy_from_slice(&index.to_le_bytes())) }
+        let has_state = !may_be_large_delete(&self.commands);
+        has_state.then(|| Bytes::copy_from_slice(&index.to_le_bytes()))
     }
 }
 
@@ -76,7 +75,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(memtable_bytes: usize, seed: u64) -> Self {
         let disk = Disk::new(seed);
-        let engine = Some(Driver::new(open(&disk, memtable_bytes)));
+        let engine = Some(Driver::open(&disk, memtable_bytes).unwrap());
         Self { disk, memtable_bytes, engine, model: Model::default(), log: Vec::new() }
     }
 
@@ -124,7 +123,7 @@ impl World {
 
     /// Gives unused space back; everything is as before, and a restart finds it.
     pub(crate) fn defragment(&mut self) {
-        self.engine().reader().defragment_now().expect("the disk works");
+        self.engine().defragment().expect("the disk works");
     }
 
     /// Sends everything to another member, which has applied some of the log, and goes on there.
@@ -132,7 +131,7 @@ impl World {
         let source = self.engine.take().expect("between steps there is an engine");
         let snapshot = source.reader().consistent_snapshot();
         self.disk = Disk::new(self.log.len() as u64);
-        self.engine = Some(Driver::new(open(&self.disk, self.memtable_bytes)));
+        self.engine = Some(Driver::open(&self.disk, self.memtable_bytes).unwrap());
         (0..self.log.len() * percent / 100).for_each(|nth| self.replay(nth));
         let engine = self.engine();
         let (view, all) = (engine.reader().view(), RangeQuery::new(KeyRange::all()));
@@ -166,7 +165,7 @@ impl World {
     /// Opens what is there, which must be exactly the state after some entry, and applies the rest
     /// of the log again: everything must come out as the first time.
     fn recover(&mut self, durable: Option<u64>) {
-        let engine = self.engine.insert(Driver::new(open(&self.disk, self.memtable_bytes)));
+        let engine = self.engine.insert(Driver::open(&self.disk, self.memtable_bytes).unwrap());
         let (applied, raft) = engine.applied();
         assert!(applied >= durable, "what was told to be durable is gone");
         let next = applied.map_or(0, |index| index + 1);
@@ -202,7 +201,7 @@ impl World {
             assert_eq!(read.open_table(hist).unwrap().len().unwrap(), versions);
             assert_eq!(read.open_table(cur).unwrap().len().unwrap(), keys);
         });
-        self.engine = Some(Driver::new(open(&self.disk, self.memtable_bytes)));
+        self.engine = Some(Driver::open(&self.disk, self.memtable_bytes).unwrap());
     }
 
     pub(crate) fn check_range(&mut self, query: &RangeQuery) {

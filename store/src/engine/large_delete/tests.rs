@@ -1,6 +1,8 @@
 //! Goal: a large delete leaves the same store as the same command by way of a memtable, also through
 //! later writes, compaction, defragmentation and a power cut. Method: two engines, one for each way.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 
 use super::super::{Budget, EngineConfig, Identity, Storage};
@@ -61,6 +63,12 @@ fn contents(engine: &Engine) -> Vec<String> {
     };
     view.retained(Default::default(), &mut list).unwrap();
     lines
+}
+
+fn spin_until(is_reached: impl Fn() -> bool) {
+    while !is_reached() {
+        std::thread::yield_now();
+    }
 }
 
 struct Pair {
@@ -124,9 +132,7 @@ impl Pair {
     fn restart(self) -> Self {
         let Self { disk, direct, plain, next } = self;
         let (wanted, durable) = (direct.reader().request_spill(), direct.reader().durable());
-        while durable.borrow().index < wanted {
-            std::thread::yield_now();
-        }
+        spin_until(|| durable.borrow().index >= wanted);
         drop(direct);
         let disk = disk.power_cut();
         let direct = open(&disk);
@@ -202,7 +208,7 @@ fn a_power_cut_leaves_all_of_a_large_delete_or_nothing() {
         direct.checkpoint().unwrap();
         let before = contents(&plain);
         plain.apply(next, None, std::slice::from_ref(&command)).unwrap();
-        disk.fail_after(operations * 3, DiskFault::PowerCut);
+        disk.fail_after(operations, DiskFault::PowerCut);
         let is_done =
             direct.apply_large_delete(next, &command).is_ok() && direct.checkpoint().is_ok();
         drop(direct);
@@ -243,8 +249,10 @@ fn reads_and_writes_go_on_while_a_delete_is_pending() {
 
     pair.apply(&[Command::Compact(before.next())]);
     assert_eq!(contents(&pair.direct), contents(&pair.plain));
-    assert!(pair.direct.reader.shared.current().tables.base.pending.is_some());
+    assert_eq!(past(&pair.direct, before.next()), past(&pair.plain, before.next()));
+    assert!(pair.direct.has_pending_delete());
     drop(hold);
+    spin_until(|| !pair.direct.has_pending_delete());
     pair.restart();
 }
 
@@ -257,8 +265,17 @@ fn nothing_is_spilled_before_a_pending_delete_is_written() {
     pair.delete(Command::Delete(delete(10, 60)));
     pair.apply(&puts(0..20));
 
-    pair.direct.reader.shared.freeze();
-    std::thread::sleep(std::time::Duration::from_millis(50));
+    let shared = &pair.direct.reader.shared;
+    shared.freeze();
+    // The spill thread takes `spilled` whenever it looks for work, so the second time it has done
+    // what it found the first time.
+    let state = shared.queue().frozen[0].spill_state.clone();
+    for _ in 0..2 {
+        shared.queue().spilled = Some(state.clone());
+        shared.queue_changed.notify_all();
+        spin_until(|| shared.queue().spilled.is_none());
+    }
+
     assert_eq!(pair.direct.reader().durable().borrow().index, durable);
     assert_eq!(contents(&open(&pair.disk.power_cut())), before);
 }
@@ -267,13 +284,15 @@ fn nothing_is_spilled_before_a_pending_delete_is_written() {
 fn a_second_delete_and_a_defragmentation_follow_a_pending_delete() {
     let mut pair = Pair::filled();
     let reader = pair.direct.reader();
+    let shared = Arc::clone(&reader.shared);
     let hold = pair.hold();
     pair.delete(Command::Delete(delete(10, 60)));
 
     std::thread::scope(|scope| {
         scope.spawn(move || reader.defragment_now().unwrap());
         scope.spawn(|| pair.delete(Command::Delete(delete(50, 150))));
-        std::thread::sleep(std::time::Duration::from_millis(50));
+        // Both have begun, and the second delete waits for its checkpoint.
+        spin_until(|| shared.queue().keep && shared.urgent.load(Ordering::Relaxed));
         drop(hold);
     });
     pair.restart();
