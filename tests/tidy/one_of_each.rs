@@ -38,6 +38,7 @@ const RULES: &[(&str, &[&str], &[&str])] = &[
         // Each says at its head why it needs the locks of std.
         &[
             "store/src/engine/shared.rs",
+            "store/src/engine/write_buffer.rs",
             "store/src/rpc/lease.rs",
             "store/src/rpc/watching.rs",
             "store/src/wal/log.rs",

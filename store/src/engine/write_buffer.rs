@@ -3,6 +3,8 @@
 //! redb writes one page at a time, and not in order. The kernel caches and syncs a long write in about
 //! half the time of its single pages. So writes wait here until there are enough of them, until the
 //! file is synced, or until somebody needs their bytes. A crash loses only writes that were not synced.
+//!
+//! The locks are std's, for the reason that `wal/writer.rs` gives: threads wait on them for the disk.
 
 use std::{
     collections::BTreeMap,

@@ -56,6 +56,9 @@ const CHUNKS_WAITING_MAX: usize = 4;
 /// it.
 const THROTTLE_MAX: Duration = Duration::from_millis(20);
 
+/// Reading a chunk takes up to this long without using the disk.
+const CACHED_READ: Duration = Duration::from_millis(1);
+
 /// Sends a snapshot to a member, and returns the member's vote afterwards.
 pub(super) async fn send(
     peers: &impl Peers,
@@ -68,8 +71,8 @@ pub(super) async fn send(
     tokio::task::spawn_blocking(move || {
         let mut began = Instant::now();
         let sent = snapshot.send(next, &mut |chunk| {
-            // Pause as long as the read took, to leave the disk to clients.
-            std::thread::sleep(began.elapsed().min(THROTTLE_MAX));
+            // Pause as long as the read used the disk, to leave half of its time to clients.
+            std::thread::sleep(began.elapsed().saturating_sub(CACHED_READ).min(THROTTLE_MAX));
             let taken = chunks.blocking_send(SnapshotChunk { vote, number, chunk }).is_ok();
             began = Instant::now();
             taken
