@@ -11,7 +11,11 @@
 use std::time::Duration;
 
 /// The longest that an entry waits for its target.
-pub(super) const GATHER_MAX: Duration = Duration::from_millis(4);
+pub(super) const GATHER_MAX: Duration = Duration::from_millis(2);
+
+/// The least time between two raises of the target. It keeps the waits in vain to a few percent of the
+/// time, however fast entries commit.
+const RAISE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A smaller target is not worth a wait.
 const TARGET_MIN: usize = 8;
@@ -20,18 +24,28 @@ const TARGET_MAX: usize = 128;
 
 /// The number of proposals that the next entry waits for.
 #[derive(Default)]
-pub(super) struct BatchTarget(usize);
+pub(super) struct BatchTarget {
+    proposals: usize,
+    /// When the target last changed, counted from the batcher's start.
+    changed: Duration,
+}
 
 impl BatchTarget {
     pub(super) fn is_met(&self, proposals: usize) -> bool {
-        proposals >= self.0
+        proposals >= self.proposals
     }
 
     /// Records an entry with this many proposals.
-    pub(super) fn record(&mut self, proposals: usize) {
+    pub(super) fn record(&mut self, proposals: usize, now: Duration) {
+        let is_met = self.is_met(proposals);
+        if is_met && now < self.changed + RAISE_INTERVAL {
+            return;
+        }
+
         let with_margin = proposals * 3 / 4;
-        let target = if self.is_met(proposals) { with_margin.max(self.0 + 1) } else { with_margin };
-        self.0 = if target < TARGET_MIN { 0 } else { target.min(TARGET_MAX) };
+        let target = if is_met { with_margin.max(self.proposals + 1) } else { with_margin };
+        self.proposals = if target < TARGET_MIN { 0 } else { target.min(TARGET_MAX) };
+        self.changed = now;
     }
 }
 
@@ -39,14 +53,15 @@ impl BatchTarget {
 mod tests {
     use super::*;
 
-    /// How many of 1,000 entries wait in vain, if each has a proposal of every client.
+    /// How many of the 5,000 entries of a second wait in vain, if each has a proposal of every client.
     fn misses(target: &mut BatchTarget, clients: usize) -> usize {
-        let is_missed = |_: &u32| {
+        let start = target.changed;
+        let is_missed = |nth: &u32| {
             let is_met = target.is_met(clients);
-            target.record(clients);
+            target.record(clients, start + Duration::from_micros(200) * *nth);
             !is_met
         };
-        (0..1_000).filter(is_missed).count()
+        (0..5_000).filter(is_missed).count()
     }
 
     #[test]
@@ -60,7 +75,8 @@ mod tests {
     #[test]
     fn many_writers_share_an_entry_and_seldom_wait_in_vain() {
         let mut target = BatchTarget::default();
-        assert!(misses(&mut target, 64) < 60);
+        assert!(misses(&mut target, 16) <= 10);
+        assert!(misses(&mut target, 64) <= 3);
         assert!(!target.is_met(47));
     }
 }

@@ -108,6 +108,7 @@ pub(crate) async fn batch(
     let mut hold = pin!(sleep(HOLD_MAX));
     let mut delay = CommitDelay::default();
     let mut target = BatchTarget::default();
+    let started = Instant::now();
 
     loop {
         let permit = in_flight.clone().acquire_owned().await.expect("never closed");
@@ -155,7 +156,7 @@ pub(crate) async fn batch(
             pending.take(next);
         }
         waiting.fetch_sub(pending.bytes, Ordering::Relaxed);
-        target.record(pending.waiting.len());
+        target.record(pending.waiting.len(), started.elapsed());
 
         let pause = delay.after(pending.waiting.len());
         pending.send(&entries, origin, permit, segment_bytes).await;
