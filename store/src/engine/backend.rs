@@ -77,6 +77,7 @@ impl Storage {
 /// A database that is open, with the file it is in.
 pub(super) struct Store {
     pub(super) database: Database,
+    /// Only for measuring: it lacks the writes that are still buffered.
     pub(super) file: Arc<dyn File>,
     /// The length of the file.
     bytes: Arc<AtomicU64>,
@@ -85,6 +86,7 @@ pub(super) struct Store {
 }
 
 impl Store {
+    /// Commits durably, unless the file [syncs in the background](Pace::sync_in_background).
     pub(super) fn commit(&self, transaction: WriteTransaction) -> Result<(), Fault> {
         // Without a reader redb frees pages in a second, non-durable commit. Until the next durable
         // one, each miss of a full cache would then search all stripes of its write buffer.
@@ -327,7 +329,7 @@ fn run_number(name: &str) -> Option<u64> {
 /// A file as redb wants it. Its locks always succeed: the directory as a whole is locked, for as
 /// long as any file in it is open.
 struct DatabaseFile {
-    file: Arc<dyn File>,
+    file: Arc<WriteBuffer>,
     written: Arc<WrittenPages>,
     bytes: Arc<AtomicU64>,
     pace: Arc<Pace>,
@@ -363,7 +365,8 @@ impl StorageBackend for DatabaseFile {
 
     fn sync_data(&self) -> io::Result<()> {
         step();
-        self.pace.commit(&self.file)
+        let file: Arc<dyn File> = Arc::<WriteBuffer>::clone(&self.file);
+        self.pace.commit(&file)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -373,7 +376,8 @@ impl StorageBackend for DatabaseFile {
         }
 
         if let Some(spared) = self.pace.reserve_to_check(data.len() as u64) {
-            spare_room(&*self.disk, data.len() as u64, spared)?;
+            let unwritten = self.file.buffered_bytes() + data.len();
+            spare_room(&*self.disk, unwritten as u64, spared)?;
         }
 
         self.file.write_at(offset, data)?;

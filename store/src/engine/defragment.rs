@@ -16,7 +16,8 @@
 //! into memtables all the time and never notice.
 //!
 //! The first copy goes in small transactions. Their pages fit redb's cache, so none is read back for
-//! its checksum, and each sync writes one contiguous piece of the file.
+//! its checksum, and each sync writes one contiguous piece of the file. Those syncs run in the
+//! background: only a round of catching up makes the copy durable.
 //!
 //! The copy never takes the last of the disk: where too little is free it is given up, and the store
 //! goes on with the old file.

@@ -34,6 +34,11 @@ impl WriteBuffer {
         Self { file, buffered: Mutex::new(0), writes: RwLock::default() }
     }
 
+    /// The bytes that the file system has not seen yet.
+    pub(super) fn buffered_bytes(&self) -> usize {
+        *self.buffered.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The end of the last buffered write that begins before `offset`, or 0.
     fn end_before(&self, offset: u64) -> u64 {
         let writes = self.writes.read().unwrap_or_else(PoisonError::into_inner);
@@ -152,6 +157,7 @@ mod tests {
         for offset in [2, 0, 3, 1] {
             buffer.write_at(offset, b"x").unwrap();
         }
+        assert_eq!(buffer.buffered_bytes(), 4);
         buffer.sync().expect("one write and one sync");
 
         buffer.write_at(9, b"x").unwrap();

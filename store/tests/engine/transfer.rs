@@ -222,8 +222,7 @@ fn a_snapshot_starts_anew_after_a_disk_fault() {
     same(&source, &target);
 }
 
-/// Goal: a snapshot that overflows the cache, is synced in the background and has a durable commit on
-/// its way is durable once installed.
+/// Goal: a snapshot that overflows the cache and is synced in the background is durable once installed.
 #[test]
 fn a_large_snapshot_survives_a_power_cut() {
     let (disk, other) = (healthy(), healthy());
