@@ -6,6 +6,7 @@
 //! lost its data. It has then forgotten its votes and acknowledged writes, so it must be removed
 //! and added again.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -18,6 +19,9 @@ use crate::rpc::{ClusterInfo, Dialer, MemberInfo};
 
 /// How long a joining member waits for each peer, as in etcd.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause before a joining member asks its peers again.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long an initial member waits for each peer, which may not be up yet.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,7 +53,7 @@ pub(crate) async fn identify(
     let others = other_urls(member);
     let requests = async {
         match member.existing {
-            true => join(member, dialer, &others).await,
+            true => join(member, dialer).await,
             false => bootstrap_new(member, dialer, &others, derived).await,
         }
     };
@@ -73,23 +77,54 @@ async fn bootstrap_new(
     }
 }
 
-/// A lagging peer may not know this member yet, so all peers are tried before the start is refused.
-async fn join(member: &MemberConfig, dialer: &Dialer, others: &[Url]) -> Result<Ids, String> {
+/// Asks the peers until enough of them agree on this member's ids, or none of them knows it.
+async fn join(member: &MemberConfig, dialer: &Dialer) -> Result<Ids, String> {
     no_duplicates(&member.initial_cluster).map_err(|error| error.to_string())?;
-    let mut responses: FuturesUnordered<_> =
-        others.iter().map(|url| dialer.members_at(url, JOIN_TIMEOUT)).collect();
+    loop {
+        if let Some(ids) = ask_peers(member, dialer).await? {
+            return Ok(ids);
+        }
+        tracing::info!("waiting until half of the voting members confirm this member's id");
+        tokio::time::sleep(CONFIRM_INTERVAL).await;
+    }
+}
+
+/// Asks each peer once. `None` means that some know this member, but too few.
+///
+/// A lagging peer may not know this member yet, so all peers are tried before the start is refused.
+async fn ask_peers(member: &MemberConfig, dialer: &Dialer) -> Result<Option<Ids>, String> {
+    let mut responses = FuturesUnordered::new();
+    for (peer, (name, urls)) in member.initial_cluster.iter().enumerate() {
+        if *name == member.name {
+            continue;
+        }
+        for url in urls {
+            responses.push(async move { (peer, dialer.members_at(url, JOIN_TIMEOUT).await) });
+        }
+    }
+
+    let mut answers = BTreeMap::new();
     let mut unreachable = None;
     let mut mismatch = None;
-    while let Some(response) = responses.next().await {
+    while let Some((peer, response)) = responses.next().await {
         let Ok(info) = response.map_err(|reason| unreachable = Some(reason)) else { continue };
         let list = info.clone();
         let member = member.clone();
         match resolving(move || find(&list, &member.initial_cluster, &member.name)).await {
             Ok(ids) if is_bootstrapped(&info, ids) => mismatch = Some(already_bootstrapped(ids)),
-            Ok(ids) => return Ok(ids),
+            Ok(ids) => {
+                answers.insert(peer, ids);
+                if is_confirmed(&info, ids, &answers) {
+                    return Ok(Some(ids));
+                }
+            }
             Err(reason) => mismatch = Some(reason),
         }
     }
+    if !answers.is_empty() {
+        return Ok(None);
+    }
+
     Err(match (mismatch, unreachable) {
         (Some(reason), _) => reason,
         (None, Some(reason)) => format!(
@@ -98,6 +133,15 @@ async fn join(member: &MemberConfig, dialer: &Dialer, others: &[Url]) -> Result<
         ),
         (None, None) => "discovery has found no other member".to_owned(),
     })
+}
+
+/// Whether enough peers have answered with these ids: half as many as there are started voters.
+///
+/// A peer that is cut off may still list a removed member under the same URL. A member that took that
+/// id would refuse all calls of its cluster.
+fn is_confirmed(info: &ClusterInfo, ids: Ids, answers: &BTreeMap<usize, Ids>) -> bool {
+    let voters = info.members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
+    2 * answers.values().filter(|answer| **answer == ids).count() >= voters.count()
 }
 
 /// Off the runtime: names may have to be resolved.
@@ -185,6 +229,18 @@ mod tests {
             let reason = among(list).expect_err(list);
             assert!(reason.contains(part), "{reason}");
         }
+    }
+
+    #[test]
+    fn one_peer_of_four_does_not_decide_the_id() {
+        let [removed, added] = [2, 3].map(|id| Ids { cluster: 9, member: MemberId(id) });
+        let answers = BTreeMap::from([(0, removed), (1, added), (2, added)]);
+        assert!(is_confirmed(&two(), removed, &answers), "there is no other peer to ask");
+
+        let mut five = two();
+        five.members.extend((0..3).map(|_| two().members.remove(0)));
+        assert!(!is_confirmed(&five, removed, &answers));
+        assert!(is_confirmed(&five, added, &answers));
     }
 
     #[test]
