@@ -84,7 +84,7 @@ async fn join(member: &MemberConfig, dialer: &Dialer) -> Result<Ids, String> {
         if let Some(ids) = ask_peers(member, dialer).await? {
             return Ok(ids);
         }
-        tracing::info!("waiting until half of the voting members confirm this member's id");
+        tracing::warn!("waiting until half of the voting members confirm this member's id");
         tokio::time::sleep(CONFIRM_INTERVAL).await;
     }
 }
@@ -99,20 +99,31 @@ async fn ask_peers(member: &MemberConfig, dialer: &Dialer) -> Result<Option<Ids>
             continue;
         }
         for url in urls {
-            responses.push(async move { (peer, dialer.members_at(url, JOIN_TIMEOUT).await) });
+            responses.push(async move { (peer, name, dialer.members_at(url, JOIN_TIMEOUT).await) });
         }
     }
 
     let mut answers = BTreeMap::new();
+    let mut is_listed = false;
     let mut unreachable = None;
     let mut mismatch = None;
-    while let Some((peer, response)) = responses.next().await {
+    while let Some((peer, name, response)) = responses.next().await {
         let Ok(info) = response.map_err(|reason| unreachable = Some(reason)) else { continue };
         let list = info.clone();
         let member = member.clone();
-        match resolving(move || find(&list, &member.initial_cluster, &member.name)).await {
+        let name = name.clone();
+        let (found, is_from_learner) = resolving(move || {
+            let given = &member.initial_cluster;
+            (find(&list, given, &member.name), is_learner(&list, given, &name))
+        })
+        .await;
+
+        match found {
             Ok(ids) if is_bootstrapped(&info, ids) => mismatch = Some(already_bootstrapped(ids)),
+            // A learner is in no quorum, so it may have missed any change.
+            Ok(_) if is_from_learner => is_listed = true,
             Ok(ids) => {
+                is_listed = true;
                 answers.insert(peer, ids);
                 if is_confirmed(&info, ids, &answers) {
                     return Ok(Some(ids));
@@ -121,7 +132,7 @@ async fn ask_peers(member: &MemberConfig, dialer: &Dialer) -> Result<Option<Ids>
             Err(reason) => mismatch = Some(reason),
         }
     }
-    if !answers.is_empty() {
+    if is_listed {
         return Ok(None);
     }
 
@@ -135,13 +146,19 @@ async fn ask_peers(member: &MemberConfig, dialer: &Dialer) -> Result<Option<Ids>
     })
 }
 
-/// Whether enough peers have answered with these ids: half as many as there are started voters.
+/// Whether enough voters have answered with these ids: half as many as have started.
 ///
 /// A peer that is cut off may still list a removed member under the same URL. A member that took that
 /// id would refuse all calls of its cluster.
 fn is_confirmed(info: &ClusterInfo, ids: Ids, answers: &BTreeMap<usize, Ids>) -> bool {
     let voters = info.members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
     2 * answers.values().filter(|answer| **answer == ids).count() >= voters.count()
+}
+
+/// Whether the member with this name in `--initial-cluster` is a learner.
+fn is_learner(info: &ClusterInfo, given: &ClusterMap, name: &str) -> bool {
+    let Ok(ids) = find(info, given, name) else { return false };
+    info.members.iter().any(|member| member.id == ids.member && member.is_learner)
 }
 
 /// Off the runtime: names may have to be resolved.

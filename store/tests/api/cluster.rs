@@ -2,6 +2,7 @@
 //! all, whichever member is queried and whichever is down.
 
 mod continuity;
+mod joining;
 mod learners;
 mod planned_stop;
 mod space;
