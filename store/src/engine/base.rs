@@ -96,7 +96,7 @@ impl Base {
 
     /// The pending delete, if it has made this revision.
     fn pending_at(&self, revision: Revision) -> Option<&RangeTombstone> {
-        self.pending.as_deref().filter(|_| revision == self.revision)
+        if revision == self.revision { self.pending.as_deref() } else { None }
     }
 
     /// The database that holds the checkpoint.
