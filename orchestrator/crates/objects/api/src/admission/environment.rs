@@ -86,7 +86,16 @@ impl Environment {
 
     /// The type of a new expression, which must be one of `results` if there are any.
     pub(crate) fn check(&self, text: &str, results: &[&str]) -> Result<Type, String> {
-        let of = self.type_of(&Program::compile(text, &self.declared))?;
+        // As upstream, only a mutation can build objects, and a message cannot ask the authorizer.
+        let hidden: &[&str] = match results {
+            ["Object" | "list(JSONPatch)"] => &[],
+            ["string"] => &["authorizer"],
+            _ => &["Object", "JSONPatch"],
+        };
+        let mut declared = self.declared.clone();
+        declared.retain(|name| !hidden.contains(name));
+
+        let of = self.type_of(&Program::compile(text, &declared))?;
         if results.is_empty() || results.iter().any(|name| of.may_be_exactly(name)) {
             return Ok(of);
         }
@@ -121,7 +130,8 @@ mod tests {
             ("'a' in request.userInfo.extra['b'] && request.options.any", ""),
             ("namespaceObject == null || namespaceObject.metadata.labels.a == request.name", ""),
             ("authorizer.group('').resource('pods').check('get').allowed()", ""),
-            ("Object{a: 1, b: 'c'} == object", ""),
+            ("Object{} == object", "undeclared reference to 'Object' (in container '')"),
+            ("object.a + object.b", "must evaluate to bool but got dyn"),
             ("object.a && object.b.all(x, x)", ""),
             ("dyn(optional.of(true)).orValue(false)", ""),
             ("object.?a['b'].orValue(false)", ""),
@@ -140,7 +150,8 @@ mod tests {
         }
 
         for (text, result, fits) in [
-            ("Object{}", "Object", true),
+            ("Object{a: 1, b: 'c'}", "Object", true),
+            ("authorizer.path('/').check('get').reason()", "string", false),
             ("Object.spec{}", "Object", false),
             ("{'a': 1}", "Object", false),
             ("true ? [JSONPatch{}] : []", "list(JSONPatch)", true),
@@ -152,5 +163,25 @@ mod tests {
         let sum = environment.compile("type(variables.none.sum()) == double");
         let variables = [("none".to_owned(), none)];
         assert_eq!(Evaluator::new(BUDGET, &variables).eval_bool(&sum), Ok(true));
+    }
+
+    #[test]
+    fn the_calls_of_the_authorizer_have_an_order() {
+        let mut environment = Environment::new(&json!({"variables": []}));
+        environment.compile_variable("pods", "authorizer.group('').resource('pods')");
+        environment.compile_variable("root", "authorizer.path('/')");
+        for (check, compiles) in [
+            ("authorizer.requestResource.name('a')", true),
+            ("authorizer.serviceAccount('a', 'b').path('/')", true),
+            ("variables.pods.namespace('a')", true),
+            ("(true ? variables.pods : variables.root)", true),
+            ("authorizer.resource('pods')", false),
+            ("authorizer.group('')", false),
+            ("variables.root.namespace('a')", false),
+            ("dyn(authorizer)", false),
+        ] {
+            let checked = environment.check(&format!("{check}.check('get').allowed()"), &["bool"]);
+            assert_eq!(checked.is_ok(), compiles, "{check}: {checked:?}");
+        }
     }
 }

@@ -11,7 +11,12 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::eval::STEP;
 use super::{Error, Evaluator, Outcome, Value, value};
+use crate::validate::names;
 
+/// How the names of this library's types begin.
+pub(super) const TYPE_PREFIX: &str = "kubernetes.authorization.";
+pub(super) const AUTHORIZER: &str = "kubernetes.authorization.Authorizer";
+pub(super) const RESOURCE_CHECK: &str = "kubernetes.authorization.ResourceCheck";
 pub(super) const FUNCTIONS: [&str; 14] = [
     "path",
     "group",
@@ -69,7 +74,7 @@ struct Builder {
 
 impl Opaque for Builder {
     fn runtime_type_name(&self) -> &str {
-        "kubernetes.authorization.Authorizer"
+        AUTHORIZER
     }
 }
 
@@ -92,14 +97,24 @@ impl<'a> Evaluator<'a> {
     }
 
     pub(super) fn authorize(&mut self, name: &str, args: &[Value]) -> Outcome {
+        args.iter().try_for_each(|arg| self.charge_size(arg))?;
         let (receiver, text) = match args {
             [decision] => return value::field(decision, name).cloned().ok_or(Error::Overload),
             [receiver, Value::String(text)] if name != "serviceAccount" => {
+                if matches!(name, "path" | "resource") && text.trim().is_empty() {
+                    return Err(Error::Failed(format!("{name} must not be empty")));
+                }
                 (receiver, text.to_string())
             }
             [receiver, Value::String(namespace), Value::String(account)]
                 if name == "serviceAccount" =>
             {
+                if !names::dns_subdomain(account).is_empty() {
+                    return Err(Error::Failed("Invalid service account name".into()));
+                }
+                if !names::dns_label(namespace).is_empty() {
+                    return Err(Error::Failed("Invalid service account namespace".into()));
+                }
                 (receiver, format!("{namespace}:{account}"))
             }
             _ => return Err(Error::Overload),

@@ -6,8 +6,10 @@
 
 use std::num::Saturating;
 
+use super::authorizer::{AUTHORIZER, RESOURCE_CHECK};
 use super::compile::{Comprehension, Macro, Node, undeclared};
 use super::object::{OBJECT, PATCH, PATCH_STRINGS};
+use super::object_flow::Objects;
 use super::{Program, Type, Value, library, overloads, unescape};
 
 type Count = Saturating<u64>;
@@ -28,17 +30,22 @@ struct Estimate {
     size: Count,
     /// The value is part of a variable, so the size bounds in its type apply.
     in_schema: bool,
+    objects: Objects,
 }
 
 impl Estimate {
     fn computed(of: Type, cost: Count, size: Count) -> Self {
-        Self { of, cost, size, in_schema: false }
+        Self { of, cost, size, in_schema: false, objects: Objects::default() }
+    }
+
+    fn holding(self, objects: Objects) -> Self {
+        Self { objects, ..self }
     }
 
     /// The estimate for a field, key or item of this value.
     fn part(&self, of: &Type, cost: Count) -> Self {
         let size = if self.in_schema { Saturating(of.size_max) } else { ZERO };
-        Self { of: of.clone(), cost, size, in_schema: self.in_schema }
+        Self { in_schema: self.in_schema, ..Self::computed(of.clone(), cost, size) }
     }
 }
 
@@ -55,20 +62,16 @@ impl Program {
     pub(crate) fn check(&self, variables: &[(&str, &Type)]) -> Checked<(Type, u64)> {
         let root = self.root.as_ref().map_err(String::clone)?;
         let scope = variables.iter().map(|&(name, of)| {
-            (
-                name,
-                Estimate {
-                    of: of.clone(),
-                    cost: ONE,
-                    size: Saturating(of.size_max),
-                    in_schema: true,
-                },
-            )
+            let estimate = Estimate::computed(of.clone(), ONE, Saturating(of.size_max));
+            (name, Estimate { in_schema: true, ..estimate })
         });
         let mut scope = Scope { variables: scope.collect(), allows_mixed_literals: false };
         let estimate = stacker::grow(16 << 20, || scope.node(root));
         estimate
-            .map(|estimate| (estimate.of, estimate.cost.0))
+            .and_then(|estimate| match estimate.objects.mismatch {
+                Some(why) => Err(why.to_string()),
+                None => Ok((estimate.of, estimate.cost.0)),
+            })
             .map_err(|why| format!("compilation failed: {why}"))
     }
 }
@@ -88,7 +91,7 @@ impl<'a> Scope<'a> {
             Node::Select(of, name) => select(&self.node(of)?, name, false),
             Node::Has(of, name) => {
                 let of = self.node(of)?;
-                select(&of, name, false)
+                select(&of, name, true)
                     .map(|_| Estimate::computed(Type::plain("bool"), of.cost, ONE))
             }
             Node::Matches(text, pattern) => {
@@ -120,18 +123,16 @@ impl<'a> Scope<'a> {
             },
             Node::List(items) => {
                 let each = self.elements(items.iter().map(|(item, optional)| (item, *optional)))?;
-                Ok(Estimate::computed(
-                    Type::generic("list", vec![each.of]),
-                    each.cost + LIST,
-                    each.size,
-                ))
+                let of = Type::generic("list", vec![each.of]);
+                Ok(Estimate::computed(of, each.cost + LIST, each.size).holding(each.objects))
             }
             Node::Map(entries) => {
                 let keys = self.elements(entries.iter().map(|(key, ..)| (key, false)))?;
                 let values =
                     self.elements(entries.iter().map(|(_, value, optional)| (value, *optional)))?;
                 let of = Type::generic("map", vec![keys.of, values.of]);
-                Ok(Estimate::computed(of, keys.cost + values.cost + MAP, keys.size))
+                let cost = keys.cost + values.cost + MAP;
+                Ok(Estimate::computed(of, cost, keys.size).holding(values.objects))
             }
             Node::Comprehension(comprehension) => self.comprehension(comprehension),
         }
@@ -143,6 +144,9 @@ impl<'a> Scope<'a> {
             // As upstream, the types of mutations are not values.
             None if matches!(name, OBJECT | PATCH) => {
                 Err(format!("reference to undefined type: {name}"))
+            }
+            None if name == "authorizer" => {
+                Ok(Estimate::computed(Type::plain(AUTHORIZER), ONE, ZERO))
             }
             None => Ok(Estimate::computed(Type::DYN, ONE, ZERO)),
         }
@@ -158,20 +162,27 @@ impl<'a> Scope<'a> {
         };
 
         let mut object = Estimate::computed(Type::plain(of), MAP, ZERO);
+        let mut objects =
+            if of == PATCH { Objects::default() } else { Objects::literal(type_name) };
         for (name, value, optional) in fields {
             let Node::Literal(Value::String(name)) = name else {
                 unreachable!("a field's name is a string")
             };
             let expected = select(&object, name, *optional)?.of;
-            let Estimate { of: given, cost, .. } = self.node(value)?;
+            let Estimate { of: given, cost, objects: inner, .. } = self.node(value)?;
             if expected.unify(&given).is_none() {
                 return Err(format!(
                     "expected type of field '{name}' is '{expected}' but provided type is '{given}'"
                 ));
             }
             object.cost += cost;
+            if of == PATCH {
+                objects = objects.union(&inner.in_patch());
+            } else {
+                objects.add_field(name, inner);
+            }
         }
-        Ok(object)
+        Ok(object.holding(objects))
     }
 
     /// `text.format(values)`. The clauses are checked if both are literals.
@@ -181,13 +192,15 @@ impl<'a> Scope<'a> {
             (Node::Literal(Value::String(text)), Node::List(items)) => {
                 let mut cost = LIST;
                 let mut types = Vec::new();
+                let mut objects = Objects::default();
                 for (item, _) in items {
                     let item = self.node(item)?;
                     cost += item.cost;
                     types.push(item.of.name);
+                    objects = objects.union(&item.objects);
                 }
                 library::format::check(text, &types)?;
-                Estimate::computed(Type::DYN, cost, ZERO)
+                Estimate::computed(Type::DYN, cost, ZERO).holding(objects.in_collection())
             }
             _ => self.node(values)?,
         };
@@ -202,18 +215,19 @@ impl<'a> Scope<'a> {
         for (node, optional) in nodes {
             let one = self.node(node)?;
             let of = if optional { one.of.content() } else { &one.of };
-            let of = match all.of.unify(of).filter(|_| !all.of.differs_by_dyn(of)) {
+            let of = match all.of.unify(of) {
                 _ if all.size == ZERO => of.clone(),
-                Some(common) => common,
-                None if self.allows_mixed_literals => Type::DYN,
-                None => {
+                Some(common) if !all.of.differs_by_dyn(of) => common,
+                _ if self.allows_mixed_literals => Type::DYN,
+                _ => {
                     return Err(format!(
                         "expected type '{}' but found '{of}' in a literal",
                         all.of
                     ));
                 }
             };
-            all = Estimate::computed(of, all.cost + one.cost, all.size + ONE);
+            let objects = one.objects.in_collection().union(&all.objects);
+            all = Estimate::computed(of, all.cost + one.cost, all.size + ONE).holding(objects);
         }
         Ok(all)
     }
@@ -236,18 +250,27 @@ impl<'a> Scope<'a> {
                 return Err(format!("expression of type '{}' {why}", range.of));
             }
         };
-        let first = if names.len() == 2 || range.of.name == "map" { &key } else { &value };
+        if !once {
+            range.objects.read_as_map(false)?;
+        }
+
+        let in_item = if once { range.objects.clone() } else { range.objects.part() };
+        let item = range.part(&value, ONE).holding(in_item);
+        let has_key = names.len() == 2 || range.of.name == "map";
+        let first = if has_key { range.part(&key, ONE) } else { item.clone() };
         let outer = self.variables.len();
-        self.variables.extend(
-            names
-                .iter()
-                .zip([first, &value])
-                .map(|(name, of)| (name.as_str(), range.part(of, ONE))),
-        );
+        self.variables.extend(names.iter().map(String::as_str).zip([first, item]));
         let filter = filter.as_ref().map(|filter| self.node(filter)).transpose()?;
         let body = self.node(body)?;
         self.variables.truncate(outer);
         filter.as_ref().map(boolean).transpose()?;
+
+        let objects = match kind {
+            Macro::All | Macro::Exists | Macro::ExistsOne => Objects::default(),
+            Macro::List | Macro::Map => body.objects.clone().in_collection(),
+            Macro::SortBy => range.objects,
+            Macro::MapEntry | Macro::OptMap | Macro::OptFlatMap => body.objects.clone(),
+        };
         // `overhead` is the per-item cost of the macro's expansion.
         let (of, overhead) = match kind {
             Macro::All => (boolean(&body)?, 3),
@@ -262,7 +285,8 @@ impl<'a> Scope<'a> {
         let step = filter.map_or(ZERO, |filter| filter.cost) + body.cost + Saturating(overhead);
         let steps = if once { ONE } else { range.size };
         let size = if of.name == "bool" { ONE } else { steps };
-        Ok(Estimate::computed(of.uncertain(), range.cost + steps * step + ONE, size))
+        Ok(Estimate::computed(of.uncertain(), range.cost + steps * step + ONE, size)
+            .holding(objects))
     }
 }
 
@@ -287,7 +311,13 @@ fn boolean(estimate: &Estimate) -> Checked<Type> {
 
 fn select(from: &Estimate, name: &str, optional: bool) -> Checked {
     let owner = from.of.content();
-    let (string, any) = (Type::plain("string"), Type::certain_dyn());
+    let gives_optional = optional || from.of.name == "optional_type";
+    if owner.is_certain_dyn {
+        from.objects.read_as_map(gives_optional)?;
+    }
+
+    let [string, resource_check] = ["string", RESOURCE_CHECK].map(Type::plain);
+    let any = Type::certain_dyn();
     let field = match (&owner.fields, owner.name) {
         (Some(fields), _) => {
             let field = fields.get(name).or_else(|| fields.get(&unescape(name)));
@@ -297,21 +327,32 @@ fn select(from: &Estimate, name: &str, optional: bool) -> Checked {
         (_, PATCH) if PATCH_STRINGS.contains(&name) => &string,
         (_, PATCH) if name != "value" => return Err(format!("undefined field '{name}'")),
         (_, OBJECT | OBJECT_PART | PATCH) => &any,
+        (_, AUTHORIZER) if name == "requestResource" => &resource_check,
         (_, "dyn") => owner,
         _ => return Err(format!("type '{owner}' does not support field selection")),
     };
-    Ok(if optional || from.of.name == "optional_type" {
+
+    let selected = if gives_optional {
         Estimate::computed(field.clone().optional(), from.cost + Saturating(optional.into()), ZERO)
     } else {
         from.part(field, from.cost + Saturating((owner.name != "dyn").into()))
-    })
+    };
+    // Only the `value` of a patch holds objects.
+    let is_patch_string = owner.may_be(PATCH) && PATCH_STRINGS.contains(&name);
+    Ok(if is_patch_string { selected } else { selected.holding(from.objects.part()) })
 }
 
 fn call(name: &str, method: bool, args: &[Estimate]) -> Checked {
     let cost = args.iter().fold(ZERO, |sum, arg| sum + arg.cost);
     let types: Vec<&Type> = args.iter().map(|arg| &arg.of).collect();
-    let of = overloads::resolve(name, method, &types)?;
-    Ok(match (name, args) {
+    let mut of = overloads::resolve(name, method, &types)?;
+    // Overloads with different results all fit, for upstream too.
+    let is_arithmetic = ["_+_", "_-_", "_*_", "_/_", "_%_", "-_"].contains(&name);
+    if is_arithmetic && types.iter().all(|arg| arg.is_certain_dyn) {
+        of = Type::certain_dyn();
+    }
+
+    let result = match (name, args) {
         ("_&&_" | "_||_", [a, b]) => {
             Estimate::computed(boolean(a).and_then(|_| boolean(b))?, cost, ONE)
         }
@@ -329,7 +370,9 @@ fn call(name: &str, method: bool, args: &[Estimate]) -> Checked {
                 ["bool", "int", "uint", "double", "duration", "timestamp"].contains(&of.name);
             Estimate::computed(of, cost + price, if is_scalar { ONE } else { size })
         }
-    })
+    };
+    let objects: Vec<&Objects> = args.iter().map(|arg| &arg.objects).collect();
+    Ok(result.holding(Objects::of_call(name, &objects)?))
 }
 
 /// The cost of a call without its arguments, and the size of its result.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use kube_cel::cel::objects::Key;
 
 use super::compile::{Comprehension, Macro, Node};
-use super::library::lists;
+use super::library::{lists, quantity};
 use super::object::{self, Object};
 use super::unordered::Unordered;
 use super::value::{self, as_optional, optional};
@@ -123,9 +123,10 @@ impl<'a> Evaluator<'a> {
                 self.charge_within(&key.into(), depth)?;
                 self.charge_within(one, depth)
             }),
-            other => as_optional(other)
-                .flatten()
-                .map_or(Ok(()), |inner| self.charge_within(inner, depth)),
+            other => match as_optional(other).flatten() {
+                Some(inner) => self.charge_within(inner, depth),
+                None => self.charge(quantity::digit_count(other)),
+            },
         }
     }
 

@@ -98,7 +98,10 @@ impl Evaluator<'_> {
             return self.equal(a, b);
         }
         if let (Some(a), Some(b)) = (downcast::<Object>(a), downcast::<Object>(b)) {
-            return Ok(a.type_name == b.type_name && self.equal(&a.fields, &b.fields)?);
+            if a.is_patch() && b.is_patch() {
+                return self.equal(&a.fields, &b.fields);
+            }
+            return self.charge_size(&a.fields).map(|()| a == b);
         }
         match (a, b) {
             (Value::List(a), Value::List(b)) if a.len() == b.len() => {
@@ -125,7 +128,7 @@ impl Evaluator<'_> {
             (Value::Bytes(a), Value::Bytes(b)) => {
                 self.charge(a.len().min(b.len())).map(|()| a == b)
             }
-            _ => Ok(a == b),
+            _ => self.charge(library::quantity::digit_count(a)).map(|()| a == b),
         }
     }
 
@@ -221,6 +224,7 @@ fn surcharge(name: &str, args: &[Value]) -> usize {
                 .filter_map(precision)
                 .fold(printed_bytes(values), usize::saturating_add)
         }
+        ("add" | "sub", [a, b]) => library::quantity::cost_of_sum(a, b),
         (_, [receiver]) => library::url::scanned_bytes(receiver),
         _ => 0,
     }

@@ -12,6 +12,7 @@ mod eval;
 mod functions;
 mod library;
 mod object;
+mod object_flow;
 mod overloads;
 mod source;
 mod types;

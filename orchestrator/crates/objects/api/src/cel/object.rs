@@ -1,6 +1,7 @@
 //! The values of `Object{…}`, `Object.spec{…}` and `JSONPatch{…}` in mutating policies.
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use kube_cel::cel::objects::{Key, Map, Opaque};
@@ -13,14 +14,29 @@ pub(super) const PATCH: &str = "JSONPatch";
 /// The fields of a `JSONPatch` beside `value`. An empty one counts as not set.
 pub(super) const PATCH_STRINGS: [&str; 3] = ["op", "path", "from"];
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(super) struct Object {
-    pub(super) type_name: Arc<String>,
+    type_name: Arc<String>,
     /// A map of the fields.
     pub(super) fields: Value,
     /// The fields as a selection gives them: as upstream, objects within an `Object` become maps.
     selectable: Value,
 }
+
+impl PartialEq for Object {
+    fn eq(&self, other: &Self) -> bool {
+        if self.type_name != other.type_name {
+            return false;
+        }
+        if self.is_patch() {
+            self.fields == other.fields
+        } else {
+            deep_equal(&self.fields, &other.fields)
+        }
+    }
+}
+
+impl Eq for Object {}
 
 impl Opaque for Object {
     fn runtime_type_name(&self) -> &str {
@@ -62,6 +78,28 @@ pub(super) fn contents(one: &Value) -> &Value {
 /// Whether a value is an object without fields, which a patch never is.
 pub(super) fn is_empty(one: &Value) -> bool {
     downcast::<Object>(one).is_some_and(|object| object.fields.is_zero())
+}
+
+/// Go's `reflect.DeepEqual` of cel-go's values, by which upstream compares the fields of objects.
+fn deep_equal(a: &Value, b: &Value) -> bool {
+    if let (Some(Some(a)), Some(Some(b))) = (value::as_optional(a), value::as_optional(b)) {
+        return deep_equal(a, b);
+    }
+    if let (Some(a), Some(b)) = (downcast::<Object>(a), downcast::<Object>(b)) {
+        return a.type_name == b.type_name && deep_equal(&a.fields, &b.fields);
+    }
+    match (a, b) {
+        // A list of cel-go holds a function, so it equals only itself.
+        (Value::List(a), Value::List(b)) => Arc::ptr_eq(a, b),
+        (Value::Map(a), Value::Map(b)) if Arc::ptr_eq(&a.map, &b.map) => true,
+        (Value::Map(a), Value::Map(b)) => {
+            let is_in_b = |(key, ours): (&Key, &Value)| {
+                b.map.get(key).is_some_and(|theirs| deep_equal(ours, theirs))
+            };
+            a.map.len() == b.map.len() && a.map.iter().all(is_in_b)
+        }
+        _ => discriminant(a) == discriminant(b) && a == b,
+    }
 }
 
 /// As upstream, a patch always has `op` and `path`, and never an empty `from`.

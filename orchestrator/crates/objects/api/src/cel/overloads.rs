@@ -79,6 +79,10 @@ fn bind(expected: &Type, given: &Type, bound: &mut Bindings) -> bool {
     if expected.name == given.name {
         return expected.params.iter().zip(&given.params).all(|(one, arg)| bind(one, arg, bound));
     }
+    // Nothing checks the order of the authorizer's calls at run time, so `dyn(…)` must not hide it.
+    if expected.is_of_authorizer() {
+        return given.is_unknown();
+    }
     expected.unify(given).is_some()
         && expected.params.iter().all(|param| bind(param, &Type::DYN, bound))
 }

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-const DECLARED: [&str; 3] = ["self", "Object", "JSONPatch"];
+const DECLARED: [&str; 4] = ["self", "authorizer", "Object", "JSONPatch"];
 
 fn eval_bool(text: &str) -> Outcome<bool> {
     let schema = json!({"properties": {
@@ -17,7 +17,9 @@ fn eval_bool(text: &str) -> Outcome<bool> {
         "span": "1w 2 Hours", "ports": [{"name": "a", "port": 1}, {"name": "b", "port": 2}],
     });
     let program = Program::compile(text, &DECLARED);
+    let authorizer = Authorizer::default();
     let mut evaluator = Evaluator::new(BUDGET, &[]);
+    evaluator.bind_authorizer(&authorizer, Check::new());
     let object = evaluator.import(&object, &schema);
     evaluator.bind("self", object);
     evaluator.eval_bool(&program)
@@ -89,6 +91,27 @@ fn what_upstream_does_not_compile_is_refused_but_runs_if_stored() {
         let error = Program::compile(text, &[]).check(&[]).expect_err(text);
         assert!(error.contains(why), "{text}: {error}");
         assert_eq!(eval_bool(text), Ok(true), "{text}");
+    }
+}
+
+#[test]
+fn nested_type_names_must_match_their_fields_where_upstream_checks_them() {
+    for (text, compiles) in [
+        ("Object{a: Object.a{b: [Object.a.b{}], c: {'k': Object.a.c{}}}}", true),
+        ("Object{a: self.list + [Object.b{}]}", true),
+        ("Object{a: Object{b: Object.c{}}.b}", true),
+        ("[JSONPatch{value: Object.a.b{c: Object.a.b.c{}}}]", true),
+        ("[JSONPatch{value: [Object.a{b: Object.c{}}]}]", true),
+        ("Object{a: Object.b{}}", false),
+        ("Object{a: Object.a{b: self.list.map(x, Object.b{})}}", false),
+        ("Object{?a: self.?n.optMap(x, Object.b{})}", false),
+        ("[Object.b{}].map(x, Object{a: x})[0]", false),
+        ("[JSONPatch{}] + [JSONPatch{value: Object.a{b: Object.c{}}}]", false),
+    ] {
+        match Program::compile(text, &DECLARED).check(&[]) {
+            Ok(_) => assert!(compiles, "{text}"),
+            Err(why) => assert!(!compiles && why.contains("unexpected type name"), "{text}: {why}"),
+        }
     }
 }
 

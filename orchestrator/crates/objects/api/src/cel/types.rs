@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
 
+use super::authorizer;
 use crate::schema::{self, Shape};
 use crate::validate::error::{entries, list, text};
 
@@ -55,8 +56,12 @@ impl Type {
         Self { is_certain_dyn: false, ..self }
     }
 
-    fn is_unknown(&self) -> bool {
+    pub(super) fn is_unknown(&self) -> bool {
         self.name == "dyn" && !self.is_certain_dyn
+    }
+
+    pub(super) fn is_of_authorizer(&self) -> bool {
+        self.name.starts_with(authorizer::TYPE_PREFIX)
     }
 
     pub(super) fn generic(name: &'static str, params: Vec<Self>) -> Self {
@@ -87,7 +92,10 @@ impl Type {
             | "list" | "map" => {
                 Self::generic(self.name, self.params.iter().map(Self::as_variable).collect())
             }
-            _ => Self { is_certain_dyn: self.is_certain_dyn, ..Self::DYN },
+            "null" => Self::DYN,
+            // Upstream checks the order of the authorizer's calls at run time, and we by these types.
+            _ if self.is_of_authorizer() => self.clone(),
+            _ => Self { is_certain_dyn: !self.is_unknown(), ..Self::DYN },
         }
     }
 
@@ -141,7 +149,10 @@ impl Type {
             ("dyn", _) | (_, "dyn") => Some(Self::certain_dyn()),
             ("null", _) => nullable(other),
             (_, "null") => nullable(self),
-            (ours, theirs) if ours != theirs => None,
+            // In variables, the authorizer's types are all `dyn` for upstream.
+            (ours, theirs) if ours != theirs => {
+                (self.is_of_authorizer() && other.is_of_authorizer()).then_some(Self::DYN)
+            }
             // Upstream picks one of the two maps, so its values need not be the more general ones.
             ("map", _) if self.params[0].name != other.params[0].name => {
                 let key = self.params[0].unify(&other.params[0])?;

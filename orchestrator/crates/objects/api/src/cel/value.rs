@@ -25,9 +25,9 @@ impl Evaluator<'_> {
         match json {
             Json::Null => Value::Null,
             Json::Bool(truth) => Value::Bool(*truth),
-            Json::Number(number) => match number.as_i64().filter(|_| schema["type"] != "number") {
-                Some(whole) => Value::Int(whole),
-                None => Value::Float(number.as_f64().unwrap_or(f64::NAN)),
+            Json::Number(number) => match number.as_i64() {
+                Some(whole) if schema["type"] != "number" => Value::Int(whole),
+                _ => Value::Float(number.as_f64().unwrap_or(f64::NAN)),
             },
             Json::String(text) => formatted(text, schema).unwrap_or_else(|| text.as_str().into()),
             Json::Array(items) => {

@@ -5,10 +5,11 @@
 
 mod cidr;
 mod conversion;
+mod decimal;
 pub(super) mod format;
 pub(super) mod lists;
 mod named_format;
-mod quantity;
+pub(super) mod quantity;
 mod semver;
 mod strings;
 mod time;

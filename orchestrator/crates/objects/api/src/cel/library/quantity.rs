@@ -3,11 +3,11 @@
 //! [`crate::Quantity`] cannot serve here: a rule must be able to compare `1e100`, and upstream's
 //! `isInteger` depends on how an amount was written. It is true of `1`, and false of `1000m`.
 
-use std::cmp::Ordering;
 use std::sync::Arc;
 
 use kube_cel::cel::objects::Opaque;
 
+use super::decimal::Decimal;
 use super::{Called, failed};
 use crate::cel::value::downcast;
 use crate::cel::{Error, Value};
@@ -15,15 +15,15 @@ use crate::cel::{Error, Value};
 const MALFORMED: &str =
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
 const BAD_SUFFIX: &str = "unable to parse quantity's suffix";
-const TOO_LONG: &str = "quantities of more than 38 digits are not supported";
+const NO_DIGITS: &str = "unable to parse numeric part of quantity";
 /// The exponent of the smallest amount.
 const NANO: i64 = -9;
 
-/// The amount `digits · 10^exponent`.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Quantity {
-    digits: i128,
-    exponent: i64,
+    amount: Decimal,
+    /// Upstream would count the amount in units of `10^scale`.
+    scale: i64,
     /// Upstream would hold the amount as a big decimal, which it never calls an integer.
     is_big: bool,
 }
@@ -33,38 +33,53 @@ pub(super) fn call(name: &str, args: &[Value]) -> Called {
         ("quantity", [Value::String(text)]) => {
             Ok(Some(Value::Opaque(Arc::new(parse(text).map_err(failed)?))))
         }
-        ("isQuantity", [Value::String(text)]) => {
-            Ok(Some(Value::Bool(matches!(parse(text), Ok(_) | Err(TOO_LONG)))))
-        }
+        ("isQuantity", [Value::String(text)]) => Ok(Some(Value::Bool(parse(text).is_ok()))),
         (_, [receiver, rest @ ..]) => match downcast::<Quantity>(receiver) {
-            Some(quantity) => method(name, *quantity, rest),
+            Some(quantity) => method(name, quantity, rest),
             None => Ok(None),
         },
         _ => Ok(None),
     }
 }
 
-fn method(name: &str, this: Quantity, args: &[Value]) -> Called {
-    let quantity = |value: &Value| downcast::<Quantity>(value).copied().ok_or(Error::Overload);
+/// The cost of reading a value, if it is a quantity.
+pub(in crate::cel) fn digit_count(value: &Value) -> usize {
+    downcast::<Quantity>(value).map_or(0, |quantity| quantity.amount.digit_count())
+}
+
+/// The cost of `add` and `sub` beyond reading their arguments.
+pub(in crate::cel) fn cost_of_sum(a: &Value, b: &Value) -> usize {
+    operand(a).zip(operand(b)).map_or(0, |(a, b)| a.amount.columns_of_sum(&b.amount))
+}
+
+fn operand(value: &Value) -> Option<Quantity> {
+    match value {
+        Value::Int(number) => {
+            Some(Quantity { amount: Decimal::whole(*number), scale: 0, is_big: false })
+        }
+        other => downcast::<Quantity>(other).cloned(),
+    }
+}
+
+fn method(name: &str, this: &Quantity, args: &[Value]) -> Called {
+    let compare = |other: &Value| {
+        let other = downcast::<Quantity>(other).ok_or(Error::Overload);
+        other.map(|other| this.amount.compare(&other.amount))
+    };
     Ok(Some(match (name, args) {
-        ("sign", []) => Value::Int(this.digits.cmp(&0) as i64),
+        ("sign", []) => Value::Int(this.amount.sign().into()),
         ("isInteger", []) => Value::Bool(this.integer().is_some()),
         ("asInteger", []) => {
             Value::Int(this.integer().ok_or_else(|| failed("cannot convert value to integer"))?)
         }
         ("asApproximateFloat", []) => Value::Float(this.approximate()),
-        ("compareTo", [other]) => Value::Int(this.compare(quantity(other)?) as i64),
-        ("isLessThan", [other]) => Value::Bool(this.compare(quantity(other)?).is_lt()),
-        ("isGreaterThan", [other]) => Value::Bool(this.compare(quantity(other)?).is_gt()),
+        ("compareTo", [other]) => Value::Int(compare(other)? as i64),
+        ("isLessThan", [other]) => Value::Bool(compare(other)?.is_lt()),
+        ("isGreaterThan", [other]) => Value::Bool(compare(other)?.is_gt()),
         ("add" | "sub", [other]) => {
-            let mut other = match other {
-                Value::Int(number) => Quantity::whole(*number),
-                other => quantity(other)?,
-            };
-            if name == "sub" {
-                other.digits = other.digits.checked_neg().ok_or_else(|| failed(TOO_LONG))?;
-            }
-            Value::Opaque(Arc::new(this.plus(other).ok_or_else(|| failed(TOO_LONG))?))
+            let mut other = operand(other).ok_or(Error::Overload)?;
+            other.amount = other.amount.negated_if(name == "sub");
+            Value::Opaque(Arc::new(this.plus(&other)))
         }
         _ => return Ok(None),
     }))
@@ -81,31 +96,26 @@ fn parse(text: &str) -> Result<Quantity, &'static str> {
     }
 
     let (exponent, bits) = parse_suffix(suffix).ok_or(BAD_SUFFIX)?;
-    let exponent = exponent - i64::try_from(fraction.len()).map_err(|_| TOO_LONG)?;
-    let digits = format!("0{whole}{fraction}").parse::<i128>().ok();
-    let digits = digits.and_then(|digits| digits.checked_mul(1 << bits)).ok_or(TOO_LONG)?;
+    let exponent = exponent - fraction.len() as i64;
     // Upstream estimates from the text whether 64 bits are enough.
     let length = whole.len().max(1) + fraction.len();
     let is_big = match bits {
         0 => length > 18 || exponent < NANO,
         _ => !fraction.is_empty() || length + bits * 3 / 10 > 14,
     };
-    let mut amount = Quantity { digits, exponent, is_big };
+    if is_big && fraction.is_empty() && split_digits(unsigned).0.is_empty() {
+        return Err(NO_DIGITS);
+    }
 
     // An amount is rounded away from zero to billionths, and a binary one is capped.
-    if exponent < NANO {
-        let unit = ten_to(NANO - exponent).unwrap_or(i128::MAX);
-        amount.digits = digits / unit + i128::from(digits % unit != 0);
-        amount.exponent = NANO;
+    let written = Decimal::new(&format!("{whole}{fraction}"), exponent);
+    let mut amount = written.times(1 << bits).round_up(NANO);
+    let mut scale = if is_big && amount.sign() != 0 { NANO } else { exponent };
+    if bits > 0 && amount.compare(&Decimal::whole(i64::MAX)).is_gt() {
+        amount = Decimal::whole(i64::MAX);
+        scale = 0;
     }
-    let cap = Quantity { is_big: true, ..Quantity::whole(i64::MAX) };
-    if bits > 0 && amount.compare(cap).is_gt() {
-        amount = cap;
-    }
-    if text.starts_with('-') {
-        amount.digits = -amount.digits;
-    }
-    Ok(amount)
+    Ok(Quantity { amount: amount.negated_if(text.starts_with('-')), scale, is_big })
 }
 
 fn split_digits(text: &str) -> (&str, &str) {
@@ -121,73 +131,51 @@ fn parse_suffix(suffix: &str) -> Option<(i64, usize)> {
     }
     let exponent = match DECIMAL.iter().position(|known| *known == suffix) {
         Some(nth) => NANO + 3 * i64::try_from(nth).ok()?,
-        None => i64::from(suffix.strip_prefix(['e', 'E'])?.parse::<i32>().ok()?),
+        // Upstream reads 64 bits and keeps the lower 32.
+        None => (suffix.strip_prefix(['e', 'E'])?.parse::<i64>().ok()? << 32) >> 32,
     };
     Some((exponent, 0))
 }
 
-fn ten_to(power: i64) -> Option<i128> {
-    10_i128.checked_pow(u32::try_from(power).ok()?)
+/// Rounds as Go's `math.Pow10`, which combines two powers.
+fn ten_to(power: i64) -> f64 {
+    let nearest = |power: i64| Decimal::new("1", power).approximate_units(0);
+    let coarse = nearest(power - power % 32);
+    let fine = nearest(power.abs() % 32);
+    if power < 0 { coarse / fine } else { coarse * fine }
 }
 
 impl Quantity {
-    fn whole(number: i64) -> Self {
-        Self { digits: number.into(), exponent: 0, is_big: false }
-    }
-
-    /// The digits for the same or a lower exponent, if they fit.
-    fn digits_at(self, exponent: i64) -> Option<i128> {
-        if self.digits == 0 {
-            return Some(0);
-        }
-        self.digits.checked_mul(ten_to(self.exponent - exponent)?)
-    }
-
-    fn integer(self) -> Option<i64> {
-        if self.is_big || self.exponent < 0 {
+    fn integer(&self) -> Option<i64> {
+        if self.is_big || self.scale < 0 {
             return None;
         }
-        i64::try_from(self.digits_at(0)?).ok()
+        self.amount.units(0)
     }
 
-    /// Rounds at the same steps as upstream, whose big decimals count billionths.
-    fn approximate(self) -> f64 {
-        let double = |digits: i128, power: i64| {
-            format!("{digits}e{power}").parse::<f64>().expect("this is a double's syntax")
+    /// Rounds at the same steps as upstream.
+    fn approximate(&self) -> f64 {
+        self.amount.approximate_units(self.scale) * ten_to(self.scale)
+    }
+
+    fn plus(&self, other: &Self) -> Self {
+        let is_big = self.is_big || other.is_big;
+        let scale = match (self.amount.sign(), other.amount.sign()) {
+            (_, 0) if !is_big => self.scale,
+            (0, _) if !is_big => other.scale,
+            _ => self.scale.min(other.scale),
         };
-        let exponent = if self.is_big { NANO } else { self.exponent };
-        let factor = double(1, exponent.abs());
-        let factor = if exponent < 0 { factor.recip() } else { factor };
-        double(self.digits, self.exponent - exponent) * factor
-    }
 
-    fn compare(self, other: Self) -> Ordering {
-        let exponent = self.exponent.min(other.exponent);
-        match (self.digits_at(exponent), other.digits_at(exponent)) {
-            (Some(ours), Some(theirs)) => ours.cmp(&theirs),
-            // The amount that overflows is further from zero.
-            (None, _) => self.digits.cmp(&0),
-            (_, None) => other.digits.cmp(&0).reverse(),
-        }
-    }
-
-    fn plus(self, other: Self) -> Option<Self> {
-        let exponent = match (self.digits, other.digits) {
-            (_, 0) => self.exponent,
-            (0, _) => other.exponent,
-            _ => self.exponent.min(other.exponent),
-        };
-        let (ours, theirs) = (self.digits_at(exponent)?, other.digits_at(exponent)?);
-        let digits = ours.checked_add(theirs)?;
-        let overflows = [ours, theirs, digits].iter().any(|part| i64::try_from(*part).is_err());
-        let is_big = self.is_big || other.is_big || overflows;
-        Some(Self { digits, exponent, is_big })
+        let amount = self.amount.plus(&other.amount);
+        let overflows =
+            [&self.amount, &other.amount, &amount].iter().any(|part| part.units(scale).is_none());
+        Self { amount, scale, is_big: is_big || overflows }
     }
 }
 
 impl PartialEq for Quantity {
     fn eq(&self, other: &Self) -> bool {
-        self.compare(*other).is_eq()
+        self.amount == other.amount
     }
 }
 
