@@ -170,7 +170,11 @@ mod tests {
         let mut environment = Environment::new(&json!({"variables": []}));
         environment.compile_variable("pods", "authorizer.group('').resource('pods')");
         environment.compile_variable("root", "authorizer.path('/')");
+        environment.compile_variable("all", "['/'].map(path, authorizer.path(path))");
+        environment.compile_variable("maybe", "object.?a.optMap(path, authorizer.path(path))");
         for (check, compiles) in [
+            ("variables.all[0]", true),
+            ("variables.maybe.value()", true),
             ("authorizer.requestResource.name('a')", true),
             ("authorizer.serviceAccount('a', 'b').path('/')", true),
             ("variables.pods.namespace('a')", true),

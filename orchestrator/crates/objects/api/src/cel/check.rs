@@ -20,6 +20,8 @@ const LIST: Count = Saturating(10);
 const MAP: Count = Saturating(30);
 /// The one type of `Object.spec{…}` and of all other paths.
 const OBJECT_PART: &str = "Object.*";
+const SUM_ON_THE_RIGHT: &str =
+    "in Kubernetes, no quantity equals a result of add or sub on the right side; use compareTo";
 
 /// The inferred type, cost and size of an expression.
 #[derive(Debug, Clone)]
@@ -111,6 +113,15 @@ impl<'a> Scope<'a> {
                 {
                     Err(format!("invalid {name} argument"))
                 }
+                ("_==_" | "_!=_", [left, sum @ Node::Call { name: function, .. }])
+                    if matches!(function.as_str(), "add" | "sub") =>
+                {
+                    let operands = [self.node(left)?, self.node(sum)?];
+                    if operands[0].of.name == "kubernetes.Quantity" {
+                        return Err(SUM_ON_THE_RIGHT.into());
+                    }
+                    call(name, false, &operands)
+                }
                 ("format", [text, values]) if *method => self.format(text, values),
                 ("@object", [Node::Literal(Value::String(type_name)), Node::Map(fields)]) => {
                     self.object(type_name, fields)
@@ -179,7 +190,7 @@ impl<'a> Scope<'a> {
             if of == PATCH {
                 objects = objects.union(&inner.in_patch());
             } else {
-                objects.add_field(name, inner);
+                objects.add_field(name, given.content(), inner);
             }
         }
         Ok(object.holding(objects))

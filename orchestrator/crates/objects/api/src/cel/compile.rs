@@ -194,7 +194,7 @@ impl Compiler<'_> {
                     (self.node(&one.key)?, self.node(&one.value)?, one.optional)
                 }
                 EntryExpr::StructField(one) => (
-                    Node::Literal(value::unescape(unquote(&one.field)).into()),
+                    Node::Literal(unquote(&one.field).into()),
                     self.node(&one.value)?,
                     one.optional,
                 ),

@@ -51,7 +51,7 @@ impl Object {
 
     /// The value of `object.name`, or of `object.?name`.
     pub(super) fn select(&self, name: &str, maybe: bool) -> Value {
-        let found = value::field(&self.selectable, &value::unescape(name)).cloned();
+        let found = value::field(&self.selectable, name).cloned();
         let is_string = self.is_patch() && PATCH_STRINGS.contains(&name);
         match found.filter(|found| !(is_string && found.is_zero())) {
             found if maybe => value::optional(found),

@@ -6,9 +6,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::unescape;
+use super::Type;
+use super::object::OBJECT;
 
 const NOT_A_MAP: &str = "an Object cannot be read as a map; write a map such as {'a': 1}";
+const NOT_COMPARABLE: &str =
+    "Objects whose fields may not be scalars cannot be compared; compare their fields";
+const SCALARS: [&str; 7] = ["bool", "bytes", "double", "int", "null", "string", "uint"];
 
 /// The `Object` literals that a value may be, or may hold in lists, maps and patches.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +20,8 @@ pub(super) struct Objects {
     /// Bit `n` is set if an object may be `n` levels down. Optionals are not levels.
     depths: u64,
     has_fields: bool,
+    /// A field may hold a value that upstream compares by how Go stores it.
+    has_non_scalars: bool,
     /// The type names that must match the field that gets this value. Two are enough to find a
     /// wrong one.
     names: BTreeSet<Arc<str>>,
@@ -26,12 +32,14 @@ pub(super) struct Objects {
 impl Objects {
     /// The literal `type_name{}`.
     pub(super) fn literal(type_name: &str) -> Self {
-        let names = BTreeSet::from([Arc::from(unescape(type_name))]);
+        let names = BTreeSet::from([Arc::from(type_name)]);
         Self { depths: 1, names, ..Self::default() }
     }
 
     /// Adds a field to a [`Self::literal`].
-    pub(super) fn add_field(&mut self, field: &str, value: Self) {
+    pub(super) fn add_field(&mut self, field: &str, of: &Type, value: Self) {
+        let is_comparable = SCALARS.contains(&of.name) || of.name.starts_with(OBJECT);
+        self.has_non_scalars |= !is_comparable || value.has_non_scalars;
         self.has_fields = true;
         let (Some(owner), None) = (self.names.first(), &self.mismatch) else { return };
 
@@ -68,6 +76,7 @@ impl Objects {
         Self {
             depths: self.depths | other.depths,
             has_fields: self.has_fields || other.has_fields,
+            has_non_scalars: self.has_non_scalars || other.has_non_scalars,
             names: self.names.union(&other.names).take(2).cloned().collect(),
             mismatch: self.mismatch.or_else(|| other.mismatch.clone()),
         }
@@ -88,6 +97,9 @@ impl Objects {
             ("size", [map]) | ("@in", [_, map]) | ("_[_]" | "_[?_]", [map, _]) => {
                 map.read_as_map(name == "_[?_]")?;
             }
+            ("_==_" | "_!=_", [a, b]) if a.has_non_scalars && b.has_non_scalars => {
+                return Err(NOT_COMPARABLE.into());
+            }
             ("format", _) if all.depths != 0 => return Err(NOT_A_MAP.into()),
             _ => {}
         }
@@ -99,8 +111,8 @@ impl Objects {
             "_+_" if !all.names.is_empty() => {
                 Self { names: BTreeSet::new(), mismatch: None, ..all }
             }
-            "_+_" | "_?_:_" | "dyn" | "slice" | "reverse" | "distinct" | "flatten" => all,
-            "value" | "or" | "orValue" | "unwrapOpt" => all,
+            "_+_" | "_?_:_" | "dyn" | "slice" | "reverse" | "distinct" | "flatten" | "value"
+            | "or" | "orValue" | "unwrapOpt" => all,
             _ if name.starts_with("optional.") => all,
             _ => Self::default(),
         })
