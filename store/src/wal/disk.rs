@@ -11,7 +11,7 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
@@ -66,8 +66,8 @@ pub struct RealDisk {
     _lock: fs::File,
 }
 
-/// A larger file is freed on a thread of its own. Freeing a gigabyte takes 0.4 s, and a crash's
-/// leftovers are removed before the first request is served.
+/// A larger file is freed on a thread of its own. Freeing a gigabyte takes 0.4 s and more, and the
+/// last user of a removed file may be the start, a reader or the state machine.
 const REMOVED_HERE_BYTES_MAX: u64 = 128 << 20;
 
 /// The name of the file that carries the lock.
@@ -112,7 +112,7 @@ impl RealDisk {
     }
 
     fn file(&self, file: fs::File) -> Arc<dyn File> {
-        Arc::new(RealFile { file, syncs: self.syncs })
+        Arc::new(RealFile { file: Some(file), syncs: self.syncs })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -153,11 +153,7 @@ impl Disk for RealDisk {
         let path = self.path(name);
         let file = fs::File::open(&path)?;
         fs::remove_file(path)?;
-        if file.metadata()?.len() > REMOVED_HERE_BYTES_MAX {
-            // Closing the last descriptor frees the blocks. If no thread can be started, that
-            // happens right here.
-            drop(thread::Builder::new().name("remove".into()).spawn(move || drop(file)));
-        }
+        close(file);
         Ok(())
     }
 
@@ -174,24 +170,48 @@ impl Disk for RealDisk {
     }
 }
 
+/// Closes a file. Closing the last descriptor of a removed file frees its blocks, so a large one
+/// is closed in the background, unless no thread can be started.
+fn close(file: fs::File) {
+    let Ok(metadata) = file.metadata() else { return };
+    if metadata.nlink() == 0 && metadata.len() > REMOVED_HERE_BYTES_MAX {
+        drop(thread::Builder::new().name("remove".into()).spawn(move || drop(file)));
+    }
+}
+
 struct RealFile {
-    file: fs::File,
+    /// Taken only by `drop`.
+    file: Option<fs::File>,
     syncs: bool,
+}
+
+impl RealFile {
+    fn file(&self) -> &fs::File {
+        self.file.as_ref().expect("the file is open until it is dropped")
+    }
+}
+
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        if let Some(file) = self.file.take() {
+            close(file);
+        }
+    }
 }
 
 impl File for RealFile {
     fn size(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        Ok(self.file().metadata()?.len())
     }
 
     fn allocated_bytes(&self) -> io::Result<u64> {
-        Ok(std::os::unix::fs::MetadataExt::blocks(&self.file.metadata()?) * 512)
+        Ok(self.file().metadata()?.blocks() * 512)
     }
 
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let mut filled = 0;
         while filled < into.len() {
-            match self.file.read_at(&mut into[filled..], offset + filled as u64) {
+            match self.file().read_at(&mut into[filled..], offset + filled as u64) {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -202,21 +222,21 @@ impl File for RealFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        self.file().write_all_at(bytes, offset)
     }
 
     fn set_size(&self, bytes: u64) -> io::Result<()> {
-        self.file.set_len(bytes)
+        self.file().set_len(bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
         if !self.syncs {
             return Ok(());
         }
-        self.file.sync_data().inspect_err(|_| {
+        self.file().sync_data().inspect_err(|_| {
             // After reporting a failed sync once, Linux marks the pages clean and keeps serving
             // them from its cache. Drop them, so that reads show what is really on the disk.
-            let dropped = posix_fadvise(&self.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            let dropped = posix_fadvise(self.file(), 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             if let Err(error) = dropped {
                 tracing::warn!(%error, "cannot drop cached pages after a failed sync");
             }
