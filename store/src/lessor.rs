@@ -8,8 +8,7 @@
 //!
 //! Lease checkpoints keep a long lease from ending late: the leader periodically logs its remaining
 //! TTL, and the next leader starts from that. A renewal invalidates the checkpoint, so it is
-//! cleared first ([`Lessor::has_checkpoint`]); a checkpoint that was in flight meanwhile is
-//! corrected by the next one ([`Lessor::checkpointed`]).
+//! cleared before the renewal is acknowledged (`rpc/lease/renewal.rs`).
 //!
 //! Pure: time comes in as the duration since an arbitrary epoch, and there are no callbacks. An
 //! expired lease stays here until its revocation is applied, and is handed out again only after
@@ -109,6 +108,13 @@ impl Lessor {
             if let Some(checkpoint_at) = lease.checkpoint_at {
                 self.checkpoints_due.remove(&(checkpoint_at, id));
             }
+        }
+    }
+
+    /// Moves the deadline of a lease to `now`.
+    pub(crate) fn expire(&mut self, id: LeaseId, now: Duration) {
+        if let Some(lease) = self.leases.get(&id).copied() {
+            self.start(id, lease.ttl, now, now);
         }
     }
 

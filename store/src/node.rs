@@ -451,7 +451,7 @@ async fn serve(
         // Nobody else can lead, so there is nothing to serve before this one does.
         await_leadership(raft).await?;
         leadership.mark_unchanged();
-        leases.promote(reader, extend);
+        leases.promote(raft.status().term, raft, reader, extend);
         cluster::publish(member).await.map_err(StartError::Unavailable)?;
     } else {
         leadership.mark_changed();
@@ -461,11 +461,21 @@ async fn serve(
     let drained = &member.stopping_peers;
     tasks.spawn(
         "lease leadership",
-        Arc::clone(&leases).follow_leadership(leadership, reader.clone(), extend, drained.clone()),
+        Arc::clone(&leases).follow_leadership(
+            leadership,
+            raft.clone(),
+            reader.clone(),
+            extend,
+            drained.clone(),
+        ),
     );
     tasks.spawn(
         "abandoned waiters",
         rpc::queue::remove_abandoned(abandoned, raft.clone(), stop.clone()),
+    );
+    tasks.spawn(
+        "lease checkpoints",
+        Arc::clone(&leases).run_checkpoints(raft.clone(), drained.clone()),
     );
     tasks.spawn("lease clock", leases.run_expiry(raft.clone(), reader.clone(), drained.clone()));
     tasks.spawn("compaction log", log_compactions(reader.clone(), stop.clone()));

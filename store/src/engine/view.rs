@@ -96,9 +96,9 @@ impl Reader {
         self.view().auth().permits(by, need, &leases)
     }
 
-    /// The granted seconds of a lease, if it exists as of the last entry applied.
-    pub(crate) fn lease_ttl(&self, id: LeaseId) -> Option<i64> {
-        self.shared.leases().get(id).map(|lease| lease.ttl)
+    /// The granted TTL of a lease, and the remaining TTL of its checkpoint or 0. Waits for no entry.
+    pub(crate) fn lease_ttls(&self, id: LeaseId) -> Option<(i64, i64)> {
+        self.shared.leases().get(id).map(|lease| (lease.ttl, lease.remaining))
     }
 
     /// Runs `read` on the current auth state and leases. Waits for the entry that is being applied,

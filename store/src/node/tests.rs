@@ -9,7 +9,9 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request};
 
 use super::Node;
+use crate::command::{Command, LeaseId, Sender};
 use crate::config::{Config, Url};
+use crate::raft::UnappliedCheckpoint;
 
 /// The leases of alice's lock and of a key that she may not write.
 const OWN: i64 = 1;
@@ -139,6 +141,36 @@ async fn clients_are_served_while_the_state_machine_is_held() {
         drop((leases, other));
         node.shutdown().await;
     }
+}
+
+/// Method: one lease's checkpoint is applied, and the other's waits behind the long entry.
+#[tokio::test]
+async fn renewals_clear_checkpoints_while_the_state_machine_is_held() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = Box::pin(start(&dir)).await;
+    let raft = &node.member.raft;
+    let checkpoint = Command::LeaseCheckpoint(vec![(LeaseId(OWN), 5)]);
+    raft.propose(checkpoint.by(Sender::Store)).await.unwrap();
+
+    let hold = hold_state_machine(&node).await;
+    let long_entry = raft.propose(Command::LeaseRevoke(LeaseId(3)).by(Sender::Store));
+    let served = async {
+        while !raft.watchdog().is_applying_long() {
+            tokio::task::yield_now().await;
+        }
+        raft.append_lease_checkpoints(raft.status().term, vec![(LeaseId(FOREIGN), 5)]).await;
+        for id in [OWN, FOREIGN] {
+            assert_eq!(renew(&node, None, id).await, Ok(600));
+            assert_eq!(raft.unapplied_checkpoint(LeaseId(id)), Some(UnappliedCheckpoint::Cleared));
+        }
+        assert_eq!(node.member.reader.lease_ttls(LeaseId(OWN)), Some((600, 5)));
+        drop(hold);
+    };
+
+    let both = Box::pin(futures_util::future::join(long_entry, served));
+    let (applied, ()) = tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
+    applied.unwrap();
+    node.shutdown().await;
 }
 
 #[tokio::test]

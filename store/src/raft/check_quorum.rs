@@ -20,7 +20,8 @@ pub(super) async fn watch<S: StateMachine>(
     election_timeout: Duration,
 ) {
     // The last log index when the leader was lost. A leader that comes back in the same term serves
-    // only once that entry is applied, as a new leader would: it may revoke a lease.
+    // only once that entry is committed, which shows that its quorum can write. Renewals need no
+    // apply: they know the unapplied entries of its log.
     let mut unconfirmed_last = 0;
     loop {
         tokio::time::sleep(heartbeat).await;
@@ -45,7 +46,7 @@ pub(super) async fn watch<S: StateMachine>(
             progress.clear_leader();
         } else if let Some(me) = &leading
             && acknowledged.is_some()
-            && progress.applied() >= unconfirmed_last
+            && progress.committed() >= unconfirmed_last
         {
             progress.record_leader_contact(me.term(), progress.me());
         }

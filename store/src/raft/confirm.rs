@@ -44,7 +44,7 @@ pub(super) async fn read_index(
     let follower = requester.map(|requester| requester.member);
     let confirmed = async {
         // Until then the commit index may be lower than an earlier leader's.
-        progress.wait_for_later_term(term - 1).await;
+        wait_for_first_commit(progress, term).await;
         let index = progress.committed();
         wait_for_quorum(progress, term, follower).await;
         index
@@ -52,8 +52,22 @@ pub(super) async fn read_index(
     timeout(time_limit, confirmed).await.map_err(|_| NO_LEADER)
 }
 
+/// Waits until this leader has committed an entry of `term`, and has applied or
+/// [read](super::unapplied_leases) all entries before it.
+async fn wait_for_first_commit(progress: &Progress, term: u64) {
+    if progress.applied_term() >= term {
+        return;
+    }
+    let mut inherited_in = progress.unapplied_leases.inherited_in.subscribe();
+    tokio::select! {
+        biased;
+        () = progress.wait_for_later_term(term - 1) => {}
+        _ = inherited_in.wait_for(|inherited| *inherited == term) => {}
+    }
+}
+
 /// Waits until a quorum has confirmed this member as the leader of `term`, which may be never.
-pub(super) async fn wait_for_quorum(progress: &Progress, term: u64, follower: Option<u64>) {
+async fn wait_for_quorum(progress: &Progress, term: u64, follower: Option<u64>) {
     let round = progress.acks.next_round();
     let is_confirmed =
         || progress.quorum_acked(term, follower).is_some_and(|acked| acked.round >= round);
@@ -79,9 +93,10 @@ pub(super) async fn request_acks(progress: Arc<Progress>, peers: impl Peers) {
         }
         let round = *wanted.borrow_and_update();
         let now = progress.leadership();
+        let has_inherited = *progress.unapplied_leases.inherited_in.borrow() == now.term;
+        let leads = now.ready || (has_inherited && now.leader == Some(progress.me()));
         // A leader without a quorum must not keep its followers from electing another.
-        if !now.ready || progress.quorum_acked(now.term, None).is_some_and(|ack| ack.round >= round)
-        {
+        if !leads || progress.quorum_acked(now.term, None).is_some_and(|ack| ack.round >= round) {
             continue;
         }
         let members = progress.newest();

@@ -8,10 +8,12 @@ use super::peers::{PeerAddress, PeerHandler};
 use super::propose::{Proposal, Unavailable};
 use super::replies::Caller;
 use super::types::Batch;
+use super::unapplied_leases::UnappliedCheckpoint;
 use super::watchdog::Watchdog;
-use crate::command::{Command, LeaseId, Outcome};
+use crate::command::{Command, LeaseId, Outcome, Sender};
 use crate::limits::PROPOSAL_BYTES_WAITING_MAX;
 use crate::seeded_bugs::Bug;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -196,24 +198,41 @@ impl Handle {
         confirm::read_index(&self.progress, Some(follower), self.request_timeout).await.ok()
     }
 
-    /// Returns once a quorum has confirmed that this member leads. Does not wait for its apply.
+    /// Returns once a quorum has confirmed that this member leads, and it knows the lease commands
+    /// in its log. Does not wait for its apply.
     pub(crate) async fn confirm_leadership(&self, time_limit: Duration) -> Result<(), Unavailable> {
         confirm::read_index(&self.progress, None, time_limit).await.map(drop)
     }
 
-    /// Whether this member is a new leader that still applies the entries of earlier terms, knows
-    /// their revocations, and is confirmed by a quorum. The next heartbeat brings the confirmation.
-    pub(crate) async fn confirm_new_leadership(&self, time_limit: Duration) -> bool {
-        let progress = &self.progress;
-        let term = progress.revocations.inherited_in();
-        progress.elected_term() == Some(term)
-            && progress.applied_term() < term
-            && timeout(time_limit, confirm::wait_for_quorum(progress, term, None)).await.is_ok()
-    }
-
     /// Whether this leader's log has a revocation of the lease that is not applied yet.
     pub(crate) fn is_revoking(&self, id: LeaseId) -> bool {
-        self.progress.revocations.is_pending(id, self.progress.applied())
+        self.progress.unapplied_leases.is_revoking(id, self.progress.applied())
+    }
+
+    /// The last checkpoint of the lease in this leader's log, unless it is applied.
+    pub(crate) fn unapplied_checkpoint(&self, id: LeaseId) -> Option<UnappliedCheckpoint> {
+        let progress = &self.progress;
+        progress.unapplied_leases.checkpoint(id, progress.applied(), progress.committed())
+    }
+
+    /// The leases that have an [unapplied checkpoint](Self::unapplied_checkpoint).
+    pub(crate) fn leases_with_unapplied_checkpoints(&self) -> BTreeSet<LeaseId> {
+        self.progress.unapplied_leases.checkpointed_after(self.progress.applied())
+    }
+
+    /// Proposes lease checkpoints as the leader of `term`, past the batcher, which waits for apply.
+    /// Returns only once they are in this member's log or never will be, so it has no time limit.
+    pub(crate) async fn append_lease_checkpoints(&self, term: u64, list: Vec<(LeaseId, i64)>) {
+        let Ok(member) = self.peer_handler() else { return };
+        let origin = Some(self.progress.pending_proposals.origin());
+        let batch = Batch::new(vec![Command::LeaseCheckpoint(list).by(Sender::Store)], origin);
+
+        let mut appended = self.progress.unapplied_leases.checkpoint_origin.subscribe();
+        tokio::select! {
+            biased;
+            _ = member.propose(term, batch.body().clone()) => {}
+            _ = appended.wait_for(|last| *last == origin) => {}
+        }
     }
 
     pub(crate) fn watchdog(&self) -> &Watchdog {

@@ -15,9 +15,9 @@ use super::acks::{Acks, Stamp};
 use super::describe::ClusterMember;
 use super::election::VoteSync;
 use super::forward::PendingProposals;
-use super::revocations::Revocations;
 use super::snapshots::SnapshotsInFlight;
 use super::types::{AppliedState, Entry, Peer, Vote};
+use super::unapplied_leases::UnappliedLeases;
 use super::watchdog::Watchdog;
 use crate::seeded_bugs::Bug;
 use openraft::{EntryPayload, Membership};
@@ -93,7 +93,7 @@ pub(crate) struct Progress {
     pub(super) vote_sync: watch::Sender<VoteSync>,
     pub(super) acks: Acks,
     pub(super) watchdog: Watchdog,
-    pub(super) revocations: Revocations,
+    pub(super) unapplied_leases: UnappliedLeases,
     pub(super) pending_proposals: PendingProposals,
     pub(super) sending: Arc<SnapshotsInFlight>,
     /// The log up to this index is no longer kept for a lagging member, even during a transfer to
@@ -140,7 +140,7 @@ impl Progress {
             vote_sync: watch::Sender::new(VoteSync::Done { took: Duration::ZERO }),
             acks: Acks::default(),
             watchdog: Watchdog::default(),
-            revocations: Revocations::default(),
+            unapplied_leases: UnappliedLeases::default(),
             pending_proposals: PendingProposals::new(me, 0),
             sending: Arc::default(),
             abandoned: watch::Sender::default(),
@@ -335,7 +335,9 @@ impl Progress {
         let index = entry.log_id.index;
         match &entry.payload {
             EntryPayload::Membership(membership) => self.configured(membership, index),
-            EntryPayload::Normal(batch) => self.revocations.appended(batch, index, self.applied()),
+            EntryPayload::Normal(batch) => {
+                self.unapplied_leases.appended(batch, index, self.applied())
+            }
             EntryPayload::Blank => {}
         }
     }
@@ -435,6 +437,7 @@ impl Progress {
     /// again.
     pub(crate) fn truncated(&self, next: u64) {
         self.cut(next);
+        self.unapplied_leases.truncated(next);
         self.configure(|configurations| configurations.pending.retain(|at, _| *at < next));
     }
 

@@ -20,7 +20,7 @@
 //! - [`leadership`]: the current leader and indexes; [`check_quorum`]: detects a lost leader or
 //!   quorum; [`election`]: the election timer; [`members`]: membership changes; [`run`]: the thread
 //!   that runs all of it.
-//! - [`watchdog`]: a stalled member gives way; [`revocations`]: what a lease renewal must wait for.
+//! - [`watchdog`]: a stalled member gives way; [`unapplied_leases`]: the log as renewals need it.
 //! - A write crosses threads four times: caller → Raft → WAL → Raft → caller. Each crossing costs a
 //!   client 15–30 µs, so batcher, core and apply share one thread. A sole voter has nothing to
 //!   replicate while its disk works, so there the Raft thread writes the log itself, and a write
@@ -53,10 +53,10 @@ mod propose;
 mod reads;
 mod replay;
 mod replication;
-mod revocations;
 mod run;
 mod snapshots;
 mod types;
+mod unapplied_leases;
 mod watchdog;
 
 #[cfg(test)]
@@ -85,5 +85,6 @@ pub(crate) use replies::dispatch_replies;
 pub use run::{RaftConfig, StartError, start};
 pub use snapshots::{Incoming, Outgoing};
 pub use types::Peer;
+pub(crate) use unapplied_leases::UnappliedCheckpoint;
 
 pub use crate::released::raft::*;

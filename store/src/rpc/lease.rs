@@ -1,9 +1,12 @@
 //! The Lease service, and the shell around the lessor: its clock, and the task that proposes the
-//! revocation of expired leases.
+//! revocation of expired leases. [`renewal`] decides when a renewal may be acknowledged.
 //!
 //! The lock is std's, for unwind safety: a handler's panic is caught, and only poisoning keeps the
 //! member from going on with a half-changed lessor.
 
+mod renewal;
+
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -21,7 +24,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::{Caller, Credentials, Member, run_blocking, status};
 use crate::command::{Command, LeaseId, Outcome, Refusal, Response as Answer, Sender};
 use crate::engine::Reader;
-use crate::lessor::{CHECKPOINT_EVERY, Lessor, Remaining};
+use crate::lessor::{Lessor, Remaining};
 use crate::limits::{LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_PER_SECOND, LEASE_TTL_SECONDS_MAX};
 use crate::machine::auth::needs::{KeyAccess, Requirement};
 use crate::raft::{self, PeerAddress, Unavailable};
@@ -40,7 +43,10 @@ const RENEWALS_OVERTAKEN_MAX: usize = 512;
 /// The lessor with a clock.
 #[derive(Debug)]
 pub(crate) struct Leases {
-    lessor: Mutex<Lessor>,
+    state: Mutex<State>,
+    makes_checkpoints: bool,
+    /// A lease was added to [`State::checkpoints_to_clear`].
+    clear_requested: Notify,
     /// The origin of the lessor's clock.
     epoch: tokio::time::Instant,
     /// A deadline may be nearer than the revoker thinks, or a lease has gone.
@@ -52,11 +58,27 @@ pub(crate) struct Leases {
     expired: AtomicU64,
 }
 
+/// The lessor, and its decisions that the log may not have yet. Those outlast a demotion.
+#[derive(Debug, Default)]
+struct State {
+    lessor: Lessor,
+    /// The term of the last promotion.
+    term: u64,
+    /// Expired leases whose revocation was proposed in that term. A regained quorum revives none.
+    ended: BTreeSet<LeaseId>,
+    /// Leases with a proposed checkpoint that the log has neither taken nor refused.
+    checkpoints_in_flight: BTreeSet<LeaseId>,
+    /// Leases whose checkpoint holds up a renewal.
+    checkpoints_to_clear: BTreeSet<LeaseId>,
+}
+
 impl Leases {
     /// `checkpoints` turns on lease checkpointing.
     pub(crate) fn new(checkpoints: bool) -> Self {
         Self {
-            lessor: Mutex::new(Lessor::new(checkpoints)),
+            state: Mutex::new(State { lessor: Lessor::new(checkpoints), ..State::default() }),
+            makes_checkpoints: checkpoints,
+            clear_requested: Notify::new(),
             epoch: tokio::time::Instant::now(),
             changed: Notify::new(),
             key_reads: Arc::new(Semaphore::new(1)),
@@ -69,17 +91,36 @@ impl Leases {
         self.epoch.elapsed()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Lessor> {
-        self.lessor.lock().expect("a panic under this lock ends the process")
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("a panic under this lock ends the process")
     }
 
     /// Makes this member the primary lessor, extending all leases by an election timeout. The
     /// leases are read under the lock, so a concurrent grant or revocation is either included or
     /// reported afterwards.
-    pub(crate) fn promote(&self, reader: &Reader, extend: Duration) {
-        let mut lessor = self.lock();
-        lessor.promote(reader.leases(), self.now(), extend);
-        drop(lessor);
+    pub(crate) fn promote(
+        &self,
+        term: u64,
+        raft: &raft::Handle,
+        reader: &Reader,
+        extend: Duration,
+    ) {
+        let mut state = self.lock();
+        if state.term != term {
+            state.term = term;
+            state.ended.clear();
+        }
+
+        // A renewal may have been acknowledged since a checkpoint that an unapplied entry replaces.
+        let replaced = raft.leases_with_unapplied_checkpoints();
+        let leases = reader.leases().into_iter();
+        let leases =
+            leases.map(|(id, ttl, left)| (id, ttl, if replaced.contains(&id) { 0 } else { left }));
+
+        let State { lessor, ended, .. } = &mut *state;
+        lessor.promote(leases, self.now(), extend);
+        ended.iter().for_each(|id| lessor.expire(*id, self.now()));
+        drop(state);
         self.changed.notify_waiters();
     }
 
@@ -87,6 +128,7 @@ impl Leases {
     pub(crate) async fn follow_leadership(
         self: Arc<Self>,
         mut leadership: tokio::sync::watch::Receiver<raft::Leadership>,
+        raft: raft::Handle,
         reader: Reader,
         extend: Duration,
         stop: CancellationToken,
@@ -96,10 +138,11 @@ impl Leases {
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = stop.cancelled() => return,
             }
-            if leadership.borrow_and_update().ready {
-                self.promote(&reader, extend);
+            let now = *leadership.borrow_and_update();
+            if now.ready {
+                self.promote(now.term, &raft, &reader, extend);
             } else {
-                self.lock().demote();
+                self.lock().lessor.demote();
                 self.changed.notify_waiters();
             }
         }
@@ -107,14 +150,14 @@ impl Leases {
 
     /// Whether this member is the primary lessor.
     pub(super) fn leading(&self) -> bool {
-        self.lock().leading()
+        self.lock().lessor.leading()
     }
 
     /// The remaining TTL of a lease. The outer `None`: this member is not the primary; the inner:
     /// no such lease.
     pub(super) fn remaining(&self, id: LeaseId) -> Option<Option<Remaining>> {
-        let lessor = self.lock();
-        lessor.leading().then(|| lessor.remaining(id, self.now()))
+        let state = self.lock();
+        state.lessor.leading().then(|| state.lessor.remaining(id, self.now()))
     }
 
     /// How often leases were renewed, and how many expired, since the start.
@@ -124,53 +167,39 @@ impl Leases {
 
     /// A grant was applied.
     pub(crate) fn granted(&self, id: LeaseId, seconds: i64) {
-        self.lock().granted(id, seconds, self.now());
+        self.lock().lessor.granted(id, seconds, self.now());
         self.changed.notify_waiters();
     }
 
     /// A revocation was applied.
     pub(crate) fn revoked(&self, id: LeaseId) {
-        self.lock().revoked(id);
+        let mut state = self.lock();
+        state.lessor.revoked(id);
+        state.ended.remove(&id);
+        drop(state);
         self.changed.notify_waiters();
     }
 
     /// Lease checkpoints were applied.
     fn checkpointed(&self, checkpoint_list: &[(LeaseId, i64)]) {
-        let mut lessor = self.lock();
+        let mut state = self.lock();
         let now = self.now();
-        checkpoint_list.iter().for_each(|(id, seconds)| lessor.checkpointed(*id, *seconds, now));
-        drop(lessor);
-        self.changed.notify_waiters();
+        checkpoint_list
+            .iter()
+            .for_each(|(id, seconds)| state.lessor.checkpointed(*id, *seconds, now));
     }
 
-    /// Renews a lease and returns its TTL in seconds, zero if there is no such lease. For a lease
-    /// that has just expired, first waits for its pending revocation.
-    async fn renew(&self, id: LeaseId, time_limit: Duration) -> Result<i64, Unavailable> {
-        let settled = async {
-            loop {
-                let changed = self.changed.notified();
-                {
-                    let mut lessor = self.lock();
-                    if let Some(ttl) = lessor.renew(id, self.now()) {
-                        self.renewed.fetch_add(1, Ordering::Relaxed);
-                        return Some(seconds(ttl));
-                    }
-                    if !lessor.leading() {
-                        return None;
-                    }
-                    if !lessor.is_expired(id, self.now()) {
-                        return Some(0);
-                    }
-                }
-                changed.await;
-            }
-        };
-        let settled = tokio::time::timeout(time_limit, settled).await;
-        settled.ok().flatten().ok_or(Unavailable::NoLeader { leader: None })
+    /// Decides, as the leader of `term`, to revoke a lease if it is still expired.
+    fn end_if_expired(&self, id: LeaseId, term: u64) -> bool {
+        let mut state = self.lock();
+        let is_expired = state.term == term && state.lessor.is_expired(id, self.now());
+        if is_expired {
+            state.ended.insert(id);
+        }
+        is_expired
     }
 
-    /// Proposes revocations of expired leases and checkpoints of long ones, rate-limited, until
-    /// stopped.
+    /// Proposes revocations of expired leases, rate-limited, until stopped.
     pub(crate) async fn run_expiry(
         self: Arc<Self>,
         raft: raft::Handle,
@@ -181,7 +210,7 @@ impl Leases {
         const PER_ROUND: usize = LEASE_REVOKES_PER_SECOND / 10;
         while !stop.is_cancelled() {
             let term = raft.status().term;
-            let expired = self.lock().expired(self.now(), PER_ROUND);
+            let expired = self.lock().lessor.expired(self.now(), PER_ROUND);
             // A deposed leader must not revoke leases that the new leader keeps alive, so it runs a
             // ReadIndex first. The new leader may have served that, so this member must also still
             // lead in the same term. Otherwise the lessor retries later.
@@ -197,23 +226,14 @@ impl Leases {
                     raft.propose_as_leader(term, revoke, is_alone)
                 };
                 // A leader that lost and regained its quorum meanwhile has restarted all deadlines.
-                let expired =
-                    expired.into_iter().filter(|id| self.lock().is_expired(*id, self.now()));
+                let expired = expired.into_iter().filter(|id| self.end_if_expired(*id, term));
                 let _ = stream::iter(expired.map(revoke))
                     .buffer_unordered(LEASE_REVOKES_IN_FLIGHT_MAX)
                     .count()
                     .await;
             }
-            let checkpoint_list = self.lock().due_checkpoints(self.now(), PER_ROUND);
-            if !checkpoint_list.is_empty() {
-                let checkpoint = Command::LeaseCheckpoint(checkpoint_list).by(Sender::Store);
-                raft.propose_as_leader(term, checkpoint, false).await;
-            }
             let changed = self.changed.notified();
-            let due = {
-                let lessor = self.lock();
-                [lessor.next_due(), lessor.next_checkpoint()].into_iter().flatten().min()
-            };
+            let due = self.lock().lessor.next_due();
             let pause = async {
                 tokio::time::sleep(ROUND).await;
                 match due {
@@ -350,7 +370,7 @@ impl pb::lease_server::Lease for LeaseService {
         let caller = self.0.caller(&request)?;
         self.0.allow(&caller, &Requirement::Login)?;
         let ids = match self.0.leases.leading() {
-            true => self.0.leases.lock().by_deadline(),
+            true => self.0.leases.lock().lessor.by_deadline(),
             // Only the leader knows which ends first.
             false => self.0.reader.leases().into_iter().map(|(id, ..)| id).collect(),
         };
@@ -414,36 +434,6 @@ impl Member {
         let header = Some(self.header_now());
         let ttl = self.renew(LeaseId(id)).await.map_err(status::unavailable)?;
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
-    }
-
-    /// Renews a lease on this member, after clearing its checkpoint.
-    pub(super) async fn renew_locally(&self, id: LeaseId) -> Result<i64, Unavailable> {
-        if !self.leases.leading() {
-            let ttl = self.renew_before_promotion(id).await;
-            return ttl.ok_or(Unavailable::NoLeader { leader: None });
-        }
-
-        self.confirm_lease(id).await?;
-        let has_checkpoint = self.leases.lock().has_checkpoint(id);
-        if has_checkpoint {
-            // The lease must not expire while the proposal waits behind a long entry.
-            self.leases.lock().renew(id, self.leases.now());
-            self.raft.propose(Command::LeaseCheckpoint(vec![(id, 0)]).by(Sender::Store)).await?;
-        }
-        let ttl = self.leases.renew(id, self.deadline).await?;
-        // Readers see a revocation before the lessor hears of it.
-        Ok(if self.reader.lease_ttl(id).is_some() { ttl } else { 0 })
-    }
-
-    /// Renews a lease on a new leader that still applies the entries of earlier terms. Nothing has to
-    /// be recorded: the next lessor to be promoted, on any member, gives the lease its full TTL.
-    async fn renew_before_promotion(&self, id: LeaseId) -> Option<i64> {
-        let is_confirmed = self.raft.confirm_new_leadership(self.election_timeout).await;
-        if !is_confirmed || self.raft.is_revoking(id) {
-            return None;
-        }
-        // A checkpoint would cut that TTL short. Only long leases get one, and those can wait.
-        self.reader.lease_ttl(id).filter(|ttl| *ttl <= seconds(CHECKPOINT_EVERY / 2))
     }
 
     /// A deposed leader must not promise a TTL that the new leader does not know of. So each

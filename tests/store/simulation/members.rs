@@ -47,12 +47,12 @@ pub(crate) trait Program: Send + Sync {
     ) -> LocalBoxFuture<'a, Option<String>>;
 }
 
-/// The binary `store`.
-struct StoreAlone;
+/// The binary `store`, with further flags.
+struct StoreAlone(&'static [&'static str]);
 
 impl Program for StoreAlone {
     fn flags(&self) -> Vec<String> {
-        Vec::new()
+        self.0.iter().map(|flag| (*flag).to_owned()).collect()
     }
 
     fn segment_bytes(&self) -> u64 {
@@ -97,7 +97,11 @@ impl Machine {
 
 impl Members {
     pub(crate) fn start(count: usize, is_wide: bool) -> Self {
-        Self::start_in(Arc::new(StoreAlone), count, || Network::new(count, is_wide))
+        Self::start_in(Arc::new(StoreAlone(&[])), count, || Network::new(count, is_wide))
+    }
+
+    pub(crate) fn start_with_flags(count: usize, flags: &'static [&'static str]) -> Self {
+        Self::start_in(Arc::new(StoreAlone(flags)), count, || Network::new(count, false))
     }
 
     pub(crate) fn start_in(

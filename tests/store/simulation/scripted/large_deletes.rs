@@ -3,10 +3,12 @@
 
 use proto::etcdserverpb as pb;
 use tests::jepsen::cluster::Cluster as _;
+use tests::jepsen::network::Loss;
+use tests::jepsen::plan::Shape;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::passes;
-use super::stalls::{Client, SECOND, start};
+use super::stalls::{Client, SECOND, start, start_with_flags};
 
 async fn fill(client: &Client, lease: i64) {
     fill_prefix(client, "k", lease).await;
@@ -37,6 +39,20 @@ async fn fill_lease(client: &Client) {
 /// Unlike the delete of a range, this is applied only once it is in the database.
 async fn revoke_all(client: &Client) {
     client.leases().lease_revoke(pb::LeaseRevokeRequest { id: 9 }).await.unwrap();
+}
+
+/// The member renews lease 7, of 600 s, and passes its health checks.
+async fn assert_serves(client: &Client) {
+    assert_eq!(client.renew(7).await, 600);
+    for path in ["/livez", "/readyz", "/health"] {
+        let page = client.page(path).await;
+        assert!(page.starts_with("HTTP/1.1 200"), "{page}");
+    }
+}
+
+async fn time_to_live(client: &Client, id: i64) -> i64 {
+    let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+    client.leases().lease_time_to_live(request).await.unwrap().into_inner().ttl
 }
 
 /// Method: a revocation leaves nothing to checkpoint; then no database takes a write.
@@ -139,11 +155,7 @@ fn renewals_and_health_checks_go_on_during_a_long_delete() {
         let delete = quick.status().await.raft_applied_index;
 
         for client in [&leader, &slow] {
-            assert_eq!(client.renew(7).await, 600);
-            for path in ["/livez", "/readyz", "/health"] {
-                let page = client.page(path).await;
-                assert!(page.starts_with("HTTP/1.1 200"), "{page}");
-            }
+            assert_serves(client).await;
             assert!(client.status().await.raft_applied_index < delete, "it has waited");
         }
     });
@@ -154,7 +166,7 @@ fn renewals_and_health_checks_go_on_during_a_long_delete() {
 fn a_leader_elected_during_a_long_delete_renews_all_but_revoked_leases() {
     passes(async || {
         let (members, [leader, a, b]) = start().await;
-        leader.grant(7, 60).await;
+        leader.grant(7, 600).await;
         leader.grant(8, 60).await;
         fill_lease(&leader).await;
         sleep(SECOND).await;
@@ -164,12 +176,102 @@ fn a_leader_elected_during_a_long_delete_renews_all_but_revoked_leases() {
         leader.leases().lease_revoke(pb::LeaseRevokeRequest { id: 8 }).await.unwrap();
         members.kill(leader.number);
 
+        assert_serves(&a).await;
+        assert_serves(&b).await;
         for client in [&a, &b] {
-            assert_eq!(client.renew(7).await, 60);
             timeout(SECOND, client.renew(8)).await.unwrap_err();
         }
         members.stall_database(a.number, false);
         members.stall_database(b.number, false);
-        assert_eq!([a.renew(7).await, a.renew(8).await], [60, 0]);
+        assert_eq!([a.renew(7).await, a.renew(8).await], [600, 0]);
+    });
+}
+
+/// Method: of two members neither can go on alone. A revocation during the partition makes the
+/// leader's log the longer one, so it stays the leader.
+#[test]
+fn a_leader_that_regains_its_quorum_during_a_long_delete_renews_all_but_revoked_leases() {
+    passes(async || {
+        let (members, [leader, follower]) = start().await;
+        leader.grant(7, 600).await;
+        leader.grant(8, 600).await;
+        fill_lease(&leader).await;
+        sleep(SECOND).await;
+        members.stall_database(leader.number, true);
+        revoke_all(&follower).await;
+        let deleted = follower.status().await;
+
+        members.lose(&Shape::Alone.links(leader.number, 2), Loss::All);
+        let revoke = pb::LeaseRevokeRequest { id: 8 };
+        timeout(SECOND / 2, leader.leases().lease_revoke(revoke)).await.unwrap_err();
+        timeout(SECOND, leader.renew(7)).await.unwrap_err();
+        assert!(!leader.leads().await);
+        members.reconnect();
+
+        assert_serves(&leader).await;
+        assert_serves(&follower).await;
+        timeout(SECOND, leader.renew(8)).await.unwrap_err();
+        assert_eq!(leader.term().await, deleted.raft_term);
+        assert!(leader.status().await.raft_applied_index < deleted.raft_applied_index);
+
+        members.stall_database(leader.number, false);
+        assert_eq!([leader.renew(7).await, leader.renew(8).await], [600, 0]);
+    });
+}
+
+/// Method: three leases have checkpoints. During the delete the old leader renews one, the new leader
+/// another, and nobody the third.
+#[test]
+fn no_checkpoint_delays_or_shortens_a_renewal_during_a_long_delete() {
+    passes(async || {
+        let flags = &["--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true"];
+        let (members, [leader, a, b]) = start_with_flags(flags).await;
+        for id in [6, 7, 8] {
+            leader.grant(id, 600).await;
+        }
+        fill_lease(&leader).await;
+        sleep(store::lessor::CHECKPOINT_EVERY + 5 * SECOND).await;
+        (1..=3).for_each(|member| members.stall_database(member, true));
+        timeout(SECOND / 2, revoke_all(&leader)).await.unwrap_err();
+
+        assert_eq!(a.renew(6).await, 600);
+        members.kill(leader.number);
+        assert_eq!(a.renew(7).await, 600);
+
+        members.stall_database(a.number, false);
+        members.stall_database(b.number, false);
+        assert!(time_to_live(&a, 6).await > 590);
+        assert!(time_to_live(&a, 7).await > 590);
+        assert!((290..310).contains(&time_to_live(&a, 8).await));
+    });
+}
+
+/// Method: no database takes a write, so the compaction lasts until the test lets it end.
+#[test]
+fn renewals_and_health_checks_go_on_during_a_compaction() {
+    passes(async || {
+        let (members, clients) = start::<3>().await;
+        let leader = &clients[0];
+        leader.grant(7, 600).await;
+        fill(leader, 0).await;
+        fill(leader, 0).await;
+        sleep(5 * SECOND).await;
+
+        clients.iter().for_each(|client| members.stall_database(client.number, true));
+        let revision = leader.status().await.header.unwrap().revision;
+        let mut kv = leader.kv();
+        let mut compaction =
+            Box::pin(kv.compact(pb::CompactionRequest { revision, physical: true }));
+        timeout(SECOND, &mut compaction).await.unwrap_err();
+
+        for client in &clients {
+            let old = pb::RangeRequest { key: "k00".into(), revision: 2, ..Default::default() };
+            assert_eq!(client.kv().range(old).await.unwrap_err().code(), tonic::Code::OutOfRange);
+            assert_serves(client).await;
+        }
+        timeout(SECOND, &mut compaction).await.unwrap_err();
+
+        clients.iter().for_each(|client| members.stall_database(client.number, false));
+        compaction.await.unwrap();
     });
 }

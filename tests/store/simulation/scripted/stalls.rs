@@ -29,7 +29,13 @@ pub(super) struct Client {
 
 /// Starts a cluster, and returns a client of each member, the leader's first.
 pub(super) async fn start<const N: usize>() -> (Members, [Client; N]) {
-    let members = Members::start(N, false);
+    start_with_flags(&[]).await
+}
+
+pub(super) async fn start_with_flags<const N: usize>(
+    flags: &'static [&'static str],
+) -> (Members, [Client; N]) {
+    let members = Members::start_with_flags(N, flags);
     sleep(5 * SECOND).await;
     let client = |number| Client { number, channel: connect(&members.url(number)) };
     let mut clients: [Client; N] = std::array::from_fn(|nth| client(nth + 1));
