@@ -43,16 +43,12 @@ impl BackupConfig {
     }
 
     fn read(location: Location, options: &RawOptions) -> Result<Self, ConfigError> {
-        let positive = |flag| match options.time(flag) {
-            Duration::ZERO => Err(invalid(format!("--{flag} must be more than 0"))),
-            time => Ok(time),
-        };
         Ok(Self {
             location,
-            retention: positive("backup-retention")?,
-            interval: positive("backup-interval")?,
-            snapshot_interval: positive("backup-snapshot-interval")?,
-            buffer_bytes: options.number("backup-buffer-bytes")?,
+            retention: positive_time(options, "backup-retention")?,
+            interval: positive_time(options, "backup-interval")?,
+            snapshot_interval: positive_time(options, "backup-snapshot-interval")?,
+            buffer_bytes: options.try_number("backup-buffer-bytes")?,
             flags: None,
         })
     }
@@ -115,8 +111,26 @@ pub(super) fn is_turned_off(options: &RawOptions) -> bool {
     matches!(&*options.text("backup-url").to_ascii_lowercase(), "none" | "off")
 }
 
+fn positive_time(options: &RawOptions, flag: &str) -> Result<Duration, ConfigError> {
+    match options.time(flag) {
+        Duration::ZERO => Err(invalid(format!("--{flag} must be more than 0"))),
+        time => Ok(time),
+    }
+}
+
+/// [`read`], which records its error and those of the durations behind it.
+pub(super) fn read_or_refuse(options: &RawOptions) -> Option<BackupConfig> {
+    read(options).unwrap_or_else(|error| {
+        options.refuse(error);
+        for flag in table::BACKUP.iter().filter(|flag| flag.kind == table::Kind::Time) {
+            options.or_refuse(positive_time(options, flag.name));
+        }
+        None
+    })
+}
+
 /// The backup that the options ask for.
-pub(super) fn read(options: &RawOptions) -> Result<Option<BackupConfig>, ConfigError> {
+fn read(options: &RawOptions) -> Result<Option<BackupConfig>, ConfigError> {
     if is_turned_off(options) {
         return Ok(None);
     }
@@ -144,7 +158,7 @@ pub(super) fn read(options: &RawOptions) -> Result<Option<BackupConfig>, ConfigE
         return given
             .map_or(Ok(None), |flag| Err(invalid(format!("--{} needs --backup-url", flag.name))));
     };
-    let location = location.leaving_free(options.number("backup-min-free-bytes")?);
+    let location = location.leaving_free(options.try_number("backup-min-free-bytes")?);
     let flags = Some(BackupFlags::of(options));
     Ok(Some(BackupConfig { flags, ..BackupConfig::read(location, options)? }))
 }
@@ -292,7 +306,9 @@ mod tests {
             ("--backup-url=s3://b --backup-s3-endpoint=ftp://h", "is not an HTTP or HTTPS URL"),
             ("--backup-url=d --backup-interval=0", "must be more than 0"),
         ] {
-            let options = flags::from_args(args.split(' ').map(String::from)).expect("well formed");
+            let options = flags::from_args(args.split(' ').map(String::from))
+                .accepted()
+                .expect("well formed");
             let error = read(&options).expect_err(args).to_string();
             assert!(error.contains(expected), "{args}: {error}");
         }

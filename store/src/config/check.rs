@@ -1,5 +1,5 @@
-//! Validates the options together. Each function builds one subsystem's struct, or returns a
-//! one-line error; messages and exit codes are etcd's where etcd has one.
+//! Validates the options together. Each function builds one subsystem's struct, and records a line
+//! for each error ([`RawOptions::refuse`]); messages and exit codes are etcd's where etcd has one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,44 +24,47 @@ use crate::limits::{
 /// What gRPC takes for the shortest time between a client's pings when nothing is said.
 const PING_MIN_TIME_UNSET: Duration = Duration::from_secs(5 * 60);
 
-/// Validates all options, and collects warnings.
-pub(super) fn with_warnings(mut options: RawOptions) -> Result<(Config, Vec<String>), ConfigError> {
-    let config = everything(&options)?;
+/// Validates all options, and adds the errors and warnings to them.
+pub(super) fn with_warnings(options: &mut RawOptions) -> Config {
+    let config = everything(options);
     let mut warnings = std::mem::take(&mut options.warnings);
-    gates(&options)?.check(&mut warnings).map_err(invalid)?;
-    add_warnings(&options, &config, &mut warnings);
-    Ok((config, warnings))
+    if let Err(reason) = config.gates.check(&mut warnings) {
+        options.refuse(invalid(reason));
+    }
+    add_warnings(options, &config, &mut warnings);
+    options.warnings = warnings;
+    config
 }
 
 /// Checks everything.
-pub(super) fn everything(options: &RawOptions) -> Result<Config, ConfigError> {
+pub(super) fn everything(options: &RawOptions) -> Config {
     if options.text("proxy") != "off" {
-        return Err(invalid("--proxy: etcd's v2 proxy is not part of this program"));
+        options.refuse(invalid("--proxy: etcd's v2 proxy is not part of this program"));
     }
 
-    let log = logging::log(options)?;
-    let listen = listen(options)?;
-    let cluster = cluster(options, &listen.peer_urls)?;
-    let member = member(options)?;
+    let log = logging::log(options);
+    let listen = listen(options);
+    let cluster = cluster(options, &listen.peer_urls);
+    let member = member(options);
     let has_peers = member.initial_cluster.len() > 1
         || member.discovery.is_some()
         || cluster.desired_members_file.is_some();
-    Ok(Config {
+    Config {
         member,
         listen,
-        http: http(options)?,
-        disk: disk(options, has_peers)?,
-        raft: raft(options)?,
-        requests: requests(options)?,
-        auth: auth(options)?,
-        compaction: compaction(options)?,
-        pace: pace(options)?,
+        http: http(options),
+        disk: disk(options, has_peers),
+        raft: raft(options),
+        requests: requests(options),
+        auth: auth(options),
+        compaction: options.or_refuse(compaction(options)).unwrap_or(AutoCompaction::Off),
+        pace: pace(options),
         cluster,
         devices: None,
-        gates: gates(options)?,
+        gates: options.or_refuse(gates(options)).unwrap_or_default(),
         slow: logging::slow(options),
         log,
-    })
+    }
 }
 
 /// Adds warnings for options that are valid but questionable.
@@ -117,58 +120,59 @@ fn add_warnings(options: &RawOptions, config: &Config, warnings: &mut Vec<String
     }
 }
 
-fn url_list(options: &RawOptions, flag: &str) -> Result<Vec<Url>, ConfigError> {
-    match options.text(flag) {
+fn url_list(options: &RawOptions, flag: &str) -> Vec<Url> {
+    let urls = match options.text(flag) {
         "" => Ok(Vec::new()),
         list => Url::parse_list(list).map_err(|reason| invalid(format!("--{flag}: {reason}"))),
-    }
+    };
+    options.or_refuse(urls).unwrap_or_default()
 }
 
-fn bind_list(options: &RawOptions, flag: &str) -> Result<Vec<Url>, ConfigError> {
-    let urls = url_list(options, flag)?;
-    for url in &urls {
-        url.place().map_err(|reason| invalid(format!("--{flag}: {reason}")))?;
+fn bind_list(options: &RawOptions, flag: &str) -> Vec<Url> {
+    let urls = url_list(options, flag);
+    for reason in urls.iter().filter_map(|url| url.place().err()) {
+        options.refuse(invalid(format!("--{flag}: {reason}")));
     }
-    Ok(urls)
+    urls
 }
 
-fn advertise_list(options: &RawOptions, flag: &str) -> Result<Vec<Url>, ConfigError> {
-    let urls = url_list(options, flag)?;
+fn advertise_list(options: &RawOptions, flag: &str) -> Vec<Url> {
+    let urls = url_list(options, flag);
     if let Some(url) = urls.iter().find(|url| url.host() == Some("")) {
         let list = options.text(flag);
-        return Err(invalid(format!(
+        options.refuse(invalid(format!(
             "--{flag} {list:?} must be \"host:port\" (unexpected empty host ({url}))"
         )));
     }
-    Ok(urls)
+    urls
 }
 
-fn listen(options: &RawOptions) -> Result<ListenConfig, ConfigError> {
-    let client_urls = bind_list(options, "listen-client-urls")?;
-    let client_http_urls = bind_list(options, "listen-client-http-urls")?;
-    let metrics_urls = bind_list(options, "listen-metrics-urls")?;
+fn listen(options: &RawOptions) -> ListenConfig {
+    let client_urls = bind_list(options, "listen-client-urls");
+    let client_http_urls = bind_list(options, "listen-client-http-urls");
+    let metrics_urls = bind_list(options, "listen-metrics-urls");
     if client_urls.is_empty() {
-        return Err(invalid("--listen-client-urls is empty: nobody could connect"));
+        options.refuse(invalid("--listen-client-urls is empty: nobody could connect"));
     }
     let is_in_both =
         |url: &&Url| client_urls.iter().any(|client| client == *url || client.shares_socket(url));
     if let Some(url) = client_http_urls.iter().find(is_in_both) {
-        return Err(invalid(format!(
+        options.refuse(invalid(format!(
             "{url} is in --listen-client-urls and in --listen-client-http-urls; choose one"
         )));
     }
     let places: Vec<&Url> = client_urls.iter().chain(&client_http_urls).collect();
-    let tls = tls::tls(options, &places)?;
+    let tls = tls::tls(options, &places);
     if tls.is_none() {
         let needed = "TLS key/cert (--cert-file, --key-file) must be provided for";
         if let Some(url) = places.iter().find(|url| url.tls()) {
-            return Err(invalid(format!("{needed} {url}")));
+            options.refuse(invalid(format!("{needed} {url}")));
         }
         if let Some(url) = metrics_urls.iter().find(|url| url.tls()) {
-            return Err(invalid(format!("client {needed} metrics secure url {url}")));
+            options.refuse(invalid(format!("client {needed} metrics secure url {url}")));
         }
     }
-    let peer_urls = peer_listen_urls(options)?;
+    let peer_urls = peer_listen_urls(options);
     let keepalive = KeepaliveConfig {
         interval: Some(options.time("grpc-keepalive-interval")).filter(|time| !time.is_zero()),
         timeout: options.time("grpc-keepalive-timeout"),
@@ -177,13 +181,13 @@ fn listen(options: &RawOptions) -> Result<ListenConfig, ConfigError> {
             min_time => min_time,
         },
     };
-    Ok(ListenConfig {
+    ListenConfig {
         client_urls,
         client_http_urls,
         peer_urls,
         metrics_urls,
         tls,
-        max_concurrent_streams: match options.number("max-concurrent-streams")? {
+        max_concurrent_streams: match options.number("max-concurrent-streams") {
             // As grpc-go takes it: no bound.
             0 => u32::MAX,
             max => max,
@@ -191,34 +195,34 @@ fn listen(options: &RawOptions) -> Result<ListenConfig, ConfigError> {
         keepalive,
         reuse_port: options.switch("socket-reuse-port"),
         reuse_address: options.switch("socket-reuse-address"),
-    })
+    }
 }
 
 /// The peer listen URLs. Without the flag the store does not bind etcd's default port, since many
 /// machines run several stores.
-fn peer_listen_urls(options: &RawOptions) -> Result<Vec<Url>, ConfigError> {
+fn peer_listen_urls(options: &RawOptions) -> Vec<Url> {
     const FLAG: &str = "listen-peer-urls";
-    let urls = bind_list(options, FLAG)?;
+    let urls = bind_list(options, FLAG);
     let several = options.set("initial-cluster").is_some_and(|members| members.contains(','))
         || options.set("desired-members-file").is_some()
         || options.set("discovery").is_some()
         || matches!(discovery::read(options), Some(Discovery::Dns { .. } | Discovery::Service(_)));
-    Ok(if options.set(FLAG).is_some() || several { urls } else { Vec::new() })
+    if options.set(FLAG).is_some() || several { urls } else { Vec::new() }
 }
 
-fn http(options: &RawOptions) -> Result<HttpConfig, ConfigError> {
+fn http(options: &RawOptions) -> HttpConfig {
     let cors = Allowed::origins(options.text("cors"));
     let hosts = options.list("host-whitelist");
     let any = hosts.is_empty() || hosts.iter().any(|host| host == "*");
-    Ok(HttpConfig {
+    HttpConfig {
         gateway: options.switch("enable-grpc-gateway"),
         cors: cors.expect("lists of origins are checked when they are given"),
         hosts: if any { Allowed::Any } else { Allowed::Only(hosts.into_iter().collect()) },
         metrics_extensive: options.text("metrics") == "extensive",
-    })
+    }
 }
 
-fn disk(options: &RawOptions, has_peers: bool) -> Result<DiskConfig, ConfigError> {
+fn disk(options: &RawOptions, has_peers: bool) -> DiskConfig {
     let data_dir = match options.text("data-dir") {
         "" => format!("{}.etcd", options.text("name")),
         dir => dir.to_owned(),
@@ -227,84 +231,86 @@ fn disk(options: &RawOptions, has_peers: bool) -> Result<DiskConfig, ConfigError
         "memory" => StorageKind::Memory,
         _ => StorageKind::Disk,
     };
-    Ok(DiskConfig {
+    DiskConfig {
         storage,
         data_dir: PathBuf::from(data_dir),
         wal_dir: options.set("wal-dir").map(PathBuf::from),
-        snapshot_count: match options.number("snapshot-count")? {
+        snapshot_count: match options.number("snapshot-count") {
             0 => SNAPSHOT_COUNT_DEFAULT,
             count => count,
         },
         cache_bytes: match options.set("cache-bytes") {
             None if has_peers => CLUSTER_CACHE_BYTES,
-            _ => options.number("cache-bytes")?,
+            _ => options.number("cache-bytes"),
         },
-        quota_bytes: match options.number::<i64>("quota-backend-bytes")? {
+        quota_bytes: match options.number::<i64>("quota-backend-bytes") {
             0 => Some(QUOTA_BYTES_DEFAULT),
             bytes => u64::try_from(bytes).ok(),
         },
         fsync: !options.switch("unsafe-no-fsync"),
         lock_memory: options.switch("memory-mlock"),
-    })
+    }
 }
 
-fn member(options: &RawOptions) -> Result<MemberConfig, ConfigError> {
+fn member(options: &RawOptions) -> MemberConfig {
     let name = options.text("name").to_owned();
     if options.set("listen-client-urls").is_some() && options.set("advertise-client-urls").is_none()
     {
-        return Err(invalid(
+        options.refuse(invalid(
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         ));
     }
-    let advertise_peer_urls = advertise_list(options, "initial-advertise-peer-urls")?;
+    let advertise_peer_urls = advertise_list(options, "initial-advertise-peer-urls");
     if advertise_peer_urls.is_empty() {
-        return Err(invalid("--initial-advertise-peer-urls is empty"));
+        options.refuse(invalid("--initial-advertise-peer-urls is empty"));
     }
     let initial_cluster = match options.set("initial-cluster") {
-        Some(list) => urls::parse_cluster(list)
-            .map_err(|reason| invalid(format!("--initial-cluster: {reason}")))?,
+        Some(list) => urls::parse_cluster(list).unwrap_or_else(|reason| {
+            options.refuse(invalid(format!("--initial-cluster: {reason}")));
+            ClusterMap::new()
+        }),
         None => ClusterMap::from([(name.clone(), advertise_peer_urls.clone())]),
     };
-    Ok(MemberConfig {
+    MemberConfig {
         name,
         advertise_peer_urls,
-        advertise_client_urls: advertise_list(options, "advertise-client-urls")?,
+        advertise_client_urls: advertise_list(options, "advertise-client-urls"),
         initial_cluster,
         cluster_token: options.text("initial-cluster-token").to_owned(),
         existing: options.text("initial-cluster-state") == "existing",
         discovery: discovery::FLAGS.into_iter().find(|flag| options.set(flag).is_some()),
-    })
+    }
 }
 
-fn cluster(options: &RawOptions, peer_urls: &[Url]) -> Result<ClusterConfig, ConfigError> {
-    let advertised = url_list(options, "initial-advertise-peer-urls")?;
-    let tls = tls::peer_tls(options, &peer_urls.iter().chain(&advertised).collect::<Vec<_>>())?;
+fn cluster(options: &RawOptions, peer_urls: &[Url]) -> ClusterConfig {
+    let advertised = url_list(options, "initial-advertise-peer-urls");
+    let tls = tls::peer_tls(options, &peer_urls.iter().chain(&advertised).collect::<Vec<_>>());
     if tls.is_none()
         && let Some(url) = peer_urls.iter().find(|url| url.tls())
     {
-        return Err(invalid(format!(
+        options.refuse(invalid(format!(
             "TLS key/cert (--peer-cert-file, --peer-key-file) must be provided for {url}"
         )));
     }
-    Ok(ClusterConfig {
+    ClusterConfig {
         force_new_cluster: options.switch("force-new-cluster"),
         strict_reconfig_check: options.switch("strict-reconfig-check"),
-        learners_max: options.number::<i64>("max-learners")?.try_into().unwrap_or(0),
+        learners_max: options.number::<i64>("max-learners").try_into().unwrap_or(0),
         discovery: discovery::read(options),
         versions: Versions::CURRENT,
         tls,
-        catch_up_entries: options.number("snapshot-catchup-entries")?,
-        checks: checks(options)?,
+        catch_up_entries: options.number("snapshot-catchup-entries"),
+        checks: checks(options),
         auto_defrag_delay: Some(options.time("auto-defrag-delay")).filter(|time| !time.is_zero()),
-        backup: super::backup::read(options)?,
+        backup: super::backup::read_or_refuse(options),
         turns_backup_off: super::backup::is_turned_off(options),
-        desired_members_file: desired_members_file(options)?,
-        client_rules: tls::client_rules(options)?,
-    })
+        desired_members_file: desired_members_file(options),
+        client_rules: tls::client_rules(options),
+    }
 }
 
-fn desired_members_file(options: &RawOptions) -> Result<Option<PathBuf>, ConfigError> {
-    let Some(path) = options.set("desired-members-file") else { return Ok(None) };
+fn desired_members_file(options: &RawOptions) -> Option<PathBuf> {
+    let path = options.set("desired-members-file")?;
 
     // The file alone names the members, and one rename sets a removed member's data and log aside.
     let conflicts =
@@ -312,10 +318,10 @@ fn desired_members_file(options: &RawOptions) -> Result<Option<PathBuf>, ConfigE
     let defaults = RawOptions::default();
     for flag in conflicts.into_iter().chain(discovery::FLAGS) {
         if options.text(flag) != defaults.text(flag) {
-            return Err(invalid(format!("--desired-members-file cannot be used with --{flag}")));
+            options.refuse(invalid(format!("--desired-members-file cannot be used with --{flag}")));
         }
     }
-    Ok(Some(PathBuf::from(path)))
+    Some(PathBuf::from(path))
 }
 
 impl MemberConfig {
@@ -374,64 +380,66 @@ pub(crate) fn same_urls(
 /// etcd's ceiling for the election timeout.
 const ELECTION_MAX_MS: u64 = 50_000;
 
-fn raft(options: &RawOptions) -> Result<RaftConfig, ConfigError> {
-    let heartbeat: u64 = options.number("heartbeat-interval")?;
-    let election: u64 = options.number("election-timeout")?;
+fn raft(options: &RawOptions) -> RaftConfig {
+    let heartbeat: u64 = options.number("heartbeat-interval");
+    let election: u64 = options.number("election-timeout");
     for (flag, value) in [("heartbeat-interval", heartbeat), ("election-timeout", election)] {
         if value == 0 {
-            return Err(invalid(format!("--{flag} must be >0 (set to 0ms)")));
+            options.refuse(invalid(format!("--{flag} must be >0 (set to 0ms)")));
         }
     }
-    if heartbeat.saturating_mul(5) > election {
-        return Err(invalid(format!(
+    if election > 0 && heartbeat.saturating_mul(5) > election {
+        options.refuse(invalid(format!(
             "--election-timeout[{election}ms] should be at least as 5 times as \
              --heartbeat-interval[{heartbeat}ms]"
         )));
     }
     if election > ELECTION_MAX_MS {
-        return Err(invalid(format!(
+        options.refuse(invalid(format!(
             "--election-timeout[{election}ms] is too long, and should be set less than \
              {ELECTION_MAX_MS}ms"
         )));
     }
-    Ok(RaftConfig {
+    RaftConfig {
         heartbeat: Duration::from_millis(heartbeat),
         election_timeout: Duration::from_millis(election),
-    })
+    }
 }
 
 /// etcd's floor for progress notifications.
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 
-fn requests(options: &RawOptions) -> Result<RequestConfig, ConfigError> {
+fn requests(options: &RawOptions) -> RequestConfig {
     const PROGRESS: &str = "watch-progress-notify-interval";
-    let max_bytes = options.number("max-request-bytes")?;
+    let max_bytes = options.number("max-request-bytes");
     if max_bytes > i32::MAX as usize {
-        return Err(invalid("--max-request-bytes is above 2 GiB, the most one message can carry"));
+        options
+            .refuse(invalid("--max-request-bytes is above 2 GiB, the most one message can carry"));
     }
-    Ok(RequestConfig {
+    RequestConfig {
         max_bytes,
-        max_txn_ops: options.number("max-txn-ops")?,
+        max_txn_ops: options.number("max-txn-ops"),
         watch_progress_interval: match options.time(PROGRESS) {
             Duration::ZERO => RawOptions::default().time(PROGRESS),
             interval => interval.max(PROGRESS_MIN),
         },
-    })
+    }
 }
 
-fn auth(options: &RawOptions) -> Result<AuthConfig, ConfigError> {
+fn auth(options: &RawOptions) -> AuthConfig {
     const COST_DEFAULT: u32 = 10;
     const TTL_DEFAULT_SECONDS: u64 = 300;
-    let seconds = match options.number("auth-token-ttl")? {
+    let seconds = match options.number("auth-token-ttl") {
         0 => TTL_DEFAULT_SECONDS,
         seconds => seconds,
     };
-    let cost = options.number("bcrypt-cost")?;
-    Ok(AuthConfig {
-        token: token(options.text_or_empty("auth-token"))?,
+    let cost = options.number("bcrypt-cost");
+    let token = options.or_refuse(token(options.text_or_empty("auth-token")));
+    AuthConfig {
+        token: token.unwrap_or(TokenKind::Simple),
         token_ttl: Duration::from_secs(seconds),
         bcrypt_cost: if (4..=31).contains(&cost) { cost } else { COST_DEFAULT },
-    })
+    }
 }
 
 /// `simple`, or `jwt,name=value,...`.
@@ -483,27 +491,29 @@ fn compaction(options: &RawOptions) -> Result<AutoCompaction, ConfigError> {
     }
 }
 
-fn checks(options: &RawOptions) -> Result<CheckConfig, ConfigError> {
+fn checks(options: &RawOptions) -> CheckConfig {
     const FLAG: &str = "compact-hash-check-time";
     if options.time(FLAG).is_zero() {
-        return Err(invalid(format!("--{FLAG} must be >0 (set to 0s)")));
+        options.refuse(invalid(format!("--{FLAG} must be >0 (set to 0s)")));
     }
     let corruption = Some(options.time("corrupt-check-time")).filter(|time| !time.is_zero());
-    Ok(CheckConfig { corruption, compaction: options.time(FLAG) })
+    CheckConfig { corruption, compaction: options.time(FLAG) }
 }
 
-fn pace(options: &RawOptions) -> Result<CompactionPace, ConfigError> {
+fn pace(options: &RawOptions) -> CompactionPace {
     let default = CompactionPace { batch: COMPACT_BATCH_VERSIONS, pause: COMPACT_REST };
-    let batch = match options.number::<i64>("compaction-batch-limit")? {
+    let batch = match options.number::<i64>("compaction-batch-limit") {
         0 => default.batch,
-        batch => usize::try_from(batch)
-            .map_err(|_| invalid("--compaction-batch-limit must not be negative"))?,
+        batch => usize::try_from(batch).unwrap_or_else(|_| {
+            options.refuse(invalid("--compaction-batch-limit must not be negative"));
+            default.batch
+        }),
     };
     let pause = match options.time("compaction-sleep-interval") {
         Duration::ZERO => default.pause,
         pause => pause,
     };
-    Ok(CompactionPace { batch, pause })
+    CompactionPace { batch, pause }
 }
 
 fn gates(options: &RawOptions) -> Result<FeatureGates, ConfigError> {

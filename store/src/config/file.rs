@@ -55,7 +55,7 @@ fn too_long() -> ConfigError {
     invalid(format!("the configuration file is longer than {CONFIG_FILE_BYTES_MAX} bytes"))
 }
 
-/// Reads the text of a file.
+/// Reads the text of a file. Fails only if it has no keys to read: their errors are recorded.
 pub(super) fn from_yaml(text: &str) -> Result<RawOptions, ConfigError> {
     let bad = |reason: String| ConfigError::Invalid(format!("the configuration file {reason}"));
     if text.len() > CONFIG_FILE_BYTES_MAX {
@@ -78,7 +78,7 @@ pub(super) fn from_yaml(text: &str) -> Result<RawOptions, ConfigError> {
     };
     let mut options = RawOptions::default();
     for (key, value) in keys {
-        take(&mut options, &key, value)?;
+        take(&mut options, &key, value);
     }
     Ok(options)
 }
@@ -169,52 +169,43 @@ const IDLE_KEYS: &[(&str, &str)] = &[
     ("discovery-config.client.auth.token", "discovery logs in by username and password"),
 ];
 
-fn take(options: &mut RawOptions, key: &str, value: Value) -> Result<(), ConfigError> {
+fn take(options: &mut RawOptions, key: &str, value: Value) {
     if let Some((group, keys)) = GROUPS.iter().find(|(group, _)| group.eq_ignore_ascii_case(key)) {
         return take_group(options, group, keys, value);
     }
     let grouped = GROUPS.iter().find(|(_, keys)| keys.iter().any(|(_, flag)| *flag == key));
     if let Some((group, _)) = grouped {
         options.warnings.push(format!("key {key:?} belongs under {group:?} and is not read here"));
-        return Ok(());
+        return;
     }
     // Go matches keys without regard to case.
     let name = key.to_ascii_lowercase();
     let outside = ["config-file", "version"];
     match table::find(&name).filter(|flag| !outside.contains(&flag.name)) {
         Some(flag) => put(options, flag, key, value),
-        None => {
-            options.warnings.push(unread_key(key));
-            Ok(())
-        }
+        None => options.warnings.push(unread_key(key)),
     }
 }
 
-fn take_group(
-    options: &mut RawOptions,
-    group: &str,
-    keys: &[(&str, &str)],
-    value: Value,
-) -> Result<(), ConfigError> {
+fn take_group(options: &mut RawOptions, group: &str, keys: &[(&str, &str)], value: Value) {
     let inner = match value {
-        Value::Null => return Ok(()),
+        Value::Null => return,
         Value::Object(inner) => inner,
-        _ => return Err(ConfigError::Invalid(format!("invalid {group}: it must be a map"))),
+        _ => return options.refuse(invalid(format!("invalid {group}: it must be a map"))),
     };
     for (key, value) in inner {
         let path = format!("{group}.{key}");
         let subgroup = SUBGROUPS.iter().find(|(name, _)| name.eq_ignore_ascii_case(&path));
         if let Some((subgroup, keys)) = subgroup {
-            take_group(options, subgroup, keys, value)?;
+            take_group(options, subgroup, keys, value);
             continue;
         }
         let flag = keys.iter().find(|(name, _)| name.eq_ignore_ascii_case(&key));
         match flag.and_then(|(_, flag)| table::find(flag)) {
-            Some(flag) => put(options, flag, &path, value)?,
+            Some(flag) => put(options, flag, &path, value),
             None => options.warnings.push(unread_key(&path)),
         }
     }
-    Ok(())
 }
 
 /// The warning of a key that stands for no flag.
@@ -240,22 +231,23 @@ fn unknown_key(path: &str) -> String {
     }
 }
 
-fn put(
-    options: &mut RawOptions,
-    flag: &'static Flag,
-    key: &str,
-    value: Value,
-) -> Result<(), ConfigError> {
+fn put(options: &mut RawOptions, flag: &'static Flag, key: &str, value: Value) {
     if value.is_null() {
-        return Ok(());
+        return;
     }
     match text(flag, &value) {
-        Some(text) => options.put(flag, text, Source::File(key)),
+        Some(text) => {
+            if let Err(error) = options.put(flag, text, Source::File(key)) {
+                options.refuse(error);
+            }
+        }
         None if table::is_in(table::DROPPED, flag) => {
             options.warnings.push(format!("{key} is ignored: it must be {}", wanted(flag)));
-            Ok(())
         }
-        None => Err(invalid(format!("{key} in the configuration file must be {}", wanted(flag)))),
+        None => {
+            let wanted = wanted(flag);
+            options.refuse(invalid(format!("{key} in the configuration file must be {wanted}")));
+        }
     }
 }
 

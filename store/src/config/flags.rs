@@ -8,8 +8,10 @@
 //! An option given both as a flag and in the environment is fatal, as in etcd: nobody can tell
 //! which one was meant.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::iter::Peekable;
 
 use base::duration;
 
@@ -35,14 +37,32 @@ pub(super) struct RawOptions {
     renamed: BTreeMap<&'static str, String>,
     /// Warnings to log.
     pub(super) warnings: Vec<String>,
+    /// The errors so far. A start ends with the first, and `store move check` prints all.
+    pub(super) refusals: RefCell<Vec<ConfigError>>,
     /// `-h` or `--help`.
     pub(super) help: bool,
     /// The flags that were queried, so that a test finds a flag that is never read.
     #[cfg(test)]
-    pub(super) queried: std::cell::RefCell<std::collections::BTreeSet<String>>,
+    pub(super) queried: RefCell<std::collections::BTreeSet<String>>,
 }
 
 impl RawOptions {
+    /// Records an error. The caller goes on with a substitute, to find the other errors too.
+    pub(super) fn refuse(&self, error: ConfigError) {
+        self.refusals.borrow_mut().push(error);
+    }
+
+    /// The value of a result, or `None` after recording its error.
+    pub(super) fn or_refuse<T>(&self, result: Result<T, ConfigError>) -> Option<T> {
+        result.map_err(|error| self.refuse(error)).ok()
+    }
+
+    /// These options, or the first of their errors.
+    pub(super) fn accepted(self) -> Result<Self, ConfigError> {
+        let first = self.refusals.take().into_iter().next();
+        first.map_or(Ok(self), Err)
+    }
+
     /// The value given, or the table's default.
     pub(super) fn text(&self, name: &str) -> &str {
         self.set(name).unwrap_or_else(|| line(name).default)
@@ -79,8 +99,14 @@ impl RawOptions {
         duration::parse(self.text(name)).expect("durations are checked when they are given")
     }
 
+    /// [`Self::try_number`], with the table's default in place of a refused value.
+    pub(super) fn number<T: TryFrom<i128>>(&self, name: &str) -> T {
+        self.or_refuse(self.try_number(name))
+            .unwrap_or_else(|| Self::default().try_number(name).expect("the defaults are sound"))
+    }
+
     /// The value as a number that `T` can hold.
-    pub(super) fn number<T: TryFrom<i128>>(&self, name: &str) -> Result<T, ConfigError> {
+    pub(super) fn try_number<T: TryFrom<i128>>(&self, name: &str) -> Result<T, ConfigError> {
         let text = self.text(name);
         let number = go_integer(text).expect("numbers are checked when they are given");
         T::try_from(number).map_err(|_| {
@@ -181,59 +207,75 @@ impl fmt::Display for OptionName<'_> {
 }
 
 /// Reads the command line.
-pub(super) fn from_args(args: impl Iterator<Item = String>) -> Result<RawOptions, ConfigError> {
+pub(super) fn from_args(args: impl Iterator<Item = String>) -> RawOptions {
     let mut options = RawOptions::default();
-    let mut args = args;
-    while let Some(arg) = args.next() {
-        let Some(body) = arg.strip_prefix('-').filter(|body| !body.is_empty()) else {
-            return Err(ConfigError::Invalid(match arg.as_str() {
-                "gateway" | "grpc-proxy" => {
-                    format!("{arg}: etcd's proxies are not part of this program")
-                }
-                _ => format!(
-                    "{arg:?} is not a valid flag: `store` alone starts a server, `store \
-                     --help` lists the flags and sub-commands"
-                ),
-            }));
-        };
-        if body == "-" {
-            // Go ends the flags here; whatever follows is a stray word.
-            return args.next().map_or(Ok(options), |stray| {
-                Err(ConfigError::Invalid(format!("{stray:?} is not a valid flag")))
-            });
+    let mut args = args.peekable();
+    while !options.help
+        && let Some(arg) = args.next()
+    {
+        if let Err(error) = take_flag(&mut options, &arg, &mut args) {
+            options.refuse(error);
         }
-        let body = body.strip_prefix('-').unwrap_or(body);
-        if body.starts_with(['-', '=']) {
-            return Err(ConfigError::Usage(format!("bad flag syntax: {arg}")));
-        }
-        let (name, inline) = match body.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => (body, None),
-        };
-        if name == "help" || name == "h" {
-            options.help = true;
-            return Ok(options);
-        }
-        let flag = table::find(name).ok_or_else(|| {
-            ConfigError::Usage(format!("flag provided but not defined: -{name}{}", nearest(name)))
-        })?;
-        let value = match inline {
-            Some(value) => value,
-            None if flag.kind == Kind::Switch => "true".to_owned(),
-            None => args
-                .next()
-                .ok_or_else(|| ConfigError::Usage(format!("flag needs an argument: -{name}")))?,
-        };
-        options.put(flag, value, Source::Flag)?;
     }
-    Ok(options)
+    options
+}
+
+/// Reads one flag, whose value may be the next of `args`.
+fn take_flag(
+    options: &mut RawOptions,
+    arg: &str,
+    args: &mut Peekable<impl Iterator<Item = String>>,
+) -> Result<(), ConfigError> {
+    let Some(body) = arg.strip_prefix('-').filter(|body| !body.is_empty()) else {
+        return Err(ConfigError::Invalid(match arg {
+            "gateway" | "grpc-proxy" => {
+                format!("{arg}: etcd's proxies are not part of this program")
+            }
+            _ => format!(
+                "{arg:?} is not a valid flag: `store` alone starts a server, `store \
+                 --help` lists the flags and sub-commands"
+            ),
+        }));
+    };
+    if body == "-" {
+        // Go ends the flags here; whatever follows is a stray word.
+        return args.next().map_or(Ok(()), |stray| {
+            Err(ConfigError::Invalid(format!("{stray:?} is not a valid flag")))
+        });
+    }
+    let body = body.strip_prefix('-').unwrap_or(body);
+    if body.starts_with(['-', '=']) {
+        return Err(ConfigError::Usage(format!("bad flag syntax: {arg}")));
+    }
+    let (name, inline) = match body.split_once('=') {
+        Some((name, value)) => (name, Some(value.to_owned())),
+        None => (body, None),
+    };
+    if name == "help" || name == "h" {
+        options.help = true;
+        return Ok(());
+    }
+
+    let Some(flag) = table::find(name) else {
+        // The unknown flag's value is no second error, and may be a secret.
+        args.next_if(|next| {
+            inline.is_none() && (!next.starts_with('-') || go_integer(next).is_some())
+        });
+        let hint = nearest(name);
+        return Err(ConfigError::Usage(format!("flag provided but not defined: -{name}{hint}")));
+    };
+    let value = match inline {
+        Some(value) => value,
+        None if flag.kind == Kind::Switch => "true".to_owned(),
+        None => args
+            .next()
+            .ok_or_else(|| ConfigError::Usage(format!("flag needs an argument: -{name}")))?,
+    };
+    options.put(flag, value, Source::Flag)
 }
 
 /// Adds what the environment says. `given` must hold the command line already.
-pub(super) fn add_env(
-    options: &mut RawOptions,
-    env: impl Iterator<Item = (String, String)>,
-) -> Result<(), ConfigError> {
+pub(super) fn add_env(options: &mut RawOptions, env: impl Iterator<Item = (String, String)>) {
     let typed: Vec<&str> = options.values.keys().copied().collect();
     let env: Vec<(String, String)> = env.collect();
     let has_backup = options.set("backup-url").is_some()
@@ -258,14 +300,14 @@ pub(super) fn add_env(
             continue;
         }
         if typed.contains(&flag.name) {
-            return Err(ConfigError::Invalid(format!(
+            options.refuse(ConfigError::Invalid(format!(
                 "conflicting environment variable {key} is shadowed by the command-line flag \
                  --{name} (unset the one or leave out the other)"
             )));
+        } else if let Err(error) = options.put(flag, value, Source::Env(&key)) {
+            options.refuse(error);
         }
-        options.put(flag, value, Source::Env(&key))?;
     }
-    Ok(())
 }
 
 /// Why the variable or key of a dropped flag is ignored, where the flag itself would be refused.

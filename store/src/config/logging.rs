@@ -74,10 +74,10 @@ pub(super) fn slow(options: &RawOptions) -> SlowConfig {
     }
 }
 
-pub(super) fn log(options: &RawOptions) -> Result<LogConfig, ConfigError> {
+pub(super) fn log(options: &RawOptions) -> LogConfig {
     match options.text("logger") {
         "zap" | "capnslog" => {}
-        other => return Err(invalid(format!("unknown logger option {other:?}"))),
+        other => options.refuse(invalid(format!("unknown logger option {other:?}"))),
     }
     // In any case of letters, as etcd reads it.
     let level = match options.text("log-level").to_ascii_lowercase().as_str() {
@@ -89,36 +89,38 @@ pub(super) fn log(options: &RawOptions) -> Result<LogConfig, ConfigError> {
         "error" | "dpanic" | "panic" | "fatal" => tracing::Level::ERROR,
         _ => {
             let level = options.text("log-level");
-            return Err(invalid(format!("unrecognized level: {level:?}")));
+            options.refuse(invalid(format!("unrecognized level: {level:?}")));
+            tracing::Level::INFO
         }
     };
     let json = match options.text("log-format") {
         "json" => true,
         "console" => false,
         other => {
-            return Err(invalid(format!(
+            options.refuse(invalid(format!(
                 "unknown log format: {other}, supported values json, console"
             )));
+            true
         }
     };
-    let outputs = outputs(options)?;
+    let outputs = outputs(options);
     let rotation = match options.switch("enable-log-rotation") {
-        true => Some(rotation(options, &outputs)?),
+        true => options.or_refuse(rotation(options, &outputs)),
         false => None,
     };
-    Ok(LogConfig { level, json, outputs, rotation })
+    LogConfig { level, json, outputs, rotation }
 }
 
 const JOURNAL: &str = "systemd/journal";
 const ROTATION: &str = "log-rotation-config-json";
 
-fn outputs(options: &RawOptions) -> Result<Vec<LogOutput>, ConfigError> {
+fn outputs(options: &RawOptions) -> Vec<LogOutput> {
     let names = options.list("log-outputs");
     if names.len() > 1 && names.iter().any(|name| name == "default") {
-        return Err(invalid("multi logoutput for \"default\" is not supported yet"));
+        options.refuse(invalid("multi logoutput for \"default\" is not supported yet"));
     }
     if names.len() > 1 && names.iter().any(|name| name == JOURNAL) {
-        return Err(invalid(format!(
+        options.refuse(invalid(format!(
             "--log-outputs: {JOURNAL} cannot be combined with other outputs"
         )));
     }
@@ -128,7 +130,7 @@ fn outputs(options: &RawOptions) -> Result<Vec<LogOutput>, ConfigError> {
             "default" | "stderr" | JOURNAL => LogOutput::Stderr,
             "stdout" => LogOutput::Stdout,
             // `/dev/null` silences all other outputs too.
-            "/dev/null" => return Ok(vec![LogOutput::File(PathBuf::from("/dev/null"))]),
+            "/dev/null" => return vec![LogOutput::File(PathBuf::from("/dev/null"))],
             file => LogOutput::File(PathBuf::from(file)),
         };
         if !outputs.contains(&output) {
@@ -138,13 +140,13 @@ fn outputs(options: &RawOptions) -> Result<Vec<LogOutput>, ConfigError> {
     if outputs.is_empty() {
         outputs.push(LogOutput::Stderr);
     }
-    Ok(outputs)
+    outputs
 }
 
 fn rotation(options: &RawOptions, outputs: &[LogOutput]) -> Result<Rotation, ConfigError> {
     let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
     if files != 1 {
-        return Err(invalid(
+        options.refuse(invalid(
             "--log-outputs requires a single file path when --log-rotation-config-json is defined",
         ));
     }

@@ -336,7 +336,7 @@ impl Config {
     /// A single member with etcd's defaults that listens nowhere: the start for embedding.
     pub fn new(name: &str, data_dir: PathBuf) -> Self {
         let options = flags::RawOptions::default();
-        let mut config = check::everything(&options).expect("the defaults are sound");
+        let mut config = check::everything(&options);
         config.member.name = name.to_owned();
         let peers = config.member.advertise_peer_urls.clone();
         config.member.initial_cluster = ClusterMap::from([(name.to_owned(), peers)]);
@@ -360,33 +360,57 @@ impl Config {
         args: impl Iterator<Item = String>,
         env: impl Iterator<Item = (String, String)>,
     ) -> Result<Request, ConfigError> {
-        let mut options = flags::from_args(args)?;
+        let (request, refusals) = Self::parse_all(args, env);
+        refusals.into_iter().next().map_or(request, Err)
+    }
+
+    /// [`Self::parse`] that goes on after errors, and lists them, some more than once. The request
+    /// has substitutes for the refused options, and is an error only if the file cannot be read.
+    pub(crate) fn parse_all(
+        args: impl Iterator<Item = String>,
+        env: impl Iterator<Item = (String, String)>,
+    ) -> (Result<Request, ConfigError>, Vec<ConfigError>) {
+        let mut options = flags::from_args(args);
+        let request = Self::request(&mut options, env.collect());
+        (request, options.refusals.into_inner())
+    }
+
+    /// Completes the options of a command line from the file or the environment, and checks them.
+    fn request(
+        options: &mut flags::RawOptions,
+        env: Vec<(String, String)>,
+    ) -> Result<Request, ConfigError> {
         if options.help {
             return Ok(Request::Help);
         }
         if options.switch("version") {
             return Ok(Request::Version);
         }
-        let env: Vec<(String, String)> = env.collect();
+
         let variable = env.iter().find(|(key, _)| key == "ETCD_CONFIG_FILE");
         let path = options.set("config-file").or_else(|| variable.map(|(_, path)| path.as_str()));
         if let Some(path) = path.filter(|path| !path.is_empty()) {
             let mut of_file = file::from_yaml(&file::read(path)?)?;
             file::warn_if_public(path, &mut of_file);
-            let (config, mut warnings) = check::with_warnings(of_file)?;
+            let config = check::with_warnings(&mut of_file);
+            options.refusals.borrow_mut().extend(of_file.refusals.take());
+            let mut warnings = of_file.warnings;
             if !options.is_only("config-file") || env.iter().any(is_option) {
                 warnings.push(format!("{path} is used; other flags and variables are ignored"));
             }
             return Ok(Request::Run(Box::new(config), warnings));
         }
-        flags::add_env(&mut options, env.into_iter())?;
-        let (config, warnings) = check::with_warnings(options)?;
-        Ok(Request::Run(Box::new(config), warnings))
+
+        flags::add_env(options, env.into_iter());
+        let config = check::with_warnings(options);
+        Ok(Request::Run(Box::new(config), std::mem::take(&mut options.warnings)))
     }
 
     /// Parses the text of a configuration file into the configuration and its warnings.
     pub fn from_yaml(text: &str) -> Result<(Self, Vec<String>), ConfigError> {
-        check::with_warnings(file::from_yaml(text)?)
+        let mut options = file::from_yaml(text)?;
+        let config = check::with_warnings(&mut options);
+        Ok((config, options.accepted()?.warnings))
     }
 
     /// What `--help` prints.

@@ -159,7 +159,8 @@ fn unusable_variables_and_keys_of_dropped_flags_only_warn() {
         assert!(config.cluster.discovery.is_none() && said[0].contains("is ignored"), "{said:?}");
     }
 
-    let options = flags::from_args(std::iter::once("--discovery=x".to_owned())).expect("known");
+    let options =
+        flags::from_args(std::iter::once("--discovery=x".to_owned())).accepted().expect("known");
     assert!(matches!(discovery::read(&options), Some(Discovery::Invalid(_))));
 }
 
@@ -592,4 +593,23 @@ fn go_durations() {
     for text in ["", "5", "-1s", "s", "1x", "1.2.3s"] {
         assert_eq!(base::duration::parse(text), None, "{text}");
     }
+}
+
+#[test]
+fn no_refused_option_hides_another() {
+    let args = "--no-such 1 --snapshot-count=x --data-dir=d --log-level=loud --log-format=xml \
+                --cipher-suites=A,B --heartbeat-interval=2000 --election-timeout=3000";
+    let env = [("ETCD_DATA_DIR", "e"), ("ETCD_MAX_TXN_OPS", "x")];
+    let (request, refusals) = Config::parse_all(
+        args.split(' ').map(String::from),
+        env.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned())),
+    );
+
+    let expected = r#"no-such snapshot-count DATA_DIR TXN_OPS loud xml "A" "B" 3000ms"#;
+    assert_eq!(refusals.len(), expected.split(' ').count(), "{refusals:?}");
+    for (refusal, word) in refusals.iter().zip(expected.split(' ')) {
+        assert!(refusal.to_string().contains(word), "{word}: {refusal}");
+    }
+    let Ok(Request::Run(config, _)) = request else { panic!("the other options are usable") };
+    assert_eq!(config.disk.data_dir.to_str(), Some("d"));
 }

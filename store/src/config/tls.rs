@@ -147,44 +147,43 @@ const PEERS: Flags = Flags {
 };
 
 /// TLS of the client listeners.
-pub(super) fn tls(options: &RawOptions, places: &[&Url]) -> Result<Option<TlsConfig>, ConfigError> {
+pub(super) fn tls(options: &RawOptions, places: &[&Url]) -> Option<TlsConfig> {
     read(options, places, &CLIENTS)
 }
 
 /// TLS between members, if there is a certificate. A member whose own URLs are all plain needs it
 /// to call others; flags that are incomplete then only cause a warning.
-pub(super) fn peer_tls(
-    options: &RawOptions,
-    places: &[&Url],
-) -> Result<Option<PeerTlsConfig>, ConfigError> {
-    match read_peer_tls(options, places) {
-        Err(_) if !places.iter().any(|url| url.tls()) => Ok(None),
-        read => read,
+pub(super) fn peer_tls(options: &RawOptions, places: &[&Url]) -> Option<PeerTlsConfig> {
+    let refused_before = options.refusals.borrow().len();
+    let tls = read_peer_tls(options, places);
+
+    let mut refusals = options.refusals.borrow_mut();
+    if refusals.len() > refused_before && !places.iter().any(|url| url.tls()) {
+        refusals.truncate(refused_before);
+        return None;
     }
+    tls
 }
 
 /// The common names that clients may have.
-pub(super) fn client_rules(options: &RawOptions) -> Result<PeerRules, ConfigError> {
+pub(super) fn client_rules(options: &RawOptions) -> PeerRules {
     let common_names = options.list("client-cert-allowed-cn");
     let cannot_apply = options.set(CLIENTS.ca).is_none() || options.set(CLIENTS.names).is_some();
     if cannot_apply && !common_names.is_empty() {
-        return Err(invalid(
+        options.refuse(invalid(
             "--client-cert-allowed-cn needs --trusted-ca-file, and cannot be used with \
              --client-cert-allowed-hostname",
         ));
     }
-    Ok(PeerRules { common_names, address_check: false })
+    PeerRules { common_names, address_check: false }
 }
 
-fn read_peer_tls(
-    options: &RawOptions,
-    places: &[&Url],
-) -> Result<Option<PeerTlsConfig>, ConfigError> {
-    let Some(listener) = read(options, places, &PEERS)? else { return Ok(None) };
+fn read_peer_tls(options: &RawOptions, places: &[&Url]) -> Option<PeerTlsConfig> {
+    let listener = read(options, places, &PEERS)?;
     let address_check = !options.switch("peer-skip-client-san-verification");
     let common_names = options.list("peer-cert-allowed-cn");
     if !common_names.is_empty() && !listener.client_names.is_empty() {
-        return Err(invalid(
+        options.refuse(invalid(
             "--peer-cert-allowed-cn and --peer-cert-allowed-hostname cannot be used together",
         ));
     }
@@ -192,38 +191,37 @@ fn read_peer_tls(
         (Some(cert), Some(key)) => Some((cert.into(), key.into())),
         (None, None) => None,
         _ => {
-            return Err(invalid(
+            options.refuse(invalid(
                 "--peer-client-cert-file and --peer-client-key-file must both be present or both be \
                  absent",
             ));
+            None
         }
     };
-    Ok(Some(PeerTlsConfig { listener, shown, rules: PeerRules { common_names, address_check } }))
+    Some(PeerTlsConfig { listener, shown, rules: PeerRules { common_names, address_check } })
 }
 
-fn read(
-    options: &RawOptions,
-    places: &[&Url],
-    flags: &Flags,
-) -> Result<Option<TlsConfig>, ConfigError> {
-    let (min_version, max_version) = versions(options)?;
+fn read(options: &RawOptions, places: &[&Url], flags: &Flags) -> Option<TlsConfig> {
+    let (min_version, max_version) = versions(options);
     let suites = options.list("cipher-suites");
-    let cipher_suites = suites.iter().map(|name| suite(name)).collect::<Result<Vec<_>, _>>()?;
+    let cipher_suites: Vec<u16> =
+        suites.iter().filter_map(|name| options.or_refuse(suite(name))).collect();
     if min_version == TlsVersion::V13 && !cipher_suites.is_empty() {
-        return Err(invalid("cipher suites cannot be configured when only TLS1.3 is enabled"));
+        options.refuse(invalid("cipher suites cannot be configured when only TLS1.3 is enabled"));
     }
     let demand = options.switch(flags.demand);
     let ca = options.set(flags.ca).map(PathBuf::from);
     let crl = options.set(flags.crl).map(PathBuf::from);
     let names = options.list(flags.names);
-    let Some(identity) = identity(options, places, flags)? else { return Ok(None) };
+    let identity = identity(options, places, flags)?;
     if demand && ca.is_none() {
-        return Err(invalid(format!("--{} needs --{}", flags.demand, flags.ca)));
+        options.refuse(invalid(format!("--{} needs --{}", flags.demand, flags.ca)));
     }
     if ca.is_none() && (crl.is_some() || !names.is_empty()) {
-        return Err(invalid(format!("--{} and --{} need --{}", flags.crl, flags.names, flags.ca)));
+        options
+            .refuse(invalid(format!("--{} and --{} need --{}", flags.crl, flags.names, flags.ca)));
     }
-    Ok(Some(TlsConfig {
+    Some(TlsConfig {
         identity,
         client_ca_file: ca,
         client_cert_auth: demand,
@@ -232,40 +230,40 @@ fn read(
         cipher_suites,
         min_version,
         max_version,
-    }))
+    })
 }
 
 /// The server's certificate; `None` if none was configured.
-fn identity(
-    options: &RawOptions,
-    places: &[&Url],
-    flags: &Flags,
-) -> Result<Option<Identity>, ConfigError> {
+fn identity(options: &RawOptions, places: &[&Url], flags: &Flags) -> Option<Identity> {
     match (options.set(flags.cert), options.set(flags.key)) {
         (Some(cert), Some(key)) => {
-            return Ok(Some(Identity::Files { cert: cert.into(), key: key.into() }));
+            return Some(Identity::Files { cert: cert.into(), key: key.into() });
         }
         (None, None) => {}
         _ => {
             let cert = flags.cert;
             let key = flags.key;
-            return Err(invalid(format!(
+            options.refuse(invalid(format!(
                 "--{cert} and --{key} must both be present or both be absent"
             )));
+            // With a substitute, the other TLS options and their files are still checked.
+            return Some(Identity::SelfSigned { years: 1, hosts: vec!["localhost".to_owned()] });
         }
     }
     if !options.switch(flags.auto) {
-        return Ok(None);
+        return None;
     }
-    let years = match options.number("self-signed-cert-validity")? {
+    let years: u32 = match options.number("self-signed-cert-validity") {
         0 => {
-            return Err(invalid(
+            options.refuse(invalid(
                 "--self-signed-cert-validity is 0: a certificate must be good for at least a year",
             ));
+            1
         }
         // Beyond it the date has no four-digit year any more.
         years if years > 1000 => {
-            return Err(invalid("--self-signed-cert-validity is above 1000 years"));
+            options.refuse(invalid("--self-signed-cert-validity is above 1000 years"));
+            1
         }
         years => years,
     };
@@ -275,24 +273,27 @@ fn identity(
     hosts.push("localhost".to_owned());
     hosts.sort();
     hosts.dedup();
-    Ok(Some(Identity::SelfSigned { years, hosts }))
+    Some(Identity::SelfSigned { years, hosts })
 }
 
-fn versions(options: &RawOptions) -> Result<(TlsVersion, TlsVersion), ConfigError> {
+fn versions(options: &RawOptions) -> (TlsVersion, TlsVersion) {
     let parse = |flag: &str, unset: TlsVersion| match options.text(flag) {
-        "" => Ok(unset),
-        "TLS1.2" => Ok(TlsVersion::V12),
-        "TLS1.3" => Ok(TlsVersion::V13),
-        other => Err(invalid(format!(
-            "unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"
-        ))),
+        "" => unset,
+        "TLS1.2" => TlsVersion::V12,
+        "TLS1.3" => TlsVersion::V13,
+        other => {
+            options.refuse(invalid(format!(
+                "unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)"
+            )));
+            unset
+        }
     };
-    let min = parse("tls-min-version", TlsVersion::V12)?;
-    let max = parse("tls-max-version", TlsVersion::V13)?;
+    let min = parse("tls-min-version", TlsVersion::V12);
+    let max = parse("tls-max-version", TlsVersion::V13);
     if min > max {
-        return Err(invalid("min version (TLS1.3) is greater than max version (TLS1.2)"));
+        options.refuse(invalid("min version (TLS1.3) is greater than max version (TLS1.2)"));
     }
-    Ok((min, max))
+    (min.min(max), max)
 }
 
 /// Go's names of the suites that rustls speaks, with their IANA numbers.

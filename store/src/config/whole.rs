@@ -4,9 +4,9 @@ use super::*;
 
 /// What is asked for by a start with these flags.
 fn queried(args: &[&str]) -> BTreeSet<String> {
-    let options = flags::from_args(args.iter().map(ToString::to_string)).expect("good flags");
-    check::everything(&options).expect("they fit together");
-    options.queried.into_inner()
+    let options = flags::from_args(args.iter().map(ToString::to_string));
+    check::everything(&options);
+    options.accepted().expect("they fit together").queried.into_inner()
 }
 
 /// Goal: no flag that is said to work is forgotten. Method: a start that has certificates, and one
@@ -70,11 +70,11 @@ fn every_flag_and_variable_of_etcd_is_taken() {
             "duration" => "7s",
             _ => flag.default,
         };
-        flags::from_args(std::iter::once(format!("--{name}={value}"))).expect(name);
+        flags::from_args(std::iter::once(format!("--{name}={value}"))).accepted().expect(name);
 
         let mut options = flags::RawOptions::default();
         let variable = (flags::env_name(flag), value.to_owned());
-        flags::add_env(&mut options, std::iter::once(variable)).expect(name);
+        flags::add_env(&mut options, std::iter::once(variable));
         assert!(options.text(name) == value || name == "version", "{name}");
 
         if let table::Support::Renamed(successor) = flag.support {
@@ -83,9 +83,10 @@ fn every_flag_and_variable_of_etcd_is_taken() {
             assert_eq!(options.text(successor), value, "{name}");
         }
         if let table::Support::Gate(gate) = flag.support {
-            let gates = check::everything(&options).expect(name).gates;
+            let gates = check::everything(&options).gates;
             assert!(gates.iter().any(|(other, _, is_on)| other == gate && is_on), "{name}");
         }
+        options.accepted().expect(name);
     }
 }
 
@@ -94,7 +95,8 @@ fn every_key_of_etcds_file_is_known() {
     for (_, path) in options_of_etcd().into_iter().filter(|(kind, _)| *kind == "key") {
         let text =
             path.rsplit('.').fold("null".to_owned(), |inner, key| format!("{{{key}: {inner}}}"));
-        let said = file::from_yaml(&text).expect(path).warnings;
+        let said =
+            file::from_yaml(&text).and_then(flags::RawOptions::accepted).expect(path).warnings;
         assert!(said.iter().all(|line| line.contains("changes nothing: ")), "{said:?}");
     }
     let options = file::from_yaml("no-such-key: null\n").expect("only a warning");

@@ -172,6 +172,38 @@ impl Tls {
         }
     }
 
+    /// The errors of all certificate files that a member uses, some more than once.
+    pub(crate) fn errors(config: &Config) -> Vec<TlsError> {
+        let peers = config.cluster.tls.as_ref();
+        let listeners = [
+            (Self::for_clients(config, None).err(), config.listen.tls.as_ref()),
+            (Self::for_peers(config, None).err(), peers.map(|tls| &tls.listener)),
+        ];
+
+        let mut errors = Vec::new();
+        for (error, tls) in listeners.into_iter().filter_map(|(error, tls)| error.zip(tls)) {
+            // Loading has ended at the first bad file.
+            errors.push(error);
+            if let Identity::Files { key, .. } = &tls.identity {
+                errors.extend(read::key(key).err());
+            }
+            errors
+                .extend(tls.client_ca_file.as_deref().and_then(|ca| read::certificates(ca).err()));
+            errors.extend(tls.client_crl_file.as_deref().and_then(|crl| read::revoked(crl).err()));
+        }
+
+        if let Some((cert, key)) = peers.and_then(|tls| tls.shown.as_ref())
+            && config.listen.peer_urls.iter().any(Url::tls)
+        {
+            let certified = Pair::read(cert, key).and_then(|pair| {
+                pair.certified(&provider(&[])).map_err(|error| unusable(cert, error))
+            });
+            errors.extend(certified.err());
+            errors.extend(read::key(key).err());
+        }
+        errors
+    }
+
     /// Loads the files, or generates a self-signed certificate: in `fixtures`, or in memory only.
     /// `rules` are the further checks of a peer listener.
     pub(crate) fn load(

@@ -25,7 +25,7 @@ pub(crate) fn to_peers(config: &PeerTlsConfig) -> Result<ClientConfig, TlsError>
     let provider = Arc::new(provider(&config.listener.cipher_suites));
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&versions(&config.listener))
-        .expect("what is listened with can be spoken");
+        .map_err(|error| unusable(Path::new("--cipher-suites"), error))?;
     let verifier: Arc<dyn ServerCertVerifier> =
         match (&config.listener.client_ca_file, &config.listener.identity) {
             // Self-signed certificates have no CA to verify them with.

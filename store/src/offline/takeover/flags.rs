@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use clap::Args;
 
 use crate::{
-    config::{Config, ConfigError, Request},
+    config::{Config, Request},
     offline::{Failure, restore::failed},
 };
 
@@ -23,17 +23,10 @@ pub(in crate::offline) struct EtcdFlags {
 /// The server's verdict on the options.
 #[derive(Default)]
 pub(super) struct Parsed {
-    /// The configuration without the refused options, if the others make one.
+    /// The configuration with substitutes for the refused options, unless its file is unreadable.
     pub(super) config: Option<Box<Config>>,
     pub(super) refusals: Vec<String>,
     pub(super) warnings: Vec<String>,
-}
-
-/// One option.
-enum Setting {
-    /// A flag, and its value if that is a word of its own.
-    Flag(Vec<String>),
-    Variable(String, String),
 }
 
 impl EtcdFlags {
@@ -42,7 +35,7 @@ impl EtcdFlags {
         let Some(pid) = self.pid else {
             let variables = std::env::vars_os()
                 .map(|(name, value)| format!("{}={}", name.display(), value.display()));
-            return Ok(parse_all(settings(&self.flags, &Vec::from_iter(variables))));
+            return Ok(parse(&self.flags, &Vec::from_iter(variables)));
         };
 
         let process = PathBuf::from(format!("/proc/{pid}"));
@@ -56,58 +49,26 @@ impl EtcdFlags {
         let directory = process.join("cwd");
         std::env::set_current_dir(&directory)
             .map_err(|error| failed("enter", &directory, &error))?;
-        Ok(parse_all(settings(command.get(1..).unwrap_or_default(), &variables)))
+        Ok(parse(command.get(1..).unwrap_or_default(), &variables))
     }
 }
 
 /// `variables` have the form `NAME=VALUE`.
-fn settings(args: &[String], variables: &[String]) -> Vec<Setting> {
-    let flags = args.chunk_by(|_, next| !next.starts_with('-') || next.parse::<i64>().is_ok());
-    let flags = flags.map(|words| Setting::Flag(words.to_vec()));
+fn parse(args: &[String], variables: &[String]) -> Parsed {
     let variables = variables
         .iter()
         .filter_map(|variable| variable.split_once('='))
-        .filter(|(name, _)| name.starts_with("ETCD_"))
-        .map(|(name, value)| Setting::Variable(name.to_owned(), value.to_owned()));
-    flags.chain(variables).collect()
-}
+        .map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let (request, refusals) = Config::parse_all(args.iter().cloned(), variables);
 
-/// The parser ends at its first error. To find the next, the option that causes the same error by
-/// itself is left out.
-fn parse_all(mut settings: Vec<Setting>) -> Parsed {
-    let mut parsed = Parsed::default();
-    loop {
-        let refusal = match parse(&settings) {
-            Ok(Request::Run(config, warnings)) => {
-                return Parsed { config: Some(config), warnings, ..parsed };
-            }
-            Ok(Request::Help | Request::Version) => "these flags start no server".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        let cause = settings
-            .chunks(1)
-            .position(|alone| parse(alone).is_err_and(|error| error.to_string() == refusal));
-        parsed.refusals.push(refusal);
-
-        let Some(cause) = cause else { return parsed };
-        let held_all_options = match settings.remove(cause) {
-            Setting::Flag(words) => words[0].trim_start_matches('-').starts_with("config-file"),
-            Setting::Variable(name, _) => name == "ETCD_CONFIG_FILE",
-        };
-        if held_all_options {
-            return parsed;
+    let mut refusals: Vec<String> = refusals.iter().map(ToString::to_string).collect();
+    let last = match request {
+        Ok(Request::Run(config, warnings)) => {
+            return Parsed { config: Some(config), refusals, warnings };
         }
-    }
-}
-
-fn parse(settings: &[Setting]) -> Result<Request, ConfigError> {
-    let mut args = Vec::new();
-    let mut variables = Vec::new();
-    for setting in settings {
-        match setting {
-            Setting::Flag(words) => args.extend_from_slice(words),
-            Setting::Variable(name, value) => variables.push((name.clone(), value.clone())),
-        }
-    }
-    Config::parse(args.into_iter(), variables.into_iter())
+        Ok(Request::Help | Request::Version) => "these flags start no server".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    refusals.push(last);
+    Parsed { refusals, ..Parsed::default() }
 }
