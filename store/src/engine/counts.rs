@@ -261,6 +261,27 @@ impl Counts {
         }
     }
 
+    /// Notes a new live key of a batch, which [`Self::rebalance`] must follow.
+    pub(super) fn insert(&mut self, key: &[u8]) {
+        let bucket = self.bucket(key);
+        self.total += 1;
+        Arc::make_mut(&mut self.live)[bucket] += 1;
+    }
+
+    /// Splits all buckets that are too full, and joins small ones if there are too many.
+    pub(super) fn rebalance(&mut self, median: Median<'_>) -> Result<(), Fault> {
+        let mut bucket = 0;
+        while let Some(fence) = self.fences.get(bucket).cloned() {
+            self.split(&fence, median)?;
+            bucket += 1;
+        }
+
+        if self.live.len() as u64 > 2 * BUCKETS_PER_STORE {
+            self.join_small();
+        }
+        Ok(())
+    }
+
     /// Adds a live key that sorts after all others, to build the index from a scan.
     pub(super) fn push(&mut self, key: &[u8]) {
         self.total += 1;

@@ -7,9 +7,9 @@
 //! to know of earlier versions it reads back from the database, so memory does not grow with the
 //! number of keys.
 //!
-//! The database is not an opened store until [`Loader::finish`] has written the facts: before that
-//! it says that it is empty, at revision 1.
+//! The database is no store until [`Loader::finish`] has written the facts.
 
+mod indexes;
 mod resume;
 
 use std::{
@@ -21,10 +21,11 @@ use std::{
 use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadableDatabase as _, WriteTransaction};
 
+use self::indexes::Indexes;
 pub(crate) use self::resume::SourceMarks;
 use super::{
     backend::{DbDirectory, Storage, Store},
-    base::{CUR, HIST},
+    base::{COUNT, CUR, HIST, META},
     counts::Counts,
     meta::{self, Identity, Progress, SpillState},
     record::{self, HistKey, ValueLocation, hist_key},
@@ -93,8 +94,9 @@ impl Loader {
     ) -> Result<Self, Fault> {
         let store = DbDirectory::open(storage, CACHE_BYTES)?.database(identity)?;
         store.pace.hurry(crate::limits::CHECKPOINT_HURRY_MAX);
-        let found = meta::open(&store.database)?;
-        if found.applied.is_some() || found.state.revision != Revision::FIRST {
+        let read = store.database.begin_read()?;
+        let has_applied = read.open_table(META)?.get("applied")?.is_some();
+        if has_applied || meta::revision(&read)? != Revision::FIRST {
             return Err(Fault::Damaged("the database to be filled holds data already".into()));
         }
         Ok(Self {
@@ -132,7 +134,14 @@ impl Loader {
             self.pass_compacted();
         }
         assert!(self.last.main <= facts.revision, "no version is newer than the store");
-        let (touched, counts) = self.attached_and_counted(&facts.leases)?;
+
+        let mut transaction = self.store.database.begin_write()?;
+        transaction.set_quick_repair(true);
+        indexes::retain_leases(&transaction, &facts.leases)?;
+        let counts = Counts::read(&transaction.open_table(COUNT)?)?;
+        let leases = facts.leases.iter().map(|(id, seconds)| (*id, Some(*seconds))).collect();
+        let touched = LeaseChanges { leases, ..LeaseChanges::default() };
+
         let spill_state = SpillState {
             applied: facts.applied,
             raft: facts.raft,
@@ -148,36 +157,10 @@ impl Loader {
         };
         let done = if facts.is_swept { self.compacted } else { Revision(-1) };
         let progress = Progress { done, target: done, next: Version::NONE };
-        let mut transaction = self.store.database.begin_write()?;
-        transaction.set_quick_repair(true);
-        spill_state.counts.write(&transaction, None)?;
         meta::write(&transaction, &spill_state, progress)?;
         meta::write_installed(&transaction, facts.applied)?;
         resume::clear(&transaction)?;
         Ok(transaction.commit()?)
-    }
-
-    /// All leases with the keys whose newest version carries one, and how many keys are where.
-    fn attached_and_counted(
-        &self,
-        leases: &BTreeMap<LeaseId, (i64, i64)>,
-    ) -> Result<(LeaseChanges, Counts), Fault> {
-        let mut touched = LeaseChanges::default();
-        let mut counts = Counts::default();
-        touched.leases = leases.iter().map(|(id, seconds)| (*id, Some(*seconds))).collect();
-        let read = self.store.database.begin_read()?;
-        for row in read.open_table(CUR)?.range::<&[u8]>(..)? {
-            let (key, row) = row?;
-            let (meta, _) = record::read_cur(row.value())?;
-            if !meta.is_tombstone() {
-                counts.push(key.value());
-            }
-            if leases.contains_key(&meta.lease) {
-                let key = Bytes::copy_from_slice(key.value());
-                touched.keys.insert((meta.lease, key), true);
-            }
-        }
-        Ok((touched, counts))
     }
 
     fn flush(&mut self) -> Result<(), Fault> {
@@ -299,11 +282,19 @@ fn write_current(
     metas: &[(Meta, u64)],
     current: &BTreeMap<&[u8], usize>,
 ) -> Result<(), Fault> {
+    let mut indexes = Indexes::open(transaction)?;
     let mut cur = transaction.open_table(CUR)?;
     let mut row = Vec::new();
     for (key, nth) in current {
-        record::write_cur(&mut row, &metas[*nth].0, &batch[*nth].value);
-        cur.insert(*key, &row[..])?;
+        let new = metas[*nth].0;
+        record::write_cur(&mut row, &new, &batch[*nth].value);
+        let old = match cur.insert(*key, &row[..])? {
+            Some(old) => Some(record::read_cur(old.value())?.0),
+            None => None,
+        };
+        indexes.update(key, old, Some(new))?;
     }
-    Ok(())
+
+    drop(cur);
+    indexes.close()
 }

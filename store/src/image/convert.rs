@@ -16,14 +16,14 @@ use super::{
     schema::{self, Bucket},
 };
 use crate::{
-    command::{KeyValue, Revision},
+    command::{KeyValue, LeaseId, Revision},
     engine::{Identity, Loader, SourceMarks, Storage},
     fault::Fault,
     machine::rows::Version,
 };
 
-/// A round first compares so many of the converted revisions with etcd's.
-const OVERLAP_REVISIONS: i64 = 100;
+/// A round first compares so many of the converted versions with etcd's.
+const OVERLAP_VERSIONS: usize = 100;
 
 /// Why a round has failed.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +44,8 @@ pub(crate) struct Conversion {
     revision: Revision,
     /// The versions that this process has loaded.
     versions: u64,
+    /// The first version that the next round reads.
+    overlap: Version,
 }
 
 impl Conversion {
@@ -58,7 +60,8 @@ impl Conversion {
             return Err(ConvertError::Mismatch("it was made from another data directory"));
         }
         loader.marks.origin = origin;
-        Ok(Self { loader, revision: Revision::FIRST, versions: 0 })
+        let overlap = loader.oldest_of_last(OVERLAP_VERSIONS)?;
+        Ok(Self { loader, revision: Revision::FIRST, versions: 0, overlap })
     }
 
     /// Leaves time and `spared_bytes` of the disk to a running etcd.
@@ -76,7 +79,7 @@ impl Conversion {
 
     /// The first revision that the next round reads.
     pub(crate) fn next_round_from(&self) -> Revision {
-        Revision((self.loader.last_saved().main.0 - OVERLAP_REVISIONS).max(0))
+        self.overlap.main
     }
 
     /// Runs a round on a whole database, which may be changing.
@@ -86,9 +89,10 @@ impl Conversion {
         progress: &mut dyn FnMut(u64),
     ) -> Result<(), ConvertError> {
         let saved = self.loader.last_saved();
+        let saved_marks = self.loader.marks;
         let mut compacted = self.begin_round(source)?;
         let mut last = Version::NONE;
-        for piece in pieces(source, Bucket::KEY, schema::first_key(self.next_round_from())) {
+        for piece in pieces(source, Bucket::KEY, schema::revision_key(self.overlap, false)) {
             let piece = piece?;
             compacted = piece.compaction.at;
             for (key, value) in &piece.items {
@@ -117,7 +121,13 @@ impl Conversion {
         self.revision = revision;
         self.loader.marks.compacted = compacted;
         self.complete_up_to(source, revision)?;
-        Ok(self.loader.save()?)
+
+        // Following an idle etcd writes nothing.
+        if last > saved || self.loader.marks != saved_marks {
+            self.loader.save()?;
+            self.overlap = self.loader.oldest_of_last(OVERLAP_VERSIONS)?;
+        }
+        Ok(())
     }
 
     /// Runs a round on a [`super::tail`] from [`Self::next_round_from`].
@@ -136,7 +146,7 @@ impl Conversion {
         small: SmallBuckets,
         cluster: NewCluster,
     ) -> Result<Imported, ImportError> {
-        let Self { loader, revision, versions } = self;
+        let Self { loader, revision, versions, .. } = self;
         let SourceMarks { compacted, swept, .. } = loader.marks;
         let facts = small.into_facts(revision, swept == compacted, Some(cluster));
         let leases = facts.leases.len();
@@ -185,7 +195,7 @@ impl Conversion {
         if self.loader.marks.compacted > self.loader.marks.complete {
             tracing::info!("etcd has compacted beyond the converted revision; comparing all keys");
             let mut kept = Vec::new();
-            scan_versions(source, &mut |at, _| kept.push(at))?;
+            scan_versions(source, &mut |at, _, _| kept.push(at))?;
             self.loader.retain_keys(&kept)?;
         }
         self.loader.marks.complete = revision;
@@ -193,16 +203,17 @@ impl Conversion {
     }
 }
 
-/// Checks all versions as a conversion does, and visits each with its stored length.
+/// Checks all versions as a conversion does, and visits each with its stored length and its lease.
 pub(crate) fn scan_versions(
     source: &dyn Source,
-    visit: &mut dyn FnMut(Version, usize),
+    visit: &mut dyn FnMut(Version, usize, LeaseId),
 ) -> Result<(), ImportError> {
     let mut last = Version::NONE;
     for piece in pieces(source, Bucket::KEY, Vec::new()) {
         for (key, value) in piece?.items {
-            last = import::version(&key, &value, last)?.0;
-            visit(last, value.len());
+            let (at, _, stored) = import::version(&key, &value, last)?;
+            last = at;
+            visit(at, value.len(), LeaseId(stored.lease));
         }
     }
     Ok(())

@@ -120,6 +120,11 @@ fn contents(engine: &Engine) -> Vec<String> {
     let budget = Budget { revisions: usize::MAX >> 1, bytes: usize::MAX >> 1 };
     let history = view.history(Revision(compacted.max(1)).next(), budget);
     contents.push(format!("{:?}", history.map(|history| history.revised)));
+    for start in ["", "key/12", "many/0700", "many/2100"] {
+        let query =
+            RangeQuery { count_only: true, ..RangeQuery::new(KeyRange::From(start.into())) };
+        contents.push(format!("{start} {:?}", view.range(&query).map(|found| found.count)));
+    }
     let sizes = view.sizes();
     contents.push(format!("{} {}", sizes.retained, sizes.live));
     contents
@@ -392,6 +397,38 @@ fn rounds_between_compactions_give_the_same_store() {
         let conversion = round(dir.path(), 7, &file.as_slice()).expect("it continues");
         finish_and_compare(conversion, dir.path(), &file, store);
     }
+}
+
+#[test]
+fn rounds_keep_counts_and_lease_keys_and_the_last_reads_little() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let key = |nth: i64| Bytes::from(format!("many/{nth:04}"));
+    let mut store = Store::new();
+    for id in [1, 2] {
+        store.apply(Command::LeaseGrant { id: LeaseId(id), ttl: 60 });
+    }
+
+    // Each round adds keys, and moves others to another lease. A compaction overtakes the second.
+    for step in 0..3_i64 {
+        let range = KeyRange::Span(key(100), key(400 * step));
+        store.apply(Command::Delete(DeleteRange { range, prev_kv: false }));
+        let puts = (800 * step..800 * step + 1200).map(|nth| {
+            let lease = LeaseId((nth + step) % 3);
+            Op::Put(Put { key: key(nth), value: vec![0_u8; 200].into(), lease, ..Put::default() })
+        });
+        store.apply(Command::Txn(Txn { success: puts.collect(), ..Txn::default() }));
+        if step == 1 {
+            store.apply(Command::Compact(Revision(store.revision())));
+        }
+        round(dir.path(), 7, &store.image().as_slice()).expect("it continues");
+    }
+
+    store.apply(Command::Compact(Revision(store.revision())));
+    let file = store.image();
+    let counted = Counted { bytes: &file, read: 0.into() };
+    let conversion = round(dir.path(), 7, &counted).expect("it continues");
+    assert!(counted.read.get() < file.len() / 2, "{:?} of {}", counted.read, file.len());
+    finish_and_compare(conversion, dir.path(), &file, store);
 }
 
 /// A file whose pages are all replaced by those of a later transaction after some reads.

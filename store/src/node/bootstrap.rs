@@ -147,8 +147,8 @@ pub(super) async fn bootstrap(
 
     let mut check = if repair.is_some() { PendingCheck::Repaired } else { PendingCheck::None };
     let is_due = !new && repair.is_none() && config.gates.enabled(Gate::InitialCorruptCheck);
-    if is_due && taken_over.is_some() && members.len() > 1 && wal.state().last.is_none() {
-        // The peers may be waiting for this member, and the clients for all of them.
+    if is_due && taken_over.is_some() && wal.state().last.is_none() {
+        // The check reads all data, and the clients of etcd are waiting.
         check = PendingCheck::Initial;
     } else if is_due {
         let others = members.iter().filter(|(id, _)| **id != ids.member.0 && !force_new);

@@ -27,6 +27,7 @@
 mod ahead;
 mod etcd;
 mod flags;
+mod follow;
 mod prepared;
 
 use std::{
@@ -34,7 +35,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use self::etcd::open_locked;
 use self::prepared::{PREPARED, Round};
 pub(super) use self::{ahead::Move, etcd::Etcd};
 use super::{Context, Failure, print::Format, restore};
@@ -162,7 +162,7 @@ impl Takeover {
         }
 
         let member = data_dir.join("member");
-        let lock = open_locked(&member, &context).map_err(unusable)?;
+        let lock = follow::end_and_lock(&member, &context).map_err(unusable)?;
         tracing::info!(
             path = %path.display(),
             member = format!("{:x}", etcd.log.node),
@@ -171,12 +171,12 @@ impl Takeover {
         );
         let round = Round {
             member: &member,
-            database: &etcd.database,
+            context: &context,
             identity: etcd.identity(),
             spared_bytes: None,
             report: |text| tracing::info!("{text}"),
         };
-        let conversion = round.run().map_err(unusable)?;
+        let conversion = round.run(&etcd.database).map_err(unusable)?;
         Ok(Some(Self { data_dir: data_dir.to_owned(), etcd, conversion, lock }))
     }
 

@@ -74,6 +74,68 @@ fn the_check_names_all_obstacles_at_once() {
 }
 
 #[test]
+fn the_check_goes_on_after_the_errors_of_a_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = "\
+data-dir: data
+snapshot-count: many
+max-txn-ops: few
+cipher-suites: [TLS_RSA_WITH_RC4_128_SHA, TLS_RSA_WITH_AES_128_CBC_SHA]
+heartbeat-interval: 900
+listen-client-urls: https://127.0.0.1:0
+advertise-client-urls: https://127.0.0.1:0
+client-transport-security: {cert-file: no.crt, key-file: no.key, trusted-ca-file: no.ca}
+";
+    fs::write(dir.path().join("etcd.yml"), config).expect("room");
+    for folder in ["data/member/snap", "data/member/wal"] {
+        fs::create_dir_all(dir.path().join(folder)).expect("room");
+    }
+    fs::write(dir.path().join("data/member/snap/db"), "damaged").expect("room");
+
+    let output = run(store(&["move", "check", "--", "--config-file=etcd.yml"]).current_dir(&dir));
+    assert_eq!(output.status.code(), Some(1));
+    let options = ["snapshot-count", "max-txn-ops", "_RC4_", "_CBC_", "900ms"];
+    let files = ["no.crt", "no.key", "no.ca", "not an etcd database", "no etcd write-ahead log"];
+    for obstacle in options.into_iter().chain(files) {
+        assert_eq!(text(&output).matches(obstacle).count(), 1, "{obstacle}: {}", text(&output));
+    }
+}
+
+#[test]
+fn a_preparation_follows_etcd_until_it_stops_or_the_store_starts() {
+    let test = "moving::a_preparation_follows_etcd_until_it_stops_or_the_store_starts";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let mut server = Server::start(Program::Peer(tools.etcd.clone()), &data, &[]);
+    let follow = |log: &str| {
+        let mut command = store(&["move", "prepare", "--follow", "--", "--data-dir", path(&data)]);
+        let mut process = Process::start(&mut command, &dir.path().join(log));
+        process.wait_for("etcd can be stopped now", 0);
+        process
+    };
+
+    // The defragmentation replaces etcd's file, and `fill` compacts.
+    let mut first = follow("first");
+    tools.ctl(&server, &["defrag"]);
+    let leases = fill(&tools, &server);
+    let now = revision(&tools, &server);
+    let expected = contents(&tools, &server, now, &leases);
+    server.process.stop();
+    assert!(first.wait().success());
+    assert!(first.output().contains(&format!("up to revision {now}:")), "{}", first.output());
+
+    let mut second = follow("second");
+    switch(std::slice::from_mut(&mut server));
+    assert!(second.wait().success());
+    assert!(second.output().contains("the store has started"), "{}", second.output());
+    for whole_read in [FALLBACK, "comparing all keys"] {
+        assert!(!server.process.output().contains(whole_read));
+    }
+    assert_eq!(contents(&tools, &server, now, &leases), expected);
+}
+
+#[test]
 fn prepared_and_rest_equal_the_whole() {
     let Some(tools) = Tools::find("moving::prepared_and_rest_equal_the_whole") else { return };
     let dir = tempfile::tempdir().expect("a directory");

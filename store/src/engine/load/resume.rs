@@ -6,7 +6,7 @@
 
 use redb::{ReadableDatabase as _, ReadableTable as _, WriteTransaction};
 
-use super::{Earlier, Facts, Loader};
+use super::{Earlier, Facts, Indexes, Loader};
 use crate::{
     command::{KeyValue, Revision},
     engine::{
@@ -24,9 +24,11 @@ use crate::{
 
 /// The record of `meta` that holds the state of an unfinished load.
 const RECORD: &str = "loading";
+/// The first number of that record. It changes with the contents of an unfinished database.
+const LAYOUT: u64 = 2;
 
 /// What an unfinished load remembers of its source.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SourceMarks {
     /// Identifies the source.
     pub(crate) origin: u64,
@@ -44,16 +46,21 @@ impl Loader {
         let mut loader = Self::create(storage, identity, Revision(-1))?;
         // `finish_at` counts what compaction frees.
         loader.is_past_compacted = true;
-        if meta::open(&loader.store.database)?.identity != identity {
+        let table = loader.store.database.begin_read()?.open_table(META)?;
+        let owner: [u64; 2] = meta::read(&table, "identity", u64::from_le_bytes)?;
+        if owner != [identity.cluster, identity.member] {
             return Err(Fault::Damaged("the database belongs to another member".into()));
         }
 
-        let table = loader.store.database.begin_read()?.open_table(META)?;
         if table.get(RECORD)?.is_none() {
             return Ok(loader);
         }
-        let [origin, swept, compacted, complete, main, sub, written, dead, tombstones] =
+        let [layout, origin, swept, compacted, complete, main, sub, written, dead, tombstones] =
             meta::read(&table, RECORD, u64::from_le_bytes)?;
+        if layout != LAYOUT {
+            return Err(Fault::Damaged("another release has begun the database".into()));
+        }
+
         let [swept, compacted, complete, main] =
             [swept, compacted, complete, main].map(|number: u64| Revision(number.cast_signed()));
         loader.marks = SourceMarks { origin, swept, compacted, complete };
@@ -73,10 +80,23 @@ impl Loader {
         self.last
     }
 
+    /// The oldest of the `count` newest saved versions.
+    pub(crate) fn oldest_of_last(&self, count: usize) -> Result<Version, Fault> {
+        let hist = self.store.database.begin_read()?.open_table(HIST)?;
+        let mut oldest = self.last;
+        for row in hist.range::<&HistKey>(..)?.rev().take(count) {
+            oldest = read_hist_key(row?.0.value());
+        }
+        Ok(oldest)
+    }
+
     /// Makes the pushed versions and the marks durable.
     pub(crate) fn save(&mut self) -> Result<(), Fault> {
-        self.flush()?;
-        self.commit(self.store.database.begin_write()?)
+        if self.batch.is_empty() {
+            self.commit(self.store.database.begin_write()?)
+        } else {
+            self.flush()
+        }
     }
 
     /// Commits a transaction together with the loader's state.
@@ -86,7 +106,8 @@ impl Loader {
             [swept, compacted, complete, self.last.main].map(|at| at.0.cast_unsigned());
         let sub = u64::from(self.last.sub);
         let Sizes { written, dead, tombstones, .. } = self.sizes;
-        let state = [origin, swept, compacted, complete, main, sub, written, dead, tombstones];
+        let state =
+            [LAYOUT, origin, swept, compacted, complete, main, sub, written, dead, tombstones];
 
         transaction.set_quick_repair(true);
         transaction.open_table(META)?.insert(RECORD, &meta::numbers(state)[..])?;
@@ -107,15 +128,18 @@ impl Loader {
         self.flush()?;
         let earlier = Earlier::open(&self.store)?;
         let transaction = self.store.database.begin_write()?;
+        let mut indexes = Indexes::open(&transaction)?;
         for row in earlier.cur.range::<&[u8]>(..)? {
             let (key, row) = row?;
             let (meta, value_bytes) = record::read_cur_size(row.value())?;
             if !meta.is_tombstone() && kept.binary_search(&meta.at).is_err() {
                 remove_chain(&transaction, key.value(), meta.at)?;
+                indexes.update(key.value(), Some(meta), None)?;
                 // The version counts as never written, so the totals in other rows stay true.
                 self.sizes.written -= size::cost(key.value(), &[]) + value_bytes as u64;
             }
         }
+        indexes.close()?;
         self.commit(transaction)
     }
 

@@ -4,6 +4,7 @@
 //! which a start refuses them. It adds two forecasts: of the disk space, and of the first election.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::MetadataExt as _,
@@ -16,44 +17,50 @@ use clap::Subcommand;
 use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
 
 use super::{
-    Etcd,
-    etcd::open_locked,
+    ETCD_DATABASE, Etcd, TakeoverError,
+    etcd::{is_locked, open_locked},
     flags::{EtcdFlags, Parsed},
+    follow::Preparation,
     locate,
-    prepared::{PREPARED, Round},
+    prepared::PREPARED,
 };
 use crate::{
     auth::Gate,
+    command::LeaseId,
     config::{Config, Url},
-    image::scan_versions,
+    image::{SmallBuckets, read_etcd_log, scan_versions},
     logging::in_full,
     offline::{Context, Failure, restore::failed},
     rpc::Dialer,
     tls::Tls,
 };
 
-/// Disk space that a preparation leaves to etcd: four segments of its log.
-const SPARED_BYTES: u64 = 256 << 20;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Rough rates of a small machine, for the estimates.
 const CONVERTED_BYTES_PER_SECOND: u64 = 100_000_000;
 const CONVERTED_VERSIONS_PER_SECOND: u64 = 200_000;
-const COUNTED_KEYS_PER_SECOND: u64 = 2_000_000;
+const LEASED_KEYS_PER_SECOND: u64 = 1_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::offline) enum Move {
     /// Names all that would stop the take-over, and estimates the pause; changes nothing
     Check(EtcdFlags),
     /// Converts etcd's data ahead of time, so that the take-over converts only later writes
-    Prepare(EtcdFlags),
+    Prepare {
+        /// Keep up with etcd until it has stopped or the store starts, and say when to stop etcd
+        #[arg(long)]
+        follow: bool,
+        #[command(flatten)]
+        etcd: EtcdFlags,
+    },
 }
 
 impl Move {
     pub(in crate::offline) fn run(self, context: &Context) -> Result<(), Failure> {
         match self {
             Self::Check(flags) => check(flags.read()?),
-            Self::Prepare(flags) => prepare(flags.read()?, context),
+            Self::Prepare { follow, etcd } => prepare(etcd.read()?, follow, context),
         }
     }
 }
@@ -62,20 +69,19 @@ fn check(parsed: Parsed) -> Result<(), Failure> {
     let mut obstacles = parsed.refusals;
     if let Some(config) = &parsed.config {
         obstacles.extend(Gate::new(&config.auth, false).err().map(|error| in_full(&error)));
-        for loaded in [Tls::for_clients(config, None), Tls::for_peers(config, None)] {
-            obstacles.extend(loaded.err().map(|error| in_full(&error)));
-        }
+        obstacles.extend(Tls::errors(config).iter().map(|error| in_full(error)));
         if let Err(failure) = check_data(config, &mut obstacles) {
             obstacles.push(failure.text);
         }
     } else {
-        Context::report("the data are not checked until the flags are accepted");
+        Context::report("certificates and data are not checked: their paths are unknown");
     }
 
     for warning in &parsed.warnings {
         writeln!(io::stdout(), "warning: {warning}")?;
     }
-    for obstacle in &obstacles {
+    let mut printed = BTreeSet::new();
+    for obstacle in obstacles.iter().filter(|obstacle| printed.insert(*obstacle)) {
         writeln!(io::stdout(), "obstacle: {obstacle}")?;
     }
     if !obstacles.is_empty() {
@@ -86,20 +92,44 @@ fn check(parsed: Parsed) -> Result<(), Failure> {
 
 /// Prints the size and the estimates. An error is an obstacle behind which nothing can be checked.
 fn check_data(config: &Config, obstacles: &mut Vec<String>) -> Result<(), Failure> {
-    let (etcd, member) = open(config)?;
-    let is_running = etcd.database.try_lock_shared().is_err();
-    etcd.database.unlock()?;
-    obstacles.extend(etcd.obstacles(is_running).iter().map(ToString::to_string));
+    let member = config.disk.data_dir.join("member");
+    let live = config.disk.data_dir.join(ETCD_DATABASE);
+    let path = match find_database(config) {
+        Err(failure) if live.is_file() => {
+            obstacles.push(failure.text);
+            live
+        }
+        found => found?,
+    };
+    let database = File::open(&path).map_err(|error| failed("open", &path, &error))?;
+
+    let is_running = is_locked(&path);
+    let peers = match read_etcd(config, &path) {
+        Ok(etcd) => {
+            writeln!(io::stdout(), "member {:x} of cluster {:x}", etcd.log.node, etcd.log.cluster)?;
+            obstacles.extend(etcd.obstacles(is_running).iter().map(ToString::to_string));
+            etcd.other_members()
+        }
+        Err(failure) => {
+            obstacles.push(failure.text);
+            check_readable_part(config, &database, obstacles)
+        }
+    };
     if is_running {
-        obstacles.extend(silent_members(config, &etcd)?);
+        obstacles.extend(silent_members(config, &peers)?);
     }
 
     let mut versions = 0_u64;
+    let mut leased = 0_u64;
     let mut bytes = 0_u64;
-    scan_versions(&etcd.database, &mut |_, length| {
+    let scanned = scan_versions(&database, &mut |_, length, lease| {
         versions += 1;
+        leased += u64::from(lease != LeaseId::NONE);
         bytes += length as u64;
-    })?;
+    });
+    if scanned.is_err() {
+        bytes = database.metadata()?.len();
+    }
 
     // Pages are not full, and short values are stored twice.
     let needed = (2 * bytes).saturating_sub(directory_bytes(&member.join(PREPARED)));
@@ -108,20 +138,36 @@ fn check_data(config: &Config, obstacles: &mut Vec<String>) -> Result<(), Failur
         let [needed, room] = [needed, room].map(size::decimal);
         obstacles.push(format!("the conversion needs about {needed} of disk, and {room} are free"));
     }
+    scanned?;
 
-    let elections = if etcd.small.only_member().is_some() { 0 } else { 2 };
+    let elections = if peers.is_empty() { 0 } else { 2 };
     let start = 1 + (config.raft.election_timeout * elections).as_secs();
-    let prepared = start + versions / COUNTED_KEYS_PER_SECOND;
+    let prepared = start + leased / LEASED_KEYS_PER_SECOND;
     let whole =
         prepared + bytes / CONVERTED_BYTES_PER_SECOND + versions / CONVERTED_VERSIONS_PER_SECOND;
     Ok(writeln!(
         io::stdout(),
-        "member {:x} of cluster {:x}: {versions} versions, {}\n\
-         pause once etcd has stopped: about {whole} s, or {prepared} s right after `store move prepare`",
-        etcd.log.node,
-        etcd.log.cluster,
+        "{versions} versions, {}\n\
+         pause once etcd has stopped: about {whole} s, or {prepared} s with `store move prepare --follow`",
         size::decimal(bytes)
     )?)
+}
+
+/// Checks the log if the database is damaged, and else the membership. Returns all known members.
+fn check_readable_part(
+    config: &Config,
+    database: &File,
+    obstacles: &mut Vec<String>,
+) -> BTreeMap<u64, Vec<String>> {
+    let Ok(small) = SmallBuckets::read_live(database) else {
+        let last_segment = read_etcd_log(&wal_dir(config), u64::MAX);
+        obstacles.extend(last_segment.err().map(|error| in_full(&error)));
+        return BTreeMap::new();
+    };
+    if small.has_learner() {
+        obstacles.push(TakeoverError::OneOfSeveral.to_string());
+    }
+    small.peer_urls()
 }
 
 fn directory_bytes(directory: &Path) -> u64 {
@@ -130,11 +176,14 @@ fn directory_bytes(directory: &Path) -> u64 {
 }
 
 /// An obstacle for each other member that cannot be reached as the store will call it.
-fn silent_members(config: &Config, etcd: &Etcd) -> Result<Vec<String>, Failure> {
+fn silent_members(
+    config: &Config,
+    peers: &BTreeMap<u64, Vec<String>>,
+) -> Result<Vec<String>, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let dialer = Dialer::new(config);
     let mut obstacles = Vec::new();
-    for (id, urls) in etcd.other_members() {
+    for (id, urls) in peers {
         let mut parsed = urls.iter().filter_map(|url| Url::parse(url).ok());
         if !parsed.any(|url| runtime.block_on(dialer.is_etcd(&url, PROBE_TIMEOUT))) {
             obstacles.push(format!(
@@ -147,22 +196,25 @@ fn silent_members(config: &Config, etcd: &Etcd) -> Result<Vec<String>, Failure> 
     Ok(obstacles)
 }
 
-fn prepare(parsed: Parsed, context: &Context) -> Result<(), Failure> {
+fn prepare(parsed: Parsed, follows: bool, context: &Context) -> Result<(), Failure> {
     let (Some(config), true) = (parsed.config, parsed.refusals.is_empty()) else {
         return Err(Failure::new(parsed.refusals.join("; ")));
     };
-    let _lock = open_locked(&config.disk.data_dir.join("member"), context)?;
-    let (etcd, member) = open(&config)?;
+    let member = config.disk.data_dir.join("member");
+    let lock = open_locked(&member, context)?;
+    let path = find_database(&config)?;
+    let preparation = Preparation {
+        _lock: lock,
+        database: path.strip_prefix(&member)?.to_owned(),
+        identity: read_etcd(&config, &path)?.identity(),
+        context: Context { format: context.format, timeout: context.timeout },
+        follows,
+    };
     enter_as_owner(&member)?;
 
-    let round = Round {
-        member: Path::new("."),
-        database: &etcd.database,
-        identity: etcd.identity(),
-        spared_bytes: Some(SPARED_BYTES),
-        report: Context::report,
+    let Some(conversion) = preparation.run()? else {
+        return Ok(writeln!(io::stdout(), "the store has started, and converts the rest")?);
     };
-    let conversion = round.run()?;
     Ok(writeln!(
         io::stdout(),
         "prepared up to revision {}: {} new versions in {}",
@@ -172,21 +224,26 @@ fn prepare(parsed: Parsed, context: &Context) -> Result<(), Failure> {
     )?)
 }
 
-/// Opens etcd's data without their lock. Also returns the directory `member`.
-fn open(config: &Config) -> Result<(Etcd, PathBuf), Failure> {
+fn wal_dir(config: &Config) -> PathBuf {
+    config.disk.wal_dir.clone().unwrap_or_else(|| config.disk.data_dir.join("member/wal"))
+}
+
+/// The etcd database that a start would take over.
+fn find_database(config: &Config) -> Result<PathBuf, Failure> {
     let member = config.disk.data_dir.join("member");
     fs::read_dir(&member).map_err(|error| failed("open", &member, &error))?;
-    let wal_dir = config.disk.wal_dir.clone().unwrap_or_else(|| member.join("wal"));
-    let Some(path) = locate(&config.disk.data_dir, &wal_dir)? else {
-        return Err(Failure::new(format!("{} has no etcd data to take over", member.display())));
-    };
+    locate(&config.disk.data_dir, &wal_dir(config))?
+        .ok_or_else(|| Failure::new(format!("{} has no etcd data to take over", member.display())))
+}
 
+/// Opens etcd's data without their lock.
+fn read_etcd(config: &Config, path: &Path) -> Result<Etcd, Failure> {
     let read = || -> Result<Etcd, Failure> {
-        Etcd::read(File::open(&path).map_err(|error| failed("open", &path, &error))?, &wal_dir)
+        let database = File::open(path).map_err(|error| failed("open", path, &error))?;
+        Etcd::read(database, &wal_dir(config))
     };
     // A record that etcd is just appending to its log may look damaged.
-    let etcd = read().or_else(|_| read()).or_else(|_| read())?;
-    Ok((etcd, member))
+    read().or_else(|_| read()).or_else(|_| read())
 }
 
 /// Changes to a directory and becomes its owner, so that the server can use the new files. The

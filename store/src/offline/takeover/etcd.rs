@@ -27,6 +27,12 @@ pub(super) fn open_locked(path: &Path, context: &Context) -> Result<File, Failur
     Ok(file)
 }
 
+/// Whether another process holds the exclusive lock of a file or a directory.
+pub(super) fn is_locked(path: &Path) -> bool {
+    File::open(path)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
 /// etcd's open database, with all that it and the log say beside the versions.
 pub(in crate::offline) struct Etcd {
     pub(in crate::offline) database: File,

@@ -12,7 +12,7 @@ use crate::{
     fault::Fault,
     image::{Conversion, ConvertError},
     logging::in_full,
-    offline::{Failure, restore::failed},
+    offline::{Context, Failure, restore::failed, stopped::retry_while_locked},
 };
 
 pub(super) const PREPARED: &str = "db.prepared";
@@ -23,7 +23,7 @@ const PROGRESS_EVERY: u64 = 100_000;
 /// One round of conversion in a member's directory, whose lock the caller holds.
 pub(super) struct Round<'a> {
     pub(super) member: &'a Path,
-    pub(super) database: &'a File,
+    pub(super) context: &'a Context,
     pub(super) identity: Identity,
     /// The disk space to leave to etcd, if it may be running.
     pub(super) spared_bytes: Option<u64>,
@@ -34,10 +34,15 @@ pub(super) struct Round<'a> {
 impl Round<'_> {
     /// Continues the preparation, or converts everything if none is usable. A failure leaves
     /// nothing on the disk.
-    pub(super) fn run(&self) -> Result<Conversion, Failure> {
+    pub(super) fn run(&self, database: &File) -> Result<Conversion, Failure> {
         let directory = self.directory();
         if directory.exists() {
-            match self.convert() {
+            // A process that exits may release the member's lock before that of this directory.
+            let continued = retry_while_locked(self.context, || match self.convert(database) {
+                Err(ConvertError::Store(fault @ Fault::Locked { .. })) => Err(fault),
+                outcome => Ok(outcome),
+            })?;
+            match continued {
                 Ok(conversion) => return Ok(conversion),
                 Err(error) => (self.report)(&format!(
                     "the preparation cannot be used, so all data are converted: {}",
@@ -47,7 +52,7 @@ impl Round<'_> {
             fs::remove_dir_all(&directory).map_err(|error| failed("remove", &directory, &error))?;
         }
 
-        Ok(self.convert().inspect_err(|_| {
+        Ok(self.convert(database).inspect_err(|_| {
             let _ = fs::remove_dir_all(&directory);
         })?)
     }
@@ -56,13 +61,13 @@ impl Round<'_> {
         self.member.join(PREPARED)
     }
 
-    fn convert(&self) -> Result<Conversion, ConvertError> {
+    fn convert(&self, database: &File) -> Result<Conversion, ConvertError> {
         let storage = Storage::Directory(self.directory());
         let mut conversion = Conversion::open(storage, self.identity, self.origin()?)?;
         if let Some(bytes) = self.spared_bytes {
             conversion.share_disk(bytes);
         }
-        conversion.catch_up(self.database, &mut |versions: u64| {
+        conversion.catch_up(database, &mut |versions: u64| {
             if versions.is_multiple_of(PROGRESS_EVERY) {
                 (self.report)(&format!("{versions} versions converted so far"));
             }
