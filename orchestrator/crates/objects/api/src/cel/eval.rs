@@ -1,20 +1,23 @@
-//! The interpreter, which charges every step to a cost budget.
+//! The interpreter, which keeps two accounts with the same limits.
 //!
-//! As upstream, a variable, a selection and a call cost one each, and so do ten bytes that are read.
-//! Costs are counted in tenths.
+//! It *pays* upstream's cost (`cost.rs`), to stop the expressions that upstream stops. It *charges*
+//! the work that it really does, in advance, to bound time and memory. Work is counted in tenths of
+//! a step: a call or an iteration is one step, and so are ten bytes that are read or made.
 
 use std::collections::BTreeMap;
 
 use kube_cel::cel::objects::Key;
 
 use super::compile::{Comprehension, Macro, Node};
+use super::cost;
 use super::library::{lists, quantity};
+use super::marks::{Marked, Marks};
 use super::object::{self, Object};
 use super::unordered::Unordered;
 use super::value::{self, as_optional, optional};
 use super::{Authorizer, CALL_LIMIT, Error, Outcome, Program, Value};
 
-/// The cost of one step.
+/// The work of one step.
 pub(super) const STEP: usize = 10;
 /// Values that are built may nest somewhat deeper than JSON that is read.
 const DEPTH_MAX: usize = 160;
@@ -34,19 +37,29 @@ pub(crate) struct Evaluator<'a> {
     /// The sets and map lists of the variables, and those that `+` has made of them.
     pub(super) imported: Unordered,
     pub(super) merged: Unordered,
+    pub(super) marks: Marks,
     pub(super) authorizer: Option<&'a Authorizer>,
     /// Where the variables of comprehensions begin in `bound`.
     declared: usize,
     /// Counts towards [`ITEMS_MAX`].
     items: usize,
-    spent: usize,
-    call_limit: usize,
+    /// Spent by the running expression, without the `variables` that it uses.
+    own: Spent,
+    total: Spent,
     budget: usize,
+    /// Counts evaluated nodes, except those of constants.
+    computed: usize,
+}
+
+#[derive(Debug, Default)]
+struct Spent {
+    cost: usize,
+    work: usize,
 }
 
 impl<'a> Evaluator<'a> {
     pub(crate) fn new(budget: usize, variables: &'a [(String, Program)]) -> Self {
-        Self { budget: budget * STEP, variables, ..Self::default() }
+        Self { budget, variables, ..Self::default() }
     }
 
     /// Binds a declared variable.
@@ -57,11 +70,12 @@ impl<'a> Evaluator<'a> {
     }
 
     pub(crate) fn run(&mut self, program: &'a Program) -> Outcome {
-        self.call_limit = self.spent.saturating_add(CALL_LIMIT * STEP);
+        self.own = Spent::default();
         // Only variables outlive their expression.
         if self.evaluated.is_empty() {
             self.items = 0;
             self.merged = Unordered::default();
+            self.marks.joined = Marked::default();
         }
         let outcome = self.eval(root(program)?);
         // An exceeded cost limit is an error whatever the operators made of it.
@@ -79,13 +93,38 @@ impl<'a> Evaluator<'a> {
         ((1..=MESSAGE_BYTES_MAX).contains(&text.len()) && !text.contains('\n')).then(|| text.into())
     }
 
-    pub(super) fn charge(&mut self, cost: usize) -> Outcome<()> {
-        self.spent = self.spent.saturating_add(cost);
-        match self.spent {
-            spent if spent > self.call_limit || self.items > ITEMS_MAX => Err(Error::CallLimit),
-            spent if spent > self.budget => Err(Error::Budget),
-            _ => Ok(()),
+    /// The error of the last expression, if upstream stops it too.
+    pub(crate) fn check_cost(&self) -> Outcome<()> {
+        if self.total.cost > self.budget {
+            return Err(Error::Budget);
         }
+        if self.own.cost > CALL_LIMIT { Err(Error::CallLimit) } else { Ok(()) }
+    }
+
+    /// Whether the work has used up the budget, so that every further expression fails.
+    pub(crate) fn is_out_of_work(&self) -> bool {
+        self.total.work > self.budget * STEP
+    }
+
+    #[cfg(test)]
+    pub(super) fn last_cost(&self) -> usize {
+        self.own.cost
+    }
+
+    fn pay(&mut self, cost: usize) -> Outcome<()> {
+        self.own.cost = self.own.cost.saturating_add(cost);
+        self.total.cost = self.total.cost.saturating_add(cost);
+        self.check_cost()
+    }
+
+    pub(super) fn charge(&mut self, work: usize) -> Outcome<()> {
+        self.own.work = self.own.work.saturating_add(work);
+        self.total.work = self.total.work.saturating_add(work);
+        self.check_cost()?;
+        if self.own.work > CALL_LIMIT * STEP || self.items > ITEMS_MAX {
+            return Err(Error::CallLimit);
+        }
+        if self.is_out_of_work() { Err(Error::Budget) } else { Ok(()) }
     }
 
     /// Counts items that stay in memory.
@@ -131,8 +170,29 @@ impl<'a> Evaluator<'a> {
     }
 
     fn eval(&mut self, node: &'a Node) -> Outcome {
-        self.charge(if matches!(node, Node::Literal(_)) { 1 } else { STEP })?;
-        stacker::maybe_grow(512 << 10, 4 << 20, || self.step(node))
+        self.pay(cost::of_path(node))?;
+        self.resolve(node)
+    }
+
+    /// Evaluates a part of a path, or a branch of `?:`. Neither costs as a path of its own.
+    fn resolve(&mut self, node: &'a Node) -> Outcome {
+        let is_light = matches!(node, Node::Literal(_) | Node::Variable(_));
+        self.charge(if is_light { 1 } else { STEP })?;
+        self.computed += usize::from(!cost::may_be_constant(node));
+
+        let before = self.computed;
+        let outcome = stacker::maybe_grow(512 << 10, 4 << 20, || self.step(node));
+        match node {
+            Node::List(_) if self.computed > before => self.pay(cost::LIST).and(outcome),
+            Node::Map(_) if self.computed > before => self.pay(cost::MAP).and(outcome),
+            _ => outcome,
+        }
+    }
+
+    /// A lookup costs one, unless it is optional and finds nothing.
+    fn pay_lookup(&mut self, found: Outcome) -> Outcome {
+        let is_absent = matches!(found.as_ref().map(as_optional), Ok(Some(None)));
+        self.pay(usize::from(!is_absent)).and(found)
     }
 
     fn step(&mut self, node: &'a Node) -> Outcome {
@@ -148,18 +208,29 @@ impl<'a> Evaluator<'a> {
             Node::Has(of, name) if self.is_variables(of) => {
                 self.variable(name).map(|_| true.into())
             }
-            Node::Select(of, name) => select(&self.eval(of)?, name, false),
+            Node::Select(of, name) => {
+                let of = self.resolve(of)?;
+                let found = select(&self.marks, &of, name, false);
+                self.pay_lookup(found)
+            }
             Node::Has(of, name) => {
-                Ok(as_optional(&select(&self.eval(of)?, name, true)?).flatten().is_some().into())
+                let of = self.resolve(of)?;
+                self.pay(1)?;
+                Ok(as_optional(&select(&self.marks, &of, name, true)?).flatten().is_some().into())
             }
             Node::Matches(text, pattern) => {
-                let Value::String(text) = self.eval(text)? else { return Err(Error::Overload) };
-                self.charge(text.len() * pattern.len().div_ceil(4))?;
+                let text = self.eval(text)?;
+                self.pay(cost::of_match(&text, pattern.chars().count()))?;
+                let Value::String(text) = text else { return Err(Error::Overload) };
+                self.charge(text.len() * pattern.len().div_ceil(4).max(1))?;
                 Ok(crate::pattern::compile(pattern).map_err(Error::Failed)?.is_match(&text).into())
             }
             Node::Sum(list, zero) => match (self.eval(list)?, zero.get()) {
                 (Value::List(items), Some(zero)) if items.is_empty() => Ok(zero.clone()),
-                (list, _) => self.function("sum", true, &[list]),
+                (list, _) => {
+                    let sum = self.function("sum", true, std::slice::from_ref(&list))?;
+                    self.pay(cost::traversal(&list)).map(|()| sum)
+                }
             },
             Node::List(items) => {
                 let items =
@@ -174,7 +245,9 @@ impl<'a> Evaluator<'a> {
                 }
                 Ok(value::map(made))
             }
-            Node::Call { name, method, args } => self.call(name, *method, args),
+            Node::Call { name, method, args, has_one_overload } => {
+                self.call(name, *method, args, has_one_overload.get() == Some(&true))
+            }
             Node::Comprehension(one) => self.comprehension(one),
         }
     }
@@ -191,6 +264,7 @@ impl<'a> Evaluator<'a> {
     }
 
     fn variable(&mut self, name: &'a str) -> Outcome {
+        self.pay(1)?;
         if let Some(known) = self.evaluated.get(name) {
             return known.clone();
         }
@@ -202,8 +276,10 @@ impl<'a> Evaluator<'a> {
         // The result if the variable refers to itself.
         self.evaluated.insert(name, Err(no_such_key(name)));
         let inner = self.bound.split_off(self.declared);
+        let outer = std::mem::take(&mut self.own);
         let outcome = root(program).and_then(|root| self.eval(root));
         let outcome = outcome.and_then(|value| self.charge_size(&value).map(|()| value));
+        self.own = outer;
         self.bound.extend(inner);
         let outcome = outcome.map_err(|why| {
             Error::Failed(format!("composited variable {name:?} fails to evaluate: {why}"))
@@ -213,12 +289,18 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Evaluates a call. The operators that short-circuit come first.
-    fn call(&mut self, name: &str, method: bool, args: &'a [Node]) -> Outcome {
+    fn call(
+        &mut self,
+        name: &str,
+        method: bool,
+        args: &'a [Node],
+        has_one_overload: bool,
+    ) -> Outcome {
         match (name, args) {
             ("_&&_" | "_||_", _) => decide(name == "_||_", args.iter().map(|arg| self.eval(arg))),
             ("_?_:_", [condition, then, otherwise]) => {
                 let holds = truth(&self.eval(condition)?)?;
-                self.eval(if holds { then } else { otherwise })
+                self.resolve(if holds { then } else { otherwise })
             }
             ("or" | "orValue", [first, otherwise]) => {
                 let first = self.eval(first)?;
@@ -227,16 +309,60 @@ impl<'a> Evaluator<'a> {
                     Some(inner) => Ok(if name == "or" { &first } else { inner }.clone()),
                 }
             }
-            _ => {
-                let args = args.iter().map(|arg| self.eval(arg)).collect::<Outcome<Vec<_>>>()?;
-                self.function(name, method, &args)
+            ("@in", [_, Node::List(items)]) if items.is_empty() => Ok(false.into()),
+            (_, [of, at]) if cost::LOOKUPS.contains(&name) => {
+                let args = [self.resolve(of)?, self.resolve(at)?];
+                let found = self.function(name, method, &args);
+                self.pay_lookup(found)
             }
+            _ => self.strict_call(name, method, args, has_one_overload),
         }
     }
 
+    /// A call that needs all its arguments. As upstream, it has a cost even if one of two fails.
+    fn strict_call(
+        &mut self,
+        name: &str,
+        method: bool,
+        nodes: &'a [Node],
+        has_one_overload: bool,
+    ) -> Outcome {
+        let mut args = Vec::with_capacity(nodes.len());
+        let mut status: Outcome<()> = Ok(());
+        let mut ends_with_constant = false;
+        for node in nodes {
+            if nodes.len() > 2 {
+                status.clone()?;
+            }
+            let before = self.computed;
+            let arg = self.eval(node);
+            ends_with_constant = self.computed == before;
+            if let Err(error) = &arg
+                && status.is_ok()
+            {
+                status = Err(error.clone());
+            }
+            args.push(arg.unwrap_or(Value::Null));
+        }
+
+        let outcome = status.and_then(|()| self.function(name, method, &args));
+        // Finding the price may read what the call has not read.
+        if outcome.is_err() || name == "includes" {
+            let walks = cost::TRAVERSALS.contains(&name);
+            let mut read = args.iter().filter(|arg| walks || matches!(arg, Value::String(_)));
+            read.try_for_each(|arg| self.charge_size(arg))?;
+        }
+        let result = outcome.clone().unwrap_or(Value::Null);
+        let call =
+            cost::Call { name, args: &args, result: &result, has_one_overload, ends_with_constant };
+        self.pay(call.cost()).and(outcome)
+    }
+
     fn comprehension(&mut self, one: &'a Comprehension) -> Outcome {
+        let before = self.own.cost;
         let range = self.eval(&one.range)?;
-        let pairs: Vec<(Value, Value)> = match (object::contents(&range), one.kind) {
+        let cost_of_range = self.own.cost - before;
+        let pairs: Vec<(Value, Value)> = match (&range, one.kind) {
             (_, Macro::OptMap | Macro::OptFlatMap) => {
                 let inner = as_optional(&range).ok_or(Error::Overload)?;
                 inner.map(|inner| (Value::Null, inner.clone())).into_iter().collect()
@@ -244,6 +370,7 @@ impl<'a> Evaluator<'a> {
             (Value::List(items), _) => (0..).map(Value::Int).zip(items.iter().cloned()).collect(),
             (Value::Map(fields), _) => {
                 let pair = |(key, item): (Key, Value)| {
+                    let key = self.marks.visible_key(&range, key);
                     (Value::from(&key), if one.names.len() == 1 { Value::from(key) } else { item })
                 };
                 value::entries(fields).into_iter().map(pair).collect()
@@ -251,17 +378,33 @@ impl<'a> Evaluator<'a> {
             _ => return Err(Error::Overload),
         };
         self.charge(pairs.len())?;
+        self.pay(cost::of_macro(one.kind))?;
+        if matches!(one.kind, Macro::OptMap | Macro::OptFlatMap) && !pairs.is_empty() {
+            // Upstream evaluates the optional a second time.
+            self.pay(cost_of_range)?;
+        }
         self.holding(pairs.len(), |this| this.iterate(one, pairs))
     }
 
     fn iterate(&mut self, one: &'a Comprehension, pairs: Vec<(Value, Value)>) -> Outcome {
-        let results = pairs.into_iter().filter_map(|pair| {
+        let mut pairs = pairs.into_iter();
+        let results = pairs.by_ref().filter_map(|pair| {
             Some(self.iteration(one, &pair).transpose()?.map(|result| (pair, result)))
         });
         if let Macro::All | Macro::Exists = one.kind {
-            return decide(one.kind == Macro::Exists, results.map(|result| Ok(result?.1)));
+            let verdict = decide(one.kind == Macro::Exists, results.map(|result| Ok(result?.1)));
+            if pairs.next().is_some() {
+                self.pay(cost::of_loop_condition(one.kind))?;
+            }
+            return verdict;
         }
-        gather(one.kind, results.collect::<Outcome<_>>()?)
+
+        let results = results.collect::<Outcome<Vec<_>>>()?;
+        if one.kind == Macro::SortBy {
+            let sorting = cost::of_sorting(results.len(), results.first().map(|(_, key)| key));
+            self.pay(if one.has_typed_body.get() == Some(&true) { sorting } else { 1 })?;
+        }
+        gather(one.kind, results)
     }
 
     /// The body of a comprehension for one item, unless that is filtered out.
@@ -271,13 +414,21 @@ impl<'a> Evaluator<'a> {
         (key, item): &(Value, Value),
     ) -> Outcome<Option<Value>> {
         self.charge(STEP)?;
+        self.pay(cost::of_loop_condition(one.kind))?;
         let outer = self.bound.len();
         self.bound
             .extend(one.names.iter().rev().map(String::as_str).zip([item.clone(), key.clone()]));
         let passes = one.filter.as_ref().map_or(Ok(true), |filter| truth(&self.eval(filter)?));
-        let result = passes.and_then(|passes| passes.then(|| self.eval(&one.body)).transpose());
+        let result = passes.and_then(|passes| passes.then(|| self.body(one)).transpose());
         self.bound.truncate(outer);
         result
+    }
+
+    fn body(&mut self, one: &'a Comprehension) -> Outcome {
+        let before = self.computed;
+        let body = self.eval(&one.body);
+        self.pay(cost::of_loop_step(one.kind, body.as_ref().ok(), self.computed == before))?;
+        body
     }
 }
 
@@ -331,15 +482,14 @@ fn decide(decisive: bool, operands: impl Iterator<Item = Outcome>) -> Outcome {
 }
 
 /// `of.name`, or `of.?name`. Selecting from an optional yields an optional.
-pub(super) fn select(of: &Value, name: &str, maybe: bool) -> Outcome {
+pub(super) fn select(marks: &Marks, of: &Value, name: &str, maybe: bool) -> Outcome {
     if let Some(inner) = as_optional(of) {
-        return inner.map_or_else(|| Ok(optional(None)), |inner| select(inner, name, true));
+        return inner.map_or_else(|| Ok(optional(None)), |inner| select(marks, inner, name, true));
     }
     if let Some(object) = value::downcast::<Object>(of) {
         return Ok(object.select(name, maybe));
     }
-    let found = value::field(of, name).or_else(|| value::field(of, &value::unescape(name)));
-    let found = found.cloned().or_else(|| super::authorizer::select(of, name));
+    let found = marks.field(of, name).cloned();
     if maybe { Ok(optional(found)) } else { found.ok_or_else(|| no_such_key(name)) }
 }
 

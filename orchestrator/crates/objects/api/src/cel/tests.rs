@@ -116,6 +116,31 @@ fn nested_type_names_must_match_their_fields_where_upstream_checks_them() {
 }
 
 #[test]
+fn evaluation_costs_what_it_costs_upstream() {
+    let object = json!({
+        "data": {"a": "a", "s": "ü".repeat(25)}, "metadata": {"finalizers": ["a/a", "a/b", "a/c"]},
+    });
+    let variables = [("big".to_owned(), Program::compile("lists.range(700).sort().size()", &[]))];
+    let authorizer = Authorizer::default();
+
+    let mut wrong = Vec::new();
+    let lines = include_str!("test_costs.txt").lines().filter(|line| !line.starts_with('#'));
+    for (expected, text) in lines.filter_map(|line| line.split_once(" ; ")) {
+        let program = Program::compile(text, &["object", "variables", "authorizer"]);
+        let checked = program.check(&[]).map(drop);
+        let mut evaluator = Evaluator::new(BUDGET, &variables);
+        evaluator.bind_authorizer(&authorizer, Check::new());
+        let object = evaluator.import(&object, &json!(null));
+        evaluator.bind("object", object);
+        let outcome = evaluator.eval_bool(&program);
+        if expected.parse::<usize>() != Ok(evaluator.last_cost()) {
+            wrong.push((text, expected, evaluator.last_cost(), checked, outcome));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
 fn failing_expressions() {
     let doubled = format!("['a']{} == []", ".map(x, x + x)".repeat(40));
     let shared = format!("[1]{} == []", ".map(x, [x, x])".repeat(40));

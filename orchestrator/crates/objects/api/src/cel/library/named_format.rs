@@ -53,6 +53,19 @@ pub(super) fn call(name: &str, args: &[Value]) -> Called {
     })
 }
 
+/// The length of the regular expression by which upstream prices a format's `validate`.
+pub(in crate::cel) fn pattern_size(format: &Value) -> Option<usize> {
+    Some(match FORMATS[downcast::<Format>(format)?.0].0 {
+        "dns1123Subdomain" | "dns1123SubdomainPrefix" | "qualifiedName" => 60,
+        "labelValue" => 40,
+        "uri" => 1103,
+        "uuid" => 70,
+        "byte" => 84,
+        "date" | "datetime" => 71,
+        _ => 30,
+    })
+}
+
 fn named(name: &str) -> Option<Value> {
     let index = FORMATS.iter().position(|format| format.0 == name)?;
     Some(Value::Opaque(Arc::new(Format(index))))
