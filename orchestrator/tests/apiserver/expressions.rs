@@ -200,7 +200,9 @@ async fn rules_hold_for_values_and_for_changes() {
     api.apply(&[], &stricter).await.succeeded();
     api.line("wait --for=jsonpath={.status.acceptedNames.shortNames[0]}=r crd/ranges.example.com")
         .await;
-    range("{name: a, min: 2, max: 2}, {name: b, min: 0, max: 1}").await.succeeded();
+    let spared = range("{name: a, min: 2, max: 2}, {name: b, min: 0, max: 1}").await;
+    spared.succeeded();
+    assert!(spared.err.contains("Warning: spec[0].max: Invalid value: failed"), "{}", spared.err);
     range("{name: a, min: 3, max: 3}").await.failed("failed rule");
     api.end().await;
 }

@@ -406,7 +406,9 @@ impl Write<'_> {
     fn validate(&self, current: &Object, next: &Object) -> Result<(), Status> {
         let Self { registry, subresource, options, .. } = *self;
         let kind = self.kind.hub();
-        let mut causes = validate::update(kind, subresource, current, next, registry.limits());
+        let limits = registry.limits();
+        let mut causes =
+            validate::update_and_warn(kind, subresource, current, next, limits, &options.warnings);
         causes.extend(validate::version(self.kind, Some(current), next));
         if !causes.is_empty() {
             return Err(match subresource {

@@ -83,41 +83,44 @@ pub type NameForm = fn(&str) -> Vec<String>;
 
 /// Collects field errors, like upstream's `field.ErrorList`.
 #[derive(Debug, Default)]
-pub struct Causes(Vec<Cause>);
+pub struct Causes {
+    errors: Vec<Cause>,
+    warnings: Vec<Cause>,
+}
 
 impl Causes {
     /// The errors, in the order in which they were added.
     pub fn into_vec(self) -> Vec<Cause> {
-        self.0
+        self.errors
     }
 
     /// The 422 status for an object, if there are errors.
     pub fn into_result(self, kind: &Kind, name: &str) -> Result<(), Status> {
-        if self.0.is_empty() { Ok(()) } else { Err(Status::invalid(kind, name, self.0)) }
+        if self.errors.is_empty() { Ok(()) } else { Err(Status::invalid(kind, name, self.errors)) }
     }
 
     fn push(&mut self, cause: Cause) {
         if !self.is_full() {
-            self.0.push(cause);
+            self.errors.push(cause);
         }
     }
 
     /// The number of errors so far.
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.errors.len()
     }
 
     /// Whether further errors are dropped.
     #[doc(hidden)]
     pub fn is_full(&self) -> bool {
-        let bytes = self.0.iter().map(|cause| cause.field.len() + cause.message.len());
-        self.0.len() >= CAUSES_MAX || bytes.sum::<usize>() >= CAUSES_BYTES_MAX
+        let bytes = self.errors.iter().map(|cause| cause.field.len() + cause.message.len());
+        self.errors.len() >= CAUSES_MAX || bytes.sum::<usize>() >= CAUSES_BYTES_MAX
     }
 
     /// Appends a detail to the last error.
     pub fn explain(&mut self, why: &str) {
         if !self.is_full()
-            && let Some(last) = self.0.last_mut()
+            && let Some(last) = self.errors.last_mut()
         {
             last.message = format!("{}: {why}", last.message);
         }
@@ -277,7 +280,20 @@ pub fn append(causes: &mut Causes, other: Causes) {
 
 /// The errors so far.
 pub fn collected(causes: &Causes) -> &[Cause] {
-    &causes.0
+    &causes.errors
+}
+
+/// Keeps the errors that `report` adds as warnings, which refuse nothing.
+pub fn as_warnings(causes: &mut Causes, report: impl FnOnce(&mut Causes)) {
+    let mut tolerated =
+        Causes { errors: std::mem::take(&mut causes.warnings), warnings: Vec::new() };
+    report(&mut tolerated);
+    causes.warnings = tolerated.errors;
+}
+
+/// The texts of the warnings.
+pub fn warnings(causes: &Causes) -> impl Iterator<Item = String> {
+    causes.warnings.iter().map(|cause| format!("{}: {}", cause.field, cause.message))
 }
 
 /// The text at a field, empty when absent.

@@ -15,6 +15,7 @@ pub use self::error::{invalid_value, required};
 use super::lifecycle::Subresource;
 use super::object::Object;
 use super::status::Cause;
+use super::warnings::Warnings;
 use object_model::kind::Kind;
 pub use object_model::validate::*;
 
@@ -36,6 +37,18 @@ pub fn update(
     before: &Object,
     after: &Object,
     limits: Limits,
+) -> Vec<Cause> {
+    update_and_warn(kind, subresource, before, after, limits, &Warnings::default())
+}
+
+/// Like [`update`], and warns of the rules that unchanged values of a custom object break.
+pub fn update_and_warn(
+    kind: &Kind,
+    subresource: Subresource,
+    before: &Object,
+    after: &Object,
+    limits: Limits,
+    warnings: &Warnings,
 ) -> Vec<Cause> {
     let mut causes = Causes::default();
     meta::check(kind, after, &mut causes);
@@ -60,6 +73,8 @@ pub fn update(
             }
         }
     }
+    error::warnings(&causes).for_each(|text| warnings.add(text));
+
     let mut causes = causes.into_vec();
     if !causes.is_empty() {
         let mut known = Causes::default();

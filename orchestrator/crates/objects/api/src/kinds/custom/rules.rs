@@ -2,7 +2,8 @@
 //!
 //! A rule sees the value that it is attached to as `self`. A rule that uses `oldSelf` is a
 //! *transition rule*: it runs where an update has both an old and a new value. Any other rule
-//! *ratchets*: an unchanged value may go on breaking it.
+//! *ratchets*: an unchanged value may go on breaking it, with a warning. A rule that cannot be
+//! evaluated refuses even that value.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use serde_json::Value;
 use super::ratchet::is_unchanged;
 use super::structure::{below, error_path, property};
 use crate::cel::{self, Error, Evaluator, Program, Type};
-use crate::validate::error::{Causes, collected, text};
+use crate::validate::error::{Causes, Path, as_warnings, collected, text};
 
 pub(super) const RULES: &str = "x-kubernetes-validations";
 pub(super) const DECLARED: [&str; 2] = ["self", "oldSelf"];
@@ -56,8 +57,7 @@ impl Rules {
             schema[RULES].as_array().into_iter().flatten().map(Rule::compile).collect();
         let this = LazyCell::new(|| Type::of_schema(schema, is_root));
         for rule in &own {
-            let programs = rule.message.iter().chain([&rule.program]);
-            for program in programs.filter(|program| program.needs_types()) {
+            for program in rule.message.iter().chain([&rule.program]) {
                 let old = old_self_type(&rule.spec, &this);
                 let _ = program.check(&[("self", &*this), ("oldSelf", &old)]);
             }
@@ -122,6 +122,8 @@ impl Rules {
         at.old = at.old.filter(|old| !old.0.is_null());
         at.unchanged =
             at.unchanged || at.old.is_some_and(|old| is_unchanged(at.schema, old.0, at.new.0));
+        // Conversion hides whether these two have changed.
+        at.unchanged &= !matches!(at.path.as_str(), "apiVersion" | "kind");
         self.own.iter().try_for_each(|rule| rule.check(&at, evaluator, causes))?;
         for (name, rules) in &self.properties {
             if let Some(field) = at.field(name, below(&at.path, name)) {
@@ -244,7 +246,9 @@ impl Rule {
         if self.spec["optionalOldSelf"] == true {
             old = Some(cel::optional(old));
         }
-        if if self.program.uses("oldSelf") { old.is_none() } else { at.unchanged } {
+        let is_transition = self.program.uses("oldSelf");
+        let ratchets = at.unchanged && !is_transition;
+        if (is_transition && old.is_none()) || (ratchets && evaluator.is_out_of_work()) {
             return Some(());
         }
         evaluator.bind("self", at.new.1.clone());
@@ -256,8 +260,18 @@ impl Rule {
             Ok(false) => {
                 let why =
                     evaluator.message(self.message.as_ref()).or_else(|| message.map(str::to_owned));
-                self.report(at, &why.unwrap_or_else(|| format!("failed rule: {rule}")), causes);
-                return Some(());
+                let why = why.unwrap_or_else(|| format!("failed rule: {rule}"));
+                let cost = evaluator.check_cost();
+                let report = |causes: &mut Causes| match &cost {
+                    Ok(()) => self.report(at, &why, causes),
+                    Err(limit) => self.report_costly_message(at, limit, causes),
+                };
+                if ratchets {
+                    as_warnings(causes, report);
+                } else {
+                    report(causes);
+                }
+                return cost.ok();
             }
             Err(error) => error,
         };
@@ -273,15 +287,40 @@ impl Rule {
             ),
             Error::Budget => error.to_string(),
         };
-        causes.invalid(&error_path(&at.path), text(at.schema, "type"), &why);
-        matches!(error, Error::Failed(_) | Error::Overload).then_some(())
+
+        let report = |causes: &mut Causes| {
+            causes.invalid(&error_path(&at.path), text(at.schema, "type"), &why)
+        };
+        let is_limit = matches!(error, Error::CallLimit | Error::Budget);
+        if ratchets && is_limit && evaluator.check_cost().is_ok() {
+            // A limit that upstream lacks must not lock a stored object.
+            as_warnings(causes, report);
+            return Some(());
+        }
+        report(causes);
+        (!is_limit).then_some(())
+    }
+
+    fn field_path(&self, at: &Cursor<'_>) -> Path {
+        match resolve_field_path(at.schema, text(&self.spec, "fieldPath")) {
+            Some(further) if !further.is_empty() => error_path(&below(&at.path, &further)),
+            _ => error_path(&at.path),
+        }
+    }
+
+    fn report_costly_message(&self, at: &Cursor<'_>, limit: &Error, causes: &mut Causes) {
+        let end = "no further validation rules will be run";
+        let why = if *limit == Error::Budget {
+            format!("messageExpression evaluation failed due to running out of cost budget, {end}")
+        } else {
+            let source = text(&self.spec, "messageExpression");
+            format!("{end} due to call cost exceeds limit for messageExpression: {source:?}")
+        };
+        causes.invalid(&self.field_path(at), text(at.schema, "type"), &why);
     }
 
     fn report(&self, at: &Cursor<'_>, why: &str, causes: &mut Causes) {
-        let path = match resolve_field_path(at.schema, text(&self.spec, "fieldPath")) {
-            Some(further) if !further.is_empty() => error_path(&below(&at.path, &further)),
-            _ => error_path(&at.path),
-        };
+        let path = self.field_path(at);
         let value = at.new.0;
         match text(&self.spec, "reason") {
             "FieldValueForbidden" => causes.forbidden(&path, why),

@@ -143,6 +143,27 @@ fn the_sum_of_an_empty_list_has_the_type_of_its_items() {
 }
 
 #[test]
+fn a_rule_on_an_unchanged_value_warns_if_false_and_refuses_if_it_fails() {
+    let stored = object("spec", &json!(0));
+    for (rule, refuses, why) in [
+        ("self > 0", false, "spec: Invalid value: 0: failed rule: self > 0"),
+        ("self > oldSelf", true, "failed rule"),
+        ("1 / self > 0", true, "division by zero"),
+        ("lists.range(800).sort() != []", true, "cost limit exceeded"),
+        // Upstream has no limit on items.
+        ("lists.range(600000) != []", false, "cost limit exceeded"),
+    ] {
+        let kind = kind(&json!({"type": "integer", "x-kubernetes-validations": [{"rule": rule}]}));
+        let warnings = crate::warnings::Warnings::default();
+        let (main, limits) = (Subresource::Main, Limits::default());
+        let errors = validate::update_and_warn(&kind, main, &stored, &stored, limits, &warnings);
+        let (errors, warnings) = (lines(&errors), warnings.take().concat());
+        let (said, other) = if refuses { (errors, warnings) } else { (warnings, errors) };
+        assert!(said.contains(why) && other.is_empty(), "{rule}: {said}; {other}");
+    }
+}
+
+#[test]
 fn rules_do_not_run_on_values_beyond_their_bounds() {
     let schema = json!({
         "type": "object", "properties": {"a.b": {"type": "string", "maxLength": 1}},
