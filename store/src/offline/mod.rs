@@ -141,9 +141,12 @@ impl<E: std::error::Error> From<E> for Failure {
 }
 
 /// What all commands are given.
+#[derive(Clone)]
 struct Context {
     format: Format,
     timeout: Duration,
+    /// Takes the progress messages of code that also runs in a server, where they go to the log.
+    progress: fn(&str),
 }
 
 impl Context {
@@ -200,7 +203,7 @@ fn run(command: Command) -> Result<(), Failure> {
         let text = format!("{} not supported as output format", command.write_out);
         return Err(Failure { code: BAD_FEATURE, text });
     }
-    let context = Context { format, timeout: command.timeout };
+    let context = Context { format, timeout: command.timeout, progress: Context::report };
     match command.action {
         Action::Snapshot(Snapshot::Restore(restore)) => restore.run(&context),
         Action::Snapshot(Snapshot::Status(status)) => status.run(&context),

@@ -108,7 +108,7 @@ pub(super) fn retry_while_locked<T>(
                     return Err(Failure::new(format!("{fault}; stop the server first")));
                 }
                 if waited.is_zero() {
-                    Context::report(&format!("{fault}; waiting for it"));
+                    (context.progress)(&format!("{fault}; waiting for it"));
                 }
                 thread::sleep(LOCK_PAUSE);
                 waited += LOCK_PAUSE;

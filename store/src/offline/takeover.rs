@@ -155,7 +155,11 @@ impl Takeover {
     /// `None` if there is nothing to take over.
     pub(crate) fn begin(data_dir: &Path, wal_dir: &Path) -> Result<Option<Self>, TakeoverError> {
         let Some(path) = locate(data_dir, wal_dir)? else { return Ok(None) };
-        let context = Context { format: Format::Simple, timeout: DATA_DIRECTORY_LOCK_TIMEOUT };
+        let context = Context {
+            format: Format::Simple,
+            timeout: DATA_DIRECTORY_LOCK_TIMEOUT,
+            progress: |text| tracing::info!("{text}"),
+        };
         let etcd = Etcd::open_stopped(&path, wal_dir, &context).map_err(unusable)?;
         if let Some(obstacle) = etcd.obstacles(false).into_iter().next() {
             return Err(obstacle);
@@ -174,7 +178,6 @@ impl Takeover {
             context: &context,
             identity: etcd.identity(),
             spared_bytes: None,
-            report: |text| tracing::info!("{text}"),
         };
         let conversion = round.run(&etcd.database).map_err(unusable)?;
         Ok(Some(Self { data_dir: data_dir.to_owned(), etcd, conversion, lock }))

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use serde_json::Value;
-use tests::process::Process;
+use tests::process::{Process, eventually};
 use tests::server::{Program, Server, free_port};
 use tests::tools;
 use tests::world::{assert_error, text};
@@ -16,6 +16,7 @@ use super::full_disk::Volume;
 use super::snapshot::{Tools, contents, fill, good, json, path, run};
 
 const FALLBACK: &str = "the preparation cannot be used";
+const CORRUPTION_CHECK: &str = "--feature-gates=InitialCorruptCheck=true";
 
 fn store(args: &[&str]) -> Command {
     let mut command = Command::new(tools::ours("store"));
@@ -34,6 +35,11 @@ fn status(tools: &Tools, server: &Server) -> Value {
 
 fn revision(tools: &Tools, server: &Server) -> i64 {
     status(tools, server)["header"]["revision"].as_i64().expect("a number")
+}
+
+fn is_leader(tools: &Tools, server: &Server) -> bool {
+    let status = status(tools, server);
+    status["leader"] == status["header"]["member_id"]
 }
 
 /// Starts the store in the place of stopped members, and waits until all serve.
@@ -126,12 +132,15 @@ fn a_preparation_follows_etcd_until_it_stops_or_the_store_starts() {
     assert!(first.output().contains(&format!("up to revision {now}:")), "{}", first.output());
 
     let mut second = follow("second");
+    let logged = server.process.output().len();
     switch(std::slice::from_mut(&mut server));
     assert!(second.wait().success());
     assert!(second.output().contains("the store has started"), "{}", second.output());
     for whole_read in [FALLBACK, "comparing all keys"] {
         assert!(!server.process.output().contains(whole_read));
     }
+    let log = server.process.output().split_off(logged);
+    assert!(log.lines().all(|line| line.starts_with('{')), "{log}");
     assert_eq!(contents(&tools, &server, now, &leases), expected);
 }
 
@@ -227,10 +236,7 @@ fn a_member_that_stopped_early_fetches_the_last_writes() {
     let Some(tools) = Tools::find(test) else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let mut members = start_three(&tools, dir.path());
-    members.sort_by_cached_key(|member| {
-        let status = status(&tools, member);
-        status["leader"] == status["header"]["member_id"]
-    });
+    members.sort_by_cached_key(|member| is_leader(&tools, member));
     tools.ctl(&members[0], &["put", "early", "1"]);
     good(&mut beside(&members[0], "prepare"));
 
@@ -253,6 +259,61 @@ fn a_member_that_stopped_early_fetches_the_last_writes() {
     for member in &members {
         assert_eq!(contents(&tools, member, now, &[]), expected);
     }
+}
+
+#[test]
+fn only_the_first_start_serves_before_its_corruption_check() {
+    const PASSED: &str = "initial corruption checking passed";
+    let test = "moving::only_the_first_start_serves_before_its_corruption_check";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let etcd = Program::Peer(tools.etcd.clone());
+    let mut server = Server::start(etcd, &dir.path().join("data"), &[CORRUPTION_CHECK]);
+    tools.ctl(&server, &["put", "key", "value"]);
+
+    for is_first in [true, false] {
+        server.process.stop();
+        let logged = server.process.output().len();
+        switch(std::slice::from_mut(&mut server));
+        server.process.wait_for(PASSED, logged);
+
+        let log = server.process.output().split_off(logged);
+        assert_eq!(log.find("ready to serve") < log.find(PASSED), is_first, "{log}");
+    }
+}
+
+#[test]
+fn the_deferred_corruption_check_raises_the_alarm() {
+    const VALUE: &str = "a value to damage";
+    let test = "moving::the_deferred_corruption_check_raises_the_alarm";
+    let Some(tools) = Tools::find(test) else { return };
+    let dir = tempfile::tempdir().expect("a directory");
+    let etcd = Program::Peer(tools.etcd.clone());
+    let mut members = Server::start_cluster(&etcd, dir.path(), 3, &[CORRUPTION_CHECK]);
+    let damaged = status(&tools, &members[0])["header"]["member_id"].take();
+    tools.ctl(&members[0], &["put", "key", VALUE]);
+
+    // All stop at the same entry, so no snapshot replaces the damaged data.
+    for member in &members {
+        tools.ctl(member, &["get", "key"]);
+    }
+    members.sort_by_cached_key(|member| is_leader(&tools, member));
+    for member in &mut members {
+        member.process.stop();
+    }
+
+    // Free pages may hold copies of the value.
+    let database = dir.path().join("m0/member/snap/db");
+    let mut bytes = fs::read(&database).expect("etcd has written it");
+    while let Some(at) = bytes.windows(VALUE.len()).position(|found| found == VALUE.as_bytes()) {
+        bytes[at] = b'A';
+    }
+    fs::write(&database, bytes).expect("room");
+
+    switch(&mut members);
+    let alarms = || tools.ctl(&members[0], &["alarm", "list"]);
+    eventually("an alarm is raised", || alarms().contains("CORRUPT").then_some(()));
+    assert_eq!(alarms().trim(), format!("memberID:{damaged} alarm:CORRUPT"));
 }
 
 /// Three stopped members of etcd. The first `restored` are restored from a backup, with the same ids.

@@ -207,7 +207,7 @@ fn prepare(parsed: Parsed, follows: bool, context: &Context) -> Result<(), Failu
         _lock: lock,
         database: path.strip_prefix(&member)?.to_owned(),
         identity: read_etcd(&config, &path)?.identity(),
-        context: Context { format: context.format, timeout: context.timeout },
+        context: context.clone(),
         follows,
     };
     enter_as_owner(&member)?;

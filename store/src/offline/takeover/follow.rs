@@ -97,7 +97,6 @@ impl Preparation {
             context: &self.context,
             identity: self.identity,
             spared_bytes: Some(SPARED_BYTES),
-            report: Context::report,
         };
         let mut conversion = round.run(&open()?)?;
 

@@ -27,8 +27,6 @@ pub(super) struct Round<'a> {
     pub(super) identity: Identity,
     /// The disk space to leave to etcd, if it may be running.
     pub(super) spared_bytes: Option<u64>,
-    /// Takes the lines for the operator.
-    pub(super) report: fn(&str),
 }
 
 impl Round<'_> {
@@ -44,7 +42,7 @@ impl Round<'_> {
             })?;
             match continued {
                 Ok(conversion) => return Ok(conversion),
-                Err(error) => (self.report)(&format!(
+                Err(error) => (self.context.progress)(&format!(
                     "the preparation cannot be used, so all data are converted: {}",
                     in_full(&error)
                 )),
@@ -69,7 +67,7 @@ impl Round<'_> {
         }
         conversion.catch_up(database, &mut |versions: u64| {
             if versions.is_multiple_of(PROGRESS_EVERY) {
-                (self.report)(&format!("{versions} versions converted so far"));
+                (self.context.progress)(&format!("{versions} versions converted so far"));
             }
         })?;
         Ok(conversion)
