@@ -10,7 +10,6 @@ use tonic::body::Body;
 use super::{Query, TEXT, no_sniffing, refuse, respond};
 use crate::command::{AlarmKind, KeyRange, RangeQuery};
 use crate::metrics::{Check, List, Metrics};
-use crate::raft::Peers as _;
 use crate::rpc::Member;
 
 /// `/health`: alarms, a leader, and a read.
@@ -133,35 +132,13 @@ async fn read(member: &Member, local: bool) -> Result<(), String> {
         tokio::select! {
             biased;
             linearized = member.linearize() => linearized.map_err(|error| error.to_string())?,
-            () = Box::pin(wait_until_only_busy(member)) => {}
+            // All members apply a long entry at the same time. If they failed their checks for it, a
+            // load balancer would have none left for the renewals of leases.
+            _ = Box::pin(member.wait_until_only_busy()) => {}
         }
     }
     let query = RangeQuery::new(KeyRange::Key("health".into()));
     member.reader.view().range(&query).map(|_| ()).map_err(|error| error.to_string())
-}
-
-/// Returns once the member is found in one long entry, not stalled, and under a leader that a quorum
-/// confirms. All members apply that entry at the same time: if they failed their checks for it, a load
-/// balancer would have none left for the renewals of leases.
-async fn wait_until_only_busy(member: &Member) {
-    let raft = &member.raft;
-    // After a start the member must first catch up.
-    member.ready.cancelled().await;
-    loop {
-        let applied = raft.status().applied;
-        tokio::time::sleep(member.election_timeout / 5).await;
-        if !raft.watchdog().is_applying_long() || raft.status().applied != applied {
-            continue;
-        }
-
-        let has_quorum = match member.remote_leader() {
-            Some(leader) => matches!(member.peers.read_index(&leader).await, Ok(Some(_))),
-            None => raft.confirm_leadership(member.election_timeout).await.is_ok(),
-        };
-        if has_quorum && raft.watchdog().check_health().is_ok() {
-            return;
-        }
-    }
 }
 
 #[cfg(test)]

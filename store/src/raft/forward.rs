@@ -133,7 +133,7 @@ pub(super) async fn propose_locally<S: StateMachine>(
     term: u64,
     batch: Batch,
 ) -> ProposeResult {
-    if progress.watchdog.sidelined().is_some() || progress.backlog() > BACKLOG_MAX {
+    if progress.watchdog.sidelined().is_some() || progress.backlog() > backlog_max(&batch) {
         return ProposeResult::Refused;
     }
 
@@ -149,6 +149,12 @@ pub(super) async fn propose_locally<S: StateMachine>(
         Ok(Err(ClientWriteError::ForwardToLeader(_))) => ProposeResult::Refused,
         _ => ProposeResult::MaybeAppended,
     }
+}
+
+/// The backlog above which an entry is refused. Renewals wait for lease checkpoints, so those have
+/// room that writes cannot use up.
+fn backlog_max(batch: &Batch) -> u64 {
+    if batch.is_lease_checkpoint() { BACKLOG_MAX + BACKLOG_MAX / 5 } else { BACKLOG_MAX }
 }
 
 /// Routes the batcher's entries to the leader's log.

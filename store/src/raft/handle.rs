@@ -8,6 +8,7 @@ use super::peers::{PeerAddress, PeerHandler};
 use super::propose::{Proposal, Unavailable};
 use super::replies::Caller;
 use super::types::Batch;
+use super::unapplied_auth;
 use super::unapplied_leases::UnappliedCheckpoint;
 use super::watchdog::Watchdog;
 use crate::command::{Command, LeaseId, Outcome, Sender};
@@ -198,10 +199,18 @@ impl Handle {
         confirm::read_index(&self.progress, Some(follower), self.request_timeout).await.ok()
     }
 
-    /// Returns once a quorum has confirmed that this member leads, and it knows the lease commands
-    /// in its log. Does not wait for its apply.
-    pub(crate) async fn confirm_leadership(&self, time_limit: Duration) -> Result<(), Unavailable> {
-        confirm::read_index(&self.progress, None, time_limit).await.map(drop)
+    /// Returns a read index once a quorum has confirmed that this member leads, and it knows the
+    /// lease commands in its log. Does not wait for its apply.
+    pub(crate) async fn confirm_leadership(
+        &self,
+        time_limit: Duration,
+    ) -> Result<u64, Unavailable> {
+        confirm::read_index(&self.progress, None, time_limit).await
+    }
+
+    /// Waits until every auth command up to `index` is applied. Other commands may still wait.
+    pub(crate) async fn wait_for_auth_commands(&self, index: u64) {
+        unapplied_auth::wait_until_applied(&self.progress, index).await;
     }
 
     /// Whether this leader's log has a revocation of the lease that is not applied yet.

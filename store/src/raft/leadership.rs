@@ -17,6 +17,7 @@ use super::election::VoteSync;
 use super::forward::PendingProposals;
 use super::snapshots::SnapshotsInFlight;
 use super::types::{AppliedState, Entry, Peer, Vote};
+use super::unapplied_auth::UnappliedAuth;
 use super::unapplied_leases::UnappliedLeases;
 use super::watchdog::Watchdog;
 use crate::seeded_bugs::Bug;
@@ -93,6 +94,7 @@ pub(crate) struct Progress {
     pub(super) vote_sync: watch::Sender<VoteSync>,
     pub(super) acks: Acks,
     pub(super) watchdog: Watchdog,
+    pub(super) unapplied_auth: UnappliedAuth,
     pub(super) unapplied_leases: UnappliedLeases,
     pub(super) pending_proposals: PendingProposals,
     pub(super) sending: Arc<SnapshotsInFlight>,
@@ -140,6 +142,7 @@ impl Progress {
             vote_sync: watch::Sender::new(VoteSync::Done { took: Duration::ZERO }),
             acks: Acks::default(),
             watchdog: Watchdog::default(),
+            unapplied_auth: UnappliedAuth::default(),
             unapplied_leases: UnappliedLeases::default(),
             pending_proposals: PendingProposals::new(me, 0),
             sending: Arc::default(),

@@ -20,7 +20,8 @@
 //! - [`leadership`]: the current leader and indexes; [`check_quorum`]: detects a lost leader or
 //!   quorum; [`election`]: the election timer; [`members`]: membership changes; [`run`]: the thread
 //!   that runs all of it.
-//! - [`watchdog`]: a stalled member gives way; [`unapplied_leases`]: the log as renewals need it.
+//! - [`watchdog`]: a stalled member gives way; [`unapplied_leases`]: the log as renewals need it;
+//!   [`unapplied_auth`]: the log as logins need it.
 //! - A write crosses threads four times: caller → Raft → WAL → Raft → caller. Each crossing costs a
 //!   client 15–30 µs, so batcher, core and apply share one thread. A sole voter has nothing to
 //!   replicate while its disk works, so there the Raft thread writes the log itself, and a write
@@ -56,6 +57,7 @@ mod replication;
 mod run;
 mod snapshots;
 mod types;
+mod unapplied_auth;
 mod unapplied_leases;
 mod watchdog;
 

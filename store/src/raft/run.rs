@@ -20,7 +20,7 @@ use super::propose::{self, Proposal};
 use super::reads::{READS_WAITING_MAX, ReadIndexer};
 use super::replies::Caller;
 use super::types::{Peer, Types};
-use super::{check_quorum, confirm, election, unapplied_leases, watchdog};
+use super::{check_quorum, confirm, election, unapplied_auth, unapplied_leases, watchdog};
 use crate::limits::PROPOSALS_WAITING_MAX;
 use crate::wal::writer::AbortOnPanic;
 use crate::wal::{self, Wal};
@@ -250,6 +250,7 @@ impl Member {
             spawn(confirm::request_acks(progress.clone(), peers)),
             spawn(changes.run(self.changing)),
             spawn(deliver_heartbeats),
+            spawn(unapplied_auth::run(progress.clone(), log.clone())),
             spawn(unapplied_leases::inherit(progress.clone(), log.clone(), heartbeat)),
             spawn(check_quorum::watch(raft.clone(), progress.clone(), heartbeat, election_timeout)),
             spawn(election::run(raft.clone(), progress.clone(), election_timeout)),

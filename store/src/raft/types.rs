@@ -109,6 +109,12 @@ impl Batch {
         Ok(Self { body, origin: Some(origin), commands: None })
     }
 
+    /// Whether the batch is decoded, and holds nothing but lease checkpoints.
+    pub(super) fn is_lease_checkpoint(&self) -> bool {
+        let Some(commands) = &self.commands else { return false };
+        commands.iter().all(|command| matches!(command.parts().1, Command::LeaseCheckpoint(_)))
+    }
+
     /// The encoded body.
     pub(crate) fn body(&self) -> &Bytes {
         &self.body

@@ -47,9 +47,7 @@ impl UnappliedLeases {
     pub(super) fn appended(&self, batch: &Batch, index: u64, applied: u64) {
         let Some(commands) = &batch.commands else { return };
         self.record(commands, index, applied);
-        if let [command] = commands.as_slice()
-            && matches!(command.parts().1, Command::LeaseCheckpoint(_))
-        {
+        if batch.is_lease_checkpoint() {
             self.checkpoint_origin.send_replace(batch.origin);
         }
     }
@@ -153,6 +151,10 @@ async fn read_earlier_terms(
         }
 
         for entry in entries {
+            // The missing entries are in a snapshot that is not installed yet.
+            if entry.log_id.index != next {
+                return Ok(());
+            }
             if entry.log_id.leader_id.term == term {
                 progress.unapplied_leases.inherited_in.send_replace(term);
                 return Ok(());

@@ -44,7 +44,7 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        self.0.linearize().await.map_err(status::unavailable)?;
+        self.0.linearize_auth().await.map_err(status::unavailable)?;
         let token = self.log_in(&name, &password).await?;
         Ok(Response::new(pb::AuthenticateResponse { header: Some(self.0.header_now()), token }))
     }

@@ -40,6 +40,14 @@ const RENEWALS_IN_FLIGHT_MAX: usize = 64;
 /// unanswered renewal twice a second.
 const RENEWALS_OVERTAKEN_MAX: usize = 512;
 
+/// A lease that another member had at the entry `applied` or a later one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PeerLease {
+    pub(super) applied: u64,
+    /// As granted, in seconds.
+    pub(super) ttl: i64,
+}
+
 /// The lessor with a clock.
 #[derive(Debug)]
 pub(crate) struct Leases {

@@ -72,7 +72,7 @@ use crate::engine::Reader;
 use crate::fault::Error;
 use crate::ids::Ids;
 use crate::limits::{CATCH_UPS_MAX, SLOW_READS_MAX};
-use crate::raft::{self, Unavailable};
+use crate::raft::{self, Peers as _, Unavailable};
 use crate::random::Random;
 use crate::wal::timings::Timings;
 
@@ -185,6 +185,44 @@ impl Member {
         let is_learner = self.raft.is_learner();
         let time_limit = if is_learner { 2 * self.election_timeout } else { self.deadline };
         self.raft.read_index_within(time_limit).await
+    }
+
+    /// Like [`Self::linearize`], but only for users and roles, which a long entry does not hold up.
+    async fn linearize_auth(&self) -> Result<(), Unavailable> {
+        let auth_applied = async {
+            let index = self.wait_until_only_busy().await;
+            self.raft.wait_for_auth_commands(index).await;
+        };
+        tokio::select! {
+            biased;
+            linearized = self.linearize() => linearized,
+            () = Box::pin(auth_applied) => Ok(()),
+        }
+    }
+
+    /// Returns a read index once this member is found in one long entry, not stalled, and under a
+    /// leader that a quorum confirms.
+    pub(crate) async fn wait_until_only_busy(&self) -> u64 {
+        let raft = &self.raft;
+        // After a start the member must first catch up.
+        self.ready.cancelled().await;
+        loop {
+            let applied = raft.status().applied;
+            tokio::time::sleep(self.election_timeout / 5).await;
+            if !raft.watchdog().is_applying_long() || raft.status().applied != applied {
+                continue;
+            }
+
+            let index = match self.remote_leader() {
+                Some(leader) => self.peers.read_index(&leader).await.ok().flatten(),
+                None => raft.confirm_leadership(self.election_timeout).await.ok(),
+            };
+            if let Some(index) = index
+                && raft.watchdog().check_health().is_ok()
+            {
+                return index;
+            }
+        }
     }
 
     /// Waits until a log entry is applied here, for an election timeout at most.

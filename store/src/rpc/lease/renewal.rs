@@ -6,13 +6,15 @@
 //! 1. An entry of the term is committed, and a quorum has confirmed the term since the request
 //!    arrived. So no later leader had been elected by then, and no entry of an earlier term that
 //!    this log lacks can ever be committed. No clock is involved.
-//! 2. The lease is in the applied state, no unapplied entry revokes it, and this leader has not
-//!    decided to revoke it. So no member can have reported it gone.
+//! 2. The lease is in the applied state of this member, or of one that has applied at least as much.
+//!    No unapplied entry revokes it, and this leader has not decided to revoke it. So no member can
+//!    have reported it gone.
 //! 3. The lease has no checkpoint, or its last one is a *committed* zero, and none is on its way to
 //!    the log. A later leader applies that zero before its lessor is promoted, and so counts the
 //!    full TTL, from a time after the request.
 //! 4. This member's lessor has moved the deadline, or is not promoted. [`Leases::promote`] then
 //!    counts the full TTL too, because it ignores a checkpoint that an unapplied entry replaces.
+//!    If this member has not applied the grant yet, the full TTL begins when it does.
 //!
 //! Conditions 2 to 4 are checked under the lessor's lock. Promotions, expiries and checkpoints are
 //! decided under that lock too, so each either is seen by the renewal or takes it into account.
@@ -22,10 +24,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::{LEADER_PAUSE, Leases};
+use super::{LEADER_PAUSE, Leases, PeerLease};
 use crate::command::LeaseId;
 use crate::raft::{self, UnappliedCheckpoint, Unavailable};
 use crate::rpc::Member;
@@ -46,20 +50,25 @@ impl Member {
             return Err(RETRY);
         }
 
-        let is_promoted = self.leases.leading();
-        if is_promoted {
+        let mut at_peer = None;
+        if self.raft.watchdog().is_applying_long() && self.reader.lease_ttls(id).is_none() {
+            let found = Box::pin(self.find_lease_at_peers(id));
+            at_peer = timeout(self.election_timeout / 2, found).await.ok().flatten();
+        }
+
+        let waits_for_grant = at_peer.is_none() && self.leases.leading();
+        if waits_for_grant {
             self.confirm_lease(id).await?;
         } else {
             self.raft.confirm_leadership(self.election_timeout).await?;
         }
 
-        let Some(ttl) = self.try_renew(id, status.term) else {
+        let Some(ttl) = self.try_renew(id, status.term, at_peer) else {
             let _ = timeout(self.election_timeout, self.wait_while_ending(id)).await;
             return Err(RETRY);
         };
 
-        // Only `confirm_lease` waits for a grant that is not applied yet.
-        let may_be_granted = ttl == 0 && !is_promoted;
+        let may_be_granted = ttl == 0 && !waits_for_grant;
         // A later leader may have truncated the entries that `try_renew` looked for.
         if may_be_granted || self.raft.status().term != status.term {
             return Err(RETRY);
@@ -68,18 +77,37 @@ impl Member {
         Ok(ttl)
     }
 
-    /// The lease's TTL if conditions 2 to 4 hold, or zero if the applied state lacks the lease.
-    fn try_renew(&self, id: LeaseId, term: u64) -> Option<i64> {
+    /// Looks for a lease at the members that are ahead of this one. A grant in the log proves
+    /// nothing: it may be refused when it is applied.
+    async fn find_lease_at_peers(&self, id: LeaseId) -> Option<PeerLease> {
+        let others = self.others();
+        let mut responses: FuturesUnordered<_> =
+            others.iter().map(|other| self.peers.applied_lease(other, id)).collect();
+        while let Some(lease) = responses.next().await {
+            if lease.is_some_and(|lease| lease.applied >= self.raft.status().applied) {
+                return lease;
+            }
+        }
+        None
+    }
+
+    /// The lease's TTL if conditions 2 to 4 hold, or zero if no applied state is known to have it.
+    fn try_renew(&self, id: LeaseId, term: u64, at_peer: Option<PeerLease>) -> Option<i64> {
         let mut state = self.leases.lock();
         let is_revoking = self.raft.is_revoking(id);
         let unapplied = self.raft.unapplied_checkpoint(id);
-        let Some((ttl, checkpoint)) = self.reader.lease_ttls(id) else { return Some(0) };
+        let local = self.reader.lease_ttls(id);
+        let (ttl, checkpoint) = match (local, at_peer) {
+            (Some(ttls), _) => ttls,
+            (None, Some(lease)) if lease.applied >= self.raft.status().applied => (lease.ttl, 0),
+            (None, _) => return Some(0),
+        };
         if is_revoking || (state.term == term && state.ended.contains(&id)) {
             return None;
         }
 
         // The deadline moves first: the lease must not expire while its checkpoint is cleared.
-        if state.lessor.leading() {
+        if local.is_some() && state.lessor.leading() {
             state.lessor.renew(id, self.leases.now())?;
         }
 

@@ -36,6 +36,7 @@ use crate::raft::{
     TransferLeader, Unreachable,
 };
 use crate::rpc::Fingerprint;
+use crate::rpc::lease::PeerLease;
 use crate::wal::Vote;
 
 /// How long a member may take to hash all its data. A dead member is noticed sooner.
@@ -81,6 +82,11 @@ struct Remote {
 
 /// Metadata of a `Status` response: the member defragments, or is about to.
 pub(super) const DEFRAGMENTING: &str = "store-defragmenting";
+
+/// Metadata of a `LeaseTimeToLive` response from a member that does not lead and has the lease: its
+/// applied index, and the granted TTL in seconds. Earlier releases send neither.
+pub(super) const APPLIED_INDEX: &str = "store-applied-index";
+pub(super) const GRANTED_TTL: &str = "store-granted-ttl";
 
 /// The result of a probe, beside the peer's versions.
 pub(crate) struct ProbeResult {
@@ -465,6 +471,21 @@ impl PeerClient {
         let request = pb::LeaseRequest { id: id.0 };
         let call = async |mut client: Client| client.renew_lease(request).await;
         self.call(to, time_limit, call, |response| Ok(lease_left(response.into_inner()))).await
+    }
+
+    /// A lease in the applied state of a follower, if it has the lease and answers.
+    pub(in crate::rpc) async fn applied_lease(
+        &self,
+        to: &PeerAddress,
+        id: LeaseId,
+    ) -> Option<PeerLease> {
+        let request = pb::LeaseRequest { id: id.0 };
+        let call = async |mut client: Client| client.lease_time_to_live(request).await;
+        let response = self.call(to, self.0.time_limit, call, Ok).await.ok()?;
+
+        let applied = response.metadata().get(APPLIED_INDEX)?.to_str().ok()?.parse().ok()?;
+        let ttl = response.metadata().get(GRANTED_TTL)?.to_str().ok()?.parse().ok()?;
+        Some(PeerLease { applied, ttl })
     }
 
     /// The remaining TTL of a lease, from the leader.

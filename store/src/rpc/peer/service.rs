@@ -9,7 +9,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::super::{Fingerprint, Member, status};
-use super::client::DEFRAGMENTING;
+use super::client::{APPLIED_INDEX, DEFRAGMENTING, GRANTED_TTL};
 use super::convert;
 use crate::command::{LeaseId, Login, Revision};
 use crate::raft::{SnapshotSession, Unavailable};
@@ -21,6 +21,18 @@ impl PeerService {
     pub(in crate::rpc) fn server(member: Arc<Member>) -> pb::peer_server::PeerServer<Self> {
         let server = pb::peer_server::PeerServer::new(Self(member));
         server.max_decoding_message_size(super::MESSAGE_BYTES_MAX)
+    }
+
+    /// The response about a lease from a member that does not lead.
+    fn applied_lease(&self, id: LeaseId) -> Response<pb::LeaseResponse> {
+        let mut response = Response::new(pb::LeaseResponse::default());
+        // The index is read first: the lease must exist at that entry or a later one.
+        let applied = self.0.raft.status().applied;
+        if let Some((ttl, _)) = self.0.reader.lease_ttls(id) {
+            response.metadata_mut().insert(APPLIED_INDEX, MetadataValue::from(applied));
+            response.metadata_mut().insert(GRANTED_TTL, MetadataValue::from(ttl));
+        }
+        response
     }
 }
 
@@ -241,7 +253,7 @@ impl pb::peer_server::Peer for PeerService {
         let leads = self.0.confirm_lease(id).await.is_ok();
         let remaining = match self.0.leases.remaining(id) {
             Some(remaining) if leads => remaining,
-            _ => return Ok(Response::new(pb::LeaseResponse::default())),
+            _ => return Ok(self.applied_lease(id)),
         };
 
         let mut response = pb::LeaseResponse { leads: true, ..Default::default() };

@@ -161,6 +161,59 @@ fn renewals_and_health_checks_go_on_during_a_long_delete() {
     });
 }
 
+/// Method: only one follower gets past the delete. Leases are granted and revoked through it.
+#[test]
+fn a_lease_granted_behind_a_long_delete_is_renewed_until_it_is_revoked() {
+    passes(async || {
+        let (members, [leader, slow, quick]) = start().await;
+        fill_lease(&quick).await;
+        sleep(SECOND).await;
+        members.stall_database(leader.number, true);
+        members.stall_database(slow.number, true);
+        revoke_all(&quick).await;
+        sleep(SECOND / 10).await;
+
+        quick.grant(7, 600).await;
+        quick.grant(8, 60).await;
+        for client in [&quick, &slow, &leader] {
+            assert_eq!([client.renew(7).await, client.renew(8).await], [600, 60]);
+        }
+        quick.leases().lease_revoke(pb::LeaseRevokeRequest { id: 8 }).await.unwrap();
+        timeout(SECOND / 2, quick.renew(8)).await.unwrap_err();
+
+        members.stall_database(leader.number, false);
+        members.stall_database(slow.number, false);
+        assert_eq!([quick.renew(7).await, quick.renew(8).await], [600, 0]);
+    });
+}
+
+/// Method: auth is off, so a login that does not wait is refused for that reason.
+#[test]
+fn a_login_waits_for_a_long_delete_only_if_an_auth_change_does() {
+    passes(async || {
+        let (members, [leader, slow, quick]) = start().await;
+        let auth = |client: &Client| pb::auth_client::AuthClient::new(client.channel.clone());
+        let login = pb::AuthenticateRequest { name: "alice".into(), password: "p".into() };
+        fill_lease(&quick).await;
+        sleep(SECOND).await;
+        members.stall_database(leader.number, true);
+        members.stall_database(slow.number, true);
+        revoke_all(&quick).await;
+
+        for client in [&leader, &slow] {
+            let refusal = auth(client).authenticate(login.clone()).await.unwrap_err();
+            assert_eq!(refusal.message(), "etcdserver: authentication is not enabled");
+        }
+
+        auth(&quick).role_add(pb::AuthRoleAddRequest { name: "role".into() }).await.unwrap();
+        for client in [&leader, &slow] {
+            timeout(SECOND, auth(client).authenticate(login.clone())).await.unwrap_err();
+        }
+        members.stall_database(leader.number, false);
+        members.stall_database(slow.number, false);
+    });
+}
+
 /// Method: the databases of both followers hang in the delete, so neither applies the revocation.
 #[test]
 fn a_leader_elected_during_a_long_delete_renews_all_but_revoked_leases() {
@@ -222,6 +275,7 @@ fn a_leader_that_regains_its_quorum_during_a_long_delete_renews_all_but_revoked_
 /// Method: three leases have checkpoints. During the delete the old leader renews one, the new leader
 /// another, and nobody the third.
 #[test]
+#[ignore = "suite jepsen"]
 fn no_checkpoint_delays_or_shortens_a_renewal_during_a_long_delete() {
     passes(async || {
         let flags = &["--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true"];
