@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use super::declared;
 use crate::cel::{Program, Type};
 
 /// The types of `request` and `namespaceObject`. Upstream declares only these fields.
-static TYPES: LazyLock<[Type; 2]> = LazyLock::new(|| {
-    let list = |items: &Value| json!({"type": "array", "items": items});
-    let map = |values: &Value| json!({"type": "object", "additionalProperties": values});
-    let string = json!({"type": "string"});
+pub(super) static TYPES: LazyLock<[Type; 2]> = LazyLock::new(|| {
+    let [string, time] = ["string", "timestamp"].map(Type::plain);
+    let list = |items: &Type| Type::generic("list", vec![items.clone()]);
+    let map = |values: &Type| Type::generic("map", vec![string.clone(), values.clone()]);
     let strings = list(&string);
-    let time = json!({"type": "string", "format": "date-time"});
 
     let user = [("username uid", &string), ("groups", &strings), ("extra", &map(&strings))];
     let request = object(&[
@@ -22,15 +21,15 @@ static TYPES: LazyLock<[Type; 2]> = LazyLock::new(|| {
         ("kind requestKind", &object(&[("group version kind", &string)])),
         ("resource requestResource", &object(&[("group version resource", &string)])),
         ("userInfo", &object(&user)),
-        ("dryRun", &json!({"type": "boolean"})),
-        ("options", &Value::Null),
+        ("dryRun", &Type::plain("bool")),
+        ("options", &Type::DYN),
     ]);
 
     let metadata = object(&[
         ("name generateName namespace UID resourceVersion", &string),
         ("labels annotations", &map(&string)),
         ("creationTimestamp deletionTimestamp", &time),
-        ("generation deletionGracePeriodSeconds", &json!({"type": "integer"})),
+        ("generation deletionGracePeriodSeconds", &Type::plain("int")),
         ("finalizers", &strings),
     ]);
     let condition =
@@ -40,16 +39,16 @@ static TYPES: LazyLock<[Type; 2]> = LazyLock::new(|| {
         ("spec", &object(&[("finalizers", &strings)])),
         ("status", &object(&[("phase", &string), ("conditions", &list(&condition))])),
     ]);
-    [request, namespace].map(|schema| Type::of_schema(&schema, false))
+    [request, namespace]
 });
 
-/// The schema of an object, from the names that share each schema.
-fn object(fields: &[(&str, &Value)]) -> Value {
-    let mut properties = Map::new();
-    for &(names, schema) in fields {
-        properties.extend(names.split(' ').map(|name| (name.to_owned(), schema.clone())));
+/// The type of an object, from the names that share each type.
+fn object(fields: &[(&str, &Type)]) -> Type {
+    let mut all = BTreeMap::new();
+    for &(names, of) in fields {
+        all.extend(names.split(' ').map(|name| (name.to_owned(), of.clone())));
     }
-    json!({"type": "object", "properties": properties})
+    Type::object(all)
 }
 
 pub(crate) struct Environment {
@@ -66,9 +65,7 @@ impl Environment {
     /// Compiles a stored expression, which runs even if its types are wrong.
     pub(super) fn compile(&self, text: &str) -> Program {
         let program = Program::compile(text, &self.declared);
-        if program.needs_types() {
-            let _ = self.type_of(&program);
-        }
+        let _ = self.type_of(&program);
         program
     }
 
@@ -96,7 +93,7 @@ impl Environment {
         declared.retain(|name| !hidden.contains(name));
 
         let of = self.type_of(&Program::compile(text, &declared))?;
-        if results.is_empty() || results.iter().any(|name| of.may_be_exactly(name)) {
+        if results.is_empty() || results.iter().any(|name| of.is(name)) {
             return Ok(of);
         }
         Err(format!("must evaluate to {} but got {of}", results.join(" or ")))
@@ -104,21 +101,16 @@ impl Environment {
 
     fn type_of(&self, program: &Program) -> Result<Type, String> {
         let [request, namespace] = &*TYPES;
-        let any = Type::certain_dyn();
-        let types = [
-            ("object", &any),
-            ("oldObject", &any),
-            ("params", &any),
-            ("request", request),
-            ("namespaceObject", namespace),
-            ("variables", &self.variables),
-        ];
+        let types =
+            [("request", request), ("namespaceObject", namespace), ("variables", &self.variables)];
         program.check(&types).map(|(of, _)| of)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::cel::{BUDGET, Evaluator};
 
@@ -136,7 +128,7 @@ mod tests {
             ("dyn(optional.of(true)).orValue(false)", ""),
             ("object.?a['b'].orValue(false)", ""),
             ("object.a[?'b'].orValue(false)", ""),
-            ("(true ? {'a': object.a} : {object.b: true})['a']", ""),
+            ("(true ? {object.b: true} : {'a': object.a})['a']", ""),
             ("object.?a.orValue(false)", "must evaluate to bool but got dyn"),
             ("object.spec.paused", "must evaluate to bool but got dyn"),
             ("true ? object['a'] : false", "must evaluate to bool but got dyn"),
@@ -181,8 +173,8 @@ mod tests {
             ("(true ? variables.pods : variables.root)", true),
             ("authorizer.resource('pods')", false),
             ("authorizer.group('')", false),
-            ("variables.root.namespace('a')", false),
-            ("dyn(authorizer)", false),
+            ("variables.root.namespace('a')", true),
+            ("dyn(authorizer)", true),
         ] {
             let checked = environment.check(&format!("{check}.check('get').allowed()"), &["bool"]);
             assert_eq!(checked.is_ok(), compiles, "{check}: {checked:?}");

@@ -43,7 +43,14 @@ pub struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    fn evaluator(&self, budget: usize, variables: &'a [(String, Program)]) -> Evaluator<'a> {
+    /// `has_conditions`: upstream reads `object` and `oldObject` by their Go types only in and after
+    /// a match condition or a validation.
+    fn evaluator(
+        &self,
+        budget: usize,
+        variables: &'a [(String, Program)],
+        has_conditions: bool,
+    ) -> Evaluator<'a> {
         let mut evaluator = Evaluator::new(budget, variables);
         let request = self.request;
         let objects = [
@@ -55,6 +62,10 @@ impl<'a> Input<'a> {
         let objects = objects.map(|(name, one)| (name, one.map_or(&Value::Null, Object::as_value)));
         for (name, json) in objects.into_iter().chain([("request", request)]) {
             let value = evaluator.import(json, &Value::Null);
+            let is_object = matches!(name, "object" | "oldObject");
+            if name == "request" || (is_built_in(json) && (has_conditions || !is_object)) {
+                evaluator.mark_typed(&value);
+            }
             evaluator.bind(name, value);
         }
         let resource = ["group", "resource"].map(|name| (name, text(&request["resource"], name)));
@@ -86,7 +97,7 @@ impl Conditions {
         if self.0.is_empty() {
             return Ok(true);
         }
-        let mut evaluator = input.evaluator(cel::CONDITIONS_BUDGET, &[]);
+        let mut evaluator = input.evaluator(cel::CONDITIONS_BUDGET, &[], true);
         let mut errors = Vec::new();
         for condition in &self.0 {
             match evaluator.eval_bool(condition) {
@@ -182,7 +193,7 @@ impl Policy {
             Ok(true) => {}
             other => return (other.err().map(Denial::error).into_iter().collect(), Vec::new()),
         }
-        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables);
+        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, true);
         let mut denials = Vec::new();
         let mut annotations = Vec::new();
         for (index, ((program, message), spec)) in
@@ -194,6 +205,11 @@ impl Policy {
                 Err(error) => Denial::error(failure(program, &error)),
             };
             denials.push(Denial { index, ..denial });
+        }
+
+        if !self.annotations.is_empty() {
+            // As upstream, annotations have a budget of their own.
+            evaluator = input.evaluator(cel::BUDGET, &self.variables, true);
         }
         for (key, program) in &self.annotations {
             match evaluator.run(program) {
@@ -216,10 +232,13 @@ impl Policy {
         input: Input<'_>,
     ) -> Result<Object, String> {
         let (program, is_patch) = &self.mutations[nth];
+        let input = Input { object: Some(object), ..input };
         let mut evaluator =
-            Input { object: Some(object), ..input }.evaluator(cel::BUDGET, &self.variables);
-        let made = evaluator.run(program).and_then(|made| evaluator.export(&made));
-        let made = made.map_err(|error| failure(program, &error))?;
+            input.evaluator(cel::BUDGET, &self.variables, !self.conditions.0.is_empty());
+        let result = evaluator.run(program).map_err(|error| failure(program, &error))?;
+        let made = evaluator.export(&result).map_err(|error| failure(program, &error))?;
+        evaluator.check_type_names(&result)?;
+
         if *is_patch {
             return patch::apply_if_tests_pass(object, &made)
                 .map_err(|status| format!("JSON Patch: {status}"));
@@ -232,6 +251,12 @@ impl Policy {
         let merged = Object::from_value(of.merge(object.as_value(), &made));
         merged.ok_or_else(|| "unsupported return type from ApplyConfiguration expression".into())
     }
+}
+
+fn is_built_in(object: &Value) -> bool {
+    let group = text(object, "apiVersion").split_once('/').map_or("", |(group, _)| group);
+    let name = text(object, "kind");
+    crate::kinds::built_in().any(|kind| kind.kind == name && kind.group == group)
 }
 
 fn denial(validation: &Value, computed: Option<String>) -> Denial {

@@ -16,6 +16,7 @@ pub fn type_checking(spec: &Value, kinds: &Kinds) -> Value {
     let compile = |text: &str| Program::compile(text, &declared(spec));
     let params = kinds.of(text(&spec["paramKind"], "apiVersion"), text(&spec["paramKind"], "kind"));
     let params = params.map_or(Type::DYN, Type::of_kind);
+    let [request, namespace] = &*super::environment::TYPES;
     let mut expressions = Vec::new();
     for (path, validation) in items(spec, "validations", &Path::root("spec")) {
         for field in ["expression", "messageExpression"] {
@@ -31,6 +32,8 @@ pub fn type_checking(spec: &Value, kinds: &Kinds) -> Value {
                 ("object", &object),
                 ("oldObject", &object),
                 ("params", &params),
+                ("request", request),
+                ("namespaceObject", namespace),
                 ("variables", variables),
             ])
         };

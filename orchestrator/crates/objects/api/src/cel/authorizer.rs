@@ -10,13 +10,15 @@ use kube_cel::cel::objects::Opaque;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::eval::STEP;
-use super::{Error, Evaluator, Outcome, Value, value};
+use super::{Error, Evaluator, Outcome, Value, overloads, value};
 use crate::validate::names;
 
 /// How the names of this library's types begin.
 pub(super) const TYPE_PREFIX: &str = "kubernetes.authorization.";
 pub(super) const AUTHORIZER: &str = "kubernetes.authorization.Authorizer";
 pub(super) const RESOURCE_CHECK: &str = "kubernetes.authorization.ResourceCheck";
+/// As upstream, this is a variable of its own and not a field.
+pub(super) const REQUEST_RESOURCE: &str = "authorizer.requestResource";
 pub(super) const FUNCTIONS: [&str; 14] = [
     "path",
     "group",
@@ -33,8 +35,6 @@ pub(super) const FUNCTIONS: [&str; 14] = [
     "errored",
     "error",
 ];
-/// The cost of a check. As upstream, two fit into the limit of one expression.
-const CHECK_COST: usize = 350_000 * STEP;
 
 /// The arguments of one check, by the functions that took them. `check` has the verb,
 /// `serviceAccount` has `NAMESPACE:NAME`.
@@ -66,77 +66,72 @@ impl Authorizer {
     }
 }
 
+/// A check at any stage from `authorizer` to its decision.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Builder {
+    type_name: &'static str,
     check: Check,
-    request_resource: Check,
+    allowed: bool,
+    reason: String,
 }
 
 impl Opaque for Builder {
     fn runtime_type_name(&self) -> &str {
-        AUTHORIZER
+        self.type_name
     }
-}
-
-/// `authorizer.requestResource`.
-pub(super) fn select(of: &Value, name: &str) -> Option<Value> {
-    if name != "requestResource" {
-        return None;
-    }
-    let check = value::downcast::<Builder>(of)?.request_resource.clone();
-    Some(Value::Opaque(Arc::new(Builder { check, ..Builder::default() })))
 }
 
 impl<'a> Evaluator<'a> {
     pub(crate) fn bind_authorizer(&mut self, authorizer: &'a Authorizer, request_resource: Check) {
+        let builder = |type_name, check| {
+            Value::Opaque(Arc::new(Builder { type_name, check, ..Builder::default() }))
+        };
         self.authorizer = Some(authorizer);
-        self.bind(
-            "authorizer",
-            Value::Opaque(Arc::new(Builder { request_resource, ..Builder::default() })),
-        );
+        self.bind("authorizer", builder(AUTHORIZER, Check::new()));
+        self.bind(REQUEST_RESOURCE, builder(RESOURCE_CHECK, request_resource));
     }
 
     pub(super) fn authorize(&mut self, name: &str, args: &[Value]) -> Outcome {
         args.iter().try_for_each(|arg| self.charge_size(arg))?;
-        let (receiver, text) = match args {
-            [decision] => return value::field(decision, name).cloned().ok_or(Error::Overload),
-            [receiver, Value::String(text)] if name != "serviceAccount" => {
+        let receiver = args.first().and_then(value::downcast::<Builder>).ok_or(Error::Overload)?;
+        let type_name =
+            overloads::result_of_method(receiver.type_name, name).ok_or(Error::Overload)?;
+
+        let text = match args {
+            [_] if name == "allowed" => return Ok(receiver.allowed.into()),
+            [_] if name == "reason" => return Ok(receiver.reason.as_str().into()),
+            [_] if name == "errored" => return Ok(false.into()),
+            [_] if name == "error" => return Ok("".into()),
+            [_, Value::String(text)] if name != "serviceAccount" => {
                 if matches!(name, "path" | "resource") && text.trim().is_empty() {
                     return Err(Error::Failed(format!("{name} must not be empty")));
                 }
-                (receiver, text.to_string())
+                text.to_string()
             }
-            [receiver, Value::String(namespace), Value::String(account)]
-                if name == "serviceAccount" =>
-            {
+            [_, Value::String(namespace), Value::String(account)] if name == "serviceAccount" => {
                 if !names::dns_subdomain(account).is_empty() {
                     return Err(Error::Failed("Invalid service account name".into()));
                 }
                 if !names::dns_label(namespace).is_empty() {
                     return Err(Error::Failed("Invalid service account namespace".into()));
                 }
-                (receiver, format!("{namespace}:{account}"))
+                format!("{namespace}:{account}")
             }
             _ => return Err(Error::Overload),
         };
-        let mut next = value::downcast::<Builder>(receiver).ok_or(Error::Overload)?.clone();
+
+        let mut next = Builder { type_name, ..receiver.clone() };
         next.check.insert(name.to_owned(), text);
         self.charge(next.check.values().map(String::len).sum())?;
         if name != "check" {
             return Ok(Value::Opaque(Arc::new(next)));
         }
-        self.charge(CHECK_COST)?;
+        self.charge(super::cost::CHECK * STEP)?;
         let recorded = self
             .authorizer
             .and_then(|authorizer| authorizer.checks().entry(next.check).or_default().clone());
         let (allowed, reason) =
             recorded.ok_or_else(|| Error::Failed("too many authorization checks".into()))?;
-        let decision = [
-            ("allowed", allowed.into()),
-            ("reason", reason.into()),
-            ("errored", false.into()),
-            ("error", "".into()),
-        ];
-        Ok(value::map(decision.map(|(name, value)| (name.into(), value))))
+        Ok(Value::Opaque(Arc::new(Builder { type_name, check: Check::new(), allowed, reason })))
     }
 }

@@ -6,6 +6,7 @@ use kube_cel::cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, I
 use kube_cel::cel::parser::Parser;
 use kube_cel::cel::{IdedExpr, Value};
 
+use super::authorizer::REQUEST_RESOURCE;
 use super::{library, value};
 
 /// Bounds of an expression, as upstream.
@@ -37,6 +38,8 @@ pub(super) enum Node {
         name: String,
         method: bool,
         args: Vec<Self>,
+        /// Set by the type check. The cost depends on it.
+        has_one_overload: OnceLock<bool>,
     },
     /// `matches` with a constant pattern, which is known to compile.
     Matches(Box<Self>, Arc<String>),
@@ -56,6 +59,8 @@ pub(super) struct Comprehension {
     pub(super) names: Vec<String>,
     pub(super) filter: Option<Node>,
     pub(super) body: Node,
+    /// Set by the type check. The cost of `sortBy` depends on it.
+    pub(super) has_typed_body: OnceLock<bool>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,6 +164,14 @@ impl Compiler<'_> {
                 Value::try_from(literal.to_val().as_ref()).map_err(|why| why.to_string())?,
             ),
             Expr::Ident(name) => Node::Variable(name.clone()),
+            Expr::Select(select)
+                if !select.test
+                    && path(expression).is_some_and(|path| {
+                        path.join(".") == REQUEST_RESOURCE && !self.bound.contains(&path[0])
+                    }) =>
+            {
+                Node::Variable(REQUEST_RESOURCE.into())
+            }
             Expr::Select(select) => {
                 let of = if select.test { Node::Has } else { Node::Select };
                 of(Box::new(self.node(&select.operand)?), unquote(&select.field).to_owned())
@@ -173,6 +186,7 @@ impl Compiler<'_> {
             Expr::Struct(fields) => match fields.type_name.split('.').next() {
                 Some(name) if self.declared.contains(&name) => Node::Call {
                     name: "@object".into(),
+                    has_one_overload: OnceLock::new(),
                     method: false,
                     args: vec![
                         Node::Literal(fields.type_name.as_str().into()),
@@ -243,7 +257,7 @@ impl Compiler<'_> {
         if let ("_?._", [_, Node::Literal(Value::String(field))]) = (&*name, &mut args[..]) {
             *field = Arc::new(unquote(field).to_owned());
         }
-        Ok(Node::Call { name, method: receiver.is_some(), args })
+        Ok(Node::Call { name, method: receiver.is_some(), args, has_one_overload: OnceLock::new() })
     }
 
     /// The standard macros, which the parser has expanded into folds. As folds they would copy
@@ -285,7 +299,14 @@ impl Compiler<'_> {
         let filter = filter.map(|filter| self.node(filter)).transpose()?;
         let body = self.node(body)?;
         let names = self.bound.split_off(outer);
-        Ok(Node::Comprehension(Box::new(Comprehension { kind, range, names, filter, body })))
+        Ok(Node::Comprehension(Box::new(Comprehension {
+            kind,
+            range,
+            names,
+            filter,
+            body,
+            has_typed_body: OnceLock::new(),
+        })))
     }
 }
 

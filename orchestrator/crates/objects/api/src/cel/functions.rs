@@ -8,6 +8,7 @@ use std::cmp::Ordering;
 use kube_cel::cel::objects::Key;
 
 use super::eval::{STEP, no_such_key, select};
+use super::marks::Marks;
 use super::object::{self, Object};
 use super::value::{self, as_optional, downcast, optional};
 use super::{Error, Evaluator, Outcome, Value, authorizer, library};
@@ -19,14 +20,16 @@ impl Evaluator<'_> {
             ("!_", [Value::Bool(truth)]) => (!truth).into(),
             ("-_", [Value::Int(i64::MIN)]) => return Err(Error::Failed("integer overflow".into())),
             // The crates would not refuse these calls.
-            ("-_", [Value::Bool(_)]) | ("reverse", [Value::String(_)]) => {
+            ("-_", [Value::Bool(_)])
+            | ("size", [Value::Opaque(_)])
+            | ("reverse", [Value::String(_)]) => {
                 return Err(Error::Overload);
             }
             ("contains", [receiver, _]) if !matches!(receiver, Value::String(_)) => {
                 return Err(Error::Overload);
             }
-            ("_==_", [a, b]) => self.equal(a, b)?.into(),
-            ("_!=_", [a, b]) => (!self.equal(a, b)?).into(),
+            ("_==_", [a, b]) => self.equal(a, b)?.ok_or(Error::Overload)?.into(),
+            ("_!=_", [a, b]) => (!self.is_equal(a, b)?).into(),
             (
                 "_<_" | "_<=_" | "_>_" | "_>=_",
                 [a @ (Value::Int(_) | Value::UInt(_) | Value::Float(_)), b],
@@ -37,25 +40,21 @@ impl Evaluator<'_> {
                     Ordering::Greater => '>',
                 })
                 .into(),
-            ("@in", [one, Value::List(items)]) | ("includes", [Value::List(items), one]) => {
-                self.contains(items, one)?.into()
+            ("@in", [one, Value::List(items)]) => self.contains(items, one)?.into(),
+            ("includes", [Value::List(items), one]) => {
+                self.position(items.iter().enumerate(), one)?.is_some().into()
             }
-            ("includes", [a, b]) => self.equal(a, b)?.into(),
-            ("@in", [key, Value::Map(fields)]) => {
-                value::lookup_key(key).is_some_and(|key| fields.get(&key).is_some()).into()
-            }
-            ("_[_]" | "_[?_]", [of, at]) => index(of, at, name == "_[?_]")?,
-            ("_?._", [of, Value::String(name)]) => select(of, name, true)?,
+            ("includes", [a, b]) => self.is_equal(a, b)?.into(),
+            ("@in", [key, map @ Value::Map(_)]) => value::lookup_key(key)
+                .is_some_and(|key| self.marks.entry(map, &key).is_some())
+                .into(),
+            ("_[_]" | "_[?_]", [of, at]) => index(&self.marks, of, at, name == "_[?_]")?,
+            ("_?._", [of, Value::String(name)]) => select(&self.marks, of, name, true)?,
             ("size", [Value::List(items)]) => size(items.len()),
             ("size", [Value::Map(fields)]) => size(fields.map.len()),
             ("size", [Value::String(text)]) => {
                 self.charge(text.len() / 100)?;
                 size(text.chars().count())
-            }
-            // A stored expression may read an object as a map.
-            ("size" | "@in", [.., last]) if downcast::<Object>(last).is_some() => {
-                let args: Vec<Value> = args.iter().map(object::contents).cloned().collect();
-                self.function(name, method, &args)?
             }
             ("hasValue", [one]) => as_optional(one).ok_or(Error::Overload)?.is_some().into(),
             ("value", [one]) => {
@@ -89,68 +88,28 @@ impl Evaluator<'_> {
         {
             return self.merge(items, more, keys);
         }
-        library::call(name, method, args)
-    }
-
-    fn equal(&mut self, a: &Value, b: &Value) -> Outcome<bool> {
-        self.charge(1)?;
-        if let (Some(Some(a)), Some(Some(b))) = (as_optional(a), as_optional(b)) {
-            return self.equal(a, b);
+        match (name, args) {
+            ("_+_", [left @ Value::List(_), right]) => self.join(left, right),
+            ("optional.of", [one]) => Ok(optional(Some(one.clone()))),
+            ("optional.ofNonZeroValue", [one]) if !one.is_zero() => Ok(optional(Some(one.clone()))),
+            ("format", [text, values]) => {
+                library::call(name, method, &[text.clone(), self.marks.with_visible_keys(values)])
+            }
+            _ => self.search(name, args)?.map_or_else(|| library::call(name, method, args), Ok),
         }
-        if let (Some(a), Some(b)) = (downcast::<Object>(a), downcast::<Object>(b)) {
-            if a.is_patch() && b.is_patch() {
-                return self.equal(&a.fields, &b.fields);
-            }
-            return self.charge_size(&a.fields).map(|()| a == b);
-        }
-        match (a, b) {
-            (Value::List(a), Value::List(b)) if a.len() == b.len() => {
-                let unordered = self.unordered_keys(a).is_some();
-                for (ours, theirs) in a.iter().zip(b.iter()) {
-                    if !(self.equal(ours, theirs)? || unordered && self.contains(b, ours)?) {
-                        return Ok(false);
-                    }
-                }
-                Ok(true)
-            }
-            (Value::Map(a), Value::Map(b)) if a.map.len() == b.map.len() => {
-                self.charge(a.map.len())?;
-                for (key, ours) in value::entries(a) {
-                    if !b.get(&key).map_or(Ok(false), |theirs| self.equal(&ours, theirs))? {
-                        return Ok(false);
-                    }
-                }
-                Ok(true)
-            }
-            (Value::String(a), Value::String(b)) => {
-                self.charge(a.len().min(b.len())).map(|()| a == b)
-            }
-            (Value::Bytes(a), Value::Bytes(b)) => {
-                self.charge(a.len().min(b.len())).map(|()| a == b)
-            }
-            _ => self.charge(library::quantity::digit_count(a)).map(|()| a == b),
-        }
-    }
-
-    fn contains(&mut self, items: &[Value], one: &Value) -> Outcome<bool> {
-        items
-            .iter()
-            .map(|item| self.equal(one, item))
-            .find(|same| *same != Ok(false))
-            .unwrap_or(Ok(false))
     }
 }
 
-fn index(of: &Value, at: &Value, maybe: bool) -> Outcome {
+fn index(marks: &Marks, of: &Value, at: &Value, maybe: bool) -> Outcome {
     if let Some(inner) = as_optional(of) {
-        return inner.map_or_else(|| Ok(optional(None)), |inner| index(inner, at, true));
+        return inner.map_or_else(|| Ok(optional(None)), |inner| index(marks, inner, at, true));
     }
     if let (Some(object), Value::String(name)) = (downcast::<Object>(of), at)
         && object.is_patch()
     {
         return Ok(object.select(name, maybe));
     }
-    let found = match (object::contents(of), value::lookup_key(at)) {
+    let found = match (of, value::lookup_key(at)) {
         (Value::List(items), Some(key)) => {
             let nth = match key {
                 Key::Int(nth) => usize::try_from(nth).ok(),
@@ -161,7 +120,7 @@ fn index(of: &Value, at: &Value, maybe: bool) -> Outcome {
             item.ok_or_else(|| Error::Failed(format!("index out of bounds: {key}")))
         }
         (Value::List(_), None) => return Err(Error::Overload),
-        (Value::Map(fields), Some(key)) => fields.get(&key).ok_or_else(|| no_such_key(&key)),
+        (Value::Map(_), Some(key)) => marks.entry(of, &key).ok_or_else(|| no_such_key(&key)),
         _ => Err(Error::Overload),
     };
     if maybe { Ok(optional(found.ok().cloned())) } else { found.cloned() }
@@ -208,8 +167,6 @@ fn surcharge(name: &str, args: &[Value]) -> usize {
             text.matches(&**old).count() * new.len()
         }
         ("join", [List(items), String(between)]) => items.len() * between.len(),
-        ("distinct", [List(items)]) => items.len() * items.len() * STEP,
-        (_, [List(a), List(b)]) if name.starts_with("sets.") => a.len() * b.len() * STEP,
         ("indexOf" | "lastIndexOf", [String(text), String(part), ..]) => {
             text.len() * (part.len() / 100)
         }

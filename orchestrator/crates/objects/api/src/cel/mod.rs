@@ -8,9 +8,14 @@
 mod authorizer;
 mod check;
 mod compile;
+mod cost;
+mod equality;
+mod escape;
 mod eval;
 mod functions;
+mod inference;
 mod library;
+mod marks;
 mod object;
 mod object_flow;
 mod overloads;
@@ -25,7 +30,6 @@ pub use self::authorizer::{Authorizer, Check};
 pub(crate) use self::compile::Program;
 pub(crate) use self::eval::Evaluator;
 pub use self::types::Type;
-pub(crate) use self::value::unescape;
 pub use self::value::{field, optional};
 
 /// Cost of one expression, as upstream.

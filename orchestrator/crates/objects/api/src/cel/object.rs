@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use kube_cel::cel::objects::{Key, Map, Opaque};
 
-use super::Value;
 use super::value::{self, downcast};
+use super::{Evaluator, Value};
 
 pub(super) const OBJECT: &str = "Object";
 pub(super) const PATCH: &str = "JSONPatch";
@@ -49,6 +49,18 @@ impl Object {
         self.type_name.as_str() == PATCH
     }
 
+    /// The `value` of two patches that differ in nothing else.
+    pub(super) fn values_of_like_patches<'v>(
+        &'v self,
+        other: &'v Self,
+    ) -> Option<(&'v Value, &'v Value)> {
+        let is_same = |name| value::field(&self.fields, name) == value::field(&other.fields, name);
+        if !(self.is_patch() && other.is_patch() && PATCH_STRINGS.into_iter().all(is_same)) {
+            return None;
+        }
+        value::field(&self.fields, "value").zip(value::field(&other.fields, "value"))
+    }
+
     /// The value of `object.name`, or of `object.?name`.
     pub(super) fn select(&self, name: &str, maybe: bool) -> Value {
         let found = value::field(&self.selectable, name).cloned();
@@ -62,11 +74,49 @@ impl Object {
     }
 }
 
+impl Evaluator<'_> {
+    /// Checks that the nested type names in a mutation's exported result are their fields' paths.
+    pub(crate) fn check_type_names(&self, result: &Value) -> Result<(), String> {
+        let roots = match result {
+            Value::List(patches) => {
+                patches.iter().filter_map(|patch| value::field(contents(patch), "value")).collect()
+            }
+            object => vec![object],
+        };
+        roots.into_iter().try_for_each(|root| match downcast::<Object>(root) {
+            Some(object) => self.check_names_within(root, &object.type_name),
+            None => Ok(()),
+        })
+    }
+
+    fn check_names_within(&self, one: &Value, path: &str) -> Result<(), String> {
+        let object = downcast::<Object>(one);
+        match (contents(one), object) {
+            (_, Some(object)) if object.is_patch() => Ok(()),
+            (_, Some(Object { type_name, .. })) if type_name.as_str() != path => Err(format!(
+                "type mismatch: unexpected type name {type_name:?}, expected {path:?}, \
+                 which matches field name path from root Object type"
+            )),
+            (Value::Map(fields), _) => {
+                value::entries(fields).iter().try_for_each(|(key, field)| {
+                    let longer = object.map(|_| format!("{path}.{key}"));
+                    self.check_names_within(field, longer.as_deref().unwrap_or(path))
+                })
+            }
+            // Upstream does not look into a joined list.
+            (Value::List(items), _) if !self.marks.joined.contains(one) => {
+                items.iter().try_for_each(|item| self.check_names_within(item, path))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// An object of the named type.
 pub(super) fn build(type_name: &Arc<String>, given: &Map) -> Value {
     let is_patch = type_name.as_str() == PATCH;
     let fields = if is_patch { patch_fields(given) } else { Value::Map(given.clone()) };
-    let selectable = if is_patch { fields.clone() } else { with_maps(&fields) };
+    let selectable = if is_patch { fields.clone() } else { with_maps(&fields, 2) };
     Value::Opaque(Arc::new(Object { type_name: Arc::clone(type_name), fields, selectable }))
 }
 
@@ -114,12 +164,15 @@ fn patch_fields(given: &Map) -> Value {
     value::map(fields)
 }
 
-/// A copy of a value whose size has been charged, with a map for each `Object` in it.
-fn with_maps(one: &Value) -> Value {
+/// A copy of a value whose size has been charged, with a map for each `Object` down to `depth`.
+fn with_maps(one: &Value, depth: usize) -> Value {
+    let convert = |part: &Value| with_maps(part, depth - 1);
     match (one, downcast::<Object>(one)) {
-        (Value::List(items), _) => Value::List(Arc::new(items.iter().map(with_maps).collect())),
-        (Value::Map(fields), _) => {
-            value::map(fields.map.iter().map(|(key, field)| (key.clone(), with_maps(field))))
+        (Value::List(items), _) if depth > 0 => {
+            Value::List(Arc::new(items.iter().map(convert).collect()))
+        }
+        (Value::Map(fields), _) if depth > 0 => {
+            value::map(fields.map.iter().map(|(key, field)| (key.clone(), convert(field))))
         }
         (_, Some(object)) if !object.is_patch() => object.selectable.clone(),
         _ => one.clone(),

@@ -3,16 +3,17 @@
 //! A line of `overloads.txt` has names (a method's begins with a dot), the types of the arguments and
 //! of the result, and what `T` stands for in turn. `A` and `B` are type parameters. A function that
 //! is not listed is not upstream's: a new expression cannot call it, and a stored one still does.
+//! The order is upstream's, because the first overload that fits decides a type variable.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::Type;
 use super::compile::undeclared;
+use super::inference::Inference;
 
 /// By name: the result and the arguments of each overload.
 type Overloads = BTreeMap<&'static str, Vec<(Type, Vec<Type>)>>;
-type Bindings = BTreeMap<&'static str, Type>;
 
 static OVERLOADS: LazyLock<Overloads> = LazyLock::new(|| {
     let mut all = Overloads::new();
@@ -42,7 +43,12 @@ fn parse(text: &'static str, instance: &'static str) -> Type {
 }
 
 /// The type of a call. The receiver of a method is its first argument.
-pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, String> {
+pub(super) fn resolve(
+    inference: &mut Inference,
+    name: &str,
+    method: bool,
+    args: &[&Type],
+) -> Result<Type, String> {
     let [as_function, as_method] =
         [OVERLOADS.get(name), OVERLOADS.get(format!(".{name}").as_str())];
     if as_function.is_none() && as_method.is_none() {
@@ -51,18 +57,16 @@ pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, 
 
     let overloads = if method { as_method } else { as_function };
     let results = overloads.into_iter().flatten().filter_map(|(result, expected)| {
-        let mut bound = Bindings::new();
-        let fits = expected.len() == args.len()
-            && expected.iter().zip(args).all(|(one, arg)| bind(one, arg, &mut bound));
-        fits.then(|| substitute(result, &bound))
+        let variables = [inference.variable(), inference.variable()];
+        let expected = Vec::from_iter(expected.iter().map(|one| instantiate(one, &variables)));
+        let fits =
+            expected.len() == args.len() && inference.assign(args.iter().copied().zip(&expected));
+        fits.then(|| inference.current(&instantiate(result, &variables)))
     });
 
-    // As upstream, several generic overloads give `dyn`, as for `[?key]` of a `dyn`.
-    let common = |one: Type, other: Type| {
-        if one.name == other.name && one.params.is_empty() { one } else { Type::DYN }
-    };
+    let common = |one: Type, other: Type| if one.is_same(&other) { one } else { Type::DYN };
     results.reduce(common).ok_or_else(|| {
-        let mut args: Vec<String> = args.iter().map(ToString::to_string).collect();
+        let mut args = Vec::from_iter(args.iter().map(|arg| inference.settled(arg).to_string()));
         let receiver = if method { args.remove(0) + "." } else { String::new() };
         format!(
             "found no matching overload for '{name}' applied to '{receiver}({})'",
@@ -71,27 +75,17 @@ pub(super) fn resolve(name: &str, method: bool, args: &[&Type]) -> Result<Type, 
     })
 }
 
-fn bind(expected: &Type, given: &Type, bound: &mut Bindings) -> bool {
-    if matches!(expected.name, "A" | "B") {
-        let general = bound.get(expected.name).unwrap_or(given).unify(given);
-        return general.map(|general| bound.insert(expected.name, general)).is_some();
-    }
-    if expected.name == given.name {
-        return expected.params.iter().zip(&given.params).all(|(one, arg)| bind(one, arg, bound));
-    }
-    // Nothing checks the order of the authorizer's calls at run time, so `dyn(…)` must not hide it.
-    if expected.is_of_authorizer() {
-        return given.is_unknown();
-    }
-    expected.unify(given).is_some()
-        && expected.params.iter().all(|param| bind(param, &Type::DYN, bound))
+/// The name of the type that a method returns, if the named type has that method.
+pub(super) fn result_of_method(receiver: &str, name: &str) -> Option<&'static str> {
+    let overloads = OVERLOADS.get(format!(".{name}").as_str())?;
+    overloads.iter().find(|(_, args)| args[0].name == receiver).map(|(result, _)| result.name)
 }
 
-fn substitute(result: &Type, bound: &Bindings) -> Type {
-    bound.get(result.name).cloned().unwrap_or_else(|| {
-        Type::generic(
-            result.name,
-            result.params.iter().map(|param| substitute(param, bound)).collect(),
-        )
-    })
+/// A type of a signature, with these variables for `A` and `B`.
+fn instantiate(of: &Type, variables: &[Type; 2]) -> Type {
+    match of.name {
+        "A" => variables[0].clone(),
+        "B" => variables[1].clone(),
+        _ => of.map_params(|param| instantiate(param, variables)),
+    }
 }

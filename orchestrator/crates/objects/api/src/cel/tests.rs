@@ -54,8 +54,6 @@ fn true_expressions() {
         "'a1'.find('[0-9]') == '1' && 'a'.find('b') == '' && 'ba'.matches(self.namespace)",
         "type(ip('::1')) == net.IP && [Object{}].all(o, type(o) == type) && type({}) == map",
         "Object{spec: Object.spec{a: 1}} != {'spec': {'a': 1}}",
-        "[Object{a: 1}].all(o, size(o) == 1 && 'a' in o && o.all(key, o[key] == 1))",
-        "'%s'.format([Object{a: 1}]) == '%s'.format([{'a': 1}])",
     ].into_iter().map(|text| (text, eval_bool(text))).filter(|(_, outcome)| *outcome != Ok(true)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
@@ -81,6 +79,7 @@ fn what_upstream_does_not_compile_is_refused_but_runs_if_stored() {
     for (text, why) in [
         ("math.abs(-1) == 1", "undeclared reference to 'math.abs'"),
         ("isIPv4('192.0.2.1')", "undeclared reference to 'isIPv4'"),
+        ("[2].includes(2) && 'a'.includes('a')", "undeclared reference to 'includes'"),
         ("min([1, 2]) == 1", "no matching overload for 'min'"),
         ("'1'.isQuantity()", "no matching overload for 'isQuantity'"),
         ("format.named('uuid').validate('a').hasValue()", "no matching overload for 'validate'"),
@@ -96,21 +95,34 @@ fn what_upstream_does_not_compile_is_refused_but_runs_if_stored() {
 
 #[test]
 fn nested_type_names_must_match_their_fields_where_upstream_checks_them() {
-    for (text, compiles) in [
+    for (text, passes) in [
         ("Object{a: Object.a{b: [Object.a.b{}], c: {'k': Object.a.c{}}}}", true),
         ("Object{a: self.list + [Object.b{}]}", true),
         ("Object{a: Object{b: Object.c{}}.b}", true),
         ("[JSONPatch{value: Object.a.b{c: Object.a.b.c{}}}]", true),
         ("[JSONPatch{value: [Object.a{b: Object.c{}}]}]", true),
+        ("Object{?a: optional.of([] + (self.list + [Object.b{}]))}", true),
+        ("Object{a: true ? dyn(1) : Object.b{}}", true),
         ("Object{a: Object.b{}}", false),
+        ("Object{a: [] + [Object.b{}]}", false),
+        ("Object{a: (self.list + [Object.b{}]).map(x, x)}", false),
+        ("Object{a: self.typed + [Object.b{}]}", false),
         ("Object{a: Object.a{b: self.list.map(x, Object.b{})}}", false),
         ("Object{?a: self.?n.optMap(x, Object.b{})}", false),
         ("[Object.b{}].map(x, Object{a: x})[0]", false),
         ("[JSONPatch{}] + [JSONPatch{value: Object.a{b: Object.c{}}}]", false),
     ] {
-        match Program::compile(text, &DECLARED).check(&[]) {
-            Ok(_) => assert!(compiles, "{text}"),
-            Err(why) => assert!(!compiles && why.contains("unexpected type name"), "{text}: {why}"),
+        let program = Program::compile(text, &DECLARED);
+        program.check(&[]).expect(text);
+        let mut evaluator = Evaluator::new(BUDGET, &[]);
+        let object = evaluator.import(&json!({"list": [1], "typed": [1], "n": 1}), &json!(null));
+        evaluator.mark_typed(field(&object, "typed").unwrap());
+        evaluator.bind("self", object);
+
+        let result = evaluator.run(&program).expect(text);
+        match evaluator.check_type_names(&result) {
+            Ok(()) => assert!(passes, "{text}"),
+            Err(why) => assert!(!passes && why.contains("unexpected type name"), "{text}: {why}"),
         }
     }
 }
@@ -201,6 +213,8 @@ fn types_are_checked_and_costs_estimated() {
         ("has(self.metadata.labels)", "undefined field 'labels'"),
         ("self.words[0].x", "type 'string' does not support field selection"),
         ("[self.port, 1]", "expected type 'dyn' but found 'int' in a literal"),
+        ("self.`a-b`", "undefined field 'a-b'"),
+        ("self == self.metadata", "applied to '(object, object)'"),
         ("self.n || true", "expected type 'bool' but found 'int'"),
         (&format!("[1]{}.size()", ".map(x, {x: x})".repeat(60)), "int 2711"),
     ] {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::{Value as Json, json};
 
-use super::authorizer;
+use super::escape;
 use crate::schema::{self, Shape};
 use crate::validate::error::{entries, list, text};
 
@@ -27,44 +27,69 @@ pub struct Type {
     pub(super) size_max: u64,
     /// The length of the shortest value in JSON.
     bytes_min: u64,
-    /// Upstream's type is `dyn` too. Any other `dyn` may stand for a type that only upstream infers.
-    pub(super) is_certain_dyn: bool,
+    identity: Identity,
+}
+
+/// Tells apart types of one name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Identity {
+    None,
+    /// The number of a type variable. Its name is `dyn`.
+    Variable(usize),
+    /// The full name of a mutation's type, such as `Object.spec`.
+    Path(Arc<str>),
 }
 
 impl Type {
     /// Known at run time only.
     pub(crate) const DYN: Self = Self::plain("dyn");
 
-    pub(super) const fn plain(name: &'static str) -> Self {
+    pub(crate) const fn plain(name: &'static str) -> Self {
         Self {
             name,
             params: Vec::new(),
             fields: None,
             size_max: 0,
             bytes_min: 2,
-            is_certain_dyn: false,
+            identity: Identity::None,
         }
     }
 
-    /// The type of a value that is `dyn` for upstream too.
-    pub(crate) fn certain_dyn() -> Self {
-        Self { is_certain_dyn: true, ..Self::DYN }
+    pub(super) fn with_identity(self, identity: Identity) -> Self {
+        Self { identity, ..self }
     }
 
-    /// This type, without the claim that it is `dyn` for upstream.
-    pub(super) fn uncertain(self) -> Self {
-        Self { is_certain_dyn: false, ..self }
+    pub(super) fn variable(&self) -> Option<usize> {
+        if let Identity::Variable(id) = self.identity { Some(id) } else { None }
     }
 
-    pub(super) fn is_unknown(&self) -> bool {
-        self.name == "dyn" && !self.is_certain_dyn
+    /// As upstream, each object of a schema is a type of its own, whatever its fields are.
+    pub(super) fn has_same_name(&self, other: &Self) -> bool {
+        self.name == other.name
+            && self.identity == other.identity
+            && self.fields.as_ref().map(Arc::as_ptr) == other.fields.as_ref().map(Arc::as_ptr)
     }
 
-    pub(super) fn is_of_authorizer(&self) -> bool {
-        self.name.starts_with(authorizer::TYPE_PREFIX)
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.has_same_name(other)
+            && self.params.len() == other.params.len()
+            && self.params.iter().zip(&other.params).all(|(a, b)| a.is_same(b))
     }
 
-    pub(super) fn generic(name: &'static str, params: Vec<Self>) -> Self {
+    /// Whether this type or a parameter at any depth has that name.
+    pub(super) fn mentions(&self, name: &str) -> bool {
+        self.name == name || self.params.iter().any(|param| param.mentions(name))
+    }
+
+    pub(super) fn map_params(&self, change: impl FnMut(&Self) -> Self) -> Self {
+        if self.params.is_empty() {
+            return self.clone();
+        }
+        let changed = Self::generic(self.name, self.params.iter().map(change).collect());
+        Self { size_max: self.size_max, bytes_min: self.bytes_min, ..changed }
+    }
+
+    pub(crate) fn generic(name: &'static str, params: Vec<Self>) -> Self {
         Some(Self { params, ..Self::plain(name) })
             .filter(|generic| generic.parts() <= PARTS_MAX)
             .unwrap_or(Self::DYN)
@@ -89,13 +114,10 @@ impl Type {
     fn as_variable(&self) -> Self {
         match self.name {
             "bool" | "bytes" | "double" | "duration" | "int" | "string" | "timestamp" | "uint"
-            | "list" | "map" => {
+            | "null" | "list" | "map" => {
                 Self::generic(self.name, self.params.iter().map(Self::as_variable).collect())
             }
-            "null" => Self::DYN,
-            // Upstream checks the order of the authorizer's calls at run time, and we by these types.
-            _ if self.is_of_authorizer() => self.clone(),
-            _ => Self { is_certain_dyn: !self.is_unknown(), ..Self::DYN },
+            _ => Self::DYN,
         }
     }
 
@@ -109,61 +131,14 @@ impl Type {
         if self.name == "optional_type" { &self.params[0] } else { self }
     }
 
-    /// Whether a value of this type can be of the named one.
-    pub(super) fn may_be(&self, name: &str) -> bool {
-        self.name == name || self.name == "dyn"
-    }
-
-    /// Whether upstream may infer exactly the named type, as it demands of an expression's result.
-    pub(crate) fn may_be_exactly(&self, name: &str) -> bool {
-        let item = name.strip_prefix("list(").and_then(|rest| rest.strip_suffix(')'));
-        match item {
-            Some(item) if self.name == "list" => self.params[0].may_be_exactly(item),
-            _ => self.name == name || self.is_unknown(),
-        }
-    }
-
-    /// Whether upstream certainly has `dyn` in one of two types where the other has something else.
-    pub(super) fn differs_by_dyn(&self, other: &Self) -> bool {
-        if self.name == other.name {
-            return self.params.iter().zip(&other.params).any(|(a, b)| a.differs_by_dyn(b));
-        }
-        // Our `list(dyn)` may be upstream's `dyn`, as after `sort`.
-        let is_static = |one: &Self| one.params.first().unwrap_or(one).name != "dyn";
-        (self.is_certain_dyn && is_static(other)) || (other.is_certain_dyn && is_static(self))
+    /// Whether this is exactly the named type, as upstream demands of an expression's result.
+    pub(crate) fn is(&self, name: &str) -> bool {
+        self.to_string() == name
     }
 
     /// How many values of it fit into a request.
     pub(crate) fn count_max(&self) -> u64 {
         REQUEST_BYTES / (self.bytes_min + 1)
-    }
-
-    /// The more general of two types, if one can stand for the other.
-    pub(super) fn unify(&self, other: &Self) -> Option<Self> {
-        let nullable = |candidate: &Self| {
-            let never = ["bool", "bytes", "double", "int", "list", "map", "string", "type", "uint"];
-            (!never.contains(&candidate.name)).then(|| candidate.clone())
-        };
-        match (self.name, other.name) {
-            _ if self.is_unknown() || other.is_unknown() => Some(Self::DYN),
-            ("dyn", _) | (_, "dyn") => Some(Self::certain_dyn()),
-            ("null", _) => nullable(other),
-            (_, "null") => nullable(self),
-            // In variables, the authorizer's types are all `dyn` for upstream.
-            (ours, theirs) if ours != theirs => {
-                (self.is_of_authorizer() && other.is_of_authorizer()).then_some(Self::DYN)
-            }
-            // Upstream picks one of the two maps, so its values need not be the more general ones.
-            ("map", _) if self.params[0].name != other.params[0].name => {
-                let key = self.params[0].unify(&other.params[0])?;
-                let value = self.params[1].unify(&other.params[1])?;
-                Some(Self { params: vec![key.uncertain(), value.uncertain()], ..self.clone() })
-            }
-            _ => {
-                let params = self.params.iter().zip(&other.params).map(|(a, b)| a.unify(b));
-                Some(Self { params: params.collect::<Option<_>>()?, ..self.clone() })
-            }
-        }
     }
 
     /// The type of an OpenAPI schema's values. A `resource` also has a kind and a name.
@@ -199,20 +174,20 @@ impl Type {
             ("integer", _) => ("int", 1, 0),
             _ => return Self::DYN,
         };
-        Self { bytes_min, size_max, is_certain_dyn: name == "dyn", ..Self::plain(name) }
+        Self { bytes_min, size_max, ..Self::plain(name) }
     }
 
     fn of_properties(schema: &Json, resource: bool) -> Self {
         let mut fields = BTreeMap::new();
         let mut bytes_min = 2;
-        for (name, property) in entries(schema, "properties") {
+        for (name, property) in entries(schema, "properties").filter(|(_, one)| has_type(one)) {
             let field = Self::of_schema(property, false);
             if list(&schema["required"]).iter().any(|required| required == name)
                 && property["default"].is_null()
             {
                 bytes_min += name.len() as u64 + field.bytes_min + 4;
             }
-            fields.insert(name.to_owned(), field);
+            fields.extend(escape::encode(name).map(|name| (name, field)));
         }
         if resource || schema["x-kubernetes-embedded-resource"] == true {
             let strings = |names: [&str; 2], to: &mut BTreeMap<String, Self>| {
@@ -249,7 +224,11 @@ impl Type {
         let outer = [outer, &[name]].concat();
         let fields = definition.fields.iter();
         Self::object(
-            fields.map(|(name, one)| (name.clone(), Self::of_shape(&one.shape, &outer))).collect(),
+            fields
+                .filter_map(|(name, one)| {
+                    Some((escape::encode(name)?, Self::of_shape(&one.shape, &outer)))
+                })
+                .collect(),
         )
     }
 
@@ -271,8 +250,18 @@ impl Type {
     }
 }
 
+/// As upstream, an expression cannot name a property that lacks a type, or whose items do.
+fn has_type(schema: &Json) -> bool {
+    let each = [&schema["items"], &schema["additionalProperties"]];
+    schema["x-kubernetes-int-or-string"] == true
+        || (schema["type"].is_string() && each.iter().all(|one| !one.is_object() || has_type(one)))
+}
+
 impl fmt::Display for Type {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Identity::Path(path) = &self.identity {
+            return formatter.write_str(path);
+        }
         let params: Vec<String> = self.params.iter().map(Self::to_string).collect();
         match params.as_slice() {
             [] => formatter.write_str(self.name),

@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 
 use super::object::{self, Object};
 use super::unordered::Keys;
-use super::{Error, Evaluator, Outcome, Value, library};
+use super::{Error, Evaluator, Outcome, Value, escape, library};
 use crate::validate::error::list;
 use crate::{bytes, time};
 
@@ -16,7 +16,11 @@ impl Evaluator<'_> {
     /// Converts JSON to CEL. The OpenAPI schema, which may be null, marks timestamps, durations,
     /// bytes, doubles and unordered lists.
     pub(crate) fn import(&mut self, json: &Json, schema: &Json) -> Value {
-        self.convert(json, schema, &mut BTreeMap::new())
+        let value = self.convert(json, schema, &mut BTreeMap::new());
+        if !schema.is_null() {
+            self.mark_typed(&value);
+        }
+        value
     }
 
     /// `shared` has the keys of unordered lists by the address of their schema. A copy for each
@@ -44,13 +48,21 @@ impl Evaluator<'_> {
                 }
                 Value::List(items)
             }
-            Json::Object(fields) => map(fields.iter().filter_map(|(name, value)| {
-                let named = schema["properties"].get(name);
-                let schema = named.unwrap_or_else(|| &schema["additionalProperties"]);
-                // A field that is null is absent.
-                (named.is_none() || !value.is_null())
-                    .then(|| (name.as_str().into(), self.convert(value, schema, shared)))
-            })),
+            Json::Object(fields) => {
+                let object = map(fields.iter().filter_map(|(name, value)| {
+                    let named = schema["properties"].get(name);
+                    let schema = named.unwrap_or_else(|| &schema["additionalProperties"]);
+                    // A field that is null is absent.
+                    (named.is_none() || !value.is_null())
+                        .then(|| (name.as_str().into(), self.convert(value, schema, shared)))
+                }));
+                if schema["properties"].is_object()
+                    && fields.keys().any(|name| escape::is_needed(name))
+                {
+                    self.marks.escaped.insert(&object);
+                }
+                object
+            }
         }
     }
 
@@ -122,18 +134,6 @@ pub fn field<'a>(of: &'a Value, name: &str) -> Option<&'a Value> {
     fields.get(&KeyRef::String(name))
 }
 
-/// Decodes an escaped field name, such as `a__dash__b` or `__namespace__`.
-pub(crate) fn unescape(name: &str) -> String {
-    let part = |(nth, part)| match (nth % 2, part) {
-        (1, "dot") => ".",
-        (1, "dash") => "-",
-        (1, "slash") => "/",
-        (1, "underscores") => "__",
-        _ => part,
-    };
-    name.split("__").enumerate().map(part).collect()
-}
-
 /// An optional value.
 pub fn optional(value: Option<Value>) -> Value {
     Value::Opaque(Arc::new(value.map_or_else(OptionalValue::none, OptionalValue::of)))
@@ -162,13 +162,27 @@ impl Opaque for Type {
 
 pub(super) const TIMESTAMP: &str = "google.protobuf.Timestamp";
 pub(super) const DURATION: &str = "google.protobuf.Duration";
+/// The types that an expression can name.
+pub(super) const TYPES: [&str; 15] = [
+    "bool",
+    "bytes",
+    "double",
+    "int",
+    "list",
+    "map",
+    "string",
+    "type",
+    "uint",
+    "null_type",
+    "optional_type",
+    "net.IP",
+    "net.CIDR",
+    TIMESTAMP,
+    DURATION,
+];
 
 pub(super) fn type_named(name: &str) -> Option<Value> {
-    let plain = ["bool", "bytes", "double", "int", "list", "map", "string", "type", "uint"];
-    let known = plain.contains(&name)
-        || ["null_type", "optional_type", "net.IP", "net.CIDR", TIMESTAMP, DURATION]
-            .contains(&name);
-    known.then(|| Value::Opaque(Arc::new(Type(name.to_owned()))))
+    TYPES.contains(&name).then(|| Value::Opaque(Arc::new(Type(name.to_owned()))))
 }
 
 pub(super) fn type_of(value: &Value) -> Value {

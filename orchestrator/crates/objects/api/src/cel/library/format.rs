@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{conversion, failed};
-use crate::cel::{Error, Outcome, Value, object, value};
+use crate::cel::{Error, Outcome, Value, value};
 
 const DEFAULT_PRECISION: usize = 6;
 const SUPERSCRIPTS: [char; 10] = ['⁰', '¹', '²', '³', '⁴', '⁵', '⁶', '⁷', '⁸', '⁹'];
@@ -143,7 +143,7 @@ fn scientific(number: f64) -> String {
 
 /// A value for `%s`.
 fn plain(value: &Value) -> Outcome<String> {
-    Ok(match object::contents(value) {
+    Ok(match value {
         Value::Null => "null".to_owned(),
         Value::List(_) | Value::Map(_) => literal(value)?,
         Value::Opaque(_) => value::downcast::<value::Type>(value).ok_or(Error::Overload)?.0.clone(),
@@ -163,7 +163,7 @@ fn literal(value: &Value) -> Outcome<String> {
 
 fn write_literal(value: &Value, out: &mut String) -> Outcome<()> {
     let separator = |nth: usize| if nth == 0 { "" } else { ", " };
-    match object::contents(value) {
+    match value {
         Value::List(items) => {
             out.push('[');
             for (nth, item) in items.iter().enumerate() {

@@ -1,10 +1,11 @@
-//! Functions of lists. Those of the crates cannot order bytes or sum durations.
+//! Functions of lists. Those of the crates cannot order bytes or sum durations, and they copy the
+//! items, which would lose their marks.
 
 use std::cmp::Ordering;
 use std::mem::discriminant;
 
 use super::{Called, failed};
-use crate::cel::value::as_optional;
+use crate::cel::value::{as_optional, optional};
 use crate::cel::{Error, Outcome, Value};
 
 pub(super) fn call(name: &str, args: &[Value]) -> Called {
@@ -14,6 +15,17 @@ pub(super) fn call(name: &str, args: &[Value]) -> Called {
         ("_+_", [Value::List(more)]) => Value::from([items.as_slice(), more.as_slice()].concat()),
         ("_+_", _) => return Err(Error::Overload),
         ("join", _) if !items.iter().chain(rest).all(is_string) => return Err(Error::Overload),
+        ("first", []) => optional(items.first().cloned()),
+        ("last", []) => optional(items.last().cloned()),
+        ("reverse", []) => Vec::from_iter(items.iter().rev().cloned()).into(),
+        ("slice", [Value::Int(start), Value::Int(end)]) => {
+            let bounds = usize::try_from(*start).ok().zip(usize::try_from(*end).ok());
+            let slice = bounds.and_then(|(start, end)| items.get(start..end));
+            // The crates word the error.
+            return Ok(slice.map(|slice| slice.to_vec().into()));
+        }
+        ("flatten", []) => flatten(items, 1).into(),
+        ("flatten", [Value::Int(depth @ 0..)]) => flatten(items, *depth).into(),
         ("sum", []) => sum(items)?,
         ("min" | "max", []) => extreme(name, items)?.clone(),
         ("sort", []) => sort_by_key(items.iter().map(|item| (item, item)).collect())?,
@@ -45,10 +57,7 @@ pub(in crate::cel) fn sort_by_key(mut keyed: Vec<(&Value, &Value)>) -> Outcome {
         compare(key, first)?;
     }
 
-    // As in Go's insertion sort, no item moves past a NaN.
-    for run in keyed.split_mut(|(key, _)| matches!(key, Value::Float(number) if number.is_nan())) {
-        run.sort_by(|a, b| compare(a.0, b.0).ok().flatten().unwrap_or(Ordering::Equal));
-    }
+    super::pdqsort::sort(&mut keyed, |a, b| compare(a.0, b.0) == Ok(Some(Ordering::Less)));
     Ok(Value::from(Vec::from_iter(keyed.into_iter().map(|(_, item)| item.clone()))))
 }
 
@@ -62,6 +71,17 @@ fn compare(a: &Value, b: &Value) -> Outcome<Option<Ordering>> {
         _ if has_no_order(a) || has_no_order(b) => Err(Error::Overload),
         _ => Ok(a.partial_cmp(b)),
     }
+}
+
+fn flatten(items: &[Value], depth: i64) -> Vec<Value> {
+    let mut flat = Vec::new();
+    for item in items {
+        match item {
+            Value::List(inner) if depth > 0 => flat.extend(flatten(inner, depth - 1)),
+            _ => flat.push(item.clone()),
+        }
+    }
+    flat
 }
 
 fn extreme<'a>(name: &str, items: &'a [Value]) -> Outcome<&'a Value> {

@@ -4,6 +4,7 @@
 //! `isInteger` depends on how an amount was written. It is true of `1`, and false of `1000m`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kube_cel::cel::objects::Opaque;
 
@@ -19,13 +20,16 @@ const NO_DIGITS: &str = "unable to parse numeric part of quantity";
 /// The exponent of the smallest amount.
 const NANO: i64 = -9;
 
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 struct Quantity {
     amount: Decimal,
     /// Upstream would count the amount in units of `10^scale`.
     scale: i64,
     /// Upstream would hold the amount as a big decimal, which it never calls an integer.
-    is_big: bool,
+    /// Upstream's `compareTo` and its like convert their receiver in place if the argument is big.
+    is_big: AtomicBool,
+    /// The result of `add` or `sub`, which upstream does not accept on the right side of `==`.
+    is_sum: bool,
 }
 
 pub(super) fn call(name: &str, args: &[Value]) -> Called {
@@ -42,6 +46,10 @@ pub(super) fn call(name: &str, args: &[Value]) -> Called {
     }
 }
 
+pub(in crate::cel) fn is_sum(value: &Value) -> bool {
+    downcast::<Quantity>(value).is_some_and(|quantity| quantity.is_sum)
+}
+
 /// The cost of reading a value, if it is a quantity.
 pub(in crate::cel) fn digit_count(value: &Value) -> usize {
     downcast::<Quantity>(value).map_or(0, |quantity| quantity.amount.digit_count())
@@ -54,17 +62,17 @@ pub(in crate::cel) fn cost_of_sum(a: &Value, b: &Value) -> usize {
 
 fn operand(value: &Value) -> Option<Quantity> {
     match value {
-        Value::Int(number) => {
-            Some(Quantity { amount: Decimal::whole(*number), scale: 0, is_big: false })
-        }
-        other => downcast::<Quantity>(other).cloned(),
+        Value::Int(number) => Some(Quantity::new(Decimal::whole(*number), 0, false)),
+        other => downcast::<Quantity>(other)
+            .map(|one| Quantity::new(one.amount.clone(), one.scale, one.is_big())),
     }
 }
 
 fn method(name: &str, this: &Quantity, args: &[Value]) -> Called {
     let compare = |other: &Value| {
-        let other = downcast::<Quantity>(other).ok_or(Error::Overload);
-        other.map(|other| this.amount.compare(&other.amount))
+        let other = downcast::<Quantity>(other).ok_or(Error::Overload)?;
+        this.is_big.fetch_or(other.is_big(), Ordering::Relaxed);
+        Ok::<_, Error>(this.amount.compare(&other.amount))
     };
     Ok(Some(match (name, args) {
         ("sign", []) => Value::Int(this.amount.sign().into()),
@@ -115,7 +123,7 @@ fn parse(text: &str) -> Result<Quantity, &'static str> {
         amount = Decimal::whole(i64::MAX);
         scale = 0;
     }
-    Ok(Quantity { amount: amount.negated_if(text.starts_with('-')), scale, is_big })
+    Ok(Quantity::new(amount.negated_if(text.starts_with('-')), scale, is_big))
 }
 
 fn split_digits(text: &str) -> (&str, &str) {
@@ -146,8 +154,16 @@ fn ten_to(power: i64) -> f64 {
 }
 
 impl Quantity {
+    fn new(amount: Decimal, scale: i64, is_big: bool) -> Self {
+        Self { amount, scale, is_big: is_big.into(), is_sum: false }
+    }
+
+    fn is_big(&self) -> bool {
+        self.is_big.load(Ordering::Relaxed)
+    }
+
     fn integer(&self) -> Option<i64> {
-        if self.is_big || self.scale < 0 {
+        if self.is_big() || self.scale < 0 {
             return None;
         }
         self.amount.units(0)
@@ -159,7 +175,7 @@ impl Quantity {
     }
 
     fn plus(&self, other: &Self) -> Self {
-        let is_big = self.is_big || other.is_big;
+        let is_big = self.is_big() || other.is_big();
         let scale = match (self.amount.sign(), other.amount.sign()) {
             (_, 0) if !is_big => self.scale,
             (0, _) if !is_big => other.scale,
@@ -169,7 +185,7 @@ impl Quantity {
         let amount = self.amount.plus(&other.amount);
         let overflows =
             [&self.amount, &other.amount, &amount].iter().any(|part| part.units(scale).is_none());
-        Self { amount, scale, is_big: is_big || overflows }
+        Self { is_sum: true, ..Self::new(amount, scale, is_big || overflows) }
     }
 }
 

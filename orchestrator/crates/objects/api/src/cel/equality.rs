@@ -1,0 +1,152 @@
+//! `==`, and the functions that search lists with it.
+//!
+//! As upstream, the left operand decides: a value of one of Kubernetes' own types has no answer for
+//! a right operand of another type. Then `==` fails, `!=` is true, and a search goes on.
+
+use std::mem::discriminant;
+
+use super::library::quantity;
+use super::object::Object;
+use super::value::{self, as_optional, downcast};
+use super::{Evaluator, Outcome, Value, authorizer};
+
+/// `None` if the operands cannot be compared.
+type Answer = Option<bool>;
+
+impl Evaluator<'_> {
+    pub(super) fn equal(&mut self, a: &Value, b: &Value) -> Outcome<Answer> {
+        if matches!(b, Value::Null) { self.compare(b, a) } else { self.compare(a, b) }
+    }
+
+    pub(super) fn is_equal(&mut self, a: &Value, b: &Value) -> Outcome<bool> {
+        Ok(self.equal(a, b)? == Some(true))
+    }
+
+    pub(super) fn contains(&mut self, items: &[Value], one: &Value) -> Outcome<bool> {
+        for item in items {
+            if self.is_equal(one, item)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The first of these indexes whose item equals `one`. Here the item is the left operand.
+    pub(super) fn position<'v>(
+        &mut self,
+        items: impl Iterator<Item = (usize, &'v Value)>,
+        one: &Value,
+    ) -> Outcome<Option<usize>> {
+        for (nth, item) in items {
+            if self.is_equal(item, one)? {
+                return Ok(Some(nth));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The result of a library's function that searches a list, or `None` for any other call.
+    pub(super) fn search(&mut self, name: &str, args: &[Value]) -> Outcome<Option<Value>> {
+        let [Value::List(items), rest @ ..] = args else { return Ok(None) };
+        let index = |found: Option<usize>| Value::Int(found.map_or(-1, |nth| nth as i64));
+        Ok(Some(match (name, rest) {
+            ("indexOf", [one]) => index(self.position(items.iter().enumerate(), one)?),
+            ("lastIndexOf", [one]) => index(self.position(items.iter().enumerate().rev(), one)?),
+            ("sets.contains", [Value::List(other)]) => self.contains_all(items, other)?.into(),
+            ("sets.equivalent", [Value::List(other)]) => {
+                (self.contains_all(items, other)? && self.contains_all(other, items)?).into()
+            }
+            ("sets.intersects", [Value::List(other)]) => {
+                let mut found = items.iter().map(|item| self.contains(other, item));
+                found.find(|found| *found != Ok(false)).unwrap_or(Ok(false))?.into()
+            }
+            ("distinct", []) => {
+                let mut unique = Vec::new();
+                for item in items.iter() {
+                    if !self.contains(&unique, item)? {
+                        unique.push(item.clone());
+                    }
+                }
+                unique.into()
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    fn contains_all(&mut self, items: &[Value], wanted: &[Value]) -> Outcome<bool> {
+        wanted.iter().try_fold(true, |all, one| Ok(all && self.contains(items, one)?))
+    }
+
+    fn compare(&mut self, a: &Value, b: &Value) -> Outcome<Answer> {
+        self.charge(1)?;
+        if let (Some(Some(a)), Some(Some(b))) = (as_optional(a), as_optional(b)) {
+            return self.compare(a, b);
+        }
+        if let (Some(a), Some(b)) = (downcast::<Object>(a), downcast::<Object>(b)) {
+            if let Some((ours, theirs)) = a.values_of_like_patches(b) {
+                self.charge_size(&a.fields)?;
+                return self.compare(ours, theirs);
+            }
+            return self.charge_size(&a.fields).map(|()| Some(a == b));
+        }
+
+        match (a, b) {
+            (Value::List(_) | Value::Map(_), _) if discriminant(a) != discriminant(b) => {
+                return Ok(if self.marks.is_typed(a) { None } else { Some(false) });
+            }
+            (Value::List(_) | Value::Map(_), _) => return self.compare_collections(a, b),
+            (Value::Opaque(ours), _) if !is_comparable(ours.runtime_type_name(), b) => {
+                return Ok(None);
+            }
+            (Value::String(a), Value::String(b)) => self.charge(a.len().min(b.len()) / 10)?,
+            (Value::Bytes(a), Value::Bytes(b)) => self.charge(a.len().min(b.len()) / 10)?,
+            _ => self.charge(quantity::digit_count(a))?,
+        }
+        Ok(Some(a == b))
+    }
+
+    fn compare_collections(&mut self, left: &Value, right: &Value) -> Outcome<Answer> {
+        let mut has_all_answers = true;
+        match (left, right) {
+            (Value::List(a), Value::List(b)) if a.len() == b.len() => {
+                let unordered = self.unordered_keys(a).is_some();
+                for (ours, theirs) in a.iter().zip(b.iter()) {
+                    match self.equal(ours, theirs)? {
+                        Some(true) => {}
+                        _ if unordered && self.contains(b, ours)? => {}
+                        Some(false) => return Ok(Some(false)),
+                        None => has_all_answers = false,
+                    }
+                }
+            }
+            (Value::Map(a), Value::Map(b)) if a.map.len() == b.map.len() => {
+                self.charge(a.map.len())?;
+                for (key, ours) in value::entries(a) {
+                    let theirs = b.get(&key).or_else(|| self.marks.entry(right, &key));
+                    match theirs.map_or(Ok(Some(false)), |theirs| self.equal(&ours, theirs))? {
+                        Some(true) => {}
+                        Some(false) => return Ok(Some(false)),
+                        None => has_all_answers = false,
+                    }
+                }
+            }
+            _ => return Ok(Some(false)),
+        }
+
+        // A part without an answer counts as equal in cel-go's collections, except in joined lists.
+        if !has_all_answers && self.marks.joined.contains(left) {
+            return Ok(None);
+        }
+        Ok(Some(has_all_answers || !self.marks.is_typed(left)))
+    }
+}
+
+/// Whether an opaque value of the named type has an answer for this right operand.
+fn is_comparable(type_name: &str, right: &Value) -> bool {
+    if !type_name.starts_with("kubernetes.") && !type_name.starts_with("net.") {
+        return true;
+    }
+    matches!(right, Value::Opaque(right) if right.runtime_type_name() == type_name)
+        && !type_name.starts_with(authorizer::TYPE_PREFIX)
+        && !quantity::is_sum(right)
+}

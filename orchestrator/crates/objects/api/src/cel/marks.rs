@@ -1,0 +1,134 @@
+//! Facts about lists and maps that upstream keeps in their Go types.
+//!
+//! A value has no room for a mark, so the marks go by address. A function that passes on a list or
+//! a map must therefore not copy it.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use kube_cel::cel::objects::Key;
+
+use super::{Evaluator, Outcome, Value, escape, value};
+
+/// A set of lists and maps. Holding a value reserves its address.
+#[derive(Debug, Default)]
+pub(super) struct Marked(BTreeMap<usize, Value>);
+
+impl Marked {
+    pub(super) fn insert(&mut self, one: &Value) {
+        self.0.extend(address(one).map(|address| (address, one.clone())));
+    }
+
+    pub(super) fn contains(&self, one: &Value) -> bool {
+        address(one).is_some_and(|address| self.0.contains_key(&address))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Marks {
+    /// The objects of a schema that have a property with an escaped name.
+    pub(super) escaped: Marked,
+    /// The results of `+` that cel-go holds as a pair of lists, where that can matter.
+    pub(super) joined: Marked,
+    typed_roots: Vec<Value>,
+    /// The lists and maps within `typed_roots`. Few expressions need them.
+    typed: OnceCell<BTreeSet<usize>>,
+}
+
+impl Marks {
+    /// Whether a list or a map is part of a value given to [`Evaluator::mark_typed`].
+    pub(super) fn is_typed(&self, one: &Value) -> bool {
+        let all = || self.typed_roots.iter().flat_map(parts).filter_map(address).collect();
+        address(one).is_some_and(|address| self.typed.get_or_init(all).contains(&address))
+    }
+
+    /// A field of a map, by its name in expressions.
+    pub(super) fn field<'v>(&self, of: &'v Value, name: &str) -> Option<&'v Value> {
+        if self.escaped.contains(of) {
+            return value::field(of, &escape::decode(name)?);
+        }
+        value::field(of, name)
+    }
+
+    /// An entry of a map, by its key in expressions.
+    pub(super) fn entry<'v>(&self, of: &'v Value, key: &Key) -> Option<&'v Value> {
+        match (of, key) {
+            (_, Key::String(name)) => self.field(of, name),
+            (Value::Map(fields), _) => fields.get(key),
+            _ => None,
+        }
+    }
+
+    /// A key of a map, as expressions see it.
+    pub(super) fn visible_key(&self, of: &Value, key: Key) -> Key {
+        match &key {
+            Key::String(name) if self.escaped.contains(of) => {
+                escape::encode(name).map_or(key, Key::from)
+            }
+            _ => key,
+        }
+    }
+
+    /// A copy of a value whose size has been charged, with the keys that expressions see.
+    pub(super) fn with_visible_keys(&self, one: &Value) -> Value {
+        match one {
+            Value::List(items) => {
+                Vec::from_iter(items.iter().map(|item| self.with_visible_keys(item))).into()
+            }
+            Value::Map(fields) => value::map(fields.map.iter().map(|(key, field)| {
+                (self.visible_key(one, key.clone()), self.with_visible_keys(field))
+            })),
+            _ => one.clone(),
+        }
+    }
+}
+
+impl Evaluator<'_> {
+    /// Notes that upstream reads a value by its schema or its Go type. The lists and maps in it are
+    /// then Kubernetes' own, whose `==` and `+` differ from cel-go's.
+    pub(crate) fn mark_typed(&mut self, root: &Value) {
+        self.marks.typed_roots.push(root.clone());
+        self.marks.typed.take();
+    }
+
+    /// `left + right` of lists whose sizes have been charged.
+    pub(super) fn join(&mut self, left: &Value, right: &Value) -> Outcome {
+        let joined = super::library::call("_+_", false, &[left.clone(), right.clone()])?;
+        let has_opaque = parts(&joined).any(|part| matches!(part, Value::Opaque(_)));
+        if !(has_opaque || left.is_zero() || right.is_zero()) || self.marks.is_typed(left) {
+            return Ok(joined);
+        }
+
+        if left.is_zero() {
+            return Ok(right.clone());
+        }
+        if right.is_zero() {
+            return Ok(left.clone());
+        }
+        self.marks.joined.insert(&joined);
+        Ok(joined)
+    }
+}
+
+fn address(one: &Value) -> Option<usize> {
+    match one {
+        Value::List(items) => Some(Arc::as_ptr(items).addr()),
+        Value::Map(fields) => Some(Arc::as_ptr(&fields.map).addr()),
+        _ => None,
+    }
+}
+
+/// A value, and its items and fields at all depths.
+fn parts(root: &Value) -> impl Iterator<Item = &Value> {
+    let mut pending = vec![root];
+    std::iter::from_fn(move || {
+        let part = pending.pop()?;
+        match part {
+            Value::List(items) => pending.extend(items.iter()),
+            Value::Map(fields) => pending.extend(fields.map.values()),
+            _ => {}
+        }
+        Some(part)
+    })
+}
