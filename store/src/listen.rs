@@ -10,7 +10,6 @@
 //! A member stops in two steps. It drains its clients first, while its peers are still served: a
 //! follower can answer a write or a linearizable read only as long as the leader's appends arrive.
 
-mod gather;
 mod http1;
 mod http2;
 mod keepalive;

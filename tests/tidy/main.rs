@@ -341,7 +341,13 @@ fn words_of_the_wire_stay_at_the_edge() {
 
 #[test]
 fn nothing_is_unbounded_or_detached() {
-    let products = &["store/src/", "store/base/", "orchestrator/src/", "orchestrator/crates/"];
+    let products = &[
+        "store/src/",
+        "store/base/",
+        "store/connection/",
+        "orchestrator/src/",
+        "orchestrator/crates/",
+    ];
     forbid(&["unbounded_channel", "mpsc::unbounded"], products, &[]);
     // The Raft thread has a runtime of its own, which ends these tasks.
     let owners = &["store/src/tasks.rs", "store/src/raft/run.rs", "store/src/raft/forward.rs"];

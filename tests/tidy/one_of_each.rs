@@ -6,8 +6,14 @@
 
 use crate::{forbid, none, sources, uses};
 
-const PRODUCTS: [&str; 5] =
-    ["orchestrator/crates/", "orchestrator/src/cli/", "store/src/", "store/base/", "store/bucket/"];
+const PRODUCTS: [&str; 6] = [
+    "orchestrator/crates/",
+    "orchestrator/src/cli/",
+    "store/src/",
+    "store/base/",
+    "store/bucket/",
+    "store/connection/",
+];
 
 /// What to use, the words of a copy, and the paths that may have them: in `store/`, or else below
 /// `orchestrator/crates/`.

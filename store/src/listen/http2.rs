@@ -27,6 +27,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use base::authority::RewriteAuthority;
 use bytes::{Buf as _, Bytes};
+use connection::{Gather, GatherControl, gather};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -39,7 +40,6 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::gather::{Gather, GatherControl, gather};
 use super::keepalive::keepalive_timeout;
 use super::pressure::{Backpressure, Exchange};
 use super::resets::{RESET_STREAMS_MAX, Resets};

@@ -20,6 +20,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Buffered output beyond this is written at once: a larger system call would save little.
 const GATHERED_MAX: usize = 64 << 10;
 
+/// The most that a frugal connection gathers. It fits the send buffer of rustls.
+const FRUGAL_MAX: usize = 60 << 10;
+
 /// Bytes read in one turn. `h2` parses all it gets into requests, each thirty times its size on the
 /// wire.
 const READ_MAX: usize = 256 << 10;
@@ -28,10 +31,10 @@ const READ_MAX: usize = 256 << 10;
 const KEPT_BYTES: usize = 16 << 10;
 
 /// The connection as `h2` sees it.
-pub(super) struct Gather<T>(Arc<Mutex<Output<T>>>);
+pub struct Gather<T>(Arc<Mutex<Output<T>>>);
 
 /// The same connection as its driver sees it.
-pub(super) struct GatherControl<T>(Arc<Mutex<Output<T>>>);
+pub struct GatherControl<T>(Arc<Mutex<Output<T>>>);
 
 struct Output<T> {
     io: T,
@@ -41,39 +44,63 @@ struct Output<T> {
     paused: bool,
     /// Bytes read in this turn.
     read: usize,
+    is_frugal: bool,
 }
 
 /// Both ends of a connection.
-pub(super) fn gather<T>(io: T) -> (Gather<T>, GatherControl<T>) {
+pub fn gather<T>(io: T) -> (Gather<T>, GatherControl<T>) {
     let output = Arc::new(Mutex::new(Output {
         io,
         waiting: BytesMut::new(),
         held: false,
         paused: false,
         read: 0,
+        is_frugal: false,
     }));
     (Gather(Arc::clone(&output)), GatherControl(output))
 }
 
+/// Like [`gather`], for a server with thousands of connections. No buffer is kept between turns.
+/// Large writes, and writes outside a turn, pass through without a copy.
+pub fn gather_frugally<T>(io: T) -> (Gather<T>, GatherControl<T>) {
+    let (io, control) = gather(io);
+    control.0.lock().is_frugal = true;
+    (io, control)
+}
+
 impl<T: AsyncWrite + Unpin> GatherControl<T> {
+    /// One turn: calls `poll`, and sends what it wrote. Fails if the socket does.
+    pub fn turn<R>(
+        &self,
+        context: &mut Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<R>,
+    ) -> Poll<io::Result<R>> {
+        self.hold();
+        let polled = poll(context);
+        match (polled, self.release(context)) {
+            (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
+            (polled, _) => polled.map(Ok),
+        }
+    }
+
     /// Begins a turn: gathers from now on.
-    pub(super) fn hold(&self) {
+    pub fn hold(&self) {
         let mut output = self.0.lock();
         (output.held, output.read) = (true, 0);
     }
 
     /// Whether the socket did not take all that was released.
-    pub(super) fn is_blocked(&self) -> bool {
+    pub fn is_blocked(&self) -> bool {
         !self.0.lock().waiting.is_empty()
     }
 
     /// While paused, reads return `Pending` and register no waker.
-    pub(super) fn pause_reads(&self, paused: bool) {
+    pub fn pause_reads(&self, paused: bool) {
         self.0.lock().paused = paused;
     }
 
     /// Sends what was gathered; nothing is held back any more, even if this has to wait.
-    pub(super) fn release(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    pub fn release(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut output = self.0.lock();
         output.held = false;
         ready!(output.drain(context))?;
@@ -92,14 +119,17 @@ impl<T: AsyncWrite + Unpin> Output<T> {
             self.waiting.advance(written);
         }
         self.waiting.clear();
-        if self.waiting.capacity() > KEPT_BYTES {
+        if self.waiting.capacity() > KEPT_BYTES || (self.is_frugal && !self.held) {
             self.waiting = BytesMut::new();
         }
         Poll::Ready(Ok(()))
     }
 
-    fn make_room(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.waiting.len() < GATHERED_MAX { Poll::Ready(Ok(())) } else { self.drain(context) }
+    fn make_room(&mut self, length: usize, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let waiting = self.waiting.len();
+        let has_room =
+            if self.is_frugal { waiting + length <= FRUGAL_MAX } else { waiting < GATHERED_MAX };
+        if has_room { Poll::Ready(Ok(())) } else { self.drain(context) }
     }
 }
 
@@ -114,13 +144,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gather<T> {
             // The driver paused reads, and wakes the task when it resumes them.
             return Poll::Pending;
         }
-        if output.read >= READ_MAX {
+        if output.held && output.read >= READ_MAX {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         let before = buffer.filled().len();
         let polled = Pin::new(&mut output.io).poll_read(context, buffer);
-        output.read += buffer.filled().len() - before;
+        output.read = output.read.saturating_add(buffer.filled().len() - before);
         polled
     }
 }
@@ -131,10 +161,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let mut output = self.0.lock();
-        ready!(output.make_room(context))?;
-        output.waiting.extend_from_slice(bytes);
-        Poll::Ready(Ok(bytes.len()))
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -143,10 +170,16 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut output = self.0.lock();
-        ready!(output.make_room(context))?;
-        let before = output.waiting.len();
+        let length: usize = pieces.iter().map(|piece| piece.len()).sum();
+        if output.is_frugal && (!output.held || length > FRUGAL_MAX) {
+            ready!(output.drain(context))?;
+            return Pin::new(&mut output.io).poll_write_vectored(context, pieces);
+        }
+
+        ready!(output.make_room(length, context))?;
+        output.waiting.reserve(length);
         pieces.iter().for_each(|piece| output.waiting.extend_from_slice(piece));
-        Poll::Ready(Ok(output.waiting.len() - before))
+        Poll::Ready(Ok(length))
     }
 
     /// Makes `h2` pass frames without joining them, so they are copied once.
@@ -226,6 +259,28 @@ mod tests {
             io.read_exact(&mut read).await.expect("it is there");
             assert!(io.read(&mut read).now_or_never().is_none());
         }
+    }
+
+    #[tokio::test]
+    async fn a_frugal_buffer_is_bounded_keeps_the_order_and_is_freed() {
+        let (ours, mut theirs) = tokio::io::duplex(1000);
+        let (mut io, control) = gather_frugally(ours);
+        let frames = [(1_u8, 40_000), (2, 40_000), (3, 2 * FRUGAL_MAX), (4, 5000)]
+            .map(|(byte, length)| vec![byte; length]);
+        let mut connection = Box::pin(async {
+            for frame in &frames {
+                io.write_all(frame).await.expect("room by and by");
+                assert!(io.0.lock().waiting.len() <= FRUGAL_MAX);
+            }
+            io.shutdown().await.expect("sent");
+        });
+
+        let mut all = Vec::new();
+        let sent =
+            poll_fn(|context| control.turn(context, |context| connection.poll_unpin(context)));
+        tokio::try_join!(sent, theirs.read_to_end(&mut all)).expect("open");
+        assert_eq!(all, frames.concat());
+        assert!(!control.0.lock().waiting.try_reclaim(1), "no allocation is left");
     }
 
     /// Keeps what is written until it is flushed, as TLS does when the socket is full.
