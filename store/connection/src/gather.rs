@@ -8,14 +8,17 @@
 //! The buffer is bounded: a writer that finds it full waits for the socket. The bytes read in one
 //! turn are bounded too.
 
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop::unconstrained;
 
 /// Buffered output beyond this is written at once: a larger system call would save little.
 const GATHERED_MAX: usize = 64 << 10;
@@ -77,7 +80,10 @@ impl<T: AsyncWrite + Unpin> GatherControl<T> {
     ) -> Poll<io::Result<R>> {
         self.hold();
         let polled = poll(context);
-        match (polled, self.release(context)) {
+
+        // The output must leave even if `poll` has used up the task's budget in tokio.
+        let sent = unconstrained(poll_fn(|context| self.release(context))).poll_unpin(context);
+        match (polled, sent) {
             (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
             (polled, _) => polled.map(Ok),
         }
@@ -205,9 +211,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::poll_fn;
-
-    use futures_util::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;

@@ -4,9 +4,15 @@
 //! ```text
 //! socket ─ ReadAhead ─ TLS ─ Gather ─ h2 or hyper
 //! ```
+//!
+//! A driver of `h2` marks its turns with [`GatherControl`]. [`Turns`] drives a server of hyper.
 
 mod gather;
 mod read_ahead;
+mod run_queue;
+mod turns;
 
 pub use gather::{Gather, GatherControl, gather, gather_frugally};
 pub use read_ahead::ReadAhead;
+pub use run_queue::own_task;
+pub use turns::{StreamExecutor, Turns, turns};
