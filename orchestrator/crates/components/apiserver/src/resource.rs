@@ -7,7 +7,7 @@
 use http::{Response, StatusCode};
 
 use super::dispatch::{AuthorizedRequest, Server};
-use super::negotiate::Form;
+use super::negotiate::{Form, PROTOBUF};
 use super::options;
 use super::pools::Permit;
 use super::respond::{self, Body};
@@ -253,12 +253,11 @@ async fn update(
     let key = key(kind, &request)?;
 
     // A body mostly repeats the stored object, and the repeated parts need no parsing.
-    let is_like_stored = subresource != Subresource::Scale
-        && body::media_type(&request.headers) == "application/json";
-    let known = if is_like_stored {
-        server.registry.decode_update(kind, &key, &request.body)
-    } else {
-        None
+    let known = match &*body::media_type(&request.headers) {
+        _ if subresource == Subresource::Scale => None,
+        "application/json" => server.registry.decode_update(kind, &key, &request.body),
+        PROTOBUF => server.registry.decode_protobuf_update(kind, &key, &request.body),
+        _ => None,
     };
     let object = match known {
         Some(object) => checked(kind, &request, &options, subresource, object, Vec::new())?,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{Registry, codec, key};
+use super::{Registry, codec, key, protobuf};
 use api::decode::{self, Format};
 use api::object::Stored;
 use api::{Key, Kind, Object, Status};
@@ -115,15 +115,25 @@ impl Registry {
     /// written. `None` if that is not possible, or if the body has a field twice.
     #[doc(hidden)]
     pub fn decode_update(&self, kind: &Kind, key: &Key, body: &[u8]) -> Option<Object> {
-        if kind.scheme().custom_resource().is_some() || kind != kind.stored() {
-            return None;
-        }
-
-        let known = self.shared.last_written.peek(&key::object(kind, key))?;
+        let known = self.last_written(kind, key)?;
         Stored::scan(body)?.into_object_like(&known, &mut |rest| {
             let (value, twice) = decode::value(rest.as_bytes(), Format::Json).ok()?;
             twice.is_empty().then_some(value)
         })
+    }
+
+    /// [`Self::decode_update`] for a body in protobuf.
+    #[doc(hidden)]
+    pub fn decode_protobuf_update(&self, kind: &Kind, key: &Key, body: &[u8]) -> Option<Object> {
+        protobuf::repeated::decode(body, self.last_written(kind, key)?.as_str())
+    }
+
+    /// What this process has written, if an update in the version of `kind` can share its parts.
+    fn last_written(&self, kind: &Kind, key: &Key) -> Option<Stored> {
+        if kind.scheme().custom_resource().is_some() || kind != kind.stored() {
+            return None;
+        }
+        self.shared.last_written.peek(&key::object(kind, key))
     }
 
     /// The entry from which a write begins. Its result must go to [`Self::check_guess`].

@@ -28,6 +28,7 @@ use serde_json::{Map, Number, Value};
 
 pub mod encode;
 pub mod unset;
+pub(crate) mod repeated;
 pub(crate) mod transcode;
 mod go;
 mod table;
@@ -73,38 +74,61 @@ pub enum Malformed {
 
 /// Reads a whole body: envelope, then the message of its kind, as the JSON object it stands for.
 pub fn decode(body: &[u8]) -> Result<Value, Malformed> {
-    let envelope = body.strip_prefix(MAGIC).ok_or(Malformed::NoEnvelope)?;
-    let mut api_version = String::new();
-    let mut kind = String::new();
-    let mut raw: &[u8] = &[];
-    let mut reader = Reader::new(envelope);
-    while let Some((number, payload)) = reader.next()? {
-        match (number, payload) {
-            (1, Payload::Bytes(meta)) => (api_version, kind) = type_meta(meta)?,
-            (2, Payload::Bytes(bytes)) => raw = bytes,
-            _ => {}
-        }
-    }
-    let list = TABLE.list_of(&api_version, &kind);
-    let Some(message) = TABLE.message_of(&api_version, &kind).or(list.as_ref()) else {
-        return Err(Malformed::UnknownKind { api_version, kind });
-    };
-    let mut object = Map::new();
-    fill(message, raw, &mut object, api::limits::PROTOBUF_DEPTH_MAX)?;
-    object.insert("apiVersion".into(), Value::String(api_version));
-    object.insert("kind".into(), Value::String(kind));
-    // Embedded JSON adds its own levels, and the whole must be readable once it is stored.
-    let object = Value::Object(object);
-    if api::decode::is_too_deep(&object) { Err(Malformed::TooDeep) } else { Ok(object) }
+    Envelope::read(body)?.decode()
 }
 
-fn type_meta(bytes: &[u8]) -> Result<(String, String), Malformed> {
-    let mut meta = (String::new(), String::new());
+/// A message with its type.
+#[derive(Default)]
+struct Envelope<'a> {
+    api_version: &'a str,
+    kind: &'a str,
+    raw: &'a [u8],
+}
+
+impl<'a> Envelope<'a> {
+    fn read(body: &'a [u8]) -> Result<Self, Malformed> {
+        let mut envelope = Self::default();
+        let mut reader = Reader::new(body.strip_prefix(MAGIC).ok_or(Malformed::NoEnvelope)?);
+        while let Some((number, payload)) = reader.next()? {
+            match (number, payload) {
+                (1, Payload::Bytes(meta)) => {
+                    (envelope.api_version, envelope.kind) = type_meta(meta)?
+                }
+                (2, Payload::Bytes(bytes)) => envelope.raw = bytes,
+                _ => {}
+            }
+        }
+        Ok(envelope)
+    }
+
+    fn decode(self) -> Result<Value, Malformed> {
+        let Self { api_version, kind, raw } = self;
+        let list = TABLE.list_of(api_version, kind);
+        let Some(message) = TABLE.message_of(api_version, kind).or(list.as_ref()) else {
+            return Err(Malformed::UnknownKind {
+                api_version: api_version.into(),
+                kind: kind.into(),
+            });
+        };
+
+        let mut object = Map::new();
+        fill(message, raw, &mut object, api::limits::PROTOBUF_DEPTH_MAX)?;
+        object.insert("apiVersion".into(), api_version.into());
+        object.insert("kind".into(), kind.into());
+
+        // Embedded JSON adds its own levels, and the whole must be readable once it is stored.
+        let object = Value::Object(object);
+        if api::decode::is_too_deep(&object) { Err(Malformed::TooDeep) } else { Ok(object) }
+    }
+}
+
+fn type_meta(bytes: &[u8]) -> Result<(&str, &str), Malformed> {
+    let mut meta = ("", "");
     let mut reader = Reader::new(bytes);
     while let Some((number, payload)) = reader.next()? {
         match (number, payload) {
-            (1, Payload::Bytes(text)) => meta.0 = string(text, "apiVersion")?,
-            (2, Payload::Bytes(text)) => meta.1 = string(text, "kind")?,
+            (1, Payload::Bytes(text)) => meta.0 = utf8(text, "apiVersion")?,
+            (2, Payload::Bytes(text)) => meta.1 = utf8(text, "kind")?,
             _ => {}
         }
     }
@@ -319,7 +343,11 @@ fn raw_json(bytes: &[u8], name: &'static str) -> Result<Value, Malformed> {
 }
 
 fn string(bytes: &[u8], name: &'static str) -> Result<String, Malformed> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| Malformed::NotText(name))
+    utf8(bytes, name).map(str::to_owned)
+}
+
+fn utf8<'a>(bytes: &'a [u8], name: &'static str) -> Result<&'a str, Malformed> {
+    std::str::from_utf8(bytes).map_err(|_| Malformed::NotText(name))
 }
 
 fn is_empty(value: &Value) -> bool {

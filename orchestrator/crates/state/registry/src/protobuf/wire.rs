@@ -57,6 +57,11 @@ impl<'a> Reader<'a> {
         Self { rest: bytes }
     }
 
+    /// The bytes that are not read yet.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
+    }
+
     /// The next field's number and value, `None` at the end.
     pub(super) fn next(&mut self) -> Result<Option<(u32, Payload<'a>)>, Malformed> {
         if self.rest.is_empty() {
