@@ -108,7 +108,7 @@ impl Registry {
         before: &Object,
         after: &mut Object,
     ) -> Result<(), Status> {
-        if subresource == Subresource::Status || kind != &*POD {
+        if subresource == Subresource::Status || kind != &*POD || before.same_at(after, "/spec") {
             return Ok(());
         }
         self.pin_other_images(Some(before), after).await

@@ -518,8 +518,10 @@ pub fn fill_type(kind: &Kind, object: &mut Object) -> Result<(), Status> {
         )));
     }
 
-    object.set("/apiVersion", version);
-    object.set("/kind", kind.kind.as_str());
+    if own.is_empty() || object.kind().is_empty() {
+        object.set("/apiVersion", version);
+        object.set("/kind", kind.kind.as_str());
+    }
     Ok(())
 }
 

@@ -326,6 +326,12 @@ fn time(bytes: &[u8], name: &'static str, micro: bool) -> Result<Value, Malforme
     }
     let nanos = i32::try_from(nanos).map_err(|_| Malformed::OutOfRange(name))?;
     let moment = jiff::Timestamp::new(seconds, nanos).map_err(|_| Malformed::OutOfRange(name))?;
+    if seconds > 0 {
+        let write = if micro { api::time::micros } else { api::time::seconds };
+        return Ok(Value::String(write(moment)));
+    }
+
+    // The schema check must refuse a negative year, and does so only in `strftime`'s form.
     let form = if micro { "%Y-%m-%dT%H:%M:%S.%6fZ" } else { "%Y-%m-%dT%H:%M:%SZ" };
     Ok(Value::String(moment.strftime(form).to_string()))
 }
