@@ -84,13 +84,20 @@ impl Write<'_> {
     async fn record(&self, mut managers: Managers, old: &Object, new: &mut Object) {
         self.reconcile(&mut managers);
         let comparison = self.compare(self.kind, old, new);
+
+        // The writer need not lose the changed fields, which it would get back at once.
+        let writer = self.updater(self.manager());
+        let mut own = managers.0.remove(&writer).unwrap_or_default();
         if let Err(error) = self.take_ownership(&mut managers, old, new, &comparison).await {
             // A conversion webhook that is gone must not keep a finalizer from being removed.
             logging::warn!(%error, name = new.name(), "managedFields stay as they were");
             new.copy(old, MANAGED_FIELDS);
             return;
         }
-        self.add_update(&mut managers, self.manager(), comparison.changed);
+
+        own.fields.subtract(&comparison.removed);
+        self.add_update(&mut own, comparison.changed);
+        managers.0.insert(writer, own);
         managers.cap_updaters();
         managers.write(new);
     }
@@ -112,7 +119,12 @@ impl Write<'_> {
             && let Some(live) = live
         {
             let all = self.compare(self.kind, &self.empty(), live).changed;
-            self.add_update(&mut managers, BEFORE_FIRST_APPLY, all);
+            if !all.is_empty() {
+                self.add_update(
+                    managers.0.entry(self.updater(BEFORE_FIRST_APPLY)).or_default(),
+                    all,
+                );
+            }
         }
         self.reconcile(&mut managers);
         let mut live = live.map_or_else(|| object(Value::Null), Object::clone);
@@ -297,7 +309,9 @@ impl Write<'_> {
                     let lost = entry.fields.intersection(&comparison.changed);
                     entry.fields.subtract(&lost);
                     entry.fields.subtract(&comparison.removed);
-                    taken.push((manager.clone(), lost));
+                    if !lost.is_empty() {
+                        taken.push((manager.clone(), lost));
+                    }
                 }
             }
         }
@@ -335,13 +349,16 @@ impl Write<'_> {
         self.ignores_status() && self.kind.hub().create_strategy().initial_status(config).is_none()
     }
 
-    fn add_update(&self, managers: &mut Managers, name: &str, changed: FieldSet) {
+    fn add_update(&self, entry: &mut Entry, changed: FieldSet) {
         if !changed.is_empty() {
-            let version = self.kind.api_version();
-            let entry = managers.0.entry(self.identity(name, Some(version.clone()))).or_default();
-            (entry.api_version, entry.time) = (version, time::seconds(super::now()));
+            entry.api_version = self.kind.api_version();
+            entry.time = time::seconds(super::now());
             entry.fields.extend(changed);
         }
+    }
+
+    fn updater(&self, name: &str) -> Manager {
+        self.identity(name, Some(self.kind.api_version()))
     }
 
     fn identity(&self, name: &str, updates: Option<String>) -> Manager {
