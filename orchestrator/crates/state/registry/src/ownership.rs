@@ -353,7 +353,10 @@ impl Write<'_> {
         if !changed.is_empty() {
             entry.api_version = self.kind.api_version();
             entry.time = time::seconds(super::now());
-            entry.fields.extend(changed);
+            // A writer mostly changes its own fields, whose set then stays text.
+            if !entry.fields.includes(&changed) {
+                entry.fields.extend(changed);
+            }
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! A write changes few fields, so most of a set is never parsed: it is copied as text.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
@@ -16,6 +17,8 @@ use object_model::scan::{Json, Scanner};
 const DEPTH_MAX: usize = 100;
 /// Makes a node a member. It sorts before all path elements.
 pub(super) const MEMBER: &str = r#"".":{}"#;
+/// For more children than this, parsing a node costs less than searching its text for each.
+const SEARCHES_MAX: usize = 3;
 
 type Subtrees = BTreeMap<String, FieldSet>;
 
@@ -34,6 +37,21 @@ impl Children {
 
     pub(super) fn into_map(mut self) -> Subtrees {
         std::mem::take(&mut *self)
+    }
+
+    /// The subtree of an element, for a caller that makes `searches` such calls.
+    pub(super) fn find(&self, element: &str, searches: usize) -> Option<Cow<'_, FieldSet>> {
+        let is_searchable = searches <= SEARCHES_MAX
+            && self.parsed.get().is_none()
+            && element.starts_with("f:")
+            && !needs_escapes(element);
+        let Some(text) = self.text.as_ref().filter(|_| is_searchable) else {
+            return self.get(element).map(Cow::Borrowed);
+        };
+
+        let mut from = Scanner::new(text);
+        from.enter(element)?;
+        Some(Cow::Owned(FieldSet::of_text(text.slice(from.span()?))?.below()))
     }
 
     /// Parses one level. Only a webhook can have stored a malformed element, which is left out.
@@ -165,12 +183,16 @@ pub(super) fn write_key(prefix: &str, name: &str, to: &mut String) {
 
 /// Appends `prefix`, which needs no escapes, and `text` as one JSON string.
 pub(super) fn write_string(prefix: &str, text: &str, to: &mut String) {
-    if text.bytes().any(|byte| matches!(byte, b'"' | b'\\' | ..b' ')) {
+    if needs_escapes(text) {
         let quoted = serde_json::to_string(text).expect("a string always encodes");
         to.extend(["\"", prefix, &quoted[1..]]);
     } else {
         to.extend(["\"", prefix, text, "\""]);
     }
+}
+
+fn needs_escapes(text: &str) -> bool {
+    text.bytes().any(|byte| matches!(byte, b'"' | b'\\' | ..b' '))
 }
 
 #[cfg(test)]
@@ -209,6 +231,16 @@ mod tests {
             });
             prop_assert_eq!(&found, &expected);
             prop_assert_eq!(Json::new(&found).parse().to_string(), expected);
+        }
+
+        #[test]
+        fn a_set_in_text_includes_what_would_not_extend_it(mut owned in sets(), added in sets()) {
+            owned.member = false;
+            let unread = || FieldSet::of_text(Json::new(&text(&owned))).expect("a set");
+            let mut extended = owned.clone();
+            extended.extend(added.clone());
+            prop_assert_eq!(unread().includes(&added), extended == owned);
+            prop_assert!(unread().includes(&owned.intersection(&added)));
         }
     }
 

@@ -62,11 +62,26 @@ impl FieldSet {
             return both;
         }
         for (element, theirs) in other.children.iter() {
-            if let Some(ours) = self.children.get(element) {
+            if let Some(ours) = self.children.find(element, other.children.len()) {
                 both.insert(element.clone(), ours.intersection(theirs));
             }
         }
         both
+    }
+
+    /// Whether all members of `other` are members of this set.
+    #[doc(hidden)]
+    pub fn includes(&self, other: &Self) -> bool {
+        if other.member && !self.member {
+            return false;
+        }
+        if self.children.is_empty() {
+            return other.children.is_empty();
+        }
+        other.children.iter().all(|(element, theirs)| {
+            let ours = self.children.find(element, other.children.len());
+            ours.is_some_and(|ours| ours.includes(theirs))
+        })
     }
 
     /// Removes a top-level field and its descendants.
