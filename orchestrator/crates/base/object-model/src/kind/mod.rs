@@ -395,7 +395,7 @@ impl Resource {
 
 /// `apps/v1`, or `v1` for the core group.
 pub fn group_version(group: &str, version: &str) -> String {
-    if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
+    if group.is_empty() { version.to_owned() } else { [group, "/", version].concat() }
 }
 
 /// `deployments.apps`, and plain `pods` for the core group.

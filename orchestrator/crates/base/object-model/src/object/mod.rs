@@ -283,7 +283,15 @@ impl Object {
 
     /// Sets `metadata.resourceVersion`.
     pub fn set_resource_version(&mut self, revision: i64) {
-        self.set("/metadata/resourceVersion", revision.to_string());
+        let Some(Value::Object(metadata)) = self.tree.get_mut("metadata") else {
+            return self.set("/metadata/resourceVersion", revision.to_string());
+        };
+        metadata.insert("resourceVersion".to_owned(), revision.to_string().into());
+
+        // The stored text lacks this field, so the response to a write can use the same text.
+        if let Some(shared) = &mut self.shared {
+            shared.whole.take();
+        }
     }
 
     /// `metadata.generation`, which rises with every change of the desired state.

@@ -12,7 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::{Map, Value};
 
-use super::{Object, find, find_mut, set};
+use super::{Object, Stored, find, find_mut, set};
 use crate::scan::{Json, Scanner};
 
 /// In a longer part, repeated searches for a field could cost more than parsing it.
@@ -109,12 +109,14 @@ impl Slot {
 pub(super) struct Shared {
     pub(super) slots: [Option<Slot>; 3],
     /// The whole object as one tree, from when that is asked for until the next edit.
-    whole: OnceLock<Value>,
+    pub(super) whole: OnceLock<Value>,
+    /// The result of [`Stored::of`], until the next edit of a stored field.
+    pub(super) stored: OnceLock<Stored>,
 }
 
 impl Clone for Shared {
     fn clone(&self) -> Self {
-        Self { slots: self.slots.clone(), whole: OnceLock::new() }
+        Self { slots: self.slots.clone(), ..Self::default() }
     }
 }
 
@@ -197,6 +199,7 @@ impl Object {
     #[doc(hidden)]
     pub fn share_defaulted(&mut self) {
         self.share();
+        self.forget_whole();
         let slots = self.shared.iter_mut().flat_map(|shared| &mut shared.slots);
         slots.flatten().for_each(|slot| slot.has_defaults = true);
     }
@@ -271,7 +274,10 @@ impl Object {
     }
 
     fn forget_whole(&mut self) {
-        self.shared.iter_mut().for_each(|shared| drop(shared.whole.take()));
+        if let Some(shared) = &mut self.shared {
+            shared.whole.take();
+            shared.stored.take();
+        }
     }
 
     fn restore_nulls(&mut self) {

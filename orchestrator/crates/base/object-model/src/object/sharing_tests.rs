@@ -60,6 +60,7 @@ fn change_form(object: &mut Object, form: u8) {
             }
         }
         3 => _ = object.as_value(),
+        4 => _ = stored(),
         _ => {}
     }
 }
@@ -111,4 +112,20 @@ fn a_sent_object_shares_only_what_is_known() {
     for text in [r#"{"spec":1,"spec":2}"#, r#"{"spec": 1}"#, r#"{"spec":{]}"#, "{}x", "[]"] {
         assert!(Stored::scan(text.as_bytes()).is_none(), "{text}");
     }
+}
+
+#[test]
+fn the_stored_text_outlasts_only_a_new_resource_version() {
+    let mut pod = object(json!({"metadata": {"name": "a"}}));
+    pod.share();
+    let written = Stored::of(&pod);
+
+    for revision in [7_i64, 8] {
+        pod.set_resource_version(revision);
+        assert_eq!(pod.as_value()["metadata"]["resourceVersion"], json!(revision.to_string()));
+        assert!(std::ptr::eq(Stored::of(&pod).as_str(), written.as_str()));
+    }
+
+    pod.set("/metadata/name", "b");
+    assert_eq!(Stored::of(&pod).as_str(), r#"{"metadata":{"name":"b"}}"#);
 }

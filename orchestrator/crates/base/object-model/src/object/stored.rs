@@ -29,8 +29,15 @@ struct Place {
 
 impl Stored {
     /// Writes an object without `resourceVersion` and `selfLink`. A shared part is serialized once,
-    /// and copied from then on.
+    /// and copied from then on. An object that shares parts keeps the text until it is edited.
     pub fn of(object: &Object) -> Self {
+        match &object.shared {
+            Some(shared) => shared.stored.get_or_init(|| Self::write(object)).clone(),
+            None => Self::write(object),
+        }
+    }
+
+    fn write(object: &Object) -> Self {
         let to = Vec::with_capacity(USUAL_BYTES);
         let mut writer = Writer { object, to, places: Places::default() };
         writer.fields(object.tree.as_object().expect("an object is a JSON object"), false);
