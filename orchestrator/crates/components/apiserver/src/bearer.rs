@@ -60,7 +60,7 @@ pub(crate) struct TokenAuthenticator {
 /// A valid token in the cache.
 #[derive(Clone)]
 struct Verified {
-    actor: Actor,
+    actor: Arc<Actor>,
     /// The token's trust anchor, if a rotation can take that away.
     anchor: Option<Arc<str>>,
     until: Instant,
@@ -84,7 +84,7 @@ impl TokenAuthenticator {
         &self,
         peer: &Peer,
         headers: &HeaderMap,
-    ) -> Result<Actor, Status> {
+    ) -> Result<Arc<Actor>, Status> {
         let token = token(headers).ok_or_else(Status::unauthorized)?;
         let Verified { actor, anchor, .. } = self.verify(token).await?;
 
@@ -108,7 +108,7 @@ impl TokenAuthenticator {
 
         let anchor = self.credentials.now().anchor_of(token);
         let actor = match Box::pin(self.review(token, &self.keys.issuers().audiences)).await {
-            Ok((actor, _)) => actor,
+            Ok((actor, _)) => Arc::new(actor),
             Err(Rejection::Unchecked(status)) => return Err(status),
             Err(Rejection::Invalid(why)) => {
                 logging::debug!(why, "a bearer token is rejected");

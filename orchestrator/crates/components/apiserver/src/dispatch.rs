@@ -105,7 +105,7 @@ struct Admitted {
 
 /// A resource request that has passed authentication and authorization.
 pub(crate) struct AuthorizedRequest {
-    pub(crate) actor: Actor,
+    pub(crate) actor: Arc<Actor>,
     pub(crate) verb: &'static str,
     pub(crate) target: Target,
     pub(crate) query: Query,
@@ -316,7 +316,7 @@ impl Server {
         let actor = match peer.client_cert.user(UnixTime::now()) {
             Some(sender) => {
                 let other = impersonate::resolve(&self.authorizer, sender, &mut head.headers).await;
-                other.ok().flatten().unwrap_or_else(|| sender.clone())
+                other.ok().flatten().unwrap_or_else(|| Actor::clone(sender))
             }
             None => Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED]),
         };
@@ -464,7 +464,7 @@ impl Server {
         route: &Route,
         attributes: &Attributes<'_>,
         record: &mut Option<AuditRecord>,
-    ) -> Result<Actor, Status> {
+    ) -> Result<Arc<Actor>, Status> {
         super::bearer::take_from_subprotocols(&mut head.headers)?;
         let now = UnixTime::now();
         self.metrics.saw_certificate(&peer.client_cert, now);
@@ -472,14 +472,17 @@ impl Server {
             && peer.client_cert == ClientCert::Absent
             && super::bearer::token(&head.headers).is_none();
         let sender = match peer.client_cert.user(now) {
-            Some(user) => Ok(user.clone()),
-            None if is_anonymous => Ok(Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED])),
+            Some(user) => Ok(Arc::clone(user)),
+            None if is_anonymous => {
+                Ok(Arc::new(Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED])))
+            }
             None => self.tokens.authenticate(peer, &head.headers).await,
         };
 
         if let Some(audit) = &self.audit {
             let version = reported_target(route).map_or("", |target| &target.version);
-            *record = audit.begin(head, peer.address, sender.as_ref().ok(), (attributes, version));
+            *record =
+                audit.begin(head, peer.address, sender.as_deref().ok(), (attributes, version));
         }
         let sender = sender?;
         peer.mark_authenticated(&sender);
@@ -489,8 +492,8 @@ impl Server {
             record.impersonated(other);
         }
         let Some(other) = other else { return Ok(sender) };
-        head.extensions.insert(history::Impersonator(sender.user));
-        Ok(other)
+        head.extensions.insert(history::Impersonator(sender.user.clone()));
+        Ok(Arc::new(other))
     }
 
     /// The fields by which a list or a watch is narrowed. A name in the path replaces them.

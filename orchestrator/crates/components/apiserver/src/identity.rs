@@ -99,7 +99,7 @@ impl Authenticator {
 
         match subject(own) {
             Some((user, until)) if !self.is_former_admin(&user, own) => {
-                ClientCert::Valid { user, until }
+                ClientCert::Valid { user: Arc::new(user), until }
             }
             _ => ClientCert::Invalid,
         }
@@ -117,12 +117,12 @@ pub(crate) enum ClientCert {
     /// this key, which is how a machine joins and renews.
     Unverified(PublicKey),
     /// The certificate is valid until the given Unix time.
-    Valid { user: Actor, until: u64 },
+    Valid { user: Arc<Actor>, until: u64 },
 }
 
 impl ClientCert {
     /// The certificate's user, unless it has expired: a connection can outlive its certificate.
-    pub(crate) fn user(&self, now: UnixTime) -> Option<&Actor> {
+    pub(crate) fn user(&self, now: UnixTime) -> Option<&Arc<Actor>> {
         match self {
             Self::Valid { user, until } => (now.as_secs() <= *until).then_some(user),
             Self::Absent | Self::Invalid | Self::Unverified(_) => None,

@@ -292,7 +292,7 @@ mod tests {
         let limiter = ConnectionLimiter::with(1, 1, IDLE_TIMEOUT);
         let connect = |node: &str| {
             let user = Actor::new(&format!("system:node:{node}"), &["system:nodes"]);
-            let certificate = ClientCert::Valid { user: user.clone(), until: u64::MAX };
+            let certificate = ClientCert::Valid { user: Arc::new(user.clone()), until: u64::MAX };
             let peer = Peer::new(certificate, limiter.take());
             peer.mark_authenticated(&user);
             peer

@@ -156,12 +156,13 @@ impl Review {
             }
             Self::SelfSubject => {
                 object.set("/metadata/creationTimestamp", time::seconds(jiff::Timestamp::now()));
-                object.set("/status", json!({"userInfo": request.actor}));
+                object.set("/status", json!({"userInfo": *request.actor}));
             }
             Self::Token => object.set("/status", authenticate(server, &object).await?),
             Self::SelfRules => object.set("/status", rules(server, &request.actor, &object).await?),
             Self::SelfAccess | Self::LocalAccess | Self::Access => {
-                let user = if self == Self::SelfAccess { request.actor } else { subject(&object) };
+                let user =
+                    if self == Self::SelfAccess { request.actor } else { subject(&object).into() };
                 check(&object, &user, request.target.namespace.as_deref())
                     .into_result(&kind, "")?;
                 if let Some(namespace) = &request.target.namespace {
