@@ -1,7 +1,11 @@
 //! Authentication by bearer token: a static token, a bootstrap token, an OIDC ID token, or a
 //! service account's token.
+//!
+//! A verified token is trusted for [`CACHE_TTL`]. The server finds it by its digest, and a
+//! connection that repeats its last token spares even that hash. Both expire at the same instant.
 
 use std::collections::BTreeMap;
+use std::hint::black_box;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +31,8 @@ use streams::upgrade;
 /// The TTL and the size of the cache of valid tokens.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 const CACHE_ENTRIES_MAX: usize = 1024;
+/// A connection does not remember a longer `Authorization` header.
+const REMEMBERED_BYTES_MAX: usize = 8 << 10;
 
 /// The SHA-256 of a token. Lookups by digest leak nothing about similar tokens through timing.
 type Digest = [u8; 32];
@@ -66,6 +72,30 @@ struct Verified {
     until: Instant,
 }
 
+/// The last valid `Authorization` header of a connection, and the result of its verification.
+#[derive(Default)]
+pub(crate) struct LastToken(Mutex<Option<(Vec<u8>, Verified)>>);
+
+impl LastToken {
+    fn get(&self, header: &[u8], now: Instant) -> Option<Verified> {
+        let last = self.0.lock();
+        let (known, verified) = last.as_ref()?;
+        (now < verified.until && constant_time_eq(known, header)).then(|| verified.clone())
+    }
+
+    fn set(&self, header: &[u8], verified: &Verified) {
+        if header.len() <= REMEMBERED_BYTES_MAX {
+            *self.0.lock() = Some((header.to_vec(), verified.clone()));
+        }
+    }
+}
+
+impl std::fmt::Debug for LastToken {
+    fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        to.debug_struct("LastToken").finish_non_exhaustive()
+    }
+}
+
 impl TokenAuthenticator {
     pub(crate) fn new(
         registry: Registry,
@@ -85,15 +115,21 @@ impl TokenAuthenticator {
         peer: &Peer,
         headers: &HeaderMap,
     ) -> Result<Arc<Actor>, Status> {
-        let token = token(headers).ok_or_else(Status::unauthorized)?;
-        let Verified { actor, anchor, .. } = self.verify(token).await?;
-
-        if let Some(anchor) = anchor {
-            // In this order: a rotation either finds the anchor on the connection, or is seen here.
-            peer.token_anchors.lock().insert(Arc::clone(&anchor));
-            if !self.credentials.now().has_anchor(&anchor) {
-                return Err(Status::unauthorized());
+        let header = headers.get(AUTHORIZATION).ok_or_else(Status::unauthorized)?.as_bytes();
+        let Verified { actor, anchor, .. } = match peer.last_token.get(header, Instant::now()) {
+            Some(verified) => verified,
+            None => {
+                let token = token(headers).ok_or_else(Status::unauthorized)?;
+                let verified = self.verify(token).await?;
+                peer.token_anchors.lock().extend(verified.anchor.clone());
+                peer.last_token.set(header, &verified);
+                verified
             }
+        };
+
+        // In this order: a rotation either finds the anchor on the connection, or is seen here.
+        if anchor.is_some_and(|anchor| !self.credentials.now().has_anchor(&anchor)) {
+            return Err(Status::unauthorized());
         }
         Ok(actor)
     }
@@ -194,6 +230,24 @@ fn digest(token: &str) -> Digest {
     Sha256::digest(token.as_bytes()).into()
 }
 
+/// Compares two secrets in a time that depends only on their lengths. Behind a proxy, several users
+/// may share a connection.
+fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
+    let (left_words, left_tail) = left.as_chunks::<8>();
+    let (right_words, right_tail) = right.as_chunks::<8>();
+
+    // `black_box` keeps the optimizer from leaving a loop at the first difference.
+    let mut difference = u64::from(left.len() != right.len());
+    for (left, right) in left_words.iter().zip(right_words) {
+        difference =
+            black_box(difference | (u64::from_ne_bytes(*left) ^ u64::from_ne_bytes(*right)));
+    }
+    for (left, right) in left_tail.iter().zip(right_tail) {
+        difference = black_box(difference | u64::from(left ^ right));
+    }
+    difference == 0
+}
+
 /// The token of an `Authorization` header. The scheme's case does not matter.
 fn bearer(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
@@ -208,6 +262,24 @@ fn bearer(header: &str) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_connection_remembers_only_the_same_header_until_it_expires() {
+        let header = b"Bearer 0123456789abc";
+        let now = Instant::now();
+        let until = now + CACHE_TTL;
+        let last = LastToken::default();
+        last.set(header, &Verified { actor: Arc::default(), anchor: None, until });
+
+        assert!(last.get(header, now).is_some());
+        assert!(last.get(header, until).is_none());
+        for at in 0..header.len() {
+            let mut other = *header;
+            other[at] ^= 1;
+            assert!(last.get(&other, now).is_none(), "byte {at} differs");
+            assert!(last.get(&header[..at], now).is_none(), "only {at} bytes");
+        }
+    }
 
     #[test]
     fn the_header_names_its_scheme() {

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
+use super::bearer::LastToken;
 use super::identity::ClientCert;
 use super::node_pools::NodePools;
 use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, NODE_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
@@ -175,6 +176,7 @@ pub(crate) struct Peer {
     pub(crate) address: Option<std::net::IpAddr>,
     /// The keys that have verified the tokens of its requests: a few keys of the cluster at most.
     pub(crate) token_anchors: Mutex<BTreeSet<Arc<str>>>,
+    pub(crate) last_token: LastToken,
     slot: ConnectionSlot,
     requests: Arc<Requests>,
 }
@@ -191,6 +193,7 @@ impl Peer {
             client_cert,
             address: None,
             token_anchors: Mutex::default(),
+            last_token: LastToken::default(),
             slot,
             requests: Arc::default(),
         }
