@@ -67,6 +67,30 @@ impl Rbac {
     }
 
     /// Whether a role of the user allows the request.
+    pub fn allows(&self, user: &Actor, attributes: &Attributes<'_>) -> bool {
+        // The user's own bindings come first: those of its groups mostly grant only discovery.
+        subjects_of(user).any(|subject| {
+            self.allows_in(&self.cluster_bindings, "", subject, attributes)
+                || self.allows_in(&self.bindings, attributes.namespace, subject, attributes)
+        })
+    }
+
+    fn allows_in<const CLUSTER: bool>(
+        &self,
+        bindings: &Cache<Binding<CLUSTER>>,
+        namespace: &str,
+        (kind, name): (&str, &str),
+        attributes: &Attributes<'_>,
+    ) -> bool {
+        let allows = |rules: &[Rule]| rules.iter().any(|rule| rule.allows(attributes));
+        let bound = bindings.by(Index::Subject, &subject_index(namespace, kind, name));
+        bound.iter().any(|binding| {
+            binding.meta.namespace == namespace
+                && self.with_role(&binding.role_ref, namespace, allows) == Some(true)
+        })
+    }
+
+    /// [`Self::allows`] with a reason: the first binding that allows, or the roles that are missing.
     pub fn decide(&self, user: &Actor, attributes: &Attributes<'_>) -> Decision {
         let allows = |rules: &[Rule]| rules.iter().any(|rule| rule.allows(attributes));
         let (allowed, reason) = match self.search(user, attributes.namespace, allows) {
@@ -123,9 +147,8 @@ impl Rbac {
         namespace: &str,
         search: &mut Search<'_, impl FnMut(&[Rule]) -> bool>,
     ) -> Option<String> {
-        let groups = search.user.groups.iter().map(|group| ("Group", group));
         let mut seen = BTreeSet::new();
-        for (kind, name) in [("User", &search.user.user)].into_iter().chain(groups) {
+        for (kind, name) in subjects_of(search.user) {
             let index = subject_index(namespace, kind, name);
             for binding in bindings.by(Index::Subject, &index) {
                 if binding.meta.namespace != namespace || !seen.insert(binding.meta.name.clone()) {
@@ -145,6 +168,12 @@ impl Rbac {
         }
         None
     }
+}
+
+/// The kind and name of each subject by which a binding can refer to a user.
+fn subjects_of(user: &Actor) -> impl Iterator<Item = (&'static str, &str)> {
+    let groups = user.groups.iter().map(|group| ("Group", group.as_str()));
+    std::iter::once(("User", user.user.as_str())).chain(groups)
 }
 
 fn describe<const CLUSTER: bool>(binding: &Binding<CLUSTER>, index: &str) -> Option<String> {

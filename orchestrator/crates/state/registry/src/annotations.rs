@@ -45,6 +45,11 @@ impl Annotations {
     }
 }
 
+/// Whether the annotations of the current request are collected.
+pub fn is_audited() -> bool {
+    CURRENT.try_with(|_| ()).is_ok()
+}
+
 /// Adds an annotation to the current request.
 pub fn annotate(key: &str, value: &str) {
     let _ = CURRENT.try_with(|current| current.insert(key, value));

@@ -71,7 +71,7 @@ pub struct Named {
 
 /// The value of [`Index::Subject`] for a `User` or a `Group` in the bindings of a namespace.
 pub fn subject_index(namespace: &str, kind: &str, name: &str) -> String {
-    format!("{namespace}/{kind}/{name}")
+    [namespace, kind, name].join("/")
 }
 
 impl<const CLUSTER: bool> Binding<CLUSTER> {

@@ -28,7 +28,7 @@ use api::user::MASTERS;
 use master_runtime::Context;
 use master_runtime::rbac::{Decision, Rbac};
 use node_addresses::NodeAddresses;
-use registry::annotations::annotate;
+use registry::annotations::{annotate, is_audited};
 use registry::{Actor, Registry};
 
 /// How long a refusal waits for the newest roles.
@@ -64,11 +64,7 @@ impl Authorizer {
         user: &Actor,
         attributes: &Attributes<'_>,
     ) -> Result<Decision, Status> {
-        let authorizes_nodes = !self.compatibility.is_node_authorizer_disabled;
-        if self.may_do_everything(user)
-            || components::allowed(user, attributes)
-            || (authorizes_nodes && node::allowed(user, attributes))
-        {
+        if self.allows_without_roles(user, attributes) {
             return Ok(Decision { allowed: true, reason: String::new() });
         }
 
@@ -79,7 +75,7 @@ impl Authorizer {
 
         // This may read the store, so it comes after the cached roles.
         let as_node = match user.node().filter(|node| !node.is_empty()) {
-            Some(node) if authorizes_nodes => {
+            Some(node) if !self.compatibility.is_node_authorizer_disabled => {
                 Box::pin(self.decide_for_node(node, attributes)).await?
             }
             _ => Decision::default(),
@@ -96,7 +92,14 @@ impl Authorizer {
 
     /// Whether the cached roles allow the request. It reads nothing, so it can filter a long list.
     pub(crate) fn roles_allow(&self, user: &Actor, attributes: &Attributes<'_>) -> bool {
-        self.may_do_everything(user) || self.rbac.decide(user, attributes).allowed
+        self.may_do_everything(user) || self.rbac.allows(user, attributes)
+    }
+
+    /// Whether the fixed rules for administrators, components and nodes allow the request.
+    fn allows_without_roles(&self, user: &Actor, attributes: &Attributes<'_>) -> bool {
+        self.may_do_everything(user)
+            || components::allowed(user, attributes)
+            || (!self.compatibility.is_node_authorizer_disabled && node::allowed(user, attributes))
     }
 
     fn may_do_everything(&self, user: &Actor) -> bool {
@@ -109,6 +112,13 @@ impl Authorizer {
         user: &Actor,
         attributes: &Attributes<'_>,
     ) -> Result<(), Status> {
+        // Only the audit log shows why a request is allowed.
+        if !is_audited()
+            && (self.allows_without_roles(user, attributes) || self.rbac.allows(user, attributes))
+        {
+            return Ok(());
+        }
+
         let Decision { allowed, reason } = self.decide(user, attributes).await?;
         annotate("authorization.k8s.io/decision", if allowed { "allow" } else { "forbid" });
         annotate("authorization.k8s.io/reason", &reason);
