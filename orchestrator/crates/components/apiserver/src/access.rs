@@ -80,7 +80,8 @@ impl Access {
     }
 }
 
-fn is_stream(target: &Target) -> bool {
+/// Whether a request is for one of [`STREAMS`].
+pub(crate) fn is_stream(target: &Target) -> bool {
     target.subresource.as_deref().is_some_and(|subresource| STREAMS.contains(&subresource))
 }
 

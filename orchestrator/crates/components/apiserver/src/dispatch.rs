@@ -9,11 +9,13 @@
 //! and the server goes on.
 
 use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use http::header::{ACCEPT, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
@@ -28,6 +30,7 @@ use api::rbac::Attributes;
 use api::{FieldSelector, Status, user};
 use registry::annotations::Annotations;
 use registry::client_request::ClientRequest;
+use registry::history::Sender;
 use registry::{Actor, Registry, Warnings};
 use streams::shares::Owner;
 use streams::upgrade::Upgrade;
@@ -166,7 +169,9 @@ impl Handler for Server {
         };
 
         let meter = Meter::default();
-        let handling = meter.run(Box::pin(self.dispatch(peer, parts, body, &meter, &mut state)));
+        let handling =
+            pin_in_place(|| self.dispatch(peer, uri.path(), parts, body, &meter, &mut state));
+        let handling = meter.run(handling);
         let handling =
             AssertUnwindSafe(self.quorum.guard(&method, uri.path(), handling)).catch_unwind();
         let outcome = match self.audit {
@@ -207,14 +212,14 @@ impl Server {
     async fn dispatch(
         self: &Arc<Self>,
         peer: &Peer,
+        path: &str,
         mut head: Parts,
         mut body: Incoming,
         meter: &Meter,
         RequestState { record, warnings, measured, ticket }: &mut RequestState<'_>,
     ) -> Result<Response<Body>, Status> {
-        let path = head.uri.path().to_owned();
         let admin = self.admin_paths.iter().position(|handler| handler.path() == path);
-        let (route, access) = access::resolve(&head.method, &path, admin);
+        let (route, access) = access::resolve(&head.method, path, admin);
         let query = parse_query(&head.uri, &route)?;
         let (seat, authorization) = match access {
             Access::Public => {
@@ -236,11 +241,11 @@ impl Server {
             measured.classify(self.registry.catalog(), &head, verb, target, &query);
         }
         let selected = self.selected(&route, verb, &query);
-        let attributes = request_attributes(&route, verb, &path, &query, &selected);
+        let attributes = request_attributes(&route, verb, path, &query, &selected);
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
 
         // Flow control comes between authentication and authorization, as upstream.
-        let digest = RequestDigest { actor: &actor, attributes, verb, path: &path, query: &query };
+        let digest = RequestDigest { actor: &actor, attributes, verb, path, query: &query };
         if let Some(team) = self.flow_control.team(&actor, &attributes) {
             let longest = options::timeout(&query).unwrap_or(REQUEST_TIMEOUT) / 4;
             let bucket = Box::pin(self.cpu_time.admit(&team, longest)).await?;
@@ -266,7 +271,9 @@ impl Server {
             return answer;
         };
 
-        super::connect::admit(self, &actor, &target, &query, warnings).await?;
+        if access::is_stream(&target) {
+            Box::pin(super::connect::admit(self, &actor, &target, &query, warnings)).await?;
+        }
         if let Some(rest) = &target.rest {
             proxy::add_forwarded_for(&mut head.headers, peer.address);
             return Box::pin(proxy::handle(self, &actor, &target, rest, head, body)).await;
@@ -287,7 +294,7 @@ impl Server {
             let permit = self.long_running_permit(peer, &request)?;
             return Box::pin(resource::handle(self, request, permit)).await;
         }
-        sender.scope(self.handle_with_deadline(request, admitted, record)).await
+        self.handle_with_deadline(request, sender, admitted, record).await
     }
 
     /// Takes a long-running request's permit from the shared pool. A node's watch needs none: it
@@ -406,6 +413,7 @@ impl Server {
     async fn handle_with_deadline(
         &self,
         mut request: AuthorizedRequest,
+        sender: Sender,
         Admitted { deadline, body, has_seat }: Admitted,
         record: &mut Option<AuditRecord>,
     ) -> Result<Response<Body>, Status> {
@@ -424,35 +432,42 @@ impl Server {
             Some(Past::Changes) => LARGE_BODY_BYTES,
             _ => body::expanded_bytes(&request.headers, &body),
         };
-        let is_large = bytes >= LARGE_BODY_BYTES;
-        let owner_if_large = if is_large { Some(Owner::of(&request.actor)) } else { None };
-
-        let handling = std::pin::pin!(async {
-            if let Some(record) = record {
-                record.received(&request.headers, &body);
-            }
-            request.body = body;
-            let sent = ClientRequest {
-                deadline,
-                field_manager: request.query.get("fieldManager").map(str::to_owned),
-                field_validation: request.query.get("fieldValidation").map(str::to_owned),
-                deletes_collection: request.verb == "deletecollection",
-            };
-            let handling = match Review::at(&request.target) {
-                _ if request.target.past.is_some() => history::handle(self, request).boxed(),
-                Some(review) => review.handle(self, request).boxed(),
-                None => resource::handle(self, request, None).boxed(),
-            };
-            sent.scope(handling).await
-        });
-
-        let running = async {
-            match &owner_if_large {
-                Some(owner) => Box::pin(self.pools.run_large_request(owner, bytes, handling)).await,
-                None => handling.await,
-            }
+        request.body = body;
+        let sent = ClientRequest {
+            deadline,
+            field_manager: request.query.get("fieldManager").map(str::to_owned),
+            field_validation: request.query.get("fieldValidation").map(str::to_owned),
+            deletes_collection: request.verb == "deletecollection",
         };
-        timeout_at(deadline, running).await.map_err(|_| timed_out())?
+
+        let handling = if bytes < LARGE_BODY_BYTES {
+            self.resource_handler(request, record)
+        } else {
+            // The audit log parses the body, so that waits for the request's turn too.
+            let owner = Owner::of(&request.actor);
+            let handling = async move { self.resource_handler(request, record).await };
+            async move { self.pools.run_large_request(&owner, bytes, handling).await }.boxed()
+        };
+        timeout_at(deadline, sender.scope(sent.scope(handling))).await.map_err(|_| timed_out())?
+    }
+
+    /// Passes a request's body to its audit record, and returns the future of its handler.
+    fn resource_handler(
+        &self,
+        request: AuthorizedRequest,
+        record: &mut Option<AuditRecord>,
+    ) -> BoxFuture<'_, Result<Response<Body>, Status>> {
+        if let Some(record) = record {
+            record.received(&request.headers, &request.body);
+        }
+
+        if request.target.past.is_some() {
+            return pin_in_place(move || history::handle(self, request));
+        }
+        if let Some(review) = Review::at(&request.target) {
+            return pin_in_place(move || review.handle(self, request));
+        }
+        pin_in_place(move || resource::handle(self, request, None))
     }
 
     /// The request's user, after impersonation. The audit record begins here, also if
@@ -487,7 +502,11 @@ impl Server {
         let sender = sender?;
         peer.mark_authenticated(&sender);
 
-        let other = impersonate::resolve(&self.authorizer, &sender, &mut head.headers).await?;
+        if !impersonate::is_requested(&head.headers) {
+            return Ok(sender);
+        }
+        let other =
+            Box::pin(impersonate::resolve(&self.authorizer, &sender, &mut head.headers)).await?;
         if let (Some(record), Some(other)) = (record, &other) {
             record.impersonated(other);
         }
@@ -533,6 +552,14 @@ impl Server {
         }
         Ok(())
     }
+}
+
+/// Boxes a large future. `Box::pin` builds it on the stack and copies all its kilobytes, most of them
+/// not yet in use. If the memory is allocated first, the compiler writes only the arguments there.
+#[inline(always)]
+fn pin_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    let memory = Box::<F>::new_uninit();
+    Box::into_pin(Box::write(memory, make()))
 }
 
 /// Parses the query and checks its `timeout`. That of a resource request is checked later, since a

@@ -12,6 +12,11 @@ use registry::Actor;
 const PREFIX: &str = "impersonate-";
 const GROUP: &str = "authentication.k8s.io";
 
+/// Whether a request has an `Impersonate-*` header.
+pub(super) fn is_requested(headers: &HeaderMap) -> bool {
+    headers.keys().any(|name| name.as_str().starts_with(PREFIX))
+}
+
 /// The impersonated user, if any. The `Impersonate-*` headers are removed: a backend must not see
 /// them.
 pub(super) async fn resolve(
