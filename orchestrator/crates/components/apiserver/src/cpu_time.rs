@@ -46,6 +46,8 @@ const ACTIVE_MAX: Duration = Duration::from_secs(1);
 /// Estimates for what other tasks do: TLS, HTTP, the store, the writer of a long list.
 const COST_OF_REQUEST: Duration = Duration::from_micros(100);
 const NANOS_PER_BYTE: u64 = 4;
+/// A response up to this size is charged for at once.
+const SMALL_BODY_BYTES: usize = 64 << 10;
 /// A longer search may only have waited for a node.
 const COST_OF_SEARCH_MAX: Duration = Duration::from_millis(250);
 /// At this number the buckets of inactive teams are dropped.
@@ -97,10 +99,27 @@ impl CpuTime {
         owner: &Owner,
         longest: Duration,
     ) -> Result<Arc<Bucket>, Status> {
-        let bucket = self.bucket(owner, Instant::now());
+        let mut now = Instant::now();
+        let bucket = self.bucket(owner, now);
+        let has_line = bucket.line.try_lock().is_err();
+        if has_line || self.wait_for(&bucket, now).is_some() {
+            Box::pin(self.wait_in_line(owner, &bucket, longest)).await?;
+            now = Instant::now();
+        }
+
+        bucket.charge(COST_OF_REQUEST, now);
+        Ok(bucket)
+    }
+
+    async fn wait_in_line(
+        &self,
+        owner: &Owner,
+        bucket: &Arc<Bucket>,
+        longest: Duration,
+    ) -> Result<(), Status> {
         let turn = async {
             let _first = bucket.line.lock().await;
-            while let Some(wait) = self.wait_for(&bucket, Instant::now()) {
+            while let Some(wait) = self.wait_for(bucket, Instant::now()) {
                 // The other team may be done before the bucket has drained.
                 sleep(wait.min(ACTIVE_PER_REQUEST)).await;
             }
@@ -113,8 +132,7 @@ impl CpuTime {
             );
             return Err(too_many_requests(why, 1));
         }
-        bucket.charge(COST_OF_REQUEST, Instant::now());
-        Ok(bucket)
+        Ok(())
     }
 
     /// The owner's bucket, with a note of this request.
@@ -185,22 +203,24 @@ impl Meter {
         poll_fn(move |context| {
             let began = Instant::now();
             let polled = Pin::new(&mut handler).poll(context);
-            self.charge(|| began.elapsed());
+            self.charge(|now| now - began);
             polled
         })
     }
 
     /// Charges for a request's body.
     pub(crate) fn received(&self, bytes: usize) {
-        self.charge(|| cost_of(bytes));
+        if bytes > 0 {
+            self.charge(|_| cost_of(bytes));
+        }
     }
 
     /// Charges for a search of logs. Its work is done by kubelets, and one of them is on this machine.
     pub(crate) fn searched(&self, time: Duration) {
-        self.charge(|| time.min(COST_OF_SEARCH_MAX));
+        self.charge(|_| time.min(COST_OF_SEARCH_MAX));
     }
 
-    /// Has the response's body charged for while it is sent.
+    /// Charges for the response's body: for a small one now, for another while it is sent.
     pub(crate) fn finish(self, response: Response<Body>) -> Response<Body> {
         let Some(Charge { bucket, is_endless, began }) = self.0.into_inner() else {
             return response;
@@ -209,15 +229,21 @@ impl Meter {
         bucket.state.lock().prolong_activity(now - began, now);
 
         if is_endless {
-            response
-        } else {
-            response.map(|body| Charged { body, bucket }.boxed_unsync())
+            return response;
         }
+        let length = http_body::Body::size_hint(response.body()).exact();
+        if let Some(Ok(bytes @ 0..=SMALL_BODY_BYTES)) = length.map(usize::try_from) {
+            bucket.charge(cost_of(bytes), now);
+            return response;
+        }
+        response.map(|body| Charged { body, bucket }.boxed_unsync())
     }
 
-    fn charge(&self, time: impl FnOnce() -> Duration) {
+    /// Charges the team, if there is one. `time` is given the present instant.
+    fn charge(&self, time: impl FnOnce(Instant) -> Duration) {
         if let Some(Charge { bucket, .. }) = self.0.get() {
-            bucket.charge(time(), Instant::now());
+            let now = Instant::now();
+            bucket.charge(time(now), now);
         }
     }
 }

@@ -19,6 +19,7 @@ use futures_util::future::BoxFuture;
 use http::header::{ACCEPT, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use rustls::pki_types::UnixTime;
 use serde_json::json;
@@ -248,7 +249,7 @@ impl Server {
         let digest = RequestDigest { actor: &actor, attributes, verb, path, query: &query };
         if let Some(team) = self.flow_control.team(&actor, &attributes) {
             let longest = options::timeout(&query).unwrap_or(REQUEST_TIMEOUT) / 4;
-            let bucket = Box::pin(self.cpu_time.admit(&team, longest)).await?;
+            let bucket = self.cpu_time.admit(&team, longest).await?;
             meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"));
         }
         let remote = self.aggregator.find(&route);
@@ -357,7 +358,9 @@ impl Server {
             Seat::ByResource => None,
         };
 
-        if let Some(body) = body {
+        if let Some(body) = body
+            && !body.is_end_stream()
+        {
             let read = timeout_at(deadline, body::read(body, &self.pools, request.actor)).await;
             admitted.body = read.map_err(|_| timed_out())?;
         }

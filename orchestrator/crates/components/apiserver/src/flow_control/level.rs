@@ -88,7 +88,9 @@ impl Level {
         match state.queue_set.add(flow, seats, entry) {
             Ok(id) => {
                 state.dispatch();
-                Ok(Seat { schema, id, rejection: Some(Rejection::Cancelled), started: None })
+                let is_queued = state.queue_set.requests()[&id].started.is_none();
+                let rejection = Some(Rejection::Cancelled);
+                Ok(Seat { schema, id, is_queued, rejection, started: None })
             }
             Err(rejection) => {
                 schema.metrics.reject(rejection, 0.0);
@@ -160,6 +162,8 @@ impl State {
 pub(super) struct Seat {
     schema: Arc<Schema>,
     id: usize,
+    /// The request found no free seat when it arrived.
+    is_queued: bool,
     /// The rejection that is counted if the seat is dropped now; `None` once the request executes.
     rejection: Option<Rejection>,
     started: Option<Started>,
@@ -171,18 +175,24 @@ impl Seat {
         let level = &self.schema.level;
         let since = Instant::now();
         let pacer = if is_lease { &level.lease_pacer } else { &level.pacer };
-        let waiting = async {
-            std::future::poll_fn(|context| self.poll_dispatched(context)).await;
-            pacer.start().await
-        };
-        let Ok(started) = timeout(longest, waiting).await else {
+        let mut started = if self.is_queued { None } else { pacer.try_start() };
+
+        // Only a request that has to wait pays for a timer.
+        if started.is_none() {
+            let waiting = async {
+                std::future::poll_fn(|context| self.poll_dispatched(context)).await;
+                pacer.start().await
+            };
+            started = Box::pin(timeout(longest, waiting)).await.ok();
+        }
+        if started.is_none() {
             self.rejection = Some(Rejection::TimeOut);
             return Err(level.state().too_many_requests(&self.schema));
-        };
+        }
 
         self.schema.metrics.dispatch(since.elapsed().as_secs_f64());
         self.rejection = None;
-        self.started = Some(started);
+        self.started = started;
         Ok(self)
     }
 

@@ -102,8 +102,11 @@ impl FlowControl {
     /// The team whose CPU time a request uses. Leaders stay elected whatever their team does, and a
     /// schema that an administrator has added exempts its requests.
     pub(crate) fn team(&self, actor: &Actor, attributes: &Attributes<'_>) -> Option<Owner> {
+        if is_lease(attributes) {
+            return None;
+        }
         let owner = Owner::of(actor);
-        if owner == Owner::Cluster || is_lease(attributes) {
+        if owner == Owner::Cluster {
             return None;
         }
 

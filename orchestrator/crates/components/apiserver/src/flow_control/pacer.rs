@@ -34,6 +34,13 @@ impl Pacer {
         Self { started: pool(STARTED_MAX), unpaced: pool(unpaced), turn: Mutex::new(()) }
     }
 
+    /// Starts a request that needs no pacing. It overtakes none: freed permits go to waiters first.
+    pub(super) fn try_start(&self) -> Option<Started> {
+        let started = Arc::clone(&self.started).try_acquire_owned().ok()?;
+        let unpaced = Arc::clone(&self.unpaced).try_acquire_owned().ok()?;
+        Some((started, Some(unpaced)))
+    }
+
     /// Waits until a request may start.
     pub(super) async fn start(&self) -> Started {
         let started = Arc::clone(&self.started).acquire_owned().await.expect("never closed");
