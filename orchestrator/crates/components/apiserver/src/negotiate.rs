@@ -56,6 +56,16 @@ pub(crate) fn negotiate(accept: Option<&str>, forms: &[Form]) -> Option<Negotiat
     if accept.is_empty() {
         return Some(Negotiated { form: Form::Object, media: JSON, beta: false });
     }
+
+    // Programs begin with a plain media type, which no later clause can outrank.
+    for (media, form) in [(PROTOBUF, Form::Protobuf), (JSON, Form::Object)] {
+        let rest = accept.strip_prefix(media);
+        if rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(','))
+            && forms.contains(&form)
+        {
+            return Some(Negotiated { form, media, beta: false });
+        }
+    }
     by_preference(accept).find_map(|clause| clause.serve(forms))
 }
 
