@@ -1,7 +1,14 @@
 //! Tokens, roles and impersonation, as kubectl meets them.
 
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use pki::jwt::Jwt;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 
 use super::{Api, Said};
 
@@ -81,6 +88,92 @@ async fn a_token_lasts_as_long_as_what_it_is_bound_to() {
     assert!(api.review(&token, &[]).await["error"].to_string().contains("invalidated"));
     api.may("admin", "delete serviceaccount robot").await;
     assert_ne!(api.review(&foreign, &["vault"]).await["authenticated"], true);
+    api.end().await;
+}
+
+/// An open connection in each version of HTTP.
+struct Connections {
+    http1: http1::SendRequest<Empty<Bytes>>,
+    http2: http2::SendRequest<Empty<Bytes>>,
+    _drivers: JoinSet<hyper::Result<()>>,
+}
+
+impl Connections {
+    async fn open(api: &Api) -> Self {
+        let pki = super::pki(api.folder.path().join("pki"));
+        let mut drivers = JoinSet::new();
+
+        let stream = super::tls::connect_without_certificate(&pki, api.address, "http/1.1").await;
+        let (http1, driver) = http1::handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
+        drivers.spawn(driver);
+
+        let stream = super::tls::connect_without_certificate(&pki, api.address, "h2").await;
+        let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+        let (http2, driver) = handshake.await.expect("HTTP/2");
+        drivers.spawn(driver);
+
+        Self { http1, http2, _drivers: drivers }
+    }
+
+    /// Gets the ConfigMap `c` on both connections, and returns the status codes.
+    async fn get(&mut self, token: &str) -> Vec<u16> {
+        let request = |origin: &str| {
+            http::Request::get(format!("{origin}/api/v1/namespaces/default/configmaps/c"))
+                .header("host", "localhost")
+                .header("authorization", format!("Bearer {token}"))
+                .body(Empty::<Bytes>::new())
+                .expect("a request")
+        };
+        self.http1.ready().await.expect("the connection is open");
+        let responses = [
+            self.http1.send_request(request("")).await.expect("HTTP/1.1"),
+            self.http2.send_request(request("https://localhost")).await.expect("HTTP/2"),
+        ];
+
+        let mut codes = Vec::new();
+        for response in responses {
+            codes.push(response.status().as_u16());
+            response.into_body().collect().await.expect("a body");
+        }
+        codes
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_role_or_token_is_refused_on_an_open_connection() {
+    let Some(api) = Api::start().await else { return };
+    let role = "create role r --verb=get --resource=configmaps";
+    let binding = "create rolebinding r --role=r --serviceaccount=default:robot";
+    for line in ["create configmap c", "create serviceaccount robot", role, binding] {
+        api.may("admin", line).await;
+    }
+    let token = api.may("admin", "create token robot").await;
+    let mut connections = Connections::open(&api).await;
+
+    // Each request is judged by its own token.
+    let own = token.as_str();
+    for (token, code) in [(own, 200), ("wrong", 401), ("jane-token", 403), (own, 200)] {
+        assert_eq!(connections.get(token).await, [code; 2]);
+    }
+
+    for (revoke, grant) in [("delete role r", role), ("delete rolebinding r", binding)] {
+        api.may("admin", revoke).await;
+        // Any refusal waits until the server's caches have the newest roles.
+        api.may_not("jane", "get configmap c", "forbidden").await;
+        assert_eq!(connections.get(&token).await, [403; 2], "{revoke}");
+        api.may("admin", grant).await;
+        assert_eq!(connections.get(&token).await, [200; 2], "{grant}");
+    }
+
+    // A verified token is trusted for a second, which its use must not prolong.
+    api.may("admin", "delete serviceaccount robot").await;
+    for _ in 0..10 {
+        connections.get(&token).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    assert_eq!(connections.get(&token).await, [401; 2]);
+
+    drop(connections);
     api.end().await;
 }
 

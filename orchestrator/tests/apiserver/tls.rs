@@ -4,9 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use pki::{Identity, Pki, Role};
-use rustls::RootCertStore;
+use rustls::client::WantsClientCert;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -43,13 +44,28 @@ pub(super) fn acceptor(pki: &Pki) -> TlsAcceptor {
 /// A connection as the admin.
 pub(super) async fn connect(pki: &Pki, address: SocketAddr) -> TlsStream<TcpStream> {
     let (chain, key) = parts(&pki.identity(Role::Admin).expect("issued"));
-    let provider = base::tls::provider();
-    let config = rustls::ClientConfig::builder_with_provider(provider)
+    dial(client(pki).with_client_auth_cert(chain, key).expect("a fitting key"), address).await
+}
+
+/// A connection for requests with tokens, which offers one ALPN protocol.
+pub(super) async fn connect_without_certificate(
+    pki: &Pki,
+    address: SocketAddr,
+    protocol: &str,
+) -> TlsStream<TcpStream> {
+    let mut config = client(pki).with_no_client_auth();
+    config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
+    dial(config, address).await
+}
+
+fn client(pki: &Pki) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder_with_provider(base::tls::provider())
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_root_certificates(roots(pki))
-        .with_client_auth_cert(chain, key)
-        .expect("a fitting key");
+}
+
+async fn dial(config: ClientConfig, address: SocketAddr) -> TlsStream<TcpStream> {
     let stream = TcpStream::connect(address).await.expect("it listens");
     let name = ServerName::IpAddress(address.ip().into());
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("a handshake")
