@@ -39,7 +39,7 @@ const ROUNDS_MAX: usize = 4;
 
 /// Nothing is read while more streams are ready. The limit on concurrent streams does not count
 /// those that the client has reset.
-const READY_MAX: usize = 2048;
+const READY_MAX: usize = 4096;
 
 /// The executor for hyper's builder of one connection.
 #[derive(Clone)]

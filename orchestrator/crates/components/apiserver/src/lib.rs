@@ -33,7 +33,6 @@ mod dispatch;
 mod documents;
 mod eviction;
 mod flow_control;
-mod gather;
 mod gzip;
 mod health;
 mod history;

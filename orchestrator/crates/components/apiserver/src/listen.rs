@@ -19,7 +19,7 @@ use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 use rustls::pki_types::UnixTime;
@@ -30,7 +30,6 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::credentials::{Credentials, Loaded};
-use super::gather::gather;
 use super::machines::Machines;
 use super::node_pools::Permit;
 use super::peer::{ConnectionLimiter, ConnectionSlot, Peer};
@@ -39,6 +38,7 @@ use api::limits::{
     HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,
     UNREAD_MS_MAX,
 };
+use connection::{StreamExecutor, turns};
 use streams::upgrade::UpgradeSlot;
 
 /// The interval of HTTP/2 keep-alive pings.
@@ -221,8 +221,9 @@ async fn serve<H: Handler>(
         })
     });
 
-    let builder = builder(if peer.node().is_some() { NODE_STREAMS_MAX } else { STREAMS_MAX });
-    let (stream, mut turns) = gather(stream, is_http2);
+    let (stream, mut turns) = turns(stream, is_http2);
+    let streams_max = if peer.node().is_some() { NODE_STREAMS_MAX } else { STREAMS_MAX };
+    let builder = builder(turns.executor(), streams_max);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(connection);
 
@@ -247,8 +248,9 @@ async fn serve<H: Handler>(
     }
 
     connection.as_mut().graceful_shutdown();
-    match tokio::time::timeout(GRACE, connection).await {
-        Ok(ended) => ended.map_err(|error| error.to_string()),
+    let draining = poll_fn(|context| turns.poll(connection.as_mut(), context));
+    match tokio::time::timeout(GRACE, draining).await {
+        Ok(ended) => ended.map_err(|error| error.to_string())?.map_err(|error| error.to_string()),
         Err(_) => Err("the client did not close the connection in time".to_owned()),
     }
 }
@@ -286,8 +288,8 @@ fn guarded(body: Body, guard: impl Send + 'static) -> Body {
     body.map_err(owning).boxed_unsync()
 }
 
-fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+fn builder(executor: StreamExecutor, streams: u32) -> auto::Builder<StreamExecutor> {
+    let mut builder = auto::Builder::new(executor);
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -306,6 +308,7 @@ fn builder(streams: u32) -> auto::Builder<TokioExecutor> {
 mod tests {
     use bytes::Bytes;
     use http_body_util::Empty;
+    use hyper_util::rt::TokioExecutor;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
     use super::super::identity::ClientCert;
@@ -335,6 +338,37 @@ mod tests {
         assert_eq!(Arc::strong_count(&guard), 2);
         drop(body);
         assert_eq!(Arc::strong_count(&guard), 1);
+    }
+
+    /// Stops the server, and answers a little later.
+    struct Stopping(CancellationToken);
+
+    impl Handler for Stopping {
+        async fn handle(self: &Arc<Self>, _: &Peer, _: Request<Incoming>) -> Response<Body> {
+            self.0.cancel();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            Response::new(respond::full("hello"))
+        }
+    }
+
+    #[tokio::test]
+    async fn a_closing_connection_answers_its_running_requests() {
+        for is_negotiated in [true, false] {
+            let (client, server) = duplex(1 << 16);
+            let limiter = ConnectionLimiter::new();
+            let peer = Arc::new(Peer::new(ClientCert::Absent, limiter.take()));
+            let stop = CancellationToken::new();
+            let handler = Arc::new(Stopping(stop.clone()));
+            tokio::spawn(serve(server, is_negotiated, peer, handler, stop));
+
+            let builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+            let (mut sender, connection) =
+                builder.handshake(TokioIo::new(client)).await.expect("a handshake");
+            let response = sender.send_request(Request::new(Empty::<Bytes>::new()));
+            tokio::spawn(connection);
+            let body = response.await.expect("answered").into_body();
+            assert_eq!(body.collect().await.expect("a body").to_bytes(), "hello");
+        }
     }
 
     /// Goal: whatever a client speaks, it is cut off when it asks for nothing.
