@@ -38,7 +38,7 @@ use api::limits::{
     HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,
     UNREAD_MS_MAX,
 };
-use connection::{StreamExecutor, turns};
+use connection::{ReadAhead, StreamExecutor, turns};
 use streams::upgrade::UpgradeSlot;
 
 /// The interval of HTTP/2 keep-alive pings.
@@ -139,7 +139,7 @@ impl<H: Handler> ConnectionServer<H> {
         let node = node.map_err(|status| status.message)?;
         let revoked = self.machines.revoked(node.clone());
         let mut peer = Peer::new(client_cert, slot);
-        peer.address = stream.get_ref().0.peer_addr().ok().map(|address| address.ip());
+        peer.address = stream.get_ref().0.get_ref().peer_addr().ok().map(|address| address.ip());
         let peer = Arc::new(peer);
 
         // The connection ends with the trust in its credentials, or its watches would go on.
@@ -177,14 +177,17 @@ impl<H: Handler> ConnectionServer<H> {
 
     /// Begins TLS, or tells a client that speaks plain HTTP what is wrong. The stream is
     /// boxed, or each future that passes it on would keep a kilobyte for it.
-    async fn handshake(&self, mut stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
+    async fn handshake(
+        &self,
+        mut stream: TcpStream,
+    ) -> io::Result<Box<TlsStream<ReadAhead<TcpStream>>>> {
         let mut first = [0];
         stream.peek(&mut first).await?;
 
         // An HTTP request begins with its method, a TLS handshake with the byte 22.
         if !first[0].is_ascii_uppercase() {
             let acceptor = self.credentials.now().acceptor.clone();
-            return acceptor.accept(stream).await.map(Box::new);
+            return acceptor.accept(ReadAhead::new(stream)).await.map(Box::new);
         }
 
         let why = "Client sent an HTTP request to an HTTPS server.";
