@@ -6,7 +6,11 @@
 //! again. A watch ends after `timeoutSeconds`, or after a random 30 to 60 minutes, so that clients
 //! which connected together do not reconnect together. A watch of a custom resource also ends when
 //! its definition changes.
+//!
+//! During a [`Burst`] a watch collects events for a moment, so that they share a frame and a TLS
+//! record. A lone event does not wait.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,7 +21,7 @@ use http::{Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use serde_json::Value;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_tungstenite::tungstenite::Message;
 
 use super::dispatch::{AuthorizedRequest, Server};
@@ -44,6 +48,10 @@ const LINGER: Duration = Duration::from_secs(1);
 const LAST_BOOKMARK: Duration = Duration::from_secs(2);
 /// Events that are ready go into one frame until it has so many bytes.
 const FRAME_BYTES: usize = 32 << 10;
+/// How long a watch collects events during a burst.
+const BURST_PAUSE: Duration = Duration::from_millis(5);
+/// A burst begins after so many frames in quick succession.
+const BURST_FRAMES: u8 = 8;
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
 /// Opens a watch on a collection, or on the one object that the path names.
@@ -87,6 +95,7 @@ pub(crate) async fn handle(
     let writer = WatchWriter {
         watch,
         batched,
+        burst: Burst::new(Instant::now()),
         kind: kind.clone(),
         format,
         columns_sent: false,
@@ -151,11 +160,37 @@ fn lifetime(query: &Query) -> Result<Duration, Status> {
     }
 }
 
+/// Detects that events come so quickly that a [`BURST_PAUSE`] would collect more than two.
+///
+/// A client that waits for each event before its next write gets one event in a pause, which ends
+/// the burst.
+struct Burst {
+    last_frame: Instant,
+    quick_frames: u8,
+}
+
+impl Burst {
+    fn new(now: Instant) -> Self {
+        Self { last_frame: now, quick_frames: 0 }
+    }
+
+    fn record_frame(&mut self, events: u32, now: Instant) {
+        let is_quick = now - self.last_frame < BURST_PAUSE * events / 2;
+        self.quick_frames = if is_quick { self.quick_frames.saturating_add(1) } else { 0 };
+        self.last_frame = now;
+    }
+
+    fn is_on(&self) -> bool {
+        self.quick_frames >= BURST_FRAMES
+    }
+}
+
 /// Serializes the events of a watch into frames.
 struct WatchWriter {
     watch: Watch,
     /// A frame may hold several events.
     batched: bool,
+    burst: Burst,
     kind: Kind,
     format: ResponseFormat,
     columns_sent: bool,
@@ -171,8 +206,10 @@ impl WatchWriter {
     /// The next frame: it waits for one event, and adds those that are ready without waiting.
     async fn next(mut self: Box<Self>) -> Option<(Bytes, Box<Self>)> {
         let mut frame = Vec::new();
-        let mut next = Some(self.watch.recv_item().await?);
+        let mut events = 0;
+        let mut next = Some(self.first_event().await?);
         while let Some(event) = next.take() {
+            events += 1;
             self.write(event, &mut frame);
             if frame.is_empty() {
                 next = Some(self.watch.recv_item().await?);
@@ -181,7 +218,28 @@ impl WatchWriter {
                 next = self.watch.recv_item().now_or_never().flatten();
             }
         }
+
+        if self.batched && self.initial.is_none() {
+            self.burst.record_frame(events, Instant::now());
+        }
         Some((frame.into(), self))
+    }
+
+    /// Waits for the first event of a frame. Only a watch that has caught up pauses, so pauses do
+    /// not limit its throughput.
+    async fn first_event(&mut self) -> Option<Result<Event<Item>, Status>> {
+        let mut event = pin!(self.watch.recv_item());
+        if self.burst.is_on() {
+            // This poll registers no waker, so the events of the pause wake nobody.
+            if let Some(ready) = event.as_mut().now_or_never() {
+                return ready;
+            }
+            // Without a budget in tokio, a watch is pending even if it is behind.
+            if tokio::task::coop::has_budget_remaining() {
+                Box::pin(sleep(BURST_PAUSE)).await;
+            }
+        }
+        event.await
     }
 
     /// Appends an event in the negotiated format. The end of the initial events may append nothing.
@@ -230,6 +288,22 @@ fn line(name: &str, to: &mut Vec<u8>, object: impl FnOnce(&mut Vec<u8>)) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_burst_lasts_only_while_pauses_collect_several_events() {
+        let mut now = Instant::now();
+        let mut burst = Burst::new(now);
+        let mut pauses_after = |events: u32, elapsed: Duration| {
+            now += elapsed;
+            burst.record_frame(events, now);
+            burst.is_on()
+        };
+
+        assert!((0..100).all(|_| !pauses_after(1, BURST_PAUSE)));
+        assert!((1..BURST_FRAMES).all(|_| !pauses_after(1, BURST_PAUSE / 5)));
+        assert!((0..1000).all(|_| pauses_after(5, BURST_PAUSE)));
+        assert!(!pauses_after(1, BURST_PAUSE));
+    }
 
     #[test]
     fn a_watch_ends_whatever_its_client_asks_for() {
