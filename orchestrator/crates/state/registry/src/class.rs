@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::{ListOptions, Plugin, Registry};
+use super::{Plugin, Registry};
 use api::kinds::{self, ingress};
 use api::{Key, Kind, Object, Status};
 
@@ -20,7 +20,7 @@ impl Registry {
         let classes = if kind == &*kinds::POD {
             self.lookup_all(choice.of, None).await?
         } else {
-            self.list(choice.of, None, &ListOptions::default()).await?.items
+            self.lookup_all_in_store(choice.of, None).await?
         };
         let defaults = classes.iter().filter(|class| (choice.is_default)(class));
         let best = defaults.map(|class| (Reverse(class.creation_timestamp()), class.name())).min();

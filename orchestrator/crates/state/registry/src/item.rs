@@ -221,6 +221,11 @@ impl Encoded {
         object
     }
 
+    /// The length of its text without compression.
+    pub(super) fn plain_bytes(&self) -> usize {
+        self.text.plain_bytes()
+    }
+
     /// Its approximate size in the watch cache, without its summary.
     pub(super) fn bytes(&self) -> usize {
         self.text.bytes() + OVERHEAD_BYTES

@@ -1,6 +1,8 @@
 //! The `LimitRanger` plugin: default resources for containers, and bounds for containers, pods and
 //! claims.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 
 use super::Attempt;
@@ -14,7 +16,7 @@ use api::validate::error::{entries, text};
 use api::{Object, Quantity, Status};
 
 impl Registry {
-    async fn limit_ranges(&self, object: &Object) -> Result<Vec<Object>, Status> {
+    async fn limit_ranges(&self, object: &Object) -> Result<Vec<Arc<Object>>, Status> {
         self.lookup_all(&LIMIT_RANGE, object.namespace()).await
     }
 

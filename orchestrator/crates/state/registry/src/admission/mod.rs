@@ -261,7 +261,7 @@ impl Registry {
         }
         if self.is_enabled(Plugin::Priority) {
             let class = self.priority_class(pod).await?;
-            priority(pod, class.as_ref())?;
+            priority(pod, class.as_deref())?;
         }
         if self.is_enabled(Plugin::DefaultTolerationSeconds) {
             tolerations(pod);
@@ -270,7 +270,7 @@ impl Registry {
     }
 
     /// The class that a pod names for its priority.
-    async fn priority_class(&self, pod: &Object) -> Result<Option<Object>, Status> {
+    async fn priority_class(&self, pod: &Object) -> Result<Option<Arc<Object>>, Status> {
         let name = pod.text("/spec/priorityClassName").filter(|class| !class.is_empty());
         let Some(name) = name else { return Ok(None) };
         match self.lookup(&kinds::PRIORITY_CLASS, &Key::cluster(name)).await {

@@ -1,5 +1,7 @@
 //! The `ServiceAccount` plugin: a pod runs as an account, and finds that account's token mounted.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 
 use super::Attempt;
@@ -51,7 +53,7 @@ impl Registry {
         check_secrets(&added, &account).map_err(|why| attempt.forbidden(&why))
     }
 
-    async fn account_of(&self, pod: &Object) -> Result<Object, Status> {
+    async fn account_of(&self, pod: &Object) -> Result<Arc<Object>, Status> {
         let name = pod.text("/spec/serviceAccountName").filter(|name| !name.is_empty());
         let key = Key::namespaced(pod.namespace().unwrap_or_default(), name.unwrap_or(DEFAULT));
         match self.lookup(&SERVICE_ACCOUNT, &key).await {
@@ -59,7 +61,7 @@ impl Registry {
             Err(status) if !status.is_not_found() => Err(status),
             // A controller is about to create the default account. The kubelet waits for it, so the
             // writer need not.
-            Err(_) if key.name == DEFAULT => Ok(Object::new(&SERVICE_ACCOUNT, &key)),
+            Err(_) if key.name == DEFAULT => Ok(Arc::new(Object::new(&SERVICE_ACCOUNT, &key))),
             Err(_) => {
                 let name = &key.name;
                 let why = format!(

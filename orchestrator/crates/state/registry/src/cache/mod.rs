@@ -150,19 +150,21 @@ impl Cache {
     }
 
     /// The objects in a key range; `None` while the cache has not seen this process's last write.
-    pub(super) fn latest(&self, from: &[u8], to: &[u8]) -> Option<Vec<Object>> {
-        self.selected(from, to, &Topic::All)
+    pub(super) fn latest(&self, from: &[u8], to: &[u8]) -> Option<Vec<Arc<Encoded>>> {
+        self.latest_of(from, to, &Topic::All)
     }
 
     /// The objects of [`Self::latest`] that belong to a topic.
     pub(super) fn selected(&self, from: &[u8], to: &[u8], topic: &Topic) -> Option<Vec<Object>> {
+        let found = self.latest_of(from, to, topic)?;
+        Some(found.iter().map(|encoded| encoded.decode_on_demand()).collect())
+    }
+
+    fn latest_of(&self, from: &[u8], to: &[u8], topic: &Topic) -> Option<Vec<Arc<Encoded>>> {
         let revision = self.written.load(Relaxed).max(*self.progress.borrow());
         let state = self.state();
         let found = state.range((from, to), topic, revision)?;
-        let found: Vec<_> = found.map(|(_, one)| Arc::clone(one)).collect();
-        drop(state);
-
-        Some(found.iter().map(|encoded| encoded.decode_on_demand()).collect())
+        Some(found.map(|(_, one)| Arc::clone(one)).collect())
     }
 
     /// Waits briefly for a revision, and returns whether it was reached.

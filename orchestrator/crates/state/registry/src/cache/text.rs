@@ -43,6 +43,14 @@ impl Text {
         }
     }
 
+    /// The length of [`Self::get`].
+    pub(crate) fn plain_bytes(&self) -> usize {
+        match self {
+            Self::Plain(text) => text.len(),
+            Self::Compressed { frame, .. } => content_bytes(frame).expect("compressed here"),
+        }
+    }
+
     /// The text's size in memory, without the dictionary.
     pub(crate) fn bytes(&self) -> usize {
         match self {
@@ -52,8 +60,12 @@ impl Text {
     }
 }
 
+fn content_bytes(frame: &[u8]) -> Option<usize> {
+    get_frame_content_size(frame).ok()??.try_into().ok()
+}
+
 fn decompress(frame: &[u8], dictionary: &[u8]) -> Option<String> {
-    let mut text = Vec::with_capacity(get_frame_content_size(frame).ok()??.try_into().ok()?);
+    let mut text = Vec::with_capacity(content_bytes(frame)?);
     DECOMPRESSOR
         .with_borrow_mut(|decompressor| {
             decompressor.decompress_using_dict(&mut text, frame, dictionary)
