@@ -63,7 +63,13 @@ ALL = (
         "etcd's clients for Python, Node and Rust",
         tools="python node rust-session",
         packages="protobuf-compiler libprotobuf-dev",
-        paths=("store/src/rpc/", "store/src/listen/", "store/connection/", "proto/", "tests/clients/"),
+        paths=(
+            "store/src/rpc/",
+            "store/src/listen/",
+            "store/connection/",
+            "proto/",
+            "tests/clients/",
+        ),
         minutes=1.5,
     ),
     Suite(

@@ -60,7 +60,11 @@ pub(super) async fn handle(
         server.authenticate(peer, &mut head, &Route::Images, &attributes, record).await
     };
     match (authenticated.await, &server.images) {
-        (Ok(user), Some(images)) => images.handle(server, &user, head, body).await,
+        (Ok(user), Some(images)) => {
+            // Hashing a layer is long work.
+            connection::own_task().await;
+            images.handle(server, &user, head, body).await
+        }
         (Ok(_), None) => pushed_images::refusal(Status::not_implemented(
             "an API server that runs alone takes no images; those of `orchestrator up` do",
         )),

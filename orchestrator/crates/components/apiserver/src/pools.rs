@@ -98,8 +98,9 @@ impl Pools {
         self.lists.wait(&Owner::of(actor), 1).await
     }
 
-    /// Waits for a permit to read earlier revisions from the store.
+    /// Waits for a permit to read earlier revisions from the store, which is long work.
     pub(crate) async fn past_read_permit(&self, actor: &Actor) -> Permit {
+        connection::own_task().await;
         self.past_reads.wait(&Owner::of(actor), 1).await
     }
 
@@ -116,6 +117,7 @@ impl Pools {
         if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
             return request.await;
         }
+        connection::own_task().await;
         let _memory = self.decoded.wait(owner, body_bytes).await;
         let mut request = pin!(request);
         let mut turn = pin!(self.large.wait(owner, 1));

@@ -13,7 +13,7 @@ use super::pools::Permit;
 use super::respond::{self, Body};
 use super::route::Target;
 use super::{body, health, list, log, patch, present, stream, watch};
-use api::kinds::{COMPONENT_STATUS, NAMESPACE};
+use api::kinds::{ADMISSION_GROUP, COMPONENT_STATUS, NAMESPACE};
 use api::rbac::Attributes;
 use api::{Key, Kind, Object, Status, schema, status};
 use registry::{Deleted, Item, Subresource, WriteOptions, fill_type, parse_revision};
@@ -35,6 +35,9 @@ pub(crate) async fn handle(
     permit: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let target = &request.target;
+    if target.observed || target.usage || matches!(request.verb, "list" | "deletecollection") {
+        connection::own_task().await;
+    }
     if target.trash {
         return Box::pin(super::deleted_claims::handle(server, &request)).await;
     }
@@ -57,6 +60,10 @@ pub(crate) async fn handle(
         return Box::pin(super::resource_metrics::handle(server, kind, &request)).await;
     };
     check_scope(kind, &request)?;
+
+    if matches!(request.verb, "create" | "update" | "patch") && may_validate_with_cel(kind) {
+        connection::own_task().await;
+    }
 
     server.rewrites.admit(&request)?;
     if let Some(warning) = kind.validation().deprecation_warning() {
@@ -89,6 +96,13 @@ pub(crate) async fn handle(
         "exec" | "attach" | "portforward" => stream::handle(server, request, permit).await,
         _ => Err(Status::no_such_path()),
     }
+}
+
+/// Whether validation may compile or evaluate expressions, which can take long and does not yield.
+fn may_validate_with_cel(kind: &Kind) -> bool {
+    kind.scheme().custom_resource().is_some()
+        || kind.group == ADMISSION_GROUP
+        || kind.group == "apiextensions.k8s.io"
 }
 
 /// Makes an error about a stored object name the resource of the request, where that is in another

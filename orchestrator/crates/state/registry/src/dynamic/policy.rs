@@ -70,6 +70,9 @@ impl Write<'_> {
 impl Admission<'_> {
     /// Evaluates expressions until all their authorization checks have answers.
     pub(super) async fn evaluate<T>(&self, expressions: impl Fn() -> T) -> Result<T, Status> {
+        // An expression computes up to its cost limit without yielding.
+        connection::own_task().await;
+
         for _ in 0..ROUNDS_MAX {
             let outcome = expressions();
             if self.authorizer.pending_check().is_none() {
