@@ -12,7 +12,7 @@ use super::respond::{self, Body, Encoding};
 use api::table::{self, Include};
 use api::{Kind, Object, Status};
 use registry::protobuf::{encode, unset};
-use registry::{Item, ListEnd, Subresource};
+use registry::{Item, ListEnd, Subresource, WireFormat};
 
 /// The form and encoding of a response, and how much of each object a table carries.
 #[derive(Debug, Clone, Copy)]
@@ -105,6 +105,15 @@ impl ResponseFormat {
                 encode::object(&partial(item.into_partial())).unwrap_or_default()
             }
             _ => encode::enveloped(&kind.api_version(), &kind.kind, &item.protobuf()),
+        }
+    }
+
+    /// The format of the response, if stored text can be transcoded to it.
+    pub(crate) fn wire_format(&self) -> Option<WireFormat> {
+        match self.form {
+            Form::Protobuf => Some(WireFormat::Protobuf),
+            Form::Object if self.encoding == Encoding::JSON => Some(WireFormat::Json),
+            _ => None,
         }
     }
 

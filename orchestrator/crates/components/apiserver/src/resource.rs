@@ -16,7 +16,7 @@ use super::{body, health, list, log, patch, present, stream, watch};
 use api::kinds::{ADMISSION_GROUP, COMPONENT_STATUS, NAMESPACE};
 use api::rbac::Attributes;
 use api::{Key, Kind, Object, Status, schema, status};
-use registry::{Deleted, Item, Subresource, WriteOptions, fill_type, parse_revision};
+use registry::{Deleted, Fetched, Item, Subresource, WriteOptions, fill_type, parse_revision};
 
 /// Whether the response may last as long as the client likes.
 pub(crate) fn is_long_running(request: &AuthorizedRequest) -> bool {
@@ -226,11 +226,17 @@ async fn get(
     }
 
     let key = key(kind, request)?;
-    let item = match subresource {
-        Subresource::Scale => {
+    let item = match (subresource, format.wire_format()) {
+        (Subresource::Scale, _) => {
             Item::Decoded(server.registry.get_subresource(kind, &key, subresource).await?)
         }
-        _ => server.registry.get_item(kind, &key).await?,
+        (_, Some(wire)) => match server.registry.get_as(kind, &key, wire).await? {
+            Fetched::Transcoded(body) => {
+                return Ok(respond::bytes(StatusCode::OK, format.encoding.media, body));
+            }
+            Fetched::Parsed(object) => Item::Decoded(object),
+        },
+        (_, None) => server.registry.get_item(kind, &key).await?,
     };
     Ok(format.respond(subresource.kind(kind), item))
 }

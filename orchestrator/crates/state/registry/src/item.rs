@@ -232,13 +232,26 @@ impl Encoded {
     }
 }
 
-/// The text of an entry, if it can be served without a conversion.
-fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
+/// The body of the response to a get, in one pass over the entry. `None` if it is not [`servable`].
+pub(super) fn response(
+    kind: &Kind,
+    entry: &Entry,
+    format: transcode::WireFormat,
+) -> Option<Vec<u8>> {
+    transcode::response(kind, unconverted(kind, entry)?, entry.mod_revision, format)
+}
+
+/// The text of an entry, unless objects of its kind may need a conversion.
+fn unconverted<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
     if kind.scheme().custom_resource().is_some() || kind.scheme().storage_kind().is_some() {
         return None;
     }
+    std::str::from_utf8(&entry.value).ok()
+}
 
-    let text = std::str::from_utf8(&entry.value).ok()?;
+/// The text of an entry, if it can be served without a conversion.
+fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
+    let text = unconverted(kind, entry)?;
     let mut from = Scanner::strict(text);
     let mut has_version = false;
     let mut has_kind = false;
@@ -313,6 +326,41 @@ pub(crate) mod tests {
         assert_eq!(untyped, object.as_value().to_string());
     }
 
+    fn assert_one_pass_equals_two(kind: &Kind, entry: &Entry) {
+        let encoded = Encoded::stored(kind, entry);
+        let json = encoded.as_ref().map(|encoded| {
+            let mut json = Vec::new();
+            encoded.write_json(true, &mut json);
+            json
+        });
+        assert_eq!(response(kind, entry, transcode::WireFormat::Json), json);
+
+        let bare = encoded.map(|encoded| Item::Encoded(encoded).protobuf());
+        let protobuf = bare.map(|bare| encode::enveloped(&kind.api_version(), &kind.kind, &bare));
+        assert_eq!(response(kind, entry, transcode::WireFormat::Protobuf), protobuf);
+    }
+
+    /// Cuts every possible span out of a pod's text.
+    #[test]
+    fn one_pass_refuses_the_same_damaged_texts_as_two() {
+        let text = concat!(
+            r#"{"apiVersion":"v1","kind":"Pod","metadata":{"labels":{"b":"\n","ca":""},"name":"p"},"#,
+            r#""spec":{"containers":[{"name":"c","tty":true}],"priority":10}}"#,
+        );
+        let pod = entry(&POD, &Object::new(&POD, &Key::namespaced("a", "p")), 7);
+        let check = |text: String| {
+            let entry = Entry { key: pod.key.clone(), value: text.into_bytes().into(), ..pod };
+            assert_one_pass_equals_two(&POD, &entry);
+        };
+
+        check(format!("{text}1"));
+        for start in 0..text.len() {
+            for end in start..=text.len() {
+                check([&text[..start], &text[end..]].concat());
+            }
+        }
+    }
+
     /// Random objects of every kind, plain and compressed, with and without mistyped values.
     #[test]
     fn text_is_served_as_its_tree_would_be() {
@@ -324,6 +372,7 @@ pub(crate) mod tests {
                 let object = protobuf::tests::sample(kind.stored(), &mut random, mistyped);
                 let entry = entry(kind, &object, 7);
                 assert_eq!(Encoded::stored(kind, &entry).is_some(), kind == kind.stored());
+                assert_one_pass_equals_two(kind, &entry);
                 let compressor = (round % 2 == 0).then_some(&mut compressor);
                 let encoded = Encoded::cached(kind, &entry, &Arc::default(), compressor);
                 let object = codec::present(kind, codec::decode(&entry).expect("readable"));
@@ -342,6 +391,7 @@ pub(crate) mod tests {
         let protobuf = encode::object(json).expect("a known kind");
         for entry in [format!("{json}").into(), format!("{json:#}").into(), protobuf].map(with) {
             assert!(Encoded::stored(&POD, &entry).is_none());
+            assert_one_pass_equals_two(&POD, &entry);
             let expected = codec::decode(&entry).expect("readable");
             assert_serves(&POD, &cached(&entry).expect("readable"), expected);
         }

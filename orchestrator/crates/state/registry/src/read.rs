@@ -1,9 +1,18 @@
 //! Reading one object, or a whole list into memory.
 
 use super::options::{List, ListOptions};
-use super::{Encoded, Item, Registry, codec, key};
+use super::{Encoded, Item, Registry, WireFormat, codec, item, key};
 use api::{Key, Kind, Object, Status};
 use store_client::Entry;
+
+/// The result of [`Registry::get_as`].
+#[derive(Debug)]
+pub enum Fetched {
+    /// The whole body of the response.
+    Transcoded(Vec<u8>),
+    /// The object needed a conversion, or another server wrote it.
+    Parsed(Object),
+}
 
 impl Registry {
     /// One object.
@@ -20,6 +29,22 @@ impl Registry {
         match Encoded::stored(kind, &entry) {
             Some(encoded) => Ok(Item::Encoded(encoded)),
             None => self.present(kind, codec::decode(&entry)?).await.map(Item::Decoded),
+        }
+    }
+
+    /// [`Self::get_item`] for a caller that knows the client's format: the stored text is read once.
+    #[doc(hidden)]
+    #[tasks::boxed]
+    pub async fn get_as(
+        &self,
+        kind: &Kind,
+        key: &Key,
+        format: WireFormat,
+    ) -> Result<Fetched, Status> {
+        let entry = self.entry(kind, key).await?;
+        match item::response(kind, &entry, format) {
+            Some(body) => Ok(Fetched::Transcoded(body)),
+            None => Box::pin(self.present(kind, codec::decode(&entry)?)).await.map(Fetched::Parsed),
         }
     }
 

@@ -82,7 +82,7 @@ pub fn watch_event(name: &str, object: &[u8], to: &mut Vec<u8>) {
 }
 
 /// The envelope before the field of its content, in a buffer with room for that.
-fn envelope(api_version: &str, kind: &str, content_bytes: usize) -> Vec<u8> {
+pub(super) fn envelope(api_version: &str, kind: &str, content_bytes: usize) -> Vec<u8> {
     let mut to = Vec::with_capacity(api_version.len() + kind.len() + content_bytes + 16);
     to.extend_from_slice(MAGIC);
     nested(1, &mut to, |to| {

@@ -2,6 +2,7 @@
 //!
 //! The text must be [canonical](api::scan), and have `metadata` without a `resourceVersion`,
 //! which is added here. The results equal those of [`encode`] and [`fill`](super::unset::fill).
+//! Only [`response`] takes any text, and checks it in the same pass.
 
 use serde_json::Value;
 
@@ -16,37 +17,145 @@ const RESOURCE_VERSION: u32 = 6;
 /// The layout of an object that the table does not know.
 static UNKNOWN: Layout = Layout::empty();
 
+/// The encodings that stored text is transcoded to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WireFormat {
+    Json,
+    Protobuf,
+}
+
+/// The body of the response to a get. `None` if the text is not canonical, is of another kind or
+/// version, or has a `resourceVersion`.
+pub(crate) fn response(
+    kind: &Kind,
+    text: &str,
+    revision: i64,
+    format: WireFormat,
+) -> Option<Vec<u8>> {
+    let api_version = kind.api_version();
+    let mut has_version = false;
+    let mut has_kind = false;
+    let mut has_metadata = false;
+    let mut has_revision = false;
+    let string_at = |at: usize| Scanner::new(&text[at..]).string().and_then(Literal::plain);
+    let seen = |field: Seen| match field {
+        Seen::ApiVersion(at) => has_version = string_at(at) == Some(api_version.as_str()),
+        Seen::Kind(at) => has_kind = string_at(at) == Some(kind.kind.as_str()),
+        Seen::Metadata => has_metadata = true,
+        Seen::ResourceVersion => has_revision = true,
+    };
+
+    let mut from = Scanner::strict(text);
+    let capacity = text.len() + 256;
+    let body = match format {
+        WireFormat::Protobuf => {
+            let mut to = encode::envelope(&api_version, &kind.kind, capacity);
+            encode::nested(2, &mut to, |to| write_protobuf(kind, &mut from, revision, to, seen))?;
+            to
+        }
+        WireFormat::Json => {
+            let mut to = Vec::with_capacity(capacity);
+            // These are DNS names, which need no escapes.
+            for part in ["{\"apiVersion\":\"", &api_version, "\",\"kind\":\"", &kind.kind, "\","] {
+                to.extend_from_slice(part.as_bytes());
+            }
+            let writer = JsonWriter { text: text.as_bytes(), copied: "{".len(), to: &mut to };
+            write_json(kind, &mut from, revision, writer, seen)?;
+            to
+        }
+    };
+
+    let is_servable = has_version && has_kind && has_metadata && !has_revision;
+    (is_servable && from.peek().is_none()).then_some(body)
+}
+
 /// Appends the object in protobuf, without an envelope.
 pub(crate) fn protobuf(kind: &Kind, text: &str, revision: i64, to: &mut Vec<u8>) {
-    let layout = layout_of(kind);
-    let mut from = Scanner::new(text);
-    let metadata = metadata_of(layout);
-    let written = from.object(|from, key| match (key.plain(), metadata) {
-        (Some("metadata"), Some((number, metadata))) => encode::nested(number, to, |to| {
-            encode::delimited(RESOURCE_VERSION, revision.to_string().as_bytes(), to);
-            from.object(|from, key| protobuf_member(metadata, key.plain(), from, to))
-        }),
-        (name, _) => protobuf_member(layout, name, from, to),
-    });
+    let written = write_protobuf(kind, &mut Scanner::new(text), revision, to, |_| ());
     written.expect("the text is canonical");
 }
 
 /// Appends the object in JSON with Go's unset fields, without `apiVersion` and `kind`.
 pub(crate) fn json(kind: &Kind, text: &str, revision: i64, to: &mut Vec<u8>) {
+    let writer = JsonWriter { text: text.as_bytes(), copied: 0, to };
+    let written = write_json(kind, &mut Scanner::new(text), revision, writer, |_| ());
+    written.expect("the text is canonical");
+}
+
+/// A field that decides whether a text can be served. The number is the position of its value.
+enum Seen {
+    ApiVersion(usize),
+    Kind(usize),
+    Metadata,
+    ResourceVersion,
+}
+
+fn write_protobuf(
+    kind: &Kind,
+    from: &mut Scanner<'_>,
+    revision: i64,
+    to: &mut Vec<u8>,
+    mut seen: impl FnMut(Seen),
+) -> Option<()> {
+    let layout = layout_of(kind);
+    let metadata = metadata_of(layout);
+    from.object(|from, key| {
+        match (key.plain(), metadata) {
+            (Some("apiVersion"), _) => seen(Seen::ApiVersion(from.position())),
+            (Some("kind"), _) => seen(Seen::Kind(from.position())),
+            (Some("metadata"), Some((number, metadata))) => {
+                seen(Seen::Metadata);
+                return encode::nested(number, to, |to| {
+                    encode::delimited(RESOURCE_VERSION, revision.to_string().as_bytes(), to);
+                    from.object(|from, key| {
+                        if key.plain() == Some("resourceVersion") {
+                            seen(Seen::ResourceVersion);
+                        }
+                        protobuf_member(metadata, key.plain(), from, to)
+                    })
+                });
+            }
+            _ => {}
+        }
+        protobuf_member(layout, key.plain(), from, to)
+    })
+}
+
+fn write_json(
+    kind: &Kind,
+    from: &mut Scanner<'_>,
+    revision: i64,
+    mut writer: JsonWriter<'_>,
+    mut seen: impl FnMut(Seen),
+) -> Option<()> {
     let layout = layout_of(kind);
     let member = format!("\"resourceVersion\":\"{revision}\"");
     // `ObjectMeta` has no field that Go always writes.
     let version = [Unset { name: "resourceVersion", zero: Value::Null, member }];
     let metadata = metadata_of(layout).map_or(&UNKNOWN, |(_, metadata)| metadata);
-    let mut from = Scanner::new(text);
-    let mut writer = JsonWriter { text: text.as_bytes(), copied: 0, to };
-    let written = writer.object(&layout.unset, &mut from, |writer, key, from| match key.plain() {
-        Some("apiVersion" | "kind") => writer.omit(key, from),
-        Some("metadata") => writer.message(metadata, &version, from),
+
+    writer.object(&layout.unset, from, |writer, key, from| match key.plain() {
+        Some("apiVersion") => {
+            seen(Seen::ApiVersion(from.position()));
+            writer.omit(key, from)
+        }
+        Some("kind") => {
+            seen(Seen::Kind(from.position()));
+            writer.omit(key, from)
+        }
+        Some("metadata") => {
+            seen(Seen::Metadata);
+            writer.object(&version, from, |writer, key, from| {
+                if key.plain() == Some("resourceVersion") {
+                    seen(Seen::ResourceVersion);
+                }
+                writer.member(metadata, key, from)
+            })
+        }
         _ => writer.member(layout, key, from),
-    });
-    written.expect("the text is canonical");
-    writer.copy_up_to(text.len());
+    })?;
+    writer.copy_up_to(from.position());
+    Some(())
 }
 
 fn layout_of(kind: &Kind) -> &'static Layout {
@@ -165,12 +274,12 @@ impl JsonWriter<'_> {
         }
     }
 
-    /// Leaves out a member that is not the last, with its comma.
+    /// Leaves out a member with its comma. Fails for the last member, which has none.
     fn omit(&mut self, key: Literal<'_>, from: &mut Scanner<'_>) -> Option<()> {
         self.copy_up_to(start_of(key, from));
         from.skip()?;
         self.copied = from.position() + 1;
-        Some(())
+        (from.peek() == Some(b',')).then_some(())
     }
 
     fn copy_up_to(&mut self, end: usize) {
