@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, select_ok};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
+use http::{Request, Response};
 use http_body::Frame;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -25,12 +26,12 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{Service, StdError};
 use tonic::metadata::MetadataValue;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 
 use super::MESSAGE_BYTES_MAX;
+use super::remote::{Endpoint, Remote};
 
 const FREQUENT: [&str; 2] = ["/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"];
 const PROBE_EVERY: Duration = Duration::from_secs(1);
@@ -41,8 +42,10 @@ const PROBE_PAUSE: Duration = Duration::from_millis(100);
 /// What gRPC clients send through.
 #[derive(Debug, Clone)]
 pub(super) enum Connection {
-    One(Channel),
+    One(Arc<Remote>),
     Several(Arc<Failover>),
+    /// A transport that the caller has made.
+    Channel(Channel),
     /// A store in this process: the most frequent calls go to its handlers.
     Embedded(Channel, UnaryHandler, Option<Arc<TypedHandlers>>),
     /// All calls go to a handler, also those with streams.
@@ -101,14 +104,14 @@ struct Suspicion {
 /// The member in use.
 #[derive(Debug, Clone)]
 struct Member {
-    channel: Channel,
+    remote: Arc<Remote>,
     /// Cancelled when the client has moved to another.
     left: CancellationToken,
 }
 
 impl Member {
     fn at(endpoint: &Endpoint) -> Self {
-        Self { channel: endpoint.connect_lazy(), left: CancellationToken::new() }
+        Self { remote: Arc::new(Remote::new(endpoint.clone())), left: CancellationToken::new() }
     }
 }
 
@@ -117,7 +120,7 @@ impl Connection {
     pub(super) fn to(endpoints: Vec<Endpoint>) -> Option<Self> {
         let first = Member::at(endpoints.first()?);
         if endpoints.len() == 1 {
-            return Some(Self::One(first.channel));
+            return Some(Self::One(first.remote));
         }
         let (choice, current) = watch::channel(first);
         let suspicion = Arc::new(Suspicion::default());
@@ -181,10 +184,11 @@ impl Service<Request<Body>> for Connection {
                 // A read is often ready at once: a loop of them must not keep its thread.
                 tokio::task::coop::cooperative(response).map(Ok).boxed()
             }
-            Self::One(channel) | Self::Embedded(channel, ..) => {
+            Self::Channel(channel) | Self::Embedded(channel, ..) => {
                 send(channel.clone(), request).boxed()
             }
-            Self::Several(failover) => Arc::clone(failover).send(request).boxed(),
+            Self::One(remote) => erase(Arc::clone(remote).send(request)),
+            Self::Several(failover) => erase(Arc::clone(failover).send(request)),
             Self::Handler(handler) => {
                 tokio::task::coop::cooperative(handler.0(request)).map(Ok).boxed()
             }
@@ -193,15 +197,25 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
+/// Gives a call the type that all kinds of connection share.
+fn erase(
+    call: impl Future<Output = Result<Response<Body>, tonic::Status>> + Send + 'static,
+) -> BoxFuture<'static, Result<Response<Body>, StdError>> {
+    Box::pin(call.map(|result| result.map_err(StdError::from)))
+}
+
 async fn send(mut channel: Channel, request: Request<Body>) -> Result<Response<Body>, StdError> {
     std::future::poll_fn(|context| channel.poll_ready(context)).await?;
     Ok(channel.call(request).await?)
 }
 
 impl Failover {
-    async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, StdError> {
-        let Member { channel, left } = self.current.borrow().clone();
-        let sent = left.run_until_cancelled(send(channel, request)).await.ok_or_else(moved)?;
+    async fn send(
+        self: Arc<Self>,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, tonic::Status> {
+        let Member { remote, left } = self.current.borrow().clone();
+        let sent = left.run_until_cancelled(remote.send(request)).await.ok_or_else(moved)?;
         let response = sent.inspect_err(|_| self.suspicion.call_failed.notify_one())?;
         Ok(response
             .map(|body| Body::new(UntilLeft { body, left: Box::pin(left.cancelled_owned()) })))
@@ -242,7 +256,7 @@ async fn monitor(
     loop {
         let current = choice.borrow().clone();
         let must_write = suspicion.writes_stall.swap(false, Ordering::Relaxed);
-        if is_healthy(current.channel, must_write).await {
+        if is_healthy(current.remote, must_write).await {
             sleep(PROBE_PAUSE).await;
             let _ = timeout(PROBE_EVERY, suspicion.call_failed.notified()).await;
             continue;
@@ -251,7 +265,7 @@ async fn monitor(
         let probes = others.map(|(nth, endpoint)| {
             let other = Member::at(endpoint);
             async move {
-                is_healthy(other.channel.clone(), must_write)
+                is_healthy(Arc::clone(&other.remote), must_write)
                     .await
                     .then_some((nth, other))
                     .ok_or(())
@@ -260,7 +274,7 @@ async fn monitor(
         });
         let healthy = select_ok(probes).await.map(|(first, _)| first);
         if let Ok((nth, other)) = healthy {
-            let [from, to] = [in_use, nth].map(|nth| endpoints[nth].uri());
+            let [from, to] = [in_use, nth].map(|nth| endpoints[nth].url());
             logging::warn!(%from, %to, "moving to another member of the store");
             choice.send_replace(other);
             current.left.cancel();
@@ -270,16 +284,17 @@ async fn monitor(
     }
 }
 
-async fn is_healthy(channel: Channel, must_write: bool) -> bool {
+async fn is_healthy(remote: Arc<Remote>, must_write: bool) -> bool {
+    let channel = Connection::One(remote);
     has_leader(channel.clone()).await && (!must_write || takes_write(channel).await)
 }
 
-async fn takes_write(channel: Channel) -> bool {
-    let write = Connection::One(channel).txn(super::session::empty_write().into_request());
+async fn takes_write(channel: Connection) -> bool {
+    let write = channel.txn(super::session::empty_write().into_request());
     matches!(timeout(PROBE_TIMEOUT, write).await, Ok(Ok(_)))
 }
 
-async fn has_leader(channel: Channel) -> bool {
+async fn has_leader(channel: Connection) -> bool {
     let mut client = MaintenanceClient::new(channel);
     match timeout(PROBE_TIMEOUT, client.status(pb::StatusRequest {})).await {
         Ok(Ok(status)) => status.get_ref().leader != 0 && !status.get_ref().is_learner,

@@ -21,6 +21,7 @@
 
 mod absent;
 mod connection;
+mod remote;
 mod error;
 mod fence;
 mod session;
@@ -39,14 +40,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
+use http::Request;
 use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
 use proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::body::Body;
-use tonic::codegen::http::Request;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::Channel;
 
 use self::connection::{
     Connection, PendingResponse, TxnHandler, TypedHandlers, UnaryHandler, WatchHandler,
@@ -55,6 +56,7 @@ use self::error::CallKind;
 pub use self::error::StoreError;
 pub use self::fence::Fence;
 pub use self::maintenance::{SnapshotStream, parse_alarm};
+use self::remote::Endpoint;
 pub use self::session::{Lease, Session, Trouble};
 use self::transform::Transform;
 pub use self::transform::Transformer;
@@ -67,11 +69,6 @@ pub use proto::etcdserverpb::AlarmType;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// How long one call may take before its response counts as lost.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection is probed when silent for so long …
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// … and dead when the probe is not answered within this.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pauses between the attempts of a call: about 1.5 s in all, longer than an election.
 const RETRY_PAUSES_MS: [u64; 5] = [20, 80, 200, 400, 800];
 
@@ -204,14 +201,14 @@ impl Store {
     /// another within seconds.
     pub fn connect(endpoints: &[String], tls: Option<&Tls>) -> Result<Self, StoreError> {
         let endpoints: Vec<Endpoint> =
-            endpoints.iter().map(|url| endpoint(url, tls)).collect::<Result<_, _>>()?;
+            endpoints.iter().map(|url| Endpoint::parse(url, tls)).collect::<Result<_, _>>()?;
         let none = || StoreError::Config("no store endpoint is given".into());
         Connection::to(endpoints).map(Self::over).ok_or_else(none)
     }
 
     /// A handle on the store at the other end of `channel`.
     pub fn from_channel(channel: Channel) -> Self {
-        Self::over(Connection::One(channel))
+        Self::over(Connection::Channel(channel))
     }
 
     /// [`Self::from_channel`] for a store in this process, whose `handler` answers unary gRPC calls.
@@ -419,35 +416,6 @@ impl Store {
     }
 }
 
-fn endpoint(url: &str, tls: Option<&Tls>) -> Result<Endpoint, StoreError> {
-    let bad = |error: tonic::transport::Error| {
-        let cause =
-            std::error::Error::source(&error).map_or_else(String::new, |c| format!(": {c}"));
-        StoreError::Config(format!("store endpoint {url:?}: {error}{cause}"))
-    };
-    let mut endpoint = Endpoint::from_shared(url.to_owned())
-        .map_err(bad)?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-        .keep_alive_while_idle(true)
-        .http2_adaptive_window(true)
-        .tcp_nodelay(true);
-    if url.starts_with("https://") {
-        let Some(tls) = tls else {
-            return Err(StoreError::Config(format!(
-                "store endpoint {url:?} needs the certificate of its authority"
-            )));
-        };
-        let mut config = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&tls.ca));
-        if let Some((certificate, key)) = &tls.identity {
-            config = config.identity(Identity::from_pem(certificate, key));
-        }
-        endpoint = endpoint.tls_config(config).map_err(bad)?;
-    }
-    Ok(endpoint)
-}
-
 fn kv(channel: &Connection) -> KvClient<Connection> {
     KvClient::new(channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -516,6 +484,8 @@ mod tests {
     #[test]
     fn endpoints_are_checked_before_use() {
         assert!(matches!(Store::connect(&[], None), Err(StoreError::Config(_))));
+        let bare = ["127.0.0.1:2379".to_owned()];
+        assert!(matches!(Store::connect(&bare, None), Err(StoreError::Config(_))));
         let https = ["https://127.0.0.1:2379".to_owned()];
         assert!(matches!(Store::connect(&https, None), Err(StoreError::Config(_))));
     }
