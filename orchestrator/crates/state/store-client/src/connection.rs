@@ -6,6 +6,7 @@
 //! still open at the former member fail then, and do not wait for a timeout. While the session's
 //! probe is overdue, a member is well only if it also takes a write.
 
+use std::borrow::Cow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,9 +32,9 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use super::MESSAGE_BYTES_MAX;
-use super::remote::{Endpoint, Remote};
+use super::remote::{Endpoint, Remote, TXN_PATH, encode};
 
-const FREQUENT: [&str; 2] = ["/etcdserverpb.KV/Txn", "/etcdserverpb.KV/Range"];
+const FREQUENT: [&str; 2] = [TXN_PATH, "/etcdserverpb.KV/Range"];
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between two probes that follow failures.
@@ -133,13 +134,26 @@ impl Connection {
         if let Self::Embedded(_, _, typed) = self { typed.as_deref() } else { None }
     }
 
-    /// Sends a transaction. Boxed, because tonic's future is large.
-    pub(super) fn txn(&self, request: pb::TxnRequest) -> PendingTxn {
-        if let Some(typed) = self.typed_handlers() {
-            return (typed.txn)(request);
+    /// Sends a transaction. One that goes to a socket is encoded without a clone.
+    pub(super) fn txn(&self, request: Cow<'_, pb::TxnRequest>) -> PendingTxn {
+        match self {
+            Self::Embedded(_, _, Some(typed)) => (typed.txn)(request.into_owned()),
+            Self::One(remote) => {
+                let remote = Arc::clone(remote);
+                let body = encode(&*request);
+                Box::pin(async move { remote.txn(body?).await.map(tonic::Response::new) })
+            }
+            Self::Several(failover) => {
+                let failover = Arc::clone(failover);
+                let body = encode(&*request);
+                Box::pin(async move { failover.txn(body?).await.map(tonic::Response::new) })
+            }
+            Self::Channel(_) | Self::Embedded(_, _, None) | Self::Handler(_) | Self::Absent => {
+                let mut kv = super::kv(self);
+                let request = request.into_owned();
+                Box::pin(async move { kv.txn(request).await })
+            }
         }
-        let mut kv = super::kv(self);
-        Box::pin(async move { kv.txn(request).await })
     }
 
     /// Opens a watch stream. A member that has lost its leader ends it instead of keeping it silent.
@@ -210,6 +224,15 @@ async fn send(mut channel: Channel, request: Request<Body>) -> Result<Response<B
 }
 
 impl Failover {
+    async fn txn(&self, body: bytes::Bytes) -> Result<pb::TxnResponse, tonic::Status> {
+        let Member { remote, left } = self.current.borrow().clone();
+        let result = left.run_until_cancelled(remote.txn(body)).await.ok_or_else(moved)?;
+        if result.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {
+            self.suspicion.call_failed.notify_one();
+        }
+        result
+    }
+
     async fn send(
         self: Arc<Self>,
         request: Request<Body>,
@@ -290,7 +313,7 @@ async fn is_healthy(remote: Arc<Remote>, must_write: bool) -> bool {
 }
 
 async fn takes_write(channel: Connection) -> bool {
-    let write = channel.txn(super::session::empty_write().into_request());
+    let write = channel.txn(Cow::Owned(super::session::empty_write().into_request()));
     matches!(timeout(PROBE_TIMEOUT, write).await, Ok(Ok(_)))
 }
 

@@ -35,6 +35,7 @@ pub mod encryption;
 mod maintenance;
 mod members;
 
+use std::borrow::Cow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -282,7 +283,7 @@ impl Store {
     #[tasks::boxed]
     async fn get_unbatched(&self, key: Bytes) -> Result<Option<Entry>, StoreError> {
         let range = Range::key(key);
-        let call = || self.channel.txn(Txn::new().read(&range).into_request());
+        let call = || self.channel.txn(Cow::Owned(Txn::new().read(&range).into_request()));
         let mut response = TxnResponse::from_wire(retry_read(call).await?);
         Ok(response.reads.pop().and_then(|mut entries| entries.pop()))
     }
@@ -343,7 +344,7 @@ impl Store {
         };
         if let Connection::Several(_) = self.channel {
             for pause in RETRY_PAUSES_MS {
-                match once(self.channel.txn(request.clone()), CallKind::Write).await {
+                match once(self.channel.txn(Cow::Borrowed(&request)), CallKind::Write).await {
                     Err(error) if error.is_unavailable() => {
                         tokio::time::sleep(Duration::from_millis(pause)).await;
                     }
@@ -351,7 +352,7 @@ impl Store {
                 }
             }
         }
-        once(self.channel.txn(request), CallKind::Write).await.map(completed)
+        once(self.channel.txn(Cow::Owned(request)), CallKind::Write).await.map(completed)
     }
 
     /// Watches a range until the stream is dropped or fails.
@@ -424,7 +425,7 @@ fn kv(channel: &Connection) -> KvClient<Connection> {
 
 /// Runs a transaction that cannot write.
 async fn read_only(channel: &Connection, txn: &Txn) -> Result<TxnResponse, StoreError> {
-    let response = retry_read(|| channel.txn(txn.clone().into_request()));
+    let response = retry_read(|| channel.txn(Cow::Borrowed(txn.request())));
     response.await.map(TxnResponse::from_wire)
 }
 

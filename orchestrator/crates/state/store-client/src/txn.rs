@@ -148,6 +148,10 @@ impl Txn {
         self.request.success.iter().chain(&self.request.failure).all(reads)
     }
 
+    pub(super) fn request(&self) -> &pb::TxnRequest {
+        &self.request
+    }
+
     pub(super) fn into_request(self) -> pb::TxnRequest {
         self.request
     }

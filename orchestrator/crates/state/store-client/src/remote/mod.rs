@@ -9,6 +9,7 @@
 mod endpoint;
 mod link;
 mod streaming;
+mod unary;
 #[cfg(test)]
 mod tests;
 
@@ -17,18 +18,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use h2::SendStream;
 use h2::client::ResponseFuture;
+use http::uri::PathAndQuery;
 use http::{Request, Response};
 use parking_lot::Mutex;
+use proto::etcdserverpb as pb;
 use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::{ConnectError, Status};
 
 pub(crate) use self::endpoint::Endpoint;
 use self::link::Link;
+pub(crate) use self::unary::encode;
+
+pub(crate) const TXN_PATH: &str = "/etcdserverpb.KV/Txn";
 
 /// The client of one member.
 pub(crate) struct Remote {
     endpoint: Endpoint,
+    txn_head: Request<()>,
     /// Runs the connections. A caller's own runtime may end sooner.
     runtime: Handle,
     link: Mutex<Option<Arc<Link>>>,
@@ -43,7 +50,14 @@ struct Call {
 
 impl Remote {
     pub(crate) fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, runtime: Handle::current(), link: Mutex::default() }
+        let txn_head = unary::head(endpoint.method_uri(PathAndQuery::from_static(TXN_PATH)));
+        Self { endpoint, txn_head, runtime: Handle::current(), link: Mutex::default() }
+    }
+
+    /// Sends a transaction that [`encode`] has encoded.
+    pub(crate) async fn txn(&self, body: Bytes) -> Result<pb::TxnResponse, Status> {
+        let call = self.open(&self.txn_head).await?;
+        unary::exchange(call, body).await
     }
 
     /// Sends a request of one of tonic's clients.

@@ -1,0 +1,111 @@
+//! A call with one message each way, without tonic's bodies, streams and copies of metadata.
+//!
+//! Transactions take this path: they are nearly all calls. The format is in
+//! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
+
+use std::future::poll_fn;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use http::header::{CONTENT_TYPE, TE};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
+use prost::Message;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::{Code, Status};
+
+use super::{Call, interrupted};
+use crate::MESSAGE_BYTES_MAX;
+
+/// Before each message: a flag for compression, and the length in four bytes.
+const PREFIX_BYTES: usize = 5;
+
+/// The head of each request to the method at `uri`.
+pub(super) fn head(uri: Uri) -> Request<()> {
+    let mut head = Request::new(());
+    *head.method_mut() = Method::POST;
+    *head.uri_mut() = uri;
+    head.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
+    head.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    head
+}
+
+/// The body of a request.
+pub(crate) fn encode(message: &impl Message) -> Result<Bytes, Status> {
+    let length = message.encoded_len();
+    if length > MESSAGE_BYTES_MAX {
+        return Err(Status::out_of_range("the request is too large"));
+    }
+
+    let mut body = Vec::<u8>::with_capacity(PREFIX_BYTES + length);
+    body.put_u8(0);
+    body.put_u32(u32::try_from(length).expect("it is within the limit"));
+    message.encode(&mut body).expect("a vector grows");
+    Ok(body.into())
+}
+
+/// Sends `body`, and decodes the response.
+pub(super) async fn exchange<T: Message + Default>(call: Call, body: Bytes) -> Result<T, Status> {
+    let Call { link, mut request, response } = call;
+    // When the server has closed the stream, its response tells why.
+    let _ = request.send_data(body, true);
+    let (head, mut stream) = response.await.map_err(interrupted)?.into_parts();
+    if head.status != StatusCode::OK || head.headers.contains_key(Status::GRPC_STATUS) {
+        return Err(failure(head.status, &head.headers));
+    }
+
+    // Copied, because a value that is a slice of the connection's buffer would keep all of it.
+    let mut received = Vec::new();
+    while let Some(chunk) =
+        poll_fn(|context| link.poll_data(&mut stream, context)).await.map_err(interrupted)?
+    {
+        append(&mut received, &chunk)?;
+    }
+
+    let trailers = stream.trailers().await.map_err(interrupted)?.unwrap_or_default();
+    if trailers.get(Status::GRPC_STATUS).is_none_or(|code| code != "0") {
+        return Err(failure(head.status, &trailers));
+    }
+    decode(received.into())
+}
+
+/// The size of a whole body, once its prefix has arrived.
+fn announced_size(body: &[u8]) -> Option<usize> {
+    let mut length = body.get(1..PREFIX_BYTES)?;
+    Some(PREFIX_BYTES.saturating_add(length.get_u32() as usize))
+}
+
+fn append(body: &mut Vec<u8>, chunk: &[u8]) -> Result<(), Status> {
+    body.extend_from_slice(chunk);
+    let size = announced_size(body).unwrap_or(0).max(body.len());
+    if size > PREFIX_BYTES + MESSAGE_BYTES_MAX {
+        return Err(Status::out_of_range(format!(
+            "message length too large: found {size} bytes, the limit is {MESSAGE_BYTES_MAX}"
+        )));
+    }
+    body.reserve_exact(size - body.len());
+    Ok(())
+}
+
+fn decode<T: Message + Default>(mut body: Bytes) -> Result<T, Status> {
+    if announced_size(&body) != Some(body.len()) || body[0] != 0 {
+        return Err(Status::internal("the response is not one uncompressed message"));
+    }
+    body.advance(PREFIX_BYTES);
+    T::decode(body).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// The error in a response's headers or trailers. A proxy may answer with an HTTP status alone.
+fn failure(http_status: StatusCode, headers: &HeaderMap) -> Status {
+    if let Some(status) = Status::from_header_map(headers)
+        && status.code() != Code::Ok
+    {
+        return status;
+    }
+
+    let code = match http_status {
+        StatusCode::UNAUTHORIZED => Code::Unauthenticated,
+        StatusCode::FORBIDDEN => Code::PermissionDenied,
+        StatusCode::NOT_FOUND => Code::Unimplemented,
+        _ => Code::Unknown,
+    };
+    Status::new(code, format!("incomplete gRPC response with HTTP status {http_status}"))
+}
