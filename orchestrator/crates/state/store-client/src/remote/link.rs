@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use http::Request;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex as AsyncMutex, SetOnce};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::endpoint::{Endpoint, Socket};
@@ -42,13 +43,18 @@ struct State {
     /// The outcome of connecting. At the server's limit of streams, callers queue for the lock.
     sender: SetOnce<Result<AsyncMutex<SendRequest<Bytes>>, String>>,
     last_received: Mutex<Instant>,
+    /// A stream was opened since the task last yielded.
+    has_new_stream: AtomicBool,
 }
 
 impl Link {
     /// Begins to connect.
     pub(super) fn start(endpoint: Endpoint, runtime: &Handle) -> Self {
-        let state =
-            Arc::new(State { sender: SetOnce::new(), last_received: Mutex::new(Instant::now()) });
+        let state = Arc::new(State {
+            sender: SetOnce::new(),
+            last_received: Mutex::new(Instant::now()),
+            has_new_stream: AtomicBool::new(false),
+        });
         let mut task = JoinSet::new();
         task.spawn_on(run(endpoint, Arc::clone(&state)), runtime);
         Self { state, _task: task }
@@ -66,6 +72,7 @@ impl Link {
         let connected = self.state.sender.wait().await;
         let mut sender = connected.as_ref().map_err(String::clone)?.lock().await;
         poll_fn(|context| sender.poll_ready(context)).await.map_err(|error| error.to_string())?;
+        self.state.has_new_stream.store(true, Ordering::Relaxed);
         let stream = sender.send_request(head.clone(), false).map_err(|error| error.to_string())?;
 
         // At the limit, the sender refers to the new stream until it is polled again, and so would
@@ -104,7 +111,7 @@ async fn run(endpoint: Endpoint, state: Arc<State>) {
     let pings = driver.http2.ping_pong().expect("taken once");
     let ended = tokio::select! {
         biased;
-        ended = poll_fn(|context| driver.turn(context)) => ended,
+        ended = driver.drive(&state.has_new_stream) => ended,
         ended = keep_alive(pings, &state) => ended,
     };
     if let Err(error) = ended {
@@ -131,6 +138,30 @@ impl Driver {
             .enable_push(false);
         let (sender, http2) = builder.handshake(socket).await?;
         Ok((sender, Self { http2, output }))
+    }
+
+    /// Takes turns until the connection ends.
+    ///
+    /// tokio runs a woken task right after the task that woke it, so each request would leave
+    /// alone. The driver yields first, and the other callers that are ready add their requests.
+    async fn drive(&mut self, has_new_stream: &AtomicBool) -> anyhow::Result<()> {
+        loop {
+            // A turn follows each yield, however fast new streams come.
+            let mut has_turned = false;
+            let ended = poll_fn(|context| {
+                if has_turned && has_new_stream.load(Ordering::Relaxed) {
+                    return Poll::Ready(None);
+                }
+                has_turned = true;
+                self.turn(context).map(Some)
+            });
+            if let Some(result) = ended.await {
+                return result;
+            }
+
+            yield_now().await;
+            has_new_stream.store(false, Ordering::Relaxed);
+        }
     }
 
     fn turn(&mut self, context: &mut Context<'_>) -> Poll<anyhow::Result<()>> {
