@@ -2,7 +2,10 @@
 //!
 //! A call costs both ends several times as much as the lookup of a key. Each batch is a read-only
 //! transaction that begins after all its reads were requested, so each read is still linearizable.
-//! No read waits for a timer or for an earlier batch.
+//! While a call is in flight, the next batch collects reads until a call ends, or for [`LINGER`].
+//! So batches grow with the load, and a lone read does not wait.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
@@ -15,6 +18,8 @@ use super::{Entry, Range, StoreError, Txn, read_only};
 const BATCH_MAX: usize = 32;
 /// Calls in flight, and reads that wait for one.
 const PENDING_MAX: usize = 1024;
+/// How long a batch waits for an earlier call, which may be slow or stuck.
+const LINGER: Duration = Duration::from_millis(1);
 
 type GetResult = Result<Option<Entry>, StoreError>;
 type Get = (Bytes, oneshot::Sender<GetResult>);
@@ -47,11 +52,16 @@ async fn run(channel: Connection, mut queued: mpsc::Receiver<Get>) {
     let mut calls = JoinSet::new();
     while let Some(first) = queued.recv().await {
         while calls.try_join_next().is_some() {}
+        let is_batch_full = queued.len() + 1 >= BATCH_MAX;
         if calls.len() >= PENDING_MAX {
             calls.join_next().await;
+        } else if calls.is_empty() {
+            // Requests that are ready to run add their keys first.
+            tokio::task::yield_now().await;
+        } else if !is_batch_full {
+            let _ = tokio::time::timeout(LINGER, calls.join_next()).await;
         }
-        // Requests that are ready to run add their keys first.
-        tokio::task::yield_now().await;
+
         let others = std::iter::from_fn(|| queued.try_recv().ok());
         let batch = [first].into_iter().chain(others).take(BATCH_MAX).collect();
         calls.spawn(call(channel.clone(), batch));

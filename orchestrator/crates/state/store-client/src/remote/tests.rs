@@ -161,3 +161,14 @@ async fn a_broken_response_is_no_success() {
     let huge = serving(&mut server, b"\0\x7f\0\0\0", put(&store)).await;
     assert!(huge.is_err_and(|error| error.is_response_too_large()));
 }
+
+#[tokio::test]
+async fn a_get_neither_joins_an_earlier_call_nor_is_stuck_behind_it() {
+    let (store, folder) = client();
+    let mut server = reconnects(&store, &listen(&folder)).await;
+    let mut earlier = Box::pin(store.get("key"));
+    let _unanswered = received(&mut server, &mut earlier).await;
+
+    let found = serving(&mut server, EMPTY_MESSAGE, store.get("key")).await;
+    assert_eq!(found.expect("it has a call of its own"), None);
+}
