@@ -561,3 +561,22 @@ async fn figures() {
     );
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cache_has_every_page_of_a_long_list() {
+    let cluster = Cluster::start(1).await;
+    let keys = Vec::from_iter((0..4100).map(|nth| Key::namespaced("many", format!("{nth:04}"))));
+    for batch in keys.chunks(100) {
+        let txn = batch.iter().fold(Txn::new(), |txn, key| {
+            let value = registry::codec::encode(&Object::new(&CONFIG_MAP, key));
+            txn.put(registry::key::object(&CONFIG_MAP, key), value)
+        });
+        cluster.registry.store().txn(txn).await.expect("the store answers");
+    }
+
+    let restarted = Context::new(cluster.registry.clone(), &cluster.tasks, &Tasks::new());
+    let cache = restarted.caches.any(&CONFIG_MAP);
+    tokio::time::timeout(TIMEOUT, cache.synced()).await.expect("the list ends");
+    assert_eq!(cache.keys_in("many"), keys);
+    cluster.stop().await;
+}

@@ -1,5 +1,6 @@
 //! Lists and watches as ranges of keys in the store.
 
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use api::Kind;
@@ -7,10 +8,14 @@ use api::kinds::POD;
 use controller_runtime::backend::{Failure, Record, Reply, Scope, Sink, Watch};
 use controller_runtime::bulk;
 use registry::{codec, key};
-use store_client::{Entry, EventKind, Range, Store, StoreError, WatchFrom, WatchStream};
+use store_client::{
+    Entry, EventKind, Range, RangeResponse, Store, StoreError, WatchFrom, WatchStream,
+};
 
 /// Objects per page of a list.
 const PAGE: i64 = 1000;
+/// Pages that are read before the parser needs them.
+const PAGES_AHEAD: usize = 2;
 
 /// The store has no summaries, and only pods have an index by node.
 pub(super) fn widen(kind: &Kind, scope: Scope) -> Scope {
@@ -54,7 +59,10 @@ impl Keys {
     }
 }
 
-/// Reads each page while the one before it is parsed.
+/// Parses the pages of a list while another thread reads the next ones.
+///
+/// After a restart, thousands of reconnecting nodes fill the runtime's queue, and a task that waits
+/// goes to the end of it. A parser that finds its next page ready does not wait.
 pub(super) async fn list(
     store: &Store,
     kind: &Kind,
@@ -64,31 +72,54 @@ pub(super) async fn list(
     let keys = Keys::of(kind, scope);
     let mut range = Range { limit: PAGE, ..keys.range() };
     let mut page = store.page(&mut range).await?;
-    range.revision = page.revision;
-    let mut reading = JoinSet::new();
+    let revision = page.revision;
+
+    let (to_parser, mut pages) = mpsc::channel(PAGES_AHEAD);
+    let mut reader = JoinSet::new();
+    if let Some(start) = next_start(&page) {
+        let rest = Range { key: start.into(), revision, ..range };
+        bulk::spawn(&mut reader, Box::pin(read_pages(store.clone(), rest, to_parser)));
+    }
+
     loop {
-        if page.more
-            && let Some(last) = page.entries.last()
-        {
-            // The smallest key after the last one.
-            range.key = [&last.key[..], &[0]].concat().into();
-            let store = store.clone();
-            let mut next = range.clone();
-            reading.spawn(async move {
-                let page = store.page(&mut next).await;
-                page.map(|page| (page, next))
-            });
-        }
+        let is_last = next_start(&page).is_none();
         let entries = page.entries.into_iter();
         let deliver = |entry| keys.deliver(entry, EventKind::Put, sink);
         bulk::run(entries.len(), Box::new(|| entries.for_each(deliver)));
-        match reading.join_next().await {
-            Some(Ok(read)) => (page, range) = read?,
-            // The task has panicked, or the runtime is shutting down.
-            Some(Err(_)) => page = store.page(&mut range).await?,
-            None => return Ok(range.revision),
+        if is_last {
+            return Ok(revision);
         }
+
+        // The reader ends early only if it panics, or if the runtime shuts down.
+        let broken_off = || StoreError::Unavailable("the list has broken off".to_owned());
+        page = pages.recv().await.ok_or_else(broken_off)??;
     }
+}
+
+/// Sends the pages of a range, up to the last page or the first error. Ends with the parser.
+async fn read_pages(
+    store: Store,
+    mut range: Range,
+    parser: mpsc::Sender<Result<RangeResponse, StoreError>>,
+) {
+    while let Ok(permit) = parser.reserve().await {
+        let page = tokio::select! {
+            biased;
+            () = parser.closed() => return,
+            page = store.page(&mut range) => page,
+        };
+        let start = page.as_ref().ok().and_then(next_start);
+        permit.send(page);
+
+        let Some(start) = start else { return };
+        range.key = start.into();
+    }
+}
+
+/// The smallest key after a page, if another page follows.
+fn next_start(page: &RangeResponse) -> Option<Vec<u8>> {
+    let last = page.entries.last()?;
+    page.more.then(|| [&last.key[..], &[0]].concat())
 }
 
 pub(super) struct RangeWatch {
