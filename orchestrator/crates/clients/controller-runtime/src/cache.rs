@@ -335,6 +335,12 @@ impl<T> Cache<T> {
         revision: i64,
         is_same: fn(&T, &T) -> bool,
     ) {
+        if self.is_empty() {
+            self.write(|objects| objects.indexer.reserve(listed.len()));
+            let events = listed.into_iter().map(|(key, object)| Event::Put(key, object));
+            return self.apply(events.collect(), revision);
+        }
+
         let mut events = Vec::new();
         self.read(|objects| {
             let present: BTreeSet<&Key> = listed.iter().map(|(key, _)| key).collect();

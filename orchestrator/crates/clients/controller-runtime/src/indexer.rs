@@ -17,6 +17,8 @@ pub(super) type Slot = usize;
 const LABEL: u8 = Index::Subject as u8 + 1;
 /// The last byte of a term. It occurs in no UTF-8 text.
 const END: u8 = 0xff;
+/// The most objects of a term that are kept in a sorted list. The pods of a node fit.
+const FEW_MAX: usize = 128;
 
 /// The values that an object is found by, in one buffer.
 #[derive(Default, PartialEq, Eq)]
@@ -85,6 +87,8 @@ fn split(term: &[u8]) -> (usize, &[u8]) {
 /// The objects that have a term. Most terms, such as uids, have one.
 enum Postings {
     One(Arc<Key>, Slot),
+    /// Sorted by name.
+    Few(Vec<(Arc<Key>, Slot)>),
     Many(BTreeMap<Arc<Key>, Slot>),
 }
 
@@ -92,7 +96,31 @@ impl Postings {
     fn len(&self) -> usize {
         match self {
             Self::One(..) => 1,
+            Self::Few(all) => all.len(),
             Self::Many(all) => all.len(),
+        }
+    }
+
+    /// Adds an object that does not have the term yet.
+    fn insert(&mut self, key: Arc<Key>, slot: Slot) {
+        match self {
+            Self::One(first, at) => {
+                *self = Self::Few(vec![(Arc::clone(first), *at)]);
+                self.insert(key, slot);
+            }
+            Self::Few(all) if all.len() == FEW_MAX => {
+                all.push((key, slot));
+                *self = Self::Many(BTreeMap::from_iter(std::mem::take(all)));
+            }
+            // A list arrives in the order of names, and each step of a search loads another name.
+            Self::Few(all) if all.last().is_some_and(|(last, _)| *last < key) => {
+                all.push((key, slot));
+            }
+            Self::Few(all) => {
+                let position = all.partition_point(|(other, _)| *other < key);
+                all.insert(position, (key, slot));
+            }
+            Self::Many(all) => drop(all.insert(key, slot)),
         }
     }
 }
@@ -141,6 +169,7 @@ impl Indexer {
         match self.by_term[index as usize].get(value.as_bytes()) {
             None => Vec::new(),
             Some(Postings::One(_, slot)) => vec![*slot],
+            Some(Postings::Few(all)) => all.iter().map(|(_, slot)| *slot).collect(),
             Some(Postings::Many(all)) => all.values().copied().collect(),
         }
     }
@@ -152,6 +181,7 @@ impl Indexer {
         for postings in terms.iter().filter_map(|term| self.postings(term)) {
             match postings {
                 Postings::One(key, slot) => found.push((key, slot)),
+                Postings::Few(all) => found.extend(all.iter().map(|one| (&one.0, &one.1))),
                 Postings::Many(all) => found.extend(all),
             }
         }
@@ -168,6 +198,12 @@ impl Indexer {
     fn postings(&self, term: &[u8]) -> Option<&Postings> {
         let (table, value) = split(term);
         self.by_term[table].get(value)
+    }
+
+    /// Makes room for more objects. A table that grows loads and hashes all its keys again.
+    pub(super) fn reserve(&mut self, objects: usize) {
+        self.slots.reserve(objects);
+        self.by_term[Index::Uid as usize].reserve(objects);
     }
 
     /// Gives a new object the slot of a removed one, or else the next unused slot.
@@ -209,17 +245,17 @@ impl Indexer {
             self.by_term[table].insert(value.into(), Postings::One(key, slot));
             return;
         };
-        match postings {
-            Postings::One(first, at) => {
-                *postings = Postings::Many([(Arc::clone(first), *at), (key, slot)].into());
-            }
-            Postings::Many(all) => drop(all.insert(key, slot)),
-        }
+        postings.insert(key, slot);
     }
 
     fn unlink(&mut self, term: &[u8], key: &Key) {
         let (table, value) = split(term);
         match self.by_term[table].get_mut(value) {
+            Some(Postings::Few(all)) if all.len() > 1 => {
+                if let Ok(position) = all.binary_search_by(|(other, _)| Key::cmp(other, key)) {
+                    all.remove(position);
+                }
+            }
             Some(Postings::Many(all)) if all.len() > 1 => drop(all.remove(key)),
             _ => drop(self.by_term[table].remove(value)),
         }
@@ -228,5 +264,36 @@ impl Indexer {
     #[cfg(test)]
     pub(super) fn has_terms(&self) -> bool {
         self.by_term.iter().any(|table| !table.is_empty())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_objects_of_a_term_are_in_the_order_of_names_at_any_size() {
+        let terms = Terms::one(Index::Node, "n1");
+        let check = |indexer: &Indexer| {
+            let by_name = Vec::from_iter(indexer.iter().map(|(_, slot)| slot));
+            assert_eq!(indexer.by(Index::Node, "n1"), by_name);
+            assert_eq!(indexer.find(&terms), by_name);
+            assert_eq!(indexer.count(&terms), by_name.len());
+        };
+
+        for size in [1, 2, FEW_MAX, FEW_MAX + 2] {
+            // As text, these numbers are only partly in order.
+            let keys = Vec::from_iter((0..size).map(|nth| Key::cluster(nth.to_string())));
+            let mut indexer = Indexer::default();
+            for key in &keys {
+                indexer.insert(key, &terms);
+                check(&indexer);
+            }
+            for key in &keys {
+                indexer.remove(key, &terms);
+                check(&indexer);
+            }
+            assert!(!indexer.has_terms());
+        }
     }
 }

@@ -11,7 +11,7 @@
 //! Each placed pod is recorded by UID, so adding it twice (assumed, then confirmed) or removing it
 //! is exact, in whatever order node and pod events arrive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use super::affinity::PlacedTerms;
@@ -143,7 +143,7 @@ pub struct Snapshot {
     pub(super) node_count: usize,
     /// How many placed pods have each priority.
     priorities: BTreeMap<i32, i64>,
-    slots: BTreeMap<String, usize>,
+    slots: HashMap<String, usize>,
     vacant: Vec<usize>,
 }
 
