@@ -224,7 +224,9 @@ fn canonical_end(bytes: &[u8], mut at: usize, depth: usize) -> Option<usize> {
         if close == b'}' {
             let (end, escaped) = string_end(bytes, at)?;
             let name = &bytes[at + 1..end - 1];
-            let is_unsorted = !escaped && previous.replace(name).is_some_and(|last| last >= name);
+            // Keys differ within a few bytes, which a loop finds sooner than a call of `memcmp`.
+            let is_unsorted =
+                !escaped && previous.replace(name).is_some_and(|last| last.iter().ge(name));
             if is_unsorted || *bytes.get(end)? != b':' {
                 return None;
             }

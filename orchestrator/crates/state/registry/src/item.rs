@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, LazyLock, OnceLock};
 
-use super::cache::{Compressor, Memo, RecentEncodings, Text, indexed_value};
+use super::cache::{Compressor, Memo, RecentEncodings, Text, indexed_member, indexed_value};
 use super::protobuf::{encode, transcode};
 use super::{codec, summary};
 use api::object::Stored;
@@ -97,7 +97,7 @@ pub struct Encoded {
 impl Encoded {
     /// A stored object for one reader; `None` if it has to be parsed.
     pub(super) fn stored(kind: &Kind, entry: &Entry) -> Option<Arc<Self>> {
-        let text = servable(kind, entry)?;
+        let (text, _) = servable(kind, entry, None)?;
         Some(Arc::new(Self::new(kind, Text::plain(text), entry.mod_revision)))
     }
 
@@ -110,18 +110,18 @@ impl Encoded {
     ) -> Option<Arc<Self>> {
         let revision = entry.mod_revision;
         let rewritten;
-        let (text, selectable) = match servable(kind, entry) {
-            Some(text) => (text, OnceLock::new()),
+        let (text, indexed, selectable) = match servable(kind, entry, indexed_member(kind)) {
+            Some((text, indexed)) => (text, indexed, OnceLock::new()),
             None => {
                 let mut object = codec::decode_or_skip(kind, &entry.key, &entry.value, revision)?;
                 object.set("/apiVersion", kind.api_version());
                 object.set("/kind", kind.kind.as_str());
                 rewritten = canonical(&object);
-                (rewritten.as_str(), OnceLock::from(Selectable::of(kind, &object)))
+                (rewritten.as_str(), None, OnceLock::from(Selectable::of(kind, &object)))
             }
         };
 
-        let indexed = indexed_value(kind, text);
+        let indexed = indexed.or_else(|| indexed_value(kind, text));
         let text = compressor
             .and_then(|compressor| compressor.compress(text))
             .unwrap_or_else(|| Text::plain(text));
@@ -249,13 +249,19 @@ fn unconverted<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
     std::str::from_utf8(&entry.value).ok()
 }
 
-/// The text of an entry, if it can be served without a conversion.
-fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
+/// The text of an entry, if it can be served without a conversion. The same pass reads the value
+/// of the [`indexed_member`], if one is given.
+fn servable<'a>(
+    kind: &Kind,
+    entry: &'a Entry,
+    indexed: Option<(&str, &str)>,
+) -> Option<(&'a str, Option<Box<str>>)> {
     let text = unconverted(kind, entry)?;
     let mut from = Scanner::strict(text);
     let mut has_version = false;
     let mut has_kind = false;
     let mut has_metadata = false;
+    let mut value = None;
     from.object(|from, key| {
         match key.plain() {
             Some("apiVersion") => has_version = from.string()?.plain()? == kind.api_version(),
@@ -267,12 +273,30 @@ fn servable<'a>(kind: &Kind, entry: &'a Entry) -> Option<&'a str> {
                     _ => from.skip(),
                 })?;
             }
-            _ => from.skip()?,
+            member => match indexed {
+                Some((parent, name)) if member == Some(parent) && from.peek() == Some(b'{') => {
+                    value = Some(string_member(from, name)?);
+                }
+                _ => from.skip()?,
+            },
         }
         Some(())
     })?;
 
-    (has_version && has_kind && has_metadata && from.peek().is_none()).then_some(text)
+    (has_version && has_kind && has_metadata && from.peek().is_none()).then_some((text, value))
+}
+
+/// Reads a whole object, and returns one member. A member that is absent or no string is empty.
+fn string_member(from: &mut Scanner<'_>, name: &str) -> Option<Box<str>> {
+    let mut value = Box::<str>::default();
+    from.object(|from, key| {
+        if key.plain() != Some(name) || from.peek() != Some(b'"') {
+            return from.skip();
+        }
+        value = from.string()?.value()?.into();
+        Some(())
+    })?;
+    Some(value)
 }
 
 fn canonical(object: &Object) -> String {
@@ -306,6 +330,7 @@ pub(crate) mod tests {
     fn assert_serves(kind: &Kind, encoded: &Arc<Encoded>, mut object: Object) {
         let item = Item::Encoded(Arc::clone(encoded));
         assert_eq!(encoded.decode(), object);
+        assert_eq!(encoded.indexed, indexed_value(kind, &encoded.text.get()));
         assert_eq!(encoded.summary().decode(), summary::of(&object));
         assert_eq!(item.clone().into_partial().get("/metadata"), object.get("/metadata"));
         let selectable = Selectable::of(kind, &object);

@@ -30,7 +30,7 @@ pub(super) use self::recent::{Memo, RecentEncodings};
 pub(super) use self::state::{Change, State};
 pub(super) use self::text::{Compressor, Text};
 use self::topic::Watchers;
-pub(super) use self::topic::{Subscription, Topic, indexed_value};
+pub(super) use self::topic::{Subscription, Topic, indexed_member, indexed_value};
 use super::{Encoded, Registry, Shared, convert, key};
 use api::limits::CACHE_BYTES_MAX;
 use api::{Kind, Object, Status};

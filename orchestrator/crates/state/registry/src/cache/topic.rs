@@ -26,6 +26,12 @@ pub(super) fn indexed_field(kind: &Kind) -> Option<(&'static str, &'static str)>
     })
 }
 
+/// The [`indexed_field`] as a top-level member and a member of that, such as `spec` and `nodeName`.
+pub(crate) fn indexed_member(kind: &Kind) -> Option<(&'static str, &'static str)> {
+    let (name, _) = indexed_field(kind)?;
+    name.split_once('.')
+}
+
 /// The value by which the cache indexes an object: its [`indexed_field`], or the Service of an
 /// EndpointSlice. `text` is canonical.
 pub(crate) fn indexed_value(kind: &Kind, text: &str) -> Option<Box<str>> {
