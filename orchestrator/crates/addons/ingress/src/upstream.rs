@@ -356,7 +356,18 @@ impl Connection {
         };
 
         let mut response = pin!(unconstrained(lease.connection.sender.try_send_request(request)));
+        let mut has_waited = false;
         let answered = poll_fn(|cx| {
+            // hyper keeps the waker with which it has read a body, and calls it when the body is
+            // taken. That would poll this task once more, and wake an idle thread for it.
+            if std::mem::replace(&mut has_waited, true) {
+                lease.drive(&mut without_waker());
+                let polled = response.as_mut().poll(&mut without_waker());
+                if polled.is_ready() {
+                    return polled;
+                }
+            }
+
             lease.drive(cx);
             response.as_mut().poll(&mut without_waker())
         });

@@ -10,6 +10,7 @@ mod overload;
 mod peers;
 mod requests;
 mod transports;
+mod wake_ups;
 
 use std::sync::Arc;
 
