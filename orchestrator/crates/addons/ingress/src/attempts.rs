@@ -12,7 +12,9 @@ use super::body::{RequestBody, ResponseBody, Watchdog};
 use super::capacity::Account;
 use super::failure::Failure;
 use super::model::{Retry, Timeouts};
-use super::upstream::{ATTEMPTS, Connection, Endpoint, Endpoints, Protocol, Unanswered};
+use super::upstream::{
+    ATTEMPTS, BackendRequest, Connection, Endpoint, Endpoints, Protocol, Unanswered,
+};
 
 /// The most retries that a rule can ask for.
 const RETRIES_MAX: usize = 10;
@@ -66,7 +68,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Repeats a request that was not processed, or is idempotent and has at most a small body.
-    pub(super) async fn send(&self, mut request: Request<RequestBody>) -> Sent {
+    pub(super) async fn send(&self, mut request: BackendRequest) -> Sent {
         let began = Instant::now();
         let own_deadline = self.timeouts.backend_request.map(|timeout| began + timeout);
         let deadline = own_deadline.into_iter().chain(self.deadline).min();
@@ -117,7 +119,7 @@ impl<'a> Attempts<'a> {
                     failure = Failure::bad_gateway("no response", &*error).at(endpoint.address);
                     refusals += usize::from(unprocessed.is_some());
                     is_endpoint_at_fault &= unprocessed.is_none();
-                    unprocessed.map(|it| *it).or(copy)
+                    unprocessed.or(copy)
                 }
                 Outcome::TimedOut => {
                     failure = Failure::SLOW_RESPONSE.at(endpoint.address);
@@ -137,7 +139,7 @@ impl<'a> Attempts<'a> {
     async fn exchange(
         &self,
         mut connection: Connection,
-        request: Request<RequestBody>,
+        request: BackendRequest,
         endpoint: &Endpoint,
         deadline: Option<Instant>,
     ) -> Result<Outcome, Failure> {
@@ -167,7 +169,7 @@ impl<'a> Attempts<'a> {
     }
 
     /// Like [`Self::send`], and also repeats the request as a rule's `retry` asks.
-    pub(super) async fn send_with(&self, mut request: Request<RequestBody>, retry: &Retry) -> Sent {
+    pub(super) async fn send_with(&self, mut request: BackendRequest, retry: &Retry) -> Sent {
         let mut retries_left = retry.attempts.min(RETRIES_MAX);
         loop {
             let again = if retries_left > 0 { copy(&request) } else { None };
@@ -223,9 +225,9 @@ fn lacks_route(error: &io::Error) -> bool {
 }
 
 /// A copy of the request, if its body is small and in memory.
-fn copy(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
+fn copy(request: &Request<RequestBody>) -> Option<BackendRequest> {
     request.body().copy().map(|body| {
-        let mut copy = Request::new(body);
+        let mut copy = Box::new(Request::new(body));
         *copy.method_mut() = request.method().clone();
         *copy.uri_mut() = request.uri().clone();
         *copy.version_mut() = request.version();

@@ -275,7 +275,7 @@ async fn serve_http1(
         let delivery = client.begin_request(&head);
         let upload = Upload::new(client, &head, Received::Http1(body), &delivery);
         // Boxed, so that its memory is free while the response's body is sent.
-        Box::pin(forward::handle(Arc::clone(client), head, upload, delivery))
+        Box::pin(forward::handle(Arc::clone(client), Box::new(head), upload, delivery))
             .map(Ok::<_, Infallible>)
     });
 

@@ -166,7 +166,8 @@ impl ExternalAuth {
         let account = &exchange.client.meter.account;
         let _charge = account.charge(costs::request(costs::head_bytes(&head)));
         let attempts = Attempts::new(&endpoints, protocol, account);
-        Ok(attempts.send(Request::from_parts(head, RequestBody::default())).await?.0)
+        let request = Box::new(Request::from_parts(head, RequestBody::default()));
+        Ok(attempts.send(request).await?.0)
     }
 
     async fn subrequest(

@@ -37,9 +37,10 @@ const GRPC_GRACE: Duration = Duration::from_secs(1);
 
 pub(super) type Reply = Response<ResponseBody>;
 
+/// The head is boxed, since each async function that takes it would keep room for two copies.
 pub(super) async fn handle(
     client: Arc<Client>,
-    mut head: Parts,
+    mut head: Box<Parts>,
     body: Option<Upload>,
     delivery: Arc<Delivery>,
 ) -> Response<Outgoing> {
@@ -160,7 +161,7 @@ fn find<'a>(
 async fn respond(
     handler: &Handler,
     exchange: &Exchange<'_>,
-    mut head: Parts,
+    mut head: Box<Parts>,
     body: Option<Upload>,
     progress: &mut Progress,
 ) -> Reply {
@@ -227,7 +228,7 @@ async fn proxy(
     exchange: &Exchange<'_>,
     choice: &Choice<'_>,
     upgrade: Option<HeaderValue>,
-    mut head: Parts,
+    mut head: Box<Parts>,
     body: Option<Upload>,
 ) -> Result<Reply, Failure> {
     let action = &*handler.action;
@@ -265,7 +266,7 @@ async fn proxy(
     }
     headers::for_protocol(&mut head, protocol, body.size_hint().exact())
         .ok_or(const { Failure::new(BAD, "HTTP/2 needs a host") })?;
-    let request = Request::from_parts(head, body);
+    let request = Box::new(Request::from_parts(*head, body));
 
     let declared = choice.target.protocol.or(choice.endpoints.protocol).unwrap_or_default();
     let attempts = Attempts {

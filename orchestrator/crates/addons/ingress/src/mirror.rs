@@ -61,7 +61,7 @@ pub(super) fn send(
             let _share = share;
             let exchange = async {
                 let attempts = Attempts::new(&backend, protocol, admission.account());
-                if let Ok((mut response, _)) = attempts.send(request).await {
+                if let Ok((mut response, _)) = attempts.send(Box::new(request)).await {
                     // Only then can the connection be used again.
                     response.body_mut().read_to_end().await;
                 }

@@ -281,11 +281,14 @@ pub(super) enum Connection {
     Http2(http2::Slot),
 }
 
+/// Boxed, so that the futures which pass it on stay small.
+pub(super) type BackendRequest = Box<Request<RequestBody>>;
+
 /// A request has got no response.
 pub(super) struct Unanswered {
     pub(super) error: AnyError,
     /// The request, if the backend has certainly not acted on it.
-    pub(super) unprocessed: Option<Box<Request<RequestBody>>>,
+    pub(super) unprocessed: Option<BackendRequest>,
 }
 
 impl Unanswered {
@@ -345,17 +348,19 @@ impl Connection {
 
     pub(super) async fn send(
         self,
-        request: Request<RequestBody>,
+        request: BackendRequest,
         account: &Arc<Account>,
     ) -> Result<Response<Source>, Unanswered> {
         let mut lease = match self {
             Self::Http1(lease) => lease,
             Self::Http2(slot) => {
-                return Ok(Box::pin(http2::send(slot, request, account)).await?.map(Source::Http2));
+                return Ok(Box::pin(http2::send(slot, *request, account))
+                    .await?
+                    .map(Source::Http2));
             }
         };
 
-        let mut response = pin!(unconstrained(lease.connection.sender.try_send_request(request)));
+        let mut response = pin!(unconstrained(lease.connection.sender.try_send_request(*request)));
         let mut has_waited = false;
         let answered = poll_fn(|cx| {
             // hyper keeps the waker with which it has read a body, and calls it when the body is

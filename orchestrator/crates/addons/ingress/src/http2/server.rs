@@ -87,8 +87,12 @@ impl Server {
         }
 
         // Boxed, so that its memory is free while the response's body is sent.
-        let handling =
-            Box::pin(forward::handle(Arc::clone(client), head, upload, Arc::clone(&delivery)));
+        let handling = Box::pin(forward::handle(
+            Arc::clone(client),
+            Box::new(head),
+            upload,
+            Arc::clone(&delivery),
+        ));
         let sending = response::send(handling, responder, Arc::clone(&client.meter), feed_guard);
         delivery.set_task(client.port.shared.connections.spawn(sending).abort_handle());
     }
