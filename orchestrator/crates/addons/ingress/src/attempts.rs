@@ -5,13 +5,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, Response};
+use http::Response;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::body::{RequestBody, ResponseBody, Watchdog};
+use super::body::{ResponseBody, Watchdog};
 use super::capacity::Account;
 use super::failure::Failure;
 use super::model::{Retry, Timeouts};
+use super::replay::Replay;
 use super::upstream::{
     ATTEMPTS, BackendRequest, Connection, Endpoint, Endpoints, Protocol, Unanswered,
 };
@@ -112,21 +113,21 @@ impl<'a> Attempts<'a> {
                 }
             };
 
-            let copy = if request.method().is_idempotent() { copy(&request) } else { None };
+            let replay = if request.method().is_idempotent() { Replay::of(&request) } else { None };
             let again = match self.exchange(connection, request, endpoint, deadline).await? {
                 Outcome::Answered(response) => return Ok((response, nth)),
                 Outcome::Unanswered(Unanswered { error, unprocessed }) => {
                     failure = Failure::bad_gateway("no response", &*error).at(endpoint.address);
                     refusals += usize::from(unprocessed.is_some());
                     is_endpoint_at_fault &= unprocessed.is_none();
-                    unprocessed.or(copy)
+                    unprocessed.or_else(|| replay?.into_request())
                 }
                 Outcome::TimedOut => {
                     failure = Failure::SLOW_RESPONSE.at(endpoint.address);
                     timed_out.push(nth);
                     is_endpoint_at_fault = true;
                     next_index = nth + 1;
-                    if deadline.is_none() { copy } else { None }
+                    if deadline.is_none() { replay.and_then(Replay::into_request) } else { None }
                 }
             };
             let Some(again) = again else { break };
@@ -172,17 +173,18 @@ impl<'a> Attempts<'a> {
     pub(super) async fn send_with(&self, mut request: BackendRequest, retry: &Retry) -> Sent {
         let mut retries_left = retry.attempts.min(RETRIES_MAX);
         loop {
-            let again = if retries_left > 0 { copy(&request) } else { None };
+            let replay = if retries_left > 0 { Replay::of(&request) } else { None };
             let sent = self.send(request).await;
             let has_failed = match &sent {
                 Ok((response, _)) => retry.codes.contains(&response.status()),
                 Err(failure) => failure.status.is_server_error(),
             };
             let has_time = self.deadline.is_none_or(|end| Instant::now() + retry.backoff < end);
-            match again {
-                Some(again) if has_failed && has_time => request = again,
-                _ => return sent,
+            if !has_failed || !has_time {
+                return sent;
             }
+            let Some(again) = replay.and_then(Replay::into_request) else { return sent };
+            request = again;
 
             drop(sent);
             retries_left -= 1;
@@ -222,16 +224,4 @@ fn warn_of_retry(Failure { endpoint, cause, .. }: &Failure) {
 
 fn lacks_route(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NetworkUnreachable | io::ErrorKind::HostUnreachable)
-}
-
-/// A copy of the request, if its body is small and in memory.
-fn copy(request: &Request<RequestBody>) -> Option<BackendRequest> {
-    request.body().copy().map(|body| {
-        let mut copy = Box::new(Request::new(body));
-        *copy.method_mut() = request.method().clone();
-        *copy.uri_mut() = request.uri().clone();
-        *copy.version_mut() = request.version();
-        *copy.headers_mut() = request.headers().clone();
-        copy
-    })
 }

@@ -87,6 +87,7 @@ mod balance;
 mod endpoints;
 mod failure;
 mod mirror;
+mod replay;
 mod upstream;
 
 // What traffic holds, and what is recorded of it.
