@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use super::capacity::{Capacity, Pressure};
-use super::server::has_unsent;
+use super::server::{has_unsent, poll_write_slices};
 use super::upstream::Stream;
 
 /// hyper's first read buffer, which it doubles whenever one read fills it.
@@ -99,7 +99,7 @@ impl AsyncWrite for BackendSocket {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.read_since_write = 0;
-        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        let written = poll_write_slices(&mut self.stream, cx, slices);
         self.defer_error(written)
     }
 

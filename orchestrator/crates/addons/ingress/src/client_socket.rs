@@ -19,7 +19,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::capacity::{Account, Charge, Cost, costs};
 use super::headers::HEAD_BYTES_MAX;
 use super::receive_buffer::ReceiveBuffer;
-use super::server::has_unsent;
+use super::server::{has_unsent, poll_write_slices};
 
 /// For how long input is discarded so that a client can finish sending and read its answer.
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -207,7 +207,7 @@ impl AsyncWrite for ClientSocket {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        let written = poll_write_slices(&mut self.stream, cx, slices);
         self.note_write(written)
     }
 
