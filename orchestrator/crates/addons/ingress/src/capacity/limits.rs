@@ -1,6 +1,7 @@
 //! Sizes the budget from what the machine, the cgroup and the resource limits allow this process.
 
-use std::fs::read_to_string;
+use std::fs::{File, read_to_string};
+use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -43,7 +44,10 @@ fn soft_limit(resource: Resource) -> Option<usize> {
 
 /// Reads a line such as `MemTotal: 1024 kB`.
 pub(super) fn proc_bytes(file: &str, label: &str) -> Option<usize> {
-    let text = read_to_string(file).ok()?;
+    // These files report no size, so an empty string would be filled by many small reads.
+    let mut text = String::with_capacity(4 << 10);
+    File::open(file).ok()?.read_to_string(&mut text).ok()?;
+
     let size = text.lines().find_map(|line| line.strip_prefix(label))?;
     size.split_whitespace().next()?.parse::<usize>().ok()?.checked_mul(1024)
 }
