@@ -24,6 +24,8 @@ use super::server::{has_unsent, poll_write_slices};
 /// For how long input is discarded so that a client can finish sending and read its answer.
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);
 const LINGER_SILENCE: Duration = Duration::from_secs(1);
+/// Reads in one poll of a lingering socket. HTTP/2 may poll it outside tokio's budget.
+const LINGER_READS_MAX: usize = 64;
 
 pub(super) struct Meter {
     pub(super) account: Arc<Account>,
@@ -41,6 +43,8 @@ struct Buffers {
     unparsed_peak: usize,
     /// Waiting for the socket to become writable.
     unsent: usize,
+    /// What a layer that gathers writes may hold besides, while the socket is not writable.
+    gathered: usize,
 }
 
 impl Meter {
@@ -51,6 +55,10 @@ impl Meter {
 
     pub(super) fn set_protocol(&self, cost: Cost) {
         self.update(|buffers| buffers.protocol = cost.bytes);
+    }
+
+    pub(super) fn note_gathering(&self) {
+        self.update(|buffers| buffers.gathered = costs::UNSENT_GATHERED.bytes);
     }
 
     pub(super) fn note_request(&self, head_bytes: usize) {
@@ -93,7 +101,8 @@ impl Meter {
         change(buffers);
 
         let input = 2 * buffers.unparsed_peak;
-        charge.set(Cost::bytes(buffers.protocol + input + buffers.unsent));
+        let output = if buffers.unsent > 0 { buffers.unsent + buffers.gathered } else { 0 };
+        charge.set(Cost::bytes(buffers.protocol + input + output));
     }
 }
 
@@ -152,16 +161,22 @@ impl ClientSocket {
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some((silence, end)) = &mut self.linger else { return Poll::Ready(()) };
         let mut space = [MaybeUninit::uninit(); 16 << 10];
-        while silence.as_mut().poll(cx).is_pending() {
+        for _ in 0..LINGER_READS_MAX {
+            if silence.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+
             let mut discarded = ReadBuf::uninit(&mut space);
             let read = ready!(Pin::new(&mut self.stream).poll_read(cx, &mut discarded));
             let now = Instant::now();
             if read.is_err() || discarded.filled().is_empty() || now > *end {
-                break;
+                return Poll::Ready(());
             }
             silence.as_mut().reset(now + LINGER_SILENCE);
         }
-        Poll::Ready(())
+
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 }
 

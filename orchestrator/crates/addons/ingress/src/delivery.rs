@@ -8,9 +8,9 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Buf, Bytes};
+use futures_util::future::AbortHandle;
 use http::HeaderMap;
 use parking_lot::Mutex;
-use tokio::task::AbortHandle;
 
 use super::capacity::{Account, Charge, Cost, costs};
 
@@ -40,7 +40,7 @@ impl Deliveries {
     pub(super) fn begin(&mut self, account: &Arc<Account>, request: Cost) -> Arc<Delivery> {
         let charge = account.charge(request);
         let state =
-            State { charge, request, queued: 0, stalled_checks: 0, reader: None, task: None };
+            State { charge, request, queued: 0, stalled_checks: 0, reader: None, stream: None };
         let delivery = Arc::new(Delivery(Mutex::new(state)));
 
         if self.all.len() == self.all.capacity() {
@@ -62,8 +62,8 @@ impl Deliveries {
                 state.charge.account.capacity.send_timeouts.inc();
             }
             if state.stalled_checks > CHECKS_PER_TIMEOUT {
-                let Some(task) = state.task.take() else { return Activity::Stalled };
-                task.abort();
+                let Some(stream) = state.stream.take() else { return Activity::Stalled };
+                stream.abort();
             }
         }
         if self.idle_checks == 0 { Activity::Busy } else { Activity::Idle(self.idle_checks) }
@@ -79,7 +79,7 @@ struct State {
     queued: usize,
     stalled_checks: u32,
     reader: Option<Waker>,
-    task: Option<AbortHandle>,
+    stream: Option<AbortHandle>,
 }
 
 impl State {
@@ -90,9 +90,9 @@ impl State {
 }
 
 impl Delivery {
-    /// Names the task of an HTTP/2 stream, so that a timeout can end it alone.
-    pub(super) fn set_task(&self, task: AbortHandle) {
-        self.0.lock().task = Some(task);
+    /// Names the future of an HTTP/2 stream, so that a timeout can end it alone.
+    pub(super) fn set_stream(&self, stream: AbortHandle) {
+        self.0.lock().stream = Some(stream);
     }
 
     /// Charges the trailers of the request or the response like a head, until both have ended.

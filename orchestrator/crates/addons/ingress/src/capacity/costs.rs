@@ -14,7 +14,7 @@ pub(crate) const TLS: Cost = Cost::bytes(24 << 10);
 /// A connection's buffers for reading and writing, and its protocol state.
 pub(crate) const HTTP1: Cost = Cost::bytes(20 << 10);
 pub(crate) const HTTP2: Cost = Cost::bytes(64 << 10);
-/// A stream with its task, or a response head that waits to be written.
+/// A stream with its future, or a response head that waits to be written.
 pub(crate) const STREAM: Cost = Cost::bytes(8 << 10);
 /// A socket's receive buffer, which fills while the proxy does not read.
 pub(crate) const UNREAD: Cost = Cost::bytes(192 << 10);
@@ -22,6 +22,8 @@ pub(crate) const UNREAD: Cost = Cost::bytes(192 << 10);
 pub(crate) const UNREAD_SMALL: Cost = Cost::bytes(48 << 10);
 /// What the kernel and TLS hold for a peer that does not read.
 pub(crate) const UNSENT: Cost = Cost::bytes(80 << 10);
+/// The gathered writes of HTTP/2, which wait in addition.
+pub(crate) const UNSENT_GATHERED: Cost = Cost::bytes(60 << 10);
 /// What hyper or h2, and the kernel, hold of an upload that the backend does not read.
 pub(crate) const UNSENT_UPLOAD: Cost = Cost::bytes(192 << 10);
 /// An entry of a header map, without its text.

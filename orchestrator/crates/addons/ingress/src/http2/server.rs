@@ -1,16 +1,21 @@
-//! A client's HTTP/2 connection.
+//! A client's HTTP/2 connection. Its task also polls its streams, and gathers what they write.
 //!
 //! h2 decodes for as long as it gets input, and a byte on the wire can become a hundred in memory.
 //! So it reads in short turns, and after each one all that it has queued is taken out and charged.
 
+use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
+use connection::{Gather, StreamExecutor, Turns, turns};
+use futures_util::FutureExt as _;
+use futures_util::future::abortable;
 use h2::RecvStream;
 use h2::server::{Builder, Connection, SendResponse};
 use http::Request;
+use hyper::rt::Executor as _;
 
 use super::inbox::{Feed, Inbox};
 use super::response;
@@ -31,7 +36,14 @@ const QUEUE_ENTRY_BYTES: usize = 512;
 
 /// Ready once the connection has ended.
 pub(crate) struct Server {
-    connection: Connection<HttpStream, Chunk>,
+    dispatcher: Dispatcher,
+    turns: Turns<HttpStream>,
+}
+
+/// Polls h2, and hands what has arrived to the streams.
+struct Dispatcher {
+    connection: Connection<Gather<HttpStream>, Chunk>,
+    streams: StreamExecutor,
     client: Arc<Client>,
     /// The bytes that h2 may still read in this turn.
     allowance: Arc<AtomicUsize>,
@@ -47,27 +59,43 @@ impl Server {
     ) -> Result<Self, h2::Error> {
         let allowance = Arc::new(AtomicUsize::new(TURN_BYTES));
         stream.allowance = Some(Arc::clone(&allowance));
+        let (stream, turns) = turns(stream, true);
+        client.meter.note_gathering();
 
         let mut builder = Builder::new();
         builder.max_concurrent_streams(STREAMS_MAX).max_header_list_size(HEAD_BYTES_MAX);
         // Uploads that nobody reads must not use up the window that all streams share.
         builder.initial_window_size(STREAM_WINDOW);
         builder.initial_connection_window_size(STREAMS_MAX * STREAM_WINDOW);
-        Ok(Self {
+
+        let dispatcher = Dispatcher {
             connection: builder.handshake(stream).await?,
+            streams: turns.executor(),
             client: Arc::clone(client),
             allowance,
             uploads: Vec::new(),
             queued_frames_peak: 0,
             queue_charge: client.meter.account.charge(Cost::NONE),
-        })
+        };
+        Ok(Self { dispatcher, turns })
     }
 
     pub(crate) fn graceful_shutdown(mut self: Pin<&mut Self>) {
-        self.connection.graceful_shutdown();
+        self.dispatcher.connection.graceful_shutdown();
     }
+}
 
-    /// Starts the task of a stream, which ends with the connection at the latest.
+impl Future for Server {
+    type Output = io::Result<()>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Self { dispatcher, turns } = self.get_mut();
+        turns.poll(Pin::new(dispatcher), cx).map(|ended| ended?.map_err(io::Error::other))
+    }
+}
+
+impl Dispatcher {
+    /// Starts a stream, which ends with the connection at the latest.
     fn start(&mut self, request: Request<RecvStream>, responder: SendResponse<Chunk>) {
         let client = &self.client;
         let (head, body) = request.into_parts();
@@ -94,7 +122,9 @@ impl Server {
             Arc::clone(&delivery),
         ));
         let sending = response::send(handling, responder, Arc::clone(&client.meter), feed_guard);
-        delivery.set_task(client.port.shared.connections.spawn(sending).abort_handle());
+        let (sending, handle) = abortable(sending);
+        delivery.set_stream(handle);
+        self.streams.execute(sending.map(drop));
     }
 
     fn fill_inboxes(&mut self) {
@@ -109,7 +139,7 @@ impl Server {
     }
 }
 
-impl Future for Server {
+impl Future for Dispatcher {
     type Output = Result<(), h2::Error>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

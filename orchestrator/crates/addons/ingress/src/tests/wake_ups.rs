@@ -7,8 +7,8 @@ use std::task::{Context, Wake, Waker};
 
 use tokio::io::AsyncWriteExt as _;
 
-use super::harness::{Harness, action, ask_on, check, target};
-use super::peers::{accept, bind, read_head, send, until};
+use super::harness::{Harness, action, ask_on, check, soon, target};
+use super::peers::{Http2Client, accept, bind, read_body, read_head, send, until};
 use crate::attempts::Attempts;
 use crate::capacity::Account;
 use crate::upstream::Protocol;
@@ -62,4 +62,19 @@ async fn pipelined_requests_are_all_answered() {
     let answers = ask_on(stream, "GET a.test /last").await;
     assert_eq!(answers.matches("<web> GET /early").count(), 20);
     check(&answers, &["<web> GET /last"]);
+}
+
+#[tokio::test]
+async fn a_waiting_stream_holds_up_no_other_of_its_connection() {
+    let mut proxy = Harness::new();
+    let backend = proxy.backend("web").await;
+    let client = Http2Client::connect(proxy.serve(action(backend, Vec::new()))).await;
+    let _waiting = client.open(&[]);
+
+    let responses = Vec::from_iter((0..50).map(|nth| client.post(format!("{nth}"))));
+    for (nth, response) in responses.into_iter().enumerate() {
+        let body = soon(response).await.expect("a response").into_body();
+        let text = read_body(body).await.expect("a body");
+        check(&String::from_utf8_lossy(&text), &[&format!("[{nth}]")]);
+    }
 }
