@@ -90,6 +90,8 @@ enum Command {
     },
     /// The Kubernetes API: ours and kube-apiserver on etcd alternately; prints Markdown
     Api(api_load::Args),
+    /// The limit of an API server: constant responses over TLS and HTTP/2, until killed
+    ApiLimit(load::api_limit::Flags),
     /// `orchestrator up` to Ready, apply to Running, idle memory and CPU (needs root)
     Cluster {
         /// A Deployment of three replicas and its Service
@@ -284,6 +286,9 @@ fn main() -> ExitCode {
         }
         Command::Api(args) => {
             return done(load::job::block_on(api_load::compare(args, &machine())));
+        }
+        Command::ApiLimit(flags) => {
+            return done(load::job::block_on(load::api_limit::serve(flags)));
         }
         Command::Cluster { manifest } => tests::measure::cluster(&manifest),
     }

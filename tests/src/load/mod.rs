@@ -10,6 +10,7 @@
 //! - [`large`]: the upkeep of a large database.
 //! - [`contest`], [`meter`], [`table`]: who is compared, what they used, what is printed.
 //! - [`limit`]: the server that stores nothing; `limit_log`: its file and its followers.
+//! - [`api_limit`]: the API server that answers with constant bytes.
 
 pub mod wire;
 pub mod link;
@@ -35,6 +36,7 @@ pub mod contest;
 pub mod table;
 pub mod limit;
 mod limit_log;
+pub mod api_limit;
 
 use std::path::Path;
 

@@ -4,7 +4,9 @@
 use std::process::{Command, Output};
 
 use tests::authority::Authority;
-use tests::server::{Program, Server};
+use tests::load::endpoint::{Endpoint, TlsFiles};
+use tests::process::Process;
+use tests::server::{Program, Server, free_port};
 use tests::world::text;
 
 /// Goal: each way to drive a server works over TLS with a client's certificate, and a wrong one ends
@@ -123,4 +125,44 @@ fn load_drives_the_kubernetes_api() {
     command.args(["api", "--only-ours", "--pods=40", "--config-maps=40", "--watchers=3"]);
     let printed = tests::world::run(&mut command);
     assert!(printed.contains("| get ConfigMap | CPU"), "{printed}");
+}
+
+#[tokio::test]
+#[ignore = "suite tools"]
+async fn the_api_limit_answers_with_the_file_of_the_resource() {
+    let dir = tempfile::tempdir().expect("a temporary folder can be made");
+    let file = |name: &str| dir.path().join(name);
+    Authority::new(&file("ca.pem")).sign_nameless(&file("server"));
+    std::fs::write(file("namespaces"), "a Namespace").expect("written");
+    std::fs::write(file("pods"), "a Pod").expect("written");
+
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut command = Command::new(tests::tools::ours("load"));
+    command.args(["api-limit", "--listen", &address]).args([file("namespaces"), file("pods")]);
+    command.arg("--cert").arg(file("server.pem")).arg("--key").arg(file("server.key"));
+    let mut server = Process::start(&mut command, &file("log"));
+    server.wait_for("ready to serve", 0);
+
+    let url = format!("https://{address}");
+    let tls = TlsFiles { cacert: Some(file("ca.pem")), ..TlsFiles::default() };
+    let socket = Endpoint::new(&url, &tls).expect("a URL").connect().await.expect("connected");
+    let (client, connection) = h2::client::handshake(socket).await.expect("a handshake");
+    tokio::spawn(connection);
+
+    for (path, status, expected) in [
+        ("namespaces/a", 200, "a Namespace"),
+        ("namespaces/a/pods/b", 200, "a Pod"),
+        ("nodes", 404, ""),
+    ] {
+        let request = http::Request::put(format!("{url}/api/v1/{path}")).body(()).expect("valid");
+        let mut client = client.clone().ready().await.expect("open");
+        let (response, mut upload) = client.send_request(request, false).expect("sent");
+        // The upload is larger than the window of HTTP/2.
+        upload.send_data(vec![0_u8; 100_000].into(), true).expect("sent");
+
+        let mut response = response.await.expect("answered");
+        assert_eq!(response.status().as_u16(), status, "{path}");
+        let body = response.body_mut().data().await.transpose().expect("a body");
+        assert_eq!(body.unwrap_or_default(), expected, "{path}");
+    }
 }
