@@ -235,9 +235,7 @@ impl Server {
             Access::Authenticated(seat, authorization) => (seat, authorization),
         };
 
-        // A search refuses other methods itself, once they are audited.
-        let verb =
-            if route == Route::LogSearch { "get" } else { verb(&route, &head.method, &query)? };
+        let verb = verb(&route, &head.method, &query)?;
         if let Some(target) = reported_target(&route) {
             measured.classify(self.registry.catalog(), &head, verb, target, &query);
         }
@@ -600,6 +598,8 @@ pub(super) fn negotiated(headers: &HeaderMap, forms: &[Form]) -> Result<Negotiat
 pub(super) fn verb(route: &Route, method: &Method, query: &Query) -> Result<&'static str, Status> {
     let Route::Resource(target) = route else {
         let verb = match *method {
+            // A search refuses other methods itself, once they are audited.
+            _ if *route == Route::LogSearch => "get",
             Method::GET | Method::HEAD => "get",
             Method::POST => "post",
             Method::PUT => "put",
