@@ -71,17 +71,22 @@ pub struct Literal<'a> {
 
 impl<'a> Literal<'a> {
     /// Its value, if it has no escapes. No name of a field has any.
-    #[inline]
+    #[inline(always)]
     pub fn plain(self) -> Option<&'a str> {
         (!self.escaped).then(|| &self.quoted[1..self.quoted.len() - 1])
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn value(self) -> Option<Cow<'a, str>> {
         match self.plain() {
             Some(plain) => Some(Cow::Borrowed(plain)),
-            None => serde_json::from_str(self.quoted).ok().map(Cow::Owned),
+            None => self.unescaped().map(Cow::Owned),
         }
+    }
+
+    #[cold]
+    fn unescaped(self) -> Option<String> {
+        serde_json::from_str(self.quoted).ok()
     }
 }
 
@@ -117,8 +122,8 @@ impl<'a> Scanner<'a> {
         self.sequence(b'{', b'}', |this| {
             let key = this.string()?;
             if this.strict
-                && let Some(name) = key.plain()
-                && previous.replace(name).is_some_and(|last: &str| last >= name)
+                && let Some(name) = key.plain().map(str::as_bytes)
+                && previous.replace(name).is_some_and(|last| !precedes(last, name))
             {
                 return None;
             }
@@ -132,7 +137,7 @@ impl<'a> Scanner<'a> {
         self.sequence(b'[', b']', item)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn string(&mut self) -> Option<Literal<'a>> {
         let (end, escaped) = string_end(self.text.as_bytes(), self.at)?;
         let start = std::mem::replace(&mut self.at, end);
@@ -224,19 +229,31 @@ fn canonical_end(bytes: &[u8], mut at: usize, depth: usize) -> Option<usize> {
         if close == b'}' {
             let (end, escaped) = string_end(bytes, at)?;
             let name = &bytes[at + 1..end - 1];
-            // Keys differ within a few bytes, which a loop finds sooner than a call of `memcmp`.
             let is_unsorted =
-                !escaped && previous.replace(name).is_some_and(|last| last.iter().ge(name));
+                !escaped && previous.replace(name).is_some_and(|last| !precedes(last, name));
             if is_unsorted || *bytes.get(end)? != b':' {
                 return None;
             }
             at = end + 1;
         }
-        at = canonical_end(bytes, at, depth + 1)?;
+        at = match &bytes[at..] {
+            // Most values in `managedFields` are empty objects.
+            [b'{', b'}', ..] if depth + 1 < DEPTH_MAX => at + 2,
+            _ => canonical_end(bytes, at, depth + 1)?,
+        };
         match *bytes.get(at)? {
             b',' => at += 1,
             other => return (other == close).then_some(at + 1),
         }
+    }
+}
+
+/// Keys differ within a few bytes, which a loop finds sooner than a call of `memcmp`.
+#[inline(always)]
+fn precedes(left: &[u8], right: &[u8]) -> bool {
+    match left.iter().zip(right).find(|(left, right)| left != right) {
+        Some((left, right)) => left < right,
+        None => left.len() < right.len(),
     }
 }
 
@@ -255,17 +272,24 @@ fn string_end(bytes: &[u8], at: usize) -> Option<(usize, bool)> {
     if *bytes.get(at)? != b'"' {
         return None;
     }
-    let mut at = at + 1;
+    let at = skip_ordinary_words(bytes, at + 1);
+    if *bytes.get(at)? == b'"' { Some((at + 1, false)) } else { rest_of_string(bytes, at) }
+}
+
+/// [`string_end`] from a string's first escape on, or in the last bytes of the text.
+#[inline(never)]
+fn rest_of_string(bytes: &[u8], mut at: usize) -> Option<(usize, bool)> {
     let mut escaped = false;
     loop {
-        at += ordinary_bytes(&bytes[at..]);
-        at += match &bytes[at..] {
+        let length = match &bytes[at..] {
             [b'"', ..] => return Some((at + 1, escaped)),
             [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
             [b'\\', b'u', b'0', b'0', b'0' | b'1', b'0'..=b'9' | b'a'..=b'f', ..] => 6,
-            _ => return None,
+            [] | [b'\\' | 0..b' ', ..] => return None,
+            _ => 1,
         };
-        escaped = true;
+        escaped |= length > 1;
+        at = skip_ordinary_words(bytes, at + length);
     }
 }
 
@@ -318,20 +342,23 @@ fn running_sums(marks: u64) -> u64 {
     marks.wrapping_mul(each(1))
 }
 
-/// The number of bytes before the first quote, backslash or control character. Tests eight at once.
+/// The position of the next quote, backslash or control character. Tests eight bytes at once, and
+/// stops early where fewer are left.
 #[inline(always)]
-fn ordinary_bytes(bytes: &[u8]) -> usize {
-    // The lowest bit of the result lies in the first byte that is less than `limit`.
-    let below = |word: u64, limit| word.wrapping_sub(each(limit)) & !word & each(0x80);
-    let (words, tail) = bytes.as_chunks::<8>();
-    for (nth, word) in words.iter().enumerate() {
+fn skip_ordinary_words(bytes: &[u8], mut at: usize) -> usize {
+    while let Some(word) = bytes.get(at..).and_then(<[u8]>::first_chunk::<8>) {
         let word = u64::from_le_bytes(*word);
-        let found = below(word ^ each(b'"'), 1) | below(word ^ each(b'\\'), 1) | below(word, b' ');
+        // With its second bit flipped, a quote is the next code after the control characters.
+        let quote_or_control = (word ^ each(2)).wrapping_sub(each(b' ' + 1));
+        let backslash = (word ^ each(b'\\')).wrapping_sub(each(1));
+        // The lowest bit lies in the first ASCII byte where a subtraction has borrowed.
+        let found = (quote_or_control | backslash) & !word & each(0x80);
         if found != 0 {
-            return nth * 8 + found.trailing_zeros() as usize / 8;
+            return at + found.trailing_zeros() as usize / 8;
         }
+        at += 8;
     }
-    words.len() * 8 + tail.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
+    at
 }
 
 /// The fields that a partial parse keeps, by name. Without any, a value is kept whole.
