@@ -63,7 +63,7 @@ fn encode_message(message: &'static Message, value: &mut Value) {
     let layout = message.layout();
     fields.retain(|name, value| {
         let Some(member) = layout.member(name) else { return true };
-        let field = member.field;
+        let field = &member.field;
         descend(&field.ty, value);
         let is_scalar = matches!(field.ty, Type::String | Type::Bytes | Type::Bool | Type::Int);
         let is_omitted = is_scalar && field.rule == Rule::Omit && is_empty(value);

@@ -50,6 +50,7 @@ pub(super) struct Message {
     layout: OnceLock<Layout>,
 }
 
+#[derive(Clone)]
 pub(super) struct Field {
     pub(super) number: u32,
     pub(super) name: &'static str,
@@ -65,6 +66,7 @@ pub(super) enum Rule {
     Omit,
 }
 
+#[derive(Clone)]
 pub(super) enum Type {
     String,
     Bool,
@@ -91,9 +93,10 @@ pub(super) struct Layout {
 }
 
 pub(super) struct Member {
-    /// The name of `field`, which a lookup thus need not load.
-    name: &'static str,
-    pub(super) field: &'static Field,
+    /// The [`ends_of`] its name.
+    ends: [u64; 2],
+    /// A copy, so that a lookup follows no pointer.
+    pub(super) field: Field,
     /// The numbers of the inlined messages around it, from the outside in.
     pub(super) within: Vec<u32>,
     /// Its feature gate is off.
@@ -168,7 +171,12 @@ impl MessageId {
 
 impl Message {
     pub(super) fn field(&self, number: u32) -> Option<&Field> {
-        self.fields.get(self.fields.binary_search_by_key(&number, |field| field.number).ok()?)
+        // Numbers start at 1 and have few gaps, so the first field tried is nearly always right.
+        let candidates = self.fields.get(..number as usize).unwrap_or(&self.fields);
+        candidates
+            .iter()
+            .rfind(|field| field.number <= number)
+            .filter(|field| field.number == number)
     }
 
     /// Made at first use.
@@ -176,11 +184,11 @@ impl Message {
         self.layout.get_or_init(|| {
             let mut members = self.members(&[]);
             members.sort_by_key(|member| member.field.name);
-            let unset = members.iter().filter_map(|member| Unset::of(member.field)).collect();
+            let unset = members.iter().filter_map(|member| Unset::of(&member.field)).collect();
             assert!(members.len() < SLOTS, "a lookup ends at a free slot");
             let mut slots = [FREE; SLOTS];
             for (index, member) in (0..FREE).zip(&members) {
-                let mut slot = slot_of(member.name);
+                let mut slot = slot_of(member.field.name);
                 while slots[slot] != FREE {
                     slot = (slot + 1) % SLOTS;
                 }
@@ -195,8 +203,8 @@ impl Message {
             (VARIANT, _) => Vec::new(),
             (INLINE, Type::Message(id)) => id.get().members(&[within, &[field.number]].concat()),
             (name, _) => vec![Member {
-                name,
-                field,
+                ends: ends_of(name),
+                field: field.clone(),
                 within: within.to_vec(),
                 disabled: go::disabled(self.name).contains(&name),
             }],
@@ -210,11 +218,14 @@ impl Layout {
         Self { members: Vec::new(), unset: Vec::new(), slots: [FREE; SLOTS] }
     }
 
+    #[inline]
     pub(super) fn member(&self, name: &str) -> Option<&Member> {
+        let ends = ends_of(name);
         let mut slot = slot_of(name);
         loop {
             let member = self.members.get(usize::from(self.slots[slot]))?;
-            if member.name == name {
+            let is_alike = member.ends == ends && member.field.name.len() == name.len();
+            if is_alike && (name.len() <= size_of_val(&ends) || member.field.name == name) {
                 return Some(member);
             }
             slot = (slot + 1) % SLOTS;
@@ -226,6 +237,19 @@ impl Layout {
 fn slot_of(name: &str) -> usize {
     let [first, .., last] = name.as_bytes() else { return 0 };
     (usize::from(*first) * 31 + usize::from(*last) * 7 + name.len() * 11) % SLOTS
+}
+
+/// The first and the last bytes of a name. They hold all of a name of up to 16 bytes.
+#[inline]
+fn ends_of(name: &str) -> [u64; 2] {
+    let bytes = name.as_bytes();
+    if let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) {
+        [u64::from_le_bytes(*first), u64::from_le_bytes(*last)]
+    } else if let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) {
+        [u32::from_le_bytes(*first).into(), u32::from_le_bytes(*last).into()]
+    } else {
+        [bytes.iter().fold(0, |word: u64, byte| (word << 8) | u64::from(*byte)), 0]
+    }
 }
 
 impl Type {
@@ -257,11 +281,27 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_field_is_found_by_its_number() {
+        for message in &TABLE.messages {
+            for number in (0..64).chain([u32::MAX]) {
+                let exists = message.fields.iter().any(|field| field.number == number);
+                assert_eq!(
+                    message.field(number).map(|field| field.number),
+                    exists.then_some(number)
+                );
+            }
+        }
+    }
+
+    #[test]
     fn every_member_is_found_by_its_name() {
         for layout in TABLE.messages.iter().map(Message::layout) {
             for name in layout.members.iter().map(|member| member.field.name) {
                 assert_eq!(layout.member(name).map(|member| member.field.name), Some(name));
                 assert!(layout.member(&format!("{name}?")).is_none());
+                for at in 0..name.len() {
+                    assert!(layout.member(&[&name[..at], &name[at + 1..]].join("?")).is_none());
+                }
             }
             assert!(layout.member("").is_none());
         }

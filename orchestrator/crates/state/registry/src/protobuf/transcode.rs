@@ -163,7 +163,7 @@ fn layout_of(kind: &Kind) -> &'static Layout {
 }
 
 fn metadata_of(layout: &Layout) -> Option<(u32, &'static Layout)> {
-    let field = layout.member("metadata")?.field;
+    let field = &layout.member("metadata")?.field;
     let Type::Message(id) = field.ty else { return None };
     Some((field.number, id.get().layout()))
 }
@@ -182,7 +182,7 @@ fn protobuf_member(
         return from.skip();
     };
 
-    let field = member.field;
+    let field = &member.field;
     encode::inlined(&member.within, to, |to| protobuf_value(field.number, &field.ty, from, to))
 }
 
