@@ -23,16 +23,24 @@ pub(super) const INLINE: &str = "+";
 /// The name of the fields of a union, such as "a schema or a boolean".
 pub(super) const VARIANT: &str = "|";
 
-/// The size of a [`Layout`]'s hash table, over twice the members of any message.
+/// The size of the hash tables, over twice the members of any message.
 const SLOTS: usize = 128;
 /// A slot that is the index of no member.
 const FREE: u8 = u8::MAX;
 
 pub(super) struct Table {
     messages: Vec<Message>,
-    /// By `apiVersion` and `kind`.
-    kinds: HashMap<(&'static str, &'static str), MessageId>,
+    /// By [`slot_of`] their names.
+    kinds: [Vec<KnownKind>; SLOTS],
     pub(super) list_meta: MessageId,
+}
+
+struct KnownKind {
+    group: &'static str,
+    /// `*` for a kind that every version of every group has.
+    version: &'static str,
+    name: &'static str,
+    message: MessageId,
 }
 
 #[derive(Clone, Copy)]
@@ -108,13 +116,17 @@ impl Table {
         let names = text.lines().filter_map(|line| line.strip_prefix(':')?.split(' ').next());
         let ids: HashMap<_, _> = names.zip((0..).map(MessageId)).collect();
         let mut messages = Vec::new();
-        let mut kinds = HashMap::new();
+        let mut kinds = [const { Vec::<KnownKind>::new() }; SLOTS];
         for line in text.lines() {
             let mut columns = line.split(' ');
             let first = columns.next().expect("split yields at least one part");
             if let Some(name) = first.strip_prefix(':') {
                 messages.push(Message { name, ..Message::default() });
-                kinds.extend(columns.filter_map(|kind| Some((kind.rsplit_once('/')?, ids[name]))));
+                let message = ids[name];
+                for (api_version, name) in columns.filter_map(|kind| kind.rsplit_once('/')) {
+                    let (group, version) = group_and_version(api_version);
+                    kinds[slot_of(name)].push(KnownKind { group, version, name, message });
+                }
                 continue;
             }
             let message = messages.last_mut().expect("a message line comes first");
@@ -142,7 +154,8 @@ impl Table {
 
     /// All lists are alike but for their items.
     pub(super) fn list_of(&self, api_version: &str, kind: &str) -> Option<Message> {
-        let item = *self.kinds.get(&(api_version, kind.strip_suffix("List")?))?;
+        let item = kind.strip_suffix("List")?;
+        let item = self.find(group_and_version(api_version), item)?;
         let field = |number, name, ty| Field { number, name, ty, rule: Rule::Keep };
         let items = field(2, "items", Type::List(Box::new(Type::Message(item))));
         let fields = vec![field(1, "metadata", Type::Message(self.list_meta)), items];
@@ -154,12 +167,35 @@ impl Table {
     }
 
     pub(super) fn message_of_kind(&self, kind: &Kind) -> Option<&'static Message> {
-        let message = self.message_of(&kind.api_version(), &kind.kind)?;
+        let message = self.message_in((kind.group.as_str(), kind.version.as_str()), &kind.kind)?;
         if kind.scheme().custom_resource().is_some() { None } else { Some(message) }
     }
 
     pub(super) fn message_of(&self, api_version: &str, kind: &str) -> Option<&'static Message> {
-        Some(self.kinds.get(&(api_version, kind)).or_else(|| self.kinds.get(&("*", kind)))?.get())
+        self.message_in(group_and_version(api_version), kind)
+    }
+
+    fn message_in(&self, group_version: (&str, &str), kind: &str) -> Option<&'static Message> {
+        Some(self.find(group_version, kind).or_else(|| self.find(("", "*"), kind))?.get())
+    }
+
+    fn find(&self, (group, version): (&str, &str), kind: &str) -> Option<MessageId> {
+        // `memcmp` can be slow on the dangling pointer of an empty string, as the core group is.
+        self.kinds[slot_of(kind)]
+            .iter()
+            .find(|known| {
+                known.name == kind
+                    && known.version == version
+                    && known.group.bytes().eq(group.bytes())
+            })
+            .map(|known| known.message)
+    }
+}
+
+fn group_and_version(api_version: &str) -> (&str, &str) {
+    match api_version.bytes().rposition(|byte| byte == b'/') {
+        Some(slash @ 1..) => (&api_version[..slash], &api_version[slash + 1..]),
+        _ => ("", api_version),
     }
 }
 
