@@ -169,14 +169,16 @@ pub(super) fn string(number: u32, ty: &Type, value: &str, to: &mut Vec<u8>) -> O
     Some(())
 }
 
-fn varint(value: u64, to: &mut Vec<u8>) {
-    match u8::try_from(value) {
-        Ok(byte @ ..0x80) => to.push(byte),
-        _ => encode_varint(value, to),
+#[inline(always)]
+fn varint(mut value: u64, to: &mut Vec<u8>) {
+    while value >= 0x80 {
+        to.push(value.to_le_bytes()[0] | 0x80);
+        value >>= 7;
     }
+    to.push(value.to_le_bytes()[0]);
 }
 
-fn integer(number: u32, value: i64, to: &mut Vec<u8>) {
+pub(super) fn integer(number: u32, value: i64, to: &mut Vec<u8>) {
     varint(u64::from(number) << 3 | WireType::Varint as u64, to);
     varint(value.cast_unsigned(), to);
 }
@@ -207,18 +209,20 @@ pub(super) fn nested<T>(
     header(number, 0, to);
     let start = to.len();
     let result = content(to);
-    set_length(start, to);
+    match u8::try_from(to.len() - start) {
+        Ok(length @ ..0x80) => to[start - 1] = length,
+        _ => set_long_length(start, to),
+    }
     result
 }
 
-fn set_length(start: usize, to: &mut Vec<u8>) {
+#[inline(never)]
+fn set_long_length(start: usize, to: &mut Vec<u8>) {
     let end = to.len();
     let length = (to.len() - start) as u64;
     let extra = encoded_len_varint(length) - 1;
-    if extra > 0 {
-        to.resize(end + extra, 0);
-        to.copy_within(start..end, start + extra);
-    }
+    to.resize(end + extra, 0);
+    to.copy_within(start..end, start + extra);
     encode_varint(length, &mut &mut to[start - 1..]);
 }
 

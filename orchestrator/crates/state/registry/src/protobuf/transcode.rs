@@ -183,12 +183,36 @@ fn protobuf_member(
     };
 
     let field = &member.field;
+    if member.within.is_empty() {
+        return protobuf_value(field.number, &field.ty, from, to);
+    }
     encode::inlined(&member.within, to, |to| protobuf_value(field.number, &field.ty, from, to))
 }
 
+/// Most values are strings, which are spared the call and the dispatch on all types.
+#[inline(always)]
 fn protobuf_value(number: u32, ty: &Type, from: &mut Scanner<'_>, to: &mut Vec<u8>) -> Option<()> {
+    if !matches!((ty, from.peek()?), (Type::String, b'"')) {
+        return protobuf_non_string(number, ty, from, to);
+    }
+    encode::delimited(number, from.string()?.value()?.as_bytes(), to);
+    Some(())
+}
+
+fn protobuf_non_string(
+    number: u32,
+    ty: &Type,
+    from: &mut Scanner<'_>,
+    to: &mut Vec<u8>,
+) -> Option<()> {
     match (ty, from.peek()?) {
-        (Type::String, b'"') => encode::delimited(number, from.string()?.value()?.as_bytes(), to),
+        (Type::Bool, b't' | b'f') => encode::integer(number, (from.raw()? == "true").into(), to),
+        (Type::Int, b'0'..=b'9') => {
+            let text = from.raw()?;
+            if let Ok(integer) = text.parse::<i64>() {
+                encode::integer(number, integer, to);
+            }
+        }
         (Type::Time | Type::Bytes | Type::Quantity | Type::MicroTime, b'"') => {
             encode::string(number, ty, &from.string()?.value()?, to);
         }
@@ -204,7 +228,7 @@ fn protobuf_value(number: u32, ty: &Type, from: &mut Scanner<'_>, to: &mut Vec<u
                 protobuf_value(2, item, from, to)
             })
         })?,
-        // Numbers and booleans, which allocate nothing, and the rare unions.
+        // Other numbers, unions, and values of the wrong type.
         _ => _ = encode::field(number, ty, &from.value()?, to),
     }
     Some(())
