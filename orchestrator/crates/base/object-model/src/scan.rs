@@ -101,6 +101,12 @@ impl<'a> Scanner<'a> {
         Self { strict: true, ..Self::new(text) }
     }
 
+    /// The whole text.
+    #[inline]
+    pub fn text(&self) -> &'a str {
+        self.text
+    }
+
     /// The number of bytes read.
     #[inline]
     pub fn position(&self) -> usize {

@@ -117,23 +117,9 @@ impl ResponseFormat {
         }
     }
 
-    /// Answers a get. The forms that programs ask for need no tree.
+    /// Answers a get whose stored text was not transcoded.
     pub(crate) fn respond(&self, kind: &Kind, item: Item) -> Response<Body> {
-        let body = match item {
-            Item::Encoded(_) if self.form == Form::Protobuf => self.protobuf_event(kind, item),
-            Item::Encoded(encoded)
-                if self.form == Form::Object && self.encoding == Encoding::JSON =>
-            {
-                let mut json = Vec::new();
-                encoded.write_json(true, &mut json);
-                json
-            }
-            item => {
-                let object = self.one(kind, item.into_object());
-                return respond::value(StatusCode::OK, &object, self.encoding);
-            }
-        };
-        respond::bytes(StatusCode::OK, self.encoding.media, body)
+        respond::value(StatusCode::OK, &self.one(kind, item.into_object()), self.encoding)
     }
 
     /// Whether a response is the whole object, without indentation.
@@ -148,9 +134,10 @@ impl ResponseFormat {
         kind: &Kind,
         object: Object,
     ) -> Response<Body> {
-        let mut response = self.respond(kind, Item::written(kind, object));
-        *response.status_mut() = code;
-        response
+        match self.wire_format().and_then(|wire| registry::written_response(kind, &object, wire)) {
+            Some(body) => respond::bytes(code, self.encoding.media, body),
+            None => respond::value(code, &self.one(kind, object), self.encoding),
+        }
     }
 
     /// One object.

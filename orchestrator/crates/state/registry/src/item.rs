@@ -39,19 +39,6 @@ pub enum Item {
 }
 
 impl Item {
-    /// The result of a write. Its shared parts are text already.
-    #[doc(hidden)]
-    pub fn written(kind: &Kind, object: Object) -> Self {
-        let is_text = object.is_shared() && kind == kind.stored();
-        match object.resource_version() {
-            Some(revision) if is_text => {
-                let text = Text::plain(Stored::of(&object).as_str());
-                Self::Encoded(Arc::new(Encoded::new(kind, text, revision)))
-            }
-            _ => Self::Decoded(object),
-        }
-    }
-
     /// The object in protobuf, without an envelope.
     pub fn protobuf(&self) -> Arc<Vec<u8>> {
         match self {
@@ -238,7 +225,23 @@ pub(super) fn response(
     entry: &Entry,
     format: transcode::WireFormat,
 ) -> Option<Vec<u8>> {
-    transcode::response(kind, unconverted(kind, entry)?, entry.mod_revision, format)
+    let from = Scanner::strict(unconverted(kind, entry)?);
+    transcode::response(kind, from, entry.mod_revision, format)
+}
+
+/// The body of the response to a write, from the text that was stored. `None` if the object has no
+/// such text.
+pub fn written_response(
+    kind: &Kind,
+    object: &Object,
+    format: transcode::WireFormat,
+) -> Option<Vec<u8>> {
+    if !object.is_shared() || kind != kind.stored() {
+        return None;
+    }
+    let revision = object.resource_version()?;
+    let stored = Stored::of(object);
+    transcode::response(kind, Scanner::new(stored.as_str()), revision, format)
 }
 
 /// The text of an entry, unless objects of its kind may need a conversion.
@@ -403,6 +406,18 @@ pub(crate) mod tests {
                 let object = codec::present(kind, codec::decode(&entry).expect("readable"));
                 assert_serves(kind, &encoded.expect("readable"), object);
             }
+        }
+    }
+
+    #[test]
+    fn a_write_is_answered_as_a_get_is() {
+        let mut pod = Object::new(&POD, &Key::namespaced("a", "p"));
+        pod.set("/spec/nodeName", "n1");
+        pod.set_resource_version(7);
+        pod.share();
+        for format in [transcode::WireFormat::Json, transcode::WireFormat::Protobuf] {
+            let read = response(&POD, &entry(&POD, &pod, 7), format).expect("servable");
+            assert_eq!(written_response(&POD, &pod, format), Some(read));
         }
     }
 

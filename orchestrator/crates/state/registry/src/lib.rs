@@ -63,7 +63,7 @@ use parking_lot::{Mutex, MutexGuard};
 pub use self::admission::{AdmissionConfig, Attempt, Plugin, Validator};
 pub use self::catalog::Catalog;
 pub use self::claim::{ClaimError, FORMATS, claim};
-pub use self::item::{Encoded, Item};
+pub use self::item::{Encoded, Item, written_response};
 pub use self::listing::ContinueToken;
 pub use self::listing::Listing;
 pub use self::options::{

@@ -2,7 +2,7 @@
 //!
 //! The text must be [canonical](api::scan), and have `metadata` without a `resourceVersion`,
 //! which is added here. The results equal those of [`encode`] and [`fill`](super::unset::fill).
-//! Only [`response`] takes any text, and checks it in the same pass.
+//! Only [`response`] takes any text, which a strict scanner checks in the same pass.
 
 use serde_json::Value;
 
@@ -24,14 +24,15 @@ pub enum WireFormat {
     Protobuf,
 }
 
-/// The body of the response to a get. `None` if the text is not canonical, is of another kind or
-/// version, or has a `resourceVersion`.
+/// The body of a response with one object. `None` if the text is of another kind or version, has a
+/// `resourceVersion`, or is refused by the scanner.
 pub(crate) fn response(
     kind: &Kind,
-    text: &str,
+    mut from: Scanner<'_>,
     revision: i64,
     format: WireFormat,
 ) -> Option<Vec<u8>> {
+    let text = from.text();
     let api_version = kind.api_version();
     let mut has_version = false;
     let mut has_kind = false;
@@ -45,7 +46,6 @@ pub(crate) fn response(
         Seen::ResourceVersion => has_revision = true,
     };
 
-    let mut from = Scanner::strict(text);
     let capacity = text.len() + 256;
     let body = match format {
         WireFormat::Protobuf => {
