@@ -2,13 +2,40 @@
 //! microseconds, both in UTC. And ages as kubectl prints them.
 
 use jiff::Timestamp;
+use jiff::civil::DateTime;
 use jiff::fmt::temporal::DateTimePrinter;
+use jiff::tz::Offset;
 
 pub use base::duration::go_seconds as duration_seconds;
 
 /// Reads an RFC 3339 time.
 pub fn parse(text: &str) -> Option<Timestamp> {
-    text.parse().ok()
+    parse_canonical(text.as_bytes()).or_else(|| text.parse().ok())
+}
+
+/// Reads the forms of [`seconds`] and [`micros`], which nearly every time has.
+fn parse_canonical(text: &[u8]) -> Option<Timestamp> {
+    let (head, tail) = text.split_first_chunk::<19>()?;
+    if [head[4], head[7], head[10], head[13], head[16]] != *b"--T::" {
+        return None;
+    }
+    let nanos = match tail {
+        [b'Z'] => 0,
+        [b'.', fraction @ .., b'Z'] if fraction.len() == 6 => decimal(fraction)? * 1000,
+        _ => return None,
+    };
+
+    let year = i16::try_from(decimal(&head[..4])?).ok()?;
+    let pair = |at: usize| -> Option<i8> { decimal(&head[at..at + 2])?.try_into().ok() };
+    let civil = DateTime::new(year, pair(5)?, pair(8)?, pair(11)?, pair(14)?, pair(17)?, nanos);
+    Offset::UTC.to_timestamp(civil.ok()?).ok()
+}
+
+/// Reads up to nine digits.
+fn decimal(digits: &[u8]) -> Option<i32> {
+    digits.iter().try_fold(0, |number: i32, digit| {
+        digit.is_ascii_digit().then(|| number * 10 + i32::from(digit - b'0'))
+    })
 }
 
 /// Puts a duration of OpenAPI, which may also be `7d` or `2 hours`, into Go's syntax.
@@ -97,6 +124,20 @@ mod tests {
             serde_json::from_str(include_str!("format_cases.json")).expect("valid JSON");
         for case in cases["ages"].as_array().expect("a list") {
             assert_eq!(case[1], human(case[0].as_i64().expect("seconds")), "{case}");
+        }
+    }
+
+    #[test]
+    fn nearly_canonical_times_are_read_as_jiff_reads_them() {
+        for time in ["2024-02-29T23:59:50Z", "1969-12-31T20:00:00.000006Z", "9999-12-30T00:00:00Z"]
+        {
+            assert!(parse_canonical(time.as_bytes()).is_some());
+            for at in 0..time.len() {
+                for letter in ' '..='z' {
+                    let text = format!("{}{letter}{}", &time[..at], &time[at + 1..]);
+                    assert_eq!(parse(&text), text.parse::<Timestamp>().ok(), "{text}");
+                }
+            }
         }
     }
 
