@@ -31,6 +31,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 16 << 20;
 const HEADERS_BYTES_MAX: u32 = 16 << 10;
+/// The response to a batch of gets usually fits one frame, and then needs no joining.
+const FRAME_BYTES_MAX: u32 = 128 << 10;
 
 /// A connection, which is closed when this is dropped.
 pub(super) struct Link {
@@ -135,6 +137,7 @@ impl Driver {
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_header_list_size(HEADERS_BYTES_MAX)
+            .max_frame_size(FRAME_BYTES_MAX)
             .enable_push(false);
         let (sender, http2) = builder.handshake(socket).await?;
         Ok((sender, Self { http2, output }))

@@ -17,6 +17,8 @@ use crate::MESSAGE_BYTES_MAX;
 
 /// Before each message: a flag for compression, and the length in four bytes.
 const PREFIX_BYTES: usize = 5;
+/// A smaller response is copied: as a slice, it would keep the connection's whole buffer alive.
+const SLICE_BYTES_MIN: usize = 8 << 10;
 
 /// The head of each request to the method at `uri`.
 pub(super) fn head(uri: Uri) -> Request<()> {
@@ -52,19 +54,18 @@ pub(super) async fn exchange<T: Message + Default>(call: Call, body: Bytes) -> R
         return Err(failure(head.status, &head.headers));
     }
 
-    // Copied, because a value that is a slice of the connection's buffer would keep all of it.
-    let mut received = Vec::new();
+    let mut received = Bytes::new();
     while let Some(chunk) =
         poll_fn(|context| link.poll_data(&mut stream, context)).await.map_err(interrupted)?
     {
-        append(&mut received, &chunk)?;
+        received = append(received, chunk)?;
     }
 
     let trailers = stream.trailers().await.map_err(interrupted)?.unwrap_or_default();
     if trailers.get(Status::GRPC_STATUS).is_none_or(|code| code != "0") {
         return Err(failure(head.status, &trailers));
     }
-    decode(received.into())
+    decode(received)
 }
 
 /// The size of a whole body, once its prefix has arrived.
@@ -73,16 +74,22 @@ fn announced_size(body: &[u8]) -> Option<usize> {
     Some(PREFIX_BYTES.saturating_add(length.get_u32() as usize))
 }
 
-fn append(body: &mut Vec<u8>, chunk: &[u8]) -> Result<(), Status> {
-    body.extend_from_slice(chunk);
-    let size = announced_size(body).unwrap_or(0).max(body.len());
+fn append(body: Bytes, chunk: Bytes) -> Result<Bytes, Status> {
+    if body.is_empty() && announced_size(&chunk) == Some(chunk.len()) {
+        let is_small = chunk.len() < SLICE_BYTES_MIN;
+        return Ok(if is_small { Bytes::copy_from_slice(&chunk) } else { chunk });
+    }
+
+    let mut body = Vec::from(body);
+    body.extend_from_slice(&chunk);
+    let size = announced_size(&body).unwrap_or(0).max(body.len());
     if size > PREFIX_BYTES + MESSAGE_BYTES_MAX {
         return Err(Status::out_of_range(format!(
             "message length too large: found {size} bytes, the limit is {MESSAGE_BYTES_MAX}"
         )));
     }
     body.reserve_exact(size - body.len());
-    Ok(())
+    Ok(body.into())
 }
 
 fn decode<T: Message + Default>(mut body: Bytes) -> Result<T, Status> {
@@ -108,4 +115,22 @@ fn failure(http_status: StatusCode, headers: &HeaderMap) -> Status {
         _ => Code::Unknown,
     };
     Status::new(code, format!("incomplete gRPC response with HTTP status {http_status}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_response_in_one_frame_is_not_copied() {
+        for (length, frame_bytes, is_copied) in
+            [(100, 20_000, true), (10_000, 20_000, false), (10_000, 9_000, true), (100, 3, true)]
+        {
+            let body = encode(&"x".repeat(length)).expect("within the limit");
+            let mut frames = body.chunks(frame_bytes).map(|frame| body.slice_ref(frame));
+            let received = frames.try_fold(Bytes::new(), append).expect("within the limit");
+            assert_eq!(received, body);
+            assert_eq!(received.as_ptr() != body.as_ptr(), is_copied, "{length} {frame_bytes}");
+        }
+    }
 }
