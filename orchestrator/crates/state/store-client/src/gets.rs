@@ -2,7 +2,7 @@
 //!
 //! A call costs both ends several times as much as the lookup of a key. Each batch is a read-only
 //! transaction that begins after all its reads were requested, so each read is still linearizable.
-//! While a call is in flight, the next batch collects reads until a call ends, or for [`LINGER`].
+//! While a call is in flight, the next batch collects reads until it ends, or for [`LINGER`].
 //! So batches grow with the load, and a lone read does not wait.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::connection::Connection;
-use super::{Entry, Range, StoreError, Txn, read_only};
+use super::{Entry, StoreError, Txn, read_only};
 
 /// Keys per call: this many of the largest values fit one response.
 const BATCH_MAX: usize = 32;
@@ -48,32 +48,51 @@ impl GetBatcher {
     }
 }
 
+/// Runs one call at a time. A call gets its own task only if the next batch cannot wait for it.
 async fn run(channel: Connection, mut queued: mpsc::Receiver<Get>) {
-    let mut calls = JoinSet::new();
-    while let Some(first) = queued.recv().await {
-        while calls.try_join_next().is_some() {}
-        let is_batch_full = queued.len() + 1 >= BATCH_MAX;
-        if calls.len() >= PENDING_MAX {
-            calls.join_next().await;
-        } else if calls.is_empty() {
+    let mut earlier_calls = JoinSet::new();
+    let mut batch = Vec::with_capacity(BATCH_MAX);
+    loop {
+        if batch.is_empty() {
+            let Some(first) = queued.recv().await else { return };
+            batch.push(first);
             // Requests that are ready to run add their keys first.
             tokio::task::yield_now().await;
-        } else if !is_batch_full {
-            let _ = tokio::time::timeout(LINGER, calls.join_next()).await;
+        }
+        let room = BATCH_MAX - batch.len();
+        batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(room));
+
+        let (keys, replies) = batch.drain(..).unzip();
+        let mut current = Box::pin(call(channel.clone(), keys, replies));
+        tokio::select! {
+            biased;
+            () = &mut current => continue,
+            () = linger(&mut queued, &mut batch) => {}
         }
 
-        let others = std::iter::from_fn(|| queued.try_recv().ok());
-        let batch = [first].into_iter().chain(others).take(BATCH_MAX).collect();
-        calls.spawn(call(channel.clone(), batch));
+        while earlier_calls.try_join_next().is_some() {}
+        earlier_calls.spawn(current);
+        if earlier_calls.len() >= PENDING_MAX {
+            earlier_calls.join_next().await;
+        }
     }
 }
 
-async fn call(channel: Connection, batch: Vec<Get>) {
-    let txn = batch.iter().fold(Txn::new(), |txn, (key, _)| txn.read(&Range::key(key.clone())));
-    let response = read_only(&channel, &txn).await;
-    for (nth, (_, reply)) in batch.into_iter().enumerate() {
-        let found = response.as_ref().map(|response| response.entry(nth).cloned());
+/// Begins the next batch, and returns when it must be sent. Cancel-safe.
+async fn linger(queued: &mut mpsc::Receiver<Get>, batch: &mut Vec<Get>) {
+    if queued.recv_many(batch, BATCH_MAX).await < BATCH_MAX {
+        tokio::time::sleep(LINGER).await;
+    }
+}
+
+async fn call(channel: Connection, keys: Vec<Bytes>, replies: Vec<oneshot::Sender<GetResult>>) {
+    let mut response = read_only(&channel, &Txn::get_all(keys)).await;
+    for (nth, reply) in replies.into_iter().enumerate() {
+        let found = match &mut response {
+            Ok(response) => Ok(response.reads.get_mut(nth).and_then(Vec::pop)),
+            Err(error) => Err(error.clone()),
+        };
         // The caller may have given up.
-        let _ = reply.send(found.map_err(Clone::clone));
+        let _ = reply.send(found);
     }
 }

@@ -35,6 +35,13 @@ impl Txn {
         Self::default()
     }
 
+    /// A transaction that reads each of the keys.
+    pub(super) fn get_all(keys: Vec<Bytes>) -> Self {
+        let get = |key| Request::RequestRange(pb::RangeRequest { key, ..Default::default() });
+        let gets = keys.into_iter().map(|key| pb::RequestOp { request: Some(get(key)) });
+        Self { request: pb::TxnRequest { success: gets.collect(), ..Default::default() } }
+    }
+
     fn compare(mut self, key: Bytes, target: CompareTarget, operand: TargetUnion) -> Self {
         self.request.compare.push(pb::Compare {
             result: CompareResult::Equal.into(),

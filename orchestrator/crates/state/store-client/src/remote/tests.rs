@@ -167,8 +167,11 @@ async fn a_get_neither_joins_an_earlier_call_nor_is_stuck_behind_it() {
     let (store, folder) = client();
     let mut server = reconnects(&store, &listen(&folder)).await;
     let mut earlier = Box::pin(store.get("key"));
-    let _unanswered = received(&mut server, &mut earlier).await;
+    let (_request, respond) = received(&mut server, &mut earlier).await;
 
     let found = serving(&mut server, EMPTY_MESSAGE, store.get("key")).await;
     assert_eq!(found.expect("it has a call of its own"), None);
+
+    answer(respond, EMPTY_MESSAGE);
+    serving(&mut server, EMPTY_MESSAGE, earlier).await.expect("the earlier call still runs");
 }
