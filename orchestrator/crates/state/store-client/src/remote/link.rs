@@ -23,6 +23,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::endpoint::{Endpoint, Socket};
 
+/// How often requests wait for others before they are written.
+const YIELDS_MAX: usize = 3;
 /// A connection is probed when silent for so long …
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// … and dead when the probe is not answered within this.
@@ -147,6 +149,7 @@ impl Driver {
     ///
     /// tokio runs a woken task right after the task that woke it, so each request would leave
     /// alone. The driver yields first, and the other callers that are ready add their requests.
+    /// It yields again if they did: writes that leave together also share the store's sync.
     async fn drive(&mut self, has_new_stream: &AtomicBool) -> anyhow::Result<()> {
         loop {
             // A turn follows each yield, however fast new streams come.
@@ -162,8 +165,13 @@ impl Driver {
                 return result;
             }
 
-            yield_now().await;
             has_new_stream.store(false, Ordering::Relaxed);
+            for _ in 0..YIELDS_MAX {
+                yield_now().await;
+                if !has_new_stream.swap(false, Ordering::Relaxed) {
+                    break;
+                }
+            }
         }
     }
 
