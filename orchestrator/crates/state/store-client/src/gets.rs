@@ -19,7 +19,7 @@ const BATCH_MAX: usize = 32;
 /// Calls in flight, and reads that wait for one.
 const PENDING_MAX: usize = 1024;
 /// How long a batch waits for an earlier call, which may be slow or stuck.
-const LINGER: Duration = Duration::from_millis(1);
+const LINGER: Duration = Duration::from_millis(5);
 
 type GetResult = Result<Option<Entry>, StoreError>;
 type Get = (Bytes, oneshot::Sender<GetResult>);
@@ -56,6 +56,8 @@ async fn run(channel: Connection, mut queued: mpsc::Receiver<Get>) {
         if batch.is_empty() {
             let Some(first) = queued.recv().await else { return };
             batch.push(first);
+        }
+        if batch.len() + queued.len() < BATCH_MAX {
             // Requests that are ready to run add their keys first.
             tokio::task::yield_now().await;
         }
