@@ -244,16 +244,18 @@ impl Server {
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
 
         // Flow control comes between authentication and authorization, as upstream.
-        let digest = RequestDigest { actor: &actor, attributes, verb, path, query: &query };
-        if let Some(team) = self.flow_control.team(&actor, &attributes) {
+        let class = self.flow_control.classify(&actor, &attributes);
+        let mut digest =
+            RequestDigest { actor: &actor, attributes, verb, path, query: &query, class };
+        if let Some(team) = digest.team() {
             let longest = options::timeout(&query).unwrap_or(REQUEST_TIMEOUT) / 4;
-            let bucket = self.cpu_time.admit(&team, longest).await?;
+            let bucket = self.cpu_time.admit(team, longest).await?;
             meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"));
         }
         let remote = self.aggregator.find(&route);
         let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
         let body_to_read = if reads_body { Some(&mut body) } else { None };
-        let admitted = self.admit(seat, digest, body_to_read, ticket).await?;
+        let admitted = self.admit(seat, &mut digest, body_to_read, ticket).await?;
         meter.received(admitted.body.as_ref().map_or(0, |(body, _)| body.len()));
 
         self.authorize(authorization, &actor, attributes).await?;
@@ -329,7 +331,7 @@ impl Server {
 
         let path = head.uri.path();
         let attributes = Attributes { verb: "get", path: Some(path), ..Attributes::default() };
-        *ticket = self.flow_control.classify(&actor, &attributes);
+        *ticket = Ticket::without_seat(self.flow_control.classify(&actor, &attributes));
 
         if *route == Route::Health {
             respond::dated(health::probe(self, path, query).await)
@@ -343,18 +345,21 @@ impl Server {
     async fn admit(
         &self,
         seat: Seat,
-        mut request: RequestDigest<'_>,
+        request: &mut RequestDigest<'_>,
         body: Option<&mut Incoming>,
         ticket: &mut Ticket,
     ) -> Result<Admitted, Status> {
         let timeout = options::timeout(request.query).unwrap_or(REQUEST_TIMEOUT);
         let deadline = Instant::now() + timeout;
         let mut admitted = Admitted { deadline, body: Ok((Bytes::new(), None)), has_seat: false };
-        request.attributes.path = match seat {
+        match seat {
             Seat::Exempt => return Ok(admitted),
-            Seat::ByPath => Some(request.path),
-            Seat::ByResource => None,
-        };
+            Seat::ByPath if request.attributes.path.is_none() => {
+                request.attributes.path = Some(request.path);
+                request.class = self.flow_control.classify(request.actor, &request.attributes);
+            }
+            Seat::ByPath | Seat::ByResource => {}
+        }
 
         if let Some(body) = body
             && !body.is_end_stream()

@@ -61,6 +61,28 @@ pub(crate) struct RequestDigest<'a> {
     pub(crate) verb: &'static str,
     pub(crate) path: &'a str,
     pub(crate) query: &'a Query,
+    pub(crate) class: Classification,
+}
+
+/// A request's flow schema and owner.
+pub(crate) struct Classification {
+    /// `None` if flow control is disabled.
+    schema: Option<Arc<Schema>>,
+    /// Set only in one of [`TEAM_SCHEMAS`].
+    owner: Option<Owner>,
+}
+
+impl RequestDigest<'_> {
+    /// The team whose CPU time the request uses. Leaders stay elected whatever their team does, and
+    /// a schema that an administrator has added exempts its requests.
+    pub(crate) fn team(&self) -> Option<&Owner> {
+        let owner = self.class.owner.as_ref()?;
+        if matches!(owner, Owner::Cluster) || is_lease(&self.attributes) {
+            None
+        } else {
+            Some(owner)
+        }
+    }
 }
 
 /// A request's schema and seats, which pass to its response.
@@ -73,6 +95,10 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
+    pub(crate) fn without_seat(class: Classification) -> Self {
+        Self { schema: class.schema, ..Self::default() }
+    }
+
     pub(crate) fn has_seat(&self) -> bool {
         self.seat.is_some()
     }
@@ -94,45 +120,32 @@ impl FlowControl {
         }
     }
 
-    /// Finds a request's flow schema. The ticket has no seat yet.
-    pub(crate) fn classify(&self, actor: &Actor, attributes: &Attributes<'_>) -> Ticket {
-        Ticket { schema: self.config.read().classify(actor, attributes), ..Ticket::default() }
-    }
-
-    /// The team whose CPU time a request uses. Leaders stay elected whatever their team does, and a
-    /// schema that an administrator has added exempts its requests.
-    pub(crate) fn team(&self, actor: &Actor, attributes: &Attributes<'_>) -> Option<Owner> {
-        if is_lease(attributes) {
-            return None;
-        }
-        let owner = Owner::of(actor);
-        if owner == Owner::Cluster {
-            return None;
-        }
-
-        let schema = self.config.read().classify(actor, attributes)?;
-        if TEAM_SCHEMAS.contains(&&*schema.name) { Some(owner) } else { None }
+    pub(crate) fn classify(&self, actor: &Actor, attributes: &Attributes<'_>) -> Classification {
+        let schema = self.config.read().classify(actor, attributes);
+        let is_team = schema.as_ref().is_some_and(|schema| TEAM_SCHEMAS.contains(&&*schema.name));
+        Classification { schema, owner: is_team.then(|| Owner::of(actor)) }
     }
 
     /// Waits for seats for a quarter of the request's `timeout`, or fails with 429. Either way
     /// `ticket` tells how the request was classified.
     pub(crate) async fn admit(
         &self,
-        request: RequestDigest<'_>,
+        request: &mut RequestDigest<'_>,
         timeout: Duration,
         ticket: &mut Ticket,
     ) -> Result<(), Status> {
-        let RequestDigest { actor, attributes, verb, path, query } = request;
-        *ticket = self.classify(actor, &attributes);
+        let RequestDigest { actor, verb, path, query, .. } = *request;
+        let attributes = &request.attributes;
+        ticket.schema = request.class.schema.take();
         let Some(schema) = &ticket.schema else { return Ok(()) };
 
         ticket.is_watch = verb == "watch";
-        ticket.list_size = self.list_sizes.of(&attributes, query);
+        ticket.list_size = self.list_sizes.of(attributes, query);
         let seats = ticket.list_size.as_ref().map_or(1, ListSize::seats);
 
-        let distinguisher = schema.spec.distinguisher(actor, &attributes);
-        let is_capped = distinguisher == actor.user && TEAM_SCHEMAS.contains(&&*schema.name);
-        let hash = if is_capped && let Owner::Namespace(namespace) = Owner::of(actor) {
+        let distinguisher = schema.spec.distinguisher(actor, attributes);
+        let is_capped = request.class.owner.is_some() && distinguisher == actor.user;
+        let hash = if is_capped && let Some(Owner::Namespace(namespace)) = &request.class.owner {
             self.flow_hasher.hash_one(namespace)
         } else {
             self.flow_hasher.hash_one((&schema.name, distinguisher))
@@ -147,7 +160,7 @@ impl FlowControl {
             phase: Phase::Executing,
         };
         let seat = schema.level.add(Flow { hash, is_capped }, seats, entry)?;
-        ticket.seat = Some(seat.wait(is_lease(&attributes), timeout / 4).await?);
+        ticket.seat = Some(seat.wait(is_lease(attributes), timeout / 4).await?);
         Ok(())
     }
 }

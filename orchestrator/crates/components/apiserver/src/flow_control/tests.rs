@@ -38,7 +38,8 @@ fn lease(verb: &str) -> Attributes<'_> {
 async fn admit(control: &FlowControl, group: &str, attributes: Attributes<'static>) -> Ticket {
     let (actor, query) = (&Actor::new("user", &[group]), &Query::default());
     let (verb, timeout) = (attributes.verb, Duration::from_secs(240));
-    let request = RequestDigest { actor, attributes, verb, path: "/", query };
+    let class = control.classify(actor, &attributes);
+    let request = &mut RequestDigest { class, actor, attributes, verb, path: "/", query };
     let mut ticket = Ticket::default();
     tokio::task::unconstrained(control.admit(request, timeout, &mut ticket))
         .await
@@ -112,7 +113,9 @@ async fn hanging_requests_of_a_teams_many_accounts_leave_seats_to_other_teams() 
         let name = api::user::of_account(namespace, &format!("a{nth}"));
         let actor = &Actor::new(&name, &["system:serviceaccounts"]);
         let (attributes, mut ticket) = (pods("get"), Ticket::default());
-        let request = RequestDigest { actor, attributes, verb: "get", path: "/", query: &query };
+        let class = control.classify(actor, &attributes);
+        let request =
+            &mut RequestDigest { class, actor, attributes, verb: "get", path: "/", query: &query };
         let admitting = control.admit(request, Duration::from_secs(60), &mut ticket);
         tokio::task::unconstrained(admitting).now_or_never()?.expect("admitted");
         Some(ticket)
