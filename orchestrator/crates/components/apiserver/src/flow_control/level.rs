@@ -88,7 +88,8 @@ impl Level {
         match state.queue_set.add(flow, seats, entry) {
             Ok(id) => {
                 state.dispatch();
-                let is_queued = state.queue_set.requests()[&id].started.is_none();
+                let is_queued = state.queue_set.has_waiting()
+                    && state.queue_set.requests()[&id].started.is_none();
                 let rejection = Some(Rejection::Cancelled);
                 Ok(Seat { schema, id, is_queued, rejection, started: None })
             }

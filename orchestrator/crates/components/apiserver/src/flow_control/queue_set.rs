@@ -59,19 +59,30 @@ pub(super) struct Queue {
     pub(super) virtual_start: f64,
 }
 
+impl Queue {
+    /// When its next request would finish. A queue earns no credit while nothing waits in it.
+    fn virtual_finish(&self, seats: usize, virtual_arrival: f64) -> f64 {
+        self.virtual_start.max(virtual_arrival) + seats as f64 * ESTIMATED_SECONDS
+    }
+}
+
 /// The requests of a level, by an id that grows with each arrival.
 pub(super) struct QueueSet<T> {
     pub(super) policy: Policy,
     /// The seats that may be in use.
     pub(super) limit: usize,
     pub(super) demand: Demand,
-    requests: BTreeMap<usize, Request<T>>,
+    /// Boxed, because the map moves its values at each removal.
+    requests: BTreeMap<usize, Box<Request<T>>>,
     queues: BTreeMap<usize, Queue>,
     /// The seats in use, of each capped flow that has any.
     seats_by_flow: BTreeMap<u64, usize>,
     seats_in_use: usize,
     seats_waiting: usize,
     last_id: usize,
+    /// The arguments of the last [`deal`]. Its result is `hand`.
+    dealt: Option<(u64, Queuing)>,
+    hand: Vec<usize>,
     now: f64,
     virtual_now: f64,
 }
@@ -88,21 +99,27 @@ impl<T> QueueSet<T> {
             seats_in_use: 0,
             seats_waiting: 0,
             last_id: 0,
+            dealt: None,
+            hand: Vec::new(),
             now: 0.0,
             virtual_now: 0.0,
         }
     }
 
-    pub(super) fn requests(&self) -> &BTreeMap<usize, Request<T>> {
+    pub(super) fn requests(&self) -> &BTreeMap<usize, Box<Request<T>>> {
         &self.requests
     }
 
     pub(super) fn get_mut(&mut self, id: usize) -> Option<&mut Request<T>> {
-        self.requests.get_mut(&id)
+        self.requests.get_mut(&id).map(|request| &mut **request)
     }
 
     pub(super) fn queues(&self) -> &BTreeMap<usize, Queue> {
         &self.queues
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        self.seats_waiting > 0
     }
 
     pub(super) fn now(&self) -> f64 {
@@ -120,25 +137,41 @@ impl<T> QueueSet<T> {
         };
     }
 
-    /// Adds a request of a flow. Without queues it starts at once; otherwise it
-    /// waits for [`Self::dispatch`].
+    /// Adds a request of a flow. It starts at once if there are no queues, or if it has room and no
+    /// other waits. Otherwise it waits for [`Self::dispatch`].
     pub(super) fn add(&mut self, flow: Flow, seats: usize, payload: T) -> Result<usize, Rejection> {
         self.last_id += 1;
-        let (queue, started) = match self.policy {
-            Policy::Queue(queuing) => (Some(self.enqueue(queuing, flow.hash, seats)?), None),
+        let queue = match self.policy {
+            Policy::Queue(queuing) => Some(self.shortest_queue(queuing, flow.hash)?),
             Policy::Reject if !self.fits(seats) => return Err(Rejection::ConcurrencyLimit),
-            Policy::Reject | Policy::Exempt => {
-                self.seats_in_use += seats;
-                (None, Some(self.now))
-            }
+            Policy::Reject | Policy::Exempt => None,
         };
-
+        let capped_flow = if flow.is_capped && queue.is_some() { Some(flow.hash) } else { None };
         let arrived = self.now;
         let virtual_arrival = self.virtual_now;
-        let capped_flow = if flow.is_capped && queue.is_some() { Some(flow.hash) } else { None };
+
+        let mut started = Some(arrived);
+        match queue {
+            None => self.seats_in_use += seats,
+            Some(index)
+                if !self.has_waiting()
+                    && self.has_share(capped_flow, seats)
+                    && self.fits(seats) =>
+            {
+                self.take_seats(index, capped_flow, seats, virtual_arrival);
+            }
+            Some(index) => {
+                let queue = self.queues.entry(index).or_default();
+                queue.waiting.push_back(self.last_id);
+                queue.seats_waiting += seats;
+                self.seats_waiting += seats;
+                started = None;
+            }
+        }
+
         let request =
             Request { capped_flow, seats, queue, arrived, started, virtual_arrival, payload };
-        self.requests.insert(self.last_id, request);
+        self.requests.insert(self.last_id, Box::new(request));
         Ok(self.last_id)
     }
 
@@ -152,38 +185,40 @@ impl<T> QueueSet<T> {
         let heads = self.queues.values().filter_map(|queue| {
             let id = *queue.waiting.front()?;
             let head = &self.requests[&id];
-            let held = head.capped_flow.and_then(|flow| self.seats_by_flow.get(&flow));
-            if !is_within_share(*held.unwrap_or(&0), head.seats, self.limit - self.seats_in_use) {
-                return None;
-            }
-            // A queue earns no credit while nothing waits in it.
-            let start = queue.virtual_start.max(head.virtual_arrival);
-            let finish = start + head.seats as f64 * ESTIMATED_SECONDS;
-            Some((finish, id, head.seats))
+            let finish = queue.virtual_finish(head.seats, head.virtual_arrival);
+            self.has_share(head.capped_flow, head.seats).then_some((finish, id))
         });
-        let (finish, id, seats) = heads.min_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)))?;
+        let (_, id) = heads.min_by(|a, b| a.0.total_cmp(&b.0).then(a.1.cmp(&b.1)))?;
+        let Request { capped_flow, seats, queue: index, virtual_arrival, .. } = *self.requests[&id];
         if !self.fits(seats) {
             return None;
         }
 
-        let request = self.requests.get_mut(&id)?;
-        let queue = self.queues.get_mut(&request.queue?)?;
-        request.started = Some(self.now);
+        let queue = self.queues.get_mut(&index?)?;
         queue.waiting.pop_front();
-        queue.virtual_start = finish;
-        queue.executing += 1;
         queue.seats_waiting -= seats;
-        queue.seats_in_use += seats;
         self.seats_waiting -= seats;
-        self.seats_in_use += seats;
-        if let Some(flow) = request.capped_flow {
-            *self.seats_by_flow.entry(flow).or_default() += seats;
-        }
+        self.take_seats(index?, capped_flow, seats, virtual_arrival);
+
+        let request = self.requests.get_mut(&id)?;
+        request.started = Some(self.now);
         Some(&mut request.payload)
     }
 
+    /// Charges a queue, and a capped flow, for a request that starts.
+    fn take_seats(&mut self, index: usize, flow: Option<u64>, seats: usize, virtual_arrival: f64) {
+        let queue = self.queues.entry(index).or_default();
+        queue.virtual_start = queue.virtual_finish(seats, virtual_arrival);
+        queue.executing += 1;
+        queue.seats_in_use += seats;
+        self.seats_in_use += seats;
+        if let Some(flow) = flow {
+            *self.seats_by_flow.entry(flow).or_default() += seats;
+        }
+    }
+
     /// Removes a request that has finished or waits no longer.
-    pub(super) fn remove(&mut self, id: usize) -> Option<Request<T>> {
+    pub(super) fn remove(&mut self, id: usize) -> Option<Box<Request<T>>> {
         let request = self.requests.remove(&id)?;
         match request.started {
             Some(_) => self.seats_in_use -= request.seats,
@@ -220,23 +255,33 @@ impl<T> QueueSet<T> {
         self.seats_in_use == 0 || self.seats_in_use + seats <= self.limit
     }
 
-    /// Puts the newest request into the shortest queue of its flow's hand, and returns that index.
-    fn enqueue(&mut self, queuing: Queuing, flow: u64, seats: usize) -> Result<usize, Rejection> {
-        let mut hand = deal(flow, queuing);
+    /// Whether any seat is free, and a capped flow stays within its share with `seats` more.
+    fn has_share(&self, capped_flow: Option<u64>, seats: usize) -> bool {
+        let held = capped_flow.and_then(|flow| self.seats_by_flow.get(&flow));
+        let free = self.limit.saturating_sub(self.seats_in_use);
+        free > 0 && is_within_share(*held.unwrap_or(&0), seats, free)
+    }
+
+    /// The index of the shortest queue in a flow's hand, unless that is full.
+    fn shortest_queue(&mut self, queuing: Queuing, flow: u64) -> Result<usize, Rejection> {
+        if self.dealt != Some((flow, queuing)) {
+            self.dealt = Some((flow, queuing));
+            self.hand = deal(flow, queuing);
+        }
+
         // Queues of equal length take turns.
-        hand.rotate_left(self.last_id % queuing.hand_size);
+        let (later, next) = self.hand.split_at(self.last_id % queuing.hand_size);
+        if !self.has_waiting() {
+            return Ok(next[0]);
+        }
         let length = |index: &usize| self.queues.get(index).map_or(0, |queue| queue.seats_waiting);
-        let index = hand.into_iter().min_by_key(length).expect("a hand has a queue");
+        let index =
+            next.iter().chain(later).copied().min_by_key(length).expect("a hand has a queue");
 
         let waiting = self.queues.get(&index).map_or(0, |queue| queue.waiting.len());
         if waiting >= queuing.queue_length_limit {
             return Err(Rejection::QueueFull);
         }
-
-        let queue = self.queues.entry(index).or_default();
-        queue.waiting.push_back(self.last_id);
-        queue.seats_waiting += seats;
-        self.seats_waiting += seats;
         Ok(index)
     }
 }

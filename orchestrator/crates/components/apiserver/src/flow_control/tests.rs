@@ -97,7 +97,7 @@ fn every_hand_of_distinct_queues_is_dealt() {
 
 #[test]
 fn a_flood_fills_only_its_hand_and_is_overtaken() {
-    let mut set = QueueSet::new(Policy::Queue(queuing(8, 2, 5)), 1);
+    let mut set = QueueSet::new(Policy::Queue(queuing(8, 2, 5)), 0);
     assert_eq!(std::iter::from_fn(|| set.add(flow(0), 1, "flood").ok()).count(), 10);
     assert_eq!(set.add(flow(0), 1, "flood"), Err(Rejection::QueueFull));
     set.add(flow(7), 1, "other").expect("one of its queues is its own");
@@ -131,7 +131,7 @@ async fn hanging_requests_of_a_teams_many_accounts_leave_seats_to_other_teams() 
 
 #[test]
 fn flows_get_equal_time_and_a_late_one_no_credit() {
-    let mut set = QueueSet::new(Policy::Queue(queuing(2, 1, 1000)), 1);
+    let mut set = QueueSet::new(Policy::Queue(queuing(2, 1, 1000)), 0);
     let serve = |set: &mut QueueSet<f64>, seconds: f64| {
         let (end, mut slow) = (set.now() + seconds, 0.0);
         while set.now() < end {
@@ -145,10 +145,21 @@ fn flows_get_equal_time_and_a_late_one_no_credit() {
         slow
     };
     assert!((0..100).all(|_| set.add(flow(0), 1, 5.0).is_ok()));
+    set.limit = 1;
     serve(&mut set, 100.0);
     assert!((0..100).all(|_| set.add(flow(1), 1, 1.0).is_ok()));
     let slow = serve(&mut set, 100.0);
     assert!((45.0..=55.0).contains(&slow), "{slow}");
+}
+
+#[test]
+fn a_request_with_room_starts_at_once_but_overtakes_none() {
+    let mut set = QueueSet::new(Policy::Queue(queuing(8, 2, 5)), 3);
+    let started = [1, 3, 1].map(|seats| {
+        let id = set.add(flow(0), seats, ()).expect("the queues have room");
+        set.requests()[&id].started.is_some()
+    });
+    assert_eq!(started, [true, false, false]);
 }
 
 #[test]
