@@ -174,24 +174,26 @@ impl Seat {
     /// Waits until the request may execute, or fails with 429 after `longest`.
     pub(super) async fn wait(mut self, is_lease: bool, longest: Duration) -> Result<Self, Status> {
         let level = &self.schema.level;
-        let since = Instant::now();
+        let mut waited = 0.0;
         let pacer = if is_lease { &level.lease_pacer } else { &level.pacer };
         let mut started = if self.is_queued { None } else { pacer.try_start() };
 
         // Only a request that has to wait pays for a timer.
         if started.is_none() {
+            let since = Instant::now();
             let waiting = async {
                 std::future::poll_fn(|context| self.poll_dispatched(context)).await;
                 pacer.start().await
             };
             started = Box::pin(timeout(longest, waiting)).await.ok();
+            waited = since.elapsed().as_secs_f64();
         }
         if started.is_none() {
             self.rejection = Some(Rejection::TimeOut);
             return Err(level.state().too_many_requests(&self.schema));
         }
 
-        self.schema.metrics.dispatch(since.elapsed().as_secs_f64());
+        self.schema.metrics.dispatch(waited);
         self.rejection = None;
         self.started = started;
         Ok(self)

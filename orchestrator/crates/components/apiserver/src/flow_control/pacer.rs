@@ -16,12 +16,12 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 /// and far fewer than the store lets wait.
 pub(super) const STARTED_MAX: usize = 1000;
 
-/// A request's permits, held until its response begins: one of [`STARTED_MAX`], and another if it
-/// started without pacing.
-pub(super) type Started = (OwnedSemaphorePermit, Option<OwnedSemaphorePermit>);
+/// A request's permit, held until its response begins.
+pub(super) type Started = OwnedSemaphorePermit;
 
 pub(super) struct Pacer {
-    started: Arc<Semaphore>,
+    /// With `unpaced`, it has [`STARTED_MAX`] permits.
+    paced: Arc<Semaphore>,
     unpaced: Arc<Semaphore>,
     /// The lock of the one request that is on its trip through the run queue.
     turn: Mutex<()>,
@@ -31,27 +31,27 @@ impl Pacer {
     /// A pacer that lets `unpaced` requests run without delay.
     pub(super) fn new(unpaced: usize) -> Self {
         let pool = |size| Arc::new(Semaphore::new(size));
-        Self { started: pool(STARTED_MAX), unpaced: pool(unpaced), turn: Mutex::new(()) }
+        Self { paced: pool(STARTED_MAX - unpaced), unpaced: pool(unpaced), turn: Mutex::new(()) }
     }
 
     /// Starts a request that needs no pacing. It overtakes none: freed permits go to waiters first.
     pub(super) fn try_start(&self) -> Option<Started> {
-        let started = Arc::clone(&self.started).try_acquire_owned().ok()?;
-        let unpaced = Arc::clone(&self.unpaced).try_acquire_owned().ok()?;
-        Some((started, Some(unpaced)))
+        Arc::clone(&self.unpaced).try_acquire_owned().ok()
     }
 
     /// Waits until a request may start.
     pub(super) async fn start(&self) -> Started {
-        let started = Arc::clone(&self.started).acquire_owned().await.expect("never closed");
         let trip = async {
+            let permit = Arc::clone(&self.paced).acquire_owned().await;
             let _turn = self.turn.lock().await;
             tokio::task::yield_now().await;
+            permit
         };
-        tokio::select! {
+        let permit = tokio::select! {
             biased;
-            unpaced = Arc::clone(&self.unpaced).acquire_owned() => (started, unpaced.ok()),
-            () = trip => (started, None),
-        }
+            permit = Arc::clone(&self.unpaced).acquire_owned() => permit,
+            permit = trip => permit,
+        };
+        permit.expect("never closed")
     }
 }
