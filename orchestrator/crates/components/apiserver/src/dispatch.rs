@@ -571,7 +571,8 @@ fn pin_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
 /// Parses the query and checks its `timeout`. That of a resource request is checked later, since a
 /// long-running request has no time-out.
 fn parse_query(uri: &Uri, route: &Route) -> Result<Query, Status> {
-    let query = Query::parse(uri.query().unwrap_or(""))
+    let Some(text) = uri.query() else { return Ok(Query::default()) };
+    let query = Query::parse(text)
         .ok_or_else(|| Status::bad_request("the query string holds a bad escape"))?;
     if !matches!(route, Route::Resource(_)) {
         options::timeout(&query)?;

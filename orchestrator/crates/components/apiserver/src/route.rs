@@ -14,8 +14,6 @@
 //! A segment is percent-decoded once, here; one that decodes to something with a slash, or to `.`
 //! or `..`, is no name of anything, and names nothing in the store either.
 
-use std::borrow::Cow;
-
 use http::Method;
 
 use base::text::{percent_decode, query_decode};
@@ -135,17 +133,18 @@ pub(crate) enum Past {
 
 /// Parses a request path.
 pub(crate) fn route(path: &str) -> Route {
-    let (own_path, backend_path) = match split_proxy(path) {
-        Some((own, rest)) => (own, Some(rest)),
-        None => (path, None),
+    let Some((own_path, rest)) = split_proxy(path) else {
+        return match parse(path) {
+            Route::Unknown => literal(path),
+            route => route,
+        };
     };
 
-    match (parse(own_path), backend_path) {
-        (Route::Resource(target), Some(rest)) => {
+    match parse(own_path) {
+        Route::Resource(target) => {
             Route::Resource(Target { rest: Some(rest.to_owned()), ..target })
         }
-        (Route::Unknown, _) => literal(path),
-        (route, _) => route,
+        route => route,
     }
 }
 
@@ -188,9 +187,25 @@ fn split_proxy(path: &str) -> Option<(&str, &str)> {
 
 fn parse(path: &str) -> Route {
     let Some(segments) = segments(path) else { return Route::Unknown };
-    let parts: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
+    if memchr::memchr3(b'%', b'\\', 0, path.as_bytes()).is_none() {
+        return parse_names(&segments);
+    }
 
-    match parts.as_slice() {
+    let decode =
+        |text: &str| percent_decode(text).filter(|name| !name.contains(['/', '\\', '%', '\0']));
+    match segments.into_iter().map(decode).collect::<Option<Vec<_>>>() {
+        Some(names) => parse_names(&Vec::from_iter(names.iter().map(String::as_str))),
+        None => Route::Unknown,
+    }
+}
+
+/// Parses the decoded segments of a path.
+fn parse_names(parts: &[&str]) -> Route {
+    if parts.iter().any(|part| matches!(*part, "" | "." | "..")) {
+        return Route::Unknown;
+    }
+
+    match parts {
         ["livez" | "readyz" | "healthz", ..] => Route::Health,
         ["version"] => Route::Version,
         ["index.html"] => Route::Page(Page::Index),
@@ -313,28 +328,19 @@ fn target(group: &str, version: &str, rest: &[&str]) -> Route {
     Route::Resource(found)
 }
 
-/// The decoded segments, `None` if one of them cannot be a name. A trailing slash is allowed, as
-/// it is upstream.
-fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
+/// The segments of an absolute path, not yet decoded. A trailing slash is allowed, as upstream.
+fn segments(path: &str) -> Option<Vec<&str>> {
     let path = path.strip_prefix('/')?;
     let path = path.strip_suffix('/').unwrap_or(path);
+
     let mut segments = Vec::with_capacity(8);
-    for text in path.split('/') {
-        segments.push(segment(text)?);
+    let mut start = 0;
+    for end in memchr::memchr_iter(b'/', path.as_bytes()) {
+        segments.push(&path[start..end]);
+        start = end + 1;
     }
+    segments.push(&path[start..]);
     Some(segments)
-}
-
-fn segment(text: &str) -> Option<Cow<'_, str>> {
-    if is_name(text) {
-        return Some(Cow::Borrowed(text));
-    }
-    percent_decode(text).filter(|decoded| is_name(decoded)).map(Cow::Owned)
-}
-
-fn is_name(text: &str) -> bool {
-    !matches!(text, "" | "." | "..")
-        && !text.bytes().any(|byte| matches!(byte, b'/' | b'\\' | b'%' | 0))
 }
 
 /// The pairs of a query string, decoded; a later pair of the same name does not replace the first,
