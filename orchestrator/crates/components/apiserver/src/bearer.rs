@@ -205,6 +205,10 @@ impl TokenAuthenticator {
 /// sub-protocol. It is moved to that header here, so that no backend sees it.
 pub(super) fn take_from_subprotocols(headers: &mut HeaderMap) -> Result<(), Status> {
     const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
+    if !headers.contains_key(SEC_WEBSOCKET_PROTOCOL) {
+        return Ok(());
+    }
+
     let (tokens, others): (Vec<_>, Vec<_>) =
         upgrade::offered(headers).partition(|name| name.starts_with(PREFIX));
     let token = match tokens[..] {
@@ -233,19 +237,12 @@ fn digest(token: &str) -> Digest {
 /// Compares two secrets in a time that depends only on their lengths. Behind a proxy, several users
 /// may share a connection.
 fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
-    let (left_words, left_tail) = left.as_chunks::<8>();
-    let (right_words, right_tail) = right.as_chunks::<8>();
-
-    // `black_box` keeps the optimizer from leaving a loop at the first difference.
-    let mut difference = u64::from(left.len() != right.len());
-    for (left, right) in left_words.iter().zip(right_words) {
-        difference =
-            black_box(difference | (u64::from_ne_bytes(*left) ^ u64::from_ne_bytes(*right)));
+    let mut difference = u8::from(left.len() != right.len());
+    for (left, right) in left.iter().zip(right) {
+        difference |= left ^ right;
     }
-    for (left, right) in left_tail.iter().zip(right_tail) {
-        difference = black_box(difference | u64::from(left ^ right));
-    }
-    difference == 0
+    // `black_box` demands every bit, so the loop cannot end at the first difference.
+    black_box(difference) == 0
 }
 
 /// The token of an `Authorization` header. The scheme's case does not matter.

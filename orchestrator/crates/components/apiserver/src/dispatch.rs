@@ -487,12 +487,17 @@ impl Server {
         record: &mut Option<AuditRecord>,
     ) -> Result<Arc<Actor>, Status> {
         super::bearer::take_from_subprotocols(&mut head.headers)?;
-        let now = UnixTime::now();
-        self.metrics.saw_certificate(&peer.client_cert, now);
+        let mut certified = None;
+        if matches!(peer.client_cert, ClientCert::Valid { .. }) {
+            let now = UnixTime::now();
+            self.metrics.saw_certificate(&peer.client_cert, now);
+            certified = peer.client_cert.user(now);
+        }
+
         let is_anonymous = self.compatibility.allows_anonymous
             && peer.client_cert == ClientCert::Absent
             && super::bearer::token(&head.headers).is_none();
-        let sender = match peer.client_cert.user(now) {
+        let sender = match certified {
             Some(user) => Ok(Arc::clone(user)),
             None if is_anonymous => {
                 Ok(Arc::new(Actor::new(user::ANONYMOUS, &[user::UNAUTHENTICATED])))
