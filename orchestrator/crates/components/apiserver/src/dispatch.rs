@@ -436,6 +436,7 @@ impl Server {
         let bytes = match request.target.past {
             // A request for changes compares many versions of an object, which may be large.
             Some(Past::Changes) => LARGE_BODY_BYTES,
+            _ if body.is_empty() => 0,
             _ => body::expanded_bytes(&request.headers, &body),
         };
         request.body = body;

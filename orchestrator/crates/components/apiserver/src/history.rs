@@ -36,6 +36,10 @@ pub(crate) struct Impersonator(pub(crate) String);
 
 /// What the writes of a request are stamped with.
 pub(crate) fn sender(actor: &Actor, head: &mut Parts) -> Sender {
+    // Only writes are stamped.
+    if super::route::is_read(&head.method) {
+        return Sender::default();
+    }
     Sender {
         user: actor.user.clone(),
         impersonator: head.extensions.remove::<Impersonator>().map(|sender| sender.0),

@@ -52,12 +52,12 @@ pub(crate) fn write_of(request: &AuthorizedRequest, what: &str) -> Result<WriteO
 pub(crate) fn product(agent: Option<&http::HeaderValue>) -> String {
     let agent = agent.and_then(|agent| agent.to_str().ok());
     let product = agent.and_then(|agent| agent.split('/').next()).filter(|name| !name.is_empty());
+
+    // `to_str` lets only ASCII pass, and of the control characters only the tab.
+    let mut product = product.unwrap_or("unknown").to_owned();
+    product.retain(|letter| letter != '\t');
+    product.truncate(MANAGER_MAX);
     product
-        .unwrap_or("unknown")
-        .chars()
-        .filter(|letter| !letter.is_control())
-        .take(MANAGER_MAX)
-        .collect()
 }
 
 /// Options of a patch, which is a server-side apply or not.
