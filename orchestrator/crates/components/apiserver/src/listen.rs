@@ -14,7 +14,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -38,7 +37,7 @@ use api::limits::{
     HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,
     UNREAD_MS_MAX,
 };
-use connection::{ReadAhead, StreamExecutor, turns};
+use connection::{PingTimer, ReadAhead, StreamExecutor, turns, when_woken};
 use streams::upgrade::UpgradeSlot;
 
 /// The interval of HTTP/2 keep-alive pings.
@@ -224,7 +223,7 @@ async fn serve<H: Handler>(
         })
     });
 
-    let (stream, mut turns) = turns(stream, is_http2);
+    let (stream, mut turns) = turns(when_woken(stream), is_http2);
     let streams_max = if peer.node().is_some() { NODE_STREAMS_MAX } else { STREAMS_MAX };
     let builder = builder(turns.executor(), streams_max);
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
@@ -256,14 +255,6 @@ async fn serve<H: Handler>(
         Ok(ended) => ended.map_err(|error| error.to_string())?.map_err(|error| error.to_string()),
         Err(_) => Err("the client did not close the connection in time".to_owned()),
     }
-}
-
-/// Gives a future a waker of its own, so that a busy task polls it only when it was woken. The
-/// conditions that end a connection or a watch take locks that all connections share.
-pub(super) fn when_woken<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    let mut set = FuturesUnordered::new();
-    set.push(future);
-    poll_fn(move |context| set.poll_next_unpin(context).map(|output| output.expect("ends once")))
 }
 
 /// The response to a request, and the permit that a node's request holds to the end of it.
@@ -300,7 +291,7 @@ fn builder(executor: StreamExecutor, streams: u32) -> auto::Builder<StreamExecut
         .max_buf_size(HEADERS_BYTES_MAX as usize);
     builder
         .http2()
-        .timer(TokioTimer::new())
+        .timer(PingTimer)
         .max_concurrent_streams(streams)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .keep_alive_interval(PING);

@@ -26,7 +26,6 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::dispatch::{AuthorizedRequest, Server};
 use super::flow_control::InitialEvents;
-use super::listen::when_woken;
 use super::negotiate::{STREAMED, YAML};
 use super::pools::Permit;
 use super::present::ResponseFormat;
@@ -34,6 +33,7 @@ use super::respond::Body;
 use super::route::Query;
 use super::{history, options, stream};
 use api::{FieldSelector, Kind, Status};
+use connection::when_woken;
 use registry::protobuf::encode;
 use registry::{Event, Item, Subresource, Watch};
 use streams::upgrade::{self, Upgrade};
