@@ -14,7 +14,7 @@ mod turns;
 mod when_woken;
 
 pub use gather::{Gather, GatherControl, gather, gather_frugally};
-pub use read_ahead::ReadAhead;
+pub use read_ahead::{ReadAhead, poll_write_slices};
 pub use run_queue::own_task;
 pub use turns::{StreamExecutor, Turns, turns};
 pub use when_woken::{PingTimer, WhenWoken, when_woken};

@@ -79,7 +79,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for ReadAhead<T> {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(context, pieces)
+        poll_write_slices(&mut self.io, context, pieces)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -92,6 +92,18 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for ReadAhead<T> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}
+
+/// Writes a single slice with `send`, which unlike `writev` skips the kernel's layer for files.
+pub fn poll_write_slices(
+    stream: &mut (impl AsyncWrite + Unpin),
+    context: &mut Context<'_>,
+    slices: &[IoSlice<'_>],
+) -> Poll<io::Result<usize>> {
+    match slices {
+        [only] => Pin::new(stream).poll_write(context, only),
+        _ => Pin::new(stream).poll_write_vectored(context, slices),
     }
 }
 

@@ -13,8 +13,9 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use super::capacity::{Capacity, Pressure};
-use super::server::{has_unsent, poll_write_slices};
+use super::server::has_unsent;
 use super::upstream::Stream;
+use connection::poll_write_slices;
 
 /// hyper's first read buffer, which it doubles whenever one read fills it.
 const FIRST_BUFFER_BYTES: usize = 8 << 10;

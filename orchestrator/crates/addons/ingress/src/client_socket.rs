@@ -19,7 +19,8 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::capacity::{Account, Charge, Cost, costs};
 use super::headers::HEAD_BYTES_MAX;
 use super::receive_buffer::ReceiveBuffer;
-use super::server::{has_unsent, poll_write_slices};
+use super::server::has_unsent;
+use connection::poll_write_slices;
 
 /// For how long input is discarded so that a client can finish sending and read its answer.
 pub(super) const LINGER_MAX: Duration = Duration::from_secs(30);

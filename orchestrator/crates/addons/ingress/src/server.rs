@@ -1,17 +1,14 @@
 //! Listening sockets. They and their connections have a runtime of their own, so that neither
 //! traffic nor the control plane waits in the other's queues.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsFd as _;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::io::AsyncWrite;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -148,18 +145,6 @@ pub(super) fn socket(address: SocketAddr) -> io::Result<TcpSocket> {
 pub(super) fn has_unsent(stream: &TcpStream) -> bool {
     let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(1);
     poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(0)
-}
-
-/// Writes a single slice with `send`, which unlike `writev` skips the kernel's layer for files.
-pub(super) fn poll_write_slices(
-    stream: &mut (impl AsyncWrite + Unpin),
-    cx: &mut Context<'_>,
-    slices: &[IoSlice<'_>],
-) -> Poll<io::Result<usize>> {
-    match slices {
-        [only] => Pin::new(stream).poll_write(cx, only),
-        _ => Pin::new(stream).poll_write_vectored(cx, slices),
-    }
 }
 
 async fn accept(socket: TcpListener, port: Arc<Port>, closed: CancellationToken) {
