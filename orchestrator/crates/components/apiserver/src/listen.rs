@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -211,7 +211,11 @@ async fn serve<H: Handler>(
     let upgrade_slot = UpgradeSlot::default();
     let request_slot = upgrade_slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(request_slot.clone());
+        // HTTP/2 has no upgrades, and a first extension takes three allocations.
+        if request.version() < Version::HTTP_2 {
+            request.extensions_mut().insert(request_slot.clone());
+        }
+
         let handler = Arc::clone(&shared_handler);
         let peer = Arc::clone(&shared_peer);
         // Boxed, or the task of a watch would keep this future's memory to its end.
