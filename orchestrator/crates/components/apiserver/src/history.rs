@@ -22,7 +22,7 @@ use super::negotiate::Form;
 use super::pools::Permit;
 use super::present::ResponseFormat;
 use super::respond::{self, Body, Encoding};
-use super::route::{Past, Query, Route, Target};
+use super::route::{Past, Query, Route, Target, is_read};
 use super::{list, options, resource};
 use api::rbac::Attributes;
 use api::{Kind, Status, time};
@@ -37,7 +37,7 @@ pub(crate) struct Impersonator(pub(crate) String);
 /// What the writes of a request are stamped with.
 pub(crate) fn sender(actor: &Actor, head: &mut Parts) -> Sender {
     // Only writes are stamped.
-    if super::route::is_read(&head.method) {
+    if is_read(&head.method) {
         return Sender::default();
     }
     Sender {
