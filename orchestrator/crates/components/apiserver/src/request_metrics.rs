@@ -269,7 +269,7 @@ impl RequestMetrics {
                     slot.get_or_init(|| Box::new(new))
                 }
             };
-            if series.operation == operation && series.resource == resource {
+            if series.has_labels(resource, operation) {
                 return Some(series);
             }
         }
@@ -300,6 +300,16 @@ impl Series {
             seconds: Histogram::new([0.005, 0.025].into_iter().chain(SLI_BUCKETS)),
             sli_seconds: Histogram::new(SLI_BUCKETS),
         }
+    }
+
+    fn has_labels(&self, resource: Resource<'_>, operation: Operation) -> bool {
+        // An empty string points at no page, which makes `memcmp` slow on processors with AVX-512.
+        let same =
+            |own: &str, other: &str| if own.is_empty() { other.is_empty() } else { own == other };
+        let Operation { verb, subresource, scope, is_dry_run } = self.operation;
+        (verb, scope, is_dry_run) == (operation.verb, operation.scope, operation.is_dry_run)
+            && same(subresource, operation.subresource)
+            && self.resource.iter().zip(resource).all(|(own, other)| same(own, other))
     }
 
     /// The counter of a status code, made if need be.

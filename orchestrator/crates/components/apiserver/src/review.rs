@@ -89,7 +89,9 @@ impl Review {
             (("", "v1", "pods"), Some("binding")) if within => Some(Self::Binding),
             (_, Some(_)) => None,
             (_, None) => RESOURCES.iter().find_map(|(review, kind)| {
-                let here = gvr == (&*kind.group, &*kind.version, &*kind.plural);
+                let here = kind.plural == target.resource
+                    && kind.group == target.group
+                    && kind.version == target.version;
                 (here && kind.namespaced == within).then_some(*review)
             }),
         }
