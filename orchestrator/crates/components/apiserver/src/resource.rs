@@ -295,16 +295,25 @@ async fn update(
         )));
     }
 
+    // Few updates need a second attempt, so decoding again costs less than keeping a copy.
+    let mut for_first_attempt = Some(object);
+    let mut for_retries = None::<Result<Object, Status>>;
+    let decode = || self::object(kind, &request, &options, subresource);
+    let sent = || match for_first_attempt.take() {
+        Some(object) => Ok(object),
+        None => for_retries.get_or_insert_with(decode).clone(),
+    };
+
     let registry = &server.registry;
     let actor = &request.actor;
     let creates = subresource == Subresource::Main
         && kind.stored().update_strategy().allow_create_on_update();
-    let updating = registry.update_checked(actor, kind, &key, subresource, object, &options);
+    let updating = registry.update_checked(actor, kind, &key, subresource, sent, &options);
     let (updated, is_rewritten) = registry::detect_rewrite(updating).await;
     let (code, updated) = match updated {
         Err(status) if status.is_not_found() && creates => {
             patch::may_create(server, kind, &request).await?;
-            let mut object = self::object(kind, &request, &options, subresource)?;
+            let mut object = decode()?;
             object.copy(&Object::new(kind, &key), "/metadata/namespace");
             (StatusCode::CREATED, registry.create_by_update(actor, kind, object, &options).await?)
         }

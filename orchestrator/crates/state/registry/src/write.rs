@@ -113,24 +113,24 @@ impl Registry {
     ) -> Result<Object, Status> {
         fill_type(subresource.kind(kind), &mut object)?;
         options.warn(schema::check(subresource.kind(kind), &mut object, options.field_validation)?);
-        self.update_checked(actor, kind, key, subresource, object, options).await
+        check_name(key, &object)?;
+        self.update_checked(actor, kind, key, subresource, || Ok(object.clone()), options).await
     }
 
-    /// [`Self::update_existing`] for an object whose type and schema the caller has checked.
+    /// [`Self::update_existing`] for an object whose type, name and schema the caller has checked.
+    /// Each attempt gets the object from `sent`.
     #[doc(hidden)]
-    #[tasks::boxed]
     pub async fn update_checked(
         &self,
         actor: &Actor,
         kind: &Kind,
         key: &Key,
         subresource: Subresource,
-        object: Object,
+        mut sent: impl FnMut() -> Result<Object, Status> + Send,
         options: &WriteOptions,
     ) -> Result<Object, Status> {
-        check_name(key, &object)?;
         let write = Write { registry: self, actor, kind, subresource, options };
-        write.change(key, Source::Edit(&mut |_| Ok(object.clone()))).await
+        write.change(key, Source::Edit(&mut |_| sent())).await
     }
 
     /// Changes an object or subresource by a patch.
