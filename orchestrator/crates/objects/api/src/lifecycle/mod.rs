@@ -130,7 +130,10 @@ pub fn merge(kind: &Kind, subresource: Subresource, current: &Object, desired: O
         }
     };
 
-    keep_server_fields(&mut next, current);
+    if next.field("metadata") != current.field("metadata") {
+        keep_server_fields(&mut next, current);
+    }
+    next.remove("/metadata/selfLink");
     if subresource != Subresource::Main {
         next.copy(current, "/metadata/generateName");
     }
@@ -157,7 +160,6 @@ fn keep_server_fields(next: &mut Object, current: &Object) {
     ] {
         next.copy(current, field);
     }
-    next.remove("/metadata/selfLink");
 }
 
 /// Whether the desired state differs: for most kinds, anything outside metadata and status.

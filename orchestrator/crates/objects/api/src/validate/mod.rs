@@ -51,8 +51,11 @@ pub fn update_and_warn(
     warnings: &Warnings,
 ) -> Vec<Cause> {
     let mut causes = Causes::default();
-    meta::check(kind, after, &mut causes);
-    meta::check_change(before, after, &mut causes);
+    // Every error in unchanged metadata would be ratcheted away.
+    if before.field("metadata") != after.field("metadata") {
+        meta::check(kind, after, &mut causes);
+        meta::check_change(before, after, &mut causes);
+    }
     match subresource {
         Subresource::Main | Subresource::Scale => {
             kind.validation().validate(after, Some(before), limits, &mut causes);
