@@ -131,6 +131,7 @@ impl Deref for Kind {
 }
 
 impl PartialEq for Kind {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
             || (self.kind == other.kind && self.identity() == other.identity())

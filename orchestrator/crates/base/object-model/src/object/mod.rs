@@ -240,14 +240,19 @@ impl Object {
 
     // ---- metadata ----
 
+    /// A field of `metadata` other than `managedFields`, without the cost of reading a pointer.
+    fn metadata(&self, name: &str) -> Option<&Value> {
+        self.tree.as_object()?.get("metadata")?.as_object()?.get(name)
+    }
+
     /// `apiVersion`.
     pub fn api_version(&self) -> &str {
-        self.text("/apiVersion").unwrap_or("")
+        self.tree["apiVersion"].as_str().unwrap_or("")
     }
 
     /// `kind`.
     pub fn kind(&self) -> &str {
-        self.text("/kind").unwrap_or("")
+        self.tree["kind"].as_str().unwrap_or("")
     }
 
     /// Group, version and kind as messages name them: `apps/v1, Kind=Deployment`.
@@ -258,12 +263,12 @@ impl Object {
 
     /// Name; empty while only a `generateName` is given.
     pub fn name(&self) -> &str {
-        self.text("/metadata/name").unwrap_or("")
+        self.metadata("name").and_then(Value::as_str).unwrap_or("")
     }
 
     /// Namespace, if the kind has one.
     pub fn namespace(&self) -> Option<&str> {
-        self.text("/metadata/namespace").filter(|namespace| !namespace.is_empty())
+        self.metadata("namespace").and_then(Value::as_str).filter(|namespace| !namespace.is_empty())
     }
 
     /// Key of the object.
@@ -273,12 +278,12 @@ impl Object {
 
     /// Unique identity over space and time.
     pub fn uid(&self) -> &str {
-        self.text("/metadata/uid").unwrap_or("")
+        self.metadata("uid").and_then(Value::as_str).unwrap_or("")
     }
 
     /// Revision of the last write; `None` when absent or not a number.
     pub fn resource_version(&self) -> Option<i64> {
-        self.text("/metadata/resourceVersion")?.parse().ok()
+        self.metadata("resourceVersion")?.as_str()?.parse().ok()
     }
 
     /// Sets `metadata.resourceVersion`.
@@ -311,7 +316,7 @@ impl Object {
 
     /// Whether the object is being deleted.
     pub fn is_deleting(&self) -> bool {
-        self.get("/metadata/deletionTimestamp").is_some_and(|at| !at.is_null())
+        self.metadata("deletionTimestamp").is_some_and(|at| !at.is_null())
     }
 
     fn texts(&self, pointer: &str) -> impl Iterator<Item = (&str, &str)> {

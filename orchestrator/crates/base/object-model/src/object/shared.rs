@@ -231,20 +231,23 @@ impl Object {
     /// The top-level fields in which two objects differ, without regard to `managedFields`.
     #[doc(hidden)]
     pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a str> {
-        let fields = |object: &'a Self| object.tree.as_object().into_iter().flatten();
+        // From the end, since status and spec differ most often.
+        let fields = |object: &'a Self| object.tree.as_object().into_iter().flatten().rev();
         let changed = fields(self).filter(|(name, ours)| !self.same_field(other, name, ours));
         let added = fields(other).filter(|(name, _)| self.tree.get(name).is_none());
         changed.chain(added).map(|(name, _)| name.as_str())
     }
 
     fn same_field(&self, other: &Self, name: &str, ours: &Value) -> bool {
-        match (Part::named(name), ours, other.tree.get(name)) {
-            (Some(part), ..) => self.same_at(other, part.pointer()),
-            (_, Value::Object(ours), Some(Value::Object(theirs))) if name == "metadata" => {
+        if let Some(part) = Part::named(name) {
+            return self.same_at(other, part.pointer());
+        }
+        match (ours, other.tree.get(name)) {
+            (Value::Object(ours), Some(Value::Object(theirs))) if name == "metadata" => {
                 let counts = |(name, _): &(&String, &Value)| *name != "managedFields";
                 ours.iter().filter(counts).eq(theirs.iter().filter(counts))
             }
-            (_, ours, theirs) => Some(ours) == theirs,
+            (ours, theirs) => Some(ours) == theirs,
         }
     }
 
@@ -282,7 +285,9 @@ impl Object {
 
     fn restore_nulls(&mut self) {
         for part in Part::ALL {
-            if self.slot(part).is_some() {
+            if self.slot(part).is_some()
+                && !find(&self.tree, part.pointer()).is_some_and(Value::is_null)
+            {
                 set(&mut self.tree, part.pointer(), Value::Null);
             }
         }
