@@ -16,6 +16,7 @@ use api::managed::{
     self, Comparison, Entry, FieldSet, MANAGED_FIELDS, Manager, Managers, Type, last_applied,
 };
 use api::object::Part;
+use api::scan::Json;
 use api::{Kind, Object, Status, schema, time};
 use object_model::kind::custom;
 
@@ -64,26 +65,49 @@ impl Write<'_> {
     /// Records the writer as the owner of a new object.
     pub(super) async fn track_create(&self, object: &mut Object) {
         let managers = Managers::from_request(object).unwrap_or_default();
-        self.record(managers, &self.empty(), object).await;
+        let empty = self.empty();
+        let comparison = self.compare(self.kind, &empty, object);
+        self.record(managers, comparison, &empty, object).await;
     }
 
     /// Records the writer as the owner of the fields that it changes. An object without managers
     /// gets none until its first apply.
     pub(super) async fn track_update(&self, old: &Object, new: &mut Object) {
-        if old == new {
+        let comparison = self.compare(self.kind, old, new);
+        if comparison.changed.is_empty() && old == new {
             return;
         }
+        if let Some(entries) = self.renewed(&comparison, old, new) {
+            return new.set_part_text(Part::ManagedFields, entries);
+        }
+
         let sent =
             if self.subresource == Subresource::Main { Managers::from_request(new) } else { None };
         match sent.or_else(|| Managers::read(old)).filter(|managers| !managers.0.is_empty()) {
-            Some(managers) => self.record(managers, old, new).await,
+            Some(managers) => self.record(managers, comparison, old, new).await,
             None => drop(new.remove(MANAGED_FIELDS)),
         }
     }
 
-    async fn record(&self, mut managers: Managers, old: &Object, new: &mut Object) {
+    /// The new `managedFields`, if the update changes only the time of their one entry.
+    fn renewed(&self, comparison: &Comparison, old: &Object, new: &Object) -> Option<Json> {
+        let entries = old.part_text(Part::ManagedFields)?;
+        let only_changes = !comparison.changed.is_empty() && comparison.removed.is_empty();
+        if !only_changes || new.part_text(Part::ManagedFields) != Some(entries) {
+            return None;
+        }
+        let now = time::seconds(super::now());
+        Managers::renewed(entries, &self.updater(self.manager()), &comparison.changed, &now)
+    }
+
+    async fn record(
+        &self,
+        mut managers: Managers,
+        comparison: Comparison,
+        old: &Object,
+        new: &mut Object,
+    ) {
         self.reconcile(&mut managers);
-        let comparison = self.compare(self.kind, old, new);
 
         // The writer need not lose the changed fields, which it would get back at once.
         let writer = self.updater(self.manager());

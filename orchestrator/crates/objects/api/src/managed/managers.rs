@@ -54,7 +54,10 @@ impl Managers {
         let mut all = Self::default();
         let mut add = |(manager, entry)| drop(all.0.insert(manager, entry));
         match object.part_text(Part::ManagedFields) {
-            Some(text) => Scanner::new(text).array(|from| scan_entry(text, from).map(&mut add))?,
+            Some(text) => Scanner::new(text).array(|from| {
+                let (strings, fields) = scan_entry(text, from)?;
+                entry_of(strings, fields).map(&mut add)
+            })?,
             None => object
                 .items(MANAGED_FIELDS)
                 .iter()
@@ -92,6 +95,27 @@ impl Managers {
             }
             object.set_part_text(Part::ManagedFields, Json::new(&(text + "]")));
         }
+    }
+
+    /// The entries after an update by the only manager, to fields that it owns already: `text` with
+    /// another time. `None` for any other update.
+    #[doc(hidden)]
+    pub fn renewed(text: &Json, updater: &Manager, changed: &FieldSet, time: &str) -> Option<Json> {
+        let api_version = updater.updates.as_deref()?;
+        let expected: [&str; 5] =
+            [api_version, "FieldsV1", &updater.name, "Update", &updater.subresource];
+        let mut old_time = None;
+        Scanner::new(text).array(|from| {
+            let ([identity @ .., time], fields) = scan_entry(text, from)?;
+            old_time = Some(time);
+            let is_only = from.peek() == Some(b']');
+            (is_only && identity == expected && fields.includes(changed)).then_some(())
+        })?;
+
+        // The time is an entry's last field.
+        const END: &str = r#""}]"#;
+        let start = text.strip_suffix(END)?.strip_suffix(old_time.as_deref()?)?;
+        start.ends_with(r#","time":""#).then(|| Json::new(&[start, time, END].concat()))
     }
 
     /// Gives `new` the entries of `old` if the objects differ only in those entries' timestamps.
@@ -144,8 +168,8 @@ fn read_entry(entry: &Value) -> Option<(Manager, Entry)> {
     entry_of(STRINGS.map(|name| text(entry, name).into()), fields)
 }
 
-/// [`read_entry`] from a scanner of `text`.
-fn scan_entry(text: &Json, from: &mut Scanner<'_>) -> Option<(Manager, Entry)> {
+/// The [`STRINGS`] and the fields of an entry, from a scanner of `text`.
+fn scan_entry<'a>(text: &Json, from: &mut Scanner<'a>) -> Option<([Cow<'a, str>; 6], FieldSet)> {
     let mut strings = STRINGS.map(|_| Cow::Borrowed(""));
     let mut fields = FieldSet::default();
     from.object(|from, key| {
@@ -157,7 +181,7 @@ fn scan_entry(text: &Json, from: &mut Scanner<'_>) -> Option<(Manager, Entry)> {
         }
         Some(())
     })?;
-    entry_of(strings, fields)
+    Some((strings, fields))
 }
 
 fn entry_of(strings: [Cow<'_, str>; 6], fields: FieldSet) -> Option<(Manager, Entry)> {
@@ -233,4 +257,33 @@ pub fn conflict(taken: &[(Manager, FieldSet)]) -> Option<Status> {
         _ => format!("Apply failed with {count} conflicts: {}", lines.join("\n")),
     };
     Some(Status::new(409, "Conflict", message).with(Details { causes, ..Details::default() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_sole_owner_of_the_changed_fields_is_renewed() {
+        let entry = |manager: &str, time: &str| {
+            json!({
+                "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:a": {}},
+                "manager": manager, "operation": "Update", "time": time,
+            })
+        };
+        let updater =
+            Manager { name: "m".into(), updates: Some("v1".into()), subresource: String::new() };
+        let renewed = |entries: Value, field: &str| {
+            let changed = FieldSet::decode(&json!({field: {}})).expect("a set");
+            let text =
+                Managers::renewed(&Json::new(&entries.to_string()), &updater, &changed, "new");
+            text.as_ref().map(Json::parse)
+        };
+
+        assert_eq!(renewed(json!([entry("m", "old")]), "f:a"), Some(json!([entry("m", "new")])));
+        assert_eq!(renewed(json!([entry("m", "old")]), "f:b"), None);
+        assert_eq!(renewed(json!([entry("other", "old")]), "f:a"), None);
+        assert_eq!(renewed(json!([entry("m", "old"), entry("other", "old")]), "f:a"), None);
+        assert_eq!(renewed(json!([]), "f:a"), None);
+    }
 }
