@@ -214,10 +214,10 @@ impl Write<'_> {
         let kind = self.kind.stored();
 
         // Start from this process's last write, which saves a read, and repeat if that was stale.
-        let (guess, entry) = registry.guess_entry(kind, key).await?;
-        let result = self.change_from(key, &guess, entry, &mut source).await;
+        let (mut guess, entry) = registry.guess_entry(kind, key).await?;
+        let result = self.change_from(key, &mut guess, entry, &mut source).await;
         match registry.check_guess(kind, key, &guess, result.as_ref()).await? {
-            Some(current) => self.change_from(key, &guess, current, &mut source).await,
+            Some(current) => self.change_from(key, &mut guess, current, &mut source).await,
             None => result,
         }
     }
@@ -226,7 +226,7 @@ impl Write<'_> {
     async fn change_from(
         &self,
         key: &Key,
-        guess: &Guess,
+        guess: &mut Guess,
         mut entry: Entry,
         source: &mut Source<'_>,
     ) -> Result<Object, Status> {
@@ -235,8 +235,14 @@ impl Write<'_> {
         let kind = self.kind.stored();
 
         for _ in 0..ATTEMPTS_MAX {
-            let mut stored = guess.decode(kind, &entry)?;
-            let converted = self.normalize_stored(&mut stored).await?;
+            let (stored, converted) = match guess.take_decoded() {
+                Some(stored) => (stored, None),
+                None => {
+                    let mut stored = guess.decode(kind, &entry)?;
+                    let converted = self.normalize_stored(&mut stored).await?;
+                    (stored, converted)
+                }
+            };
             let current = converted.as_ref().unwrap_or(&stored);
 
             if kind == &*api::kinds::POD
@@ -265,6 +271,7 @@ impl Write<'_> {
             match self.replace(key, &stored, next).await? {
                 Written::Done(object) => {
                     logging::debug!(kind = kind.kind, %key, part = ?subresource, user = actor.user, "written");
+                    registry.shared.last_written.keep_decoded(&entry, stored, &object);
                     let object = registry.present(self.kind, object).await?;
                     return Ok(if subresource == Subresource::Scale {
                         lifecycle::scale(hub, &object)

@@ -24,9 +24,22 @@ const GENERATION_TIME: Duration = Duration::from_mins(1);
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The memory that an entry takes besides its key and value.
 const OVERHEAD_BYTES: usize = 256;
+/// Up to this size most of a value is metadata, which every write parses.
+const DECODED_VALUE_BYTES_MAX: usize = 1200;
+/// A fuller generation takes no decoded objects, so that they leave room for values.
+const DECODED_BYTES_MAX: usize = GENERATION_BYTES / 4;
 
-/// Values and their revisions, by key.
-type Generation = HashMap<String, (Stored, i64)>;
+type Generation = HashMap<String, Version>;
+
+/// What was written to one key.
+pub(super) struct Version {
+    value: Stored,
+    revision: i64,
+    /// The value as a normalized object.
+    decoded: Option<Object>,
+    /// The memory that it takes.
+    bytes: usize,
+}
 
 #[derive(Default)]
 pub(super) struct LastWritten(Mutex<Generations>);
@@ -47,8 +60,8 @@ impl LastWritten {
     }
 
     fn put_at(&self, now: Instant, path: String, value: Stored, revision: i64) {
-        self.take(&path);
         if value.as_str().len() > VALUE_BYTES_MAX {
+            self.take(&path);
             return;
         }
 
@@ -59,27 +72,49 @@ impl LastWritten {
             all.newer_until = Some(now + GENERATION_TIME);
         }
 
-        all.newer_bytes += size(&path, &value);
-        all.newer.insert(path, (value, revision));
+        let bytes = path.len() + value.as_str().len() + OVERHEAD_BYTES;
+        all.older.remove(&path);
+        let replaced = all.newer.insert(path, Version { value, revision, decoded: None, bytes });
+        all.newer_bytes += bytes;
+        all.newer_bytes -= replaced.map_or(0, |version| version.bytes);
+    }
+
+    /// Spares the next update of a small object the decoding. `old` is the normalized object of the
+    /// entry that `new` has replaced.
+    pub(super) fn keep_decoded(&self, replaced: &Entry, old: Object, new: &Object) {
+        if replaced.value.len() > DECODED_VALUE_BYTES_MAX {
+            return;
+        }
+        // A dry run keeps the revision.
+        let revision = new.resource_version().filter(|revision| *revision != replaced.mod_revision);
+        let Ok(path) = std::str::from_utf8(&replaced.key) else { return };
+        let Some(decoded) = Stored::recycle(old, new) else { return };
+        let bytes = decoded.parsed_bytes();
+
+        let mut all = self.0.lock();
+        if all.newer_bytes + bytes <= DECODED_BYTES_MAX
+            && let Some(version) = all.newer.get_mut(path)
+            && Some(version.revision) == revision
+        {
+            version.decoded = Some(decoded);
+            version.bytes += bytes;
+            all.newer_bytes += bytes;
+        }
     }
 
     /// Removes and returns an entry. So a guess is used once: of racing writers, all but the first
     /// read the store.
-    pub(super) fn take(&self, path: &str) -> Option<(Stored, i64)> {
+    pub(super) fn take(&self, path: &str) -> Option<Version> {
         let mut all = self.0.lock();
         let newer = all.newer.remove(path);
-        all.newer_bytes -= newer.as_ref().map_or(0, |(value, _)| size(path, value));
+        all.newer_bytes -= newer.as_ref().map_or(0, |version| version.bytes);
         newer.or_else(|| all.older.remove(path))
     }
 
     fn peek(&self, path: &str) -> Option<Stored> {
         let all = self.0.lock();
-        all.newer.get(path).or_else(|| all.older.get(path)).map(|(value, _)| value.clone())
+        all.newer.get(path).or_else(|| all.older.get(path)).map(|version| version.value.clone())
     }
-}
-
-fn size(path: &str, value: &Stored) -> usize {
-    path.len() + value.as_str().len() + OVERHEAD_BYTES
 }
 
 /// Leaves out the values, which may be secret.
@@ -91,15 +126,20 @@ impl std::fmt::Debug for LastWritten {
 
 /// The value and the revision from which a write began, if they were not read from the store.
 #[must_use]
-pub(super) struct Guess(Option<(Stored, i64)>);
+pub(super) struct Guess(Option<Version>);
 
 impl Guess {
+    /// The normalized object of the guessed entry, if it was kept.
+    pub(super) fn take_decoded(&mut self) -> Option<Object> {
+        self.0.as_mut()?.decoded.take()
+    }
+
     /// The object of an entry, with its parts unparsed where that pays.
     pub(super) fn decode(&self, kind: &Kind, entry: &Entry) -> Result<Object, Status> {
         let object = match &self.0 {
             // The schema and the rules of a custom resource read all of it anyway.
             _ if kind.scheme().custom_resource().is_some() => None,
-            Some((stored, revision)) if *revision == entry.mod_revision => stored.to_object(),
+            Some(version) if version.revision == entry.mod_revision => version.value.to_object(),
             _ if super::beta_crd::matches(&entry.value) => None,
             _ => Stored::scan(&entry.value).and_then(|stored| stored.to_object()),
         };
@@ -144,14 +184,15 @@ impl Registry {
     ) -> Result<(Guess, Entry), Status> {
         super::check_scope(kind, key)?;
         let path = key::object(kind, key);
-        let Some((stored, mod_revision)) = self.shared.last_written.take(&path) else {
+        let Some(version) = self.shared.last_written.take(&path) else {
             return Ok((Guess(None), self.entry(kind, key).await?));
         };
 
         let key = path.into();
-        let value = Bytes::from_owner(stored.clone());
+        let value = Bytes::from_owner(version.value.clone());
+        let mod_revision = version.revision;
         let entry = Entry { key, value, mod_revision, create_revision: 0, version: 0, lease: 0 };
-        Ok((Guess(Some((stored, mod_revision))), entry))
+        Ok((Guess(Some(version)), entry))
     }
 
     /// The current entry, if `result` rests on a wrong guess and the write must be repeated.
@@ -162,7 +203,7 @@ impl Registry {
         guess: &Guess,
         result: Result<&Object, &Status>,
     ) -> Result<Option<Entry>, Status> {
-        let Guess(Some((_, guessed))) = *guess else { return Ok(None) };
+        let Guess(Some(Version { revision: guessed, .. })) = *guess else { return Ok(None) };
 
         // A write that may have been applied must not be repeated.
         let may_have_written = match result {
@@ -194,10 +235,35 @@ mod tests {
         written.put("a".into(), stored(8), 1);
         written.put("b".into(), stored(8), 2);
         many.clone().for_each(|_| written.put("c".into(), value.clone(), 3));
-        assert_eq!(written.take("a").map(|(_, revision)| revision), Some(1));
+        assert_eq!(written.take("a").map(|version| version.revision), Some(1));
         assert!(written.take("a").is_none());
         many.for_each(|nth| written.put(nth.to_string(), value.clone(), 4));
         assert!(written.take("b").is_none());
+    }
+
+    #[test]
+    fn a_decoded_object_is_kept_only_if_it_is_what_was_stored() {
+        let object = |name: &str, spec: i64, revision: i64| {
+            let value = serde_json::json!({"metadata": {"name": name}, "spec": spec});
+            let mut object = Object::from_value(value).expect("an object");
+            object.set_resource_version(revision);
+            object.share_defaulted();
+            object
+        };
+        let (key, value) = (Bytes::from("a"), Bytes::new());
+        let replaced =
+            Entry { key, value, mod_revision: 1, create_revision: 0, version: 0, lease: 0 };
+        let kept = |new: Object, last_revision: i64| {
+            let written = LastWritten::default();
+            written.put("a".into(), Stored::of(&new), last_revision);
+            written.keep_decoded(&replaced, object("a", 0, 1), &new);
+            written.take("a").and_then(|version| version.decoded)
+        };
+
+        assert_eq!(kept(object("a", 7, 2), 2), Some(object("a", 7, 2)));
+        assert_eq!(kept(object("b", 7, 2), 2), None, "other metadata");
+        assert_eq!(kept(object("a", 7, 2), 3), None, "written again");
+        assert_eq!(kept(object("a", 7, 1), 1), None, "a dry run");
     }
 
     #[test]

@@ -141,6 +141,28 @@ impl Object {
         self.shared.is_some()
     }
 
+    /// Roughly the memory of what has been parsed.
+    #[doc(hidden)]
+    pub fn parsed_bytes(&self) -> usize {
+        /// A node of a `BTreeMap`, with the names of its eight or so fields.
+        const NODE_BYTES: usize = 768;
+        fn bytes(value: &Value) -> usize {
+            match value {
+                Value::Object(fields) => {
+                    fields.len().div_ceil(8) * NODE_BYTES
+                        + fields.values().map(bytes).sum::<usize>()
+                }
+                Value::Array(items) => {
+                    items.iter().map(|item| size_of::<Value>() + bytes(item)).sum()
+                }
+                other => other.as_str().map_or(0, str::len),
+            }
+        }
+
+        let parts = Part::ALL.into_iter().filter_map(|part| self.slot(part)?.content.tree.get());
+        parts.chain([&self.tree]).map(bytes).sum()
+    }
+
     /// Moves a part into the object's own tree.
     #[doc(hidden)]
     pub fn unshare(&mut self, part: Part) {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::shared::Slot;
+use super::shared::{Shared, Slot};
 use super::{Object, Part};
 use crate::scan::{Json, Scanner};
 
@@ -97,6 +97,32 @@ impl Stored {
             });
         }
         self.assemble(parse)
+    }
+
+    /// Makes a copy of `new` out of its previous version, if only their parts differ and spec and
+    /// status have their defaults. The copy holds on to no text but the stored one of `new`.
+    pub fn recycle(mut old: Object, new: &Object) -> Option<Object> {
+        old.set_resource_version(new.resource_version()?);
+        if !new.is_shared() || old.tree != new.tree {
+            return None;
+        }
+
+        let stored = Self::of(new);
+        let mut shared = Shared::default();
+        for (part, place) in stored.parts() {
+            if part != Part::ManagedFields && !place.has_defaults {
+                return None;
+            }
+            let text: &str = new.part_text(part)?;
+            let slot = if std::ptr::eq(text, &stored.text[place.bytes.clone()]) {
+                new.slot(part)?.clone()
+            } else {
+                Slot::of_text(stored.text.slice(place.bytes.clone()), place.has_defaults)
+            };
+            shared.slots[part as usize] = Some(slot);
+        }
+        **old.shared.as_mut()? = shared;
+        Some(old)
     }
 
     fn assemble(&self, parse: &mut dyn FnMut(&str) -> Option<Value>) -> Option<Object> {
