@@ -5,9 +5,11 @@
 //! While a call is in flight, the next batch collects reads until it ends, or for [`LINGER`].
 //! So batches grow with the load, and a lone read does not wait.
 
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -65,10 +67,12 @@ async fn run(channel: Connection, mut queued: mpsc::Receiver<Get>) {
         batch.extend(std::iter::from_fn(|| queued.try_recv().ok()).take(room));
 
         let (keys, replies) = batch.drain(..).unzip();
-        let mut current = Box::pin(call(channel.clone(), keys, replies));
+        // A panic fails the reads of its batch, and no later ones.
+        let current = AssertUnwindSafe(call(channel.clone(), keys, replies));
+        let mut current = Box::pin(current.catch_unwind());
         tokio::select! {
             biased;
-            () = &mut current => continue,
+            _ = &mut current => continue,
             () = linger(&mut queued, &mut batch) => {}
         }
 
@@ -96,5 +100,26 @@ async fn call(channel: Connection, keys: Vec<Bytes>, replies: Vec<oneshot::Sende
         };
         // The caller may have given up.
         let _ = reply.send(found);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use crate::Store;
+
+    #[tokio::test]
+    async fn a_read_is_sent_after_a_call_has_panicked() {
+        static CALLS: AtomicUsize = AtomicUsize::new(0);
+        let store = Store::from_handler(|_| {
+            CALLS.fetch_add(1, Ordering::Relaxed);
+            panic!("a bug in a call")
+        });
+
+        for calls in 1..=2 {
+            store.get("key").await.expect_err("the call panics");
+            assert_eq!(CALLS.load(Ordering::Relaxed), calls);
+        }
     }
 }
