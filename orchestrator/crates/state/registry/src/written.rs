@@ -95,6 +95,7 @@ impl LastWritten {
         if all.newer_bytes + bytes <= DECODED_BYTES_MAX
             && let Some(version) = all.newer.get_mut(path)
             && Some(version.revision) == revision
+            && version.value.as_str().len() <= DECODED_VALUE_BYTES_MAX
         {
             version.decoded = Some(decoded);
             version.bytes += bytes;
@@ -264,6 +265,11 @@ mod tests {
         assert_eq!(kept(object("b", 7, 2), 2), None, "other metadata");
         assert_eq!(kept(object("a", 7, 2), 3), None, "written again");
         assert_eq!(kept(object("a", 7, 1), 1), None, "a dry run");
+
+        let mut grown = object("a", 7, 2);
+        grown.set("/spec", "x".repeat(DECODED_VALUE_BYTES_MAX));
+        grown.share_defaulted();
+        assert_eq!(kept(grown, 2), None, "no longer small");
     }
 
     #[test]
