@@ -43,13 +43,13 @@ pub struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    /// `has_conditions`: upstream reads `object` and `oldObject` by their Go types only in and after
-    /// a match condition or a validation.
+    /// `has_typed_objects`: upstream reads `object` and `oldObject` by their Go types, as it does
+    /// everywhere but in a mutating policy without match conditions.
     fn evaluator(
         &self,
         budget: usize,
         variables: &'a [(String, Program)],
-        has_conditions: bool,
+        has_typed_objects: bool,
     ) -> Evaluator<'a> {
         let mut evaluator = Evaluator::new(budget, variables);
         let request = self.request;
@@ -63,7 +63,7 @@ impl<'a> Input<'a> {
         for (name, json) in objects.into_iter().chain([("request", request)]) {
             let value = evaluator.import(json, &Value::Null);
             let is_object = matches!(name, "object" | "oldObject");
-            if name == "request" || (is_built_in(json) && (has_conditions || !is_object)) {
+            if name == "request" || (is_built_in(json) && (has_typed_objects || !is_object)) {
                 evaluator.mark_typed(&value);
             }
             evaluator.bind(name, value);
@@ -92,21 +92,26 @@ impl Conditions {
         )
     }
 
-    /// Whether all conditions are true. A false condition outweighs errors in the others.
+    /// Whether all conditions are true. A false condition outweighs errors in the others, but not
+    /// an exceeded budget.
     pub fn matches(&self, input: Input<'_>) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
         }
         let mut evaluator = input.evaluator(cel::CONDITIONS_BUDGET, &[], true);
         let mut errors = Vec::new();
+        let mut all_hold = true;
         for condition in &self.0 {
             match evaluator.eval_bool(condition) {
-                Ok(true) => {}
-                Ok(false) => return Ok(false),
+                Ok(holds) => all_hold &= holds,
                 Err(error) => errors.push(failure(condition, &error)),
             }
         }
-        if errors.is_empty() { Ok(true) } else { Err(aggregate(&errors)) }
+
+        if evaluator.is_out_of_budget() {
+            return Err(Error::Budget.to_string());
+        }
+        if all_hold && !errors.is_empty() { Err(aggregate(&errors)) } else { Ok(all_hold) }
     }
 }
 
@@ -193,24 +198,50 @@ impl Policy {
             Ok(true) => {}
             other => return (other.err().map(Denial::error).into_iter().collect(), Vec::new()),
         }
+        let results =
+            self.denials(input).and_then(|denials| Some((denials, self.annotate(input)?)));
+        results.unwrap_or_else(|| (vec![Denial::error(Error::Budget.to_string())], Vec::new()))
+    }
+
+    /// `None` if the validations exceed the budget. As upstream, even unused messages draw on it.
+    fn denials(&self, input: Input<'_>) -> Option<Vec<Denial>> {
         let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, true);
+        let verdicts = Vec::from_iter(self.validations.iter().map(|(program, _)| {
+            evaluator.eval_bool(program).map_err(|error| failure(program, &error))
+        }));
+        if evaluator.is_out_of_budget() {
+            return None;
+        }
+
+        evaluator.begin_reporting();
+        let messages = Vec::from_iter(
+            self.validations.iter().map(|(_, message)| evaluator.message(message.as_ref())),
+        );
+
         let mut denials = Vec::new();
-        let mut annotations = Vec::new();
-        for (index, ((program, message), spec)) in
-            self.validations.iter().zip(list(&self.spec["validations"])).enumerate()
-        {
-            let denial = match evaluator.eval_bool(program) {
+        for (index, (verdict, message)) in verdicts.into_iter().zip(messages).enumerate() {
+            let denial = match verdict {
+                Err(why) => Denial::error(why),
+                Ok(_) if evaluator.is_out_of_budget() => {
+                    Denial::error(format!("failed messageExpression: {}", Error::Budget))
+                }
                 Ok(true) => continue,
-                Ok(false) => denial(spec, evaluator.message(message.as_ref())),
-                Err(error) => Denial::error(failure(program, &error)),
+                Ok(false) => denial(&self.spec["validations"][index], message),
             };
             denials.push(Denial { index, ..denial });
         }
+        Some(denials)
+    }
 
-        if !self.annotations.is_empty() {
-            // As upstream, annotations have a budget of their own.
-            evaluator = input.evaluator(cel::BUDGET, &self.variables, true);
+    /// `None` if the audit annotations exceed their own budget.
+    fn annotate(&self, input: Input<'_>) -> Option<Vec<Annotation<'_>>> {
+        let mut annotations = Vec::new();
+        if self.annotations.is_empty() {
+            return Some(annotations);
         }
+
+        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, true);
+        evaluator.begin_reporting();
         for (key, program) in &self.annotations {
             match evaluator.run(program) {
                 Ok(cel::Value::String(text)) if !text.trim().is_empty() => {
@@ -220,7 +251,7 @@ impl Policy {
                 Err(error) => annotations.push(Err(failure(program, &error))),
             }
         }
-        (denials, annotations)
+        (!evaluator.is_out_of_budget()).then_some(annotations)
     }
 
     /// Applies the `nth` mutation to an object of type `of`.
@@ -281,6 +312,42 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn discarded_results_draw_on_the_budget() {
+        let authorizer = Authorizer::default();
+        let request = json!({"name": "a".repeat(9000)});
+        let input = Input {
+            request: &request,
+            object: None,
+            old: None,
+            namespace: None,
+            params: None,
+            authorizer: &authorizer,
+        };
+        let messages = |spec: Value| {
+            let policy = Object::from_value(json!({"spec": spec})).expect("a map");
+            let (denials, _) = Policy::compile(&policy).validate(input);
+            Vec::from_iter(denials.into_iter().map(|denial| denial.message))
+        };
+
+        // It costs 810,000.
+        let costly = "request.name.contains(request.name)";
+        let after_false = |count: usize| {
+            let texts = std::iter::once("false").chain(std::iter::repeat_n(costly, count));
+            Vec::from_iter(texts.map(|text| json!({"expression": text})))
+        };
+        let exceeded = [Error::Budget.to_string()];
+        assert!(messages(json!({"matchConditions": after_false(3)})).is_empty());
+        assert_eq!(messages(json!({"matchConditions": after_false(4)})), exceeded);
+        assert_eq!(messages(json!({"validations": after_false(12)})), ["failed expression: false"]);
+        assert_eq!(messages(json!({"validations": after_false(13)})), exceeded);
+
+        let holds = json!({"expression": costly, "messageExpression": format!("string({costly})")});
+        assert!(messages(json!({"validations": vec![&holds; 6]})).is_empty());
+        let failed = messages(json!({"validations": vec![&holds; 7]}));
+        assert!(failed[0].starts_with("failed messageExpression"), "{failed:?}");
+    }
 
     #[test]
     fn an_apply_configuration_extends_a_list_unless_the_schema_declares_it_atomic() {

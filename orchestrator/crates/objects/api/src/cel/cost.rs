@@ -70,9 +70,8 @@ pub(super) fn of_loop_step(kind: Macro, body: Option<&Value>, is_constant: bool)
 /// The cost of a macro beyond its range and its items.
 pub(super) fn of_macro(kind: Macro) -> usize {
     match kind {
-        Macro::All | Macro::Exists | Macro::List | Macro::Map | Macro::MapEntry => 1,
         Macro::ExistsOne | Macro::OptMap | Macro::OptFlatMap => 2,
-        Macro::SortBy => 3,
+        _ => 1,
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use kube_cel::cel::objects::Key;
 
+use super::authorizer::REQUEST_RESOURCE;
 use super::compile::{Comprehension, Macro, Node};
 use super::cost;
 use super::library::{lists, quantity};
@@ -95,10 +96,22 @@ impl<'a> Evaluator<'a> {
 
     /// The error of the last expression, if upstream stops it too.
     pub(crate) fn check_cost(&self) -> Outcome<()> {
-        if self.total.cost > self.budget {
+        if self.is_out_of_budget() {
             return Err(Error::Budget);
         }
         if self.own.cost > CALL_LIMIT { Err(Error::CallLimit) } else { Ok(()) }
+    }
+
+    /// Whether upstream's cost has exceeded the budget.
+    pub(crate) fn is_out_of_budget(&self) -> bool {
+        self.total.cost > self.budget
+    }
+
+    /// As upstream, messages and audit annotations evaluate variables anew, and have no authorizer.
+    pub(crate) fn begin_reporting(&mut self) {
+        self.evaluated.clear();
+        self.bound.retain(|(name, _)| !matches!(*name, "authorizer" | REQUEST_RESOURCE));
+        self.declared = self.bound.len();
     }
 
     /// Whether the work has used up the budget, so that every further expression fails.
@@ -346,8 +359,8 @@ impl<'a> Evaluator<'a> {
         }
 
         let outcome = status.and_then(|()| self.function(name, method, &args));
-        // Finding the price may read what the call has not read.
-        if outcome.is_err() || name == "includes" {
+        // Finding the price may read what the call has not read. That of `check` is fixed.
+        if (outcome.is_err() && name != "check") || name == "includes" {
             let walks = cost::TRAVERSALS.contains(&name);
             let mut read = args.iter().filter(|arg| walks || matches!(arg, Value::String(_)));
             read.try_for_each(|arg| self.charge_size(arg))?;
@@ -389,7 +402,7 @@ impl<'a> Evaluator<'a> {
     fn iterate(&mut self, one: &'a Comprehension, pairs: Vec<(Value, Value)>) -> Outcome {
         let mut pairs = pairs.into_iter();
         let results = pairs.by_ref().filter_map(|pair| {
-            Some(self.iteration(one, &pair).transpose()?.map(|result| (pair, result)))
+            Some(self.iteration(one, &pair, false).transpose()?.map(|result| (pair, result)))
         });
         if let Macro::All | Macro::Exists = one.kind {
             let verdict = decide(one.kind == Macro::Exists, results.map(|result| Ok(result?.1)));
@@ -399,9 +412,18 @@ impl<'a> Evaluator<'a> {
             return verdict;
         }
 
-        let results = results.collect::<Outcome<Vec<_>>>()?;
+        let results = results.collect::<Outcome<Vec<_>>>();
+        // As upstream, the items after an error are still evaluated and paid for.
+        for pair in pairs {
+            self.charge(0)?;
+            let _ = self.iteration(one, &pair, true);
+        }
+
+        let results = results?;
         if one.kind == Macro::SortBy {
             let sorting = cost::of_sorting(results.len(), results.first().map(|(_, key)| key));
+            // The list and its keys are read, and then sorted.
+            self.pay(2)?;
             self.pay(if one.has_typed_body.get() == Some(&true) { sorting } else { 1 })?;
         }
         gather(one.kind, results)
@@ -412,6 +434,7 @@ impl<'a> Evaluator<'a> {
         &mut self,
         one: &'a Comprehension,
         (key, item): &(Value, Value),
+        follows_error: bool,
     ) -> Outcome<Option<Value>> {
         self.charge(STEP)?;
         self.pay(cost::of_loop_condition(one.kind))?;
@@ -419,7 +442,12 @@ impl<'a> Evaluator<'a> {
         self.bound
             .extend(one.names.iter().rev().map(String::as_str).zip([item.clone(), key.clone()]));
         let passes = one.filter.as_ref().map_or(Ok(true), |filter| truth(&self.eval(filter)?));
-        let result = passes.and_then(|passes| passes.then(|| self.body(one)).transpose());
+        let result = match passes {
+            // `transformMap` reads its failed result first, and skips the body.
+            Ok(true) if follows_error && one.kind == Macro::Map => self.pay(1).map(|()| None),
+            Ok(true) => self.body(one).map(Some),
+            other => other.map(|_| None),
+        };
         self.bound.truncate(outer);
         result
     }
