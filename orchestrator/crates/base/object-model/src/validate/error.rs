@@ -275,7 +275,7 @@ impl Causes {
 
 /// Adds the errors of another list.
 pub fn append(causes: &mut Causes, other: Causes) {
-    other.0.into_iter().for_each(|cause| causes.push(cause));
+    other.errors.into_iter().for_each(|cause| causes.push(cause));
 }
 
 /// The errors so far.
