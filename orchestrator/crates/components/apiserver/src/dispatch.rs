@@ -247,11 +247,7 @@ impl Server {
         let class = self.flow_control.classify(&actor, &attributes);
         let mut digest =
             RequestDigest { actor: &actor, attributes, verb, path, query: &query, class };
-        if let Some(team) = digest.team() {
-            let longest = options::timeout(&query).unwrap_or(REQUEST_TIMEOUT) / 4;
-            let bucket = self.cpu_time.admit(team, longest).await?;
-            meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"));
-        }
+        self.admit_team(&digest, meter).await?;
         let remote = self.aggregator.find(&route);
         let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
         let body_to_read = if reads_body { Some(&mut body) } else { None };
@@ -296,6 +292,17 @@ impl Server {
             return Box::pin(resource::handle(self, request, permit)).await;
         }
         self.handle_with_deadline(request, sender, admitted, record).await
+    }
+
+    /// Waits until the request's team has CPU time, and charges the team from then on.
+    async fn admit_team(&self, request: &RequestDigest<'_>, meter: &Meter) -> Result<(), Status> {
+        let Some(team) = request.team() else { return Ok(()) };
+        let RequestDigest { verb, query, .. } = *request;
+
+        let longest = options::timeout(query).unwrap_or(REQUEST_TIMEOUT) / 4;
+        let bucket = self.cpu_time.admit(team, longest).await?;
+        meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"));
+        Ok(())
     }
 
     /// Takes a long-running request's permit from the shared pool. A node's watch needs none: it
