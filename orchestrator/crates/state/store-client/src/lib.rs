@@ -485,8 +485,9 @@ mod tests {
     #[test]
     fn endpoints_are_checked_before_use() {
         assert!(matches!(Store::connect(&[], None), Err(StoreError::Config(_))));
-        let bare = ["127.0.0.1:2379".to_owned()];
-        assert!(matches!(Store::connect(&bare, None), Err(StoreError::Config(_))));
+        assert!(matches!(Store::connect(&["/a".to_owned()], None), Err(StoreError::Config(_))));
+        let bare = Endpoint::parse("127.0.0.1:2379", None).expect("a host and a port");
+        assert_eq!(bare.url(), "http://127.0.0.1:2379");
         let https = ["https://127.0.0.1:2379".to_owned()];
         assert!(matches!(Store::connect(&https, None), Err(StoreError::Config(_))));
     }

@@ -66,6 +66,11 @@ impl Endpoint {
                 Transport::Tls(Arc::new(client_config(tls)?).into(), name)
             }
             (Some(_), Some(_)) => Transport::Tcp,
+            // etcd's clients take `host:port` too.
+            (None, Some(_)) => {
+                let scheme = if tls.is_some() { "https" } else { "http" };
+                return Self::try_parse(&format!("{scheme}://{url}"), tls);
+            }
             _ => anyhow::bail!("it must begin with http://, https:// or unix:"),
         };
         Ok(Self { url: url.to_owned(), origin, transport })
