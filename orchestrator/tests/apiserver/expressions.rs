@@ -142,6 +142,24 @@ async fn a_policy_that_cannot_be_evaluated_refuses() {
     api.end().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_match_condition_has_no_namespace_and_types_the_object_for_later_policies() {
+    let Some(api) = Api::start().await else { return };
+    let mutating = POLICIES.splitn(3, "---").last().expect("the mutating policy and its binding");
+    let earlier = |condition: &str| {
+        let more = format!("Never\n  matchConditions: [{{name: a, expression: '{condition}'}}]");
+        mutating.replace("more", "earlier").replace("Never", &more)
+    };
+    api.apply(&[], &earlier("namespaceObject == null")).await.failed("is always null");
+
+    let compares = mutating.replace("string(object.spec.replicas)", "string(object.spec == 1)");
+    api.apply(&[], &compares).await.succeeded();
+    api.line("create deployment a --image=x").await;
+    api.apply(&[], &earlier("false")).await.succeeded();
+    api.may_not("admin", "create deployment b --image=x", "no such overload").await;
+    api.end().await;
+}
+
 const RANGES: &str = r#"
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition

@@ -6,6 +6,7 @@
 
 mod environment;
 mod matching;
+mod pass;
 mod policy;
 pub mod review;
 mod type_checking;
@@ -17,6 +18,7 @@ use serde_json::Value;
 pub(crate) use self::environment::Environment;
 pub use self::matching::Attributes;
 pub(crate) use self::matching::Criteria;
+pub use self::pass::Pass;
 pub(crate) use self::policy::Conditions;
 pub use self::policy::{Denial, Input, Policy, declared};
 pub use self::type_checking::type_checking;

@@ -2,13 +2,22 @@
 
 use serde_json::Value;
 
-use super::{Environment, list};
+use super::{Environment, Pass, list};
 use crate::Object;
 use crate::cel::{self, Authorizer, Error, Evaluator, Program};
 use crate::managed::Type;
-use crate::patch;
 use crate::status::aggregate;
 use crate::validate::error::text;
+use crate::{patch, schema};
+
+/// The fields of `request` that are structs, with their types.
+const REQUEST_STRUCTS: [(&str, &str); 5] = [
+    ("kind", "GroupVersionKind"),
+    ("requestKind", "GroupVersionKind"),
+    ("resource", "GroupVersionResource"),
+    ("requestResource", "GroupVersionResource"),
+    ("userInfo", "io.k8s.api.authentication.v1.UserInfo"),
+];
 
 /// The CEL variables available to a webhook or to a policy's `spec`.
 pub fn declared(spec: &Value) -> Vec<&'static str> {
@@ -43,13 +52,11 @@ pub struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    /// `has_typed_objects`: upstream reads `object` and `oldObject` by their Go types, as it does
-    /// everywhere but in a mutating policy without match conditions.
     fn evaluator(
         &self,
         budget: usize,
         variables: &'a [(String, Program)],
-        has_typed_objects: bool,
+        pass: Pass,
     ) -> Evaluator<'a> {
         let mut evaluator = Evaluator::new(budget, variables);
         let request = self.request;
@@ -60,14 +67,25 @@ impl<'a> Input<'a> {
             ("params", self.params),
         ];
         let objects = objects.map(|(name, one)| (name, one.map_or(&Value::Null, Object::as_value)));
-        for (name, json) in objects.into_iter().chain([("request", request)]) {
+        for (name, json) in objects {
             let value = evaluator.import(json, &Value::Null);
-            let is_object = matches!(name, "object" | "oldObject");
-            if name == "request" || (is_built_in(json) && (has_typed_objects || !is_object)) {
-                evaluator.mark_typed(&value);
+            if pass.is_typed(name)
+                && let Some(definition) = definition_of(json)
+            {
+                evaluator.mark_struct(&value, definition);
             }
             evaluator.bind(name, value);
         }
+
+        let value = evaluator.import(request, &Value::Null);
+        evaluator.mark_struct(&value, "AdmissionRequest");
+        for (name, definition) in REQUEST_STRUCTS {
+            if let Some(field) = cel::field(&value, name) {
+                evaluator.mark_struct(field, definition);
+            }
+        }
+        evaluator.bind("request", value);
+
         let resource = ["group", "resource"].map(|name| (name, text(&request["resource"], name)));
         let rest = ["subResource", "namespace", "name"].map(|name| (name, text(request, name)));
         let own =
@@ -95,10 +113,18 @@ impl Conditions {
     /// Whether all conditions are true. A false condition outweighs errors in the others, but not
     /// an exceeded budget.
     pub fn matches(&self, input: Input<'_>) -> Result<bool, String> {
-        if self.0.is_empty() {
+        self.matches_in(Pass::TYPED, input)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn matches_in(&self, pass: Pass, input: Input<'_>) -> Result<bool, String> {
+        if self.is_empty() {
             return Ok(true);
         }
-        let mut evaluator = input.evaluator(cel::CONDITIONS_BUDGET, &[], true);
+        let mut evaluator = input.evaluator(cel::CONDITIONS_BUDGET, &[], pass);
         let mut errors = Vec::new();
         let mut all_hold = true;
         for condition in &self.0 {
@@ -205,7 +231,7 @@ impl Policy {
 
     /// `None` if the validations exceed the budget. As upstream, even unused messages draw on it.
     fn denials(&self, input: Input<'_>) -> Option<Vec<Denial>> {
-        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, true);
+        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, Pass::TYPED);
         let verdicts = Vec::from_iter(self.validations.iter().map(|(program, _)| {
             evaluator.eval_bool(program).map_err(|error| failure(program, &error))
         }));
@@ -240,7 +266,7 @@ impl Policy {
             return Some(annotations);
         }
 
-        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, true);
+        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, Pass::TYPED);
         evaluator.begin_reporting();
         for (key, program) in &self.annotations {
             match evaluator.run(program) {
@@ -254,7 +280,7 @@ impl Policy {
         (!evaluator.is_out_of_budget()).then_some(annotations)
     }
 
-    /// Applies the `nth` mutation to an object of type `of`.
+    /// Applies the `nth` mutation to an object of type `of`, as if no other policy had run.
     pub fn mutate(
         &self,
         nth: usize,
@@ -262,10 +288,22 @@ impl Policy {
         object: &Object,
         input: Input<'_>,
     ) -> Result<Object, String> {
+        let mut pass = Pass::default();
+        pass.note_policy(self);
+        self.mutate_in(pass, nth, of, object, input)
+    }
+
+    pub(super) fn mutate_in(
+        &self,
+        pass: Pass,
+        nth: usize,
+        of: Type<'_>,
+        object: &Object,
+        input: Input<'_>,
+    ) -> Result<Object, String> {
         let (program, is_patch) = &self.mutations[nth];
         let input = Input { object: Some(object), ..input };
-        let mut evaluator =
-            input.evaluator(cel::BUDGET, &self.variables, !self.conditions.0.is_empty());
+        let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, pass);
         let result = evaluator.run(program).map_err(|error| failure(program, &error))?;
         let made = evaluator.export(&result).map_err(|error| failure(program, &error))?;
         evaluator.check_type_names(&result)?;
@@ -284,10 +322,15 @@ impl Policy {
     }
 }
 
-fn is_built_in(object: &Value) -> bool {
-    let group = text(object, "apiVersion").split_once('/').map_or("", |(group, _)| group);
-    let name = text(object, "kind");
-    crate::kinds::built_in().any(|kind| kind.kind == name && kind.group == group)
+/// The name of a built-in object's definition in the schema.
+fn definition_of(object: &Value) -> Option<&'static str> {
+    let api_version = object["apiVersion"].as_str()?;
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let wanted = [group, version, text(object, "kind")];
+    schema::definitions()
+        .iter()
+        .find(|(_, definition)| definition.kinds.iter().any(|kind| *kind == wanted))
+        .map(|(name, _)| name.as_str())
 }
 
 fn denial(validation: &Value, computed: Option<String>) -> Denial {
@@ -347,6 +390,39 @@ mod tests {
         assert!(messages(json!({"validations": vec![&holds; 6]})).is_empty());
         let failed = messages(json!({"validations": vec![&holds; 7]}));
         assert!(failed[0].starts_with("failed messageExpression"), "{failed:?}");
+    }
+
+    #[test]
+    fn structs_of_built_in_kinds_are_compared_by_their_types() {
+        let container = |memory: &str| json!({"securityContext": {}, "resources": {"limits": {"memory": memory}}});
+        let containers = ["1Ki", "1024", "1k"].map(container);
+        let spec = json!({"securityContext": {}, "containers": containers});
+        let pod = Object::from_value(json!({"apiVersion": "v1", "kind": "Pod", "spec": spec}));
+        let input = Input {
+            request: &json!({}),
+            object: pod.as_ref(),
+            old: None,
+            namespace: None,
+            params: None,
+            authorizer: &Authorizer::default(),
+        };
+
+        for (text, expected) in [
+            ("c[0] == c[1]", Some(true)),
+            ("c[0] == c[2]", Some(false)),
+            ("c[0].resources in [c[1].resources]", Some(true)),
+            ("c[0].resources.limits == c[1].resources.limits", Some(false)),
+            ("c[0].resources == {'limits': {'memory': '1024'}}", Some(false)),
+            ("c[0].resources == {'limits': 1}", None),
+            ("c[0].resources == {'limits': null}", None),
+            ("c == [1, 1, 1]", Some(false)),
+            ("object.spec.securityContext == c[0].securityContext", Some(false)),
+            ("object.spec.securityContext == {}", Some(true)),
+        ] {
+            let expression = format!("[object.spec.containers].all(c, {text})");
+            let spec = json!({"matchConditions": [{"expression": expression}]});
+            assert_eq!(Conditions::compile(&spec).matches(input).ok(), expected, "{text}");
+        }
     }
 
     #[test]

@@ -3,12 +3,16 @@
 //! As upstream, the left operand decides: a value of one of Kubernetes' own types has no answer for
 //! a right operand of another type. Then `==` fails, `!=` is true, and a search goes on.
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
+
+use kube_cel::cel::objects::Map;
 
 use super::library::quantity;
 use super::object::Object;
 use super::value::{self, as_optional, downcast};
 use super::{Evaluator, Outcome, Value, authorizer};
+use crate::schema;
 
 /// `None` if the operands cannot be compared.
 type Answer = Option<bool>;
@@ -105,7 +109,62 @@ impl Evaluator<'_> {
         Ok(Some(a == b))
     }
 
+    /// Whether two structs of one definition are semantically equal, as `1Ki` and `1024` are.
+    fn is_same_struct(&mut self, definition: &str, a: &Map, b: &Map) -> Outcome<bool> {
+        self.charge(a.map.len())?;
+        let absent = Value::Null;
+        for key in BTreeSet::from_iter(a.map.keys().chain(b.map.keys())) {
+            let [ours, theirs] = [a, b].map(|fields| fields.map.get(key).unwrap_or(&absent));
+            if self.is_equal(ours, theirs)? {
+                continue;
+            }
+
+            // Nested structs have just been compared semantically.
+            let name = key.to_string();
+            let nested = schema::field(definition, &name).and_then(|field| field.shape.reference());
+            if nested.is_some() && !ours.is_zero() && !theirs.is_zero() {
+                return Ok(false);
+            }
+            if !schema::semantic_eq_as(
+                definition,
+                &name,
+                &self.export(ours)?,
+                &self.export(theirs)?,
+            ) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// A struct equals no struct of another type. Against a map, the first unequal field answers.
+    fn compare_struct(&mut self, definition: &str, a: &Map, right: &Value) -> Outcome<Answer> {
+        let Value::Map(b) = right else { return Ok(None) };
+        if let Some(other) = self.marks.struct_name(right) {
+            return Ok(Some(definition == other && self.is_same_struct(definition, a, b)?));
+        }
+        if a.map.len() != b.map.len() {
+            return Ok(Some(false));
+        }
+
+        self.charge(a.map.len())?;
+        for (key, ours) in value::entries(a) {
+            let Some(theirs) = b.map.get(&key) else { return Ok(Some(false)) };
+            let answer = self.compare(&ours, theirs)?;
+            if answer != Some(true) {
+                return Ok(answer);
+            }
+        }
+        Ok(Some(true))
+    }
+
     fn compare_collections(&mut self, left: &Value, right: &Value) -> Outcome<Answer> {
+        if let Value::Map(fields) = left
+            && let Some(definition) = self.marks.struct_name(left)
+        {
+            return self.compare_struct(definition, fields, right);
+        }
+
         let mut has_all_answers = true;
         match (left, right) {
             (Value::List(a), Value::List(b)) if a.len() == b.len() => {

@@ -4,12 +4,16 @@
 //! a map must therefore not copy it.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kube_cel::cel::objects::Key;
 
 use super::{Evaluator, Outcome, Value, escape, value};
+use crate::schema::{self, Shape};
+
+/// Lists and maps by their address. A map that is a struct has the name of its definition.
+type Typed = BTreeMap<usize, Option<&'static str>>;
 
 /// A set of lists and maps. Holding a value reserves its address.
 #[derive(Debug, Default)]
@@ -31,16 +35,37 @@ pub(super) struct Marks {
     pub(super) escaped: Marked,
     /// The results of `+` that cel-go holds as a pair of lists, where that can matter.
     pub(super) joined: Marked,
-    typed_roots: Vec<Value>,
+    typed_roots: Vec<(Value, Option<&'static str>)>,
     /// The lists and maps within `typed_roots`. Few expressions need them.
-    typed: OnceCell<BTreeSet<usize>>,
+    typed: OnceCell<Typed>,
 }
 
 impl Marks {
-    /// Whether a list or a map is part of a value given to [`Evaluator::mark_typed`].
+    /// Whether upstream reads a list or a map by its schema or its Go type.
     pub(super) fn is_typed(&self, one: &Value) -> bool {
-        let all = || self.typed_roots.iter().flat_map(parts).filter_map(address).collect();
-        address(one).is_some_and(|address| self.typed.get_or_init(all).contains(&address))
+        address(one).is_some_and(|address| self.typed().contains_key(&address))
+    }
+
+    /// The definition of a map that is a Go struct upstream.
+    pub(super) fn struct_name(&self, one: &Value) -> Option<&'static str> {
+        // The rules of a CRD have no structs, and need not pay for the index.
+        if self.typed_roots.first().is_none_or(|(_, name)| name.is_none()) {
+            return None;
+        }
+        *self.typed().get(&address(one)?)?
+    }
+
+    fn typed(&self) -> &Typed {
+        self.typed.get_or_init(|| {
+            let mut typed = Typed::new();
+            for (root, definition) in &self.typed_roots {
+                match *definition {
+                    Some(name) => index_struct(root, name, &mut typed),
+                    None => typed.extend(parts(root).filter_map(address).map(|at| (at, None))),
+                }
+            }
+            typed
+        })
     }
 
     /// A field of a map, by its name in expressions.
@@ -85,10 +110,17 @@ impl Marks {
 }
 
 impl Evaluator<'_> {
-    /// Notes that upstream reads a value by its schema or its Go type. The lists and maps in it are
+    /// Notes that upstream reads a value by the schema of its CRD. The lists and maps in it are
     /// then Kubernetes' own, whose `==` and `+` differ from cel-go's.
     pub(crate) fn mark_typed(&mut self, root: &Value) {
-        self.marks.typed_roots.push(root.clone());
+        self.marks.typed_roots.push((root.clone(), None));
+        self.marks.typed.take();
+    }
+
+    /// Like [`Self::mark_typed`], for a Go struct. Its parts get their types from the named
+    /// definition, if the built-in schema has it.
+    pub(crate) fn mark_struct(&mut self, root: &Value, definition: &'static str) {
+        self.marks.typed_roots.push((root.clone(), Some(definition)));
         self.marks.typed.take();
     }
 
@@ -109,6 +141,35 @@ impl Evaluator<'_> {
         self.marks.joined.insert(&joined);
         Ok(joined)
     }
+}
+
+fn index_struct(one: &Value, name: &'static str, typed: &mut Typed) {
+    let definition = schema::get(name);
+    // Upstream reads a type with an encoding of its own, such as `FieldsV1`, as JSON.
+    if definition.is_some_and(|definition| definition.opaque) {
+        return;
+    }
+
+    typed.extend(address(one).map(|address| (address, Some(name))));
+    for (key, field) in definition.into_iter().flat_map(|definition| &definition.fields) {
+        if let Some(part) = value::field(one, key) {
+            index_part(part, &field.shape, typed);
+        }
+    }
+}
+
+fn index_part(one: &Value, shape: &'static Shape, typed: &mut Typed) {
+    match (one, shape) {
+        (_, Shape::Ref(name)) => return index_struct(one, name, typed),
+        (Value::List(items), Shape::List(of)) => {
+            items.iter().for_each(|item| index_part(item, of, typed));
+        }
+        (Value::Map(entries), Shape::Map(of)) => {
+            entries.map.values().for_each(|entry| index_part(entry, of, typed));
+        }
+        _ => return,
+    }
+    typed.extend(address(one).map(|address| (address, None)));
 }
 
 fn address(one: &Value) -> Option<usize> {

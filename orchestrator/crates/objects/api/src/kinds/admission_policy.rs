@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::webhook::{self, GROUP};
-use crate::admission::Environment;
+use crate::admission::{Environment, declared};
+use crate::cel::Program;
 use crate::defaults::{each, ensure, fill_unset, inner};
 use crate::table::{Layout, age, column, name, number};
 use crate::validate::error::{Causes, Path, items, list, text};
@@ -82,6 +83,7 @@ impl Validation for Policies {
             Some(one) => resources(one, &field, self, causes),
         }
         webhook::conditions(spec, &path, causes);
+        refuse_namespace_in_conditions(spec, &path, causes);
         let environment = variables(spec, &path, causes);
         let expression =
             |owner: &Value, field: &str, results: &[&str], path: &Path, causes: &mut Causes| {
@@ -144,6 +146,19 @@ impl_defaults!(Policies: CreateStrategy, DeleteStrategy, Allocation);
 
 /// Checks the expression in a field of a value, given the types that its result may have.
 type Expression<'a> = &'a dyn Fn(&Value, &str, &[&str], &Path, &mut Causes);
+
+/// The match conditions of a stored policy see the namespace, where upstream's see null.
+fn refuse_namespace_in_conditions(spec: &Value, path: &Path, causes: &mut Causes) {
+    let why = "namespaceObject is always null in the match conditions of Kubernetes; use \
+               spec.matchConstraints.namespaceSelector or request.namespace, or move the test \
+               into a validation or a mutation";
+    for (path, condition) in items(spec, "matchConditions", path) {
+        let given = text(condition, "expression");
+        if Program::compile(given, &declared(spec)).uses("namespaceObject") {
+            causes.invalid(&path.child("expression"), given, why);
+        }
+    }
+}
 
 /// Validates the variables, each of which may use those before it.
 fn variables(spec: &Value, path: &Path, causes: &mut Causes) -> Environment {

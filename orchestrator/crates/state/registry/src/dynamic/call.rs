@@ -6,7 +6,7 @@ use super::Admission;
 use super::audit::Invocation;
 use crate::client_request::ClientRequest;
 use crate::protobuf;
-use api::admission::{Action, Attributes, Hook, Input, review};
+use api::admission::{Action, Attributes, Hook, Input, Pass, review};
 use api::managed::{MANAGED_FIELDS, Managers};
 use api::patch::{self, Patch};
 use api::{Kind, Object, Status, decode, schema};
@@ -103,9 +103,13 @@ impl HookCall<'_> {
     }
 
     /// The new object in the writer's version, if the hook changes it.
-    pub(super) async fn mutate(self, invocation: Invocation) -> Result<Option<Object>, Status> {
+    pub(super) async fn mutate(
+        self,
+        invocation: Invocation,
+        pass: &mut Pass,
+    ) -> Result<Option<Object>, Status> {
         let mutated = match &self.hook.action {
-            Action::Policy(policy) => self.mutate_by(policy).await?,
+            Action::Policy(policy) => self.mutate_by(policy, pass).await?,
             Action::Webhook(_) => self.mutate_by_webhook(invocation).await?,
         };
         let Admission { registry, attributes, .. } = self.admission;

@@ -11,7 +11,7 @@ mod call;
 mod config;
 mod policy;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -25,7 +25,7 @@ use self::config::Hooks;
 use super::client_request::ClientRequest;
 use super::write::Write;
 use super::{Actor, DeleteOptions, Registry, Subresource, Warnings, WriteOptions};
-use api::admission::{Action, Attributes, Hook};
+use api::admission::{Action, Attributes, Hook, Pass};
 use api::cel::Authorizer;
 use api::kinds::{ADMISSION_GROUP, LEASE, NAMESPACE, NODE};
 use api::{Key, Kind, Object, Status, lifecycle};
@@ -70,6 +70,10 @@ impl Rounds {
 
 pub(super) fn is_policy_or_binding(kind: &Kind) -> bool {
     kind.group == ADMISSION_GROUP && !kind.kind.ends_with("WebhookConfiguration")
+}
+
+fn is_conditional_policy(hook: &Hook) -> bool {
+    matches!(&hook.action, Action::Policy(policy) if policy.spec["matchConditions"].is_array())
 }
 
 /// Whether a write passes although a policy or webhook cannot be decoded. The API server must get
@@ -216,14 +220,22 @@ impl Admission<'_> {
         let round = rounds.finished;
         let first_webhook = self.hooks.mutating.len() - self.hooks.configuration_names.len();
         let mut mutated = None;
+        let mut passes = BTreeMap::<Option<String>, Pass>::new();
         for (nth, hook) in self.hooks.mutating.iter().enumerate() {
-            if round > 0 && !rounds.again.contains(&nth) {
+            let is_skipped = round > 0 && !rounds.again.contains(&nth);
+            if is_skipped && !is_conditional_policy(hook) {
                 continue;
             }
             let current = mutated.as_ref().or(new);
             let Some(call) = Box::pin(self.call(hook, old, current)).await? else { continue };
+            let pass = passes.entry(call.kind.map(|kind| kind.version.clone())).or_default();
+            if is_skipped {
+                Box::pin(call.skip(pass)).await;
+                continue;
+            }
+
             let invocation = Invocation { round, index: nth.saturating_sub(first_webhook) };
-            if let Some(changed) = Box::pin(call.mutate(invocation)).await? {
+            if let Some(changed) = Box::pin(call.mutate(invocation, pass)).await? {
                 mutated = Some(changed);
                 rounds.note_change();
             }

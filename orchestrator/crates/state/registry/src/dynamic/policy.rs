@@ -7,7 +7,7 @@ use super::call::HookCall;
 use crate::annotations::annotate;
 use crate::write::Write;
 use crate::{Actor, ListOptions};
-use api::admission::{Denial, Input, Policy};
+use api::admission::{Action, Denial, Input, Pass, Policy};
 use api::cel::Check;
 use api::managed::Type;
 use api::status::Cause;
@@ -171,7 +171,20 @@ impl HookCall<'_> {
         verdict
     }
 
-    pub(super) async fn mutate_by(&self, policy: &Policy) -> Result<Option<Object>, Status> {
+    /// Passes a policy that is not reinvoked. Upstream still evaluates its match conditions.
+    pub(super) async fn skip(&self, pass: &mut Pass) {
+        if let Action::Policy(policy) = &self.hook.action
+            && self.params(policy).await.is_ok_and(|params| !params.is_empty())
+        {
+            pass.note_policy(policy);
+        }
+    }
+
+    pub(super) async fn mutate_by(
+        &self,
+        policy: &Policy,
+        pass: &mut Pass,
+    ) -> Result<Option<Object>, Status> {
         let (admission, Some(mut object)) = (self.admission, self.new.clone()) else {
             return Ok(None);
         };
@@ -179,13 +192,17 @@ impl HookCall<'_> {
         let of = self.kind.map_or(Type::Deduced, Type::of);
         for params in self.params(policy).await? {
             let input = Input { namespace, params: params.as_ref(), ..self.input() };
-            let hold = || policy.conditions.matches(Input { object: Some(&object), ..input });
+            pass.note_policy(policy);
+            let hold = || pass.matches(policy, Input { object: Some(&object), ..input });
             let hold = admission.evaluate(hold).await?;
             if !hold.or_else(|why| self.deny(policy, &Denial::error(why)).map(|()| false))? {
                 continue;
             }
             for nth in 0..policy.mutations.len() {
-                match admission.evaluate(|| policy.mutate(nth, of, &object, input)).await? {
+                let outcome =
+                    admission.evaluate(|| pass.mutate(policy, nth, of, &object, input)).await?;
+                pass.note_mutation(outcome.is_ok());
+                match outcome {
                     Ok(mutated) => object = self.normalize_mutated(&object, mutated)?,
                     Err(why) => self.deny(policy, &Denial::error(why))?,
                 }
