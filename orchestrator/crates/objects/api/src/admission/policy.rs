@@ -394,7 +394,8 @@ mod tests {
 
     #[test]
     fn structs_of_built_in_kinds_are_compared_by_their_types() {
-        let container = |memory: &str| json!({"securityContext": {}, "resources": {"limits": {"memory": memory}}});
+        let container =
+            |size: &str| json!({"securityContext": {}, "resources": {"limits": {"memory": size}}});
         let containers = ["1Ki", "1024", "1k"].map(container);
         let spec = json!({"securityContext": {}, "containers": containers});
         let pod = Object::from_value(json!({"apiVersion": "v1", "kind": "Pod", "spec": spec}));
