@@ -322,9 +322,13 @@ impl Policy {
     }
 }
 
-/// The name of a built-in object's definition in the schema.
+/// The name of a built-in object's definition. The schema has none for the options of connections.
 fn definition_of(object: &Value) -> Option<&'static str> {
     let api_version = object["apiVersion"].as_str()?;
+    if api_version == "v1" && text(object, "kind").ends_with("Options") {
+        return Some("ConnectOptions");
+    }
+
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let wanted = [group, version, text(object, "kind")];
     schema::definitions()
@@ -424,6 +428,12 @@ mod tests {
             let spec = json!({"matchConditions": [{"expression": expression}]});
             assert_eq!(Conditions::compile(&spec).matches(input).ok(), expected, "{text}");
         }
+
+        let exec = json!({"apiVersion": "v1", "kind": "PodExecOptions", "command": ["sh"]});
+        let exec = Object::from_value(exec);
+        let input = Input { object: exec.as_ref(), ..input };
+        let spec = json!({"matchConditions": [{"expression": "object.command == 'sh'"}]});
+        Conditions::compile(&spec).matches(input).expect_err("a typed list meets a string");
     }
 
     #[test]

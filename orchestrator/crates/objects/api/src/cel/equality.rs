@@ -35,6 +35,23 @@ impl Evaluator<'_> {
         Ok(false)
     }
 
+    /// `one in list`. In a CRD's rule, an item without an answer fails a search that finds nothing.
+    pub(super) fn is_in(&mut self, one: &Value, list: &Value, items: &[Value]) -> Outcome<Answer> {
+        let may_nest = matches!(items.first(), Some(Value::List(_) | Value::Map(_) | Value::Null));
+        if !may_nest || !self.marks.is_custom(list) {
+            return self.contains(items, one).map(Some);
+        }
+
+        let mut has_all_answers = true;
+        for item in items {
+            match self.equal(item, one)? {
+                Some(true) => return Ok(Some(true)),
+                answer => has_all_answers &= !self.fails_at(list, item, one, answer),
+            }
+        }
+        Ok(has_all_answers.then_some(false))
+    }
+
     /// The first of these indexes whose item equals `one`. Here the item is the left operand.
     pub(super) fn position<'v>(
         &mut self,
@@ -158,6 +175,15 @@ impl Evaluator<'_> {
         Ok(Some(true))
     }
 
+    /// Whether the unequal part `ours` leaves `whole` without an answer. In a CRD's rule, a
+    /// declared list or map does so if it meets a value of another type, even null.
+    fn fails_at(&self, whole: &Value, ours: &Value, theirs: &Value, answer: Answer) -> bool {
+        let meets_null = matches!((ours, theirs), (Value::List(_) | Value::Map(_), Value::Null));
+        (answer.is_none() || meets_null)
+            && self.marks.is_custom(whole)
+            && !self.marks.preserved.contains(ours)
+    }
+
     fn compare_collections(&mut self, left: &Value, right: &Value) -> Outcome<Answer> {
         if let Value::Map(fields) = left
             && let Some(definition) = self.marks.struct_name(left)
@@ -173,6 +199,9 @@ impl Evaluator<'_> {
                     match self.equal(ours, theirs)? {
                         Some(true) => {}
                         _ if unordered && self.contains(b, ours)? => {}
+                        answer if !unordered && self.fails_at(left, ours, theirs, answer) => {
+                            return Ok(None);
+                        }
                         Some(false) => return Ok(Some(false)),
                         None => has_all_answers = false,
                     }
@@ -182,8 +211,10 @@ impl Evaluator<'_> {
                 self.charge(a.map.len())?;
                 for (key, ours) in value::entries(a) {
                     let theirs = b.get(&key).or_else(|| self.marks.entry(right, &key));
-                    match theirs.map_or(Ok(Some(false)), |theirs| self.equal(&ours, theirs))? {
+                    let Some(theirs) = theirs else { return Ok(Some(false)) };
+                    match self.equal(&ours, theirs)? {
                         Some(true) => {}
+                        answer if self.fails_at(left, &ours, theirs, answer) => return Ok(None),
                         Some(false) => return Ok(Some(false)),
                         None => has_all_answers = false,
                     }

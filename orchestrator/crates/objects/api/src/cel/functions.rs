@@ -40,7 +40,9 @@ impl Evaluator<'_> {
                     Ordering::Greater => '>',
                 })
                 .into(),
-            ("@in", [one, Value::List(items)]) => self.contains(items, one)?.into(),
+            ("@in", [one, list @ Value::List(items)]) => {
+                self.is_in(one, list, items)?.ok_or(Error::Overload)?.into()
+            }
             ("includes", [Value::List(items), one]) => {
                 self.position(items.iter().enumerate(), one)?.is_some().into()
             }

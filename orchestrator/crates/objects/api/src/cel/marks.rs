@@ -35,6 +35,8 @@ pub(super) struct Marks {
     pub(super) escaped: Marked,
     /// The results of `+` that cel-go holds as a pair of lists, where that can matter.
     pub(super) joined: Marked,
+    /// The outermost lists and maps to which the schema of a CRD gives no type.
+    pub(super) preserved: Marked,
     typed_roots: Vec<(Value, Option<&'static str>)>,
     /// The lists and maps within `typed_roots`. Few expressions need them.
     typed: OnceCell<Typed>,
@@ -46,10 +48,19 @@ impl Marks {
         address(one).is_some_and(|address| self.typed().contains_key(&address))
     }
 
+    /// Whether a list or a map is part of the value that a CRD's rule checks.
+    pub(super) fn is_custom(&self, one: &Value) -> bool {
+        !self.has_structs() && self.is_typed(one)
+    }
+
+    fn has_structs(&self) -> bool {
+        self.typed_roots.first().is_some_and(|(_, name)| name.is_some())
+    }
+
     /// The definition of a map that is a Go struct upstream.
     pub(super) fn struct_name(&self, one: &Value) -> Option<&'static str> {
         // The rules of a CRD have no structs, and need not pay for the index.
-        if self.typed_roots.first().is_none_or(|(_, name)| name.is_none()) {
+        if !self.has_structs() {
             return None;
         }
         *self.typed().get(&address(one)?)?
@@ -118,7 +129,7 @@ impl Evaluator<'_> {
     }
 
     /// Like [`Self::mark_typed`], for a Go struct. Its parts get their types from the named
-    /// definition, if the built-in schema has it.
+    /// definition, if the built-in schema has it. Otherwise only its own lists are typed.
     pub(crate) fn mark_struct(&mut self, root: &Value, definition: &'static str) {
         self.marks.typed_roots.push((root.clone(), Some(definition)));
         self.marks.typed.take();
@@ -151,6 +162,10 @@ fn index_struct(one: &Value, name: &'static str, typed: &mut Typed) {
     }
 
     typed.extend(address(one).map(|address| (address, Some(name))));
+    if let (None, Value::Map(fields)) = (definition, one) {
+        let lists = fields.map.values().filter(|field| matches!(field, Value::List(_)));
+        typed.extend(lists.filter_map(address).map(|address| (address, None)));
+    }
     for (key, field) in definition.into_iter().flat_map(|definition| &definition.fields) {
         if let Some(part) = value::field(one, key) {
             index_part(part, &field.shape, typed);

@@ -128,6 +128,29 @@ fn nested_type_names_must_match_their_fields_where_upstream_checks_them() {
 }
 
 #[test]
+fn a_nested_value_of_another_type_fails_a_comparison_only_if_it_is_declared() {
+    let item = json!({"type": "object", "properties": {"known": {"type": "array"}}});
+    let schema = json!({"type": "array", "items": item});
+    let items = json!([{"known": [1]}, {"unknown": [[1]]}, {"unknown": [1]}]);
+    for (text, expected) in [
+        ("self == [1, 1, 1]", None),
+        ("1 in self", None),
+        ("self[2] in self", Some(true)),
+        ("self != [1, 1, 1]", Some(true)),
+        ("self[0] == {'known': 1}", None),
+        ("self[0] == {'known': null}", None),
+        ("self[0] == {'known': ['a']}", Some(false)),
+        ("self[1] == self[2]", Some(false)),
+    ] {
+        let program = Program::compile(text, &DECLARED);
+        let mut evaluator = Evaluator::new(BUDGET, &[]);
+        let items = evaluator.import(&items, &schema);
+        evaluator.bind("self", items);
+        assert_eq!(evaluator.eval_bool(&program).ok(), expected, "{text}");
+    }
+}
+
+#[test]
 fn evaluation_costs_what_it_costs_upstream() {
     let object = json!({
         "data": {"a": "a", "s": "ü".repeat(25)}, "metadata": {"finalizers": ["a/a", "a/b", "a/c"]},

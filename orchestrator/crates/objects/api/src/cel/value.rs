@@ -36,7 +36,10 @@ impl Evaluator<'_> {
             Json::String(text) => formatted(text, schema).unwrap_or_else(|| text.as_str().into()),
             Json::Array(items) => {
                 let items: Arc<Vec<_>> = Arc::new(
-                    items.iter().map(|item| self.convert(item, &schema["items"], shared)).collect(),
+                    items
+                        .iter()
+                        .map(|item| self.convert_part(item, schema, &schema["items"], shared))
+                        .collect(),
                 );
                 if matches!(schema["x-kubernetes-list-type"].as_str(), Some("set" | "map")) {
                     let keys =
@@ -51,10 +54,11 @@ impl Evaluator<'_> {
             Json::Object(fields) => {
                 let object = map(fields.iter().filter_map(|(name, value)| {
                     let named = schema["properties"].get(name);
-                    let schema = named.unwrap_or_else(|| &schema["additionalProperties"]);
+                    let own = named.unwrap_or_else(|| &schema["additionalProperties"]);
                     // A field that is null is absent.
-                    (named.is_none() || !value.is_null())
-                        .then(|| (name.as_str().into(), self.convert(value, schema, shared)))
+                    (named.is_none() || !value.is_null()).then(|| {
+                        (name.as_str().into(), self.convert_part(value, schema, own, shared))
+                    })
                 }));
                 if schema["properties"].is_object()
                     && fields.keys().any(|name| escape::is_needed(name))
@@ -64,6 +68,21 @@ impl Evaluator<'_> {
                 object
             }
         }
+    }
+
+    /// Converts an item or a field of a value whose schema is `outer`.
+    fn convert_part(
+        &mut self,
+        json: &Json,
+        outer: &Json,
+        schema: &Json,
+        shared: &mut BTreeMap<usize, Keys>,
+    ) -> Value {
+        let part = self.convert(json, schema, shared);
+        if !outer.is_null() && schema["type"].is_null() {
+            self.marks.preserved.insert(&part);
+        }
+        part
     }
 
     /// The result of an expression as JSON.

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::Admission;
 use super::audit::Invocation;
+use super::{Admission, with_zero_values};
 use crate::client_request::ClientRequest;
 use crate::protobuf;
 use api::admission::{Action, Attributes, Hook, Input, Pass, review};
@@ -45,12 +45,7 @@ impl Admission<'_> {
             }
         }
         let original = objects[1].clone();
-        // Patches and expressions count on `resources: {}` and the like.
-        objects
-            .iter_mut()
-            .flatten()
-            .for_each(|object| protobuf::as_go_writes(object.as_value_mut()));
-        let [old, new] = objects;
+        let [old, new] = objects.map(|object| object.map(with_zero_values));
         let request = self.request(version, sent, new.as_ref().or(old.as_ref()).unwrap_or(sent));
         let call = HookCall { admission: self, hook, kind, new, old, sent: original, request };
         let Action::Webhook(conditions) = &hook.action else { return Ok(Some(call)) };

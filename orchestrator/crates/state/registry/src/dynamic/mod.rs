@@ -72,6 +72,12 @@ pub(super) fn is_policy_or_binding(kind: &Kind) -> bool {
     kind.group == ADMISSION_GROUP && !kind.kind.ends_with("WebhookConfiguration")
 }
 
+/// Patches and expressions count on Go's `resources: {}` and the like.
+fn with_zero_values(mut object: Object) -> Object {
+    crate::protobuf::as_go_writes(object.as_value_mut());
+    object
+}
+
 fn is_conditional_policy(hook: &Hook) -> bool {
     matches!(&hook.action, Action::Policy(policy) if policy.spec["matchConditions"].is_array())
 }
@@ -325,7 +331,9 @@ impl Admission<'_> {
 
         let key = Key::cluster(name);
         self.namespace_object
-            .get_or_try_init(|| self.registry.get(&NAMESPACE, &key))
+            .get_or_try_init(|| async {
+                self.registry.get(&NAMESPACE, &key).await.map(with_zero_values)
+            })
             .await
             .map(Some)
     }

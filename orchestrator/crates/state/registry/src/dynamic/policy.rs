@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::Admission;
 use super::call::HookCall;
+use super::{Admission, with_zero_values};
 use crate::annotations::annotate;
 use crate::write::Write;
 use crate::{Actor, ListOptions};
@@ -247,7 +247,9 @@ impl HookCall<'_> {
             ),
             (_, None) => return Ok(vec![None]),
             (Some(kind), Some(reference)) => match self.find_params(kind, reference).await {
-                Ok(found) => return Ok(found.into_iter().map(Some).collect()),
+                Ok(found) => {
+                    return Ok(found.into_iter().map(with_zero_values).map(Some).collect());
+                }
                 Err(why) => format!("failed to configure binding: {why}"),
             },
         };
