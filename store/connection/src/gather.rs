@@ -8,10 +8,13 @@
 //! The buffer is bounded: a writer that finds it full waits for the socket. The bytes read in one
 //! turn are bounded too.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::mem::take;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf as _, BytesMut};
@@ -30,44 +33,52 @@ const FRUGAL_MAX: usize = 60 << 10;
 /// wire.
 const READ_MAX: usize = 256 << 10;
 
-/// What a connection keeps allocated while it has nothing to send.
-const KEPT_BYTES: usize = 16 << 10;
+/// The largest buffer that a thread keeps.
+const SPARE_MAX: usize = 256 << 10;
+
+thread_local! {
+    /// An empty buffer. A connection takes it to write, and returns it when all is sent.
+    static SPARE: Cell<Option<BytesMut>> = const { Cell::new(None) };
+}
 
 /// The connection as `h2` sees it.
-pub struct Gather<T>(Arc<Mutex<Output<T>>>);
+pub struct Gather<T>(Arc<Shared<T>>);
 
 /// The same connection as its driver sees it.
-pub struct GatherControl<T>(Arc<Mutex<Output<T>>>);
+pub struct GatherControl<T>(Arc<Shared<T>>);
+
+/// Both ends are used by one task, so the atomics need no ordering.
+struct Shared<T> {
+    output: Mutex<Output<T>>,
+    held: AtomicBool,
+    /// Reads return `Pending`.
+    paused: AtomicBool,
+    /// Bytes read in this turn.
+    read: AtomicUsize,
+}
 
 struct Output<T> {
     io: T,
     waiting: BytesMut,
-    held: bool,
-    /// Reads return `Pending`.
-    paused: bool,
-    /// Bytes read in this turn.
-    read: usize,
     is_frugal: bool,
 }
 
 /// Both ends of a connection.
 pub fn gather<T>(io: T) -> (Gather<T>, GatherControl<T>) {
-    let output = Arc::new(Mutex::new(Output {
-        io,
-        waiting: BytesMut::new(),
-        held: false,
-        paused: false,
-        read: 0,
-        is_frugal: false,
-    }));
-    (Gather(Arc::clone(&output)), GatherControl(output))
+    let shared = Arc::new(Shared {
+        output: Mutex::new(Output { io, waiting: BytesMut::new(), is_frugal: false }),
+        held: AtomicBool::new(false),
+        paused: AtomicBool::new(false),
+        read: AtomicUsize::new(0),
+    });
+    (Gather(Arc::clone(&shared)), GatherControl(shared))
 }
 
-/// Like [`gather`], for a server with thousands of connections. No buffer is kept between turns.
-/// Large writes, and writes outside a turn, pass through without a copy.
+/// Like [`gather`], for a server with thousands of connections. Large writes, and writes outside a
+/// turn, pass through without a copy.
 pub fn gather_frugally<T>(io: T) -> (Gather<T>, GatherControl<T>) {
     let (io, control) = gather(io);
-    control.0.lock().is_frugal = true;
+    control.0.output.lock().is_frugal = true;
     (io, control)
 }
 
@@ -91,24 +102,24 @@ impl<T: AsyncWrite + Unpin> GatherControl<T> {
 
     /// Begins a turn: gathers from now on.
     pub fn hold(&self) {
-        let mut output = self.0.lock();
-        (output.held, output.read) = (true, 0);
+        self.0.held.store(true, Relaxed);
+        self.0.read.store(0, Relaxed);
     }
 
     /// Whether the socket did not take all that was released.
     pub fn is_blocked(&self) -> bool {
-        !self.0.lock().waiting.is_empty()
+        !self.0.output.lock().waiting.is_empty()
     }
 
     /// While paused, reads return `Pending` and register no waker.
     pub fn pause_reads(&self, paused: bool) {
-        self.0.lock().paused = paused;
+        self.0.paused.store(paused, Relaxed);
     }
 
     /// Sends what was gathered; nothing is held back any more, even if this has to wait.
     pub fn release(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut output = self.0.lock();
-        output.held = false;
+        self.0.held.store(false, Relaxed);
+        let mut output = self.0.output.lock();
         ready!(output.drain(context))?;
         // TLS keeps what the socket had no room for until it is flushed.
         Pin::new(&mut output.io).poll_flush(context)
@@ -122,11 +133,19 @@ impl<T: AsyncWrite + Unpin> Output<T> {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            self.waiting.advance(written);
+            if written == self.waiting.len() {
+                self.waiting.clear();
+            } else {
+                self.waiting.advance(written);
+            }
         }
-        self.waiting.clear();
-        if self.waiting.capacity() > KEPT_BYTES || (self.is_frugal && !self.held) {
-            self.waiting = BytesMut::new();
+
+        if self.waiting.capacity() > 0 {
+            let mut buffer = take(&mut self.waiting);
+            // Unlike the capacity, this counts the space that `advance` has passed.
+            if !buffer.try_reclaim(SPARE_MAX + 1) {
+                SPARE.set(Some(buffer));
+            }
         }
         Poll::Ready(Ok(()))
     }
@@ -145,18 +164,18 @@ impl<T: AsyncRead + Unpin> AsyncRead for Gather<T> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut output = self.0.lock();
-        if output.paused {
+        if self.0.paused.load(Relaxed) {
             // The driver paused reads, and wakes the task when it resumes them.
             return Poll::Pending;
         }
-        if output.held && output.read >= READ_MAX {
+        let read = self.0.read.load(Relaxed);
+        if self.0.held.load(Relaxed) && read >= READ_MAX {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
         let before = buffer.filled().len();
-        let polled = Pin::new(&mut output.io).poll_read(context, buffer);
-        output.read = output.read.saturating_add(buffer.filled().len() - before);
+        let polled = Pin::new(&mut self.0.output.lock().io).poll_read(context, buffer);
+        self.0.read.store(read.saturating_add(buffer.filled().len() - before), Relaxed);
         polled
     }
 }
@@ -175,14 +194,17 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
         context: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut output = self.0.lock();
+        let mut output = self.0.output.lock();
         let length: usize = pieces.iter().map(|piece| piece.len()).sum();
-        if output.is_frugal && (!output.held || length > FRUGAL_MAX) {
+        if output.is_frugal && (!self.0.held.load(Relaxed) || length > FRUGAL_MAX) {
             ready!(output.drain(context))?;
             return Pin::new(&mut output.io).poll_write_vectored(context, pieces);
         }
 
         ready!(output.make_room(length, context))?;
+        if output.waiting.capacity() == 0 {
+            output.waiting = SPARE.take().unwrap_or_default();
+        }
         output.waiting.reserve(length);
         pieces.iter().for_each(|piece| output.waiting.extend_from_slice(piece));
         Poll::Ready(Ok(length))
@@ -194,16 +216,16 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut output = self.0.lock();
-        if output.held {
+        if self.0.held.load(Relaxed) {
             return Poll::Ready(Ok(()));
         }
+        let mut output = self.0.output.lock();
         ready!(output.drain(context))?;
         Pin::new(&mut output.io).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut output = self.0.lock();
+        let mut output = self.0.output.lock();
         ready!(output.drain(context))?;
         Pin::new(&mut output.io).poll_shutdown(context)
     }
@@ -273,7 +295,7 @@ mod tests {
         let mut connection = Box::pin(async {
             for frame in &frames {
                 io.write_all(frame).await.expect("room by and by");
-                assert!(io.0.lock().waiting.len() <= FRUGAL_MAX);
+                assert!(io.0.output.lock().waiting.len() <= FRUGAL_MAX);
             }
             io.shutdown().await.expect("sent");
         });
@@ -283,7 +305,17 @@ mod tests {
             poll_fn(|context| control.turn(context, |context| connection.poll_unpin(context)));
         tokio::try_join!(sent, theirs.read_to_end(&mut all)).expect("open");
         assert_eq!(all, frames.concat());
-        assert!(!control.0.lock().waiting.try_reclaim(1), "no allocation is left");
+        assert!(!control.0.output.lock().waiting.try_reclaim(1), "no allocation is left");
+    }
+
+    #[tokio::test]
+    async fn a_thread_keeps_a_sent_buffer_unless_it_is_large() {
+        for (length, is_kept) in [(SPARE_MAX, true), (SPARE_MAX + 1, false)] {
+            let (mut io, _) = gather(tokio::io::sink());
+            io.write_all(&vec![7; length]).await.expect("room");
+            io.flush().await.expect("sent");
+            assert_eq!(SPARE.take(), is_kept.then(BytesMut::new));
+        }
     }
 
     /// Keeps what is written until it is flushed, as TLS does when the socket is full.
