@@ -11,6 +11,7 @@ use std::future::poll_fn;
 use std::mem::{replace, take};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
@@ -42,13 +43,17 @@ pub fn own_task() -> impl Future<Output = ()> + Send {
 
 /// As a waker, it asks for a poll of the connection itself.
 #[derive(Default)]
-pub(crate) struct RunQueue(Mutex<State>);
+pub(crate) struct RunQueue {
+    state: Mutex<State>,
+    /// The length of [`State::ready`], for readers without the lock. No wake-up depends on it.
+    ready_count: AtomicUsize,
+}
 
 #[derive(Default)]
 struct State {
     slots: Vec<Slot>,
-    /// The indexes of vacant slots.
-    vacant: Vec<usize>,
+    /// The indexes of vacant slots, and their wakers.
+    vacant: Vec<(usize, Waker)>,
     ready: VecDeque<Stream>,
     /// Streams that have called [`own_task`].
     leaving: Vec<StreamFuture>,
@@ -80,35 +85,40 @@ struct StreamWaker {
 
 impl RunQueue {
     pub(crate) fn push(self: &Arc<Self>, future: StreamFuture) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         if state.is_closed {
             return;
         }
 
-        let slot = state.vacant.pop().unwrap_or_else(|| {
+        let (slot, waker) = state.vacant.pop().unwrap_or_else(|| {
+            let slot = state.slots.len();
             state.slots.push(Slot::Away);
-            state.slots.len() - 1
+            (slot, Waker::from(Arc::new(StreamWaker { queue: Arc::clone(self), slot })))
         });
-        let waker = Waker::from(Arc::new(StreamWaker { queue: Arc::clone(self), slot }));
-        state.ready.push_back(Stream { future, waker, slot });
+        self.enqueue(state, Stream { future, waker, slot });
+    }
+
+    fn enqueue(&self, mut state: MutexGuard<'_, State>, stream: Stream) {
+        state.ready.push_back(stream);
+        self.ready_count.store(state.ready.len(), Relaxed);
         wake_task(state);
     }
 
     pub(crate) fn ready_count(&self) -> usize {
-        self.0.lock().ready.len()
+        self.ready_count.load(Relaxed)
     }
 
     pub(crate) fn take_connection_wake(&self) -> bool {
-        take(&mut self.0.lock().is_connection_woken)
+        take(&mut self.state.lock().is_connection_woken)
     }
 
     pub(crate) fn begin_turn(&self) {
-        self.0.lock().task = None;
+        self.state.lock().task = None;
     }
 
     /// Has `task` woken as soon as there is work. Returns the streams that want a task.
     pub(crate) fn end_turn(&self, task: &Waker) -> Vec<StreamFuture> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.task = Some(task.clone());
         let leaving = take(&mut state.leaving);
         if state.is_connection_woken || !state.ready.is_empty() {
@@ -133,8 +143,9 @@ impl RunQueue {
     }
 
     fn pop(&self) -> Option<Stream> {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         let stream = state.ready.pop_front()?;
+        self.ready_count.store(state.ready.len(), Relaxed);
         state.slots[stream.slot] = Slot::Away;
         Some(stream)
     }
@@ -148,17 +159,20 @@ impl RunQueue {
         let wants_task = WANTS_TASK.replace(outer) == Some(true);
 
         // As a parameter, `stream` is dropped after this guard.
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return;
+        }
+
         let slot = stream.slot;
-        if state.is_closed || !matches!(polled, Ok(Poll::Pending)) {
-            state.vacant.push(slot);
+        if !matches!(polled, Ok(Poll::Pending)) {
+            state.vacant.push((slot, stream.waker));
         } else if wants_task {
-            state.vacant.push(slot);
+            state.vacant.push((slot, stream.waker));
             state.leaving.push(stream.future);
             wake_task(state);
         } else if matches!(state.slots[slot], Slot::Woken) {
-            state.ready.push_back(stream);
-            wake_task(state);
+            self.enqueue(state, stream);
         } else {
             state.slots[slot] = Slot::Waiting(stream);
         }
@@ -166,7 +180,8 @@ impl RunQueue {
 
     /// Drops all streams, whose wakers would otherwise keep the queue alive.
     pub(crate) fn close(&self) {
-        let state = replace(&mut *self.0.lock(), State { is_closed: true, ..State::default() });
+        let state = replace(&mut *self.state.lock(), State { is_closed: true, ..State::default() });
+        self.ready_count.store(0, Relaxed);
         drop(state);
     }
 }
@@ -185,7 +200,7 @@ impl Wake for RunQueue {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let mut state = self.0.lock();
+        let mut state = self.state.lock();
         state.is_connection_woken = true;
         wake_task(state);
     }
@@ -197,11 +212,10 @@ impl Wake for StreamWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        let mut state = self.queue.0.lock();
+        let mut state = self.queue.state.lock();
         let Some(slot) = state.slots.get_mut(self.slot) else { return };
         if let Slot::Waiting(stream) = replace(slot, Slot::Woken) {
-            state.ready.push_back(stream);
-            wake_task(state);
+            self.queue.enqueue(state, stream);
         }
     }
 }

@@ -195,5 +195,5 @@ fn help(queue: Arc<RunQueue>) -> impl Future<Output = ()> {
 
 /// Frees the tasks that have ended.
 fn reap(tasks: &mut JoinSet<()>) {
-    while tasks.try_join_next().is_some() {}
+    while !tasks.is_empty() && tasks.try_join_next().is_some() {}
 }
