@@ -9,7 +9,6 @@
 //! and the server goes on.
 
 use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +44,7 @@ use super::cpu_time::{CpuTime, Meter};
 use super::documents::DocumentCache;
 use super::flow_control::{FlowControl, RequestDigest, Ticket};
 use super::identity::ClientCert;
-use super::listen::Handler;
+use super::listen::{Handler, pin_in_place};
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
 use super::pools::{Permit, Pools};
@@ -571,14 +570,6 @@ impl Server {
         }
         Ok(())
     }
-}
-
-/// Boxes a large future. `Box::pin` builds it on the stack and copies all its kilobytes, most of them
-/// not yet in use. If the memory is allocated first, the compiler writes only the arguments there.
-#[inline(always)]
-fn pin_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
-    let memory = Box::<F>::new_uninit();
-    Box::into_pin(Box::write(memory, make()))
 }
 
 /// Parses the query and checks its `timeout`. That of a resource request is checked later, since a

@@ -11,11 +11,14 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::{Request, Response, Version};
-use http_body_util::BodyExt as _;
+use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -31,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use super::credentials::{Credentials, Loaded};
 use super::machines::Machines;
 use super::node_pools::Permit;
-use super::peer::{ConnectionLimiter, ConnectionSlot, Peer};
+use super::peer::{ConnectionLimiter, ConnectionSlot, Peer, RequestGuard};
 use super::respond::{self, Body, Encoding};
 use api::limits::{
     HANDSHAKE_TIMEOUT, HEADERS_BYTES_MAX, IDLE_TIMEOUT, NODE_STREAMS_MAX, STREAMS_MAX,
@@ -169,8 +172,9 @@ impl<H: Handler> ConnectionServer<H> {
         let is_http2 = matches!(stream.get_ref().1.alpn_protocol(), Some(b"h2"));
         let handler = Arc::clone(&self.handler);
         tokio::select! {
-            ended = serve(stream, is_http2, Arc::clone(&peer), handler, stop.clone()) => ended,
+            biased;
             why = distrusted => Err(why.to_owned()),
+            ended = serve(stream, is_http2, Arc::clone(&peer), handler, stop.clone()) => ended,
         }
     }
 
@@ -206,8 +210,7 @@ async fn serve<H: Handler>(
     handler: Arc<H>,
     stop: CancellationToken,
 ) -> Result<(), String> {
-    let shared_peer = Arc::clone(&peer);
-    let shared_handler = Arc::clone(&handler);
+    let shared = Arc::new((Arc::clone(&handler), Arc::clone(&peer)));
     let upgrade_slot = UpgradeSlot::default();
     let request_slot = upgrade_slot.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -216,14 +219,22 @@ async fn serve<H: Handler>(
             request.extensions_mut().insert(request_slot.clone());
         }
 
-        let handler = Arc::clone(&shared_handler);
-        let peer = Arc::clone(&shared_peer);
+        let shared = Arc::clone(&shared);
         // Boxed, or the task of a watch would keep this future's memory to its end.
-        Box::pin(async move {
+        pin_in_place(move || async move {
+            let (handler, peer) = &*shared;
             let running = peer.request();
-            let (response, permit) = handle(&handler, &peer, request).await;
-            // A request counts as running until its response body ends.
-            Ok::<_, Infallible>(response.map(|body| guarded(body, (running, permit))))
+            let permit = match peer.node_pools() {
+                None => Ok(None),
+                Some(pools) => {
+                    Box::pin(pools.permit(request.method(), request.uri())).await.map(Some)
+                }
+            };
+            let (response, permit) = match permit {
+                Ok(permit) => (handler.handle(peer, request).await, permit),
+                Err(full) => (respond::error(&full, Encoding::JSON), None),
+            };
+            Ok::<_, Infallible>(response.map(|body| Guarded { body, _guards: (running, permit) }))
         })
     });
 
@@ -242,6 +253,8 @@ async fn serve<H: Handler>(
         }
     });
     tokio::select! {
+        biased;
+        graceful = closing => graceful?,
         ended = poll_fn(|context| turns.poll(connection.as_mut(), context)) => {
             ended.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
             // The upgrade's job watches the server's stop token itself.
@@ -250,7 +263,6 @@ async fn serve<H: Handler>(
                 () = peer.evicted() => return Err("evicted at the connection limit".to_owned()),
             }
         }
-        graceful = closing => graceful?,
     }
 
     connection.as_mut().graceful_shutdown();
@@ -261,29 +273,38 @@ async fn serve<H: Handler>(
     }
 }
 
-/// The response to a request, and the permit that a node's request holds to the end of it.
-async fn handle(
-    handler: &Arc<impl Handler>,
-    peer: &Peer,
-    request: Request<Incoming>,
-) -> (Response<Body>, Option<Permit>) {
-    let permit = match peer.node_pools() {
-        None => None,
-        Some(pools) => match Box::pin(pools.permit(request.method(), request.uri())).await {
-            Ok(permit) => Some(permit),
-            Err(full) => return (respond::error(&full, Encoding::JSON), None),
-        },
-    };
-    (handler.handle(peer, request).await, permit)
+/// A response body. Until it ends, its request counts as running and keeps a node's permit.
+struct Guarded {
+    body: Body,
+    _guards: (RequestGuard, Option<Permit>),
 }
 
-/// The same body, which owns `guard`. Of the adapters only `map_err` keeps the body's length.
-fn guarded(body: Body, guard: impl Send + 'static) -> Body {
-    let owning = move |error| {
-        let _owned = &guard;
-        error
-    };
-    body.map_err(owning).boxed_unsync()
+impl http_body::Body for Guarded {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Boxes a large future. `Box::pin` builds it on the stack and copies all its kilobytes, most of them
+/// not yet in use. If the memory is allocated first, the compiler writes only the arguments there.
+#[inline(always)]
+pub(super) fn pin_in_place<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
+    let memory = Box::<F>::new_uninit();
+    Box::into_pin(Box::write(memory, make()))
 }
 
 fn builder(executor: StreamExecutor, streams: u32) -> auto::Builder<StreamExecutor> {
@@ -304,8 +325,7 @@ fn builder(executor: StreamExecutor, streams: u32) -> auto::Builder<StreamExecut
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-    use http_body_util::Empty;
+    use http_body_util::{BodyExt as _, Empty};
     use hyper_util::rt::TokioExecutor;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex};
 
@@ -327,15 +347,6 @@ mod tests {
         let served = serve(stream, true, Arc::new(peer), Arc::new(Hello), CancellationToken::new());
         let ended = tokio::time::timeout(Duration::from_secs(20), served).await;
         let _ = ended.expect("the server ends it");
-    }
-
-    #[test]
-    fn a_guard_lives_as_long_as_its_body() {
-        let guard = Arc::new(());
-        let body = guarded(respond::full("hello"), Arc::clone(&guard));
-        assert_eq!(Arc::strong_count(&guard), 2);
-        drop(body);
-        assert_eq!(Arc::strong_count(&guard), 1);
     }
 
     /// Stops the server, and answers a little later.

@@ -12,7 +12,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -216,7 +215,6 @@ impl Peer {
 
     /// Counts a request as running until the guard is dropped.
     pub(super) fn request(&self) -> RequestGuard {
-        self.requests.running.fetch_add(1, Ordering::SeqCst);
         RequestGuard(Arc::clone(&self.requests))
     }
 
@@ -231,10 +229,10 @@ impl Peer {
     }
 }
 
-/// The activity on a connection, for its idle timeout.
+/// The activity on a connection, for its idle timeout. The peer holds one reference to it, and each
+/// running request another.
 #[derive(Debug, Default)]
 struct Requests {
-    running: AtomicUsize,
     /// When the last request ended.
     ended: Mutex<Option<Instant>>,
 }
@@ -242,12 +240,13 @@ struct Requests {
 impl Requests {
     /// Resolves when no request has run for `longest`. Wakes only when that time may have passed,
     /// so that requests cost no wake-up and no timer.
-    async fn idle(&self, longest: Duration) {
+    async fn idle(self: &Arc<Self>, longest: Duration) {
         let mut idle = Duration::ZERO;
         while idle < longest {
             sleep(longest - idle).await;
-            idle = match self.running.load(Ordering::SeqCst) {
-                0 => self.ended.lock().map_or(longest, |ended| ended.elapsed()),
+            let ended = self.ended.lock();
+            idle = match Arc::strong_count(self) {
+                1 => ended.map_or(longest, |ended| ended.elapsed()),
                 _ => Duration::ZERO,
             };
         }
@@ -261,12 +260,13 @@ pub(super) struct RequestGuard(Arc<Requests>);
 impl Drop for RequestGuard {
     fn drop(&mut self) {
         *self.0.ended.lock() = Some(Instant::now());
-        self.0.running.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use futures_util::FutureExt as _;
 
     use super::*;

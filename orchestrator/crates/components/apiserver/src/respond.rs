@@ -79,7 +79,7 @@ pub(crate) fn bytes(
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(media));
     // As upstream, no intermediate cache may keep an API response.
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, private"));
+    headers.insert(CACHE_CONTROL, const { HeaderValue::from_static("no-cache, private") });
     response
 }
 
