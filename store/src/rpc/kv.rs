@@ -11,7 +11,7 @@ use prost::Message as _;
 use proto::etcdserverpb as pb;
 use tonic::{Request, Response, Status};
 
-use super::rows::RangeFrame;
+use super::rows::{GetsFrame, RangeFrame};
 use super::unary::Framed;
 use super::{Backlog, Caller, Member, convert, read_error, status};
 use crate::command::{
@@ -187,6 +187,31 @@ impl Kv {
         self.member.slow_read(backlog.as_ref(), read).await?
     }
 
+    /// Serves a transaction as an encoded response. A batch of gets is encoded while it is read.
+    pub(super) async fn txn_framed(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Framed, Status> {
+        if !gets_current_keys(request.get_ref()) {
+            let response = pb::kv_server::Kv::txn(self, request).await?;
+            return Framed::of(response.get_ref());
+        }
+
+        let caller = self.member.caller(&request);
+        let backlog = self.backlog(&request);
+        let txn = convert::txn(request.into_inner(), self.member.requests.max_txn_ops)
+            .map_err(status::invalid)?;
+        let caller = caller?;
+
+        if !is_serializable(&txn) {
+            self.member.linearize().await.map_err(status::unavailable)?;
+        }
+        if let Some(backlog) = &backlog {
+            backlog.some_room().await;
+        }
+        frame_gets(&self.member, &caller, &txn).map_err(read_error)?.finish()
+    }
+
     /// Serves a read-only transaction.
     async fn read_only(
         &self,
@@ -267,6 +292,32 @@ fn begin_frame(
 fn range(view: &View, caller: &Caller, query: &RangeQuery) -> Result<RangeResult, Error> {
     caller.may(view, query)?;
     view.range(query)
+}
+
+/// Authorizes and reads a transaction that [`gets_current_keys`].
+fn frame_gets(member: &Member, caller: &Caller, txn: &Txn) -> Result<GetsFrame, Error> {
+    let view = member.reader.view();
+    caller.may(&view, txn)?;
+
+    let mut frame = GetsFrame::new(&member.header(view.revision()), txn.success.len());
+    for step in &txn.success {
+        let Op::Range(get) = step else { unreachable!("a batch of gets has only ranges") };
+        let summary = view.range_into(get, &mut frame)?;
+        frame.end_get(summary);
+    }
+    Ok(frame)
+}
+
+/// Whether a transaction does nothing but read a few single keys at the newest revision.
+fn gets_current_keys(txn: &pb::TxnRequest) -> bool {
+    let is_get = |step: &pb::RequestOp| match &step.request {
+        Some(pb::request_op::Request::RequestRange(get)) => {
+            get.range_end.is_empty() && get.revision == 0
+        }
+        _ => false,
+    };
+    let is_short = i64::try_from(txn.success.len()).is_ok_and(|rows| rows <= CHEAP_READ_ROWS_MAX);
+    txn.compare.is_empty() && txn.failure.is_empty() && is_short && txn.success.iter().all(is_get)
 }
 
 /// A transaction is serializable if it has operations and all of them are. A transaction of

@@ -414,7 +414,7 @@ impl Router {
                 self.finish_unary(call, unary::serve(request, max, handler))
             }
             FastPath::Txn => {
-                let handler = |txn| async move { framed(kv.txn(txn).await) };
+                let handler = |txn| async move { kv.txn_framed(txn).await };
                 self.finish_unary(call, unary::serve(request, max, handler))
             }
             FastPath::DeleteRange => {
