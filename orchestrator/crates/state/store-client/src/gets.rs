@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
@@ -41,12 +42,18 @@ impl GetBatcher {
         Self { queue, _task: task }
     }
 
-    #[tasks::boxed]
     pub(super) async fn get(&self, key: Bytes) -> GetResult {
-        let stopped = || StoreError::Unavailable("the client has stopped".into());
         let (reply, response) = oneshot::channel();
-        self.queue.send((key, reply)).await.map_err(|_| stopped())?;
-        response.await.map_err(|_| stopped())?
+        // A closed queue drops `reply`, which fails the response.
+        if let Err(TrySendError::Full(get)) = self.queue.try_send((key, reply)) {
+            self.send_when_room(get).await;
+        }
+        response.await.map_err(|_| StoreError::Unavailable("the client has stopped".into()))?
+    }
+
+    #[tasks::boxed]
+    async fn send_when_room(&self, get: Get) {
+        let _ = self.queue.send(get).await;
     }
 }
 
