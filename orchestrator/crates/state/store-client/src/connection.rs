@@ -32,7 +32,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use super::MESSAGE_BYTES_MAX;
-use super::remote::{Endpoint, Remote, TXN_PATH, encode};
+use super::remote::{EncodedTxn, Endpoint, Remote, TXN_PATH, encode};
 
 const FREQUENT: [&str; 2] = [TXN_PATH, "/etcdserverpb.KV/Range"];
 const PROBE_EVERY: Duration = Duration::from_secs(1);
@@ -140,12 +140,12 @@ impl Connection {
             Self::Embedded(_, _, Some(typed)) => (typed.txn)(request.into_owned()),
             Self::One(remote) => {
                 let remote = Arc::clone(remote);
-                let body = encode(&*request);
+                let body = encode(&request);
                 Box::pin(async move { remote.txn(body?).await.map(tonic::Response::new) })
             }
             Self::Several(failover) => {
                 let failover = Arc::clone(failover);
-                let body = encode(&*request);
+                let body = encode(&request);
                 Box::pin(async move { failover.txn(body?).await.map(tonic::Response::new) })
             }
             Self::Channel(_) | Self::Embedded(_, _, None) | Self::Handler(_) | Self::Absent => {
@@ -224,7 +224,7 @@ async fn send(mut channel: Channel, request: Request<Body>) -> Result<Response<B
 }
 
 impl Failover {
-    async fn txn(&self, body: bytes::Bytes) -> Result<pb::TxnResponse, tonic::Status> {
+    async fn txn(&self, body: EncodedTxn) -> Result<pb::TxnResponse, tonic::Status> {
         let Member { remote, left } = self.current.borrow().clone();
         let result = left.run_until_cancelled(remote.txn(body)).await.ok_or_else(moved)?;
         if result.as_ref().is_err_and(|status| status.code() == tonic::Code::Unavailable) {

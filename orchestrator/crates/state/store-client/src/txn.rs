@@ -151,8 +151,7 @@ impl Txn {
 
     /// A transaction that cannot change anything may be repeated freely.
     pub(super) fn is_read_only(&self) -> bool {
-        let reads = |op: &pb::RequestOp| matches!(op.request, Some(Request::RequestRange(_)));
-        self.request.success.iter().chain(&self.request.failure).all(reads)
+        is_read_only(&self.request)
     }
 
     pub(super) fn request(&self) -> &pb::TxnRequest {
@@ -164,6 +163,11 @@ impl Txn {
     }
 }
 
+pub(super) fn is_read_only(request: &pb::TxnRequest) -> bool {
+    let reads = |op: &pb::RequestOp| matches!(op.request, Some(Request::RequestRange(_)));
+    request.success.iter().chain(&request.failure).all(reads)
+}
+
 impl TxnResponse {
     pub(super) fn from_wire(wire: pb::TxnResponse) -> Self {
         let mut read = Self {
@@ -172,9 +176,11 @@ impl TxnResponse {
             reads: Vec::new(),
             deleted: 0,
         };
+        let operations = wire.responses.len();
         for response in wire.responses.into_iter().filter_map(|op| op.response) {
             match response {
                 Response::ResponseRange(range) => {
+                    read.reads.reserve(operations - read.reads.len());
                     read.reads.push(range.kvs.into_iter().map(entry).collect());
                 }
                 Response::ResponseDeleteRange(done) => read.deleted += done.deleted,

@@ -36,6 +36,14 @@ const HEADERS_BYTES_MAX: u32 = 16 << 10;
 /// The response to a batch of gets usually fits one frame, and then needs no joining.
 const FRAME_BYTES_MAX: u32 = 128 << 10;
 
+/// When a request is written to the socket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flush {
+    AtOnce,
+    /// After the other callers that are ready have added their requests.
+    AfterYield,
+}
+
 /// A connection, which is closed when this is dropped.
 pub(super) struct Link {
     state: Arc<State>,
@@ -47,7 +55,7 @@ struct State {
     /// The outcome of connecting. At the server's limit of streams, callers queue for the lock.
     sender: SetOnce<Result<AsyncMutex<SendRequest<Bytes>>, String>>,
     last_received: Mutex<Instant>,
-    /// A stream was opened since the task last yielded.
+    /// A stream was opened with [`Flush::AfterYield`] since the task last yielded.
     has_new_stream: AtomicBool,
 }
 
@@ -72,11 +80,14 @@ impl Link {
     pub(super) async fn open(
         &self,
         head: &Request<()>,
+        flush: Flush,
     ) -> Result<(ResponseFuture, SendStream<Bytes>), String> {
         let connected = self.state.sender.wait().await;
         let mut sender = connected.as_ref().map_err(String::clone)?.lock().await;
         poll_fn(|context| sender.poll_ready(context)).await.map_err(|error| error.to_string())?;
-        self.state.has_new_stream.store(true, Ordering::Relaxed);
+        if flush == Flush::AfterYield {
+            self.state.has_new_stream.store(true, Ordering::Relaxed);
+        }
         let stream = sender.send_request(head.clone(), false).map_err(|error| error.to_string())?;
 
         // At the limit, the sender refers to the new stream until it is polled again, and so would

@@ -27,8 +27,8 @@ use tonic::body::Body;
 use tonic::{ConnectError, Status};
 
 pub(crate) use self::endpoint::Endpoint;
-use self::link::Link;
-pub(crate) use self::unary::encode;
+use self::link::{Flush, Link};
+use crate::txn::is_read_only;
 
 pub(crate) const TXN_PATH: &str = "/etcdserverpb.KV/Txn";
 
@@ -48,6 +48,19 @@ struct Call {
     response: ResponseFuture,
 }
 
+/// A transaction that is ready to be sent.
+pub(crate) struct EncodedTxn {
+    body: Bytes,
+    operations: usize,
+    flush: Flush,
+}
+
+pub(crate) fn encode(txn: &pb::TxnRequest) -> Result<EncodedTxn, Status> {
+    // Gets have already yielded to form their batch, and share no sync.
+    let flush = if is_read_only(txn) { Flush::AtOnce } else { Flush::AfterYield };
+    Ok(EncodedTxn { body: unary::encode(txn)?, operations: txn.success.len(), flush })
+}
+
 impl Remote {
     pub(crate) fn new(endpoint: Endpoint) -> Self {
         let txn_head = unary::head(endpoint.method_uri(PathAndQuery::from_static(TXN_PATH)));
@@ -55,9 +68,10 @@ impl Remote {
     }
 
     /// Sends a transaction that [`encode`] has encoded.
-    pub(crate) async fn txn(&self, body: Bytes) -> Result<pb::TxnResponse, Status> {
-        let call = self.open(&self.txn_head).await?;
-        unary::exchange(call, body).await
+    pub(crate) async fn txn(&self, txn: EncodedTxn) -> Result<pb::TxnResponse, Status> {
+        let call = self.open(&self.txn_head, txn.flush).await?;
+        let responses = Vec::with_capacity(txn.operations);
+        unary::exchange(call, txn.body, pb::TxnResponse { responses, ..Default::default() }).await
     }
 
     /// Sends a request of one of tonic's clients.
@@ -70,16 +84,16 @@ impl Remote {
         parts.uri = self.endpoint.method_uri(path);
         let head = Request::from_parts(parts, ());
 
-        let call = self.open(&head).await?;
+        let call = self.open(&head, Flush::AfterYield).await?;
         streaming::exchange(call, body).await
     }
 
-    async fn open(&self, head: &Request<()>) -> Result<Call, Status> {
+    async fn open(&self, head: &Request<()>, flush: Flush) -> Result<Call, Status> {
         let mut link = self.link_other_than(None);
         // A call waits for one attempt to connect, which it shares with concurrent calls.
         let mut may_reconnect = !link.is_connecting();
         loop {
-            let opened = link.open(head).await;
+            let opened = link.open(head, flush).await;
             match opened {
                 Ok((response, request)) => return Ok(Call { link, request, response }),
                 Err(_) if may_reconnect => link = self.link_other_than(Some(&link)),

@@ -31,7 +31,7 @@ pub(super) fn head(uri: Uri) -> Request<()> {
 }
 
 /// The body of a request.
-pub(crate) fn encode(message: &impl Message) -> Result<Bytes, Status> {
+pub(super) fn encode(message: &impl Message) -> Result<Bytes, Status> {
     let length = message.encoded_len();
     if length > MESSAGE_BYTES_MAX {
         return Err(Status::out_of_range("the request is too large"));
@@ -44,8 +44,8 @@ pub(crate) fn encode(message: &impl Message) -> Result<Bytes, Status> {
     Ok(body.into())
 }
 
-/// Sends `body`, and decodes the response.
-pub(super) async fn exchange<T: Message + Default>(call: Call, body: Bytes) -> Result<T, Status> {
+/// Sends `body`, and decodes the response into `empty`.
+pub(super) async fn exchange<T: Message>(call: Call, body: Bytes, empty: T) -> Result<T, Status> {
     let Call { link, mut request, response } = call;
     // When the server has closed the stream, its response tells why.
     let _ = request.send_data(body, true);
@@ -65,7 +65,7 @@ pub(super) async fn exchange<T: Message + Default>(call: Call, body: Bytes) -> R
     if trailers.get(Status::GRPC_STATUS).is_none_or(|code| code != "0") {
         return Err(failure(head.status, &trailers));
     }
-    decode(received)
+    decode(received, empty)
 }
 
 /// The size of a whole body, once its prefix has arrived.
@@ -92,12 +92,13 @@ fn append(body: Bytes, chunk: Bytes) -> Result<Bytes, Status> {
     Ok(body.into())
 }
 
-fn decode<T: Message + Default>(mut body: Bytes) -> Result<T, Status> {
+fn decode<T: Message>(mut body: Bytes, mut message: T) -> Result<T, Status> {
     if announced_size(&body) != Some(body.len()) || body[0] != 0 {
         return Err(Status::internal("the response is not one uncompressed message"));
     }
     body.advance(PREFIX_BYTES);
-    T::decode(body).map_err(|error| Status::internal(error.to_string()))
+    message.merge(body).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(message)
 }
 
 /// The error in a response's headers or trailers. A proxy may answer with an HTTP status alone.
