@@ -104,7 +104,7 @@ fn fields(message: &'static Message, value: &Value, to: &mut Vec<u8>) {
                 let Some(member) = layout.member(name) else { continue };
                 let number = member.field.number;
                 let ty = &member.field.ty;
-                inlined(&member.within, to, |to| field(number, ty, value, to));
+                inlined(member.within(), to, |to| field(number, ty, value, to));
             }
         }
         _ => {}
@@ -132,7 +132,9 @@ pub(super) fn field(number: u32, ty: &Type, value: &Value, to: &mut Vec<u8>) -> 
         Type::Bool => integer(number, value.as_bool()?.into(), to),
         Type::Int => integer(number, value.as_i64()?, to),
         Type::Double => prost::encoding::double::encode(number, &value.as_f64()?, to),
-        Type::Json => inlined(&[number, 1], to, |to| serde_json::to_writer(to, value).ok())?,
+        Type::Json => {
+            nested(number, to, |to| nested(1, to, |to| serde_json::to_writer(to, value).ok()))?
+        }
         Type::IntOrString => nested(number, to, |to| {
             integer(1, value.is_string().into(), to);
             integer(2, value.as_i64().unwrap_or(0), to);
@@ -183,8 +185,18 @@ pub(super) fn integer(number: u32, value: i64, to: &mut Vec<u8>) {
     varint(value.cast_unsigned(), to);
 }
 
+#[inline(always)]
 fn header(number: u32, length: usize, to: &mut Vec<u8>) {
-    varint(u64::from(number) << 3 | WireType::LengthDelimited as u64, to);
+    let tag = u64::from(number) << 3 | WireType::LengthDelimited as u64;
+    match (u8::try_from(tag), u8::try_from(length)) {
+        (Ok(tag @ ..0x80), Ok(length @ ..0x80)) => to.extend_from_slice(&[tag, length]),
+        _ => long_header(tag, length, to),
+    }
+}
+
+#[inline(never)]
+fn long_header(tag: u64, length: usize, to: &mut Vec<u8>) {
+    varint(tag, to);
     varint(length as u64, to);
 }
 
@@ -229,12 +241,12 @@ fn set_long_length(start: usize, to: &mut Vec<u8>) {
 /// Content within several [`nested`] messages. Each field of an inlined message gets a message of
 /// its own, and the reader merges them, as protobuf prescribes.
 pub(super) fn inlined<T>(
-    within: &[u32],
+    within: &[u16],
     to: &mut Vec<u8>,
     content: impl FnOnce(&mut Vec<u8>) -> T,
 ) -> T {
     match within.split_first() {
-        Some((outer, inner)) => nested(*outer, to, |to| inlined(inner, to, content)),
+        Some((outer, inner)) => nested(u32::from(*outer), to, |to| inlined(inner, to, content)),
         None => content(to),
     }
 }

@@ -100,13 +100,16 @@ pub(super) struct Layout {
     slots: [u8; SLOTS],
 }
 
+/// It fills one cache line: transcoding mostly waits for the loads of members.
+#[repr(align(64))]
 pub(super) struct Member {
     /// The [`ends_of`] its name.
     ends: [u64; 2],
     /// A copy, so that a lookup follows no pointer.
     pub(super) field: Field,
-    /// The numbers of the inlined messages around it, from the outside in.
-    pub(super) within: Vec<u32>,
+    /// See [`Self::within`]. The first `depth` numbers count.
+    within: [u16; 3],
+    depth: u8,
     /// Its feature gate is off.
     pub(super) disabled: bool,
 }
@@ -234,18 +237,33 @@ impl Message {
         })
     }
 
-    fn members(&'static self, within: &[u32]) -> Vec<Member> {
+    fn members(&'static self, within: &[u16]) -> Vec<Member> {
+        let mut numbers = [0; 3];
+        numbers[..within.len()].copy_from_slice(within);
+        let depth = u8::try_from(within.len()).expect("the numbers fit");
+
         let of_field = |field: &'static Field| match (field.name, &field.ty) {
             (VARIANT, _) => Vec::new(),
-            (INLINE, Type::Message(id)) => id.get().members(&[within, &[field.number]].concat()),
+            (INLINE, Type::Message(id)) => {
+                let number = u16::try_from(field.number).expect("field numbers are small");
+                id.get().members(&[within, &[number]].concat())
+            }
             (name, _) => vec![Member {
                 ends: ends_of(name),
                 field: field.clone(),
-                within: within.to_vec(),
+                within: numbers,
+                depth,
                 disabled: go::disabled(self.name).contains(&name),
             }],
         };
         self.fields.iter().flat_map(of_field).collect()
+    }
+}
+
+impl Member {
+    /// The numbers of the inlined messages around it, from the outside in.
+    pub(super) fn within(&self) -> &[u16] {
+        &self.within[..usize::from(self.depth)]
     }
 }
 

@@ -183,10 +183,10 @@ fn protobuf_member(
     };
 
     let field = &member.field;
-    if member.within.is_empty() {
+    if member.within().is_empty() {
         return protobuf_value(field.number, &field.ty, from, to);
     }
-    encode::inlined(&member.within, to, |to| protobuf_value(field.number, &field.ty, from, to))
+    encode::inlined(member.within(), to, |to| protobuf_value(field.number, &field.ty, from, to))
 }
 
 /// Most values are strings, which are spared the call and the dispatch on all types.
