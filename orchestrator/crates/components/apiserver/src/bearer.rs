@@ -3,6 +3,7 @@
 //!
 //! A verified token is trusted for [`CACHE_TTL`]. The server finds it by its digest, and a
 //! connection that repeats its last token spares even that hash. Both expire at the same instant.
+//! A connection also forgets its token when the server's credentials are replaced.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -18,6 +19,7 @@ use http::header::{AUTHORIZATION, HeaderValue, SEC_WEBSOCKET_PROTOCOL};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
+use super::credentials::Version;
 use super::identity::authenticated;
 use super::peer::Peer;
 use super::{Credentials, Oidc, bootstrap_token};
@@ -74,18 +76,19 @@ struct Verified {
 
 /// The last valid `Authorization` header of a connection, and the result of its verification.
 #[derive(Default)]
-pub(crate) struct LastToken(Mutex<Option<(Vec<u8>, Verified)>>);
+pub(crate) struct LastToken(Mutex<Option<(Vec<u8>, Verified, Version)>>);
 
 impl LastToken {
-    fn get(&self, header: &[u8], now: Instant) -> Option<Verified> {
+    fn get(&self, header: &[u8], now: Instant) -> Option<Arc<Actor>> {
         let last = self.0.lock();
-        let (known, verified) = last.as_ref()?;
-        (now < verified.until && constant_time_eq(known, header)).then(|| verified.clone())
+        let (known, verified, credentials) = last.as_ref()?;
+        let is_valid = now < verified.until && credentials.is_current();
+        (is_valid && constant_time_eq(known, header)).then(|| Arc::clone(&verified.actor))
     }
 
-    fn set(&self, header: &[u8], verified: &Verified) {
+    fn set(&self, header: &[u8], verified: &Verified, credentials: Version) {
         if header.len() <= REMEMBERED_BYTES_MAX {
-            *self.0.lock() = Some((header.to_vec(), verified.clone()));
+            *self.0.lock() = Some((header.to_vec(), verified.clone(), credentials));
         }
     }
 }
@@ -116,22 +119,24 @@ impl TokenAuthenticator {
         headers: &HeaderMap,
     ) -> Result<Arc<Actor>, Status> {
         let header = headers.get(AUTHORIZATION).ok_or_else(Status::unauthorized)?.as_bytes();
-        let Verified { actor, anchor, .. } = match peer.last_token.get(header, Instant::now()) {
-            Some(verified) => verified,
-            None => {
-                let token = token(headers).ok_or_else(Status::unauthorized)?;
-                let verified = self.verify(token).await?;
-                peer.token_anchors.lock().extend(verified.anchor.clone());
-                peer.last_token.set(header, &verified);
-                verified
-            }
-        };
+        if let Some(actor) = peer.last_token.get(header, Instant::now()) {
+            return Ok(actor);
+        }
+        let token = token(headers).ok_or_else(Status::unauthorized)?;
+        let verified = self.verify(token).await?;
 
-        // In this order: a rotation either finds the anchor on the connection, or is seen here.
-        if anchor.is_some_and(|anchor| !self.credentials.now().has_anchor(&anchor)) {
+        // In this order: a rotation either finds the anchor on the connection and outdates
+        // `version`, or is seen here.
+        peer.token_anchors.lock().extend(verified.anchor.clone());
+        let version = self.credentials.version();
+        if let Some(anchor) = &verified.anchor
+            && !self.credentials.now().has_anchor(anchor)
+        {
             return Err(Status::unauthorized());
         }
-        Ok(actor)
+
+        peer.last_token.set(header, &verified, version);
+        Ok(verified.actor)
     }
 
     /// Verifies a token, or finds it among those verified within [`CACHE_TTL`].
@@ -266,7 +271,9 @@ mod tests {
         let now = Instant::now();
         let until = now + CACHE_TTL;
         let last = LastToken::default();
-        last.set(header, &Verified { actor: Arc::default(), anchor: None, until });
+        let credentials = Credentials::default();
+        let verified = Verified { actor: Arc::default(), anchor: None, until };
+        last.set(header, &verified, credentials.version());
 
         assert!(last.get(header, now).is_some());
         assert!(last.get(header, until).is_none());

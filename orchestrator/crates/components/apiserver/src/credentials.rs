@@ -24,6 +24,15 @@ use pki::{Pki, Role};
 #[derive(Clone, Default)]
 pub struct Credentials(watch::Sender<Option<Arc<Loaded>>>);
 
+/// Tells without a lock whether the credentials have been replaced since [`Credentials::version`].
+pub(crate) struct Version(watch::Receiver<Option<Arc<Loaded>>>);
+
+impl Version {
+    pub(crate) fn is_current(&self) -> bool {
+        matches!(self.0.has_changed(), Ok(false))
+    }
+}
+
 /// The credentials at one time.
 pub(crate) struct Loaded {
     pub(crate) acceptor: Acceptor,
@@ -129,6 +138,10 @@ impl Credentials {
 
     pub(crate) fn now(&self) -> Arc<Loaded> {
         self.0.borrow().clone().expect("the server loads them first")
+    }
+
+    pub(crate) fn version(&self) -> Version {
+        Version(self.0.subscribe())
     }
 
     /// Waits for credentials other than `known`.
