@@ -9,10 +9,13 @@
 //! A master that has stood down for its writes does the same. One that has stood down for a full
 //! disk sends its clients away once, and serves those who come back, so that they can delete.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::Method;
-use tokio::sync::watch;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use super::access::is_diagnostic;
@@ -29,9 +32,41 @@ const LINGER: Duration = Duration::from_secs(1);
 /// The state of the quorum, as last seen.
 #[derive(Debug, Default)]
 pub(crate) struct Quorum {
-    /// Why requests are refused.
-    refusal: watch::Sender<Option<String>>,
+    refusal: Arc<Refusal>,
     trouble: watch::Sender<Option<Trouble>>,
+}
+
+/// Why requests are refused. Every request reads it, which takes no lock while there is a quorum.
+#[derive(Debug, Default)]
+struct Refusal {
+    is_set: AtomicBool,
+    why: Mutex<Option<String>>,
+    changed: Notify,
+}
+
+impl Refusal {
+    fn get(&self) -> Option<String> {
+        if self.is_set.load(Ordering::SeqCst) { self.why.lock().clone() } else { None }
+    }
+
+    fn set(&self, new: Option<String>) {
+        let mut why = self.why.lock();
+        *why = new;
+        self.is_set.store(why.is_some(), Ordering::SeqCst);
+        drop(why);
+        self.changed.notify_waiters();
+    }
+
+    /// Resolves with the reason once requests are refused.
+    async fn wait(&self) -> String {
+        loop {
+            let changed = self.changed.notified();
+            if let Some(why) = self.get() {
+                return why;
+            }
+            changed.await;
+        }
+    }
 }
 
 impl Quorum {
@@ -80,7 +115,7 @@ impl Quorum {
         if self.refusal() == refusal {
             return;
         }
-        self.refusal.send_replace(refusal.clone());
+        self.refusal.set(refusal.clone());
         match refusal {
             Some(why) => log_refusal(&why),
             None => logging::info!("the store has a quorum again"),
@@ -88,7 +123,7 @@ impl Quorum {
     }
 
     pub(crate) fn refusal(&self) -> Option<String> {
-        self.refusal.borrow().clone()
+        self.refusal.get()
     }
 
     /// Returns whether requests for this path are refused, and if so repeats the warning.
@@ -100,25 +135,16 @@ impl Quorum {
         *self.trouble.borrow()
     }
 
-    /// Resolves with the reason once requests are refused.
-    fn refused(&self) -> impl Future<Output = String> + use<> {
-        let mut refusal = self.refusal.subscribe();
-        async move {
-            let why = refusal.wait_for(Option::is_some).await;
-            why.ok().and_then(|why| why.clone()).unwrap_or_default()
-        }
-    }
-
     /// Resolves when a client that is here now is to go to another master.
     pub(crate) fn lost(&self) -> impl Future<Output = ()> + use<> {
-        let refused = self.refused();
+        let refusal = Arc::clone(&self.refusal);
         let mut trouble = self.trouble.subscribe();
         let fills = async move {
             while trouble.changed().await.is_ok() && *trouble.borrow() != Some(Trouble::DiskFull) {}
         };
         async move {
             tokio::select! {
-                _ = refused => {}
+                _ = refusal.wait() => {}
                 () = fills => {}
             }
         }
@@ -147,7 +173,7 @@ impl Quorum {
             biased;
             outcome = handling => outcome,
             // A client takes 503 to mean that nothing was done, and may send the write again.
-            why = self.refused() => Err(match is_read(method) {
+            why = self.refusal.wait() => Err(match is_read(method) {
                 true => Status::unavailable(why),
                 false => Status::timeout(format!(
                     "the request may or may not have been carried out: {why}"
