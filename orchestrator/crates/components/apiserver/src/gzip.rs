@@ -30,8 +30,8 @@ pub(crate) struct Large;
 
 /// Whether a request accepts gzip. As upstream, an entry with a weight does not count.
 pub(crate) fn is_accepted(headers: &HeaderMap) -> bool {
-    let list = headers.get(ACCEPT_ENCODING).and_then(|list| list.to_str().ok());
-    list.is_some_and(|list| list.split(',').any(|coding| coding.trim() == "gzip"))
+    let Some(list) = headers.get(ACCEPT_ENCODING) else { return false };
+    list.as_bytes().split(|byte| *byte == b',').any(|coding| coding.trim_ascii() == b"gzip")
 }
 
 /// Compresses a [`Large`] response, unless it is compressed already.

@@ -59,7 +59,7 @@ const SUBRESOURCES: [&str; 9] = [
 
 /// The metrics of one server.
 pub(crate) struct RequestMetrics {
-    hasher: RandomState,
+    hash_seed: u64,
     with_kind: Box<[OnceLock<Box<Series>>]>,
     without_kind: Box<[OnceLock<Box<Series>>]>,
     certificate_seconds: Histogram,
@@ -71,7 +71,7 @@ pub(crate) struct RequestMetrics {
 type Resource<'a> = [&'a str; 3];
 
 /// The other labels of a request.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Operation {
     verb: &'static str,
     subresource: &'static str,
@@ -165,7 +165,7 @@ impl RequestMetrics {
     pub(crate) fn new() -> Self {
         let slots = |count| std::iter::repeat_with(OnceLock::new).take(count).collect();
         let this = Self {
-            hasher: RandomState::new(),
+            hash_seed: RandomState::new().hash_one(0_u8),
             with_kind: slots(WITH_KIND),
             without_kind: slots(WITHOUT_KIND),
             certificate_seconds: Histogram::new(EXPIRATION_BUCKETS.map(f64::from)),
@@ -250,6 +250,19 @@ impl RequestMetrics {
         self.find(&self.without_kind, Resource::default(), operation, &|| Some(false))
     }
 
+    /// A cheap hash is enough: only served kinds get a slot, and [`PROBES_MAX`] bounds a search.
+    fn hash(&self, [group, version, plural]: Resource<'_>, operation: Operation) -> u64 {
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        let Operation { verb, subresource, scope, is_dry_run } = operation;
+        let mut hash = self.hash_seed ^ u64::from(is_dry_run);
+        for label in [group, version, plural, verb, subresource, scope] {
+            for byte in label.bytes() {
+                hash = (hash ^ u64::from(byte)).wrapping_mul(GOLDEN_RATIO);
+            }
+        }
+        hash >> 32
+    }
+
     /// The series with these labels, made if need be. `None` if the table is full, or if the kind
     /// is not served, for which `is_deprecated` gives `None`.
     fn find<'a>(
@@ -259,7 +272,7 @@ impl RequestMetrics {
         operation: Operation,
         is_deprecated: &dyn Fn() -> Option<bool>,
     ) -> Option<&'a Series> {
-        let start = self.hasher.hash_one((resource, operation)) % table.len() as u64;
+        let start = self.hash(resource, operation) % table.len() as u64;
         let (before, after) = table.split_at(usize::try_from(start).ok()?);
         for slot in after.iter().chain(before).take(PROBES_MAX) {
             let series = match slot.get() {
@@ -354,8 +367,14 @@ impl Series {
 }
 
 fn method_name(method: &Method) -> &'static str {
-    let known = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-    known.into_iter().find(|known| method == known).unwrap_or("other")
+    match *method {
+        Method::GET => "GET",
+        Method::POST => "POST",
+        Method::PUT => "PUT",
+        Method::PATCH => "PATCH",
+        Method::DELETE => "DELETE",
+        _ => "other",
+    }
 }
 
 fn is_apply(head: &Parts) -> bool {
