@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -81,6 +82,8 @@ impl<T> Clone for Cache<T> {
 
 struct Inner<T> {
     objects: RwLock<Objects<T>>,
+    /// Counts the writes of `objects`, under their lock.
+    generation: AtomicU64,
     /// Held while changes are applied, so that a subscriber starts between two of them.
     subscribers: Mutex<Vec<Subscription<T>>>,
     /// The revision that the cache reflects; 0 before the first list.
@@ -165,6 +168,7 @@ impl<T> Cache<T> {
         Self {
             inner: Arc::new(Inner {
                 objects: RwLock::new(objects),
+                generation: AtomicU64::new(0),
                 subscribers: Mutex::default(),
                 revision: watch::Sender::new(0),
                 progress_requested: Arc::default(),
@@ -177,7 +181,9 @@ impl<T> Cache<T> {
     }
 
     fn write<R>(&self, change: impl FnOnce(&mut Objects<T>) -> R) -> R {
-        change(&mut self.inner.objects.write())
+        let mut objects = self.inner.objects.write();
+        self.inner.generation.fetch_add(1, Ordering::Release);
+        change(&mut objects)
     }
 
     fn find(&self, slots: &dyn Fn(&Indexer) -> Vec<Slot>) -> Vec<Arc<T>> {
@@ -239,6 +245,12 @@ impl<T> Cache<T> {
     /// The revision that the cache reflects; 0 before the first list.
     pub fn revision(&self) -> i64 {
         *self.inner.revision.borrow()
+    }
+
+    /// A number that grows with each change, before any reader sees the change. It takes no lock.
+    #[doc(hidden)]
+    pub fn generation(&self) -> u64 {
+        self.inner.generation.load(Ordering::Acquire)
     }
 
     /// A receiver of the cache's revision, for short-lived observers: a subscriber cannot be

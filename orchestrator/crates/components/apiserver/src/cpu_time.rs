@@ -23,6 +23,7 @@ use http_body::{Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_util::task::TaskTracker;
 
 use super::congestion::Congestion;
 use super::pools::too_many_requests;
@@ -66,6 +67,8 @@ pub(crate) struct Bucket {
     state: Mutex<State>,
     /// Held by the first of the requests that wait.
     line: tokio::sync::Mutex<()>,
+    /// Counts the requests that wait.
+    waiting: TaskTracker,
 }
 
 struct State {
@@ -93,22 +96,21 @@ impl CpuTime {
     }
 
     /// Waits until the team may begin a request, or fails with 429 after `longest`. Returns the
-    /// bucket that the request is to be charged to.
+    /// bucket that the request is to be charged to, and the time at which it begins.
     pub(crate) async fn admit(
         &self,
         owner: &Owner,
         longest: Duration,
-    ) -> Result<Arc<Bucket>, Status> {
+    ) -> Result<(Arc<Bucket>, Instant), Status> {
         let mut now = Instant::now();
         let bucket = self.bucket(owner, now);
-        let has_line = bucket.line.try_lock().is_err();
-        if has_line || self.wait_for(&bucket, now).is_some() {
+        if !bucket.waiting.is_empty() || self.wait_for(&bucket, now).is_some() {
             Box::pin(self.wait_in_line(owner, &bucket, longest)).await?;
             now = Instant::now();
         }
 
         bucket.charge(COST_OF_REQUEST, now);
-        Ok(bucket)
+        Ok((bucket, now))
     }
 
     async fn wait_in_line(
@@ -117,6 +119,7 @@ impl CpuTime {
         bucket: &Arc<Bucket>,
         longest: Duration,
     ) -> Result<(), Status> {
+        let _counted = bucket.waiting.token();
         let turn = async {
             let _first = bucket.line.lock().await;
             while let Some(wait) = self.wait_for(bucket, Instant::now()) {
@@ -149,24 +152,38 @@ impl CpuTime {
             });
         }
         let state = Mutex::new(State { empty_at: now, active_until: now + ACTIVE_PER_REQUEST });
-        let bucket = Bucket { cores: self.cores, state, line: tokio::sync::Mutex::default() };
+        let bucket = Bucket {
+            cores: self.cores,
+            state,
+            line: tokio::sync::Mutex::default(),
+            waiting: TaskTracker::new(),
+        };
         Arc::clone(buckets.entry(owner.clone()).or_insert_with(|| Arc::new(bucket)))
     }
 
     /// How long the bucket must drain before the next request, if at all.
     fn wait_for(&self, bucket: &Arc<Bucket>, now: Instant) -> Option<Duration> {
-        let overflow = bucket.state.lock().empty_at.saturating_duration_since(now + BURST);
-        if overflow.is_zero() {
+        let full = now + BURST;
+        let mut state = bucket.state.lock();
+        let empty_at = state.empty_at;
+        if empty_at <= full {
             return None;
         }
+
         let is_active = |other: &Arc<Bucket>| {
             !Arc::ptr_eq(other, bucket) && other.state.lock().active_until > now
         };
-        if self.congestion.is_present(now) && self.buckets.lock().values().any(is_active) {
-            return Some(overflow);
+        if self.congestion.is_present(now) {
+            // The lock of all buckets is taken before that of one.
+            drop(state);
+            if self.buckets.lock().values().any(is_active) {
+                return Some(empty_at - full);
+            }
+            state = bucket.state.lock();
         }
+
         // What it has used so far has delayed nobody.
-        bucket.state.lock().empty_at = now + BURST;
+        state.empty_at = full;
         None
     }
 }
@@ -175,7 +192,7 @@ impl Bucket {
     fn charge(&self, time: Duration, now: Instant) {
         let mut state = self.state.lock();
         let empty_at = state.empty_at.max(now) + time * PARTS / self.cores;
-        state.empty_at = empty_at.min(now + BURST + DEBT_MAX);
+        state.empty_at = empty_at.min(now + (BURST + DEBT_MAX));
     }
 }
 
@@ -191,8 +208,8 @@ struct Charge {
 }
 
 impl Meter {
-    pub(crate) fn start(&self, bucket: Arc<Bucket>, is_endless: bool) {
-        self.0.get_or_init(|| Charge { bucket, is_endless, began: Instant::now() });
+    pub(crate) fn start(&self, bucket: Arc<Bucket>, is_endless: bool, began: Instant) {
+        self.0.get_or_init(|| Charge { bucket, is_endless, began });
     }
 
     /// Runs the request's handler, and charges for the time in which it is polled.

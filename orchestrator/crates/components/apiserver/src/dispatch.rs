@@ -45,6 +45,7 @@ use super::documents::DocumentCache;
 use super::flow_control::{FlowControl, RequestDigest, Ticket};
 use super::identity::ClientCert;
 use super::listen::{Handler, pin_in_place};
+use super::memo::Memo;
 use super::negotiate::{self, Form, Negotiated};
 use super::peer::Peer;
 use super::pools::{Permit, Pools};
@@ -243,17 +244,17 @@ impl Server {
         let actor = self.authenticate(peer, &mut head, &route, &attributes, record).await?;
 
         // Flow control comes between authentication and authorization, as upstream.
-        let class = self.flow_control.classify(&actor, &attributes);
+        let class = self.flow_control.classify(&actor, &attributes, &peer.flow_rules);
         let mut digest =
             RequestDigest { actor: &actor, attributes, verb, path, query: &query, class };
         self.admit_team(&digest, meter).await?;
         let remote = self.aggregator.find(&route);
         let reads_body = matches!(route, Route::Resource(_)) && remote.is_none() && verb != "watch";
         let body_to_read = if reads_body { Some(&mut body) } else { None };
-        let admitted = self.admit(seat, &mut digest, body_to_read, ticket).await?;
+        let admitted = self.admit(peer, seat, &mut digest, body_to_read, ticket).await?;
         meter.received(admitted.body.as_ref().map_or(0, |(body, _)| body.len()));
 
-        self.authorize(authorization, &actor, attributes).await?;
+        self.authorize(peer, authorization, &actor, attributes).await?;
         history::admit(self, &actor, &route, verb)?;
 
         if let Some(remote) = remote {
@@ -276,7 +277,8 @@ impl Server {
         }
 
         let sender = history::sender(&actor, &mut head);
-        let request = AuthorizedRequest {
+        // Boxed, because each future on its way would copy it.
+        let request = Box::new(AuthorizedRequest {
             actor,
             verb,
             target,
@@ -285,7 +287,7 @@ impl Server {
             headers: head.headers,
             body: Bytes::new(),
             warnings: warnings.clone(),
-        };
+        });
         if resource::is_long_running(&request) {
             let permit = self.long_running_permit(peer, &request)?;
             return Box::pin(resource::handle(self, request, permit)).await;
@@ -299,8 +301,8 @@ impl Server {
         let RequestDigest { verb, query, .. } = *request;
 
         let longest = options::timeout(query).unwrap_or(REQUEST_TIMEOUT) / 4;
-        let bucket = self.cpu_time.admit(team, longest).await?;
-        meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"));
+        let (bucket, began) = self.cpu_time.admit(team, longest).await?;
+        meter.start(bucket, verb == "watch" || verb == "get" && query.flag("follow"), began);
         Ok(())
     }
 
@@ -337,7 +339,8 @@ impl Server {
 
         let path = head.uri.path();
         let attributes = Attributes { verb: "get", path: Some(path), ..Attributes::default() };
-        *ticket = Ticket::without_seat(self.flow_control.classify(&actor, &attributes));
+        let class = self.flow_control.classify(&Arc::new(actor), &attributes, &Memo::default());
+        *ticket = Ticket::without_seat(class);
 
         if *route == Route::Health {
             respond::dated(health::probe(self, path, query).await)
@@ -350,6 +353,7 @@ impl Server {
     /// upload holds no seat, and no error goes to a client that is still sending and may miss it.
     async fn admit(
         &self,
+        peer: &Peer,
         seat: Seat,
         request: &mut RequestDigest<'_>,
         body: Option<&mut Incoming>,
@@ -362,7 +366,11 @@ impl Server {
             Seat::Exempt => return Ok(admitted),
             Seat::ByPath if request.attributes.path.is_none() => {
                 request.attributes.path = Some(request.path);
-                request.class = self.flow_control.classify(request.actor, &request.attributes);
+                request.class = self.flow_control.classify(
+                    request.actor,
+                    &request.attributes,
+                    &peer.flow_rules,
+                );
             }
             Seat::ByPath | Seat::ByResource => {}
         }
@@ -424,7 +432,7 @@ impl Server {
     /// Handles a request that is not long-running, within its deadline.
     async fn handle_with_deadline(
         &self,
-        mut request: AuthorizedRequest,
+        mut request: Box<AuthorizedRequest>,
         sender: Sender,
         Admitted { deadline, body, has_seat }: Admitted,
         record: &mut Option<AuditRecord>,
@@ -467,7 +475,7 @@ impl Server {
     /// Passes a request's body to its audit record, and returns the future of its handler.
     fn resource_handler(
         &self,
-        request: AuthorizedRequest,
+        request: Box<AuthorizedRequest>,
         record: &mut Option<AuditRecord>,
     ) -> BoxFuture<'_, Result<Response<Body>, Status>> {
         if let Some(record) = record {
@@ -475,10 +483,10 @@ impl Server {
         }
 
         if request.target.past.is_some() {
-            return pin_in_place(move || history::handle(self, request));
+            return pin_in_place(move || history::handle(self, *request));
         }
         if let Some(review) = Review::at(&request.target) {
-            return pin_in_place(move || review.handle(self, request));
+            return pin_in_place(move || review.handle(self, *request));
         }
         pin_in_place(move || resource::handle(self, request, None))
     }
@@ -549,14 +557,16 @@ impl Server {
     /// Fails with 403 unless `actor` passes the check that the route's `authorization` names.
     async fn authorize(
         &self,
+        peer: &Peer,
         authorization: Authorization,
-        actor: &Actor,
+        actor: &Arc<Actor>,
         attributes: Attributes<'_>,
     ) -> Result<(), Status> {
         match authorization {
             Authorization::Handler => return Ok(()),
             Authorization::RolesOrNode if actor.node().is_some() => return Ok(()),
-            _ => self.authorizer.require(actor, &attributes).await?,
+            _ if self.authorizer.allows_at_once(actor, &attributes, &peer.last_grant) => {}
+            _ => Box::pin(self.authorizer.require(actor, &attributes)).await?,
         }
         if authorization == Authorization::RolesAndMasters {
             admin::require_master(actor, attributes.path.unwrap_or_default())?;
@@ -566,7 +576,8 @@ impl Server {
         if let ("", "pods", "exec" | "attach" | "portforward") =
             (attributes.group, attributes.resource, attributes.subresource)
         {
-            self.authorizer.require(actor, &Attributes { verb: "create", ..attributes }).await?;
+            let create = Attributes { verb: "create", ..attributes };
+            Box::pin(self.authorizer.require(actor, &create)).await?;
         }
         Ok(())
     }

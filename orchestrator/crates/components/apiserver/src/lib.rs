@@ -55,6 +55,7 @@ mod openapi;
 mod options;
 mod patch;
 mod peer;
+mod memo;
 mod pools;
 mod present;
 mod quorum;

@@ -19,9 +19,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::bearer::LastToken;
+use super::flow_control::UserRules;
 use super::identity::ClientCert;
+use super::memo::Memo;
 use super::node_pools::NodePools;
 use api::limits::{CONNECTIONS_MAX, IDLE_TIMEOUT, NODE_CONNECTIONS_MAX, UNAUTHENTICATED_MAX};
+use master_runtime::rbac::Grant;
 use registry::Actor;
 use streams::connections::{Limiter, Slot};
 
@@ -176,6 +179,9 @@ pub(crate) struct Peer {
     /// The keys that have verified the tokens of its requests: a few keys of the cluster at most.
     pub(crate) token_anchors: Mutex<BTreeSet<Arc<str>>>,
     pub(crate) last_token: LastToken,
+    pub(crate) flow_rules: Memo<UserRules>,
+    /// The role that last allowed a request.
+    pub(crate) last_grant: Memo<Grant>,
     slot: ConnectionSlot,
     requests: Arc<Requests>,
 }
@@ -193,6 +199,8 @@ impl Peer {
             address: None,
             token_anchors: Mutex::default(),
             last_token: LastToken::default(),
+            flow_rules: Memo::default(),
+            last_grant: Memo::default(),
             slot,
             requests: Arc::default(),
         }

@@ -7,6 +7,7 @@
 use http::{Response, StatusCode};
 
 use super::dispatch::{AuthorizedRequest, Server};
+use super::listen::pin_in_place;
 use super::negotiate::{Form, PROTOBUF};
 use super::options;
 use super::pools::Permit;
@@ -31,7 +32,7 @@ pub(crate) fn is_long_running(request: &AuthorizedRequest) -> bool {
 /// [long-running](is_long_running) request.
 pub(crate) async fn handle(
     server: &Server,
-    request: AuthorizedRequest,
+    request: Box<AuthorizedRequest>,
     permit: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     let target = &request.target;
@@ -70,14 +71,30 @@ pub(crate) async fn handle(
         request.warnings.add(warning);
     }
 
-    let Some(subresource) = target.subresource.clone() else {
-        if is_health {
-            return Box::pin(health::components(server, &request)).await;
-        }
-        let answer = main_resource(server, kind, request, permit).await;
-        return answer.map_err(|status| in_own_group(kind, status));
-    };
+    if target.subresource.is_some() {
+        return pin_in_place(move || any_subresource(server, kind, *request, permit)).await;
+    }
+    if is_health {
+        return Box::pin(health::components(server, &request)).await;
+    }
 
+    // The futures of the other verbs are many times as large as that of a `get`.
+    let answer = if request.verb == "get" {
+        get(server, kind, Subresource::Main, &request).await
+    } else {
+        pin_in_place(move || main_resource(server, kind, *request, permit)).await
+    };
+    answer.map_err(|status| in_own_group(kind, status))
+}
+
+/// Passes a request for a subresource to its handler.
+async fn any_subresource(
+    server: &Server,
+    kind: &Kind,
+    request: AuthorizedRequest,
+    permit: Option<Permit>,
+) -> Result<Response<Body>, Status> {
+    let subresource = request.target.subresource.clone().unwrap_or_default();
     let known = kind.subresource(&subresource).ok_or_else(Status::no_such_path)?;
     if !known.verbs.contains(&request.verb) {
         return Err(Status::no_such_method());
@@ -155,6 +172,7 @@ pub(super) fn terminating(kind: &Kind, request: &AuthorizedRequest) -> Status {
     Status::forbidden(kind, request.target.name.as_deref().unwrap_or(""), why)
 }
 
+/// Handles every verb but `get`, for an object or a collection.
 async fn main_resource(
     server: &Server,
     kind: &Kind,
@@ -162,7 +180,6 @@ async fn main_resource(
     permit: Option<Permit>,
 ) -> Result<Response<Body>, Status> {
     match request.verb {
-        "get" => get(server, kind, Subresource::Main, &request).await,
         "list" => {
             list::handle(
                 server,
@@ -219,7 +236,7 @@ async fn get(
     }
 
     if let at_least @ 1.. = parse_revision(request.query.get("resourceVersion").unwrap_or(""))? {
-        let newest = server.registry.newest_revision().await?;
+        let newest = Box::pin(server.registry.newest_revision()).await?;
         if newest < at_least {
             return Err(Status::too_large_revision(at_least, newest));
         }
@@ -228,7 +245,7 @@ async fn get(
     let key = key(kind, request)?;
     let item = match (subresource, format.wire_format()) {
         (Subresource::Scale, _) => {
-            Item::Decoded(server.registry.get_subresource(kind, &key, subresource).await?)
+            Item::Decoded(Box::pin(server.registry.get_subresource(kind, &key, subresource)).await?)
         }
         (_, Some(wire)) => match server.registry.get_as(kind, &key, wire).await? {
             Fetched::Transcoded(body) => {

@@ -4,6 +4,7 @@
 //! the cluster's.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::Context;
 use api::Key;
@@ -30,6 +31,39 @@ pub struct Rbac {
     cluster_roles: Cache<ClusterRole>,
     bindings: Cache<RoleBinding>,
     cluster_bindings: Cache<ClusterRoleBinding>,
+}
+
+/// A role that is bound to a user. It holds until [`Rbac::generation`] changes.
+pub struct Grant {
+    /// The namespace of a RoleBinding; `None` for a ClusterRoleBinding.
+    namespace: Option<String>,
+    role: AnyRole,
+}
+
+impl Grant {
+    /// Whether it allows a request of its user.
+    pub fn allows(&self, attributes: &Attributes<'_>) -> bool {
+        self.namespace.as_deref().is_none_or(|namespace| namespace == attributes.namespace)
+            && self.role.allows(attributes)
+    }
+}
+
+enum AnyRole {
+    Namespaced(Arc<Role>),
+    Cluster(Arc<ClusterRole>),
+}
+
+impl AnyRole {
+    fn rules(&self) -> &[Rule] {
+        match self {
+            Self::Namespaced(role) => &role.rules,
+            Self::Cluster(role) => &role.rules,
+        }
+    }
+
+    fn allows(&self, attributes: &Attributes<'_>) -> bool {
+        self.rules().iter().any(|rule| rule.allows(attributes))
+    }
 }
 
 /// A walk over the roles of one user.
@@ -66,28 +100,43 @@ impl Rbac {
         );
     }
 
+    /// A number that grows with each change of a role or a binding.
+    pub fn generation(&self) -> u64 {
+        self.roles.generation()
+            + self.cluster_roles.generation()
+            + self.bindings.generation()
+            + self.cluster_bindings.generation()
+    }
+
     /// Whether a role of the user allows the request.
     pub fn allows(&self, user: &Actor, attributes: &Attributes<'_>) -> bool {
+        self.grant(user, attributes).is_some()
+    }
+
+    /// A role of the user that allows the request.
+    pub fn grant(&self, user: &Actor, attributes: &Attributes<'_>) -> Option<Grant> {
         // The user's own bindings come first: those of its groups mostly grant only discovery.
-        subjects_of(user).any(|subject| {
-            self.allows_in(&self.cluster_bindings, "", subject, attributes)
-                || self.allows_in(&self.bindings, attributes.namespace, subject, attributes)
+        subjects_of(user).find_map(|subject| {
+            self.grant_in(&self.cluster_bindings, "", subject, attributes).or_else(|| {
+                self.grant_in(&self.bindings, attributes.namespace, subject, attributes)
+            })
         })
     }
 
-    fn allows_in<const CLUSTER: bool>(
+    fn grant_in<const CLUSTER: bool>(
         &self,
         bindings: &Cache<Binding<CLUSTER>>,
         namespace: &str,
         (kind, name): (&str, &str),
         attributes: &Attributes<'_>,
-    ) -> bool {
-        let allows = |rules: &[Rule]| rules.iter().any(|rule| rule.allows(attributes));
+    ) -> Option<Grant> {
         let bound = bindings.by(Index::Subject, &subject_index(namespace, kind, name));
-        bound.iter().any(|binding| {
-            binding.meta.namespace == namespace
-                && self.with_role(&binding.role_ref, namespace, allows) == Some(true)
-        })
+        let role = bound
+            .iter()
+            .filter(|binding| binding.meta.namespace == namespace)
+            .filter_map(|binding| self.role(&binding.role_ref, namespace))
+            .find(|role| role.allows(attributes))?;
+        Some(Grant { namespace: (!CLUSTER).then(|| namespace.to_owned()), role })
     }
 
     /// [`Self::allows`] with a reason: the first binding that allows, or the roles that are missing.
@@ -119,12 +168,15 @@ impl Rbac {
         namespace: &str,
         look: impl FnOnce(&[Rule]) -> T,
     ) -> Option<T> {
-        Some(match role.kind.as_str() {
-            "Role" => {
-                look(&self.roles.get_well_formed(&Key::namespaced(namespace, &role.name))?.rules)
-            }
-            _ => look(&self.cluster_roles.get_well_formed(&Key::cluster(&role.name))?.rules),
-        })
+        self.role(role, namespace).map(|role| look(role.rules()))
+    }
+
+    fn role(&self, Named { kind, name, .. }: &Named, namespace: &str) -> Option<AnyRole> {
+        if kind == "Role" {
+            self.roles.get_well_formed(&Key::namespaced(namespace, name)).map(AnyRole::Namespaced)
+        } else {
+            self.cluster_roles.get_well_formed(&Key::cluster(name)).map(AnyRole::Cluster)
+        }
     }
 
     /// A description of the first binding whose rules satisfy `found`, or else the resolution
@@ -189,4 +241,49 @@ fn describe<const CLUSTER: bool>(binding: &Binding<CLUSTER>, index: &str) -> Opt
         ("RoleBinding", format!("{}/{}", meta.name, meta.namespace))
     };
     Some(format!("{kind} {name:?} of {} {:?} to {} {who:?}", role.kind, role.name, subject.kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grant_holds_in_its_namespace_until_a_role_or_binding_changes() {
+        let rbac = Rbac {
+            roles: Cache::default(),
+            cluster_roles: Cache::default(),
+            bindings: Cache::default(),
+            cluster_bindings: Cache::default(),
+        };
+        let named = |kind: &str, name: &str| Named {
+            kind: kind.into(),
+            name: name.into(),
+            namespace: String::new(),
+        };
+        let mut role = ClusterRole { rules: Rule::everything().into(), ..ClusterRole::default() };
+        role.meta.name = "all".into();
+        rbac.cluster_roles.put(role);
+        let mut binding = RoleBinding {
+            role_ref: named("ClusterRole", "all"),
+            subjects: vec![named("User", "ann")],
+            ..RoleBinding::default()
+        };
+        binding.meta.namespace = "own".into();
+        let binding_key = binding.meta.key();
+        rbac.bindings.put(binding);
+
+        let get = |namespace: &'static str| Attributes {
+            verb: "get",
+            namespace,
+            ..Attributes::default()
+        };
+        let grant = rbac.grant(&Actor::new("ann", &[]), &get("own")).expect("bound");
+        assert!(grant.allows(&get("own")));
+        assert!(!grant.allows(&get("other")) && !grant.allows(&get("")));
+
+        let before = rbac.generation();
+        rbac.bindings.delete(&binding_key);
+        rbac.cluster_roles.delete(&Key::cluster("all"));
+        assert_eq!(rbac.generation(), before + 2);
+    }
 }

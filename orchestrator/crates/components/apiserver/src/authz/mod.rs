@@ -18,15 +18,17 @@ mod node_traffic;
 mod owner_references;
 mod signers;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::memo::Memo;
 use api::Status;
 use api::rbac::{Attributes, Rule};
 use api::user::MASTERS;
 use master_runtime::Context;
-use master_runtime::rbac::{Decision, Rbac};
+use master_runtime::rbac::{Decision, Grant, Rbac};
 use node_addresses::NodeAddresses;
 use registry::annotations::{annotate, is_audited};
 use registry::{Actor, Registry};
@@ -106,19 +108,36 @@ impl Authorizer {
         self.compatibility.always_allows || user.is_in(MASTERS)
     }
 
+    /// Whether a request needs no [`Self::require`]: the fixed rules or the cached roles allow it, and
+    /// no audit log asks why. The role that allowed the connection's last request is tried first.
+    pub(crate) fn allows_at_once(
+        &self,
+        user: &Arc<Actor>,
+        attributes: &Attributes<'_>,
+        last_grant: &Memo<Grant>,
+    ) -> bool {
+        if is_audited() {
+            return false;
+        }
+
+        let generation = self.rbac.generation();
+        if last_grant.with(user, generation, |grant| grant.allows(attributes)) == Some(true)
+            || self.allows_without_roles(user, attributes)
+        {
+            return true;
+        }
+
+        let Some(grant) = self.rbac.grant(user, attributes) else { return false };
+        last_grant.set(user, generation, grant);
+        true
+    }
+
     /// Fails with 403 unless the user may make the request, and annotates the audit event.
     pub(crate) async fn require(
         &self,
         user: &Actor,
         attributes: &Attributes<'_>,
     ) -> Result<(), Status> {
-        // Only the audit log shows why a request is allowed.
-        if !is_audited()
-            && (self.allows_without_roles(user, attributes) || self.rbac.allows(user, attributes))
-        {
-            return Ok(());
-        }
-
         let Decision { allowed, reason } = self.decide(user, attributes).await?;
         annotate("authorization.k8s.io/decision", if allowed { "allow" } else { "forbid" });
         annotate("authorization.k8s.io/reason", &reason);

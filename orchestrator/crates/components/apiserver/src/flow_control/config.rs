@@ -11,11 +11,13 @@ use super::borrowing::{self, Bounds};
 use super::level::Level;
 use super::report::SchemaMetrics;
 use super::spec::{LevelSpec, Policy, SchemaSpec};
+use super::{Classification, TEAM_SCHEMAS};
 use api::Object;
 use api::kinds::flow_control::bootstrap::CATCH_ALL;
 use api::limits::{READS_MAX, WRITES_MAX};
 use api::rbac::Attributes;
 use registry::Actor;
+use streams::shares::Owner;
 
 /// The seats of all levels together.
 const SEATS: usize = READS_MAX + WRITES_MAX;
@@ -30,6 +32,8 @@ pub(super) struct Config {
 /// A flow schema whose level exists.
 pub(super) struct Schema {
     pub(super) name: String,
+    /// It is one of [`TEAM_SCHEMAS`].
+    is_for_teams: bool,
     pub(super) spec: SchemaSpec,
     pub(super) uid: HeaderValue,
     pub(super) level: Arc<Level>,
@@ -37,11 +41,36 @@ pub(super) struct Schema {
     pub(super) metrics: Arc<SchemaMetrics>,
 }
 
+/// The part of a [`Config`] that can apply to one user.
+pub(crate) struct UserRules {
+    /// The schema and index of each rule that has the user as a subject, in the order of the schemas.
+    rules: Vec<(Arc<Schema>, usize)>,
+    catch_all: Option<Arc<Schema>>,
+    owner: Arc<Owner>,
+}
+
+impl UserRules {
+    /// Finds the first schema that matches a request, or else `catch-all`.
+    pub(super) fn classify(&self, request: &Attributes<'_>) -> Classification {
+        let schema =
+            match self.rules.iter().find(|(schema, rule)| schema.spec.rule_matches(*rule, request))
+            {
+                Some((schema, _)) => Some(Arc::clone(schema)),
+                None => self.catch_all.clone(),
+            };
+        let is_team = schema.as_ref().is_some_and(|schema| schema.is_for_teams);
+        Classification { schema, owner: is_team.then(|| Arc::clone(&self.owner)) }
+    }
+}
+
 impl Config {
-    /// The first schema that matches a request, or else `catch-all`.
-    pub(super) fn classify(&self, actor: &Actor, request: &Attributes<'_>) -> Option<Arc<Schema>> {
-        let matching = self.schemas.iter().find(|schema| schema.spec.matches(actor, request));
-        matching.or_else(|| self.schemas.iter().find(|schema| schema.name == CATCH_ALL)).cloned()
+    pub(super) fn rules_of(&self, actor: &Actor) -> UserRules {
+        let mut rules = Vec::new();
+        for schema in &self.schemas {
+            rules.extend(schema.spec.rules_of(actor).map(|index| (Arc::clone(schema), index)));
+        }
+        let catch_all = self.schemas.iter().rfind(|schema| schema.name == CATCH_ALL).cloned();
+        UserRules { rules, catch_all, owner: Arc::new(Owner::of(actor)) }
     }
 
     /// Puts these objects in force.
@@ -68,6 +97,7 @@ impl Config {
             let Some((level_uid, _)) = levels.get(spec.level()) else { continue };
             self.schemas.push(Arc::new(Schema {
                 name: name.to_owned(),
+                is_for_teams: TEAM_SCHEMAS.contains(&name),
                 uid,
                 level: Arc::clone(&self.levels[spec.level()]),
                 level_uid: level_uid.clone(),

@@ -88,7 +88,7 @@ impl Controller<'_> {
             );
             let levels = self.with_defaults(levels, default_levels);
             let schemas = self.with_defaults(schemas, default_schemas);
-            self.flow_control.config.write().update(&levels, &schemas);
+            self.flow_control.update(&levels, &schemas);
         }
 
         // Default objects are restored at once at the start, and later only after a delay.

@@ -126,7 +126,7 @@ fn requests(level: &str, state: &State, more: fn(&Entry) -> Row) -> Vec<Row> {
             request.payload.schema.name,
             index(request.queue),
             index(position),
-            request.payload.distinguisher,
+            request.payload.distinguisher.as_ref().unwrap_or(&request.payload.actor.user),
             time(request.arrived),
             request.seats,
             0,
@@ -139,11 +139,11 @@ fn requests(level: &str, state: &State, more: fn(&Entry) -> Row) -> Vec<Row> {
 }
 
 /// The columns that `includeRequestDetails` adds.
-fn details(Entry { user, verb, path, .. }: &Entry) -> Row {
+fn details(Entry { actor, verb, path, .. }: &Entry) -> Row {
     let target = if let Route::Resource(target) = route(path) { target } else { Target::default() };
     let version = format!("{}/{}", target.group, target.version);
     let version = version.trim_start_matches('/');
     let [namespace, name, subresource] =
         [target.namespace, target.name, target.subresource].map(Option::unwrap_or_default);
-    row![user, verb, path, namespace, name, version, target.resource, subresource]
+    row![actor.user, verb, path, namespace, name, version, target.resource, subresource]
 }

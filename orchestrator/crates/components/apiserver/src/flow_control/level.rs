@@ -15,6 +15,7 @@ use super::retry_after::RetryAfter;
 use super::spec::Policy;
 use api::Status;
 use api::limits::LIST_STALL;
+use registry::Actor;
 
 /// Requests of a level that start without pacing: enough to fill the store's batches.
 const UNPACED: usize = 64;
@@ -41,8 +42,9 @@ pub(super) struct State {
 /// What a level knows of a request.
 pub(super) struct Entry {
     pub(super) schema: Arc<Schema>,
-    pub(super) distinguisher: String,
-    pub(super) user: String,
+    /// `None` stands for the user's name.
+    pub(super) distinguisher: Option<String>,
+    pub(super) actor: Arc<Actor>,
     pub(super) verb: &'static str,
     pub(super) path: String,
     pub(super) phase: Phase,

@@ -26,18 +26,21 @@ mod tests;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
 
+pub(crate) use self::config::UserRules;
 use self::config::{Config, Schema};
 use self::level::{Entry, Phase, Seat};
 use self::queue_set::Flow;
 pub(crate) use self::response::InitialEvents;
 use self::width::{ListSize, ListSizes};
+use super::memo::Memo;
 use super::route::Query;
-use api::Status;
 use api::rbac::Attributes;
+use api::{Object, Status};
 use registry::Actor;
 use streams::shares::Owner;
 
@@ -50,13 +53,15 @@ pub(crate) struct FlowControl {
     is_enabled: bool,
     /// The schemas and levels in force; none if flow control is disabled.
     config: RwLock<Config>,
+    /// Counts the updates of `config`, under its lock.
+    generation: AtomicU64,
     flow_hasher: RandomState,
     list_sizes: ListSizes,
 }
 
 /// What flow control needs to know of a request.
 pub(crate) struct RequestDigest<'a> {
-    pub(crate) actor: &'a Actor,
+    pub(crate) actor: &'a Arc<Actor>,
     pub(crate) attributes: Attributes<'a>,
     pub(crate) verb: &'static str,
     pub(crate) path: &'a str,
@@ -69,14 +74,14 @@ pub(crate) struct Classification {
     /// `None` if flow control is disabled.
     schema: Option<Arc<Schema>>,
     /// Set only in one of [`TEAM_SCHEMAS`].
-    owner: Option<Owner>,
+    owner: Option<Arc<Owner>>,
 }
 
 impl RequestDigest<'_> {
     /// The team whose CPU time the request uses. Leaders stay elected whatever their team does, and
     /// a schema that an administrator has added exempts its requests.
     pub(crate) fn team(&self) -> Option<&Owner> {
-        let owner = self.class.owner.as_ref()?;
+        let owner = self.class.owner.as_deref()?;
         if matches!(owner, Owner::Cluster) || is_lease(&self.attributes) {
             None
         } else {
@@ -115,15 +120,35 @@ impl FlowControl {
         Self {
             is_enabled,
             config: RwLock::new(config),
+            generation: AtomicU64::new(0),
             flow_hasher: RandomState::new(),
             list_sizes: ListSizes::new(),
         }
     }
 
-    pub(crate) fn classify(&self, actor: &Actor, attributes: &Attributes<'_>) -> Classification {
-        let schema = self.config.read().classify(actor, attributes);
-        let is_team = schema.as_ref().is_some_and(|schema| TEAM_SCHEMAS.contains(&&*schema.name));
-        Classification { schema, owner: is_team.then(|| Owner::of(actor)) }
+    /// Puts these objects in force.
+    fn update(&self, levels: &[Object], schemas: &[Object]) {
+        let mut config = self.config.write();
+        self.generation.fetch_add(1, Ordering::Release);
+        config.update(levels, schemas);
+    }
+
+    /// Classifies a request by the rules of its user, which `known` keeps for the next request.
+    pub(crate) fn classify(
+        &self,
+        actor: &Arc<Actor>,
+        attributes: &Attributes<'_>,
+        known: &Memo<UserRules>,
+    ) -> Classification {
+        let generation = self.generation.load(Ordering::Acquire);
+        if let Some(class) = known.with(actor, generation, |rules| rules.classify(attributes)) {
+            return class;
+        }
+
+        let rules = self.config.read().rules_of(actor);
+        let class = rules.classify(attributes);
+        known.set(actor, generation, rules);
+        class
     }
 
     /// Waits for seats for a quarter of the request's `timeout`, or fails with 429. Either way
@@ -144,8 +169,11 @@ impl FlowControl {
         let seats = ticket.list_size.as_ref().map_or(1, ListSize::seats);
 
         let distinguisher = schema.spec.distinguisher(actor, attributes);
-        let is_capped = request.class.owner.is_some() && distinguisher == actor.user;
-        let hash = if is_capped && let Some(Owner::Namespace(namespace)) = &request.class.owner {
+        let is_by_user = distinguisher == actor.user;
+        let is_capped = request.class.owner.is_some() && is_by_user;
+        let hash = if is_capped
+            && let Some(Owner::Namespace(namespace)) = request.class.owner.as_deref()
+        {
             self.flow_hasher.hash_one(namespace)
         } else {
             self.flow_hasher.hash_one((&schema.name, distinguisher))
@@ -153,8 +181,8 @@ impl FlowControl {
 
         let entry = Entry {
             schema: Arc::clone(schema),
-            distinguisher: distinguisher.to_owned(),
-            user: actor.user.clone(),
+            distinguisher: (!is_by_user).then(|| distinguisher.to_owned()),
+            actor: Arc::clone(actor),
             verb,
             path: path.to_owned(),
             phase: Phase::Executing,

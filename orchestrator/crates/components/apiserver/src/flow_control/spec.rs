@@ -121,14 +121,22 @@ impl SchemaSpec {
         &self.priority_level_configuration.name
     }
 
-    pub(super) fn matches(&self, actor: &Actor, request: &Attributes<'_>) -> bool {
-        let is_subject = |rule: &&Rule| rule.subjects.iter().any(|subject| subject.matches(actor));
-        self.rules.iter().filter(is_subject).any(|rule| match request.path {
+    /// The indexes of the rules that have this user as a subject.
+    pub(super) fn rules_of(&self, actor: &Actor) -> impl Iterator<Item = usize> {
+        (0..self.rules.len()).filter(move |&index| {
+            self.rules[index].subjects.iter().any(|subject| subject.matches(actor))
+        })
+    }
+
+    /// Whether a rule from [`Self::rules_of`] matches a request of its user.
+    pub(super) fn rule_matches(&self, index: usize, request: &Attributes<'_>) -> bool {
+        let rule = &self.rules[index];
+        match request.path {
             Some(path) => {
                 rule.non_resource_rules.iter().any(|rule| rule.matches(request.verb, path))
             }
             None => rule.resource_rules.iter().any(|rule| rule.matches(request)),
-        })
+        }
     }
 
     /// The name of a request's flow within this schema.
@@ -159,8 +167,9 @@ impl Subject {
 impl ResourceRule {
     fn matches(&self, request: &Attributes<'_>) -> bool {
         let is_resource = |name: &String| {
-            let parts = name.split_once('/').unwrap_or((name, ""));
-            name == "*" || parts == (request.resource, request.subresource)
+            name == "*"
+                || name.split_once('/').unwrap_or((name, ""))
+                    == (request.resource, request.subresource)
         };
         let is_in_scope = match request.namespace {
             "" => self.cluster_scope,

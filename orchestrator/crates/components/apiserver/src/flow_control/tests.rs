@@ -16,7 +16,6 @@ use super::queue_set::{QueueSet, Rejection, deal};
 use super::retry_after::RetryAfter;
 use super::spec::{Policy, Queuing};
 use super::*;
-use api::Object;
 use api::user::{AUTHENTICATED, MASTERS, NODES};
 
 fn queuing(queues: usize, hand_size: usize, queue_length_limit: usize) -> Queuing {
@@ -36,9 +35,9 @@ fn lease(verb: &str) -> Attributes<'_> {
 }
 
 async fn admit(control: &FlowControl, group: &str, attributes: Attributes<'static>) -> Ticket {
-    let (actor, query) = (&Actor::new("user", &[group]), &Query::default());
+    let (actor, query) = (&Arc::new(Actor::new("user", &[group])), &Query::default());
     let (verb, timeout) = (attributes.verb, Duration::from_secs(240));
-    let class = control.classify(actor, &attributes);
+    let class = control.classify(actor, &attributes, &Memo::default());
     let request = &mut RequestDigest { class, actor, attributes, verb, path: "/", query };
     let mut ticket = Ticket::default();
     tokio::task::unconstrained(control.admit(request, timeout, &mut ticket))
@@ -80,12 +79,27 @@ fn the_default_schemas_classify_as_upstream() {
         (&jane, path("/livezz"), "global-default", "jane"),
         (&Actor::new("groupless", &[]), pods("get"), "catch-all", "groupless"),
     ] {
-        let schema = control.classify(actor, &request).schema.expect("enabled");
+        let class = control.classify(&Arc::new(actor.clone()), &request, &Memo::default());
+        let schema = class.schema.expect("enabled");
         let found = (schema.name.as_str(), schema.spec.distinguisher(actor, &request));
         assert_eq!(found, (name, flow), "{request:?}");
     }
     let bounds = control.config.read().levels["node-high"].state().claim.bounds;
     assert_eq!(bounds, Bounds { nominal: 98, lower: 73, upper: 698 });
+}
+
+#[test]
+fn a_change_of_the_schemas_applies_to_a_connections_next_request() {
+    let control = FlowControl::new(true);
+    let jane = Arc::new(Actor::system("jane"));
+    let known = Memo::default();
+    let schema = || control.classify(&jane, &pods("get"), &known).schema.expect("enabled");
+    assert_eq!(schema().name, "global-default");
+
+    let [levels, schemas] = defaults();
+    let others = schemas.iter().filter(|schema| schema.name() != "global-default");
+    control.update(&levels, &Vec::from_iter(others.cloned()));
+    assert_eq!(schema().name, "catch-all");
 }
 
 #[test]
@@ -111,9 +125,9 @@ async fn hanging_requests_of_a_teams_many_accounts_leave_seats_to_other_teams() 
     let (control, query) = (FlowControl::new(true), Query::default());
     let start = |namespace: &str, nth: usize| {
         let name = api::user::of_account(namespace, &format!("a{nth}"));
-        let actor = &Actor::new(&name, &["system:serviceaccounts"]);
+        let actor = &Arc::new(Actor::new(&name, &["system:serviceaccounts"]));
         let (attributes, mut ticket) = (pods("get"), Ticket::default());
-        let class = control.classify(actor, &attributes);
+        let class = control.classify(actor, &attributes, &Memo::default());
         let request =
             &mut RequestDigest { class, actor, attributes, verb: "get", path: "/", query: &query };
         let admitting = control.admit(request, Duration::from_secs(60), &mut ticket);
