@@ -68,18 +68,7 @@ impl<'a> Input<'a> {
         ];
         let objects = objects.map(|(name, one)| (name, one.map_or(&Value::Null, Object::as_value)));
         for (name, json) in objects {
-            let value = match json {
-                // Upstream takes the Namespace from a cache, which drops these fields.
-                Value::Object(fields) if name == "namespaceObject" => {
-                    let mut fields = fields.clone();
-                    fields.retain(|name, _| !matches!(name.as_str(), "apiVersion" | "kind"));
-                    if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
-                        metadata.remove("managedFields");
-                    }
-                    evaluator.import(&fields.into(), &Value::Null)
-                }
-                _ => evaluator.import(json, &Value::Null),
-            };
+            let value = evaluator.import(json, &Value::Null);
             if pass.is_typed(name)
                 && let Some(definition) = definition_of(json)
             {
@@ -242,8 +231,6 @@ impl Policy {
 
     /// `None` if the validations exceed the budget. As upstream, even unused messages draw on it.
     fn denials(&self, input: Input<'_>) -> Option<Vec<Denial>> {
-        let namespace = input.namespace.cloned().map(for_validations);
-        let input = Input { namespace: namespace.as_ref(), ..input };
         let mut evaluator = input.evaluator(cel::BUDGET, &self.variables, Pass::TYPED);
         let verdicts = Vec::from_iter(self.validations.iter().map(|(program, _)| {
             evaluator.eval_bool(program).map_err(|error| failure(program, &error))
@@ -335,15 +322,6 @@ impl Policy {
     }
 }
 
-/// A Namespace as validations and their messages see it. Audit annotations and mutations see more.
-fn for_validations(mut namespace: Object) -> Object {
-    const HIDDEN: [&str; 2] = ["ownerReferences", "selfLink"];
-    if let Some(metadata) = namespace.as_value_mut()["metadata"].as_object_mut() {
-        metadata.retain(|name, _| !HIDDEN.contains(&name.as_str()));
-    }
-    namespace
-}
-
 /// The name of a built-in object's definition. The schema has none for the options of connections.
 fn definition_of(object: &Value) -> Option<&'static str> {
     let api_version = object["apiVersion"].as_str()?;
@@ -416,32 +394,6 @@ mod tests {
         assert!(messages(json!({"validations": vec![&holds; 6]})).is_empty());
         let failed = messages(json!({"validations": vec![&holds; 7]}));
         assert!(failed[0].starts_with("failed messageExpression"), "{failed:?}");
-    }
-
-    #[test]
-    fn validations_see_less_of_a_namespace_than_audit_annotations() {
-        let metadata = json!({"name": "a", "managedFields": [{}], "ownerReferences": [{}]});
-        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
-        let namespace = Object::from_value(namespace);
-        let input = Input {
-            request: &json!({}),
-            object: None,
-            old: None,
-            namespace: namespace.as_ref(),
-            params: None,
-            authorizer: &Authorizer::default(),
-        };
-
-        let sizes =
-            "'%d %d'.format([size(dyn(namespaceObject)), size(dyn(namespaceObject.metadata))])";
-        let policy = json!({"metadata": {"name": "a"}, "spec": {
-            "validations": [{"expression": "false", "messageExpression": sizes}],
-            "auditAnnotations": [{"key": "sizes", "valueExpression": sizes}],
-        }});
-        let policy = Policy::compile(&Object::from_value(policy).unwrap());
-        let (denials, annotations) = policy.validate(input);
-        assert_eq!(denials[0].message, "1 1");
-        assert_eq!(annotations, [Ok(("sizes", "1 2".to_owned()))]);
     }
 
     #[test]

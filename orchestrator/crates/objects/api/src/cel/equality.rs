@@ -11,25 +11,15 @@ use kube_cel::cel::objects::Map;
 use super::library::quantity;
 use super::object::Object;
 use super::value::{self, as_optional, downcast};
-use super::{Error, Evaluator, Outcome, Value, authorizer};
+use super::{Evaluator, Outcome, Value, authorizer};
 use crate::schema;
 
 /// `None` if the operands cannot be compared.
-pub(super) type Answer = Option<bool>;
+type Answer = Option<bool>;
 
 impl Evaluator<'_> {
     pub(super) fn equal(&mut self, a: &Value, b: &Value) -> Outcome<Answer> {
         if matches!(b, Value::Null) { self.compare(b, a) } else { self.compare(a, b) }
-    }
-
-    /// The result of a comparison, which fails if it has no answer.
-    pub(super) fn require_answer(
-        &mut self,
-        compare: impl FnOnce(&mut Self) -> Outcome<Answer>,
-    ) -> Outcome {
-        self.marks.set_error = None;
-        let answer = compare(self)?.map(Value::Bool);
-        answer.ok_or_else(|| self.marks.set_error.take().unwrap_or(Error::Overload))
     }
 
     pub(super) fn is_equal(&mut self, a: &Value, b: &Value) -> Outcome<bool> {
@@ -54,9 +44,9 @@ impl Evaluator<'_> {
 
         let mut has_all_answers = true;
         for item in items {
-            match self.compare_part(item, one)? {
+            match self.equal(item, one)? {
                 Some(true) => return Ok(Some(true)),
-                answer => has_all_answers &= answer.is_some(),
+                answer => has_all_answers &= !self.fails_at(list, item, one, answer),
             }
         }
         Ok(has_all_answers.then_some(false))
@@ -108,7 +98,7 @@ impl Evaluator<'_> {
         wanted.iter().try_fold(true, |all, one| Ok(all && self.contains(items, one)?))
     }
 
-    pub(super) fn compare(&mut self, a: &Value, b: &Value) -> Outcome<Answer> {
+    fn compare(&mut self, a: &Value, b: &Value) -> Outcome<Answer> {
         self.charge(1)?;
         if let (Some(Some(a)), Some(Some(b))) = (as_optional(a), as_optional(b)) {
             return self.compare(a, b);
@@ -119,12 +109,6 @@ impl Evaluator<'_> {
                 return self.compare(ours, theirs);
             }
             return self.charge_size(&a.fields).map(|()| Some(a == b));
-        }
-
-        if let Value::List(items) = a
-            && let Some(keys) = self.unordered_keys(items)
-        {
-            return self.compare_unordered(items, b, &keys);
         }
 
         match (a, b) {
@@ -191,34 +175,46 @@ impl Evaluator<'_> {
         Ok(Some(true))
     }
 
+    /// Whether the unequal part `ours` leaves `whole` without an answer. In a CRD's rule, a
+    /// declared list or map does so if it meets a value of another type, even null.
+    fn fails_at(&self, whole: &Value, ours: &Value, theirs: &Value, answer: Answer) -> bool {
+        let meets_null = matches!((ours, theirs), (Value::List(_) | Value::Map(_), Value::Null));
+        (answer.is_none() || meets_null)
+            && self.marks.is_custom(whole)
+            && !self.marks.preserved.contains(ours)
+    }
+
     fn compare_collections(&mut self, left: &Value, right: &Value) -> Outcome<Answer> {
         if let Value::Map(fields) = left
             && let Some(definition) = self.marks.struct_name(left)
         {
             return self.compare_struct(definition, fields, right);
         }
-        if self.marks.is_custom(left) {
-            return self.compare_custom(left, right);
-        }
 
         let mut has_all_answers = true;
         match (left, right) {
             (Value::List(a), Value::List(b)) if a.len() == b.len() => {
+                let unordered = self.unordered_keys(a).is_some();
                 for (ours, theirs) in a.iter().zip(b.iter()) {
                     match self.equal(ours, theirs)? {
                         Some(true) => {}
+                        _ if unordered && self.contains(b, ours)? => {}
+                        answer if !unordered && self.fails_at(left, ours, theirs, answer) => {
+                            return Ok(None);
+                        }
                         Some(false) => return Ok(Some(false)),
                         None => has_all_answers = false,
                     }
                 }
             }
-            (Value::Map(a), Value::Map(_)) if a.map.len() == self.marks.field_count(right) => {
+            (Value::Map(a), Value::Map(b)) if a.map.len() == b.map.len() => {
                 self.charge(a.map.len())?;
                 for (key, ours) in value::entries(a) {
-                    let theirs = self.marks.known_entry(right, &key);
+                    let theirs = b.get(&key).or_else(|| self.marks.entry(right, &key));
                     let Some(theirs) = theirs else { return Ok(Some(false)) };
                     match self.equal(&ours, theirs)? {
                         Some(true) => {}
+                        answer if self.fails_at(left, &ours, theirs, answer) => return Ok(None),
                         Some(false) => return Ok(Some(false)),
                         None => has_all_answers = false,
                     }

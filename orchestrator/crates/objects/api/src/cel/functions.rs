@@ -28,7 +28,7 @@ impl Evaluator<'_> {
             ("contains", [receiver, _]) if !matches!(receiver, Value::String(_)) => {
                 return Err(Error::Overload);
             }
-            ("_==_", [a, b]) => self.require_answer(|this| this.equal(a, b))?,
+            ("_==_", [a, b]) => self.equal(a, b)?.ok_or(Error::Overload)?.into(),
             ("_!=_", [a, b]) => (!self.is_equal(a, b)?).into(),
             (
                 "_<_" | "_<=_" | "_>_" | "_>=_",
@@ -41,7 +41,7 @@ impl Evaluator<'_> {
                 })
                 .into(),
             ("@in", [one, list @ Value::List(items)]) => {
-                self.require_answer(|this| this.is_in(one, list, items))?
+                self.is_in(one, list, items)?.ok_or(Error::Overload)?.into()
             }
             ("includes", [Value::List(items), one]) => {
                 self.position(items.iter().enumerate(), one)?.is_some().into()

@@ -4,12 +4,12 @@
 //! a map must therefore not copy it.
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kube_cel::cel::objects::Key;
 
-use super::{Error, Evaluator, Outcome, Value, escape, value};
+use super::{Evaluator, Outcome, Value, escape, value};
 use crate::schema::{self, Shape};
 
 /// Lists and maps by their address. A map that is a struct has the name of its definition.
@@ -37,45 +37,12 @@ pub(super) struct Marks {
     pub(super) joined: Marked,
     /// The outermost lists and maps to which the schema of a CRD gives no type.
     pub(super) preserved: Marked,
-    /// Why a set has had no answer in the current comparison.
-    pub(super) set_error: Option<Error>,
-    /// The parts of `typed_roots` that their schema has changed, as they were before.
-    written: BTreeMap<usize, Value>,
-    /// The fields that the schema does not declare, for the maps in `typed_roots` that have any.
-    unknown: BTreeMap<usize, BTreeSet<Key>>,
     typed_roots: Vec<(Value, Option<&'static str>)>,
     /// The lists and maps within `typed_roots`. Few expressions need them.
     typed: OnceCell<Typed>,
 }
 
 impl Marks {
-    pub(super) fn set_written(&mut self, one: &Value, written: Value) {
-        self.written.extend(address(one).map(|address| (address, written)));
-    }
-
-    /// A list or a map with the nulls, strings and numbers that its JSON has at the top level.
-    pub(super) fn as_written(&self, one: &Value) -> Value {
-        address(one).and_then(|address| self.written.get(&address)).unwrap_or(one).clone()
-    }
-
-    /// The number of a map's fields, with those that are null.
-    pub(super) fn field_count(&self, of: &Value) -> usize {
-        if let Value::Map(fields) = self.as_written(of) { fields.map.len() } else { 0 }
-    }
-
-    pub(super) fn set_unknown(&mut self, of: &Value, keys: BTreeSet<Key>) {
-        self.unknown.extend(address(of).filter(|_| !keys.is_empty()).map(|at| (at, keys)));
-    }
-
-    pub(super) fn is_unknown(&self, of: &Value, key: &Key) -> bool {
-        address(of).and_then(|at| self.unknown.get(&at)).is_some_and(|keys| keys.contains(key))
-    }
-
-    /// Like [`Self::entry`], without the fields that the schema does not declare.
-    pub(super) fn known_entry<'v>(&self, of: &'v Value, key: &Key) -> Option<&'v Value> {
-        self.entry(of, key).filter(|_| !self.is_unknown(of, key))
-    }
-
     /// Whether upstream reads a list or a map by its schema or its Go type.
     pub(super) fn is_typed(&self, one: &Value) -> bool {
         address(one).is_some_and(|address| self.typed().contains_key(&address))

@@ -9,7 +9,6 @@ mod authorizer;
 mod check;
 mod compile;
 mod cost;
-mod custom_equality;
 mod equality;
 mod escape;
 mod eval;

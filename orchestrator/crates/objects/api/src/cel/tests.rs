@@ -151,21 +151,6 @@ fn a_nested_value_of_another_type_fails_a_comparison_only_if_it_is_declared() {
 }
 
 #[test]
-fn parts_of_custom_objects_are_compared_as_upstream() {
-    let fixture: serde_json::Value = include_str!("test_equality.json").parse().unwrap();
-    for (text, expected) in fixture["answers"].as_object().unwrap() {
-        let program = Program::compile(text, &DECLARED);
-        let mut evaluator = Evaluator::new(BUDGET, &[]);
-        let object =
-            evaluator.import(&fixture["self"], &json!({"properties": fixture["properties"]}));
-        evaluator.bind("self", object);
-        let answer =
-            evaluator.eval_bool(&program).map_or_else(|why| json!(why.to_string()), Into::into);
-        assert_eq!(&answer, expected, "{text}");
-    }
-}
-
-#[test]
 fn evaluation_costs_what_it_costs_upstream() {
     let object = json!({
         "data": {"a": "a", "s": "ü".repeat(25)}, "metadata": {"finalizers": ["a/a", "a/b", "a/c"]},

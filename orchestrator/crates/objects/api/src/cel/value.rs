@@ -1,7 +1,7 @@
 //! Conversion between JSON and CEL values.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, LazyLock};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kube_cel::cel::objects::{Key, KeyRef, Map, Opaque, OptionalValue};
 use serde_json::Value as Json;
@@ -11,12 +11,6 @@ use super::unordered::Keys;
 use super::{Error, Evaluator, Outcome, Value, escape, library};
 use crate::validate::error::list;
 use crate::{bytes, time};
-
-/// The properties of every resource, whatever its schema says.
-static RESOURCE: LazyLock<Json> = LazyLock::new(|| {
-    let metadata = serde_json::json!({"properties": {"name": {}, "generateName": {}}});
-    serde_json::json!({"apiVersion": {}, "kind": {}, "metadata": metadata})
-});
 
 impl Evaluator<'_> {
     /// Converts JSON to CEL. The OpenAPI schema, which may be null, marks timestamps, durations,
@@ -44,7 +38,7 @@ impl Evaluator<'_> {
                 let items: Arc<Vec<_>> = Arc::new(
                     items
                         .iter()
-                        .map(|item| self.convert_part(item, &schema["items"], shared))
+                        .map(|item| self.convert_part(item, schema, &schema["items"], shared))
                         .collect(),
                 );
                 if matches!(schema["x-kubernetes-list-type"].as_str(), Some("set" | "map")) {
@@ -55,69 +49,37 @@ impl Evaluator<'_> {
                         });
                     self.imported.insert(&items, Arc::clone(keys));
                 }
-
-                let converted = Value::List(Arc::clone(&items));
-                let pairs = list(json).iter().zip(items.iter());
-                if pairs.clone().any(|(json, item)| original(json, item).is_some()) {
-                    let written = pairs
-                        .map(|(json, item)| original(json, item).unwrap_or_else(|| item.clone()));
-                    self.marks.set_written(&converted, Vec::from_iter(written).into());
+                Value::List(items)
+            }
+            Json::Object(fields) => {
+                let object = map(fields.iter().filter_map(|(name, value)| {
+                    let named = schema["properties"].get(name);
+                    let own = named.unwrap_or_else(|| &schema["additionalProperties"]);
+                    // A field that is null is absent.
+                    (named.is_none() || !value.is_null()).then(|| {
+                        (name.as_str().into(), self.convert_part(value, schema, own, shared))
+                    })
+                }));
+                if schema["properties"].is_object()
+                    && fields.keys().any(|name| escape::is_needed(name))
+                {
+                    self.marks.escaped.insert(&object);
                 }
-                converted
+                object
             }
-            Json::Object(fields) => self.convert_object(fields, schema, shared),
         }
     }
 
-    fn convert_object(
-        &mut self,
-        fields: &serde_json::Map<String, Json>,
-        schema: &Json,
-        shared: &mut BTreeMap<usize, Keys>,
-    ) -> Value {
-        let is_resource = schema["x-kubernetes-embedded-resource"] == true;
-        let mut unknown = BTreeSet::new();
-        let mut originals = Vec::new();
-        let object = map(fields.iter().filter_map(|(name, json)| {
-            let key = Key::from(name.as_str());
-            let implied = is_resource.then(|| RESOURCE.get(name)).flatten();
-            let named = implied.or_else(|| schema["properties"].get(name));
-            // A field that is null is absent.
-            if named.is_some() && json.is_null() {
-                originals.push((key, Value::Null));
-                return None;
-            }
-
-            let own = named.unwrap_or_else(|| &schema["additionalProperties"]);
-            if schema.is_object() && !own.is_object() {
-                unknown.insert(key.clone());
-            }
-            let part = self.convert_part(json, own, shared);
-            originals.extend(original(json, &part).map(|one| (key.clone(), one)));
-            Some((key, part))
-        }));
-
-        self.marks.set_unknown(&object, unknown);
-        if let Value::Map(converted) = &object
-            && !originals.is_empty()
-        {
-            self.marks.set_written(&object, map(entries(converted).into_iter().chain(originals)));
-        }
-        if schema["properties"].is_object() && fields.keys().any(|name| escape::is_needed(name)) {
-            self.marks.escaped.insert(&object);
-        }
-        object
-    }
-
-    /// Converts an item or a field.
+    /// Converts an item or a field of a value whose schema is `outer`.
     fn convert_part(
         &mut self,
         json: &Json,
+        outer: &Json,
         schema: &Json,
         shared: &mut BTreeMap<usize, Keys>,
     ) -> Value {
         let part = self.convert(json, schema, shared);
-        if schema["type"].is_null() && schema["x-kubernetes-preserve-unknown-fields"] == true {
+        if !outer.is_null() && schema["type"].is_null() {
             self.marks.preserved.insert(&part);
         }
         part
@@ -146,15 +108,6 @@ pub(super) fn json(value: &Value) -> Outcome<Json> {
             .collect::<Outcome<_>>()?,
         other => json(&library::call("string", false, std::slice::from_ref(other))?)?,
     })
-}
-
-/// A string or an integer to which its schema has given another type.
-fn original(json: &Json, converted: &Value) -> Option<Value> {
-    match converted {
-        Value::String(_) => None,
-        Value::Float(_) => json.as_i64().map(Value::Int),
-        _ => json.as_str().map(Value::from),
-    }
 }
 
 fn formatted(text: &str, schema: &Json) -> Option<Value> {
