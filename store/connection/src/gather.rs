@@ -11,7 +11,7 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
-use std::mem::take;
+use std::mem::{replace, take};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -61,12 +61,19 @@ struct Output<T> {
     io: T,
     waiting: BytesMut,
     is_frugal: bool,
+    /// The allocation of `waiting` may be larger than [`FRUGAL_MAX`].
+    may_be_large: bool,
 }
 
 /// Both ends of a connection.
 pub fn gather<T>(io: T) -> (Gather<T>, GatherControl<T>) {
     let shared = Arc::new(Shared {
-        output: Mutex::new(Output { io, waiting: BytesMut::new(), is_frugal: false }),
+        output: Mutex::new(Output {
+            io,
+            waiting: BytesMut::new(),
+            is_frugal: false,
+            may_be_large: false,
+        }),
         held: AtomicBool::new(false),
         paused: AtomicBool::new(false),
         read: AtomicUsize::new(0),
@@ -129,7 +136,12 @@ impl<T: AsyncWrite + Unpin> GatherControl<T> {
 impl<T: AsyncWrite + Unpin> Output<T> {
     fn drain(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.waiting.is_empty() {
-            let written = ready!(Pin::new(&mut self.io).poll_write(context, &self.waiting))?;
+            let polled = Pin::new(&mut self.io).poll_write(context, &self.waiting);
+            if polled.is_pending() && self.is_frugal {
+                self.shrink();
+            }
+
+            let written = ready!(polled)?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -141,13 +153,18 @@ impl<T: AsyncWrite + Unpin> Output<T> {
         }
 
         if self.waiting.capacity() > 0 {
-            let mut buffer = take(&mut self.waiting);
-            // Unlike the capacity, this counts the space that `advance` has passed.
-            if !buffer.try_reclaim(SPARE_MAX + 1) {
-                SPARE.set(Some(buffer));
-            }
+            keep_as_spare(take(&mut self.waiting));
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Leaves a blocked connection with [`FRUGAL_MAX`] bytes, which is what the proxy charges it.
+    fn shrink(&mut self) {
+        if take(&mut self.may_be_large) {
+            let mut own = BytesMut::with_capacity(FRUGAL_MAX);
+            own.extend_from_slice(&self.waiting);
+            keep_as_spare(replace(&mut self.waiting, own));
+        }
     }
 
     fn make_room(&mut self, length: usize, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -155,6 +172,14 @@ impl<T: AsyncWrite + Unpin> Output<T> {
         let has_room =
             if self.is_frugal { waiting + length <= FRUGAL_MAX } else { waiting < GATHERED_MAX };
         if has_room { Poll::Ready(Ok(())) } else { self.drain(context) }
+    }
+}
+
+fn keep_as_spare(mut buffer: BytesMut) {
+    buffer.clear();
+    // Unlike the capacity, this counts the space that `advance` has passed.
+    if !buffer.try_reclaim(SPARE_MAX + 1) {
+        SPARE.set(Some(buffer));
     }
 }
 
@@ -202,10 +227,13 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gather<T> {
         }
 
         ready!(output.make_room(length, context))?;
-        if output.waiting.capacity() == 0 {
-            output.waiting = SPARE.take().unwrap_or_default();
+        if output.waiting.len() + length > output.waiting.capacity() {
+            if output.waiting.is_empty() {
+                output.waiting = SPARE.take().unwrap_or_default();
+            }
+            output.waiting.reserve(length);
+            output.may_be_large = true;
         }
-        output.waiting.reserve(length);
         pieces.iter().for_each(|piece| output.waiting.extend_from_slice(piece));
         Poll::Ready(Ok(length))
     }
@@ -316,6 +344,21 @@ mod tests {
             io.flush().await.expect("sent");
             assert_eq!(SPARE.take(), is_kept.then(BytesMut::new));
         }
+    }
+
+    #[tokio::test]
+    async fn a_blocked_frugal_connection_returns_the_threads_buffer() {
+        SPARE.set(Some(BytesMut::with_capacity(SPARE_MAX)));
+        let (ours, _theirs) = tokio::io::duplex(4);
+        let (mut io, control) = gather_frugally(ours);
+        control.hold();
+        io.write_all(b"one two").await.expect("room");
+        assert!(poll_fn(|context| control.release(context)).now_or_never().is_none());
+
+        let output = control.0.output.lock();
+        assert_eq!(output.waiting, "two");
+        assert_eq!(output.waiting.capacity(), FRUGAL_MAX);
+        assert!(SPARE.take().is_some());
     }
 
     /// Keeps what is written until it is flushed, as TLS does when the socket is full.
