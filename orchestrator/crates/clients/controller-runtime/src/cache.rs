@@ -147,6 +147,12 @@ impl<T> Event<T> {
     }
 }
 
+/// A number that grows with each change of a cache, before any reader sees the change. It takes no
+/// lock. As a method it would be part of the released API.
+pub fn generation<T>(cache: &Cache<T>) -> u64 {
+    cache.inner.generation.load(Ordering::Acquire)
+}
+
 /// False once the term of leadership in which the subscription was made has ended.
 fn is_wanted<T>((_, until): &Subscription<T>) -> bool {
     !until.as_ref().is_some_and(CancellationToken::is_cancelled)
@@ -245,12 +251,6 @@ impl<T> Cache<T> {
     /// The revision that the cache reflects; 0 before the first list.
     pub fn revision(&self) -> i64 {
         *self.inner.revision.borrow()
-    }
-
-    /// A number that grows with each change, before any reader sees the change. It takes no lock.
-    #[doc(hidden)]
-    pub fn generation(&self) -> u64 {
-        self.inner.generation.load(Ordering::Acquire)
     }
 
     /// A receiver of the cache's revision, for short-lived observers: a subscriber cannot be

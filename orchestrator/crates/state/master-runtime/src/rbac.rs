@@ -14,7 +14,7 @@ use controller_runtime::view::Index;
 use controller_runtime::view::rbac::{
     Binding, ClusterRole, ClusterRoleBinding, Named, Role, RoleBinding, subject_index,
 };
-use controller_runtime::{Cache, Caches};
+use controller_runtime::{Cache, Caches, cache};
 use registry::Actor;
 
 /// An authorization decision.
@@ -102,10 +102,10 @@ impl Rbac {
 
     /// A number that grows with each change of a role or a binding.
     pub fn generation(&self) -> u64 {
-        self.roles.generation()
-            + self.cluster_roles.generation()
-            + self.bindings.generation()
-            + self.cluster_bindings.generation()
+        cache::generation(&self.roles)
+            + cache::generation(&self.cluster_roles)
+            + cache::generation(&self.bindings)
+            + cache::generation(&self.cluster_bindings)
     }
 
     /// Whether a role of the user allows the request.
