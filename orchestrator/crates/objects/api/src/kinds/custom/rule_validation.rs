@@ -85,9 +85,7 @@ impl Walk<'_> {
         let program = Program::compile(given, &DECLARED);
         let count = at.count.unwrap_or_else(|| this.count_max());
         let checked = match program.check(&variables) {
-            Ok((of, _)) if !of.is("bool") => {
-                Err("cel expression must evaluate to a bool".into())
-            }
+            Ok((of, _)) if !of.is("bool") => Err("cel expression must evaluate to a bool".into()),
             checked => checked.map(|(_, cost)| cost.saturating_mul(count)),
         };
         self.record(rule, "rule", path, checked);
@@ -95,9 +93,7 @@ impl Walk<'_> {
             let checked = match Program::compile(text(rule, "messageExpression"), &DECLARED)
                 .check(&variables)
             {
-                Ok((of, _)) if !of.is("string") => {
-                    Err("must evaluate to a string".into())
-                }
+                Ok((of, _)) if !of.is("string") => Err("must evaluate to a string".into()),
                 checked => checked.map(|(_, cost)| cost),
             };
             self.record(
