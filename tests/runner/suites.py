@@ -152,7 +152,7 @@ ALL = (
     Suite(
         "jepsen",
         "faults of five members, and of disks and clocks; the checkers of a cluster",
-        paths=(*RAFT, "tests/src/jepsen/"),
+        paths=(*RAFT, "store/src/rpc/lease", "tests/src/jepsen/", "tests/store/simulation/"),
         minutes=1,
         guards_data=True,
     ),

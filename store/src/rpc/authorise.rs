@@ -196,7 +196,14 @@ impl Member {
 
     /// Catches up with the token's auth revision, and looks the token up at the other members.
     pub(super) async fn look_up_token(&self, token: &str) {
-        self.wait_applied(self.gate.entry_of(token).unwrap_or(0)).await;
+        // The token's issuer may have finished a long entry that this member still applies.
+        let entry = self.gate.entry_of(token).unwrap_or(0);
+        let is_busy = self.raft.watchdog().is_applying_long();
+        tokio::select! {
+            biased;
+            () = self.wait_applied(entry) => {}
+            () = self.raft.wait_for_auth_commands(entry), if is_busy => {}
+        }
 
         let others = self.others();
         let mut responses: FuturesUnordered<_> =
