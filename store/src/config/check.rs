@@ -476,7 +476,11 @@ fn compaction(options: &RawOptions) -> Result<AutoCompaction, ConfigError> {
             keep if keep < 0 => Err(bad()),
             keep => Ok(AutoCompaction::Revision(keep)),
         },
-        "periodic" => {
+        mode => {
+            if mode != "periodic" {
+                options.refuse(invalid(format!("unknown auto-compaction-mode {mode:?}")));
+            }
+
             // A bare number is hours.
             let period = match text.parse::<u64>() {
                 Ok(hours) => hours.checked_mul(3600).map(Duration::from_secs),
@@ -487,7 +491,6 @@ fn compaction(options: &RawOptions) -> Result<AutoCompaction, ConfigError> {
                 period => Ok(AutoCompaction::Periodic(period)),
             }
         }
-        other => Err(invalid(format!("unknown auto-compaction-mode {other:?}"))),
     }
 }
 

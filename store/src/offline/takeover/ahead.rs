@@ -201,6 +201,12 @@ fn prepare(parsed: Parsed, follows: bool, context: &Context) -> Result<(), Failu
         return Err(Failure::new(parsed.refusals.join("; ")));
     };
     let member = config.disk.data_dir.join("member");
+    if is_locked(&member) {
+        let member = member.display();
+        return Err(Failure::new(format!(
+            "{member} is in use by another `store move prepare`, or by a starting store"
+        )));
+    }
     let lock = open_locked(&member, context)?;
     let path = find_database(&config)?;
     let preparation = Preparation {
