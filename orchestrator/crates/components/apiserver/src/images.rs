@@ -18,8 +18,9 @@ use registry::{Actor, Registry};
 use tasks::Tasks;
 
 use super::Credentials;
+use super::attributes::verb;
 use super::audit::AuditRecord;
-use super::dispatch::{Server, verb};
+use super::dispatch::Server;
 use super::peer::Peer;
 use super::respond::Body;
 use super::route::{Query, Route};

@@ -15,6 +15,7 @@
 
 mod access;
 mod admin;
+mod attributes;
 mod audit;
 mod aggregator;
 mod authz;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use http::{Method, Uri};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::dispatch::verb;
+use super::attributes::verb;
 use super::pools::too_many_requests;
 use super::route::{Query, Route, is_read, route};
 use api::Status;

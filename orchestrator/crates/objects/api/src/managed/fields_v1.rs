@@ -45,7 +45,7 @@ impl Children {
             && self.parsed.get().is_none()
             && element.starts_with("f:")
             && !needs_escapes(element);
-        let Some(text) = self.text.as_ref().filter(|_| is_searchable) else {
+        let (Some(text), true) = (&self.text, is_searchable) else {
             return self.get(element).map(Cow::Borrowed);
         };
 
