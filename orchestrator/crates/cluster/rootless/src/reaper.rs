@@ -6,13 +6,15 @@
 
 use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
-use std::io::{ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt as _, parent_id};
 use std::process::{Command, ExitCode};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use nix::sys::prctl;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{SigSet, Signal, kill};
 use nix::unistd::{Pid, setsid};
 
 use crate::supervised::{Supervised, exit_code, reap};
@@ -23,6 +25,8 @@ const ANY_CHILD: Pid = Pid::from_raw(-1);
 const ENDINGS: [(Signal, Duration); 2] =
     [(Signal::SIGTERM, Duration::from_secs(2)), (Signal::SIGKILL, Duration::from_secs(5))];
 const POLL: Duration = Duration::from_millis(10);
+/// How long the forked child waits for a reaper that may have been killed.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The command for [`crate::supervise`] that runs `words` below a reaper.
 pub fn below_reaper(words: &[OsString]) -> Command {
@@ -40,22 +44,47 @@ pub(crate) fn run(name: &OsStr, arguments: &[OsString]) -> anyhow::Result<ExitCo
 
     let mut command = Command::new(name);
     command.args(arguments);
+    let leaving = leave_group_before_exec(&mut command)?;
     let program = match Supervised::spawn(command, false) {
         Ok(program) => program,
         Err(error) => return Ok(report_failed_start(name, &error)),
     };
-    // A SIGKILL for the caller's whole group must miss this process.
-    setsid()?;
+    leaving.join().expect("it only makes system calls")?;
 
     let code = wait(&program, caller);
     end_descendants();
     Ok(code?)
 }
 
+/// Starts a new session, so that a SIGKILL for the caller's whole group misses this process.
+///
+/// That must happen after the fork, to leave the program in the group, and before the program can
+/// start a daemon. `spawn` returns too late for that, so a thread does it while the child waits.
+fn leave_group_before_exec(command: &mut Command) -> io::Result<JoinHandle<io::Result<()>>> {
+    let (mut to_child, mut to_reaper) = UnixStream::pair()?;
+    to_reaper.set_read_timeout(Some(START_TIMEOUT))?;
+    let wait_for_reaper = move || {
+        to_reaper.write_all(&[0])?;
+        to_reaper.read_exact(&mut [0])
+    };
+    // SAFETY: the closure only makes system calls.
+    #[expect(unsafe_code, reason = "the child must wait between fork and exec")]
+    unsafe {
+        command.pre_exec(wait_for_reaper);
+    }
+
+    std::thread::Builder::new().spawn(move || {
+        SigSet::all().thread_block()?;
+        to_child.read_exact(&mut [0])?;
+        setsid()?;
+        to_child.write_all(&[0])
+    })
+}
+
 /// Returns a shell's exit code: 127 for a missing program, and 126 for one that cannot run.
 fn report_failed_start(name: &OsStr, error: &anyhow::Error) -> ExitCode {
-    let _ = writeln!(std::io::stderr(), "error: cannot run {}: {error:#}", name.display());
-    let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
+    let _ = writeln!(io::stderr(), "error: cannot run {}: {error:#}", name.display());
+    let kind = error.downcast_ref::<io::Error>().map(io::Error::kind);
     ExitCode::from(if kind == Some(ErrorKind::NotFound) { 127 } else { 126 })
 }
 
@@ -91,7 +120,7 @@ fn end_descendants() {
     }
 
     for child in living_children() {
-        let _ = writeln!(std::io::stderr(), "warning: cannot end the command's process {child}");
+        let _ = writeln!(io::stderr(), "warning: cannot end the command's process {child}");
     }
 }
 
