@@ -358,7 +358,7 @@ fn nothing_is_unbounded_or_detached() {
 #[test]
 fn only_the_engine_waits_for_the_state_machine() {
     // `Member::attached_keys` waits on a blocking thread.
-    let waiting = [".with_leases(", "reader.lease(", "reader().lease("];
+    let waiting = [".with_leases(", "reader.copy_lease(", "reader.lease(", "reader().lease("];
     forbid(&waiting, &["store/src/"], &["store/src/rpc/lease.rs"]);
     assert!(read(Path::new("store/src/listen.rs")).contains("forbid_waiting_for_apply();"));
 }

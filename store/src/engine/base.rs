@@ -6,7 +6,7 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use redb::{AccessGuard, Database, ReadOnlyTable, ReadableDatabase as _, TableDefinition};
+use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase as _, TableDefinition};
 
 use super::backend::Store;
 use super::range_tombstone::RangeTombstone;
@@ -58,6 +58,7 @@ pub(super) struct Base {
 struct Stored {
     cur: ReadOnlyTable<&'static [u8], &'static [u8]>,
     hist: ReadOnlyTable<&'static HistKey, &'static [u8]>,
+    lease_keys: ReadOnlyTable<(i64, &'static [u8]), ()>,
     /// Keeps the database open while it is read.
     store: Arc<Store>,
 }
@@ -73,7 +74,8 @@ impl Base {
         let read = store.database.begin_read()?;
         let cur = read.open_table(CUR)?;
         let hist = read.open_table(HIST)?;
-        let stored = Some(Arc::new(Stored { cur, hist, store: Arc::clone(store) }));
+        let lease_keys = read.open_table(LEASE_KEYS)?;
+        let stored = Some(Arc::new(Stored { cur, hist, lease_keys, store: Arc::clone(store) }));
         Ok(Arc::new(Self { stored, pending: None, revision }))
     }
 
@@ -189,6 +191,32 @@ impl Base {
         Ok(walk)
     }
 
+    /// Whether `lease_keys` has a row. Ignores a pending delete.
+    pub(super) fn has_lease_key(&self, id: LeaseId, key: &[u8]) -> Result<bool, Fault> {
+        Ok(self.stored()?.lease_keys.get((id.0, key))?.is_some())
+    }
+
+    /// Visits a lease's keys in a range, ascending; false as soon as `visit` answers that. Ignores a
+    /// pending delete.
+    pub(super) fn each_lease_key(
+        &self,
+        id: LeaseId,
+        range: &KeyRange,
+        mut visit: impl FnMut(&[u8]) -> Result<bool, Fault>,
+    ) -> Result<bool, Fault> {
+        for row in self.stored()?.lease_keys.range::<(i64, &[u8])>((id.0, &range.start()[..])..)? {
+            let (row, _) = row?;
+            let (lease, key) = row.value();
+            if lease != id.0 || !range.contains(key) {
+                break;
+            }
+            if !visit(key)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     /// Visits the versions of `hist` from one revision to another, both included, in order, for as
     /// long as `visit` answers true.
     pub(super) fn versions(
@@ -276,24 +304,4 @@ impl Walk {
         }
         Ok(())
     }
-}
-
-/// Leases and their keys as the last checkpoint left them.
-pub(super) fn read_leases(database: &Database) -> Result<crate::machine::lease::Leases, Fault> {
-    let read = database.begin_read()?;
-    let mut leases = crate::machine::lease::Leases::default();
-    for row in read.open_table(LEASE)?.range::<i64>(..)? {
-        let (id, row) = row?;
-        let (ttl, remaining) = row.value();
-        leases.restore(LeaseId(id.value()), ttl, remaining);
-    }
-
-    for row in read.open_table(LEASE_KEYS)?.range::<(i64, &[u8])>(..)? {
-        let (row, _) = row?;
-        let (id, key) = row.value();
-        if !leases.restore_key(LeaseId(id), Bytes::copy_from_slice(key)) {
-            return Err(Fault::Damaged(format!("keys are attached to lease {id}, which is gone")));
-        }
-    }
-    Ok(leases)
 }

@@ -194,6 +194,22 @@ impl Counts {
         }
     }
 
+    /// Notes that the next of many ascending keys is deleted; `bucket` is that of the previous one, or
+    /// 0. [`Self::join_emptied`] must follow the last.
+    pub(super) fn remove_ascending(&mut self, bucket: &mut usize, key: &[u8]) {
+        if self.fences.get(*bucket + 1).is_some_and(|fence| fence <= key) {
+            *bucket = self.bucket(key);
+        }
+        self.total -= 1;
+        let live = &mut Arc::make_mut(&mut self.live)[*bucket];
+        *live = live.checked_sub(1).expect("only live keys are deleted");
+    }
+
+    /// Joins all neighbours that are nearly empty.
+    pub(super) fn join_emptied(&mut self) {
+        (1..self.live.len()).rev().for_each(|joint| self.join(joint));
+    }
+
     /// Notes that all keys of a range are deleted; `walk` counts those that a part of a bucket had.
     pub(super) fn remove_range(&mut self, range: &KeyRange, walk: Walk<'_>) -> Result<(), Fault> {
         let first = self.bucket(range.start());

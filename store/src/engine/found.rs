@@ -30,7 +30,7 @@ impl Engine {
             db_dir.remove_run(run)?;
         }
         let store = db_dir.database(identity)?;
-        let Opened { mut state, counts, progress, .. } = meta::open(&store.database)?;
+        let Opened { mut state, counts, progress, .. } = meta::open(&store.database, 0)?;
         state.quota = Quota::default();
         state.members.clear();
         if let Some(raised) = raised {

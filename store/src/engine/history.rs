@@ -103,10 +103,10 @@ pub(super) fn read_deleted(
         Ok(true)
     };
 
-    // Where the deleted range is known, only its watched parts are read.
+    // While the delete is pending, only its watched parts are read.
     if let Some(pending) = &tables.base.pending {
         for part in watched.within(&pending.range) {
-            tables.scan_all(&part, revision, &mut |row| add(row.key.as_slice(), &row.meta))?;
+            pending.tombstones(&part, &mut add)?;
         }
     } else {
         tables.versions(revision, revision, &mut |row| add(row.key, &row.meta))?;

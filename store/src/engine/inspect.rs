@@ -14,6 +14,7 @@ use super::{
     backend::{DbDirectory, Storage},
     base::Base,
     counts::Counts,
+    lease_keys::ALL_KEYS,
     meta::{self, Identity},
     record::{self, ValueLocation},
 };
@@ -57,7 +58,7 @@ pub fn inspect_image(image: &[u8]) -> Result<Inspection, Fault> {
 fn read(storage: Storage) -> Result<Inspection, Fault> {
     const CACHE_BYTES: usize = 16 << 20;
     let store = DbDirectory::open(storage, CACHE_BYTES)?.existing()?;
-    let found = meta::open(&store.database)?;
+    let found = meta::open(&store.database, ALL_KEYS)?;
     let state = &found.state;
     let base = Base::open(&store, state.revision)?;
     let versions = read_history(&base, state.revision)?;

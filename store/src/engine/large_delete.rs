@@ -1,11 +1,10 @@
 //! Deletes very many keys in bounded memory, by writing their tombstones straight into the database.
 //!
 //! ```text
-//! a lease   checkpoint ──▶ one transaction: tombstones, metadata ──▶ publish
-//! a range   checkpoint ──▶ read the range ──▶ publish ──▶ that transaction, on the checkpoint thread
+//! checkpoint ──▶ read the keys ──▶ publish ──▶ one transaction, on the checkpoint thread
 //! ```
 //!
-//! Until its transaction is durable the delete of a range is *pending*: a [`RangeTombstone`] stands in
+//! Until its transaction is durable the delete is *pending*: a [`RangeTombstone`] stands in
 //! for its rows, and later entries stay in memtables, since a run must begin where the database ends.
 //!
 //! The transaction is a checkpoint of one log entry, so that entry must hold nothing else. A crash
@@ -19,7 +18,7 @@ mod write;
 use std::sync::Arc;
 
 use super::{
-    Applied, Engine, Reader, base::Base, counts::Counts, meta::SpillState,
+    Applied, Engine, Reader, base::Base, counts::Counts, lease_keys::StoredKeys, meta::SpillState,
     range_tombstone::RangeTombstone, shared::Shared, snapshot::Snapshot,
 };
 use crate::{
@@ -27,7 +26,7 @@ use crate::{
     fault::Fault,
     limits::LARGE_DELETES_PER_RUN,
     machine::{
-        large::{self, Deletion, Keys},
+        large::{self, Deletion, Keys, Tally},
         rows::Rows as _,
     },
 };
@@ -88,32 +87,28 @@ impl Engine {
         // The state's lock is free meanwhile: only this thread changes the state.
         let tables = shared.current().tables;
         let base = &tables.base;
-        let keys = deletion.keys;
-        let written = before.counts.clone();
-        let revision = deletion.tally.revision;
-        let mut after = SpillState { applied: Some(index), revision, ..before };
-        if let Keys::Range(range) = keys {
-            // A look-up walks about as far as a count does at the end of a range.
-            let rows_per_mark = self.config.bucket_keys.max(1);
-            let pending =
-                RangeTombstone::survey(Arc::clone(base), range, &mut deletion, rows_per_mark)?;
-            after.sizes = pending.end.sizes;
-            after.counts.remove_range(range, &|part| tables.count(part, base.revision))?;
-            shared.rebase(Base::after(pending));
-        } else {
-            write::commit(shared, base, &written, keys, &mut deletion.tally, &mut after)?;
+        let mut counts = before.counts.clone();
+        // A look-up walks about as far as a count does at the end of a range.
+        let rows_per_mark = self.config.bucket_keys.max(1);
+        let pending =
+            RangeTombstone::survey(Arc::clone(base), &mut deletion, &mut counts, rows_per_mark)?;
+        match deletion.keys {
+            Keys::Range(range) => {
+                counts.remove_range(range, &|part| tables.count(part, base.revision))?
+            }
+            Keys::Lease(_) => counts.join_emptied(),
         }
+        let Tally { revision, sizes, .. } = pending.end;
+        let after = SpillState { applied: Some(index), revision, sizes, counts, ..before };
+        shared.rebase(Base::after(pending));
 
         let mut core = shared.core();
-        let outcome = deletion.finish(&mut core.state);
+        let (outcome, revoked) = deletion.finish(&mut core.state);
         (core.applied, core.counts) = (after.applied, after.counts.clone());
         shared.publish(&mut core);
         drop(core);
 
-        match keys {
-            Keys::Range(_) => shared.request_delete(after),
-            Keys::Lease(_) => shared.return_database(after),
-        }
+        shared.request_delete(after, revoked);
         Ok(Some(outcome))
     }
 
@@ -123,12 +118,19 @@ impl Engine {
         index: u64,
         command: &'a Command,
     ) -> Result<Option<(Deletion<'a>, SpillState)>, Fault> {
-        let core = self.reader.shared.core();
+        let mut core = self.reader.shared.core();
         assert!(core.applied < Some(index), "entry {index} applied twice");
         let tables = self.reader.shared.current().tables;
+        let keys_min = self.reader.large_delete_keys();
+        StoredKeys { tables: &tables, at: core.state.revision }.load_for(
+            &mut core.state,
+            command,
+            keys_min,
+        )?;
+
         let rows =
             Snapshot { tables: &tables, counts: &core.counts, revision: core.state.revision };
-        let deletion = Deletion::of(&core.state, &rows, command, self.reader.large_delete_keys())?;
+        let deletion = Deletion::of(&core.state, &rows, command, keys_min)?;
         let before =
             || SpillState::of(&core.state, core.counts.clone(), core.applied, core.raft.clone());
         Ok(deletion.map(|deletion| (deletion, before())))
@@ -139,13 +141,10 @@ impl Engine {
 pub(super) fn write_pending(
     shared: &Shared,
     written: &Counts,
-    after: &mut SpillState,
+    after: &SpillState,
 ) -> Result<(), Fault> {
     let pending = shared.current().tables.base.pending.clone().expect("a delete is pending");
-    let mut tally = pending.start;
-    write::commit(shared, &pending.below, written, Keys::Range(&pending.range), &mut tally, after)?;
-    assert_eq!(tally, pending.end, "a delete is written as it was published");
-    Ok(())
+    write::commit(shared, &pending, written, after)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use redb::{Database, ReadableDatabase as _, ReadableTableMetadata as _};
 use super::{
     backend::{DbDirectory, Storage, Store},
     base::{ALARM, AUTH_ROLE, AUTH_USER, CUR, HIST, LEASE, LEASE_KEYS, MEMBER},
+    lease_keys::ALL_KEYS,
     meta::{self, SpillState},
     record::{self, ValueLocation, hist_key, read_hist_key},
     recover::Recovered,
@@ -98,7 +99,7 @@ impl Checked {
 pub fn check(directory: &Path, progress: &mut dyn FnMut(u64)) -> Result<Checked, Fault> {
     let db_dir = db_dir(directory)?;
     let store = db_dir.existing()?;
-    let found = meta::open(&store.database)?;
+    let found = meta::open(&store.database, ALL_KEYS)?;
     let base = SpillState::of(&found.state, found.counts, found.applied, found.raft);
     let mut checked = Checked {
         identity: found.identity,
@@ -341,7 +342,7 @@ fn dump_small(
             }
         }
         "meta" => {
-            let found = meta::open(database)?;
+            let found = meta::open(database, ALL_KEYS)?;
             let state = &found.state;
             let identity = found.identity;
             line(&format!("cluster {:x}", identity.cluster));

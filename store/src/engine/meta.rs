@@ -10,9 +10,7 @@ use redb::{
     Database, ReadTransaction, ReadableDatabase as _, ReadableTable, TableError, WriteTransaction,
 };
 
-use super::base::{
-    self, ALARM, AUTH_ROLE, AUTH_USER, COUNT, CUR, HIST, LEASE, LEASE_KEYS, MEMBER, META,
-};
+use super::base::{ALARM, AUTH_ROLE, AUTH_USER, COUNT, CUR, HIST, LEASE, LEASE_KEYS, MEMBER, META};
 use super::{counts::Counts, record};
 use crate::{
     command::{self, Alarm, AlarmKind, Command, Member, MemberId, Revision},
@@ -278,8 +276,8 @@ pub(super) fn revision(transaction: &ReadTransaction) -> Result<Revision, Fault>
     Ok(Revision(revision))
 }
 
-/// Reads all metadata of a database.
-pub(super) fn open(database: &Database) -> Result<Opened, Fault> {
+/// Reads all metadata of a database, with at most `lease_keys_max` keys of each lease.
+pub(super) fn open(database: &Database, lease_keys_max: u64) -> Result<Opened, Fault> {
     let transaction = database.begin_read()?;
     let meta = transaction.open_table(META)?;
     let index = |name| match meta.get(name)? {
@@ -302,7 +300,7 @@ pub(super) fn open(database: &Database) -> Result<Opened, Fault> {
         compacted,
         sizes: Sizes { written, dead, tombstones, freed },
         quota: Quota { bytes: quota_bytes, member: MemberId(quota_member) },
-        leases: base::read_leases(database)?,
+        leases: super::lease_keys::read_leases(database, lease_keys_max)?,
         auth: Arc::new(read_auth(&transaction)?),
         ..State::default()
     };

@@ -34,6 +34,7 @@ mod history;
 mod inspect;
 mod install;
 mod large_delete;
+mod lease_keys;
 mod load;
 mod memtable;
 mod meta;
@@ -48,6 +49,7 @@ mod recover;
 mod retired;
 mod run;
 mod schedule;
+mod selection;
 mod shared;
 mod short_read;
 mod snapshot;
@@ -70,6 +72,7 @@ use bytes::Bytes;
 use self::{
     backend::DbDirectory,
     checkpoint::Writer,
+    lease_keys::{ALL_KEYS, StoredKeys},
     opening::Backlog,
     schedule::Schedule,
     shared::{Core, Shared},
@@ -183,7 +186,7 @@ impl Engine {
     pub fn open(config: EngineConfig) -> Result<Self, Fault> {
         let db_dir = DbDirectory::open(config.storage.clone(), config.cache_bytes)?;
         let store = db_dir.database(config.identity)?;
-        let found = meta::open(&store.database)?;
+        let found = meta::open(&store.database, lease_keys::keys_at_start(config.run))?;
         let identity = found.identity;
         let installed = found.installed;
         let (contents, backlog) = opening::open(&db_dir, store, found, config.bucket_keys)?;
@@ -356,6 +359,7 @@ fn apply_one(
     applied: &mut Applied,
 ) -> Result<(), Fault> {
     let revision = core.state.revision;
+    StoredKeys { tables, at: revision }.load_for(&mut core.state, command, ALL_KEYS)?;
     let rows = Snapshot { tables, counts: &core.counts, revision };
     let done = machine::apply(&mut core.state, &rows, command)?;
     applied.outcomes.push(done.outcome);

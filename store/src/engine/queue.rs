@@ -15,7 +15,7 @@ use super::{
     schedule::Phase,
     shared::{HELD, Shared},
 };
-use crate::{fault::Fault, limits::MEMTABLES_FROZEN_MAX};
+use crate::{fault::Fault, limits::MEMTABLES_FROZEN_MAX, machine::lease::Lease};
 
 /// The work of the two background threads, and the requests and flags that steer them.
 #[derive(Default)]
@@ -42,9 +42,9 @@ pub(super) struct Queue {
     pub(super) deleting: bool,
     /// The state after a pending delete, until the checkpoint thread begins to write it.
     pub(super) pending: Option<SpillState>,
-    /// The state that such a delete has left, until the checkpoint thread has taken it.
-    pub(super) written: Option<SpillState>,
-    /// The same state, until the spill thread has taken it.
+    /// The lease that it has revoked. Dropping millions of keys is left to that thread too.
+    pub(super) revoked: Option<Lease>,
+    /// The state that such a delete has left, until the spill thread has taken it.
     pub(super) spilled: Option<SpillState>,
     /// The bytes of the database's retained versions; `None` while it holds compacted ones too.
     pub(super) stored_bytes: Option<u64>,
@@ -126,8 +126,10 @@ impl Shared {
     }
 
     /// Passes the database on to the checkpoint thread, which writes the pending delete and returns it.
-    pub(super) fn request_delete(&self, after: SpillState) {
-        self.queue().pending = Some(after);
+    pub(super) fn request_delete(&self, after: SpillState, revoked: Option<Lease>) {
+        let mut queue = self.queue();
+        queue.pending = Some(after);
+        queue.revoked = revoked;
         self.queue_changed.notify_all();
     }
 
@@ -140,7 +142,6 @@ impl Shared {
         });
 
         let mut queue = self.queue();
-        queue.written = Some(state.clone());
         queue.spilled = Some(state);
         queue.deleting = false;
         self.set_pace();

@@ -1,7 +1,7 @@
 //! Computes the rows of a large delete that is not in the database yet.
 //!
 //! A key's tombstone follows from its live row and from the [`Tally`] of the deleted keys before it.
-//! One pass over the range keeps that tally every few hundred rows, as a *mark*. So any tombstone is a
+//! One pass over the keys keeps that tally every few hundred rows, as a *mark*. So any tombstone is a
 //! short walk away, by key or by sub revision.
 //!
 //! [`Base`] reads through this, and so answers exactly as it will after the delete's transaction.
@@ -12,22 +12,29 @@ use bytes::Bytes;
 
 use super::{
     base::Base,
+    counts::Counts,
     record::{self, HistRow},
+    selection::{Selected, each_row, not_attached},
     steps::step,
 };
 use crate::{
     command::{KeyRange, LeaseId},
     fault::Fault,
     machine::{
-        large::{Deletion, Tally},
+        large::{Deletion, Keys, Tally},
         rows::Meta,
     },
 };
+
+/// Marks are so many times closer for a lease, each of whose keys may cost a search.
+const LEASE_MARK_DENSITY: u64 = 8;
 
 pub(super) struct RangeTombstone {
     /// The checkpoint right before the delete.
     pub(super) below: Arc<Base>,
     pub(super) range: KeyRange,
+    /// Of a revocation: only this lease's keys are deleted, and the range is that of all keys.
+    pub(super) lease: Option<LeaseId>,
     /// The tally before the first key.
     pub(super) start: Tally,
     /// The tally after the last key.
@@ -37,33 +44,50 @@ pub(super) struct RangeTombstone {
 }
 
 impl RangeTombstone {
-    /// Reads the range once, and counts its keys and their leases into `deletion`.
+    /// Reads the keys once, and counts them and their leases into `deletion`. Those of a revocation
+    /// are also removed from `counts`.
     pub(super) fn survey(
         below: Arc<Base>,
-        range: &KeyRange,
         deletion: &mut Deletion<'_>,
+        counts: &mut Counts,
         rows_per_mark: u64,
     ) -> Result<Self, Fault> {
+        let (range, lease, rows_per_mark) = match deletion.keys {
+            Keys::Range(range) => (range.clone(), None, rows_per_mark),
+            Keys::Lease(id) => {
+                (KeyRange::all(), Some(id), (rows_per_mark / LEASE_MARK_DENSITY).max(2))
+            }
+        };
         let start = deletion.tally;
         let mut marks = vec![(range.start().clone(), start)];
         let mut rows = 0_u64;
+        let mut bucket = 0;
 
-        let mut walk = below.walk(range)?;
-        while let Some((key, row)) = walk.key().zip(walk.row()) {
+        each_row(&below, &range, lease, |Selected { key, row, .. }| {
             rows += 1;
             if rows.is_multiple_of(rows_per_mark) {
                 marks.push((Bytes::copy_from_slice(key), deletion.tally));
                 step();
             }
 
-            if let Some(live) = count(&mut deletion.tally, key, row)?
-                && live.lease != LeaseId::NONE
-            {
-                deletion.leases.insert(live.lease);
+            let live = count(&mut deletion.tally, key, row)?;
+            let attached_to = live.map(|live| live.lease).filter(|id| *id != LeaseId::NONE);
+            match lease {
+                None => deletion.leases.extend(attached_to),
+                Some(id) if attached_to != lease => return Err(not_attached(id)),
+                Some(_) => counts.remove_ascending(&mut bucket, key),
             }
-            walk.advance()?;
+            Ok(true)
+        })?;
+        Ok(Self { below, range, lease, start, end: deletion.tally, marks })
+    }
+
+    /// Whether the delete takes a key, if that is live.
+    pub(super) fn selects(&self, key: &[u8]) -> Result<bool, Fault> {
+        match self.lease {
+            Some(id) => self.below.has_lease_key(id, key),
+            None => Ok(self.range.contains(key)),
         }
-        Ok(Self { below, range: range.clone(), start, end: deletion.tally, marks })
     }
 
     /// The tombstone that replaces a row of `cur`, if one does. `tally` is `None` at first, and may be
@@ -74,9 +98,34 @@ impl RangeTombstone {
         key: &[u8],
         row: &[u8],
     ) -> Result<Option<Meta>, Fault> {
-        if !self.range.contains(key) {
+        // The row's own lease spares most other keys a search.
+        if let Some(id) = self.lease
+            && record::read_cur_size(row)?.0.lease != id
+        {
             return Ok(None);
         }
+        if self.selects(key)? { self.next_tombstone(tally, key, row) } else { Ok(None) }
+    }
+
+    /// Visits the tombstones in a part of the range, while `visit` answers true.
+    pub(super) fn tombstones(
+        &self,
+        part: &KeyRange,
+        mut visit: impl FnMut(&[u8], &Meta) -> Result<bool, Fault>,
+    ) -> Result<(), Fault> {
+        let mut tally = None;
+        each_row(&self.below, part, self.lease, |Selected { key, row, .. }| {
+            self.next_tombstone(&mut tally, key, row)?.map_or(Ok(true), |meta| visit(key, &meta))
+        })
+    }
+
+    /// Like [`Self::replace`], for a row that is selected.
+    fn next_tombstone(
+        &self,
+        tally: &mut Option<Tally>,
+        key: &[u8],
+        row: &[u8],
+    ) -> Result<Option<Meta>, Fault> {
         let before = tally.map_or_else(|| self.tally_before(key), Ok)?;
         let tally = tally.insert(before);
 
@@ -88,11 +137,10 @@ impl RangeTombstone {
         let nth = self.marks.partition_point(|(mark, _)| &mark[..] <= key) - 1;
         let (mark, mut tally) = self.marks[nth].clone();
 
-        let mut walk = self.below.walk(&KeyRange::Span(mark, Bytes::copy_from_slice(key)))?;
-        while let Some((key, row)) = walk.key().zip(walk.row()) {
-            count(&mut tally, key, row)?;
-            walk.advance()?;
-        }
+        let before = KeyRange::Span(mark, Bytes::copy_from_slice(key));
+        each_row(&self.below, &before, self.lease, |Selected { key, row, .. }| {
+            count(&mut tally, key, row).map(|_| true)
+        })?;
         Ok(tally)
     }
 
@@ -105,21 +153,18 @@ impl RangeTombstone {
         let nth = self.marks.partition_point(|(_, tally)| tally.deleted <= from) - 1;
         let (mark, mut tally) = self.marks[nth].clone();
 
-        let mut walk = self.below.walk(&KeyRange::From(mark))?;
-        while tally.deleted < self.end.deleted
-            && let Some((key, row)) = walk.key().zip(walk.row())
-        {
+        each_row(&self.below, &KeyRange::From(mark), self.lease, |Selected { key, row, .. }| {
+            if tally.deleted == self.end.deleted {
+                return Ok(false);
+            }
             if let Some(live) = count(&mut tally, key, row)?
                 && tally.deleted > from
             {
                 let meta = tally.tombstone(&live, |older| self.below.links(older))?;
-                if !visit(&HistRow { meta, dead: tally.sizes.dead, key, value: &[] })? {
-                    break;
-                }
+                return visit(&HistRow { meta, dead: tally.sizes.dead, key, value: &[] });
             }
-            walk.advance()?;
-        }
-        Ok(())
+            Ok(true)
+        })
     }
 }
 

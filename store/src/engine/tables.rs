@@ -105,12 +105,29 @@ impl Tables {
         self.run_of(at.main).map_or(Ok(None), |run| run.version(at))
     }
 
+    /// The newest version of a key at or below a revision, if a memtable or a run has one.
+    pub(super) fn get_above_base(
+        &self,
+        key: &Bytes,
+        at: Revision,
+    ) -> Result<Option<(Meta, Bytes)>, Fault> {
+        if let Some(found) = self.memtables().find_map(|table| table.get(key, at)) {
+            return Ok(Some(found));
+        }
+        for run in &self.runs {
+            if let Some(found) = run.get(key, at)? {
+                return Ok(Some((found.meta, found.value)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Whether a version, which is no tombstone, is the newest of its key at a revision.
     pub(super) fn is_live_at(&self, row: &HistRow<'_>, at: Revision) -> Result<bool, Fault> {
         // Callers pass the whole history, and each look-up of a pending tombstone costs a walk.
         if let Some(pending) = &self.base.pending
             && (row.meta.at.main..=at).contains(&pending.end.revision)
-            && pending.range.contains(row.key)
+            && pending.selects(row.key)?
         {
             return Ok(false);
         }
@@ -289,15 +306,10 @@ fn newest(cursors: &[Cursor<'_>]) -> Option<usize> {
 
 impl Rows for Tables {
     fn get(&self, key: &Bytes, at: Revision) -> Result<Option<(Meta, Bytes)>, Fault> {
-        if let Some(found) = self.memtables().find_map(|table| table.get(key, at)) {
-            return Ok(Some(found));
+        match self.get_above_base(key, at)? {
+            None => self.base.get(key, at),
+            found => Ok(found),
         }
-        for run in &self.runs {
-            if let Some(found) = run.get(key, at)? {
-                return Ok(Some((found.meta, found.value)));
-            }
-        }
-        self.base.get(key, at)
     }
 
     fn scan(

@@ -13,6 +13,7 @@ use super::{
     consistent_snapshot::NOT_SWEPT,
     defragment::{self, DefragmentGuard},
     history::{self, Budget, History},
+    lease_keys::{ALL_KEYS, StoredKeys},
     record::HistRow,
     schedule::Phase,
     shared::{Current, Durable, Shared},
@@ -93,7 +94,31 @@ impl Reader {
         need: Requirement<'_>,
     ) -> Result<(), AuthRefusal> {
         let leases = self.shared.leases();
-        self.view().auth().permits(by, need, &leases)
+        let view = self.view();
+        let auth = view.auth();
+        auth.permits(by, need, &leases)?;
+        let (act, id) = match need {
+            Requirement::Lease(act, id) if leases.partial().contains(&id) => (act, id),
+            _ => return Ok(()),
+        };
+        drop(leases);
+
+        let stored = StoredKeys { tables: &view.current.tables, at: view.revision() };
+        match self.or_fail(stored.first_in(id, &auth.forbidden_in_lease(by, act))) {
+            Some(None) => Ok(()),
+            Some(Some(key)) => auth.permits(by, Requirement::Key(act, &key), &Leases::default()),
+            None => Err(AuthRefusal::PermissionDenied),
+        }
+    }
+
+    /// Stops the engine with a fault that the caller cannot return.
+    fn or_fail<T>(&self, read: Result<T, Fault>) -> Option<T> {
+        match read {
+            Ok(found) => return Some(found),
+            Err(Fault::Stopped) => {}
+            Err(fault) => self.shared.fail(fault),
+        }
+        None
     }
 
     /// The granted TTL of a lease, and the remaining TTL of its checkpoint or 0. Waits for no entry.
@@ -102,16 +127,38 @@ impl Reader {
     }
 
     /// Runs `read` on the current auth state and leases. Waits for the entry that is being applied,
-    /// and blocks the next one meanwhile.
+    /// and blocks the next one meanwhile. The first call reads the keys of all leases: some may be
+    /// missing if the engine is closed, or after a [fault](Self::fault).
     pub fn with_leases<T>(&self, read: impl FnOnce(&Auth, &Leases) -> T) -> T {
-        let core = self.shared.core();
+        let mut core = self.shared.core();
+        let tables = self.shared.current().tables;
+        let stored = StoredKeys { tables: &tables, at: core.state.revision };
+        for id in core.state.leases.partial().clone() {
+            self.or_fail(stored.load(&mut core.state.leases, id, ALL_KEYS));
+        }
+        drop(tables);
         read(&core.state.auth, &core.state.leases)
     }
 
-    /// A lease with its keys. Waits for the entry that is being applied.
+    /// A lease with its keys. Waits for the entry that is being applied. Also `None` if the keys cannot
+    /// be read: the engine is closed, or has a [fault](Self::fault).
     #[must_use]
     pub fn lease(&self, id: LeaseId) -> Option<Lease> {
-        self.shared.core().state.leases.get(id).cloned()
+        let (_, leases) = self.or_fail(self.copy_lease(id))?;
+        leases.get(id).cloned()
+    }
+
+    /// The auth state, and one lease with all its keys. Waits for the entry that is being applied, but
+    /// reads the database without blocking the next.
+    pub(crate) fn copy_lease(&self, id: LeaseId) -> Result<(Arc<Auth>, Leases), Fault> {
+        let core = self.shared.core();
+        let mut leases = core.state.leases.only(id);
+        let view = self.view();
+        drop(core);
+
+        let stored = StoredKeys { tables: &view.current.tables, at: view.revision() };
+        stored.load(&mut leases, id, ALL_KEYS)?;
+        Ok((Arc::clone(view.auth()), leases))
     }
 
     /// All leases by id, with the granted seconds and the checkpointed remaining seconds.

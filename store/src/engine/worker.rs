@@ -116,8 +116,12 @@ impl Worker {
         Ok(())
     }
 
-    fn delete(&mut self, mut after: SpillState) -> Result<(), Fault> {
-        write_pending(&self.shared, &self.writer.last.counts, &mut after)?;
+    fn delete(&mut self, after: SpillState) -> Result<(), Fault> {
+        // Dropped after the lock is released.
+        let revoked = self.shared.queue().revoked.take();
+        drop(revoked);
+
+        write_pending(&self.shared, &self.writer.last.counts, &after)?;
         self.writer.last = after.clone();
         self.shared.return_database(after);
         Ok(())
@@ -140,12 +144,9 @@ impl Worker {
                 return Job::Stop;
             }
 
-            // Catch up with a defragmentation or a large delete.
+            // Catch up with a defragmentation.
             if let Some(store) = queue.moved.take() {
                 self.writer.move_to(store);
-            }
-            if let Some(written) = queue.written.take() {
-                self.writer.last = written;
             }
             let is_swept = !self.writer.compaction_is_due();
             queue.stored_bytes =

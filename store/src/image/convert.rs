@@ -16,7 +16,7 @@ use super::{
     schema::{self, Bucket},
 };
 use crate::{
-    command::{KeyValue, LeaseId, Revision},
+    command::{KeyValue, Revision},
     engine::{Identity, Loader, SourceMarks, Storage},
     fault::Fault,
     machine::rows::Version,
@@ -195,7 +195,7 @@ impl Conversion {
         if self.loader.marks.compacted > self.loader.marks.complete {
             tracing::info!("etcd has compacted beyond the converted revision; comparing all keys");
             let mut kept = Vec::new();
-            scan_versions(source, &mut |at, _, _| kept.push(at))?;
+            scan_versions(source, &mut |at, _| kept.push(at))?;
             self.loader.retain_keys(&kept)?;
         }
         self.loader.marks.complete = revision;
@@ -203,17 +203,17 @@ impl Conversion {
     }
 }
 
-/// Checks all versions as a conversion does, and visits each with its stored length and its lease.
+/// Checks all versions as a conversion does, and visits each with its stored length.
 pub(crate) fn scan_versions(
     source: &dyn Source,
-    visit: &mut dyn FnMut(Version, usize, LeaseId),
+    visit: &mut dyn FnMut(Version, usize),
 ) -> Result<(), ImportError> {
     let mut last = Version::NONE;
     for piece in pieces(source, Bucket::KEY, Vec::new()) {
         for (key, value) in piece?.items {
-            let (at, _, stored) = import::version(&key, &value, last)?;
+            let (at, ..) = import::version(&key, &value, last)?;
             last = at;
-            visit(at, value.len(), LeaseId(stored.lease));
+            visit(at, value.len());
         }
     }
     Ok(())

@@ -7,7 +7,9 @@
 use std::collections::BTreeSet;
 
 use super::{
-    State, links,
+    State,
+    lease::Lease,
+    links,
     rows::{Links, Meta, Rows, Version},
     size::{self, Sizes},
     space, txn,
@@ -92,7 +94,7 @@ pub(crate) struct Deletion<'a> {
     /// Of a transaction: whether its compares hold.
     succeeded: Option<bool>,
     pub(crate) tally: Tally,
-    /// The leases of the deleted keys.
+    /// The leases of the deleted keys of a range.
     pub(crate) leases: BTreeSet<LeaseId>,
 }
 
@@ -131,14 +133,16 @@ impl<'a> Deletion<'a> {
         Ok((count >= keys_min.max(1)).then_some(deletion))
     }
 
-    /// Changes the state, once all keys are counted. The caller stores the changes of leases.
-    pub(crate) fn finish(self, state: &mut State) -> Outcome {
+    /// Changes the state, once all keys are counted. The caller stores the changes of leases, and
+    /// drops a revoked one.
+    pub(crate) fn finish(self, state: &mut State) -> (Outcome, Option<Lease>) {
         let Tally { revision, sizes, deleted } = self.tally;
         (state.revision, state.sizes) = (revision, sizes);
         let result = DeleteResult { revision, deleted: deleted.into(), prevs: Vec::new() };
+        let mut revoked = None;
         let response = match self.keys {
             Keys::Lease(id) => {
-                state.leases.forget(id);
+                revoked = state.leases.forget(id);
                 Response::LeaseRevoke
             }
             Keys::Range(range) => {
@@ -152,6 +156,6 @@ impl<'a> Deletion<'a> {
                 }
             }
         };
-        Outcome { revision, result: Ok(response) }
+        (Outcome { revision, result: Ok(response) }, revoked)
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! No time passes here. The leader counts down in `lessor` and proposes revocations; the replicated
 //! state is which leases exist, what they were granted, and which keys go with them.
+//!
+//! A *partial* lease has further keys in the database. Before each command the engine adds those that
+//! decide its outcome (`engine/lease_keys`). No partial lease leaves this crate.
 
 mod mirror;
 
@@ -33,6 +36,7 @@ pub struct Leases {
     by_id: BTreeMap<LeaseId, Lease>,
     /// See [`Self::may_be_large`].
     large: BTreeSet<LeaseId>,
+    partial: BTreeSet<LeaseId>,
     touched: LeaseChanges,
     journal: Journal,
 }
@@ -91,6 +95,37 @@ impl Leases {
         self.by_id.get_mut(&id).is_some_and(|lease| lease.keys.insert(key))
     }
 
+    /// Notes that a lease has more keys than were restored.
+    pub(crate) fn mark_partial(&mut self, id: LeaseId) {
+        self.partial.insert(id);
+    }
+
+    pub(crate) fn partial(&self) -> &BTreeSet<LeaseId> {
+        &self.partial
+    }
+
+    /// Adds a key that a partial lease has in the database.
+    pub(crate) fn load_key(&mut self, id: LeaseId, key: Bytes) {
+        if self.restore_key(id, key.clone()) {
+            self.journal.record_keys(|| Change::Attach(id, key));
+        }
+    }
+
+    /// Notes that all keys of a partial lease are loaded.
+    pub(crate) fn mark_complete(&mut self, id: LeaseId) {
+        self.partial.remove(&id);
+        self.journal.record(Change::MarkComplete(id));
+    }
+
+    /// A copy without the other leases.
+    pub(crate) fn only(&self, id: LeaseId) -> Self {
+        Self {
+            by_id: self.get(id).map(|lease| (id, lease.clone())).into_iter().collect(),
+            partial: self.partial.get(&id).copied().into_iter().collect(),
+            ..Self::default()
+        }
+    }
+
     /// Replays recorded changes; false if a key is attached to a lease that does not exist.
     pub fn restore_touched(&mut self, touched: &LeaseChanges) -> bool {
         for (id, lease) in &touched.leases {
@@ -100,7 +135,10 @@ impl Leases {
                     lease.ttl = *ttl;
                     lease.remaining = *remaining;
                 }
-                None => drop(self.by_id.remove(id)),
+                None => {
+                    self.by_id.remove(id);
+                    self.partial.remove(id);
+                }
             }
         }
 
@@ -176,11 +214,12 @@ impl Leases {
         }
     }
 
-    /// Drops a lease with its keys. Records no change: the caller has stored it.
-    pub(super) fn forget(&mut self, id: LeaseId) {
-        self.by_id.remove(&id);
+    /// Takes out a lease with its keys. Records no change: the caller stores it.
+    pub(super) fn forget(&mut self, id: LeaseId) -> Option<Lease> {
         self.large.remove(&id);
+        self.partial.remove(&id);
         self.journal.record(Change::Remove(id));
+        self.by_id.remove(&id)
     }
 
     /// Drops a lease's keys in a range. Records no change either.
@@ -193,6 +232,7 @@ impl Leases {
 
     /// Ends a lease whose keys are gone.
     pub(super) fn remove(&mut self, id: LeaseId) {
+        assert!(!self.partial.contains(&id), "a revocation loads all keys");
         let lease = self.get(id);
         assert!(lease.is_none_or(|lease| lease.keys.is_empty()), "a lease goes after its keys");
         self.forget(id);

@@ -21,9 +21,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Caller, Credentials, Member, run_blocking, status};
+use super::{Caller, Credentials, Member, read_error, run_blocking, status};
 use crate::command::{Command, LeaseId, Outcome, Refusal, Response as Answer, Sender};
 use crate::engine::Reader;
+use crate::fault::Error;
 use crate::lessor::{Lessor, Remaining};
 use crate::limits::{LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_PER_SECOND, LEASE_TTL_SECONDS_MAX};
 use crate::machine::auth::needs::{KeyAccess, Requirement};
@@ -415,15 +416,15 @@ impl Member {
     async fn attached_keys(&self, caller: Caller, id: LeaseId) -> Result<Vec<Bytes>, Status> {
         let reader = self.reader.clone();
         let by = caller.into_sender();
-        let read = move || {
-            reader.with_leases(|auth, leases| -> Result<Vec<Bytes>, Refusal> {
-                auth.permits(by.as_ref(), Requirement::Lease(KeyAccess::Read, id), leases)?;
-                Ok(leases.get(id).into_iter().flat_map(|lease| &lease.keys).cloned().collect())
-            })
+        let read = move || -> Result<Vec<Bytes>, Error> {
+            let (auth, leases) = reader.copy_lease(id)?;
+            let need = Requirement::Lease(KeyAccess::Read, id);
+            auth.permits(by.as_ref(), need, &leases).map_err(Refusal::from)?;
+            Ok(leases.get(id).into_iter().flat_map(|lease| &lease.keys).cloned().collect())
         };
 
         let permit = Arc::clone(&self.leases.key_reads).acquire_owned().await;
-        run_blocking(permit.expect("never closed"), read).await?.map_err(status::refusal)
+        run_blocking(permit.expect("never closed"), read).await?.map_err(read_error)
     }
 
     /// Answers one request of a keep-alive stream.

@@ -1,6 +1,6 @@
 //! An engine that is driven as Raft drives it, so that large deletes take their own way.
 //!
-//! The delete of a range stays pending for a few entries, or until a call would wait for it.
+//! Such a delete stays pending for a few entries, or until a call would wait for it.
 
 use std::{
     sync::{Arc, mpsc},
@@ -106,10 +106,8 @@ impl Driver {
         let applied = self.reports.recv().unwrap();
         if applied.events.is_empty() && self.reader.view().revision() > before {
             self.large_delete = Some(index);
-            // That of a lease is written already. Each later entry may freeze a memtable.
-            if self.reader.durable().borrow().written < Some(index) {
-                self.pending_for = MEMTABLES_FROZEN_MAX;
-            }
+            // Each later entry may freeze a memtable.
+            self.pending_for = MEMTABLES_FROZEN_MAX;
         }
         if !self.has_pending_delete() {
             self.release();

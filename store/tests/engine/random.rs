@@ -56,6 +56,7 @@ fn the_engine_does_what_the_model_does() {
     };
     let commands = Cell::new(0);
     let pending = Cell::new(0);
+    let revocations = Cell::new(0);
     let steps = vec(step(), STEPS_MAX / 2..STEPS_MAX);
     let sizes = prop_oneof![Just(1), Just(5_000), Just(50_000), Just(1 << 30)];
     TestRunner::new(config)
@@ -66,7 +67,11 @@ fn the_engine_does_what_the_model_does() {
                     commands.set(commands.get() + entry.len());
                 }
                 let was_pending = world.engine().has_pending_delete();
+                let leases = world.model.leases.len();
                 take(&mut world, step);
+                if !was_pending && world.engine().has_pending_delete() {
+                    revocations.set(revocations.get() + leases - world.model.leases.len());
+                }
                 if was_pending && world.engine().has_pending_delete() {
                     pending.set(pending.get() + 1);
                 }
@@ -81,6 +86,8 @@ fn the_engine_does_what_the_model_does() {
     assert!(commands >= 100_000, "only {commands} commands were tried");
     let pending = pending.get();
     assert!(pending >= 100, "only {pending} steps met a pending delete");
+    let revocations = revocations.get();
+    assert!(revocations >= 50, "only {revocations} revocations were pending");
 }
 
 fn take(world: &mut World, step: Step) {
@@ -182,6 +189,14 @@ fn step() -> impl Strategy<Value = Step> {
             let delete = Command::Delete(DeleteRange { range, prev_kv: false });
             Step::Entry(vec![delete.by(Sender::Store)])
         }),
+        // So is a revocation. From two keys on, a restart leaves a lease partial.
+        3 => (lease(), vec(key(), 2..8)).prop_map(|(id, keys)| {
+            let put = |key| Command::Put(Put { key, lease: id, ..Put::default() });
+            let grant = Command::LeaseGrant { id, ttl: id.0 * 10 };
+            let commands = std::iter::once(grant).chain(keys.into_iter().map(put));
+            Step::Entry(commands.map(|command| command.by(Sender::Store)).collect())
+        }),
+        3 => lease().prop_map(|id| Step::Entry(vec![Command::LeaseRevoke(id).by(Sender::Store)])),
         30 => query().prop_map(Step::Range),
         4 => (vec(compare(), 0..3), vec(query(), 0..3), vec(query(), 0..2)).prop_map(
             |(compares, success, failure)| {

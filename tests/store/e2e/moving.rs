@@ -108,6 +108,17 @@ client-transport-security: {cert-file: no.crt, key-file: no.key, trusted-ca-file
 }
 
 #[test]
+fn the_check_names_both_a_bad_compaction_mode_and_a_bad_retention() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let flags = ["--auto-compaction-mode=often", "--auto-compaction-retention=long"];
+    let output = run(store(&["move", "check", "--"]).args(flags).current_dir(&dir));
+    assert_eq!(output.status.code(), Some(1));
+    for obstacle in [r#"auto-compaction-mode "often""#, r#"auto-compaction-retention "long""#] {
+        assert_eq!(text(&output).matches(obstacle).count(), 1, "{obstacle}: {}", text(&output));
+    }
+}
+
+#[test]
 fn a_preparation_follows_etcd_until_it_stops_or_the_store_starts() {
     let test = "moving::a_preparation_follows_etcd_until_it_stops_or_the_store_starts";
     let Some(tools) = Tools::find(test) else { return };
@@ -123,6 +134,7 @@ fn a_preparation_follows_etcd_until_it_stops_or_the_store_starts() {
 
     // The defragmentation replaces etcd's file, and `fill` compacts.
     let mut first = follow("first");
+    assert_error(&run(&mut beside(&server, "prepare")), "in use by another `store move prepare`");
     tools.ctl(&server, &["defrag"]);
     let leases = fill(&tools, &server);
     let now = revision(&tools, &server);

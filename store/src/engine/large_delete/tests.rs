@@ -8,10 +8,13 @@ use bytes::Bytes;
 use super::super::{Budget, EngineConfig, Identity, Storage};
 use super::*;
 use crate::command::{
-    Alarm, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRange, LeaseId, MemberId, Op,
-    Put, Revision, Txn,
+    Access, Alarm, AlarmKind, AuthOp, Compare, CompareResult, CompareTarget, DeleteRange, LeaseId,
+    Login, MemberId, Op, PasswordHash, Permission, Put, ROOT, Revision, Sender, Txn,
 };
-use crate::machine::auth::spans::Spans;
+use crate::machine::auth::{
+    needs::{KeyAccess, Requirement},
+    spans::Spans,
+};
 use crate::wal::memory::{Fault as DiskFault, MemoryDisk};
 
 fn open(disk: &MemoryDisk) -> Engine {
@@ -39,6 +42,10 @@ fn puts(keys: std::ops::Range<usize>) -> Vec<Command> {
         Put { key: key(number), value: vec![7; number * 5].into(), lease, ..Put::default() }
     };
     keys.map(put).map(Command::Put).collect()
+}
+
+fn attach(keys: std::ops::Range<usize>, lease: LeaseId) -> Vec<Command> {
+    keys.map(|number| Command::Put(Put { key: key(number), lease, ..Put::default() })).collect()
 }
 
 fn grants() -> Vec<Command> {
@@ -91,9 +98,19 @@ impl Pair {
         pair
     }
 
+    /// Only the plain engine has all keys of its leases in memory.
+    fn with_partial_leases() -> Self {
+        let pair = Self::filled();
+        pair.direct.checkpoint().unwrap();
+        let pair = pair.restart();
+        assert_eq!(pair.direct.reader.shared.leases().partial().len(), 2);
+        pair
+    }
+
     fn apply(&mut self, commands: &[Command]) {
-        self.plain.apply(self.next, None, commands).unwrap();
-        self.direct.apply(self.next, None, commands).unwrap();
+        let plain = self.plain.apply(self.next, None, commands).unwrap();
+        let direct = self.direct.apply(self.next, None, commands).unwrap();
+        assert_eq!(direct.outcomes, plain.outcomes);
         self.next += 1;
     }
 
@@ -202,15 +219,19 @@ fn a_defragmentation_misses_no_large_delete() {
 
 #[test]
 fn a_power_cut_leaves_all_of_a_large_delete_or_nothing() {
-    let command = Command::Delete(delete(10, 60));
+    cut_the_power_during(&Command::Delete(delete(10, 60)));
+    cut_the_power_during(&Command::LeaseRevoke(LeaseId(1)));
+}
+
+fn cut_the_power_during(command: &Command) {
     for operations in 0.. {
         let Pair { disk, mut direct, mut plain, next } = Pair::filled();
         direct.checkpoint().unwrap();
         let before = contents(&plain);
-        plain.apply(next, None, std::slice::from_ref(&command)).unwrap();
+        plain.apply(next, None, std::slice::from_ref(command)).unwrap();
         disk.fail_after(operations, DiskFault::PowerCut);
         let is_done =
-            direct.apply_large_delete(next, &command).is_ok() && direct.checkpoint().is_ok();
+            direct.apply_large_delete(next, command).is_ok() && direct.checkpoint().is_ok();
         drop(direct);
         let found = contents(&open(&disk.power_cut()));
         assert!(found == contents(&plain) || !is_done && found == before, "after {operations}");
@@ -236,10 +257,20 @@ fn past(engine: &Engine, from: Revision) -> Vec<String> {
 
 #[test]
 fn reads_and_writes_go_on_while_a_delete_is_pending() {
-    let mut pair = Pair::filled();
+    for command in [Command::Delete(delete(10, 60)), Command::LeaseRevoke(LeaseId(1))] {
+        go_on_during(Pair::filled(), command.clone());
+        go_on_during(Pair::with_partial_leases(), command);
+    }
+}
+
+fn go_on_during(mut pair: Pair, command: Command) {
+    // Some keys of the lease are adjacent, and some far apart.
+    pair.apply(&attach(32..48, LeaseId(1)));
+    pair.apply(&attach(70..90, LeaseId::NONE));
     let before = pair.plain.reader().view().revision();
     let hold = pair.hold();
-    pair.delete(Command::Delete(delete(10, 60)));
+    pair.delete(command);
+    pair.apply(&grants());
 
     // Later versions link and jump to the pending tombstones.
     (0..10).for_each(|_| pair.apply(&puts(30..33)));
@@ -296,4 +327,58 @@ fn a_second_delete_and_a_defragmentation_follow_a_pending_delete() {
         drop(hold);
     });
     pair.restart();
+}
+
+#[test]
+fn a_start_reads_few_keys_of_a_lease_and_accessors_return_all() {
+    let mut pair = Pair::with_partial_leases();
+    let loaded = pair.direct.reader.shared.core().state.leases.get(LeaseId(1)).unwrap().keys.len();
+    assert_eq!(loaded, 1);
+
+    pair.apply(&attach(0..10, LeaseId(2)));
+    pair.apply(&[Command::Delete(delete(40, 50))]);
+    let pair = pair.restart();
+    let [direct, plain] = [&pair.direct, &pair.plain].map(|engine| {
+        engine
+            .reader
+            .with_leases(|_, leases| Vec::from_iter(leases.iter().map(|(_, lease)| lease.clone())))
+    });
+    assert_eq!(direct, plain);
+}
+
+/// Method: alice may write the first hundred keys, and the lease loses its others step by step.
+#[test]
+fn permissions_on_a_lease_do_not_depend_on_its_loaded_keys() {
+    let mut pair = Pair::with_partial_leases();
+    for name in [ROOT, "alice"] {
+        let user =
+            AuthOp::UserAdd { name: name.into(), hash: PasswordHash::default(), no_password: true };
+        let grant = AuthOp::UserGrantRole { user: name.into(), role: name.into() };
+        pair.apply(&[user, AuthOp::RoleAdd { name: name.into() }, grant].map(Command::Auth));
+    }
+    let permission = Permission { access: Access::Write, range: span(0, 100) };
+    let permit = AuthOp::RoleGrantPermission { role: "alice".into(), permission };
+    pair.apply(&[permit, AuthOp::Enable].map(Command::Auth));
+
+    let revision = pair.plain.reader.view().auth().revision();
+    let is_permitted = |pair: &mut Pair, user: &str, revision| {
+        let by = Sender::User(Login { user: user.into(), revision });
+        let need = Requirement::Lease(KeyAccess::Write, LeaseId(1));
+        let verdict = pair.direct.reader.permits(Some(&by), need);
+        assert_eq!(verdict, pair.plain.reader.permits(Some(&by), need));
+        pair.apply(&[attach(5..6, LeaseId(1)).remove(0).by(by)]);
+        verdict.is_ok()
+    };
+    let remove = |from, until| Command::Delete(delete(from, until)).by(Sender::Store);
+
+    pair.apply(&[remove(0, 5)]);
+    assert!(!is_permitted(&mut pair, "alice", revision - 1));
+    assert!(!is_permitted(&mut pair, "alice", revision));
+    assert!(is_permitted(&mut pair, ROOT, revision));
+
+    let _hold = pair.hold();
+    pair.delete(remove(100, 190));
+    assert!(!is_permitted(&mut pair, "alice", revision));
+    pair.apply(&[remove(190, 200)]);
+    assert!(is_permitted(&mut pair, "alice", revision));
 }

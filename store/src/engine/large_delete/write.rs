@@ -1,11 +1,11 @@
 //! Writes the rows of a large delete into the database.
 //!
-//! An insert searches from the root and moves the rest of its leaf. So the rows of a range are replaced
+//! An insert searches from the root and moves the rest of its leaf. So consecutive rows are replaced
 //! in batches: redb drops the old ones a leaf at a time, and a cursor packs the new ones into the gap.
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use redb::{ReadableDatabase as _, Table, WriteTransaction};
+use redb::{Table, WriteTransaction};
 
 use crate::{
     command::{KeyRange, LeaseId},
@@ -13,14 +13,14 @@ use crate::{
         base::{Base, CUR, HIST, LEASE, LEASE_KEYS},
         counts::Counts,
         meta::{self, SpillState},
-        range_tombstone::count,
+        range_tombstone::{RangeTombstone, count},
         record::{self, HistKey, hist_key},
+        selection::{Selected, each_row},
         shared::Shared,
         steps::step,
     },
     fault::Fault,
     limits::CHECKPOINT_HURRY_MAX,
-    machine::large::{Keys, Tally},
 };
 
 /// Tombstones between two looks at whether the engine has stopped.
@@ -30,24 +30,24 @@ const ROWS_AT_ONCE: u32 = 512;
 /// tests fill several batches with a few keys.
 const BATCH_BYTES: usize = if cfg!(test) { 512 } else { 128 * 1024 };
 
-/// Writes a delete on top of the checkpoint `base`, which has the counts `written`, and switches
-/// readers to the result. Completes the state `after` it: the sizes, and for a lease the counts.
+/// Fewer consecutive rows before a gap are inserted one by one: they fill no leaf.
+const PACKED_ROWS_MIN: usize = if cfg!(test) { 3 } else { 24 };
+
+/// Writes a delete and the state `after` it, and switches readers to the result. `written` are the
+/// counts in the database.
 pub(super) fn commit(
     shared: &Shared,
-    base: &Base,
+    delete: &RangeTombstone,
     written: &Counts,
-    keys: Keys<'_>,
-    tally: &mut Tally,
-    after: &mut SpillState,
+    after: &SpillState,
 ) -> Result<(), Fault> {
     shared.wait_for_log()?;
-    let store = base.store()?;
+    let store = delete.below.store()?;
     store.pace.hurry(CHECKPOINT_HURRY_MAX);
     let mut transaction = store.database.begin_write()?;
     transaction.set_quick_repair(true);
 
-    write_tombstones(&transaction, shared, base, keys, tally, &mut after.counts)?;
-    after.sizes = tally.sizes;
+    write_tombstones(&transaction, shared, delete)?;
     after.counts.write(&transaction, Some(written))?;
     meta::write_state(&transaction, after)?;
 
@@ -60,11 +60,10 @@ pub(super) fn commit(
 fn write_tombstones(
     transaction: &WriteTransaction,
     shared: &Shared,
-    base: &Base,
-    keys: Keys<'_>,
-    tally: &mut Tally,
-    counts: &mut Counts,
+    delete: &RangeTombstone,
 ) -> Result<(), Fault> {
+    let base = &delete.below;
+    let mut tally = delete.start;
     let mut cur = transaction.open_table(CUR)?;
     let mut hist = transaction.open_table(HIST)?;
     let mut end = hist.upper_bound_mut(Bound::<&HistKey>::Unbounded)?;
@@ -72,18 +71,20 @@ fn write_tombstones(
     let mut buffer = Vec::new();
     let mut leases = BTreeSet::new();
 
-    each_row(base, keys, &mut |key, row| {
+    each_row(base, &delete.range, delete.lease, |Selected { key, row, follows_gap }| {
         step();
-        if batch.bytes.len() >= BATCH_BYTES {
+        if follows_gap && batch.offsets.len() < PACKED_ROWS_MIN {
+            batch.insert_each(&mut cur)?;
+        } else if follows_gap || batch.bytes.len() >= BATCH_BYTES {
             batch.write(&mut cur)?;
         }
 
-        let Some(live) = count(tally, key, row)? else {
+        let Some(live) = count(&mut tally, key, row)? else {
             // A batch must have every row from its first key to its last.
             if !batch.bytes.is_empty() {
                 batch.push(key, row);
             }
-            return Ok(());
+            return Ok(true);
         };
         if live.lease != LeaseId::NONE {
             leases.insert(live.lease);
@@ -97,27 +98,18 @@ fn write_tombstones(
         end.insert_before(&hist_key(tombstone.at), &buffer[..])?;
 
         record::write_cur(&mut buffer, &tombstone, &[]);
-        match keys {
-            Keys::Range(_) => batch.push(key, &buffer),
-            // Other keys may lie between those of a lease.
-            Keys::Lease(_) => {
-                cur.insert(key, &buffer[..])?;
-                counts.remove(key);
-            }
-        }
-        Ok(())
+        batch.push(key, &buffer);
+        Ok(true)
     })?;
     batch.write(&mut cur)?;
     end.close()?;
+    assert_eq!(tally, delete.end, "a delete is written as it was published");
 
-    let mut attached = transaction.open_table(LEASE_KEYS)?;
-    match keys {
-        Keys::Range(range) => leases.iter().try_for_each(|id| detach(&mut attached, *id, range)),
-        Keys::Lease(id) => {
-            transaction.open_table(LEASE)?.remove(id.0)?;
-            detach(&mut attached, id, &KeyRange::all())
-        }
+    if let Some(id) = delete.lease {
+        transaction.open_table(LEASE)?.remove(id.0)?;
     }
+    let mut attached = transaction.open_table(LEASE_KEYS)?;
+    leases.iter().try_for_each(|id| detach(&mut attached, *id, &delete.range))
 }
 
 /// New rows for consecutive keys of `cur`.
@@ -140,6 +132,18 @@ impl Batch {
     fn key_and_row(&self, nth: usize) -> (&[u8], &[u8]) {
         let [key, row, end] = self.offsets[nth];
         (&self.bytes[key..row], &self.bytes[row..end])
+    }
+
+    /// Like [`Self::write`], for a few rows.
+    fn insert_each(
+        &mut self,
+        cur: &mut Table<'_, &'static [u8], &'static [u8]>,
+    ) -> Result<(), Fault> {
+        for [key, row, end] in self.offsets.drain(..) {
+            cur.insert(&self.bytes[key..row], &self.bytes[row..end])?;
+        }
+        self.bytes.clear();
+        Ok(())
     }
 
     /// Replaces all rows from the first key to the last, and empties the batch.
@@ -178,35 +182,4 @@ fn detach(
         KeyRange::From(_) => Bound::Excluded((id + 1, &[][..])),
     };
     Ok(attached.retain_in::<(i64, &[u8]), _>((lower, upper), |_, _| false)?)
-}
-
-/// Looks at a key and its row of `cur`.
-type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<(), Fault>;
-
-/// Visits the rows of the keys, ascending.
-fn each_row(base: &Base, keys: Keys<'_>, visit: RowVisitor<'_>) -> Result<(), Fault> {
-    match keys {
-        Keys::Range(range) => {
-            let mut walk = base.walk(range)?;
-            while let Some((key, row)) = walk.key().zip(walk.row()) {
-                visit(key, row)?;
-                walk.advance()?;
-            }
-        }
-        Keys::Lease(id) => {
-            let read = base.store()?.database.begin_read()?;
-            let cur = read.open_table(CUR)?;
-            for row in read.open_table(LEASE_KEYS)?.range::<(i64, &[u8])>((id.0, &[][..])..)? {
-                let (row, _) = row?;
-                let (lease, key) = row.value();
-                if lease != id.0 {
-                    break;
-                }
-                if let Some(row) = cur.get(key)? {
-                    visit(key, row.value())?;
-                }
-            }
-        }
-    }
-    Ok(())
 }

@@ -19,6 +19,7 @@ use crate::{
         backend::{DbDirectory, Draft, Store},
         base::{CUR, HIST},
         counts::Counts,
+        lease_keys::keys_at_start,
         meta::{self, Opened, Progress},
         record::{self, HistKey, read_hist_key},
         spill_state,
@@ -81,6 +82,8 @@ pub struct Receiving {
     facts: Vec<u8>,
     /// Of all chunks that it has taken.
     bytes: u64,
+    /// How many keys of each lease the engine begins with.
+    lease_keys_max: u64,
 }
 
 impl Reader {
@@ -122,6 +125,7 @@ impl Reader {
             attached: LeaseChanges::default(),
             facts: Vec::new(),
             bytes: 0,
+            lease_keys_max: keys_at_start(self.shared.run_limits),
         })
     }
 }
@@ -256,7 +260,7 @@ impl Receiving {
 
     /// Makes it durable, and reads what an engine begins with. Takes as long as the disk does.
     pub fn finish(self) -> Result<Received, ReceiveError> {
-        let Self { partial, head, next, counts, mut attached, facts, .. } = self;
+        let Self { partial, head, next, counts, mut attached, facts, lease_keys_max, .. } = self;
         if next != Position::End {
             return Err(ReceiveError::Gap);
         }
@@ -280,7 +284,7 @@ impl Receiving {
         meta::write(&transaction, &state, progress)?;
         meta::write_installed(&transaction, state.applied)?;
         partial.store.commit(transaction)?;
-        let opened = meta::open(&partial.store.database)?;
+        let opened = meta::open(&partial.store.database, lease_keys_max)?;
         Ok(Received { partial, opened })
     }
 }

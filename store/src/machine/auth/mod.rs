@@ -177,6 +177,19 @@ impl Auth {
         }
     }
 
+    /// The keys for which [`Self::permits`] refuses a sender any lease that has one of them. The
+    /// refusal is the same for each.
+    pub(crate) fn forbidden_in_lease(&self, by: Option<&Sender>, act: KeyAccess) -> Spans {
+        let (true, Some(Sender::User(login))) = (self.enabled, by) else { return Spans::default() };
+        let user = self.user(&login.user);
+        if user.is_some_and(|user| user.roles.contains(ROOT)) {
+            return Spans::default();
+        }
+
+        let is_current = login.revision >= self.revision;
+        Spans::outside(self.sets(user.filter(|_| is_current), act))
+    }
+
     /// The key ranges that each of a user's roles permits.
     fn sets<'a>(
         &'a self,

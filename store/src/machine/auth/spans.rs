@@ -71,6 +71,26 @@ impl Spans {
         self.around(key).is_some()
     }
 
+    /// The keys that are in none of the sets.
+    pub(crate) fn outside<'a>(sets: impl IntoIterator<Item = &'a Self>) -> Self {
+        let mut spans: Vec<_> = sets.into_iter().flat_map(|set| &set.0).collect();
+        spans.sort();
+
+        let mut gaps = Vec::new();
+        let mut reached = Bytes::new();
+        for (start, end) in spans {
+            if reached < *start {
+                gaps.push((reached.clone(), End::Before(start.clone())));
+            }
+            match end {
+                End::Before(end) => reached = reached.max(end.clone()),
+                End::Open => return Self(gaps),
+            }
+        }
+        gaps.push((reached, End::Open));
+        Self(gaps)
+    }
+
     /// The parts of a range that are in this set, ascending.
     pub(crate) fn within(&self, range: &KeyRange) -> Vec<KeyRange> {
         let (lower, upper) = span(range);

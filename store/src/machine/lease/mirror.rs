@@ -35,6 +35,7 @@ pub(super) enum Change {
     Set { id: LeaseId, ttl: i64, remaining: i64 },
     Remove(LeaseId),
     MarkLarge(LeaseId),
+    MarkComplete(LeaseId),
     Attach(LeaseId, Bytes),
     Detach(LeaseId, Bytes),
     DetachRange(LeaseId, KeyRange),
@@ -70,8 +71,10 @@ impl Leases {
         self.journal = Journal { options: Some(options), changes: Vec::new() };
         let large = self.by_id.iter().filter(|(_, lease)| lease.keys.len() >= options.large_keys);
         self.large = large.map(|(id, _)| *id).collect();
+        self.large.extend(&self.partial);
 
-        let mut mirror = Self { large: self.large.clone(), ..Self::default() };
+        let mut mirror =
+            Self { large: self.large.clone(), partial: self.partial.clone(), ..Self::default() };
         if options.has_keys {
             mirror.by_id.clone_from(&self.by_id);
         } else {
@@ -93,6 +96,7 @@ impl Leases {
         if self.journal.has_keys() {
             mem::swap(&mut self.by_id, &mut mirror.by_id);
             mem::swap(&mut self.large, &mut mirror.large);
+            mem::swap(&mut self.partial, &mut mirror.partial);
         } else {
             self.journal.changes.drain(..).for_each(|change| mirror.replay(change));
         }
@@ -105,7 +109,8 @@ impl Leases {
         }
     }
 
-    /// Whether a lease has had [`MirrorOptions::large_keys`] keys since the mirror was made.
+    /// Whether a lease has been partial, or has had [`MirrorOptions::large_keys`] keys, since the mirror
+    /// was made.
     pub(crate) fn may_be_large(&self, id: LeaseId) -> bool {
         self.large.contains(&id)
     }
@@ -121,6 +126,10 @@ impl Leases {
             Change::Remove(id) => {
                 self.by_id.remove(&id);
                 self.large.remove(&id);
+                self.partial.remove(&id);
+            }
+            Change::MarkComplete(id) => {
+                self.partial.remove(&id);
             }
             Change::MarkLarge(id) => {
                 self.large.insert(id);
@@ -155,7 +164,7 @@ mod tests {
             |leases| leases.move_key(&"k".into(), A, B),
             |leases| leases.forget_keys(A, &KeyRange::all()),
             |leases| leases.remove(A),
-            |leases| leases.forget(B),
+            |leases| drop(leases.forget(B)),
         ];
         for has_keys in [false, true] {
             let mut unmirrored = Leases::default();

@@ -26,7 +26,6 @@ use super::{
 };
 use crate::{
     auth::Gate,
-    command::LeaseId,
     config::{Config, Url},
     image::{SmallBuckets, read_etcd_log, scan_versions},
     logging::in_full,
@@ -40,7 +39,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Rough rates of a small machine, for the estimates.
 const CONVERTED_BYTES_PER_SECOND: u64 = 100_000_000;
 const CONVERTED_VERSIONS_PER_SECOND: u64 = 200_000;
-const LEASED_KEYS_PER_SECOND: u64 = 1_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::offline) enum Move {
@@ -120,11 +118,9 @@ fn check_data(config: &Config, obstacles: &mut Vec<String>) -> Result<(), Failur
     }
 
     let mut versions = 0_u64;
-    let mut leased = 0_u64;
     let mut bytes = 0_u64;
-    let scanned = scan_versions(&database, &mut |_, length, lease| {
+    let scanned = scan_versions(&database, &mut |_, length| {
         versions += 1;
-        leased += u64::from(lease != LeaseId::NONE);
         bytes += length as u64;
     });
     if scanned.is_err() {
@@ -141,8 +137,7 @@ fn check_data(config: &Config, obstacles: &mut Vec<String>) -> Result<(), Failur
     scanned?;
 
     let elections = if peers.is_empty() { 0 } else { 2 };
-    let start = 1 + (config.raft.election_timeout * elections).as_secs();
-    let prepared = start + leased / LEASED_KEYS_PER_SECOND;
+    let prepared = 1 + (config.raft.election_timeout * elections).as_secs();
     let whole =
         prepared + bytes / CONVERTED_BYTES_PER_SECOND + versions / CONVERTED_VERSIONS_PER_SECOND;
     Ok(writeln!(

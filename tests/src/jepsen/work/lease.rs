@@ -15,7 +15,9 @@ pub(super) async fn run(mut client: Client) {
     while client.turn().await {
         let ttl = client.random.random_range(2..5);
         let Outcome::Lease { id, .. } = client.call(Request::Grant { ttl }).await else { continue };
-        for _ in 0..client.random.random_range(1..4) {
+        // With the simulation's tiny limits, the end of a lease with many keys is a large delete.
+        let keys = if client.random.random_bool(0.3) { 4..20 } else { 1..4 };
+        for _ in 0..client.random.random_range(keys) {
             let name = client.unique();
             client.put(&format!("{PREFIX}{name}"), name, id).await;
         }

@@ -36,8 +36,9 @@ async fn fill_lease(client: &Client) {
     fill_prefix(client, "leased", 9).await;
 }
 
-/// Unlike the delete of a range, this is applied only once it is in the database.
+/// The revocation is applied only once the put before it is in the database.
 async fn revoke_all(client: &Client) {
+    client.put(1).await.unwrap();
     client.leases().lease_revoke(pb::LeaseRevokeRequest { id: 9 }).await.unwrap();
 }
 
@@ -86,6 +87,30 @@ fn clients_are_served_before_the_delete_of_a_range_is_written() {
         clients.iter().for_each(|client| members.stall_database(client.number, false));
         fill(leader, 0).await;
         delete_all(leader).await;
+    });
+}
+
+/// Method: the delete of a range leaves nothing to checkpoint; then no database takes a write.
+#[test]
+fn clients_are_served_before_a_revocation_is_written() {
+    passes(async || {
+        let (members, clients) = start::<3>().await;
+        let leader = &clients[0];
+        fill(leader, 0).await;
+        fill_lease(leader).await;
+        delete_all(leader).await;
+        sleep(5 * SECOND).await;
+
+        clients.iter().for_each(|client| members.stall_database(client.number, true));
+        leader.leases().lease_revoke(pb::LeaseRevokeRequest { id: 9 }).await.unwrap();
+        for client in &clients {
+            client.put(1).await.unwrap();
+            let all =
+                pb::RangeRequest { key: "l".into(), range_end: "m".into(), ..Default::default() };
+            assert_eq!(client.kv().range(all).await.unwrap().get_ref().count, 0);
+            assert_eq!(time_to_live(client, 9).await, -1);
+        }
+        clients.iter().for_each(|client| members.stall_database(client.number, false));
     });
 }
 
@@ -208,6 +233,67 @@ fn a_login_waits_for_a_long_delete_only_if_an_auth_change_does() {
         auth(&quick).role_add(pb::AuthRoleAddRequest { name: "role".into() }).await.unwrap();
         for client in [&leader, &slow] {
             timeout(SECOND, auth(client).authenticate(login.clone())).await.unwrap_err();
+        }
+        members.stall_database(leader.number, false);
+        members.stall_database(slow.number, false);
+    });
+}
+
+async fn enable_auth(client: &Client) {
+    let mut auth = pb::auth_client::AuthClient::new(client.channel.clone());
+    let user =
+        pb::AuthUserAddRequest { name: "root".into(), password: "p".into(), ..Default::default() };
+    auth.user_add(user).await.unwrap();
+    auth.role_add(pb::AuthRoleAddRequest { name: "root".into() }).await.unwrap();
+    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    auth.user_grant_role(grant).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
+}
+
+async fn log_in(client: &Client) -> String {
+    let mut auth = pb::auth_client::AuthClient::new(client.channel.clone());
+    let login = pb::AuthenticateRequest { name: "root".into(), password: "p".into() };
+    auth.authenticate(login).await.unwrap().into_inner().token
+}
+
+fn signed<T>(token: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("token", token.parse().unwrap());
+    request
+}
+
+/// Method: only one follower gets past the delete, so the others still find a revoked key. A wait for
+/// the entry that its token names would take an election timeout.
+#[test]
+fn logins_and_tokens_of_a_faster_member_work_during_a_long_delete() {
+    passes(async || {
+        let (members, [leader, slow, quick]) = start_with_flags(&["--bcrypt-cost=4"]).await;
+        fill_lease(&quick).await;
+        enable_auth(&quick).await;
+        let token = log_in(&quick).await;
+        sleep(SECOND).await;
+
+        members.stall_database(leader.number, true);
+        members.stall_database(slow.number, true);
+        let put = pb::PutRequest { key: "key".into(), ..Default::default() };
+        quick.kv().put(signed(&token, put)).await.unwrap();
+        quick
+            .leases()
+            .lease_revoke(signed(&token, pb::LeaseRevokeRequest { id: 9 }))
+            .await
+            .unwrap();
+        sleep(SECOND / 4).await;
+
+        let get =
+            pb::RangeRequest { key: "leased00".into(), serializable: true, ..Default::default() };
+        for issuer in [&quick, &slow, &leader] {
+            let token = log_in(issuer).await;
+            for client in [&slow, &leader] {
+                let began = Instant::now();
+                let found = client.kv().range(signed(&token, get.clone())).await.unwrap();
+                assert_eq!(found.get_ref().count, 1);
+                assert!(began.elapsed() < SECOND / 4, "it has waited");
+            }
         }
         members.stall_database(leader.number, false);
         members.stall_database(slow.number, false);
