@@ -101,7 +101,12 @@ impl StoredKeys<'_> {
         }
 
         match command {
-            Command::LeaseRevoke(id) => self.load(&mut state.leases, *id, keys_max),
+            // After a refusal the keys would stay in memory.
+            Command::LeaseRevoke(id)
+                if state.leases.partial().contains(id) && state.admits(by, command) =>
+            {
+                self.load(&mut state.leases, *id, keys_max)
+            }
             _ => Ok(()),
         }
     }

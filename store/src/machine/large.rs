@@ -107,9 +107,8 @@ impl<'a> Deletion<'a> {
         keys_min: u64,
     ) -> Result<Option<Self>, Fault> {
         let (by, command) = command.parts();
-        let is_allowed = state.allow(command).and_then(|()| state.authorise(by, command)).is_ok();
         let (keys, succeeded) = match command {
-            _ if !is_allowed || space(command) > 0 => return Ok(None),
+            _ if !state.admits(by, command) || space(command) > 0 => return Ok(None),
             Command::Delete(delete) if !delete.prev_kv => (Keys::Range(&delete.range), None),
             Command::LeaseRevoke(id) => (Keys::Lease(*id), None),
             Command::Txn(txn) => {

@@ -243,6 +243,11 @@ impl State {
         Ok(command.each(&mut |need| self.auth.permits(by, need, &self.leases))?)
     }
 
+    /// Whether neither an alarm nor a lack of permissions refuses a command.
+    pub(crate) fn admits(&self, by: Option<&Sender>, command: &Command) -> bool {
+        self.allow(command).and_then(|()| self.authorise(by, command)).is_ok()
+    }
+
     fn has_alarm(&self, kind: AlarmKind) -> bool {
         self.alarms.iter().any(|alarm| alarm.kind == kind)
     }

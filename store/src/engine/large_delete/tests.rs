@@ -376,6 +376,11 @@ fn permissions_on_a_lease_do_not_depend_on_its_loaded_keys() {
     assert!(!is_permitted(&mut pair, "alice", revision));
     assert!(is_permitted(&mut pair, ROOT, revision));
 
+    // A refused revocation does not load the lease.
+    let alice = Sender::User(Login { user: "alice".into(), revision });
+    pair.apply(&[Command::LeaseRevoke(LeaseId(1)).by(alice)]);
+    assert!(pair.direct.reader.shared.leases().partial().contains(&LeaseId(1)));
+
     let _hold = pair.hold();
     pair.delete(remove(100, 190));
     assert!(!is_permitted(&mut pair, "alice", revision));
