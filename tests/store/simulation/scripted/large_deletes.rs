@@ -327,7 +327,8 @@ fn a_leader_elected_during_a_long_delete_renews_all_but_revoked_leases() {
 }
 
 /// Method: of two members neither can go on alone. A revocation during the partition makes the
-/// leader's log the longer one, so it stays the leader.
+/// leader's log the longer one, so it stays the leader. The partition outlasts the links: a reply to
+/// a message from before it would not restore the quorum, and the follower would be elected.
 #[test]
 fn a_leader_that_regains_its_quorum_during_a_long_delete_renews_all_but_revoked_leases() {
     passes(async || {
@@ -343,7 +344,7 @@ fn a_leader_that_regains_its_quorum_during_a_long_delete_renews_all_but_revoked_
         members.lose(&Shape::Alone.links(leader.number, 2), Loss::All);
         let revoke = pb::LeaseRevokeRequest { id: 8 };
         timeout(SECOND / 2, leader.leases().lease_revoke(revoke)).await.unwrap_err();
-        timeout(SECOND, leader.renew(7)).await.unwrap_err();
+        timeout(3 * SECOND, leader.renew(7)).await.unwrap_err();
         assert!(!leader.leads().await);
         members.reconnect();
 
