@@ -33,7 +33,8 @@ pub(super) struct RangeTombstone {
     /// The checkpoint right before the delete.
     pub(super) below: Arc<Base>,
     pub(super) range: KeyRange,
-    /// Of a revocation: only this lease's keys are deleted, and the range is that of all keys.
+    /// The revoked lease, if the delete is a revocation. Then `range` covers all keys, but only those
+    /// of the lease are deleted.
     pub(super) lease: Option<LeaseId>,
     /// The tally before the first key.
     pub(super) start: Tally,

@@ -45,7 +45,10 @@ pub(super) fn each_row(
             seek(base, &mut walk, key)?;
         }
 
-        let row = walk.row().filter(|_| walk.key() == Some(key)).ok_or_else(|| not_attached(id))?;
+        let row = match walk.row() {
+            Some(row) if walk.key() == Some(key) => row,
+            _ => return Err(not_attached(id)),
+        };
         let wants_more = visit(Selected { key, row, follows_gap })?;
         walk.advance()?;
         Ok(wants_more)

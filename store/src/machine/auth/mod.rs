@@ -186,8 +186,9 @@ impl Auth {
             return Spans::default();
         }
 
-        let is_current = login.revision >= self.revision;
-        Spans::outside(self.sets(user.filter(|_| is_current), act))
+        // A login from before the last change of users or roles permits no key.
+        let authorized = if login.revision >= self.revision { user } else { None };
+        Spans::outside(self.sets(authorized, act))
     }
 
     /// The key ranges that each of a user's roles permits.
