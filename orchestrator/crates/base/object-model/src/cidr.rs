@@ -1,9 +1,11 @@
-//! Ranges of IPv4 addresses.
+//! The IPv4 range of the released library. The product uses [`IpRange`], which has both families.
 
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
+
+use crate::ip::{IpRange, IpRanges};
 
 /// An IPv4 range such as `10.96.0.0/12`, without host bits. Ordered by address, then by prefix.
 #[derive(
@@ -75,6 +77,28 @@ impl FromStr for Cidr {
             return Err(format!("{text:?} is not a range: bits are set after the prefix"));
         }
         Ok(Self(range))
+    }
+}
+
+impl From<Cidr> for IpRange {
+    fn from(range: Cidr) -> Self {
+        Self(range.0.into())
+    }
+}
+
+impl From<Cidr> for IpRanges {
+    fn from(range: Cidr) -> Self {
+        IpRange::from(range).into()
+    }
+}
+
+impl IpRange {
+    /// The range as the released library has it. `None` for IPv6.
+    pub fn to_ipv4(self) -> Option<Cidr> {
+        match self.0 {
+            IpNet::V4(range) => Some(Cidr(range)),
+            IpNet::V6(_) => None,
+        }
     }
 }
 

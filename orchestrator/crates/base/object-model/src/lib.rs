@@ -31,6 +31,7 @@ pub mod scan;
 pub mod bytes;
 pub mod cidr;
 pub mod image_name;
+pub mod ip;
 pub mod quantity;
 pub mod schedule;
 pub mod time;
@@ -48,6 +49,7 @@ mod released;
 mod test_kinds;
 
 pub use self::cidr::Cidr;
+pub use self::ip::{HasFamily, IpFamily, IpRange, IpRanges, Ips};
 pub use self::kind::Kind;
 pub use self::object::{Key, Object, OwnerReference};
 pub use self::quantity::Quantity;
