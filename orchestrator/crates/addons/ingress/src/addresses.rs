@@ -5,11 +5,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::server::Scheme;
+use api::Key;
 use controller_runtime::Cache;
 use controller_runtime::exposure::{self, ADDRESSES_MAX, IngressServer, ReservedPorts};
 use controller_runtime::key_index::KeyIndex;
-use controller_runtime::view::Node;
 use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Node, pod_cidrs};
 
 /// The addresses at which the host ports of the proxies are reached.
 pub(crate) struct Addresses {
@@ -36,7 +37,10 @@ impl Addresses {
         let nodes = self.nodes.clone();
         let forwarding = self.forwarding.clone();
         self.nodes.subscribe(move |change| {
-            if change.old.zip(change.new).is_none_or(|(old, new)| ReservedPorts::differ(old, new)) {
+            let differs = change.old.zip(change.new).is_none_or(|(old, new)| {
+                ReservedPorts::differ(old, new) || second_address(old) != second_address(new)
+            });
+            if differs {
                 let [old, new] = [change.old, change.new].map(|node| {
                     let ready = node.filter(|node| exposure::is_ready(node));
                     ready.map(|node| ReservedPorts::of(node).ingress).unwrap_or_default()
@@ -60,15 +64,30 @@ impl Addresses {
             servers.iter().map(|server| ReservedPorts::name("TCP", server.ports[scheme.name()]));
         let nodes = ports.flat_map(|port| self.forwarding.first(&port, ADDRESSES_MAX));
         let nodes = BTreeSet::from_iter(nodes).into_iter().filter_map(|key| self.nodes.get(&key));
-        let others = nodes.filter_map(|node| exposure::address_of(&node).map(IpAddr::from));
+        let nodes = Vec::from_iter(nodes);
 
-        let mut all = Vec::new();
-        for address in servers.iter().map(|server| server.address).chain(others).take(ADDRESSES_MAX)
-        {
-            if !all.contains(&address) {
-                all.push(address);
-            }
+        let mut first = Vec::from_iter(servers.iter().map(|server| server.address));
+        first.extend(nodes.iter().filter_map(|node| exposure::address_of(node)));
+
+        // Nodes forward the second family only to a proxy that has an address in it.
+        let shared = servers.iter().filter(|server| server.is_shared);
+        let masters = shared.filter_map(|server| self.nodes.get(&Key::cluster(&server.node)));
+        let mut second = Vec::from_iter(masters.filter_map(|node| second_address(&node)));
+        if !second.is_empty() {
+            second.extend(nodes.iter().filter_map(|node| second_address(node)));
         }
-        all
+
+        // In a large cluster each family gets half of the list.
+        second.truncate(ADDRESSES_MAX / 2);
+        first.truncate(ADDRESSES_MAX - second.len());
+
+        let mut seen = BTreeSet::new();
+        first.into_iter().chain(second).filter(|address| seen.insert(*address)).collect()
     }
+}
+
+/// A node's address in the secondary family of a dual-stack cluster.
+fn second_address(node: &Node) -> Option<IpAddr> {
+    let family = pod_cidrs(node)?.families().secondary()?;
+    exposure::addresses_of(node)?.get(family)
 }

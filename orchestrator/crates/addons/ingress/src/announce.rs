@@ -11,7 +11,7 @@ use super::classes::Classified;
 use super::port_users::{self, EARLIER_USERS, Namespaces, SHARE_PORTS};
 use super::table::Warning;
 use api::kinds::ENDPOINT_SLICE;
-use api::{Key, Object};
+use api::{HasFamily as _, Key, Object};
 use controller_runtime::exposure::{INGRESS_SERVICE, IngressServer};
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node};
@@ -34,13 +34,14 @@ pub(super) struct Announcer {
 
 impl Announcer {
     pub(super) fn new(api: Api, config: &Config) -> Self {
-        let lone = || format!("{}-{}", config.advertise, config.http_port).replace(':', "-");
+        let address = config.advertise.primary();
+        let lone = || format!("{}-{}", address, config.http_port).replace(':', "-");
         let node = config.node_name.as_deref();
         Self {
             key: IngressServer::key(&node.map_or_else(lone, str::to_owned)),
             server: IngressServer::new(
                 node.unwrap_or_default(),
-                config.advertise,
+                address,
                 config.listen.is_unspecified(),
             ),
             slices: api.context().caches.get(),
@@ -96,7 +97,14 @@ impl Announcer {
             Ok(())
         };
 
-        let written = if stored.is_some() {
+        // The `addressType` of a slice cannot be changed.
+        let family = server.address.family();
+        let is_reusable = stored.as_ref().is_some_and(|slice| slice.address_type == family.name());
+        if stored.is_some() && !is_reusable {
+            self.api.delete(&ENDPOINT_SLICE, &self.key, &DeleteOptions::default()).await?;
+        }
+
+        let written = if is_reusable {
             self.api.modify(&ENDPOINT_SLICE, &self.key, Subresource::Main, write).await?
         } else {
             let mut slice = Object::new(&ENDPOINT_SLICE, &self.key);

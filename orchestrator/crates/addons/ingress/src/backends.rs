@@ -2,7 +2,7 @@
 //! connections while they change.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Weak};
 
 use k8s_openapi::api::networking::v1::IngressBackend;
@@ -11,7 +11,10 @@ use super::upstream::{Protocol, SharedBackend};
 use api::Key;
 use controller_runtime::Cache;
 use controller_runtime::view::discovery::EndpointSlice;
-use controller_runtime::view::{Index, Service};
+use controller_runtime::view::{Index, Service, ip_families};
+
+/// Unlike its IPv4 address, this one of EC2's metadata service is not link-local.
+const EC2_METADATA: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
 pub(super) struct Backends {
     pub(super) services: Cache<Service>,
@@ -73,8 +76,12 @@ impl Backends {
     }
 
     fn fill(&self, service: &Key, port: &str, backend: &SharedBackend) {
+        // The routes of a deleted Service are about to be rebuilt.
+        let Some(families) = self.services.get(service).map(|it| ip_families(&it)) else {
+            return backend.set(backend.current().protocol, Default::default());
+        };
         let slices = self.slices.by(Index::Service, &service.to_string());
-        let mut addresses = crate::endpoints::of_tcp_port(&slices, port);
+        let mut addresses = crate::endpoints::of_port(&slices, families, port, "TCP");
         addresses.retain(|address| is_routable(address.ip()));
         backend.set(backend.current().protocol, addresses);
     }
@@ -82,5 +89,21 @@ impl Backends {
 
 /// The proxy runs in the node's network: a slice must not expose what only the node may reach.
 pub(super) fn is_routable(address: IpAddr) -> bool {
-    api::kinds::endpoints::validate_endpoint_ip(address).is_none()
+    // A connection to `::ffff:127.0.0.1` reaches the loopback.
+    let address = address.to_canonical();
+    address != EC2_METADATA && api::kinds::endpoints::validate_endpoint_ip(address).is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_addresses_are_refused_in_each_notation() {
+        let is_allowed = |text: &str| is_routable(text.parse().expect("an address"));
+        for local in ["127.0.0.1", "::1", "::", "fe80::1", "::ffff:127.0.0.1", "::ffff:0.0.0.0"] {
+            assert!(!is_allowed(local), "{local}");
+        }
+        assert!(is_allowed("fd00::1"));
+    }
 }

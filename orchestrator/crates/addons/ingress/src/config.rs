@@ -1,20 +1,20 @@
 //! What the add-on is started with.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use api::Cidr;
+use api::{IpFamily, IpRange, Ips};
 
 use crate::{AcmeConfig, Traffic};
 
 /// Where the proxy listens, and what applies to all its routes.
 #[derive(Clone)]
 pub struct Config {
-    /// The address to bind.
+    /// The address to bind. `::` stands for all addresses of both families.
     pub listen: IpAddr,
-    /// The address in the status of Ingresses.
-    pub advertise: IpAddr,
+    /// The addresses at which clients and nodes reach the proxy.
+    pub advertise: Ips,
     pub http_port: u16,
     pub https_port: u16,
     /// The node that it runs on. The other nodes forward to it only while that one is ready.
@@ -24,7 +24,7 @@ pub struct Config {
     /// The cluster's issuer of certificates, if it has one.
     pub acme: Option<AcmeConfig>,
     /// The proxies that may say who their client is.
-    pub trusted_proxies: Vec<Cidr>,
+    pub trusted_proxies: Vec<IpRange>,
     /// The trusted proxies begin connections to the host's ports with a PROXY protocol header.
     pub proxy_protocol: bool,
     /// The other nodes relay connections with the client's address, in place of translating them.
@@ -43,8 +43,8 @@ impl Default for Config {
     /// A proxy for Ingresses alone, at the usual ports of the loopback address.
     fn default() -> Self {
         Self {
-            listen: Ipv4Addr::LOCALHOST.into(),
-            advertise: Ipv4Addr::LOCALHOST.into(),
+            listen: IpFamily::V4.loopback(),
+            advertise: IpFamily::V4.loopback().into(),
             http_port: 80,
             https_port: 443,
             node_name: None,

@@ -33,7 +33,7 @@ use super::request_target::{RequestTarget, with_query};
 use super::server::Scheme;
 use super::upstream::{Endpoints, Protocol, SharedBackend};
 use super::validation::host_name;
-use api::Key;
+use api::{HasFamily as _, Key};
 
 const VARIABLES: [&str; 7] = [
     "scheme",
@@ -260,8 +260,12 @@ impl Named {
             let found = tokio::net::lookup_host((self.name.as_str(), self.port)).await;
             *due = Instant::now() + if found.is_ok() { LOOKUP_PERIOD } else { LOOKUP_RETRY };
             if let Ok(found) = found {
-                let is_usable = |it: &SocketAddr| it.is_ipv4() && is_routable(it.ip());
-                backend.set(None, BTreeSet::from_iter(found.filter(is_usable)));
+                // The machine may have no route in the other family, so that is the last resort.
+                let family = shared.config.advertise.primary().family();
+                let usable = found.filter(|address| is_routable(address.ip()));
+                let (own, other): (BTreeSet<SocketAddr>, _) =
+                    usable.partition(|address| address.ip().family() == family);
+                backend.set(None, if own.is_empty() { other } else { own });
             }
         }
         Some(backend.current())
@@ -308,7 +312,7 @@ fn parse_url(url: &str) -> Option<(Server, String)> {
     let parsed: Uri = authority.parse().ok()?;
     let named = Named {
         authority: authority.parse().ok()?,
-        name: parsed.host()?.to_ascii_lowercase(),
+        name: api::ip::bare_host(parsed.host()?).to_ascii_lowercase(),
         port: parsed.port_u16().unwrap_or_else(|| scheme.default_port()),
         is_tls: scheme == Scheme::Https,
         backend: Mutex::default(),

@@ -171,7 +171,7 @@ fn start_controllers(context: &Context, config: &Config, router: &Router) {
             std::future::pending::<Result<(), Infallible>>().await
         });
     }
-    if let Some(config) = gateway::Config::of(config) {
+    if let Some(config) = gateway::Config::of(config, context.registry.service_cidr()) {
         let run = gateway::run(context.separate(), config, router.clone(), router.hold());
         context.spawn("gateway", run);
     }
@@ -238,7 +238,7 @@ async fn serve(
 /// the other proxies, if there are any.
 #[tasks::boxed]
 pub async fn withdraw(context: &Context, config: &Config) -> Result<(), controller_runtime::Error> {
-    if let Some(config) = gateway::Config::of(config) {
+    if let Some(config) = gateway::Config::of(config, context.registry.service_cidr()) {
         gateway::withdraw(context, &config).await?;
     }
     withdraw_ingresses(context, config).await?;
@@ -261,7 +261,7 @@ async fn withdraw_ingresses(
     if announcer.has_others() {
         return Ok(());
     }
-    publish::withdraw(&objects, config.advertise, &context.api(Publisher::NAME)).await
+    publish::withdraw(&objects, config.advertise.primary(), &context.api(Publisher::NAME)).await
 }
 
 /// Keeps the routing table and the listeners in sync with the objects.
@@ -338,9 +338,13 @@ impl Proxy<'_> {
         let nodes = changes.clone();
         let own = self.announcer.server.node.clone();
         self.nodes.subscribe(move |change| {
-            let [old, new] = [change.old, change.new].map(|node| load_balancers::address_of(node?));
+            let [old, new] = [change.old, change.new]
+                .map(|node| node.map(|node| load_balancers::addresses_of(node)));
             if old != new {
-                old.into_iter().chain(new).for_each(|ip| nodes.add(Changed::NodeAddress(ip)));
+                old.into_iter()
+                    .chain(new)
+                    .flatten()
+                    .for_each(|ip| nodes.add(Changed::NodeAddress(ip)));
             }
             if change.old.is_none() && change.key.name == own {
                 nodes.add(Changed::OwnNode);

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use super::Config;
 use super::changes::Changed;
-use api::Key;
+use api::{Ips, Key};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Node, Service};
 use controller_runtime::{Cache, exposure};
@@ -34,7 +34,7 @@ impl LoadBalancers {
             services_by_address: KeyIndex::of(&services, |service| {
                 service.status.address()?.parse().ok()
             }),
-            nodes_by_address: KeyIndex::of(nodes, address_of),
+            nodes_by_address: KeyIndex::of(nodes, addresses_of),
             services,
             claims: BTreeSet::new(),
         }
@@ -80,7 +80,7 @@ impl LoadBalancers {
         let Some(address) = service.status.address() else { return Some(Claim::Waits) };
         let address: IpAddr = address.parse().ok()?;
         let is_at_node = !self.nodes_by_address.first(&address, 1).is_empty();
-        if !is_at_node && address != self.config.advertise {
+        if !is_at_node && self.config.advertise.iter().all(|own| own != address) {
             return None;
         }
 
@@ -92,6 +92,6 @@ impl LoadBalancers {
     }
 }
 
-pub(super) fn address_of(node: &Node) -> Option<IpAddr> {
-    exposure::address_of(node).map(IpAddr::from)
+pub(super) fn addresses_of(node: &Node) -> Vec<IpAddr> {
+    exposure::addresses_of(node).into_iter().flat_map(Ips::iter).collect()
 }

@@ -35,7 +35,7 @@ pub(super) struct Remote {
 
 impl Config {
     pub(super) fn trusts(&self, peer: IpAddr) -> bool {
-        matches!(peer, IpAddr::V4(v4) if self.trusted_proxies.iter().any(|range| range.contains(v4)))
+        self.trusted_proxies.iter().any(|range| range.contains(peer.to_canonical()))
     }
 }
 

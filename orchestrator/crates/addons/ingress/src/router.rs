@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use api::Key;
+use api::{Ips, Key};
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::{Namespace, Node};
 use controller_runtime::{Cache, exposure};
@@ -32,8 +32,8 @@ use crate::Config;
 use crate::acme::Answers;
 use crate::host_owners::Owners;
 
-/// The most sockets that all Gateways have together.
-const SOCKETS_MAX: usize = 1024;
+/// The most sockets that all Gateways have together. With dual stack, each port takes two.
+const SOCKETS_MAX: usize = 2048;
 /// How long the Ingresses wait for a [`Hold`].
 const HOLD_MAX: Duration = Duration::from_secs(10);
 
@@ -49,8 +49,8 @@ pub(super) struct Shared {
     pub(super) targets: Mutex<Targets>,
     pub(super) access_log: AccessLog,
     namespaces: Cache<Namespace>,
-    /// The nodes, by the address from which they relay.
-    relays: KeyIndex<Ipv4Addr>,
+    /// The nodes, by the addresses from which they relay.
+    relays: KeyIndex<IpAddr>,
     pub(super) mirrors: Mirrors,
     pub(super) is_draining: AtomicBool,
     pub(super) connections: TaskTracker,
@@ -62,8 +62,7 @@ impl Shared {
     }
 
     pub(super) fn is_node(&self, peer: IpAddr) -> bool {
-        self.config.accepts_relays
-            && matches!(peer, IpAddr::V4(v4) if !self.relays.first(&v4, 1).is_empty())
+        self.config.accepts_relays && !self.relays.first(&peer, 1).is_empty()
     }
 
     pub(super) fn namespace_uid(&self, name: &str) -> Option<String> {
@@ -124,7 +123,9 @@ impl Router {
     ) -> Self {
         let shared = Shared {
             relays: if config.accepts_relays {
-                KeyIndex::of(nodes, exposure::relay_address)
+                KeyIndex::of(nodes, |node| {
+                    Vec::from_iter(exposure::relay_addresses(node).into_iter().flat_map(Ips::iter))
+                })
             } else {
                 KeyIndex::default()
             },
@@ -179,7 +180,7 @@ impl Router {
 
         sockets.remove(name);
         if sockets.len() >= SOCKETS_MAX {
-            return Err(io::Error::other(format!("Gateways have {SOCKETS_MAX} ports already")));
+            return Err(io::Error::other(format!("Gateways have {SOCKETS_MAX} sockets already")));
         }
 
         let current = Listeners::default();

@@ -97,6 +97,10 @@ impl Server {
         let socket = socket(address)?;
         socket.set_reuseaddr(true)?;
         setsockopt(&socket, sockopt::TcpUserTimeout, &UNRESPONSIVE_MS)?;
+        if address.is_ipv6() {
+            // `::` is to take IPv4 too, whatever `net.ipv6.bindv6only` says.
+            socket2::SockRef::from(&socket).set_only_v6(false)?;
+        }
         socket.bind(address)?;
         let address = socket.local_addr()?;
         let closed = CancellationToken::new();

@@ -12,7 +12,7 @@ use super::upstream::{Protocol, SharedBackend};
 use api::Key;
 use controller_runtime::Cache;
 use controller_runtime::view::discovery::EndpointSlice;
-use controller_runtime::view::{Index, Service};
+use controller_runtime::view::{Index, Service, ip_families};
 
 /// A port of a Service. A connection is never used under other rules of TLS than it was made with.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -94,10 +94,13 @@ impl Targets {
         let mut ports = service.iter().flat_map(|service| service.spec.ports.iter());
         let port =
             ports.find(|port| port.protocol == id.transport && port.port == i64::from(id.number));
-        let Some(port) = port else { return backend.set(None, Default::default()) };
+        let Some((service, port)) = service.as_ref().zip(port) else {
+            return backend.set(None, Default::default());
+        };
 
         let slices = self.slices.by(Index::Service, &key.to_string());
-        let mut addresses = endpoints::of_port(&slices, &port.name, id.transport);
+        let mut addresses =
+            endpoints::of_port(&slices, ip_families(service), &port.name, id.transport);
         addresses.retain(|address| is_routable(address.ip()));
         backend.set(port.app_protocol.as_deref().and_then(Protocol::parse), addresses);
     }

@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use super::capacity::{ANONYMOUS, Account, costs};
 use super::matching::Handler;
 use super::model::RouteKind;
 use super::port::Port;
+use api::HasFamily as _;
 
 /// A flow ends when its client has been silent for a whole period.
 const IDLE: Duration = Duration::from_secs(60);
@@ -105,7 +106,7 @@ impl Relay {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
 
-        let backend = std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        let backend = std::net::UdpSocket::bind((endpoint.ip().family().unspecified(), 0))?;
         backend.connect(endpoint)?;
         backend.set_nonblocking(true)?;
         let backend = Arc::new(UdpSocket::from_std(backend)?);

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use object_model::IpRanges;
+
 /// Flags that are about the local cluster itself. A pattern may end in `*`.
 const OF_CLUSTER: [&str; 5] = ["masters", "nodes", "config", "data-dir", "kubeconfig"];
 /// Flags whose value would have to differ from machine to machine.
@@ -14,7 +16,7 @@ const RUNTIME: &str = "container-runtime-endpoint";
 /// Stands for a machine's name.
 const MACHINE: &str = "{machine}";
 /// Flags of the control plane, and settings that nodes learn when they join.
-const OF_MASTERS: [&str; 33] = [
+const OF_MASTERS: [&str; 34] = [
     "api-*",
     "node-monitor-*",
     "member-grace-period",
@@ -47,6 +49,7 @@ const OF_MASTERS: [&str; 33] = [
     "cluster-signing-*",
     "pod-network",
     "vxlan-port",
+    "wireguard-port",
     "no-network",
 ];
 
@@ -67,6 +70,16 @@ impl Flags {
             self.get(RUNTIME).is_none_or(|socket| socket.contains(MACHINE)),
             "--{RUNTIME}: each machine needs its own runtime; write {MACHINE} in the path for its name"
         );
+
+        for name in ["cluster-cidr", "service-cidr"] {
+            let ranges = self.get(name).and_then(|text| text.parse::<IpRanges>().ok());
+            anyhow::ensure!(
+                ranges.is_none_or(|ranges| ranges.primary().network().is_ipv4()),
+                "--{name}: the machines of --masters and --nodes have no IPv6 between them; give \
+                 an IPv4 range first, and the IPv6 range after a comma"
+            );
+        }
+
         match self.0.keys().find(|name| is_among(name, &OF_ONE_MACHINE)) {
             Some(name) => anyhow::bail!(
                 "--{name} is for one machine, and this cluster has several; give it to one with \
@@ -127,6 +140,12 @@ mod tests {
     fn flags(pairs: &[(&str, &[&str])]) -> Flags {
         let owned = |values: &[&str]| values.iter().map(ToString::to_string).collect();
         pairs.iter().map(|(name, values)| (name.to_string(), owned(values))).collect()
+    }
+
+    #[test]
+    fn ipv6_is_accepted_only_as_the_second_family() {
+        assert!(flags(&[("cluster-cidr", &["10.244.0.0/16,fd00::/56"])]).check().is_ok());
+        assert!(flags(&[("cluster-cidr", &["fd00::/56"])]).check().is_err());
     }
 
     #[test]

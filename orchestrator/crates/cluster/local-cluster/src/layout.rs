@@ -1,7 +1,7 @@
 //! The machines of a local cluster and the range of their network: one file in its data directory.
 
 use std::fs::File;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
@@ -13,7 +13,7 @@ use crate::machine::Machine;
 use flags::LocalFlags;
 use host::{absolute, root};
 use join::Role;
-use object_model::Cidr;
+use object_model::IpRange;
 
 pub(crate) const FILE: &str = "machines.json";
 /// The kernel's limit for a host name.
@@ -28,7 +28,7 @@ pub(crate) struct Layout {
     #[serde(skip)]
     pub(crate) data_dir: PathBuf,
     /// The machines' network, a /24.
-    pub(crate) range: Cidr,
+    pub(crate) range: IpRange,
     /// The flags of the last `up`, for machines that are added later.
     pub(crate) flags: Flags,
     /// In the order in which they were added.
@@ -44,7 +44,7 @@ struct Entry {
 
 impl Layout {
     /// A cluster without machines.
-    pub(crate) fn new(data_dir: &Path, range: Cidr) -> Self {
+    pub(crate) fn new(data_dir: &Path, range: IpRange) -> Self {
         Self { data_dir: data_dir.to_owned(), range, flags: Flags::default(), machines: Vec::new() }
     }
 
@@ -93,7 +93,7 @@ impl Layout {
     }
 
     /// The address that several masters share.
-    pub(crate) fn api_vip(&self) -> Option<Ipv4Addr> {
+    pub(crate) fn api_vip(&self) -> Option<IpAddr> {
         self.range.nth(254).filter(|_| self.count(Role::Master) > 1)
     }
 
@@ -175,7 +175,7 @@ mod tests {
         layout.add("node-3", None).expect("the name is free");
         layout.grow(counts(Some(2), Some(3))).expect("it grows");
         assert_eq!(names(&layout), "master-1 master-2 node-2 node-3 node-1 node-4");
-        assert_eq!(layout.api_vip(), Some(Ipv4Addr::new(192, 0, 2, 254)));
+        assert_eq!(layout.api_vip(), Some(IpAddr::from([192, 0, 2, 254])));
 
         let error = layout.grow(counts(None, Some(1))).expect_err("fewer");
         assert!(error.to_string().starts_with("--nodes 1: the cluster has 3"), "{error}");

@@ -8,10 +8,11 @@
 //! ```
 //!
 //! The host claims the pod and Service ranges as a single `up` does, so no packet for them follows
-//! its default route. The routes on the right let it reach pods and ClusterIPs.
+//! its default route. The routes on the right let it reach pods and ClusterIPs. The machines have
+//! only IPv4, so with dual stack the host reaches no IPv6 address of the cluster.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use crate::layout::Layout;
 use crate::machine::Machine;
 use base::resolv_conf::{self, ResolvConf};
 use host::footprint::Footprint;
-use object_model::Cidr;
+use object_model::{IpRange, Ips};
 use pod_network::{NetworkConfig, Pool};
 
 const ADDRESSES_FILE: &str = "addresses.json";
@@ -40,8 +41,8 @@ impl Network {
     pub(crate) async fn open(layout: &Layout) -> anyhow::Result<Self> {
         let footprint = footprint(&layout.data_dir);
         let config = NetworkConfig {
-            cluster_cidr: layout.range,
-            pod_cidr: layout.range,
+            cluster_cidr: layout.range.into(),
+            pod_cidr: layout.range.into(),
             bridge: footprint.bridge.clone(),
             owner: layout.data_dir.display().to_string(),
             metric: footprint.metric,
@@ -73,13 +74,13 @@ impl Network {
     }
 
     /// The host's address.
-    pub(crate) fn gateway(&self) -> Ipv4Addr {
-        self.bridge.gateway()
+    pub(crate) fn gateway(&self) -> IpAddr {
+        self.bridge.gateway().primary()
     }
 
     /// A machine's address; it gets one if it has none.
-    pub(crate) fn address(&self, machine: &Machine) -> anyhow::Result<Ipv4Addr> {
-        Ok(self.bridge.address(&uid(machine))?)
+    pub(crate) fn address(&self, machine: &Machine) -> anyhow::Result<IpAddr> {
+        Ok(self.bridge.address(&uid(machine))?.primary())
     }
 
     /// Switches a machine on, unless it is, and connects it.
@@ -126,7 +127,7 @@ impl Network {
     }
 
     /// Leads the host's packets for a range to a machine.
-    pub(crate) async fn route(&self, range: Cidr, machine: Ipv4Addr) -> anyhow::Result<()> {
+    pub(crate) async fn route(&self, range: IpRange, machine: IpAddr) -> anyhow::Result<()> {
         Ok(pod_network::route_via(range, machine, self.footprint.metric).await?)
     }
 }
@@ -137,19 +138,19 @@ pub(crate) fn footprint(data_dir: &Path) -> Footprint {
 }
 
 /// The address that a machine got when it was added.
-pub(crate) fn address(layout: &Layout, machine: &Machine) -> anyhow::Result<Ipv4Addr> {
-    let address = Pool::open(layout.range, &layout.data_dir.join(ADDRESSES_FILE))
+pub(crate) fn address(layout: &Layout, machine: &Machine) -> anyhow::Result<IpAddr> {
+    let address = Pool::open(layout.range.into(), &layout.data_dir.join(ADDRESSES_FILE))
         .and_then(|pool| pool.assign(&uid(machine)));
-    address?.with_context(|| format!("no address is left in {}", layout.range))
+    address?.map(Ips::primary).with_context(|| format!("no address is left in {}", layout.range))
 }
 
 /// Chooses the machines' range: `before`, or else the first that the host does not route and that
 /// lies in none of the `reserved` ranges.
 pub(crate) async fn choose_range(
     data_dir: &Path,
-    before: Option<Cidr>,
-    reserved: [Cidr; 2],
-) -> anyhow::Result<Cidr> {
+    before: Option<IpRange>,
+    reserved: [IpRange; 2],
+) -> anyhow::Result<IpRange> {
     let own = footprint(data_dir);
     let mut routes = pod_network::list_routes().await?;
     routes.retain(|route| !own.owns(route) && route.range.prefix_length() > 1);
@@ -168,11 +169,11 @@ pub(crate) async fn choose_range(
     }
 }
 
-fn free_range(taken: &[Cidr]) -> Option<Cidr> {
+fn free_range(taken: &[IpRange]) -> Option<IpRange> {
     let prefixes = ["192.168", "172.31", "10.255"].into_iter();
     let candidates =
         prefixes.flat_map(|prefix| (240..=255).map(move |third| format!("{prefix}.{third}.0/24")));
-    let mut candidates = candidates.filter_map(|text| text.parse::<Cidr>().ok());
+    let mut candidates = candidates.filter_map(|text| text.parse::<IpRange>().ok());
     candidates.find(|range| taken.iter().all(|other| !other.overlaps(*range)))
 }
 

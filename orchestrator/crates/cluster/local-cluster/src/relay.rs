@@ -3,7 +3,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -22,7 +22,7 @@ const STORE_PORT: u16 = 2379;
 const IN_FLIGHT_MAX: usize = 256;
 
 /// Answers the machines' queries at `gateway`, if they cannot ask the host's name server.
-pub(crate) async fn name_server(gateway: Ipv4Addr) -> Infallible {
+pub(crate) async fn name_server(gateway: IpAddr) -> Infallible {
     let host = resolv_conf::read(Path::new("/etc/resolv.conf"));
     let server = host.addresses().first().copied().filter(|_| network::has_local_resolver(&host));
     let address = (gateway, DNS_PORT);

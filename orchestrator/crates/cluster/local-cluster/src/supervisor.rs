@@ -6,7 +6,7 @@
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -23,7 +23,7 @@ use host::ranges::Ranges;
 use host::record::{KubeconfigEntry, Record};
 use host::signals::{ShutdownMode, Signals};
 use host::{claim, notify, root};
-use object_model::Cidr;
+use object_model::IpRange;
 use user_client::kubeconfig::{self, Caller, Entry};
 
 use crate::layout::{self, Layout};
@@ -107,8 +107,8 @@ impl<'a> Supervisor<'a> {
 
         let choosing = claim::lock_ranges().await;
         let range = before.as_ref().map(|layout| layout.range);
-        let range =
-            network::choose_range(data_dir, range, [ranges.cluster, ranges.service]).await?;
+        let reserved = [ranges.cluster.primary(), ranges.service.primary()];
+        let range = network::choose_range(data_dir, range, reserved).await?;
         let mut layout = before.unwrap_or_else(|| Layout::new(data_dir, range));
         layout.grow(local)?;
         layout.flags = flags;
@@ -270,7 +270,7 @@ impl<'a> Supervisor<'a> {
         Ok(())
     }
 
-    fn shared_address(&self) -> Option<Ipv4Addr> {
+    fn shared_address(&self) -> Option<IpAddr> {
         self.layout.flags.get("api-vip").and_then(|address| address.parse().ok())
     }
 
@@ -289,8 +289,8 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    fn url(&self, address: Ipv4Addr) -> String {
-        format!("https://{address}:{}", self.config.api.port())
+    fn url(&self, address: IpAddr) -> String {
+        format!("https://{}", SocketAddr::new(address, self.config.api.port()))
     }
 
     /// Adds the cluster to the user's kubeconfig, and writes the record that `env` and `down` read.
@@ -328,14 +328,14 @@ impl<'a> Supervisor<'a> {
 
     /// Routes each machine's pods to it, and Services to the first node that runs. `installed` has
     /// the routes of earlier calls.
-    async fn sync_routes(&self, installed: &mut Vec<(Cidr, Ipv4Addr)>, progress: &Progress) {
+    async fn sync_routes(&self, installed: &mut Vec<(IpRange, IpAddr)>, progress: &Progress) {
         // `machine add` may have changed it.
         let Ok(layout) = Layout::read(&self.config.data_dir) else { return };
         let mut nodes = layout.machines();
         nodes.retain(|machine| machine.record().is_some_and(|record| record.node.is_some()));
         let pods = nodes.iter().filter_map(|node| Some((node.membership()?.pod_cidr, node)));
         let running = nodes.iter().find(|node| node.up().is_some());
-        let wanted = pods.chain(running.map(|node| (self.ranges.service, node)));
+        let wanted = pods.chain(running.map(|node| (self.ranges.service.primary(), node)));
         let wanted =
             wanted.filter_map(|(range, to)| Some((range, network::address(&layout, to).ok()?)));
         let wanted = Vec::from_iter(wanted);

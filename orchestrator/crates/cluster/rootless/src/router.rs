@@ -20,6 +20,7 @@ use host::relay;
 use linux::nftables::{
     Batch, ChainType, FAMILY_IPV4, Hook, Operator, Register, Rule, TCP, priority,
 };
+use object_model::IpFamily;
 
 /// RFC 7335 sets 192.0.0.0/29 aside for links within one host, so it hides no other machine.
 pub(crate) const ROUTER_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 1);
@@ -94,7 +95,7 @@ fn redirect() -> io::Result<()> {
         .compare(REGISTER, Operator::Is, &[TCP])
         .load_constant(&ROUTER_ADDRESS.octets(), REGISTER)
         .load_constant(&RELAY_PORT.to_be_bytes(), REGISTER + 1)
-        .dnat(REGISTER);
+        .dnat(IpFamily::V4, REGISTER);
 
     let mut batch = Batch::new(FAMILY_IPV4, "router");
     batch.reset_table();
@@ -132,7 +133,8 @@ fn may_leave(to: Ipv4Addr, ranges: Ranges) -> bool {
     // Linux takes 0.0.0.0 for the loopback.
     let is_loopback = to.is_loopback() || to.octets()[0] == 0;
     let is_on_link = [ROUTER_ADDRESS, NODE_ADDRESS].contains(&to);
-    !(is_loopback || is_on_link || ranges.cluster.contains(to) || ranges.service.contains(to))
+    let is_of_cluster = ranges.cluster.contains(to.into()) || ranges.service.contains(to.into());
+    !(is_loopback || is_on_link || is_of_cluster)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ mod volume;
 pub mod why;
 
 use jiff::Timestamp;
-use object_model::Object;
+use object_model::{HasFamily as _, IpFamily, Ips, Object};
 use serde_json::Value;
 
 pub use self::facts::{Facts, Warnings, event_uid, last_seen};
@@ -44,6 +44,22 @@ fn containers(pod: &Object) -> impl Iterator<Item = &Value> {
 
 fn namespace(object: &Object) -> &str {
     object.namespace().unwrap_or_default()
+}
+
+fn pod_ips(pod: &Object) -> Option<Ips> {
+    let listed = pod.items("/status/podIPs").iter().map(|entry| text(&entry["ip"]));
+    Ips::first_of_each(pod.text("/status/podIP").into_iter().chain(listed).flat_map(str::parse))
+}
+
+/// The family of a pod's first address, to which probes go.
+fn pod_family(pod: &Object) -> IpFamily {
+    pod_ips(pod).map_or(IpFamily::V4, |addresses| addresses.primary().family())
+}
+
+/// The first of a Service's `ipFamilies`.
+fn service_family(service: &Object) -> IpFamily {
+    let first = service.items("/spec/ipFamilies").first();
+    first.and_then(|name| IpFamily::from_name(text(name))).unwrap_or(IpFamily::V4)
 }
 
 fn phase(pod: &Object) -> &str {

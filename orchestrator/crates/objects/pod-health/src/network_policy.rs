@@ -3,12 +3,12 @@
 //! The crate `proxy` enforces policies, and has a test that compares its rules with [`check`].
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use object_model::{Cidr, Key, LabelSelector, Object, cluster_dns};
+use object_model::{IpFamily, IpRange, Key, LabelSelector, Object, cluster_dns};
 use serde_json::Value;
 
-use crate::{field, items, text};
+use crate::{field, items, pod_ips, text};
 
 /// The client or the server of a connection.
 #[derive(Debug, Clone, Copy)]
@@ -18,9 +18,9 @@ pub enum Peer<'a> {
     /// A client on a master, such as the reverse proxy or the API server. No policy stops it.
     Master,
     /// The built-in DNS server, with the Namespace `kube-system` and its address on the node.
-    ClusterDns { namespace: &'a Object, address: Ipv4Addr },
+    ClusterDns { namespace: &'a Object, address: IpAddr },
     /// An address that is no pod's.
-    Address(Ipv4Addr),
+    Address(IpAddr),
 }
 
 /// A connection after a Service's address and port have been translated to those of its endpoint.
@@ -28,6 +28,8 @@ pub enum Peer<'a> {
 pub struct Connection<'a> {
     pub client: Peer<'a>,
     pub server: Peer<'a>,
+    /// Decides which address of a dual-stack pod an `ipBlock` must contain.
+    pub family: IpFamily,
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: &'a str,
     pub port: u16,
@@ -139,7 +141,8 @@ impl Connection<'_> {
         for policy in policies.iter().filter(|policy| isolates(policy, direction, pod)) {
             let allows = |rule: &Value| {
                 let peers = items(&rule[direction.peers]);
-                (peers.is_empty() || peers.iter().any(|peer| other.matches(peer, policy)))
+                (peers.is_empty()
+                    || peers.iter().any(|peer| other.matches(peer, policy, self.family)))
                     && opens_port(rule, self.protocol, self.port, |name| self.port_has_name(name))
             };
             if policy.items(direction.rules).iter().any(allows) {
@@ -168,18 +171,19 @@ impl<'a> Peer<'a> {
         }
     }
 
-    fn address(self) -> Option<Ipv4Addr> {
+    fn address(self, family: IpFamily) -> Option<IpAddr> {
         match self {
-            Self::Pod { pod, .. } => field(pod, "/status/podIP").parse().ok(),
+            Self::Pod { pod, .. } => pod_ips(pod)?.get(family),
             Self::ClusterDns { address, .. } | Self::Address(address) => Some(address),
             Self::Master => None,
         }
     }
 
     /// Whether an entry of a rule's `from` or `to` stands for this peer.
-    fn matches(self, entry: &Value, policy: &Object) -> bool {
+    fn matches(self, entry: &Value, policy: &Object, family: IpFamily) -> bool {
         if entry["ipBlock"].is_object() {
-            return self.address().is_some_and(|address| is_in_block(address, &entry["ipBlock"]));
+            let address = self.address(family);
+            return address.is_some_and(|address| is_in_block(address, &entry["ipBlock"]));
         }
 
         let pods = selector(&entry["podSelector"]);
@@ -213,8 +217,9 @@ fn selector(json: &Value) -> LabelSelector {
     LabelSelector::from_json(json).unwrap_or_default()
 }
 
-fn is_in_block(address: Ipv4Addr, block: &Value) -> bool {
-    let contains = |cidr: &Value| Cidr::lenient(text(cidr)).is_some_and(|it| it.contains(address));
+fn is_in_block(address: IpAddr, block: &Value) -> bool {
+    let contains =
+        |cidr: &Value| IpRange::lenient(text(cidr)).is_some_and(|it| it.contains(address));
     contains(&block["cidr"]) && !items(&block["except"]).iter().any(contains)
 }
 

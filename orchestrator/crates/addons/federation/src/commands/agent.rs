@@ -9,10 +9,10 @@ use api::Cidr;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The range of the cluster's pods. Without it, the cluster exports and imports no Services
+    /// The IPv4 range of the cluster's pods. Without it, the cluster exports and imports no Services
     #[arg(long, value_name = "CIDR")]
     cluster_cidr: Option<Cidr>,
-    /// The range of the cluster's Services
+    /// The IPv4 range of the cluster's Services
     #[arg(long, value_name = "CIDR", requires = "cluster_cidr")]
     service_cidr: Option<Cidr>,
     /// Verbosity: error, warn, info, debug or trace

@@ -53,7 +53,7 @@ async fn address(hub: &Api) -> Option<String> {
     let path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
     let slice = hub.get(path).await.ok()??.into_value();
     let host = slice["endpoints"][0]["addresses"][0].as_str()?;
-    Some(format!("{host}:{}", slice["ports"][0]["port"]))
+    Some(api::ip::join_host_port(host, &slice["ports"][0]["port"]))
 }
 
 async fn revoke(hub: &Api, token: &str) -> anyhow::Result<()> {

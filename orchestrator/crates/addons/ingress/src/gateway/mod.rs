@@ -21,12 +21,14 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use api::{HasFamily as _, IpRanges};
 use controller_runtime::Controller as _;
 use master_runtime::Context;
 use publish::Publisher;
 use serve::Server;
 use slices::Slices;
 
+use crate::backends::is_routable;
 use crate::router::{Hold, Router};
 
 /// The `controllerName` of its GatewayClasses.
@@ -40,21 +42,26 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct Config {
     pub(crate) node_name: String,
-    /// Where the nodes reach the sockets of Gateways.
-    pub(crate) address: IpAddr,
+    /// Where the nodes reach the sockets of Gateways: at most one address of each family.
+    pub(crate) addresses: Vec<IpAddr>,
     /// The ports of Ingresses for HTTP and for HTTPS.
     pub(crate) shared_ports: [u16; 2],
 }
 
 impl Config {
     /// `None` if this proxy serves no Gateways.
-    pub(crate) fn of(proxy: &crate::Config) -> Option<Self> {
+    pub(crate) fn of(proxy: &crate::Config, service_cidr: IpRanges) -> Option<Self> {
         if !proxy.is_master {
             return None;
         }
+
+        // No Service can lead to any other address.
+        let is_usable = |address: &IpAddr| {
+            service_cidr.get(address.family()).is_some() && is_routable(*address)
+        };
         Some(Self {
             node_name: proxy.node_name.clone()?,
-            address: proxy.advertise,
+            addresses: proxy.advertise.iter().filter(is_usable).collect(),
             shared_ports: [proxy.http_port, proxy.https_port],
         })
     }

@@ -11,10 +11,10 @@ use tokio_util::sync::CancellationToken;
 
 use api::kinds::SERVICE;
 use api::validate::error::{list, text};
-use api::{Key, Kind, Object};
+use api::{HasFamily as _, Key, Kind, Object};
 use controller_runtime::api::uid_precondition;
-use controller_runtime::view::Service;
 use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Service, cluster_ips};
 use controller_runtime::{Cache, Controller, Describe, Error, Next, WorkQueue, controller};
 use master_runtime::{Api, Context};
 use registry::Subresource;
@@ -240,10 +240,14 @@ impl<'a> Publisher<'a> {
         service: &Service,
         exposure: &mut Exposure,
     ) {
-        let listening = self.slices.listening(&service_key(gateway, desired.balanced));
+        let key = service_key(gateway, desired.balanced);
+        let listening = self.slices.listening(&key);
         match desired.balanced {
             None => {
-                exposure.cluster_ip = service.spec.cluster_ip.parse().ok();
+                exposure.cluster_ips = cluster_ips(service).collect();
+                if !listening.is_empty() {
+                    exposure.cluster_ips.retain(|ip| self.slices.has_family(&key, ip.family()));
+                }
                 exposure.listening = listening;
             }
             Some(_) if listening.is_empty() => {}

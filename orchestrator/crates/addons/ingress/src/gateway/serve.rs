@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use api::kinds::{CONFIG_MAP, SECRET};
-use api::{Key, Status};
+use api::{HasFamily as _, Key, Status};
 use controller_runtime::WorkQueue;
 use controller_runtime::backend::{Record, Scope};
 use controller_runtime::key_index::KeyIndex;
@@ -79,9 +79,13 @@ impl<'a> Server<'a> {
         router: Router,
         slices: &'a Slices,
     ) -> Self {
+        let service_cidr = context.registry.service_cidr();
+        let secondary = service_cidr.families().secondary();
         let cluster = Cluster {
             shared_ports: config.shared_ports,
-            service_cidr: context.registry.config().service_cidr,
+            service_cidr,
+            is_dual_stack: config.addresses.iter().any(|it| Some(it.family()) == secondary),
+            added_ranges: context.caches.get(),
             services: context.caches.get(),
             namespaces: context.caches.get(),
             ingresses: Classified::new(context),
@@ -253,7 +257,8 @@ fn parse(record: Record) -> (Key, Option<Stored>) {
 
 fn subscribe(context: &Context, cluster: &Cluster) -> Arc<Changes> {
     let changes = Arc::<Changes>::default();
-    let [services, namespaces, ingresses, owners] = [(); 4].map(|()| Arc::clone(&changes));
+    let [services, namespaces, ingresses, owners, ranges] = [(); 5].map(|()| Arc::clone(&changes));
+    cluster.added_ranges.subscribe(move |_| ranges.add(Input::ServiceRanges));
     cluster.owners.subscribe(move |key| owners.add(Input::HostOwner(key.to_owned())));
     cluster.services.subscribe(move |change| services.add(Input::Service(change.key.clone())));
     cluster

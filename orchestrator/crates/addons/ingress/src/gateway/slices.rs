@@ -1,7 +1,9 @@
 //! The endpoints of the Services of Gateways. Each master writes one EndpointSlice for each
-//! Service, with the ports of its own sockets. The elected master takes out those that have died.
+//! Service and IP family, with the ports of its own sockets. The elected master takes out those
+//! that have died.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -10,7 +12,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use api::kinds::ENDPOINT_SLICE;
-use api::{Key, Object};
+use api::{HasFamily as _, IpFamily, Key, Object};
 use controller_runtime::api::uid_precondition;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::discovery::EndpointSlice;
@@ -27,7 +29,7 @@ const MANAGED_BY: (&str, &str) =
 
 pub(crate) struct Slices {
     node: String,
-    address: String,
+    addresses: Vec<IpAddr>,
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
@@ -61,7 +63,7 @@ impl Slices {
         let services = context.caches.get();
         Self {
             node: config.node_name.clone(),
-            address: config.address.to_string(),
+            addresses: config.addresses.clone(),
             by_gateway: KeyIndex::of(&services, |service| gateway_of(service).map(|(key, _)| key)),
             services,
             slices: context.caches.get(),
@@ -123,7 +125,8 @@ impl Slices {
 
     /// The socket's port as this master's slice names it, perhaps from before a restart.
     pub(crate) fn announced(&self, gateway: &Key, port: Port) -> Option<u16> {
-        let slice = self.slices.get(&self.key(&service_key(gateway, None)))?;
+        let family = self.addresses.first()?.family();
+        let slice = self.slices.get(&self.key(&service_key(gateway, None), family))?;
         let entry = slice.ports.iter().find(|entry| entry["name"] == port.name())?;
         u16::try_from(entry["port"].as_u64()?).ok()
     }
@@ -135,11 +138,16 @@ impl Slices {
         ports.filter_map(|port| port["name"].as_str().map(str::to_owned)).collect()
     }
 
+    /// Whether a master has sockets of this family behind a Service.
+    pub(crate) fn has_family(&self, service: &Key, family: IpFamily) -> bool {
+        self.of(service).iter().any(|slice| slice.address_type == family.name())
+    }
+
     /// This master stops: the nodes are to send new connections to the others.
     pub(crate) async fn leave(&self, api: &Api) {
-        let own =
-            self.keys().into_iter().filter_map(|service| self.slices.get(&self.key(&service)));
-        let own = Vec::from_iter(own);
+        let keys_of = |service: Key| IpFamily::ALL.map(|family| self.key(&service, family));
+        let keys = Vec::from_iter(self.keys().into_iter().flat_map(keys_of));
+        let own = Vec::from_iter(keys.iter().filter_map(|key| self.slices.get(key)));
         join_all(own.iter().map(|slice| set_unready(slice, api))).await;
     }
 
@@ -167,9 +175,13 @@ impl Slices {
                 .flat_map(|slice| slice.endpoints.iter())
                 .any(|server| server.address() == address)
         };
-        let mut peers = peers.iter().flat_map(|slice| slice.endpoints.iter());
-        let api_tells = peers.any(|peer| serves_api(peer.address()));
-        Some(serves_api(address) || !api_tells && exposure::is_ready(&node))
+        let peers = peers.iter().flat_map(|slice| slice.endpoints.iter());
+        let serving = Vec::from_iter(peers.filter(|peer| serves_api(peer.address())));
+
+        // The API's endpoints have one family, so a master's second slice follows its first.
+        let is_serving =
+            serves_api(address) || serving.iter().any(|peer| peer.node_name == node.meta.name);
+        Some(is_serving || serving.is_empty() && exposure::is_ready(&node))
     }
 
     /// The slices that the masters have written for a Service.
@@ -179,18 +191,62 @@ impl Slices {
         slices
     }
 
-    fn key(&self, service: &Key) -> Key {
-        let name = format!("{}-{:010x}", service.name, digest(&self.node));
+    fn key(&self, service: &Key, family: IpFamily) -> Key {
+        let suffix = if family == IpFamily::V6 { "-ipv6" } else { "" };
+        let name = format!("{}-{:010x}{suffix}", service.name, digest(&self.node));
         Key { namespace: service.namespace.clone(), name }
     }
 
-    fn is_current(&self, slice: &EndpointSlice, service: &Service, ports: &[Value]) -> bool {
-        let endpoints =
-            Vec::from_iter(slice.endpoints.iter().map(|one| (one.address(), one.conditions.ready)));
-        slice.meta.is_controlled_by(&service.meta.uid)
-            && slice.ports == ports
-            && endpoints == [(&*self.address, true)]
+    /// Writes the slice for one address of this master, unless the master counts as down.
+    async fn write(
+        &self,
+        service: &Service,
+        address: IpAddr,
+        ports: &[Value],
+        api: &Api,
+    ) -> Result<(), Error> {
+        let key = service.meta.key();
+        let family = address.family();
+        let address = address.to_string();
+        if self.is_up(&self.node, &address, &self.of(&key)) != Some(true) {
+            return Ok(());
+        }
+
+        let write = |slice: &mut Object| {
+            slice.set_label(SERVICE_NAME_LABEL, &key.name);
+            slice.set_label(MANAGED_BY.0, MANAGED_BY.1);
+            let owner = json!({
+                "apiVersion": "v1", "kind": "Service", "name": key.name, "uid": service.meta.uid,
+                "controller": true,
+            });
+            slice.set("/metadata/ownerReferences", vec![owner]);
+            slice.set("/addressType", family.name());
+            let endpoint = json!({
+                "addresses": [address], "nodeName": self.node, "conditions": {"ready": true},
+            });
+            slice.set("/endpoints", vec![endpoint]);
+            slice.set("/ports", ports.to_vec());
+        };
+
+        let name = self.key(&key, family);
+        match self.slices.get(&name) {
+            Some(slice) if is_current(&slice, service, &address, ports) => Ok(()),
+            Some(slice) => api.update(&*slice, Subresource::Main, write).await,
+            None => {
+                let mut slice = Object::new(&ENDPOINT_SLICE, &name);
+                write(&mut slice);
+                api.create(&ENDPOINT_SLICE, slice.into_value()).await.map(drop)
+            }
+        }
     }
+}
+
+fn is_current(slice: &EndpointSlice, service: &Service, address: &str, ports: &[Value]) -> bool {
+    let endpoints =
+        Vec::from_iter(slice.endpoints.iter().map(|one| (one.address(), one.conditions.ready)));
+    slice.meta.is_controlled_by(&service.meta.uid)
+        && slice.ports == ports
+        && endpoints == [(address, true)]
 }
 
 impl Controller<Api> for Slices {
@@ -214,35 +270,18 @@ impl Controller<Api> for Slices {
             })
         };
         let ports = Vec::from_iter(bound.into_iter().map(port));
-        let name = self.key(key);
-        let stored = self.slices.get(&name);
 
-        let write = |slice: &mut Object| {
-            slice.set_label(SERVICE_NAME_LABEL, &key.name);
-            slice.set_label(MANAGED_BY.0, MANAGED_BY.1);
-            let owner = json!({
-                "apiVersion": "v1", "kind": "Service", "name": key.name, "uid": service.meta.uid,
-                "controller": true,
-            });
-            slice.set("/metadata/ownerReferences", vec![owner]);
-            slice.set("/addressType", "IPv4");
-            let endpoint = json!({
-                "addresses": [self.address], "nodeName": self.node, "conditions": {"ready": true},
-            });
-            slice.set("/endpoints", vec![endpoint]);
-            slice.set("/ports", ports.clone());
-        };
-
-        match stored {
-            Some(slice) if ports.is_empty() => delete(&slice, api).await?,
-            _ if ports.is_empty()
-                || self.is_up(&self.node, &self.address, &self.of(key)) != Some(true) => {}
-            Some(slice) if self.is_current(&slice, &service, &ports) => {}
-            Some(slice) => api.update(&*slice, Subresource::Main, write).await?,
-            None => {
-                let mut slice = Object::new(&ENDPOINT_SLICE, &name);
-                write(&mut slice);
-                api.create(&ENDPOINT_SLICE, slice.into_value()).await?;
+        if !ports.is_empty() {
+            for &address in &self.addresses {
+                self.write(&service, address, &ports, api).await?;
+            }
+        }
+        for family in IpFamily::ALL {
+            let has_address = self.addresses.iter().any(|address| address.family() == family);
+            if (ports.is_empty() || !has_address)
+                && let Some(slice) = self.slices.get(&self.key(key, family))
+            {
+                delete(&slice, api).await?;
             }
         }
         Ok(Next::Await)

@@ -22,7 +22,8 @@ const RANGE: Range<u16> = 29_000..29_000 + PORTS_MAX;
 
 pub(crate) struct Sockets<'a> {
     router: Router,
-    address: IpAddr,
+    /// A port has the same number at each of them.
+    addresses: Vec<IpAddr>,
     node_name: String,
     /// The host ports of this node's pods. A socket there would take the port from its pod.
     host_ports: BTreeSet<i32>,
@@ -36,7 +37,7 @@ impl<'a> Sockets<'a> {
     pub(crate) fn new(router: Router, config: &Config, slices: &'a Slices) -> Self {
         Self {
             router,
-            address: config.address,
+            addresses: config.addresses.clone(),
             node_name: config.node_name.clone(),
             host_ports: BTreeSet::new(),
             slices,
@@ -70,10 +71,7 @@ impl<'a> Sockets<'a> {
 
     /// Opens, updates and closes the sockets of the `changed` Gateways, and of those that lack one.
     pub(crate) fn update(&mut self, plan: &Plan, changed: &BTreeSet<Key>) {
-        // No Service can lead to such an address.
-        if self.address.is_ipv6()
-            || api::kinds::endpoints::validate_endpoint_ip(self.address).is_some()
-        {
+        if self.addresses.is_empty() {
             return;
         }
 
@@ -84,7 +82,7 @@ impl<'a> Sockets<'a> {
             let sockets = plan.gateway(key).map(Gateway::sockets).unwrap_or_default();
             let open = self.slices.bound(key);
             for port in open.keys().filter(|port| !sockets.contains_key(port)) {
-                self.router.close(&name(key, *port));
+                self.close(&name(key, *port));
             }
             wanted.extend(sockets.into_iter().map(|(port, listeners)| {
                 let last = open.get(&port).copied().or_else(|| self.slices.announced(key, port));
@@ -102,7 +100,7 @@ impl<'a> Sockets<'a> {
                     if !failed_before.contains(key) {
                         logging::warn!(%error, gateway = %key, port = port.number, "cannot listen");
                     }
-                    self.router.close(&name(key, port));
+                    self.close(&name(key, port));
                     self.failed.insert(key.clone());
                 }
             }
@@ -121,9 +119,9 @@ impl<'a> Sockets<'a> {
         let is_of_pod =
             |port: &u16| Some(*port) != last && self.host_ports.contains(&(*port).into());
         for port in all.clone().filter(|port| !is_of_pod(port)).chain(all.filter(is_of_pod)) {
-            match self.router.listen(name, (self.address, port).into(), listeners.to_vec()) {
+            match self.listen_at(name, port, listeners) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
-                result => return result,
+                result => return result.map(|()| port),
             }
         }
         Err(io::Error::other(format!(
@@ -132,8 +130,31 @@ impl<'a> Sockets<'a> {
             RANGE.end - 1
         )))
     }
+
+    fn listen_at(&self, name: &str, port: u16, listeners: &[Listener]) -> io::Result<()> {
+        for (nth, &address) in self.addresses.iter().enumerate() {
+            let socket = socket_name(name, address);
+            match self.router.listen(&socket, (address, port).into(), listeners.to_vec()) {
+                Ok(_) => {}
+                // An address from a router advertisement may expire. The first family goes on.
+                Err(error) if nth > 0 && error.kind() == io::ErrorKind::AddrNotAvailable => {
+                    logging::warn!(%error, socket = %socket, "cannot listen");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn close(&self, name: &str) {
+        self.addresses.iter().for_each(|address| self.router.close(&socket_name(name, *address)));
+    }
 }
 
 fn name(gateway: &Key, port: Port) -> String {
     format!("{gateway}/{}", port.name())
+}
+
+fn socket_name(port_name: &str, address: IpAddr) -> String {
+    format!("{port_name} at {address}")
 }

@@ -340,7 +340,7 @@ fn a_new_node_visits_as_much_among_ten_times_the_nodes_and_load_balancers() {
         let mut slice = Object::new(&api::kinds::ENDPOINT_SLICE, &IngressServer::key("proxy"));
         server.write(&mut slice);
         slices.put(parse(slice.as_value()));
-        let config = Config { advertise, ..Config::default() };
+        let config = Config { advertise: advertise.into(), ..Config::default() };
         let mut balancers = LoadBalancers::new(services.clone(), &nodes, config);
         let addresses = Addresses::new(slices, nodes.clone());
         addresses.subscribe(drop);
@@ -364,8 +364,8 @@ fn a_new_node_visits_as_much_among_ten_times_the_nodes_and_load_balancers() {
 
 #[test]
 fn a_load_balancer_that_adds_a_port_does_not_hold_it() {
-    let advertise = [10, 1, 0, 0].into();
-    let config = Config { advertise, ..Config::default() };
+    let advertise = std::net::IpAddr::from([10, 1, 0, 0]);
+    let config = Config { advertise: advertise.into(), ..Config::default() };
     let services = Cache::default();
     let mut balancers = LoadBalancers::new(services.clone(), &Cache::default(), config);
     for (granted, chosen, is_left) in [(81, "other", false), (81, "ns", true), (80, "other", true)]

@@ -183,8 +183,7 @@ pub(super) fn controller(owners: &Value) -> Option<&Value> {
 
 /// `host:port`, with brackets around an IPv6 address.
 pub(super) fn host_port(host: &str, port: &Value) -> String {
-    let port = plain(port);
-    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    api::ip::join_host_port(host, plain(port))
 }
 
 /// Cuts a text after `bytes_max` bytes.

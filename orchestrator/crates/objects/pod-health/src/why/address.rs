@@ -3,8 +3,9 @@
 //! Only host and port are kept, so no password in a URL is ever shown.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
+use object_model::ip::join_host_port;
 use object_model::{Key, Object};
 use serde_json::Value;
 
@@ -77,7 +78,7 @@ pub struct ClusterName {
 impl std::fmt::Display for Address {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.port {
-            Some(port) => write!(out, "{}:{port}", self.host),
+            Some(port) => out.write_str(&join_host_port(&self.host, port)),
             None => out.write_str(&self.host),
         }
     }
@@ -86,6 +87,10 @@ impl std::fmt::Display for Address {
 impl Address {
     /// Reads `HOST[:PORT]` at the start of a text.
     fn leading(text: &str) -> Option<Self> {
+        if let Some(rest) = text.strip_prefix('[') {
+            return Self::after_bracket(rest);
+        }
+
         let is_part = |c: char| c.is_ascii_alphanumeric() || ".-_:$%{".contains(c);
         let word = text.split(|c| !is_part(c)).next()?.trim_end_matches([':', '.']);
         let (host, port) = match word.split_once(':') {
@@ -98,6 +103,16 @@ impl Address {
             && !host.contains("..");
         let is_ip = host.parse::<IpAddr>().is_ok_and(|address| !address.is_unspecified());
         (is_name || is_ip).then(|| Self { host: host.trim_end_matches('.').to_lowercase(), port })
+    }
+
+    /// Reads the rest of `[IPV6]` or `[IPV6]:PORT`.
+    fn after_bracket(text: &str) -> Option<Self> {
+        let (host, rest) = text.split_once(']')?;
+        let address: Ipv6Addr = host.parse().ok()?;
+        let digits =
+            rest.strip_prefix(':').and_then(|it| it.split(|c: char| !c.is_ascii_digit()).next());
+        let port = digits.and_then(|digits| digits.parse().ok());
+        (!address.is_unspecified()).then(|| Self { host: address.to_string(), port })
     }
 
     fn of_url(word: &str) -> Option<Self> {
@@ -168,7 +183,9 @@ pub fn called_by(pod: &Object, settings: &[Object], logs: &[Log]) -> Vec<(Addres
         let words = Vec::from_iter(line.split(|c: char| !c.is_alphanumeric() && !".-".contains(c)));
         for (address, evidence) in &mut found {
             let is_address = *evidence > Evidence::Shape || address.is_loopback();
-            if is_address && words.contains(&address.host.as_str()) {
+            let is_named = words.contains(&address.host.as_str())
+                || address.host.contains(':') && line.contains(&format!("[{}]", address.host));
+            if is_address && is_named {
                 *evidence = Evidence::Failure;
             }
         }
@@ -267,4 +284,16 @@ fn data<'a>(settings: &'a [Object], reference: &Value) -> &'a Value {
     let found =
         settings.iter().find(|it| it.kind() == "ConfigMap" && reference["name"] == it.name());
     found.and_then(|config_map| config_map.get("/data")).unwrap_or(&Value::Null)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ipv6_addresses_are_read_in_brackets() {
+        let text = "[error] [::]:80 http://user:secret@[FD00:0::1]/a dial [fd00::2]:5432: refused";
+        let found = in_text(text, Evidence::Failure).into_iter().map(|it| it.0.to_string());
+        assert_eq!(Vec::from_iter(found), ["[fd00::1]:80", "[fd00::2]:5432"]);
+    }
 }

@@ -11,7 +11,7 @@ use super::remedy::{change_pod, edit, edit_pod, is_similar, patch};
 use super::sockets::{target_number, target_of};
 use super::{Explanation, Finding, Level, Step};
 use crate::network_policy::{isolating_egress, protocol_of};
-use crate::{Facts, field, is_ready, list};
+use crate::{Facts, field, is_ready, list, pod_ips, service_family};
 
 /// An address that a pod or a user calls, and what it leads to.
 pub struct Call {
@@ -168,9 +168,10 @@ fn missing(address: &Address, service: &Key, others: &[Key]) -> Finding {
 fn unknown_hostname(address: &Address, callee: &Callee) -> Option<Finding> {
     let hostname = callee.hostname.as_deref()?;
     let name = callee.service.name();
+    let is_label = |ip: IpAddr| ip.to_string().replace(['.', ':'], "-") == hostname;
     let is_named = |pod: &Object| {
         (field(pod, "/spec/hostname") == hostname && field(pod, "/spec/subdomain") == name)
-            || field(pod, "/status/podIP").replace('.', "-") == hostname
+            || pod_ips(pod).is_some_and(|addresses| addresses.iter().any(is_label))
     };
     if callee.pods.is_empty() || callee.pods.iter().any(is_named) {
         return None;
@@ -231,7 +232,8 @@ fn on_the_way(pod: &Object, facts: &Facts, callee: &Callee, service: &Object) ->
     let of_port = |port: &Value| {
         if let Some(&server) = servers.first() {
             let number = target_number(server, port)?;
-            return Some(facts.network.dropped(pod, server, protocol_of(port), number));
+            let family = service_family(service);
+            return Some(facts.network.dropped(pod, server, family, protocol_of(port), number));
         }
         let slice = callee.slices.first()?;
         let address = slice.items("/endpoints").first()?["addresses"][0].as_str()?.parse().ok()?;
@@ -252,8 +254,9 @@ fn beyond_services(pod: &Object, facts: &Facts, call: &Call, is_failing: bool) -
     if !address.is_loopback() {
         // A private address may be a pod's, which selectors admit.
         return match address.ip()? {
-            IpAddr::V4(ip) if !ip.is_private() => facts.network.dropped_to(pod, ip, port),
-            _ => None,
+            IpAddr::V4(ip) if ip.is_private() => None,
+            IpAddr::V6(ip) if ip.is_unique_local() => None,
+            ip => facts.network.dropped_to(pod, ip, port),
         };
     }
 

@@ -1,6 +1,8 @@
 //! Whether a port of a node leads to a program: a pod's host port, or a Service's node port. Pure.
 
-use object_model::Object;
+use std::net::IpAddr;
+
+use object_model::{HasFamily as _, Object};
 use serde_json::{Value, json};
 
 use super::policy::admits_outside;
@@ -8,7 +10,9 @@ use super::remedy::{change_container, edit, edit_pod, patch, workload_of, worklo
 use super::sockets::{Listening, port_number};
 use super::{Address, Callee, Explanation, Finding, Level, Step};
 use crate::network_policy::{admitting_rules, isolating_ingress, protocol_of};
-use crate::{Facts, containers, field, has_ended, is_ready, items, list, namespace, text};
+use crate::{
+    Facts, containers, field, has_ended, is_ready, items, list, namespace, pod_family, text,
+};
 
 /// Each port that has a `hostPort`, after its container. An init container has ended, unless it is
 /// a sidecar.
@@ -34,8 +38,10 @@ pub(super) fn examine(pod: &Object, facts: &Facts, explanation: &mut Explanation
         explanation.extend(isolated(pod, facts, port, number));
 
         let subject = format!("host port {} of {}", port["hostPort"], workload_or_pod(pod));
+        let host_ip = text(&port["hostIP"]).parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified());
+        let family = host_ip.map_or_else(|| pod_family(pod), IpAddr::family);
         let listening = match &facts.sockets {
-            Some(sockets) if protocol != "SCTP" => Listening { pod, sockets },
+            Some(sockets) if protocol != "SCTP" => Listening { pod, sockets, family },
             _ => {
                 explanation.unchecked.push(format!("the socket behind {subject}"));
                 continue;
@@ -130,7 +136,10 @@ pub fn of_host_port(
     }));
     let local = holders.iter().find(|pod| match node {
         Some(node) => field(pod, "/spec/nodeName") == node.name(),
-        None => field(pod, "/status/hostIP") == address.host,
+        None => {
+            field(pod, "/status/hostIP") == address.host
+                || pod.items("/status/hostIPs").iter().any(|entry| entry["ip"] == address.host)
+        }
     });
     let pod = *local.or_else(|| holders.first())?;
 

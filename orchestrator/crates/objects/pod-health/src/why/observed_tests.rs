@@ -79,6 +79,20 @@ fn a_service_is_compared_with_the_sockets_of_its_pods() {
 }
 
 #[test]
+fn a_program_must_listen_in_the_families_of_its_service() {
+    for (families, level) in [(["IPv6", "IPv4"], Level::Fault), (["IPv4", "IPv6"], Level::Doubt)] {
+        let mut service = service();
+        service.set("/spec/ipFamilies", families.to_vec());
+        let address = [0, 0, 0, 0].into();
+        let socket =
+            ListeningSocket { protocol: "TCP".into(), port: 8080, address, ipv6_only: false };
+        let sockets = [("db".to_owned(), Sockets::Listening(vec![socket]))].into();
+        let related = Related { pods: Some(vec![pod("db")]), sockets, ..Related::default() };
+        says(&related::explain(Subject::Service, &service, &related, NOW), level, "[::]:8080");
+    }
+}
+
+#[test]
 fn a_policy_is_an_obstacle_only_if_it_leaves_no_client() {
     for (rules, level, part) in [
         ("", Level::Fault, "wall denies all ingress to TCP port 8080"),

@@ -3,16 +3,16 @@
 //! The remedy is a new policy. A rule added to a default-deny would open all pods that it selects.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use object_model::{Key, Object, cluster_dns};
+use object_model::{HasFamily as _, IpFamily, IpRange, Key, Object, cluster_dns};
 use serde_json::{Value, json};
 
 use super::remedy::workload_or_pod;
 use super::{Finding, Step};
 use crate::network_policy::{self, Connection, Peer, Verdict};
-use crate::{field, items, list, namespace};
+use crate::{items, list, namespace, pod_ips};
 
 const NAMESPACE_LABEL: &str = "kubernetes.io/metadata.name";
 
@@ -32,21 +32,32 @@ impl Network {
         })
     }
 
-    fn check(&self, client: &Object, server: Peer<'_>, protocol: &str, port: u16) -> Verdict {
+    fn check(
+        &self,
+        client: &Object,
+        server: Peer<'_>,
+        family: IpFamily,
+        protocol: &str,
+        port: u16,
+    ) -> Verdict {
         let own = self.namespace(namespace(client));
         let client = Peer::Pod { pod: client, namespace: &own };
-        network_policy::check(&self.policies, &Connection { client, server, protocol, port })
+        network_policy::check(
+            &self.policies,
+            &Connection { client, server, family, protocol, port },
+        )
     }
 
     pub(super) fn between(
         &self,
         client: &Object,
         server: &Object,
+        family: IpFamily,
         protocol: &str,
         port: u16,
     ) -> Verdict {
         let other = self.namespace(namespace(server));
-        self.check(client, Peer::Pod { pod: server, namespace: &other }, protocol, port)
+        self.check(client, Peer::Pod { pod: server, namespace: &other }, family, protocol, port)
     }
 
     /// One finding for each end whose policies drop the connection.
@@ -54,10 +65,11 @@ impl Network {
         &self,
         client: &Object,
         server: &Object,
+        family: IpFamily,
         protocol: &str,
         port: u16,
     ) -> Vec<Finding> {
-        let Verdict { egress, ingress } = self.between(client, server, protocol, port);
+        let Verdict { egress, ingress } = self.between(client, server, family, protocol, port);
         let what = format!(
             "from {} to port {port} of {}",
             workload_or_pod(client),
@@ -94,25 +106,27 @@ impl Network {
     pub(super) fn dropped_to(
         &self,
         client: &Object,
-        address: Ipv4Addr,
+        address: IpAddr,
         port: u16,
     ) -> Option<Finding> {
-        let verdict = self.check(client, Peer::Address(address), "TCP", port);
+        let verdict = self.check(client, Peer::Address(address), address.family(), "TCP", port);
         if verdict.is_allowed() {
             return None;
         }
-        let block = json!({"ipBlock": {"cidr": format!("{address}/32")}});
+        let block = json!({"ipBlock": {"cidr": IpRange::from(address)}});
         let rule = json!({"to": [block], "ports": [{"port": port}]});
-        let command = allow(client, "Egress", &format!("to-{address}-{port}"), &rule);
-        Some(finding(&verdict.egress, "egress", &format!("to {address}:{port}"), &command))
+        let name = format!("to-{address}-{port}").replace(':', "-");
+        let command = allow(client, "Egress", &name, &rule);
+        let what = format!("to {}", SocketAddr::new(address, port));
+        Some(finding(&verdict.egress, "egress", &what, &command))
     }
 
     pub(super) fn dropped_dns(&self, client: &Object) -> Option<Finding> {
         // The server is in the subnet of its node's pods, so the pod's address can stand for it.
-        let address = field(client, "/status/podIP").parse().ok()?;
+        let address = pod_ips(client)?.primary();
         let system = self.namespace(cluster_dns::NAMESPACE);
         let server = Peer::ClusterDns { namespace: &system, address };
-        let verdict = self.check(client, server, "UDP", cluster_dns::PORT);
+        let verdict = self.check(client, server, address.family(), "UDP", cluster_dns::PORT);
         if verdict.is_allowed() {
             return None;
         }

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use super::Finding;
 use super::remedy::{change_container, edit_pod};
 use super::sockets::{Listening, port_number};
-use crate::Facts;
 use crate::container::Container;
 use crate::messages::kubelet::Probe;
+use crate::{Facts, pod_family};
 
 /// `message` is that of the probe's last failure, or empty.
 pub(super) fn finding(
@@ -30,7 +30,8 @@ pub(super) fn finding(
 
     let mut details = vec![message.to_owned()];
     let mut remedies = Vec::new();
-    let listening = facts.sockets.as_deref().map(|sockets| Listening { pod, sockets });
+    let listening =
+        facts.sockets.as_deref().map(|sockets| Listening { pod, sockets, family: pod_family(pod) });
     if let Some((listening, port)) = listening.zip(port)
         && !listening.accepts("TCP", port)
     {

@@ -1,28 +1,30 @@
 //! Compares the ports that Services and probes lead to with the sockets of a pod. Pure.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
-use object_model::Object;
 use object_model::observed::ListeningSocket;
+use object_model::{IpFamily, Object};
 use serde_json::Value;
 
 use super::remedy::only;
 use crate::network_policy::protocol_of;
-use crate::{containers, field, items, list};
+use crate::{containers, items, list, pod_ips};
 
 /// The complete list of a pod's sockets.
 #[derive(Clone, Copy)]
 pub(super) struct Listening<'a> {
     pub(super) pod: &'a Object,
     pub(super) sockets: &'a [ListeningSocket],
+    /// The family in which clients connect.
+    pub(super) family: IpFamily,
 }
 
 impl Listening<'_> {
     /// Whether a client outside the pod reaches this port.
     pub(super) fn accepts(self, protocol: &str, port: u16) -> bool {
-        let address = field(self.pod, "/status/podIP").parse::<IpAddr>();
-        let address = SocketAddr::new(address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port);
+        let address = pod_ips(self.pod).and_then(|addresses| addresses.get(self.family));
+        let address = SocketAddr::new(address.unwrap_or_else(|| self.family.unspecified()), port);
         self.sockets.iter().any(|socket| socket.accepts(protocol, address))
     }
 
@@ -36,11 +38,12 @@ impl Listening<'_> {
     pub(super) fn wrong_address(self, protocol: &str, port: u16) -> Option<String> {
         let socket = self.sockets.iter().find(|it| it.port == port && it.protocol == protocol)?;
         let clients = if socket.address.is_loopback() {
-            "only the pod itself reaches it"
+            "only the pod itself reaches it".to_owned()
         } else {
-            "it gets no traffic for the pod's IPv4 address"
+            format!("it gets no traffic for the pod's {} address", self.family)
         };
-        Some(format!("Make the program listen on 0.0.0.0:{port}. On {} {clients}", socket.address))
+        let wanted = SocketAddr::new(self.family.unspecified(), port);
+        Some(format!("Make the program listen on {wanted}. On {} {clients}", socket.address))
     }
 
     /// `Pod web listens on 127.0.0.1:80 (TCP).`

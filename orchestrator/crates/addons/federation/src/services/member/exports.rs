@@ -13,8 +13,9 @@ use api::{Key, Object};
 use controller_runtime::WorkQueue;
 use controller_runtime::projection::Projection;
 
-const NO_RANGE: &str =
-    "the agent does not know this cluster's pod range; start it with --cluster-cidr";
+const NO_RANGE: &str = "the agent has no pod range to share. Traffic between clusters is IPv4 in \
+    clear text, so a cluster with --pod-network wireguard, or whose primary family is IPv6, \
+    shares no Services. If the agent runs alone, start it with --cluster-cidr";
 
 struct Exporter<'a> {
     shared: &'a Shared<'a>,

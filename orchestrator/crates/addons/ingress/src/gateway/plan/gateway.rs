@@ -1,13 +1,13 @@
 //! A Gateway with its class and its ListenerSets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use serde_json::Value;
 
-use api::Key;
 use api::validate::error::{list, text};
+use api::{Ips, Key};
 
 use super::Fault;
 use super::listener::{self, Listener, Port, Section, Wire};
@@ -31,8 +31,10 @@ pub(crate) struct Gateway {
     pub(super) is_insecure: bool,
     /// The values of `spec.addresses`.
     pub(super) requested: Vec<IpAddr>,
-    /// The first of those in the range of Services.
-    pub(super) cluster_ip: Option<Ipv4Addr>,
+    /// The first of those in a range of Services, for each family.
+    pub(super) cluster_ips: Vec<IpAddr>,
+    /// Its Services are to have both families.
+    pub(super) is_dual_stack: bool,
     /// The labels and annotations for its Services.
     pub(super) infrastructure: Value,
 }
@@ -113,15 +115,12 @@ impl Gateway {
         }
 
         let tls_of_ports = list(&frontend["perPort"]).iter().map(|entry| &entry["tls"]);
-        let in_range = |address: &IpAddr| match address {
-            IpAddr::V4(address) => {
-                reader.cluster.service_cidr.contains(*address).then_some(*address)
-            }
-            IpAddr::V6(_) => None,
-        };
+        let in_range = requested.iter().copied().filter(|it| reader.is_in_service_range(*it));
+        let cluster_ips = Ips::first_of_each(in_range).into_iter().flat_map(Ips::iter).collect();
         let mut this = Self {
             owners,
-            cluster_ip: requested.iter().find_map(in_range),
+            cluster_ips,
+            is_dual_stack: reader.cluster.is_dual_stack,
             requested,
             is_insecure: tls_of_ports
                 .chain([&frontend["default"]])
@@ -170,9 +169,9 @@ impl Gateway {
         self.owners.iter().flat_map(|owner| &owner.listeners)
     }
 
-    /// It asks for a ClusterIP and no other address.
+    /// It asks for ClusterIPs and no other address.
     pub(super) fn is_internal(&self) -> bool {
-        self.cluster_ip.is_some() && self.requested.len() == 1
+        !self.cluster_ips.is_empty() && self.requested == self.cluster_ips
     }
 
     pub(super) fn parent(&self, owner: &Owner) -> Parent {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::RootCertStore;
@@ -12,10 +13,10 @@ use rustls::sign::CertifiedKey;
 use serde_json::Value;
 
 use api::validate::error::{list, text};
-use api::{Cidr, Key, Object};
+use api::{HasFamily as _, IpRanges, Key, Object};
 use controller_runtime::Cache;
 use controller_runtime::key_index::KeyIndex;
-use controller_runtime::view::{Namespace, Service};
+use controller_runtime::view::{Namespace, Service, ServiceCidr};
 
 use super::Fault;
 use super::gateway::Parent;
@@ -37,6 +38,8 @@ pub(crate) enum Input {
     /// The BackendTLSPolicies of this Service.
     Policies(Key),
     Service(Key),
+    /// The ServiceCIDRs.
+    ServiceRanges,
     Namespace(String),
     Secret(Key),
     ConfigMap(Key),
@@ -86,7 +89,10 @@ impl Dependencies {
 pub(crate) struct Cluster {
     /// The ports for HTTP and HTTPS that Gateways share with Ingresses.
     pub(crate) shared_ports: [u16; 2],
-    pub(crate) service_cidr: Cidr,
+    pub(crate) service_cidr: IpRanges,
+    /// The cluster has a secondary family, and this master has an address in it.
+    pub(crate) is_dual_stack: bool,
+    pub(crate) added_ranges: Cache<ServiceCidr>,
     pub(crate) services: Cache<Service>,
     pub(crate) namespaces: Cache<Namespace>,
     pub(crate) ingresses: Classified,
@@ -190,6 +196,17 @@ impl<'a> Reader<'a> {
     pub(super) fn service(&mut self, key: &Key) -> Option<Arc<Service>> {
         self.record(&Input::Service(key.clone()));
         self.cluster.services.get(key)
+    }
+
+    /// Whether a Service could have this ClusterIP.
+    pub(super) fn is_in_service_range(&mut self, address: IpAddr) -> bool {
+        self.record(&Input::ServiceRanges);
+        let Some(configured) = self.cluster.service_cidr.get(address.family()) else {
+            return false;
+        };
+        let added = self.cluster.added_ranges.list();
+        configured.contains(address)
+            || added.iter().flat_map(|it| it.ranges()).any(|range| range.contains(address))
     }
 
     pub(super) fn ingress_with_host(&mut self, host: &str) -> Option<Key> {

@@ -2,7 +2,7 @@
 //! wants at the machines' addresses, unless Ingresses share it, also has a load balancer: so a port
 //! that is refused costs no other.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 use api::validate::error::entries;
 use api::validate::names::dns_1035_label;
 use api::{Key, Object, object};
-use controller_runtime::view::Service;
+use controller_runtime::view::{Service, cluster_ips};
 
 use super::gateway::Gateway;
 use super::listener::Port;
@@ -51,7 +51,9 @@ pub(crate) struct DesiredService {
     pub(crate) key: Key,
     /// The port of a load balancer; `None` for the main Service.
     pub(crate) balanced: Option<Port>,
-    cluster_ip: Option<Ipv4Addr>,
+    /// The ClusterIPs that the Gateway asks for.
+    cluster_ips: Vec<IpAddr>,
+    is_dual_stack: bool,
     ports: Vec<Port>,
     /// The name and the UID of the Gateway.
     gateway: (String, String),
@@ -63,7 +65,8 @@ impl Gateway {
         let service = |balanced: Option<Port>, ports: Vec<Port>| DesiredService {
             key: service_key(self.key(), balanced),
             balanced,
-            cluster_ip: if balanced.is_none() { self.cluster_ip } else { None },
+            cluster_ips: if balanced.is_none() { self.cluster_ips.clone() } else { Vec::new() },
+            is_dual_stack: self.is_dual_stack || self.cluster_ips.len() > 1,
             ports,
             gateway: (self.key().name.clone(), self.version().uid.clone()),
             infrastructure: self.infrastructure.clone(),
@@ -82,12 +85,13 @@ impl DesiredService {
     /// Whether an update can make the Service as it should be: a ClusterIP cannot be changed.
     pub(crate) fn can_be_made_from(&self, service: &Service) -> bool {
         service.meta.name == self.key.name
-            && self.cluster_ip.is_none_or(|wanted| service.spec.cluster_ip.parse() == Ok(wanted))
+            && self.cluster_ips.iter().all(|wanted| cluster_ips(service).any(|has| has == *wanted))
     }
 
     pub(crate) fn is_met_by(&self, service: &Service) -> bool {
         let ports = service.spec.ports.iter().map(|port| (port.name.clone(), port.port));
         ports.eq(self.ports.iter().map(|port| (port.name(), port.number.into())))
+            && (!self.is_dual_stack || cluster_ips(service).count() > 1)
             && service.meta.annotation(INFRASTRUCTURE) == Some(&self.infrastructure.to_string())
     }
 
@@ -122,8 +126,14 @@ impl DesiredService {
             })
         };
         service.set("/spec/ports", self.ports.iter().map(port).collect::<Value>());
-        if let Some(address) = self.cluster_ip {
-            service.set("/spec/clusterIP", address.to_string());
+        if let Some(first) = self.cluster_ips.first()
+            && service.get("/spec/clusterIP").is_none()
+        {
+            service.set("/spec/clusterIP", first.to_string());
+            service.set("/spec/clusterIPs", json!(self.cluster_ips));
+        }
+        if self.is_dual_stack {
+            service.set("/spec/ipFamilyPolicy", "RequireDualStack");
         }
         if self.balanced.is_some() {
             service.set("/spec/type", "LoadBalancer");

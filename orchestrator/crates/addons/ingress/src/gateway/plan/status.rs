@@ -35,10 +35,18 @@ const FEATURES: &str = "BackendTLSPolicy BackendTLSPolicySANValidation GRPCRoute
 /// The most addresses that the schema allows in a status.
 const ADDRESSES_MAX: usize = 16;
 
+/// The addresses that fit a status. If there are too many, each family gets its half.
+fn within_limit(addresses: &[IpAddr]) -> impl Iterator<Item = IpAddr> {
+    let (mut first, second): (Vec<IpAddr>, Vec<IpAddr>) =
+        addresses.iter().partition(|address| address.is_ipv4() == addresses[0].is_ipv4());
+    first.truncate(ADDRESSES_MAX - second.len().min(ADDRESSES_MAX / 2));
+    first.into_iter().chain(second).take(ADDRESSES_MAX)
+}
+
 /// Where the ports of a Gateway can be reached now.
 #[derive(Default)]
 pub(crate) struct Exposure {
-    pub(crate) cluster_ip: Option<IpAddr>,
+    pub(crate) cluster_ips: Vec<IpAddr>,
     /// The names of the ports for which a master listens behind the ClusterIP.
     pub(crate) listening: BTreeSet<String>,
     /// The addresses of the ports that are shared with Ingresses.
@@ -124,12 +132,12 @@ impl Exposure {
         });
         let is_listening = listeners.iter().all(|listener| self.is_listening(listener));
         if is_listening && (usable.is_empty() || !gateway.requested.is_empty()) {
-            usable.extend(self.cluster_ip);
+            usable.extend(&self.cluster_ips);
         }
 
         match gateway.requested.iter().find(|address| !usable.contains(address)) {
             _ if usable.is_empty() && gateway.requested.is_empty() => Err(self.without_address()),
-            Some(address) if self.cluster_ip == Some(*address) => Err(self.without_address()),
+            Some(address) if self.cluster_ips.contains(address) => Err(self.without_address()),
             Some(address) => {
                 let error = self.errors.get(&None).map_or("", String::as_str);
                 let why = format!(
@@ -270,7 +278,7 @@ impl Plan {
             Some(fault) => Err(Fault::new("Invalid", &fault.message)),
             None => exposure.addresses(gateway),
         };
-        let listed = addresses.iter().flatten().take(ADDRESSES_MAX);
+        let listed = within_limit(addresses.as_deref().unwrap_or_default());
         let listed =
             Vec::from_iter(listed.map(|address| json!({"type": "IPAddress", "value": address})));
         let conditions = gateway_conditions(gateway, addresses.as_ref().err());

@@ -15,7 +15,7 @@ use crate::why::policy::{admits_outside, allow};
 use crate::why::remedy::{edit, workload_or_pod};
 use crate::why::sockets::target_number;
 use crate::why::{Explanation, Finding, Level, Step};
-use crate::{field, has_ended, items, list, namespace};
+use crate::{field, has_ended, items, list, namespace, service_family};
 
 /// `server` stands for all pods of the Service.
 pub(super) fn examine(
@@ -36,6 +36,7 @@ pub(super) fn examine(
         return;
     };
 
+    let family = service_family(service);
     let mut admitted = BTreeSet::new();
     let mut seen = BTreeSet::new();
     for client in related.clients.iter().filter(|pod| !has_ended(pod) && pod.uid() != server.uid())
@@ -44,10 +45,13 @@ pub(super) fn examine(
         if !seen.insert((namespace(client), name.clone())) || client.flag("/spec/hostNetwork") {
             continue;
         }
-        if ports.iter().any(|it| network.between(client, server, it.0, it.1).ingress.is_empty()) {
+        if ports
+            .iter()
+            .any(|it| network.between(client, server, family, it.0, it.1).ingress.is_empty())
+        {
             admitted.insert(name);
         } else if calls(client, service) && name != workload_or_pod(server) {
-            let dropped = network.dropped(client, server, protocol, number);
+            let dropped = network.dropped(client, server, family, protocol, number);
             explanation.extend(dropped.into_iter().map(|finding| finding.rated(Level::Doubt)));
         }
     }

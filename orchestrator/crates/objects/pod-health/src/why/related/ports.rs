@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use object_model::Object;
 use object_model::observed::Sockets;
+use object_model::{IpFamily, Object};
 use serde_json::{Value, json};
 
 use super::Related;
@@ -11,7 +11,7 @@ use crate::network_policy::protocol_of;
 use crate::why::remedy::{edit, edit_pod, only, patch, workload_or_pod};
 use crate::why::sockets::{Listening, target_number, target_of};
 use crate::why::{Explanation, Finding, Level, Step};
-use crate::{containers, field, is_ready, items, list, text};
+use crate::{containers, field, is_ready, items, list, service_family, text};
 
 pub(super) fn examine(
     service: &Object,
@@ -19,10 +19,11 @@ pub(super) fn examine(
     related: &Related,
     explanation: &mut Explanation,
 ) {
+    let family = service_family(service);
     let mut observed = Vec::new();
     for &pod in pods.iter().filter(|pod| is_ready(pod)) {
         match related.sockets.get(pod.uid()) {
-            Some(Sockets::Listening(sockets)) => observed.push(Listening { pod, sockets }),
+            Some(Sockets::Listening(sockets)) => observed.push(Listening { pod, sockets, family }),
             Some(Sockets::Unknown(why)) => explanation.unchecked.push(format!("sockets ({why})")),
             None => explanation.unchecked.push(format!("the sockets behind {}", service.key())),
         }
@@ -39,6 +40,7 @@ pub(super) fn examine(
         } else {
             let result = format!("the pods of {} listen on {}", service.key(), target_of(port));
             explanation.pass(Step::Socket, result);
+            explanation.extend(closed_in_second_family(service, port, &observed));
         }
     }
 
@@ -48,6 +50,24 @@ pub(super) fn examine(
         let finding = if may_be_unused { finding.rated(Level::Doubt) } else { finding };
         explanation.add(finding.at(Step::Socket));
     }
+}
+
+/// A program that listens on `0.0.0.0` serves only half of a dual-stack Service. That is no certain
+/// fault, because most clients then try the other address.
+fn closed_in_second_family(
+    service: &Object,
+    port: &Value,
+    observed: &[Listening<'_>],
+) -> Option<Finding> {
+    let family = IpFamily::from_name(text(service.items("/spec/ipFamilies").get(1)?))?;
+    let observed = Vec::from_iter(observed.iter().map(|&first| Listening { family, ..first }));
+    let finding = not_listening(service, port, &observed)?;
+    Some(
+        finding
+            .with([format!("This concerns only {family}.")])
+            .rated(Level::Doubt)
+            .at(Step::Socket),
+    )
 }
 
 fn not_listening(service: &Object, port: &Value, observed: &[Listening<'_>]) -> Option<Finding> {

@@ -57,6 +57,8 @@ impl World {
         let plan = Plan::new(Cluster {
             shared_ports: [80, 443],
             service_cidr: "10.96.0.0/12".parse().expect("a range"),
+            is_dual_stack: false,
+            added_ranges: Cache::default(),
             services: Cache::default(),
             namespaces: Cache::default(),
             ingresses: Default::default(),
@@ -157,7 +159,7 @@ impl World {
         let gateway = self.plan.gateway(&parent.gateway)?;
         let ports = gateway.sockets().into_keys();
         let exposure = Exposure {
-            cluster_ip: CLUSTER_IP.parse().ok(),
+            cluster_ips: vec![CLUSTER_IP.parse().expect("an address")],
             listening: gateway.sockets().into_keys().map(Port::name).collect(),
             shared: [Scheme::Http, Scheme::Https].map(|scheme| (scheme, host.clone())).into(),
             load_balancers: ports
