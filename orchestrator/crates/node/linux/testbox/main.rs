@@ -110,8 +110,16 @@ fn version() -> String {
     std::env::var("TESTBOX_VERSION").unwrap_or_else(|_| "unknown".to_owned())
 }
 
+/// Whether the pod has an IPv6 address of the global scope, which is `00` in the fourth column.
+fn has_ipv6() -> bool {
+    let addresses = std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
+    addresses.lines().any(|line| line.split_whitespace().nth(3) == Some("00"))
+}
+
 fn http(port: u16) -> i32 {
-    let listener = match TcpListener::bind(("0.0.0.0", port)) {
+    // An IPv6 socket serves both families.
+    let address = if has_ipv6() { "::" } else { "0.0.0.0" };
+    let listener = match TcpListener::bind((address, port)) {
         Ok(listener) => listener,
         Err(error) => {
             eprintln!("testbox: cannot listen on port {port}: {error}");

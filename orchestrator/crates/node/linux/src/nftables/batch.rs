@@ -4,11 +4,13 @@
 
 use std::io;
 
+use object_model::IpFamily;
+
 use crate::nftables::nested::*;
 use crate::nftables::netlink::{self, Attributes, Fill, HEADER_BYTES, Message};
 use crate::nftables::numbers::*;
 use crate::nftables::rule::ACCEPT;
-use crate::nftables::{FAMILY_IPV4, Hook, Rule, Socket, Verdict};
+use crate::nftables::{FAMILY_INET, FAMILY_IPV4, Hook, Rule, Socket, Verdict};
 
 const BATCH_BEGIN: u16 = 0x10;
 const BATCH_END: u16 = 0x11;
@@ -50,9 +52,23 @@ pub enum ChainType {
 #[derive(Debug, Clone, Copy)]
 pub enum DataType {
     Ipv4 = 7,
+    Ipv6 = 8,
     Protocol = 12,
     Port = 13,
     Mark = 19,
+}
+
+impl DataType {
+    pub fn address(family: IpFamily) -> Self {
+        match family {
+            IpFamily::V4 => Self::Ipv4,
+            IpFamily::V6 => Self::Ipv6,
+        }
+    }
+
+    fn padded_length(self) -> u32 {
+        if matches!(self, Self::Ipv6) { 16 } else { 4 }
+    }
 }
 
 /// What a set holds beside its keys.
@@ -126,7 +142,14 @@ impl<'a> Batch<'a> {
     }
 
     /// Deletes the table. Creating it first makes the deletion succeed whether or not it exists.
+    ///
+    /// An `inet` table takes with it the `ip` table of the same name, which is what releases up to
+    /// 0.2.0 wrote. So one transaction changes from that table to its successor.
     pub fn delete_table(&mut self) {
+        if self.family == FAMILY_INET {
+            self.push_in(FAMILY_IPV4, NEW_TABLE, F_CREATE, |table| table);
+            self.push_in(FAMILY_IPV4, DEL_TABLE, 0, |table| table);
+        }
         self.push(NEW_TABLE, F_CREATE, |table| table);
         self.push(DEL_TABLE, 0, |table| table);
     }
@@ -175,7 +198,7 @@ impl<'a> Batch<'a> {
         let flags = if before.is_some() { F_CREATE } else { F_CREATE | F_APPEND };
         let comment = self.comment;
         self.push(NEW_RULE, flags, |message| {
-            message.text(RULE_CHAIN, chain).nested(RULE_EXPRESSIONS, &rule.expressions);
+            message.text(RULE_CHAIN, chain).nested(RULE_EXPRESSIONS, &rule.encode());
             if let Some(comment) = comment {
                 message.bytes(RULE_USER_DATA, &user_data(comment));
             }
@@ -240,8 +263,12 @@ impl<'a> Batch<'a> {
 
     /// Adds a message about the batch's table.
     fn push(&mut self, kind: u16, flags: u16, fill: impl Fill) {
+        self.push_in(self.family, kind, flags, fill);
+    }
+
+    fn push_in(&mut self, family: u8, kind: u16, flags: u16, fill: impl Fill) {
         self.last_start = Some(self.request.bytes.len());
-        let header = [self.family, 0, 0, 0];
+        let header = [family, 0, 0, 0];
         self.request
             .push(kind, flags, header, |message| fill(message.text(TABLE_NAME, self.table)));
     }
@@ -280,7 +307,7 @@ impl Attributes<'_> {
     /// Writes the type and the length of a set's keys or values.
     fn fields(&mut self, kind: u16, fields: &[DataType]) -> &mut Self {
         let joined = fields.iter().fold(0, |joined, field| (joined << TYPE_BITS) | *field as u32);
-        let length = u32::try_from(fields.len() * 4).expect("a key has five fields at most");
+        let length = fields.iter().map(|field| field.padded_length()).sum();
         self.u32(kind, joined).u32(kind + 1, length)
     }
 }
@@ -299,10 +326,10 @@ pub struct Request {
 }
 
 impl Request {
-    /// One message about IPv4, which is answered by an acknowledgement or an error.
-    pub fn single(kind: u16, fill: impl Fill) -> Self {
+    /// One message, which is answered by an acknowledgement or an error.
+    pub fn single(kind: u16, family: u8, fill: impl Fill) -> Self {
         let mut request = Self::default();
-        request.push(kind, F_ACK, [FAMILY_IPV4, 0, 0, 0], fill);
+        request.push(kind, F_ACK, [family, 0, 0, 0], fill);
         request
     }
 
@@ -313,14 +340,14 @@ impl Request {
         request
     }
 
-    /// A request that fails unless the table of the family `ip` exists.
-    pub fn get_table(table: &str) -> Self {
-        Self::single(GET_TABLE, |message| message.text(TABLE_NAME, table))
+    /// A request that fails unless the table exists.
+    pub fn get_table(family: u8, table: &str) -> Self {
+        Self::single(GET_TABLE, family, |message| message.text(TABLE_NAME, table))
     }
 
-    /// A request that fails unless the key is in the set, in a table of the family `ip`.
-    pub fn get_element(table: &str, set: &str, key: &[u8]) -> Self {
-        Self::single(GET_ELEMENT, |message| {
+    /// A request that fails unless the key is in the set.
+    pub fn get_element(family: u8, table: &str, set: &str, key: &[u8]) -> Self {
+        Self::single(GET_ELEMENT, family, |message| {
             message.text(TABLE_NAME, table).text(SET_NAME, set);
             message.nest(SET_ELEMENTS, |list| Element::key(key).encode(list))
         })
@@ -371,6 +398,16 @@ mod tests {
         let changes = [read[1], read[2]].map(Change);
         assert_eq!(changes.map(Change::table), ["abc", "abc"]);
         assert_eq!(Vec::from_iter(changes.into_iter().flat_map(Change::keys)), keys);
+    }
+
+    #[test]
+    fn an_inet_table_replaces_the_ip_table_of_its_name() {
+        let mut batch = Batch::new(FAMILY_INET, "t");
+        batch.reset_table();
+        let request = batch.finish();
+        let deletions = request.messages().filter(|message| message.kind == DEL_TABLE);
+        let families = Vec::from_iter(deletions.map(|message| message.body[0]));
+        assert_eq!(families, [FAMILY_IPV4, FAMILY_INET]);
     }
 
     #[test]

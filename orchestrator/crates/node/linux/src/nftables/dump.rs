@@ -2,6 +2,8 @@
 
 use std::io;
 
+use object_model::IpFamily;
+
 use crate::nftables::batch::user_data;
 use crate::nftables::nested::*;
 use crate::nftables::netlink::{attributes, find, number, text};
@@ -135,11 +137,7 @@ fn read_expression(expression: &[u8]) -> Expression<'_> {
         ("meta", Some(META_IN_NAME)) => Expression::LinkName(Side::In),
         ("meta", Some(META_OUT_NAME)) => Expression::LinkName(Side::Out),
         ("meta", Some(META_MARK)) => Expression::Mark,
-        ("payload", Some(NETWORK_HEADER))
-            if number(data, NFTA_PAYLOAD_OFFSET) >= Some(Address::Source as u32) =>
-        {
-            Expression::Address
-        }
+        ("payload", Some(NETWORK_HEADER)) if loads_address(data) => Expression::Address,
         ("cmp", Some(operator)) if operator == Operator::Is as u32 => Expression::Equals(
             find(data, NFTA_CMP_DATA)
                 .and_then(|value| find(value, NFTA_DATA_VALUE))
@@ -154,6 +152,14 @@ fn read_expression(expression: &[u8]) -> Expression<'_> {
         ("target", _) => Expression::Target(text(data, NFTA_TARGET_NAME)),
         _ => Expression::Other(name),
     }
+}
+
+fn loads_address(payload: &[u8]) -> bool {
+    let offset = number(payload, NFTA_PAYLOAD_OFFSET).unwrap_or(0);
+    let length = number(payload, NFTA_PAYLOAD_LEN).unwrap_or(0);
+    // IPv6's source begins where IPv4 has its time to live, which is one byte.
+    let is_ipv6_source = offset == Address::Source.offset(IpFamily::V6) && length > 1;
+    is_ipv6_source || offset >= Address::Source.offset(IpFamily::V4)
 }
 
 fn read_verdict(immediate: &[u8]) -> Option<Verdict> {

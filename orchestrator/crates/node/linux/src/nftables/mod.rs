@@ -1,4 +1,4 @@
-//! The kernel's packet filter, nf_tables, over netlink, as far as IPv4 needs it.
+//! The kernel's packet filter, nf_tables, over netlink.
 //!
 //! ```text
 //! Rule ──▶ Batch ──▶ Request ── Socket ──▶ nf_tables ─┬─ dump: tables, chains, rules
@@ -17,15 +17,40 @@ mod listener;
 pub mod netlink;
 mod nested;
 
+use object_model::IpFamily;
+
 pub use batch::{Batch, ChainType, Data, DataType, Element, Request, SetKind};
 pub use listener::{Change, Listener, Notified};
-pub use rule::{Address, Operator, Register, Rule, Side, TCP, UDP, Verdict, mark_match};
+pub use rule::{
+    Address, ICMPV6, Operator, Register, Rule, Side, TCP, UDP, Verdict, address_registers,
+    mark_match,
+};
 pub use socket::{Error, Socket};
 
 /// The family of `table inet`.
 pub const FAMILY_INET: u8 = 1;
 /// The family of `table ip`.
 pub const FAMILY_IPV4: u8 = 2;
+/// The family of `table ip6`.
+pub const FAMILY_IPV6: u8 = 10;
+
+/// Netfilter's number for an IP family.
+pub fn family_number(family: IpFamily) -> u8 {
+    match family {
+        IpFamily::V4 => FAMILY_IPV4,
+        IpFamily::V6 => FAMILY_IPV6,
+    }
+}
+
+/// The name of a set or a chain that an `inet` table has once for each family.
+pub fn name_for(family: IpFamily, name: &str) -> String {
+    match family {
+        IpFamily::V4 => name.to_owned(),
+        // The twin of `s1` must not be `s16`.
+        IpFamily::V6 if name.ends_with(|last: char| last.is_ascii_digit()) => format!("{name}-v6"),
+        IpFamily::V6 => format!("{name}6"),
+    }
+}
 
 /// Where in a packet's path a base chain sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

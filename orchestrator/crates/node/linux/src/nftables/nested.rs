@@ -84,8 +84,8 @@ pub(super) const NFTA_RT_KEY: u16 = 2;
 pub(super) const NFTA_CT_DREG: u16 = 1;
 pub(super) const NFTA_CT_KEY: u16 = 2;
 
-pub(super) const NFT_REJECT_ICMP_UNREACH: u32 = 0;
 pub(super) const NFT_REJECT_TCP_RST: u32 = 1;
+pub(super) const NFT_REJECT_ICMPX_UNREACH: u32 = 2;
 pub(super) const NFTA_REJECT_TYPE: u16 = 1;
 pub(super) const NFTA_REJECT_ICMP_CODE: u16 = 2;
 

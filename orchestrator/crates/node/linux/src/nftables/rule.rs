@@ -1,18 +1,25 @@
 //! Rules as the kernel takes them: lists of expressions that load a packet's fields into registers,
 //! compare them and look them up, and end in a verdict. A rule ends at the first expression that
 //! does not match. No sockets.
+//!
+//! An `inet` table sees packets of both IP families, whose headers differ. So each method that
+//! touches an address is given a family, and limits the whole rule to the packets of that family.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use Operator::{Is, IsNot};
-use object_model::Cidr;
+use object_model::ip::octets;
+use object_model::{HasFamily as _, IpFamily, IpRange};
 
-use crate::nftables::FAMILY_IPV4;
+use crate::nftables::family_number;
 use crate::nftables::nested::*;
 use crate::nftables::netlink::{Attributes, Fill};
 
 pub const TCP: u8 = 6;
 pub const UDP: u8 = 17;
+pub const ICMPV6: u8 = 58;
 
 pub(crate) const DROP: u32 = 0;
 pub(crate) const ACCEPT: u32 = 1;
@@ -25,6 +32,7 @@ const META_IN_INDEX: u32 = 4;
 const META_OUT_INDEX: u32 = 5;
 pub(crate) const META_IN_NAME: u32 = 6;
 pub(crate) const META_OUT_NAME: u32 = 7;
+const META_FAMILY: u32 = 15;
 const META_PROTOCOL: u32 = 16;
 pub(crate) const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
@@ -39,7 +47,10 @@ const TCP_SYN: u8 = 2;
 const TCP_FLAGS_OFFSET: u32 = 13;
 const TCP_OPTION_MSS: u8 = 2;
 const DESTINATION_PORT_OFFSET: u32 = 2;
-const ICMP_PORT_UNREACHABLE: u8 = 3;
+const ICMPX_PORT_UNREACHABLE: u8 = 1;
+const HOP_LIMIT_OFFSET: u32 = 7;
+const NEIGHBOUR_SOLICITATION: u8 = 135;
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 /// The type of a route to one of the host's own addresses.
 const RTN_LOCAL: u32 = 2;
 
@@ -48,11 +59,28 @@ const RTN_LOCAL: u32 = 2;
 pub type Register = u32;
 const VERDICT: Register = 0;
 
-/// An address of a packet, by its offset in the IPv4 header.
+/// The number of four-byte registers that an address fills.
+pub fn address_registers(family: IpFamily) -> Register {
+    Register::from(family.bits()) / 32
+}
+
+/// An address of a packet.
 #[derive(Debug, Clone, Copy)]
 pub enum Address {
-    Source = 12,
-    Destination = 16,
+    Source,
+    Destination,
+}
+
+impl Address {
+    /// Where the address lies in the network header.
+    pub(crate) fn offset(self, family: IpFamily) -> u32 {
+        match (family, self) {
+            (IpFamily::V4, Self::Source) => 12,
+            (IpFamily::V4, Self::Destination) => 16,
+            (IpFamily::V6, Self::Source) => 8,
+            (IpFamily::V6, Self::Destination) => 24,
+        }
+    }
 }
 
 /// A packet's input or output link.
@@ -99,20 +127,38 @@ impl Verdict {
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Rule {
-    pub(crate) expressions: Vec<u8>,
+    expressions: Vec<u8>,
+    /// A packet must be of each of these families, so a rule that mixes two matches nothing.
+    families: BTreeSet<IpFamily>,
     /// The register that a method overwrites if it takes none as an argument.
     scratch: Register,
 }
 
 impl Rule {
     pub fn new(scratch: Register) -> Self {
-        Self { expressions: Vec::new(), scratch }
+        Self { expressions: Vec::new(), families: BTreeSet::new(), scratch }
     }
 
     /// Appends the expressions of another rule.
     pub fn and(mut self, other: &Self) -> Self {
         self.expressions.extend_from_slice(&other.expressions);
+        self.families.extend(&other.families);
         self
+    }
+
+    /// `meta nfproto FAMILY`
+    pub fn family(mut self, family: IpFamily) -> Self {
+        self.families.insert(family);
+        self
+    }
+
+    /// The list of expressions. The family is checked first, while no register is in use.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut checks = Self::new(self.scratch);
+        for family in &self.families {
+            checks = checks.meta(META_FAMILY, Is, &[family_number(*family)]);
+        }
+        checks.and(self).expressions
     }
 
     /// Appends an expression by the kernel's name for it.
@@ -126,17 +172,22 @@ impl Rule {
 
 /// Loads into registers, and matches of registers.
 impl Rule {
-    pub fn load_address(self, which: Address, into: Register) -> Self {
-        self.load_payload(NETWORK_HEADER, which as u32, 4, into)
+    pub fn load_address(self, family: IpFamily, which: Address, into: Register) -> Self {
+        let length = address_registers(family) * 4;
+        self.family(family).load_payload(NETWORK_HEADER, which.offset(family), length, into)
     }
 
     /// Loads the first and the last address of the CIDR with this prefix length around the source.
-    pub fn load_source_range(self, prefix_length: u8, into: Register) -> Self {
-        let mask = mask(prefix_length);
-        self.load_address(Address::Source, into)
-            .bitwise(into, &mask, &[0; 4])
-            .load_address(Address::Source, into + 1)
-            .bitwise(into + 1, &mask, &mask.map(|byte| !byte))
+    pub fn load_source_range(self, family: IpFamily, prefix_length: u8, into: Register) -> Self {
+        let host_bits = family.bits().saturating_sub(prefix_length);
+        let mask = u128::MAX.checked_shl(host_bits.into()).unwrap_or(0);
+        let bytes = |number| octets(family.address(number));
+
+        let last = into + address_registers(family);
+        self.load_address(family, Address::Source, into)
+            .bitwise(into, &bytes(mask), &bytes(0))
+            .load_address(family, Address::Source, last)
+            .bitwise(last, &bytes(mask), &bytes(!mask))
     }
 
     /// Loads `meta l4proto . th dport`.
@@ -237,35 +288,43 @@ impl Rule {
         self.meta(key, operator, &[name.as_bytes(), &[0]].concat())
     }
 
+    /// `iifname "PREFIX*"`
+    pub fn input_link_prefix(self, prefix: &str) -> Self {
+        self.meta(META_IN_NAME, Is, prefix.as_bytes())
+    }
+
     /// `iif lo` or `oif lo`
     pub fn loopback(self, side: Side, operator: Operator) -> Self {
         let key = if side == Side::In { META_IN_INDEX } else { META_OUT_INDEX };
         self.meta(key, operator, &LOOPBACK_INDEX.to_ne_bytes())
     }
 
-    /// `ip saddr ADDRESS` or `ip daddr ADDRESS`
-    pub fn address(self, which: Address, address: Ipv4Addr) -> Self {
-        self.payload(NETWORK_HEADER, which as u32, &address.octets())
+    /// `ip saddr ADDRESS` or `ip daddr ADDRESS`, or the same with `ip6`.
+    pub fn address(self, which: Address, address: IpAddr) -> Self {
+        let family = address.family();
+        self.family(family).payload(NETWORK_HEADER, which.offset(family), &octets(address))
     }
 
-    /// `ip saddr CIDR` or `ip daddr CIDR`
-    pub fn range(self, which: Address, operator: Operator, range: Cidr) -> Self {
-        self.payload_range(NETWORK_HEADER, which as u32, operator, range)
+    /// `ip saddr CIDR` or `ip daddr CIDR`, or the same with `ip6`. With either operator, no packet
+    /// of the other family matches.
+    pub fn range(self, which: Address, operator: Operator, range: IpRange) -> Self {
+        let family = range.family();
+        self.family(family).payload_range(NETWORK_HEADER, which.offset(family), operator, range)
     }
 
     /// Matches if the concatenation of these addresses is in the set. For more than one, the
     /// scratch register must be one of four bytes.
-    pub fn in_set(mut self, key: &[Address], set: &str) -> Self {
+    pub fn in_set(mut self, family: IpFamily, key: &[Address], set: &str) -> Self {
         let scratch = self.scratch;
-        for (register, which) in (scratch..).zip(key) {
-            self = self.load_address(*which, register);
+        for (nth, which) in (0..).zip(key) {
+            self = self.load_address(family, *which, scratch + nth * address_registers(family));
         }
         self.lookup(set, scratch)
     }
 
-    pub fn not_in_set(self, which: Address, set: &str) -> Self {
+    pub fn not_in_set(self, family: IpFamily, which: Address, set: &str) -> Self {
         let scratch = self.scratch;
-        self.load_address(which, scratch).expression("lookup", |lookup| {
+        self.load_address(family, which, scratch).expression("lookup", |lookup| {
             lookup
                 .text(NFTA_LOOKUP_SET, set)
                 .u32(NFTA_LOOKUP_SREG, scratch)
@@ -284,9 +343,28 @@ impl Rule {
         .compare(scratch, Is, &RTN_LOCAL.to_ne_bytes())
     }
 
-    pub fn destination_port(self, protocol: u8, port: u16) -> Self {
+    /// `meta l4proto PROTOCOL`
+    pub fn protocol(self, protocol: u8) -> Self {
         self.meta(META_PROTOCOL, Is, &[protocol])
-            .transport_bytes(DESTINATION_PORT_OFFSET, &port.to_be_bytes())
+    }
+
+    /// `icmpv6 type FIRST-LAST`
+    pub fn icmpv6(self, types: RangeInclusive<u8>) -> Self {
+        let scratch = self.scratch;
+        let icmp = self.family(IpFamily::V6).protocol(ICMPV6);
+        let loaded = icmp.load_payload(TRANSPORT_HEADER, 0, 1, scratch);
+        loaded.between(scratch, &[*types.start()], &[*types.end()])
+    }
+
+    /// Matches the messages that do for IPv6 what ARP does. Those of routers are not among them.
+    pub fn neighbour_discovery(self) -> Self {
+        // The full hop limit shows that the packet has not been routed (RFC 4861, section 7.1).
+        let messages = self.icmpv6(NEIGHBOUR_SOLICITATION..=NEIGHBOUR_ADVERTISEMENT);
+        messages.payload(NETWORK_HEADER, HOP_LIMIT_OFFSET, &[u8::MAX])
+    }
+
+    pub fn destination_port(self, protocol: u8, port: u16) -> Self {
+        self.protocol(protocol).transport_bytes(DESTINATION_PORT_OFFSET, &port.to_be_bytes())
     }
 
     /// Matches these bytes at an offset from the start of the transport header.
@@ -295,7 +373,7 @@ impl Rule {
     }
 
     /// Matches an address in `range` at an offset from the start of the transport header.
-    pub fn transport_range(self, offset: u32, range: Cidr) -> Self {
+    pub fn transport_range(self, offset: u32, range: IpRange) -> Self {
         self.payload_range(TRANSPORT_HEADER, offset, Is, range)
     }
 
@@ -341,10 +419,11 @@ impl Rule {
         self.load_payload(header, offset, length(value), scratch).compare(scratch, Is, value)
     }
 
-    fn payload_range(self, header: u32, offset: u32, operator: Operator, range: Cidr) -> Self {
+    fn payload_range(self, header: u32, offset: u32, operator: Operator, range: IpRange) -> Self {
         let scratch = self.scratch;
-        let loaded = self.load_payload(header, offset, 4, scratch);
-        loaded.masked(&mask(range.prefix_length()), operator, &range.network().octets())
+        let network = octets(range.network());
+        let loaded = self.load_payload(header, offset, length(&network), scratch);
+        loaded.masked(&octets(range.netmask()), operator, &network)
     }
 
     /// Matches on whether a field of the packet's conntrack entry has any of these bits.
@@ -380,17 +459,17 @@ impl Rule {
 
     /// `meta l4proto tcp reject with tcp reset`
     pub fn reject_tcp(self) -> Self {
-        self.meta(META_PROTOCOL, Is, &[TCP]).expression("reject", |reject| {
+        self.protocol(TCP).expression("reject", |reject| {
             reject.u32(NFTA_REJECT_TYPE, NFT_REJECT_TCP_RST).bytes(NFTA_REJECT_ICMP_CODE, &[0])
         })
     }
 
-    /// `reject with icmp port-unreachable`
+    /// `reject with icmpx port-unreachable`, which is for `inet` tables only.
     pub fn reject(self) -> Self {
         self.expression("reject", |reject| {
             reject
-                .u32(NFTA_REJECT_TYPE, NFT_REJECT_ICMP_UNREACH)
-                .bytes(NFTA_REJECT_ICMP_CODE, &[ICMP_PORT_UNREACHABLE])
+                .u32(NFTA_REJECT_TYPE, NFT_REJECT_ICMPX_UNREACH)
+                .bytes(NFTA_REJECT_ICMP_CODE, &[ICMPX_PORT_UNREACHABLE])
         })
     }
 
@@ -413,22 +492,22 @@ impl Rule {
     }
 
     /// `snat to ip saddr`
-    pub fn keep_source(self) -> Self {
+    pub fn keep_source(self, family: IpFamily) -> Self {
         let scratch = self.scratch;
-        self.load_address(Address::Source, scratch).expression("nat", |nat| {
+        self.load_address(family, Address::Source, scratch).expression("nat", |nat| {
             nat.u32(NFTA_NAT_TYPE, NFT_NAT_SNAT)
-                .u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into())
+                .u32(NFTA_NAT_FAMILY, family_number(family).into())
                 .u32(NFTA_NAT_REG_ADDR_MIN, scratch)
         })
     }
 
-    /// `dnat` to the address in this register and the port in the next.
-    pub fn dnat(self, to: Register) -> Self {
-        self.expression("nat", |nat| {
+    /// `dnat` to the address that begins in this register, and the port after it.
+    pub fn dnat(self, family: IpFamily, to: Register) -> Self {
+        self.family(family).expression("nat", |nat| {
             nat.u32(NFTA_NAT_TYPE, NFT_NAT_DNAT)
-                .u32(NFTA_NAT_FAMILY, FAMILY_IPV4.into())
+                .u32(NFTA_NAT_FAMILY, family_number(family).into())
                 .u32(NFTA_NAT_REG_ADDR_MIN, to)
-                .u32(NFTA_NAT_REG_PROTO_MIN, to + 1)
+                .u32(NFTA_NAT_REG_PROTO_MIN, to + address_registers(family))
         })
     }
 
@@ -458,7 +537,7 @@ impl Rule {
     /// Lowers the segment size that a SYN announces to what the routes in both directions carry.
     pub fn clamp_segment_size(self) -> Self {
         let scratch = self.scratch;
-        self.meta(META_PROTOCOL, Is, &[TCP])
+        self.protocol(TCP)
             .load_payload(TRANSPORT_HEADER, TCP_FLAGS_OFFSET, 1, scratch)
             .masked(&[TCP_SYN], Is, &[TCP_SYN])
             // The route's segment size, as two bytes in the network's order.
@@ -488,10 +567,6 @@ impl Rule {
 /// The `xt_mark_mtinfo1` for these bits of a mark: value, mask, and the flag that would invert it.
 pub fn mark_match(bits: u32) -> Vec<u8> {
     [&bits.to_ne_bytes()[..], &bits.to_ne_bytes(), &[0]].concat()
-}
-
-fn mask(prefix_length: u8) -> [u8; 4] {
-    u32::MAX.checked_shl(32 - u32::from(prefix_length)).unwrap_or(0).to_be_bytes()
 }
 
 fn length(value: &[u8]) -> u32 {
