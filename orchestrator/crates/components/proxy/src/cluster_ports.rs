@@ -7,13 +7,13 @@
 //! The masters' sockets for Gateways are named in the slices of the Gateways' Services.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 
 use super::ingress_ports::ServedPorts;
-use super::plan::{Frontend, Protocol, Service};
+use super::plan::{Frontend, Protocol, Service, ServicePort};
 use super::reservations::Port;
-use api::{Cidr, Key};
+use api::{IpRange, Key};
 use controller_runtime::Cache;
 use controller_runtime::key_index::KeyIndex;
 use controller_runtime::view::Node;
@@ -32,13 +32,14 @@ const GATEWAY_LABEL: (&str, &str) =
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ClusterPorts {
     pub kubelet: Option<u16>,
+    /// The UDP port of the pod network: that of vxlan or of WireGuard.
     pub vxlan: Option<u16>,
     /// Set on a master, also while it is alone and has not opened the port.
     pub store_peers: Option<u16>,
     /// Where the store of this master listens for clients.
     pub store_clients: Option<SocketAddr>,
     /// The address that the masters share.
-    pub api_vip: Option<Ipv4Addr>,
+    pub api_vip: Option<IpAddr>,
 }
 
 impl ClusterPorts {
@@ -112,7 +113,7 @@ impl Conflicts {
     pub(super) fn new(
         ports: ClusterPorts,
         is_master: bool,
-        service_cidr: Cidr,
+        service_cidr: IpRange,
         slices: Cache<EndpointSlice>,
         nodes: Cache<Node>,
     ) -> Self {
@@ -174,7 +175,7 @@ impl Conflicts {
         }
         self.dependents.insert(name.to_owned());
         let servers = api.iter().flat_map(|slice| slice.endpoints.iter());
-        let servers = servers.filter_map(|server| server.address().parse::<Ipv4Addr>().ok());
+        let servers = servers.filter_map(|server| server.address().parse::<IpAddr>().ok());
         let mut masters = BTreeSet::from_iter(servers.chain(self.ports.api_vip));
         let mut others = BTreeSet::new();
         for node in self.nodes.list() {
@@ -217,7 +218,7 @@ pub(super) fn is_master(node: &Node) -> bool {
     node.meta.labels.contains_key(CONTROL_PLANE)
 }
 
-pub(super) fn addresses_of(node: &Node) -> Vec<Ipv4Addr> {
+pub(super) fn addresses_of(node: &Node) -> Vec<IpAddr> {
     let entries = node.status.addresses.iter();
     entries.filter_map(|entry| entry["address"].as_str()?.parse().ok()).collect()
 }
@@ -229,12 +230,9 @@ fn outside_frontends(service: &Service) -> impl Iterator<Item = Frontend> {
     })
 }
 
-/// Node ports and host ports. Without an address they are at all of this node's.
+/// Node ports and host ports.
 fn node_frontends(service: &Service) -> impl Iterator<Item = Frontend> {
-    service.ports.iter().filter_map(|port| {
-        let address = port.node_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
-        Some(Frontend::new(address, port.protocol, port.node_port?))
-    })
+    service.ports.iter().flat_map(ServicePort::node_frontends)
 }
 
 #[cfg(test)]
@@ -244,7 +242,8 @@ mod tests {
     use super::*;
     use crate::desired::PORTS;
     use crate::ingress_ports::SHARE_PORTS;
-    use crate::plan::{Element, Plan, ServicePort};
+    use crate::plan::{Element, Plan};
+    use api::IpFamily;
     use controller_runtime::exposure::IngressServer;
 
     /// A master at 192.0.2.1, a node at .2, a master that is no node at .3, and the shared address .4.
@@ -279,12 +278,13 @@ mod tests {
     }
 
     fn port(protocol: Protocol, port: u16) -> ServicePort {
-        ServicePort { protocol, port, ..ServicePort::default() }
+        let node_addresses = vec![IpFamily::V4.unspecified()];
+        ServicePort { protocol, port, node_addresses, ..ServicePort::default() }
     }
 
     #[test]
     fn a_port_is_spared_where_the_cluster_needs_it() {
-        let addresses = Vec::from_iter((1..=5).map(|last| Ipv4Addr::new(192, 0, 2, last)));
+        let addresses = Vec::from_iter((1..=5).map(|last| IpAddr::from([192, 0, 2, last])));
         for (protocol, number, spared) in [
             (Protocol::Tcp, 6443, &[1, 3, 4][..]),
             (Protocol::Tcp, 2380, &[1, 3, 4]),
@@ -302,7 +302,8 @@ mod tests {
             ] {
                 let mut conflicts = conflicts();
                 let found = conflicts.of("a/web", &service);
-                let found = Vec::from_iter(found.iter().map(|(at, _)| at.address.octets()[3]));
+                let found =
+                    Vec::from_iter(found.iter().map(|(at, _)| api::ip::octets(at.address)[3]));
                 assert_eq!(found, spared, "{protocol:?} {number}");
                 assert_eq!(conflicts.dependents.is_empty(), spared.is_empty());
             }
@@ -325,14 +326,24 @@ mod tests {
             (Protocol::Tcp, 29002, None, false, false),
             (Protocol::Tcp, 443, None, false, false),
         ] {
-            let (node_port, node_address) = (Some(number), host_ip.map(Ipv4Addr::from));
-            let ports = vec![ServicePort { node_port, node_address, ..port(protocol, 8080) }];
+            let node_port = Some(number);
+            let node_addresses = vec![IpAddr::from(host_ip.unwrap_or([0_u8; 4]))];
+            let ports = vec![ServicePort { node_port, node_addresses, ..port(protocol, 8080) }];
             let pod = Service { ports, ..Service::default() };
             let is_withheld = [true, false].map(|is_master| {
                 !Conflicts { is_master, ..conflicts() }.of("pod:a/web", &pod).is_empty()
             });
             assert_eq!(is_withheld, [on_master, on_node], "{protocol:?} {number} at {host_ip:?}");
         }
+    }
+
+    #[test]
+    fn a_host_port_is_withheld_in_both_families() {
+        let node_addresses = IpFamily::ALL.map(IpFamily::unspecified).into();
+        let port = ServicePort { node_port: Some(10250), node_addresses, ..ServicePort::default() };
+        let pod = Service { ports: vec![port], ..Service::default() };
+        let found = conflicts().of("pod:a/web", &pod);
+        assert_eq!(Vec::from_iter(found.iter().map(|(at, _)| at.family())), IpFamily::ALL);
     }
 
     /// The conflicts on the node `here` at 192.0.2.1, while this proxy has port 80.
@@ -349,11 +360,11 @@ mod tests {
 
     #[test]
     fn an_ingress_proxy_at_one_address_leaves_its_port_free_at_the_others() {
-        let [own, other, unlisted] = [1, 2, 5].map(|last| Ipv4Addr::new(192, 0, 2, last));
-        let [any, loopback] = [Ipv4Addr::UNSPECIFIED, Ipv4Addr::LOCALHOST];
-        let host_ports = [None, Some(loopback)].map(|node_address| ServicePort {
+        let [own, other, unlisted] = [1, 2, 5].map(|last| IpAddr::from([192, 0, 2, last]));
+        let [any, loopback] = [IpFamily::V4.unspecified(), IpFamily::V4.loopback()];
+        let host_ports = [any, loopback].map(|address| ServicePort {
             node_port: Some(80),
-            node_address,
+            node_addresses: vec![address],
             ..port(Protocol::Tcp, 8080)
         });
         let pod = Service { ports: host_ports.into(), ..Service::default() };
@@ -368,7 +379,7 @@ mod tests {
             ("there", other, vec![other]),
             ("", own, vec![any, own]),
         ] {
-            let mut conflicts = with_proxy(IngressServer::new(node, address.into(), false));
+            let mut conflicts = with_proxy(IngressServer::new(node, address, false));
             let found = [conflicts.of("pod:a/web", &pod), conflicts.of("a/web", &service)].concat();
             let found = Vec::from_iter(found.iter().map(|(at, _)| at.address));
             assert_eq!(found, withheld, "{address} on {node:?}");
@@ -378,7 +389,7 @@ mod tests {
     #[test]
     fn a_port_of_the_ingress_proxy_is_only_for_the_namespaces_that_it_lists() {
         let mut conflicts = with_proxy(IngressServer::new("", [192, 0, 2, 1].into(), true));
-        let external = Vec::from([1, 2, 5].map(|last| Ipv4Addr::new(192, 0, 2, last)));
+        let external = Vec::from([1, 2, 5].map(|last| IpAddr::from([192, 0, 2, last])));
         let service =
             Service { ports: vec![port(Protocol::Tcp, 80)], external, ..Service::default() };
         assert_eq!(["a/web", "traefik/web"].map(|it| conflicts.of(it, &service).len()), [2, 0]);

@@ -20,7 +20,7 @@ use super::relay::{Masters, Relays};
 use super::reservations::{IngressPorts, Port, Reservations};
 use super::view::{self, Place};
 use super::{COMPONENT, Config, DirtySet, conntrack};
-use api::{Key, cluster_dns};
+use api::{HasFamily as _, IpFamily, Ips, Key, cluster_dns};
 use controller_runtime::exposure::{self, IngressServer, ReservedPorts};
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Index, Node, ObjectRef, Service};
@@ -59,11 +59,12 @@ impl DesiredState {
         let slices = context.caches.get();
         let nodes = context.caches.summaries();
         let Config { cluster_ports, is_master, service_cidr, .. } = config;
+        let has_ipv6 = service_cidr.get(IpFamily::V6).is_some();
         Self {
             conflicts: Conflicts::new(
                 cluster_ports,
                 is_master,
-                service_cidr,
+                service_cidr.primary(),
                 slices.clone(),
                 nodes.clone(),
             ),
@@ -72,8 +73,8 @@ impl DesiredState {
             own_node: context.caches.named(&Key::cluster(&config.node_name)),
             nodes,
             host_ports: HostPorts::default(),
-            health: HealthChecks::default(),
-            reservations: Reservations::new(cluster_ports),
+            health: HealthChecks::new(has_ipv6),
+            reservations: Reservations::new(cluster_ports, has_ipv6),
             reserved: watch::Sender::default(),
             to_ingress: Planned::default(),
             relays: Relays::default(),
@@ -204,6 +205,8 @@ impl DesiredState {
             self.report_health(&name, found.as_ref().map_or(&[], |(_, slices)| slices));
             match found {
                 Some((mut service, slices)) => {
+                    // While dual stack is turned on, objects may have a family before this node.
+                    service.retain_families(|family| self.has_family(family));
                     if let Some(others) = &mut neighbours {
                         self.yield_ports(&name, &mut service, others);
                     }
@@ -224,6 +227,10 @@ impl DesiredState {
         changes
     }
 
+    fn has_family(&self, family: IpFamily) -> bool {
+        self.config.cluster_cidr.get(family).is_some()
+    }
+
     /// Whether a port is in use. No event tells when it becomes free.
     pub(super) fn waits_for_port(&self) -> bool {
         !self.reserved.borrow().refused.is_empty()
@@ -237,9 +244,11 @@ impl DesiredState {
         };
         let taken = ports(&servers);
 
-        let address = node.and_then(exposure::address_of);
-        let is_here = |server: &IngressServer| Some(server.address) == address.map(IpAddr::V4);
-        let forwards = !self.config.is_master && address.is_some() && !servers.iter().any(is_here);
+        let mut addresses = internal_ips(node);
+        addresses.retain(|address| self.has_family(address.family()));
+        let is_here = |server: &IngressServer| addresses.contains(&server.address);
+        let forwards =
+            !self.config.is_master && !addresses.is_empty() && !servers.iter().any(is_here);
         servers.retain(|server| forwards && server.is_shared);
         let mut forwarded = ports(&servers);
         forwarded.retain(|port| !self.host_ports.has(*port, &self.conflicts.ingress));
@@ -248,11 +257,11 @@ impl DesiredState {
         let has_balancers = |node: &Node| {
             exposure::provider_of(node) == Some(exposure::PROVIDER) && exposure::is_included(node)
         };
-        let address = if node.is_some_and(has_balancers) { address } else { None };
+        let balanced = if node.is_some_and(has_balancers) { &addresses[..] } else { &[] };
         let ingress = IngressPorts { taken, forwarded };
-        self.reserved.send_modify(|report| self.reservations.sync(address, &ingress, report));
+        self.reserved.send_modify(|report| self.reservations.sync(balanced, &ingress, report));
 
-        self.to_ingress = to_ingress(&servers, &self.reserved.borrow());
+        self.to_ingress = to_ingress(&servers, &self.nodes, addresses, &self.reserved.borrow());
         self.relay(&servers);
         self.to_ingress.0.ports.retain(|port| !self.relays.has(port.port));
     }
@@ -283,7 +292,10 @@ impl DesiredState {
         let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
         let here = endpoints.filter(|endpoint| port != 0 && endpoint.local && endpoint.ready);
         let here: BTreeSet<_> = here.map(|endpoint| endpoint.address).collect();
-        self.health.set(key, u16::try_from(port).unwrap_or(0), here.len());
+
+        // A pod with two addresses is an endpoint in each family, and counts once.
+        let ipv4 = here.iter().filter(|address| address.is_ipv4()).count();
+        self.health.set(key, u16::try_from(port).unwrap_or(0), ipv4.max(here.len() - ipv4));
     }
 
     /// Drops the node ports that another cluster already forwards, and records an event for each.
@@ -291,14 +303,13 @@ impl DesiredState {
         for port in &mut service.ports {
             // Keep ports that we already forward, and ports on a single address, which cannot
             // conflict.
-            let number = port.node_port.filter(|at| {
-                port.node_address.is_none()
-                    && !self.plan.forwards(port.protocol, *at)
-                    && others.forward(port.protocol, *at)
-            });
-            let Some(number) = number else { continue };
+            let taken =
+                Vec::from_iter(port.node_frontends().filter(|at| {
+                    at.is_node_port() && !self.plan.forwards(*at) && others.forward(*at)
+                }));
+            let Some(&Frontend { port: number, .. }) = taken.first() else { continue };
 
-            port.node_port = None;
+            port.node_addresses.retain(|address| taken.iter().all(|at| at.address != *address));
             logging::warn!(name, number, "another cluster of this machine forwards this port");
             if let Some(service) = self.services.get(&view::key(name)) {
                 let about = ObjectRef::to(&*service);
@@ -383,7 +394,8 @@ impl DesiredState {
         let cleaned = tokio::task::spawn_blocking(move || {
             let local = conntrack::local_addresses()?;
             let is_local = |address| local.contains(&address);
-            conntrack::clean(|flow| plan.is_stale(flow, is_local, |address| pods.contains(address)))
+            let is_pod = |address| pods.contains(address);
+            conntrack::clean(pods.families(), |flow| plan.is_stale(flow, is_local, is_pod))
         });
         match cleaned.await.map_err(io::Error::other).flatten() {
             Ok(count) => logging::debug!(count, "ended UDP flows to endpoints that are gone"),
@@ -410,30 +422,53 @@ fn balanced_ports(service: &Service) -> Vec<Port> {
     service.spec.ports.iter().filter_map(port).collect()
 }
 
+/// A node's first InternalIP of each family.
+fn internal_ips(node: Option<&Node>) -> Vec<IpAddr> {
+    node.and_then(exposure::addresses_of).into_iter().flat_map(Ips::iter).collect()
+}
+
 /// Leads each reserved port to the proxies that have it. Those that are not ready are the last
 /// resort: their refusal is better than the silence of the reserving socket.
-fn to_ingress(servers: &[IngressServer], reserved: &ReservedPorts) -> Planned {
+fn to_ingress(
+    servers: &[IngressServer],
+    nodes: &Cache<Node>,
+    own_addresses: Vec<IpAddr>,
+    reserved: &ReservedPorts,
+) -> Planned {
     let target = |&port: &u16| ServicePort {
         name: ReservedPorts::name("TCP", port),
         port,
         node_port: Some(port),
+        node_addresses: IpFamily::ALL.map(IpFamily::unspecified).into(),
         ..ServicePort::default()
     };
     let numbers: BTreeSet<&u16> = servers.iter().flat_map(|server| server.ports.values()).collect();
     let ports =
         numbers.into_iter().map(target).filter(|port| reserved.ingress.contains(&port.name));
 
-    let slice = |server: &IngressServer| {
-        let IpAddr::V4(address) = server.address else { return None };
-        let ready = server.is_ready;
-        let endpoint =
-            Endpoint { ready, terminating: !ready, local: false, ..Endpoint::local(address) };
-        Some(plan::Slice {
-            ports: server.ports.values().map(target).collect(),
-            endpoints: vec![endpoint],
-        })
-    };
+    let slices = Vec::from_iter(servers.iter().map(|server| {
+        // A proxy announces one address. In the other family it has that of its node.
+        let mut addresses = internal_ips(nodes.get(&Key::cluster(&server.node)).as_deref());
+        addresses.retain(|address| address.family() != server.address.family());
+        addresses.push(server.address);
 
-    let service = plan::Service { ports: ports.collect(), ..plan::Service::default() };
-    (service, servers.iter().filter_map(slice).collect())
+        let ready = server.is_ready;
+        let endpoint = |address| Endpoint {
+            ready,
+            terminating: !ready,
+            local: false,
+            ..Endpoint::local(address)
+        };
+        plan::Slice {
+            ports: server.ports.values().map(target).collect(),
+            endpoints: addresses.into_iter().map(endpoint).collect(),
+        }
+    }));
+
+    // As an external address without endpoints, one of a family that no proxy has refuses clients.
+    let mut external = own_addresses;
+    for endpoint in slices.iter().flat_map(|slice| &slice.endpoints) {
+        external.retain(|address| address.family() != endpoint.address.family());
+    }
+    (plan::Service { ports: ports.collect(), external, ..plan::Service::default() }, slices)
 }

@@ -10,10 +10,14 @@ use std::time::Duration;
 use linux::nftables::netlink::Message;
 use linux::nftables::{Change, Listener, Notified, Socket};
 
+use super::Families;
 use super::routes::LOOPBACK_INDEX;
+use api::IpFamily;
 
-/// The groups of links and of IPv4 routes, and the two messages of theirs that matter here.
-const LINK_AND_ROUTE_GROUPS: u32 = 1 | (1 << (7 - 1));
+/// The groups of links and of routes, and the two messages of theirs that matter here.
+const LINK_GROUP: u32 = 1;
+const IPV4_ROUTE_GROUP: u32 = 1 << (7 - 1);
+const IPV6_ROUTE_GROUP: u32 = 1 << (11 - 1);
 const NEW_LINK: u16 = 16;
 const DEL_ROUTE: u16 = 25;
 const SETTLE: Duration = Duration::from_millis(20);
@@ -49,12 +53,16 @@ impl TableMonitor {
     }
 }
 
-/// The same for the route of the Service range.
+/// The same for the routes of the Service ranges.
 pub(super) struct RouteMonitor(Listener);
 
 impl RouteMonitor {
-    pub(super) fn open() -> io::Result<Self> {
-        Listener::routes(LINK_AND_ROUTE_GROUPS).map(Self)
+    pub(super) fn open(families: Families) -> io::Result<Self> {
+        let groups = families.iter().fold(LINK_GROUP, |groups, family| match family {
+            IpFamily::V4 => groups | IPV4_ROUTE_GROUP,
+            IpFamily::V6 => groups | IPV6_ROUTE_GROUP,
+        });
+        Listener::routes(groups).map(Self)
     }
 
     /// Resolves when a route was deleted, or the loopback device has changed: a link that goes down

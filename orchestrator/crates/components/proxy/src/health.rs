@@ -2,7 +2,6 @@
 //! outside load balancer whether this node has endpoints, and can write the rules that lead to them.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,6 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::reservations::listen_everywhere;
 use api::Key;
 
 const CONNECTIONS_MAX: usize = 64;
@@ -50,8 +50,8 @@ impl ProxyHealth {
 }
 
 /// The health check servers, by Service.
-#[derive(Default)]
 pub(super) struct HealthChecks {
+    has_ipv6: bool,
     checks: BTreeMap<Key, Check>,
     pub(super) proxy: ProxyHealth,
 }
@@ -63,6 +63,10 @@ struct Check {
 }
 
 impl HealthChecks {
+    pub(super) fn new(has_ipv6: bool) -> Self {
+        Self { has_ipv6, checks: BTreeMap::new(), proxy: ProxyHealth::default() }
+    }
+
     /// Sets a Service's health check port (0 for none) and its number of ready local endpoints.
     pub(super) fn set(&mut self, service: Key, port: u16, endpoints: usize) {
         let existing = self.checks.remove(&service).filter(|check| check.port == port);
@@ -74,8 +78,9 @@ impl HealthChecks {
             let mut task = JoinSet::new();
             let service = service.clone();
             let proxy = self.proxy.clone();
+            let has_ipv6 = self.has_ipv6;
             task.spawn(async move {
-                while let Err(error) = serve(&service, port, &seen, &proxy).await {
+                while let Err(error) = serve(&service, port, has_ipv6, &seen, &proxy).await {
                     logging::warn!(%service, port, %error, "cannot serve health checks");
                     let summary = format!("cannot serve the health checks of Service {service}");
                     tasks::health::warning(&summary, &error, TIMEOUT);
@@ -92,10 +97,14 @@ impl HealthChecks {
 async fn serve(
     key: &Key,
     port: u16,
+    has_ipv6: bool,
     endpoints: &watch::Receiver<usize>,
     proxy: &ProxyHealth,
 ) -> std::io::Result<()> {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
+    let listener = listen_everywhere(port, has_ipv6)?;
+    listener.set_nonblocking(true)?;
+    let listener = TcpListener::from_std(listener)?;
+
     let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |stream, _| {
         let count = *endpoints.borrow();
         let is_healthy = proxy.is_healthy(Instant::now());

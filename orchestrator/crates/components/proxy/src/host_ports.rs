@@ -1,7 +1,6 @@
 //! Host ports of this node's pods, as Services of one endpoint each: what the CNI plugin `portmap` does.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -11,9 +10,9 @@ use tokio_util::sync::CancellationToken;
 use super::DirtySet;
 use super::desired::PORTS;
 use super::ingress_ports::ServedPorts;
-use super::plan::{Endpoint, Frontend, Protocol, Service, ServicePort, Slice};
+use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
 use api::kinds::POD;
-use api::{Key, Object};
+use api::{HasFamily as _, Ips, Key, Object};
 use controller_runtime::view::{ObjectRef, Pod};
 use controller_runtime::{Context, node_pods};
 
@@ -54,14 +53,14 @@ impl HostPorts {
         self.ports.lock().keys().for_each(|name| dirty.add(name.clone()));
     }
 
-    /// Whether a pod has this TCP port on all addresses of the node.
+    /// Whether a pod has this TCP port on all the node's addresses of a family.
     pub(super) fn has(&self, port: u16, served: &ServedPorts) -> bool {
-        let frontend = Frontend::new(Ipv4Addr::UNSPECIFIED, Protocol::Tcp, port);
-        let pods = self.ports.lock();
-        let allowed = pods.iter().filter(|(name, _)| !served.withholds(frontend, name));
-        allowed.flat_map(|(_, pod)| &pod.planned.0.ports).any(|known| {
-            (known.protocol, known.node_port, known.node_address)
-                == (Protocol::Tcp, Some(port), None)
+        self.ports.lock().iter().any(|(name, pod)| {
+            pod.planned.0.ports.iter().flat_map(ServicePort::node_frontends).any(|frontend| {
+                (frontend.protocol, frontend.port) == (Protocol::Tcp, port)
+                    && frontend.is_node_port()
+                    && !served.withholds(frontend, name)
+            })
         })
     }
 
@@ -124,7 +123,7 @@ fn ports(object: &Object) -> Option<(Service, Slice)> {
     if pod.is_terminal() {
         return None;
     }
-    let address = pod.addresses.first()?.parse().ok()?;
+    let addresses = Ips::first_of_each(pod.addresses.iter().filter_map(|text| text.parse().ok()))?;
 
     let mut service = Service::default();
     let mut slice = Slice::default();
@@ -136,17 +135,21 @@ fn ports(object: &Object) -> Option<(Service, Slice)> {
         ) else {
             continue;
         };
-        let at = port.host_ip.parse().ok().filter(|ip: &Ipv4Addr| !ip.is_unspecified());
+        // As with `portmap`, the `hostIP` 0.0.0.0 or `::` stands for its own family only.
+        let node_addresses = match port.host_ip.parse() {
+            Ok(address) => vec![address],
+            Err(_) => addresses.iter().map(|address| address.family().unspecified()).collect(),
+        };
         let target =
             ServicePort { name: nth.to_string(), protocol, port: inside, ..ServicePort::default() };
         service.ports.push(ServicePort {
             node_port: Some(outside),
-            node_address: at,
+            node_addresses,
             ..target.clone()
         });
         slice.ports.push(target);
     }
-    slice.endpoints.push(Endpoint::local(address));
+    slice.endpoints.extend(addresses.iter().map(Endpoint::local));
     (!service.ports.is_empty()).then_some((service, slice))
 }
 
@@ -173,13 +176,14 @@ mod tests {
             spec["hostNetwork"] = extra;
             ports(&pod(spec, status))
         };
-        let running = json!({"phase": "Running", "podIP": "10.244.0.5"});
+        let addresses = json!([{"ip": "10.244.0.5"}, {"ip": "fd00::5"}]);
+        let running = json!({"phase": "Running", "podIP": "10.244.0.5", "podIPs": addresses});
         let (service, slice) = ports_of(json!(false), running.clone()).expect("it has some");
-        let node_ports: Vec<_> =
-            service.ports.iter().map(|port| (port.node_port, port.node_address)).collect();
-        assert_eq!(node_ports, [(Some(80), None), (Some(53), "127.0.0.1".parse().ok())]);
+        let frontends = service.ports.iter().flat_map(ServicePort::node_frontends);
+        let node_ports = Vec::from_iter(frontends.map(|at| format!("{} {}", at.address, at.port)));
+        assert_eq!(node_ports, ["0.0.0.0 80", ":: 80", "127.0.0.1 53"]);
         assert_eq!(slice.ports[0].port, 8080);
-        assert_eq!(slice.endpoints.len(), 1);
+        assert_eq!(slice.endpoints.len(), 2);
         assert_eq!(ports_of(json!(true), running), None, "its ports are the host's");
         assert_eq!(ports_of(json!(false), json!({"phase": "Pending"})), None, "no address yet");
         let over = json!({"phase": "Succeeded", "podIP": "10.244.0.5"});

@@ -2,10 +2,11 @@
 //! one would get all those hosts, so only the namespaces that the proxies list may. Pure.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use super::host_ports;
 use super::plan::{Frontend, Protocol};
+use api::HasFamily as _;
 use controller_runtime::Cache;
 use controller_runtime::exposure::{INGRESS_SERVICE, IngressServer};
 use controller_runtime::view::Index;
@@ -35,7 +36,7 @@ pub(super) fn announcement(slice: &EndpointSlice) -> Option<(IngressServer, &str
 
 impl ServedPorts {
     /// For the node with this name and these addresses.
-    pub(super) fn new(slices: &Cache<EndpointSlice>, node: &str, addresses: &[Ipv4Addr]) -> Self {
+    pub(super) fn new(slices: &Cache<EndpointSlice>, node: &str, addresses: &[IpAddr]) -> Self {
         let announced = slices.by(Index::Service, &format!("kube-system/{INGRESS_SERVICE}"));
         let mut all = Self::default();
         for (server, shared_with) in announced.iter().filter_map(|slice| announcement(slice)) {
@@ -45,13 +46,13 @@ impl ServedPorts {
                 continue;
             }
 
-            let IpAddr::V4(address) = server.address else { continue };
+            let address = server.address;
             let at =
                 |ip| server.ports.values().map(move |it| Frontend::new(ip, Protocol::Tcp, *it));
             // A proxy that runs alone names no node.
             let is_here = server.node == node || addresses.contains(&address);
             if is_here {
-                all.frontends.extend(at(Ipv4Addr::UNSPECIFIED));
+                all.frontends.extend(at(address.family().unspecified()));
             }
             if is_here || !address.is_loopback() {
                 all.frontends.extend(at(address));

@@ -5,13 +5,14 @@
 //!  this node's pods ── host_ports ─┘  └▶ flows ── conntrack
 //! ```
 //!
-//! `plan` computes the map elements that the Services need, and `ruleset` encodes them, with the
-//! chains that they lead to, as one transaction of the kernel. `routes` routes the Service
-//! range to the rules, `conntrack` clears stale UDP flows, `neighbours` finds the node ports of
-//! other clusters on this machine, `health` serves health check node ports, `reservations` holds the
-//! ports of load balancers, `cluster_ports` keeps Services and pods off the cluster's own, and
-//! `policy` enforces NetworkPolicies. This file is the sync loop: a change of a Service or slice
-//! marks the Service dirty, and all dirty Services are planned (`desired`) and written together.
+//! `targets` picks endpoints, `plan` computes the map elements that the Services need, and
+//! `ruleset` encodes them, with the chains that they lead to, as one transaction of the kernel.
+//! `service_cidrs` follows the Service ranges, and `routes` routes them to the rules. `conntrack`
+//! clears stale UDP flows, `neighbours` finds the node ports of other clusters on this machine,
+//! `health` serves health check node ports, `reservations` holds the ports of load balancers,
+//! `cluster_ports` keeps Services and pods off the cluster's own, and `policy` enforces
+//! NetworkPolicies. This file is the sync loop: a change of a Service or slice marks the Service
+//! dirty, and all dirty Services are planned (`desired`) and written together.
 //!
 //! At start, once its caches are synced, the proxy replaces the whole table in one transaction, so
 //! the table of an earlier process keeps working until then. For the same reason a stopping proxy
@@ -35,19 +36,22 @@ mod reservations;
 mod routes;
 mod rules;
 mod ruleset;
+mod service_cidrs;
+mod targets;
 mod view;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use api::{Cidr, Key};
+use api::ip::PerFamily;
+use api::{IpFamily, IpRanges, Key};
 use controller_runtime::Context;
 use desired::{DesiredState, PORTS};
 use guard::TableMonitor;
@@ -55,6 +59,7 @@ use instruments::Instruments;
 use linux::nftables::{Notified, Request, Socket};
 use plan::{Changes, Element, Frontend, Plan, Protocol};
 use ruleset::{Ranges, Writer};
+use service_cidrs::AddedRanges;
 
 pub use cluster_ports::ClusterPorts;
 pub use linux::nftables::Error as KernelError;
@@ -74,18 +79,21 @@ const LARGE_PLAN: usize = 1000;
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 const CANNOT_WRITE: &str = "cannot write the rules of Services";
 
+/// The IP families of the cluster.
+type Families = PerFamily<IpFamily>;
+
 /// The proxy's configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     pub node_name: String,
-    pub cluster_cidr: Cidr,
-    pub service_cidr: Cidr,
+    pub cluster_cidr: IpRanges,
+    pub service_cidr: IpRanges,
     /// Name of the nf_tables table.
     pub table: String,
     /// The route metric that identifies this cluster's routes.
     pub metric: u32,
     /// This node's own DNS server. The Service `kube-dns` then leads there, whatever its slice says.
-    pub dns_server: Option<SocketAddrV4>,
+    pub dns_server: Option<SocketAddr>,
     /// This machine is a master. It leaves the ports of Ingresses to its own ingress proxy, and
     /// NetworkPolicies let it reach the pods of all nodes.
     pub is_master: bool,
@@ -109,15 +117,15 @@ fn remedy(error: &KernelError) -> &'static str {
     if !error.is_unsupported() && !error.is_missing() {
         return "";
     }
-    "; the kernel lacks a module: modprobe -a nf_tables nft_chain_nat nft_ct nft_fib_ipv4 \
-     nft_masq nft_nat nft_numgen nft_reject_ipv4 (after an upgrade of the kernel, reboot first)"
+    "; the kernel lacks a module: modprobe -a nf_tables nft_chain_nat nft_ct nft_fib_inet \
+     nft_masq nft_nat nft_numgen nft_reject_inet (after an upgrade of the kernel, reboot first)"
 }
 
 /// Checks that the kernel would take the proxy's table. Changes nothing, except that the kernel
 /// loads the modules for it. Blocks, and needs root.
 pub fn preflight() -> Result<(), Error> {
     let range = "192.0.2.0/24".parse().expect("a range");
-    let frontend = Frontend::new(Ipv4Addr::new(192, 0, 2, 1), Protocol::Tcp, 1);
+    let frontend = Frontend::new(IpAddr::from([192, 0, 2, 1]), Protocol::Tcp, 1);
     // A Service with session affinity needs every kind of expression.
     let service = Element::Service { frontend, count: 1, affinity: Some(1) };
 
@@ -139,10 +147,13 @@ pub async fn prepare(config: &Config) -> Result<(), Error> {
 #[tasks::boxed]
 pub async fn run(context: Context, config: Config, stop: CancellationToken) -> Result<(), Error> {
     let ranges = Ranges { cluster: config.cluster_cidr, service: config.service_cidr };
-    let route = routes::maintain(ranges.service, config.metric);
+    let added = watch::Sender::default();
+    let route = routes::maintain(ranges.service, added.subscribe(), config.metric);
+    let added_ranges = added.subscribe();
+
     let mut kernel = Kernel::open(&config.table, ranges).map_err(Error::Open)?;
     // At the node's address, the DNS server would resolve for the whole network.
-    kernel.writer.private = config.dns_server.filter(|at| !ranges.cluster.contains(*at.ip()));
+    kernel.writer.private = config.dns_server.filter(|at| !ranges.cluster.contains(at.ip()));
     let mut monitor =
         TableMonitor::open(&config.table).map_err(|error| Error::Open(error.into()))?;
 
@@ -167,7 +178,8 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
             () = stop.cancelled() => return Ok(()),
             _ = synced => {}
         }
-        write(&mut desired, &dirty, &mut kernel, &mut monitor, &instruments, &stop).await
+        write(&mut desired, &dirty, added_ranges, &mut kernel, &mut monitor, &instruments, &stop)
+            .await
     };
 
     // Services and pods both end on `stop`; a failure returns at once.
@@ -175,6 +187,7 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
         result = services => result,
         Err(error) = policies => Err(Error::Open(error)),
         never = report => match never {},
+        never = service_cidrs::follow(&context, ranges, &added) => match never {},
         Err(error) = route => Err(Error::Route(error)),
         () = async { pods.await; std::future::pending().await } => Ok(()),
     }
@@ -184,6 +197,7 @@ pub async fn run(context: Context, config: Config, stop: CancellationToken) -> R
 async fn write(
     desired: &mut DesiredState,
     dirty: &DirtySet,
+    mut added_ranges: watch::Receiver<AddedRanges>,
     kernel: &mut Kernel,
     monitor: &mut TableMonitor,
     instruments: &Instruments,
@@ -226,6 +240,10 @@ async fn write(
             () = dirty.wait() => {}
             () = tokio::time::sleep(RETRY), if full_sync => {}
             _ = port_retry.tick(), if desired.waits_for_port() => dirty.add(PORTS.to_owned()),
+            Ok(()) = added_ranges.changed() => {
+                let batch = kernel.writer.set_added_ranges(added_ranges.borrow().clone());
+                full_sync |= commit(&mut kernel.socket, batch).await.is_err();
+            }
             removed = monitor.removed(kernel.socket.as_ref()) => {
                 let removal = removed.map_err(|error| Error::Open(error.into()))?;
                 full_sync |= removal == Notified::Seen || !kernel.table_exists().await;
@@ -237,10 +255,10 @@ async fn write(
     }
 }
 
-/// Installs the route that sends the Service range through this node's rules.
+/// Installs the routes that send the Service ranges through this node's rules.
 #[tasks::boxed]
-pub async fn install_service_route(service: Cidr, metric: u32) -> io::Result<()> {
-    routes::install(service, metric).await
+pub async fn install_service_route(service: IpRanges, metric: u32) -> io::Result<()> {
+    routes::update(&Vec::from_iter(service.iter()), &[], metric).await
 }
 
 /// Removes a proxy's tables.

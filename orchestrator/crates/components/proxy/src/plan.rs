@@ -11,9 +11,9 @@
 //! ep    10.96.7.7 . tcp . 80 . 2    → 10.244.0.6 . 8080
 //! ```
 //!
-//! A node port is a key with the address 0.0.0.0, which stands for every address of the node. It
-//! has its own verdict map, keyed without the address. A pod's host port is a node port with that
-//! pod as its only endpoint.
+//! A node port is a key with the address 0.0.0.0 or `::`, which stands for the node's addresses of
+//! that family. It has its own verdict map, keyed without the address. A pod's host port is a node
+//! port with that pod as its only endpoint.
 //!
 //! With session affinity the chain first looks up the client's previous endpoint. One more element
 //! per endpoint shows whether that endpoint still exists.
@@ -23,19 +23,14 @@
 //! its Service has. A key without endpoints has no element at all: its packets meet the reject rule. They
 //! are dropped where only the traffic policy `Local` leaves none, so that clients try another node.
 //!
-//! A terminating endpoint is chosen only when no ready endpoint is left, and only while it is
-//! serving. Topology hints narrow the ready endpoints to those meant for this node or its zone.
-//!
-//! The external traffic policy `Local` binds clients outside the cluster only. Pods and the node
-//! itself get a second, *internal* frontend with the endpoints of all nodes.
-//!
 //! The kernel goes on sending a UDP flow where its first packet went, as long as the client sends. So the
 //! plan also knows which flows lead to an endpoint that is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use api::Cidr;
+use super::targets::{Refusal, Targets, desired_frontends};
+use api::{HasFamily as _, IpFamily, IpRange};
 use controller_runtime::visits;
 
 /// Transport protocols a Service can name, by their IP protocol numbers.
@@ -80,8 +75,8 @@ impl Protocol {
 /// The address, protocol and port that a client connects to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Frontend {
-    /// 0.0.0.0 for a node port.
-    pub(super) address: Ipv4Addr,
+    /// 0.0.0.0 or `::` for a node port.
+    pub(super) address: IpAddr,
     pub(super) protocol: Protocol,
     pub(super) port: u16,
     /// Whether the frontend is only for pods and the node itself. Such a frontend is looked up
@@ -92,7 +87,7 @@ pub(super) struct Frontend {
 /// The address and port of an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Backend {
-    pub(super) address: Ipv4Addr,
+    pub(super) address: IpAddr,
     pub(super) port: u16,
 }
 
@@ -100,13 +95,13 @@ pub(super) struct Backend {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct Service {
     /// The cluster IPs; none for headless and ExternalName Services.
-    pub(super) addresses: Vec<Ipv4Addr>,
+    pub(super) addresses: Vec<IpAddr>,
     /// The `externalIPs`.
-    pub(super) external: Vec<Ipv4Addr>,
+    pub(super) external: Vec<IpAddr>,
     /// The external frontends that the Service does not get, because the cluster needs them.
     pub(super) withheld: BTreeSet<Frontend>,
     /// The `loadBalancerSourceRanges`; `None` admits all clients.
-    pub(super) sources: Option<BTreeSet<Cidr>>,
+    pub(super) sources: Option<BTreeSet<IpRange>>,
     pub(super) ports: Vec<ServicePort>,
     /// `internalTrafficPolicy: Local`: only endpoints of this node.
     pub(super) local_only: bool,
@@ -114,6 +109,17 @@ pub(super) struct Service {
     pub(super) external_local_only: bool,
     /// The timeout of `ClientIP` session affinity, in seconds.
     pub(super) affinity: Option<u32>,
+}
+
+impl Service {
+    /// Removes the addresses of the families that are not wanted.
+    pub(super) fn retain_families(&mut self, is_wanted: impl Fn(IpFamily) -> bool) {
+        let of_ports =
+            self.ports.iter_mut().flat_map(|port| [&mut port.node_addresses, &mut port.balanced]);
+        for addresses in of_ports.chain([&mut self.addresses, &mut self.external]) {
+            addresses.retain(|address| is_wanted(address.family()));
+        }
+    }
 }
 
 /// One port of a Service; its name joins it to the ports of the slices.
@@ -124,10 +130,19 @@ pub(super) struct ServicePort {
     pub(super) port: u16,
     /// The port every node forwards, for Services that have one.
     pub(super) node_port: Option<u16>,
-    /// The only node address that forwards the node port; `None` for all.
-    pub(super) node_address: Option<Ipv4Addr>,
+    /// The node's addresses that forward the node port. An unspecified one stands for its family.
+    pub(super) node_addresses: Vec<IpAddr>,
     /// The addresses at which a load balancer has this port.
-    pub(super) balanced: Vec<Ipv4Addr>,
+    pub(super) balanced: Vec<IpAddr>,
+}
+
+impl ServicePort {
+    /// The frontends of the node port, if there is one.
+    pub(super) fn node_frontends(&self) -> impl Iterator<Item = Frontend> {
+        let addresses = self.node_addresses.iter();
+        addresses
+            .filter_map(|address| Some(Frontend::new(*address, self.protocol, self.node_port?)))
+    }
 }
 
 /// The fields of an EndpointSlice that the proxy uses.
@@ -140,7 +155,7 @@ pub(super) struct Slice {
 /// One endpoint of a slice.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Endpoint {
-    pub(super) address: Ipv4Addr,
+    pub(super) address: IpAddr,
     pub(super) ready: bool,
     pub(super) serving: bool,
     pub(super) terminating: bool,
@@ -154,7 +169,7 @@ pub(super) struct Endpoint {
 
 impl Endpoint {
     /// A ready endpoint on this node, without hints.
-    pub(super) fn local(address: Ipv4Addr) -> Self {
+    pub(super) fn local(address: IpAddr) -> Self {
         let ready = true;
         let serving = true;
         let terminating = false;
@@ -180,11 +195,27 @@ pub(super) enum Element {
     /// A frontend with source ranges: only admitted clients get through.
     Restricted(Frontend),
     /// A source range that a restricted frontend admits.
-    Admitted { frontend: Frontend, sources: Cidr },
+    Admitted { frontend: Frontend, sources: IpRange },
     /// A pod that may reach itself through a Service.
-    Hairpin(Ipv4Addr),
+    Hairpin(IpAddr),
     /// An endpoint on another machine. Its replies return here only if the client is masqueraded.
-    Remote(Ipv4Addr),
+    Remote(IpAddr),
+}
+
+impl Element {
+    /// The family of all addresses in the element.
+    pub(super) fn family(&self) -> IpFamily {
+        match self {
+            Self::Service { frontend, .. }
+            | Self::Endpoint { frontend, .. }
+            | Self::Sticky { frontend, .. }
+            | Self::Admitted { frontend, .. }
+            | Self::Closed(frontend)
+            | Self::Dropped(frontend)
+            | Self::Restricted(frontend) => frontend.family(),
+            Self::Hairpin(address) | Self::Remote(address) => address.family(),
+        }
+    }
 }
 
 /// What one transaction changes. Removals come first: an element that gets another value is removed
@@ -239,17 +270,10 @@ struct FrontendState {
     /// The backends, in the order of their indexes in the `ep` map.
     backends: Vec<Backend>,
     /// The addresses of the backends on other machines.
-    remote: BTreeSet<Ipv4Addr>,
+    remote: BTreeSet<IpAddr>,
     affinity: Option<u32>,
     refusal: Option<Refusal>,
-    sources: Option<BTreeSet<Cidr>>,
-}
-
-/// The verdict for a frontend without endpoints, if it needs an element for that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Refusal {
-    Reject,
-    Drop,
+    sources: Option<BTreeSet<IpRange>>,
 }
 
 /// The addresses of a UDP conntrack entry.
@@ -263,8 +287,12 @@ pub(super) struct Flow {
 
 impl Frontend {
     /// A frontend for all clients.
-    pub(super) fn new(address: Ipv4Addr, protocol: Protocol, port: u16) -> Self {
+    pub(super) fn new(address: IpAddr, protocol: Protocol, port: u16) -> Self {
         Self { address, protocol, port, internal: false }
+    }
+
+    pub(super) fn family(self) -> IpFamily {
+        self.address.family()
     }
 
     /// Whether the frontend stands for every address of the node.
@@ -338,8 +366,8 @@ impl Plan {
     }
 
     /// Whether a port of the node leads to endpoints.
-    pub(super) fn forwards(&self, protocol: Protocol, port: u16) -> bool {
-        self.frontends.contains_key(&Frontend::new(Ipv4Addr::UNSPECIFIED, protocol, port))
+    pub(super) fn forwards(&self, node_port: Frontend) -> bool {
+        self.frontends.contains_key(&node_port)
     }
 
     /// Whether the flow leads to a removed endpoint. `is_local` matches the node's addresses, and
@@ -347,13 +375,14 @@ impl Plan {
     pub(super) fn is_stale(
         &self,
         flow: &Flow,
-        is_local: impl Fn(Ipv4Addr) -> bool,
-        is_pod: impl Fn(Ipv4Addr) -> bool,
+        is_local: impl Fn(IpAddr) -> bool,
+        is_pod: impl Fn(IpAddr) -> bool,
     ) -> bool {
         let frontend = |address| Frontend::new(address, Protocol::Udp, flow.to.port);
         let mut serving = self.flows.get(&frontend(flow.to.address));
         if serving.is_none()
-            && let Some(at_node_port) = self.flows.get(&frontend(Ipv4Addr::UNSPECIFIED))
+            && let Some(at_node_port) =
+                self.flows.get(&frontend(flow.to.address.family().unspecified()))
             && is_local(flow.to.address)
         {
             serving = Some(at_node_port);
@@ -444,117 +473,6 @@ fn elements(frontend: Frontend, state: &FrontendState) -> impl Iterator<Item = E
         sources.iter().flatten().map(move |&sources| Element::Admitted { frontend, sources });
 
     verdict.into_iter().chain(numbered).chain(sticky).chain(restricted).chain(admitted)
-}
-
-/// The desired endpoints and options of a frontend.
-#[derive(Debug, Clone, Default)]
-struct Targets {
-    /// The backends for new connections.
-    backends: BTreeSet<Backend>,
-    remote: BTreeSet<Ipv4Addr>,
-    /// The backends that may keep their existing flows, regardless of the traffic policy.
-    serving: BTreeSet<Backend>,
-    refusal: Option<Refusal>,
-    sources: Option<BTreeSet<Cidr>>,
-}
-
-/// The frontends of a Service that need elements: those with endpoints or with a refusal, which
-/// external addresses without endpoints always have.
-fn desired_frontends(service: &Service, slices: &[Slice]) -> BTreeMap<Frontend, Targets> {
-    let mut frontends = BTreeMap::new();
-    for port in &service.ports {
-        let inside = select_endpoints(service.local_only, slices, port);
-        let outside = select_endpoints(service.external_local_only, slices, port);
-        // No other rule keeps packets to an external address from leaving the node.
-        let closed = if outside.backends.is_empty() { Some(Refusal::Reject) } else { None };
-        let external = Targets { refusal: outside.refusal.or(closed), ..outside.clone() };
-
-        let clusters = service.addresses.iter().map(|address| (*address, port.port, &inside));
-        let externals = service.external.iter().map(|address| (*address, port.port, &external));
-        let restricted = Targets { sources: service.sources.clone(), ..external.clone() };
-        let balanced = port.balanced.iter().map(|address| (*address, port.port, &restricted));
-        let at = port.node_address.unwrap_or(Ipv4Addr::UNSPECIFIED);
-        let nodes = port.node_port.map(|number| (at, number, &outside));
-
-        let mut add = |frontend, targets: &Targets| {
-            if !targets.backends.is_empty() || targets.refusal.is_some() {
-                frontends.insert(frontend, targets.clone());
-            }
-        };
-        for (address, number, targets) in clusters {
-            add(Frontend::new(address, port.protocol, number), targets);
-        }
-
-        // The external policy `Local` does not bind pods and the node itself.
-        let internal = if service.external_local_only {
-            Some(select_endpoints(false, slices, port))
-        } else {
-            None
-        };
-        for (address, number, targets) in externals.chain(balanced).chain(nodes) {
-            let frontend = Frontend::new(address, port.protocol, number);
-            if service.withheld.contains(&frontend) {
-                continue;
-            }
-            add(frontend, targets);
-            if let Some(targets) = &internal {
-                add(Frontend { internal: true, ..frontend }, targets);
-            }
-        }
-    }
-    frontends
-}
-
-/// The ready endpoints of a port; if there are none, the terminating endpoints that still serve.
-fn select_endpoints(local_only: bool, slices: &[Slice], port: &ServicePort) -> Targets {
-    let mut usable = Vec::new();
-    for slice in slices {
-        let is_this =
-            |named: &&ServicePort| named.name == port.name && named.protocol == port.protocol;
-        for target in slice.ports.iter().filter(is_this) {
-            let backend =
-                |endpoint: &Endpoint| Backend { address: endpoint.address, port: target.port };
-            usable.extend(slice.endpoints.iter().map(|endpoint| (backend(endpoint), endpoint)));
-        }
-    }
-
-    usable.retain(|(_, endpoint)| endpoint.ready || endpoint.serving);
-    let serving = usable.iter().map(|(backend, _)| *backend).collect();
-
-    usable.retain(|(_, endpoint)| endpoint.ready || endpoint.terminating);
-    let has_any_in_cluster = !usable.is_empty();
-    usable.retain(|(_, endpoint)| endpoint.local || !local_only);
-    if usable.iter().any(|(_, endpoint)| endpoint.ready) {
-        usable.retain(|(_, endpoint)| endpoint.ready);
-        if !local_only {
-            follow_hints(&mut usable);
-        }
-    }
-
-    Targets {
-        backends: usable.iter().map(|(backend, _)| *backend).collect(),
-        remote: usable
-            .iter()
-            .filter(|(_, endpoint)| !endpoint.local)
-            .map(|(_, endpoint)| endpoint.address)
-            .collect(),
-        serving,
-        refusal: if has_any_in_cluster && usable.is_empty() { Some(Refusal::Drop) } else { None },
-        sources: None,
-    }
-}
-
-/// Keeps the endpoints that are meant for this node, or else for its zone. Hints of one kind count
-/// only if every endpoint has them, and one of them applies.
-fn follow_hints(ready: &mut Vec<(Backend, &Endpoint)>) {
-    let kinds: [fn(&Endpoint) -> Option<bool>; 2] =
-        [|endpoint| endpoint.for_node, |endpoint| endpoint.for_zone];
-    for hint in kinds {
-        let hints = || ready.iter().map(|(_, endpoint)| hint(endpoint));
-        if hints().all(|hint| hint.is_some()) && hints().any(|hint| hint == Some(true)) {
-            return ready.retain(|(_, endpoint)| hint(endpoint) == Some(true));
-        }
-    }
 }
 
 /// Assigns each desired backend an index. Existing backends keep theirs where possible.

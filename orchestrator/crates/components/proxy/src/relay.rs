@@ -96,8 +96,7 @@ async fn relay(
     from: SocketAddr,
     masters: Vec<SocketAddr>,
 ) -> io::Result<()> {
-    let to = client.local_addr()?;
-    let header = format!("PROXY TCP4 {} {} {} {}\r\n", from.ip(), to.ip(), from.port(), to.port());
+    let header = header(from, client.local_addr()?);
     for address in masters {
         let Ok(Ok(mut master)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await else {
             continue;
@@ -118,4 +117,28 @@ async fn relay(
         };
     }
     Ok(())
+}
+
+/// The header of the PROXY protocol. A socket of both families shows IPv4 addresses as IPv6 ones.
+fn header(from: SocketAddr, to: SocketAddr) -> String {
+    let source = from.ip().to_canonical();
+    let destination = to.ip().to_canonical();
+    let protocol = if source.is_ipv4() { "TCP4" } else { "TCP6" };
+    format!("PROXY {protocol} {source} {destination} {} {}\r\n", from.port(), to.port())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_header_names_the_family_of_the_client() {
+        for (address, expected) in [
+            ("[::ffff:192.0.2.1]:80", "PROXY TCP4 192.0.2.1 192.0.2.1 80 80\r\n"),
+            ("[fd00::1]:80", "PROXY TCP6 fd00::1 fd00::1 80 80\r\n"),
+        ] {
+            let address = address.parse().expect("an address");
+            assert_eq!(header(address, address), expected);
+        }
+    }
 }

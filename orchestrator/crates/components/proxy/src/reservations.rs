@@ -8,9 +8,10 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
-use std::os::fd::OwnedFd;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6, TcpListener, UdpSocket};
+use std::os::fd::{AsRawFd as _, OwnedFd};
 
+use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn6, sockopt};
 use tokio::sync::watch;
 
 use super::ingress_ports::SHARE_PORTS;
@@ -22,6 +23,8 @@ use api::{Key, Object};
 use controller_runtime::exposure::ReservedPorts;
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, visits};
+
+const BACKLOG: i32 = 128;
 
 pub(super) type Port = (Protocol, u16);
 
@@ -35,8 +38,9 @@ pub(super) struct Reservations {
     granted: BTreeMap<String, Vec<Frontend>>,
     /// The sockets of load balancers. Several Services may ask for one port.
     sockets: BTreeMap<Frontend, Shared>,
-    forwarded: BTreeMap<u16, Option<OwnedFd>>,
-    address: Option<Ipv4Addr>,
+    forwarded: BTreeMap<u16, OwnedFd>,
+    addresses: Vec<IpAddr>,
+    has_ipv6: bool,
     /// The ports of the ingress proxies.
     taken: BTreeSet<u16>,
     cluster_ports: ClusterPorts,
@@ -58,8 +62,8 @@ pub(super) struct IngressPorts {
 }
 
 impl Reservations {
-    pub(super) fn new(cluster_ports: ClusterPorts) -> Self {
-        Self { cluster_ports, ..Self::default() }
+    pub(super) fn new(cluster_ports: ClusterPorts, has_ipv6: bool) -> Self {
+        Self { cluster_ports, has_ipv6, ..Self::default() }
     }
 
     /// Sets the ports that a Service needs, and returns whether they have changed.
@@ -73,15 +77,15 @@ impl Reservations {
     }
 
     /// Opens and closes sockets, and updates the `report` of the last sync. A load balancer gets all
-    /// its ports at `address`, or none.
+    /// its ports at all `addresses`, or none.
     pub(super) fn sync(
         &mut self,
-        address: Option<Ipv4Addr>,
+        addresses: &[IpAddr],
         ingress: &IngressPorts,
         report: &mut ReservedPorts,
     ) {
-        if address != self.address || ingress.taken != self.taken {
-            self.address = address;
+        if addresses != self.addresses || ingress.taken != self.taken {
+            self.addresses = addresses.to_vec();
             self.taken = ingress.taken.clone();
             self.pending.extend(self.wanted.keys().cloned());
         }
@@ -91,22 +95,21 @@ impl Reservations {
         self.sync_load_balancers(report);
         report.ingress.clear();
         for &port in &ingress.forwarded {
-            let socket = Frontend::new(Ipv4Addr::UNSPECIFIED, Protocol::Tcp, port);
-            match self.forwarded.remove(&port).map_or_else(|| bind(socket), Ok) {
+            let name = ReservedPorts::name(Protocol::Tcp.name(), port);
+            let open = || listen_everywhere(port, self.has_ipv6).map(OwnedFd::from);
+            match self.forwarded.remove(&port).map_or_else(open, Ok) {
                 Ok(held) => {
                     self.forwarded.insert(port, held);
-                    report.ingress.insert(name(&socket));
+                    report.ingress.insert(name);
                 }
-                Err(why) => {
-                    _ = report.refused.entry(name(&socket)).or_insert_with(|| why.to_string())
-                }
+                Err(why) => _ = report.refused.entry(name).or_insert_with(|| why.to_string()),
             }
         }
     }
 
     /// The sockets of the ports that lead to the ingress proxies.
     pub(super) fn forwarded(&self) -> impl Iterator<Item = (u16, &OwnedFd)> {
-        self.forwarded.iter().filter_map(|(port, socket)| Some((*port, socket.as_ref()?)))
+        self.forwarded.iter().map(|(port, socket)| (*port, socket))
     }
 
     /// Sockets are released last, so that a port which is still wanted is never free.
@@ -116,11 +119,10 @@ impl Reservations {
         visits::add(self.pending.len());
         for service in std::mem::take(&mut self.pending) {
             released.extend(self.granted.remove(&service).into_iter().flatten());
-            let Some((address, ports)) = self.address.zip(self.wanted.get(&service)) else {
-                continue;
-            };
-            let at = |&(protocol, port): &Port| Frontend::new(address, protocol, port);
-            let sockets = Vec::from_iter(ports.iter().map(at));
+            let Some(ports) = self.wanted.get(&service) else { continue };
+            let sockets = Vec::from_iter(ports.iter().flat_map(|&(protocol, port)| {
+                self.addresses.iter().map(move |address| Frontend::new(*address, protocol, port))
+            }));
             let mut numbered = sockets.iter().enumerate();
             if let Some((nth, why)) =
                 numbered.find_map(|(nth, port)| Some((nth, self.open(*port).err()?)))
@@ -179,6 +181,23 @@ fn bind(Frontend { address, protocol, port, .. }: Frontend) -> io::Result<Option
     })
 }
 
+/// Listens at all IPv4 addresses of the node, and in a cluster with IPv6 at all others too.
+pub(super) fn listen_everywhere(port: u16, has_ipv6: bool) -> io::Result<TcpListener> {
+    if !has_ipv6 {
+        return TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+    }
+
+    // With `TcpListener::bind`, the host's `bindv6only` would decide whether IPv4 is served.
+    let fd = socket::socket(AddressFamily::Inet6, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
+    socket::setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
+    socket::setsockopt(&fd, sockopt::ReuseAddr, &true)?;
+
+    let address = SockaddrIn6::from(SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0));
+    socket::bind(fd.as_raw_fd(), &address)?;
+    socket::listen(&fd, Backlog::new(BACKLOG)?)?;
+    Ok(fd.into())
+}
+
 /// Writes each new result into the Node, unless it is there already.
 pub(super) async fn report(
     api: Api,
@@ -208,7 +227,7 @@ pub(super) async fn report(
 mod tests {
     use super::*;
 
-    const HERE: Option<Ipv4Addr> = Some(Ipv4Addr::LOCALHOST);
+    const HERE: &[IpAddr] = &[IpAddr::V4(Ipv4Addr::LOCALHOST)];
 
     fn program() -> (TcpListener, u16) {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -243,15 +262,15 @@ mod tests {
         for size in [100, 1000] {
             let (mut reservations, mut report) =
                 (Reservations::default(), ReservedPorts::default());
-            let mut change = |address, service: &str, port: Option<u16>| {
+            let mut change = |addresses: &[IpAddr], service: &str, port: Option<u16>| {
                 let before = visits::total();
                 reservations
                     .want(service, Vec::from_iter(port.map(|number| (Protocol::Sctp, number))));
-                reservations.sync(address, &IngressPorts::default(), &mut report);
+                reservations.sync(addresses, &IngressPorts::default(), &mut report);
                 (visits::total() - before, report.load_balancers.contains("SCTP/7"))
             };
             (0..size).for_each(|port| _ = change(HERE, &port.to_string(), Some(port)));
-            let moved = Some(Ipv4Addr::new(127, 0, 0, 2));
+            let moved = &[IpAddr::from([127, 0, 0, 2]), Ipv6Addr::LOCALHOST.into()];
             assert_eq!(change(moved, "7", Some(7)), (size.into(), true));
             assert_eq!(change(moved, "twin", Some(7)), (1, true));
             assert_eq!(change(moved, "7", None), (1, true));

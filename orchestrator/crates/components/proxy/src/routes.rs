@@ -1,23 +1,27 @@
-//! The route to the Service range, by route netlink.
+//! The routes to the Service ranges, by route netlink.
 //!
-//! The route points at the loopback device. A `connect` on the node needs a route before it sends
+//! Each route points at the loopback device. A `connect` on the node needs a route before it sends
 //! any packet. The node may have no default route, and if it has, packets that match no Service
 //! must not reach the gateway. Translated packets are routed again; the rest are rejected before
 //! they reach the device.
 //!
-//! The route's metric identifies its cluster on this machine.
+//! A route's metric identifies its cluster on this machine.
 
 use std::convert::Infallible;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
+use nix::libc::ESRCH;
+use rtnetlink::Error::NetlinkError;
 use rtnetlink::RouteMessageBuilder;
-use rtnetlink::packet_route::route::{RouteProtocol, RouteScope};
+use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol, RouteScope};
+use tokio::sync::watch;
 
 use super::RETRY;
 use super::guard::RouteMonitor;
-use api::Cidr;
+use super::service_cidrs::AddedRanges;
+use api::{IpRange, IpRanges};
 
 /// Above the numbers that routing daemons have taken.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(201);
@@ -25,32 +29,65 @@ pub(super) const LOOPBACK_INDEX: u32 = 1;
 /// Routes are often deleted in bursts; the route is added again at most this often.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Adds the route again whenever another program may have deleted it.
-pub(super) async fn maintain(service: Cidr, metric: u32) -> io::Result<Infallible> {
-    let mut monitor = RouteMonitor::open()?;
+/// Sets the routes whenever the ranges change, or another program may have deleted a route.
+pub(super) async fn maintain(
+    service: IpRanges,
+    mut added: watch::Receiver<AddedRanges>,
+    metric: u32,
+) -> io::Result<Infallible> {
+    let mut monitor = RouteMonitor::open(service.families())?;
+    // The ranges that may have a route, also from an attempt that failed halfway.
+    let mut routed = Vec::new();
     loop {
-        while let Err(error) = install(service, metric).await {
+        let wanted = Vec::from_iter(service.iter().chain(added.borrow_and_update().clone()));
+        routed.retain(|range| !wanted.contains(range));
+        if let Err(error) = update(&wanted, &routed, metric).await {
             tasks::retrying!("cannot set the route of the Service range", error, RETRY);
+            routed.extend(wanted);
             tokio::time::sleep(RETRY).await;
+            continue;
         }
+        routed = wanted;
+
         tokio::time::sleep(PAUSE).await;
-        monitor.removed().await?;
+        tokio::select! {
+            removed = monitor.removed() => removed?,
+            Ok(()) = added.changed() => {}
+        }
     }
 }
 
-/// Adds the route, replacing that of an earlier run.
-pub(super) async fn install(service: Cidr, metric: u32) -> io::Result<()> {
-    let route = RouteMessageBuilder::<Ipv4Addr>::new()
-        .destination_prefix(service.network(), service.prefix_length())
+/// Adds the `wanted` routes, replacing those of an earlier run, and deletes the `stale` ones.
+pub(super) async fn update(wanted: &[IpRange], stale: &[IpRange], metric: u32) -> io::Result<()> {
+    let (connection, handle, _) = rtnetlink::new_connection()?;
+    let requests = async {
+        for range in wanted {
+            let request = handle.route().add(route(*range, metric)?).replace();
+            request.execute().await.map_err(io::Error::other)?;
+        }
+        for range in stale {
+            match handle.route().del(route(*range, metric)?).execute().await {
+                Err(NetlinkError(error)) if error.raw_code() == -ESRCH => {}
+                deleted => deleted.map_err(io::Error::other)?,
+            }
+        }
+        Ok(())
+    };
+
+    // The requests and the connection that carries them end together.
+    tokio::select! {
+        result = requests => result,
+        () = connection => Err(io::Error::other("the route socket closed")),
+    }
+}
+
+fn route(range: IpRange, metric: u32) -> io::Result<RouteMessage> {
+    let route = RouteMessageBuilder::<IpAddr>::new()
+        .destination_prefix(range.network(), range.prefix_length())
+        .map_err(io::Error::other)?
         .output_interface(LOOPBACK_INDEX)
         .scope(RouteScope::Link)
         .protocol(PROTOCOL)
-        .priority(metric)
-        .build();
-    // The request and the connection that carries it end together.
-    let (connection, handle, _) = rtnetlink::new_connection()?;
-    tokio::select! {
-        added = handle.route().add(route).replace().execute() => added.map_err(io::Error::other),
-        () = connection => Err(io::Error::other("the route socket closed")),
-    }
+        .priority(metric);
+    Ok(route.build())
 }

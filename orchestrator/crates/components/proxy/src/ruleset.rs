@@ -3,7 +3,7 @@
 //! As `nft` would print it, for a cluster range 10.244.0.0/16 and a Service range 10.96.0.0/12:
 //!
 //! ```text
-//! table ip orchestrator-… {
+//! table inet orchestrator-… {
 //!   map svc { type ipv4_addr . inet_proto . inet_service : verdict }
 //!   map ports { type inet_proto . inet_service : verdict }
 //!   map ep { type ipv4_addr . inet_proto . inet_service . mark : ipv4_addr . inet_service }
@@ -38,17 +38,22 @@
 //!   chain clamp { type filter hook forward priority mangle
 //!     ip saddr 10.244.0.0/16 tcp flags syn tcp option maxseg size set rt mtu
 //!     the same for ip daddr }
-//!   chain forward { type filter hook forward priority filter
+//!   chain unserved { for the Service range, and those that ServiceCIDRs add:
 //!     ip daddr 10.96.0.0/12 meta l4proto tcp reject with tcp reset
-//!     ip daddr 10.96.0.0/12 reject
-//!     ip daddr . meta l4proto . th dport @closed, the same two }
+//!     ip daddr 10.96.0.0/12 reject }
+//!   chain forward { type filter hook forward priority filter
+//!     jump unserved
+//!     ip daddr . meta l4proto . th dport @closed, the same two rejects }
 //!   chain local { type filter hook output priority filter
-//!     the same four rules }
+//!     the same three rules }
 //!   chain input { type filter hook input priority filter
 //!     to the DNS server at the node's address: drop, unless from a pod or a node
 //!     the last two }
 //! }
 //! ```
+//!
+//! Each of the cluster's families has its own sets, dispatch chains and `sources` (for IPv6 `svc6`,
+//! `c3-v6` and so on), and its own rules in the other chains.
 //!
 //! The chains `cN` and `nN` serve every Service with `N` endpoints, so a Service costs elements only;
 //! `nN` is for node ports, whose keys hold no address. The drawn number is part of the key (shown as
@@ -72,25 +77,31 @@
 //! VPN does that came up after the pod, also where ICMP is dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::SocketAddr;
 
 use linux::nftables::Address::{Destination, Source};
 use linux::nftables::ChainType::{Filter, Nat};
 use linux::nftables::Operator::{Is, IsNot};
 use linux::nftables::{
-    self, Batch, Data, FAMILY_IPV4, Hook, Request, Rule, SetKind, Side, Verdict, priority,
+    self, Batch, Data, DataType, FAMILY_INET, Hook, Request, Rule, SetKind, Side, TCP, UDP,
+    Verdict, address_registers, name_for, priority,
 };
 
-use api::Cidr;
+use api::ip::octets;
+use api::{HasFamily as _, IpFamily, IpRange, IpRanges};
 
-use super::plan::{Backend, Changes, Element, Frontend, Protocol};
+use super::plan::{Backend, Changes, Element, Frontend};
 use super::rules::{
-    CLIENT, DATA, FRONTEND, KEY, NUMBER, frontend_in, frontend_key, load_frontend, rule,
+    KEY, addresses_in, frontend_fields, frontend_in, frontend_key, frontend_registers,
+    load_frontend, port_key, rule,
 };
+use super::service_cidrs::AddedRanges;
 
 /// A few unused dispatch chains are kept, so that a pod that comes and goes changes elements only.
 pub(super) const UNUSED_CHAINS_MAX: usize = 8;
 
+const CHAIN_SOURCES: &str = "sources";
+const CHAIN_UNSERVED: &str = "unserved";
 const MAP_CLIENTS: &str = "clients";
 const SET_CLOSED: &str = "closed";
 const SET_RESTRICTED: &str = "restricted";
@@ -129,8 +140,8 @@ const CLIENTS_MAX: u32 = 1 << 16;
 /// The pod and Service ranges that the rules match.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ranges {
-    pub(super) cluster: Cidr,
-    pub(super) service: Cidr,
+    pub(super) cluster: IpRanges,
+    pub(super) service: IpRanges,
 }
 
 /// Builds transactions, and tracks which dispatch chains exist.
@@ -138,14 +149,16 @@ pub(super) struct Ranges {
 pub(super) struct Writer {
     table: String,
     ranges: Ranges,
+    added: AddedRanges,
     /// A socket of this node that only pods and nodes may reach.
-    pub(super) private: Option<SocketAddrV4>,
+    pub(super) private: Option<SocketAddr>,
     chains: Chains,
 }
 
 /// The parameters of a chain that picks an endpoint: `cN` or `nN`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct DispatchChain {
+    family: IpFamily,
     node_port: bool,
     internal: bool,
     count: u32,
@@ -155,7 +168,13 @@ struct DispatchChain {
 
 impl DispatchChain {
     fn new(frontend: Frontend, count: u32, affinity: Option<u32>) -> Self {
-        Self { node_port: frontend.is_node_port(), internal: frontend.internal, count, affinity }
+        Self {
+            family: frontend.family(),
+            node_port: frontend.is_node_port(),
+            internal: frontend.internal,
+            count,
+            affinity,
+        }
     }
 
     /// The chain that an element leads to.
@@ -168,21 +187,31 @@ impl DispatchChain {
         let kind = if self.node_port { 'n' } else { 'c' };
         let affinity = self.affinity.map(|seconds| format!("-{seconds}")).unwrap_or_default();
         let internal = if self.internal { "-internal" } else { "" };
-        format!("{kind}{}{affinity}{internal}", self.count)
+        name_for(self.family, &format!("{kind}{}{affinity}{internal}", self.count))
     }
 }
 
 impl Writer {
     pub(super) fn new(table: &str, ranges: Ranges) -> Self {
-        Self { table: table.to_owned(), ranges, private: None, chains: Chains::default() }
+        Self {
+            table: table.to_owned(),
+            ranges,
+            added: AddedRanges::new(),
+            private: None,
+            chains: Chains::default(),
+        }
     }
 
     /// Replaces the table, elements and all, in one step: nothing is ever missing in between.
     pub(super) fn replace(&mut self, elements: &[Element]) -> Batch<'_> {
-        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        let mut batch = Batch::new(FAMILY_INET, &self.table);
         batch.reset_table();
-        declare_sets(&mut batch);
-        self.declare_chains(&mut batch);
+        declare_shared_chains(&mut batch);
+        self.reject_unserved(&mut batch);
+        self.guard_private_socket(&mut batch);
+        for pods in self.ranges.cluster.iter() {
+            declare_family(&mut batch, pods);
+        }
 
         self.chains = Chains::default();
         self.chains.acquire(&mut batch, elements);
@@ -192,14 +221,14 @@ impl Writer {
 
     /// A request that fails if the table does not exist.
     pub(super) fn query_table(&self) -> Request {
-        Request::get_table(&self.table)
+        Request::get_table(FAMILY_INET, &self.table)
     }
 
     /// The transaction that applies `changes`.
     pub(super) fn change(&mut self, changes: &Changes) -> Request {
-        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        let mut batch = Batch::new(FAMILY_INET, &self.table);
         for (set, elements) in by_set(&changes.remove) {
-            batch.delete_elements(set, elements.into_iter().map(encode));
+            batch.delete_elements(&set, elements.into_iter().map(encode));
         }
 
         // A chain must exist before an element leads to it, and can go only when none does.
@@ -209,86 +238,128 @@ impl Writer {
         batch.finish()
     }
 
-    /// Adds the fixed chains, which the head of this file shows.
-    fn declare_chains(&self, batch: &mut Batch<'_>) {
-        let Ranges { cluster, service } = self.ranges;
-        declare_sources(batch);
-        self.declare_dispatch(batch, "prerouting", Hook::Prerouting);
-        self.declare_dispatch(batch, "output", Hook::Output);
-        self.declare_masquerade(batch);
+    /// The transaction that changes the ranges which ServiceCIDRs add.
+    pub(super) fn set_added_ranges(&mut self, added: AddedRanges) -> Request {
+        self.added = added;
+        let mut batch = Batch::new(FAMILY_INET, &self.table);
+        batch.flush_chain(CHAIN_UNSERVED);
+        self.reject_unserved(&mut batch);
+        batch.finish()
+    }
 
-        let drop_from_outside = &rule().loopback(Side::In, IsNot).verdict(Verdict::Drop);
-        batch.add_base_chain("loopback", Filter, Hook::Prerouting, priority::RAW);
-        let to_loopback = rule().range(Destination, Is, loopback());
-        batch.add_rule("loopback", to_loopback.and(drop_from_outside));
-
-        batch.add_base_chain("clamp", Filter, Hook::Forward, priority::MANGLE);
-        for pod in [Source, Destination] {
-            batch.add_rule("clamp", rule().range(pod, Is, cluster).clamp_segment_size());
-        }
-
-        for (name, hook) in [("forward", Hook::Forward), ("local", Hook::Output)] {
-            batch.add_base_chain(name, Filter, hook, priority::FILTER);
-            reject(batch, name, rule().range(Destination, Is, service));
-        }
-
-        batch.add_base_chain("input", Filter, Hook::Input, priority::FILTER);
-        if let Some(socket) = self.private {
-            let address = socket.ip().octets();
-            let port = socket.port().to_be_bytes();
-            let to_socket =
-                load_frontend().between(KEY, &address, &address).between(KEY + 2, &port, &port);
-            let from_no_pod = rule().range(Source, IsNot, cluster).and(&to_socket);
-            let from_node = from_no_pod.clone().marked(FROM_NODE_MARK);
-            batch.add_rule("input", from_node.verdict(Verdict::Accept));
-            batch.add_rule("input", from_no_pod.and(drop_from_outside));
-        }
-
-        for name in ["forward", "local", "input"] {
-            reject(batch, name, rule().new_connection().and(&frontend_in(SET_CLOSED)));
+    fn reject_unserved(&self, batch: &mut Batch<'_>) {
+        for range in self.ranges.service.iter().chain(self.added.iter().copied()) {
+            reject(batch, CHAIN_UNSERVED, rule().range(Destination, Is, range));
         }
     }
 
-    /// The lookups of a frontend: by its address before the node ports, and internal ones first.
-    fn declare_dispatch(&self, batch: &mut Batch<'_>, chain: &str, hook: Hook) {
-        batch.add_base_chain(chain, Nat, hook, priority::DESTINATION_NAT);
-        batch.add_rule(chain, frontend_in(SET_RESTRICTED).verdict(Verdict::Jump("sources".into())));
+    fn guard_private_socket(&self, batch: &mut Batch<'_>) {
+        let Some(socket) = self.private else { return };
+        let mut from_no_pod = rule().address(Destination, socket.ip());
+        if let Some(pods) = self.ranges.cluster.get(socket.ip().family()) {
+            from_no_pod = from_no_pod.range(Source, IsNot, pods);
+        }
 
-        let from_inside = match hook {
-            Hook::Prerouting => rule().range(Source, Is, self.ranges.cluster),
-            _ => rule(),
-        };
-        let internal = Dispatch::of(true);
-        let external = Dispatch::of(false);
-
-        let by_address = |map| load_frontend().verdict_map(map, KEY);
-        batch.add_rule(chain, from_inside.clone().and(&by_address(internal.services)));
-        batch.add_rule(chain, by_address(external.services));
-
-        let by_port =
-            |map| rule().local_destination().load_protocol_and_port(KEY).verdict_map(map, KEY);
-        batch.add_rule(chain, from_inside.and(&by_port(internal.ports)));
-        batch.add_rule(chain, by_port(external.ports));
-    }
-
-    fn declare_masquerade(&self, batch: &mut Batch<'_>) {
-        let pods = self.ranges.cluster;
-        // Between the two chains, the pod network exempts a federation's pods from masquerading.
-        batch.add_base_chain("hairpins", Nat, Hook::Postrouting, priority::SOURCE_NAT - 2);
-        batch.add_base_chain("postrouting", Nat, Hook::Postrouting, priority::SOURCE_NAT);
-
-        batch.add_rule("hairpins", rule().in_set(&[Source, Destination], SET_HAIRPIN).masquerade());
-        for packets in [
-            rule().range(Source, Is, loopback()),
-            rule().range(Source, Is, pods).range(Destination, IsNot, pods),
-            rule().translated(Is).range(Source, IsNot, pods).in_set(&[Destination], SET_REMOTE),
-        ] {
-            batch.add_rule("postrouting", packets.loopback(Side::Out, IsNot).masquerade());
+        for protocol in [TCP, UDP] {
+            let packets = || from_no_pod.clone().destination_port(protocol, socket.port());
+            batch.add_rule("input", packets().marked(FROM_NODE_MARK).verdict(Verdict::Accept));
+            batch.add_rule("input", packets().loopback(Side::In, IsNot).verdict(Verdict::Drop));
         }
     }
 }
 
-fn loopback() -> Cidr {
+/// Adds the chains that hold rules of both families.
+fn declare_shared_chains(batch: &mut Batch<'_>) {
+    batch.add_base_chain("prerouting", Nat, Hook::Prerouting, priority::DESTINATION_NAT);
+    batch.add_base_chain("output", Nat, Hook::Output, priority::DESTINATION_NAT);
+    // Between these two chains, the pod network exempts a federation's pods from masquerading.
+    batch.add_base_chain("hairpins", Nat, Hook::Postrouting, priority::SOURCE_NAT - 2);
+    batch.add_base_chain("postrouting", Nat, Hook::Postrouting, priority::SOURCE_NAT);
+    batch.add_base_chain("clamp", Filter, Hook::Forward, priority::MANGLE);
+    batch.add_base_chain("input", Filter, Hook::Input, priority::FILTER);
+
+    batch.add_chain(CHAIN_UNSERVED);
+    for (name, hook) in [("forward", Hook::Forward), ("local", Hook::Output)] {
+        batch.add_base_chain(name, Filter, hook, priority::FILTER);
+        batch.add_rule(name, rule().verdict(Verdict::Jump(CHAIN_UNSERVED.into())));
+    }
+}
+
+/// Adds the sets and the fixed rules for the family of this pod range.
+fn declare_family(batch: &mut Batch<'_>, pods: IpRange) {
+    let family = pods.family();
+    declare_sets(batch, family);
+    declare_sources(batch, family);
+    declare_loopback(batch, family);
+    declare_dispatch(batch, family, "prerouting", rule().range(Source, Is, pods));
+    declare_dispatch(batch, family, "output", rule());
+    declare_masquerade(batch, pods);
+
+    for pod in [Source, Destination] {
+        batch.add_rule("clamp", rule().range(pod, Is, pods).clamp_segment_size());
+    }
+    for name in ["forward", "local", "input"] {
+        reject(batch, name, rule().new_connection().and(&frontend_in(family, SET_CLOSED)));
+    }
+}
+
+/// Adds the rules around the loopback device, which the kernel treats differently in each family.
+fn declare_loopback(batch: &mut Batch<'_>, family: IpFamily) {
+    match family {
+        IpFamily::V4 => {
+            let leaving = rule().range(Source, Is, loopback()).loopback(Side::Out, IsNot);
+            batch.add_rule("postrouting", leaving.masquerade());
+
+            let entering = rule().range(Destination, Is, loopback()).loopback(Side::In, IsNot);
+            batch.add_base_chain("loopback", Filter, Hook::Prerouting, priority::RAW);
+            batch.add_rule("loopback", entering.verdict(Verdict::Drop));
+        }
+        IpFamily::V6 => {
+            // IPv6 has no `route_localnet`, so no pod can answer `::1`. Without translation, a
+            // client of `localhost` is refused at once, and tries 127.0.0.1.
+            let from_loopback = rule().address(Source, family.loopback());
+            batch.add_rule("output", from_loopback.verdict(Verdict::Accept));
+
+            // An IPv6 route to the loopback device discards packets before the forward hook.
+            let check = rule().family(family).verdict(Verdict::Jump(CHAIN_UNSERVED.into()));
+            batch.add_base_chain("received", Filter, Hook::Prerouting, priority::FILTER);
+            batch.add_rule("received", check);
+        }
+    }
+}
+
+/// The lookups of a frontend: by its address before the node ports, and internal ones first.
+fn declare_dispatch(batch: &mut Batch<'_>, family: IpFamily, chain: &str, from_inside: Rule) {
+    let check_source = Verdict::Jump(name_for(family, CHAIN_SOURCES));
+    batch.add_rule(chain, frontend_in(family, SET_RESTRICTED).verdict(check_source));
+
+    let internal = Dispatch::of(true);
+    let external = Dispatch::of(false);
+
+    let by_address = |map| load_frontend(family, KEY).verdict_map(&name_for(family, map), KEY);
+    batch.add_rule(chain, from_inside.clone().and(&by_address(internal.services)));
+    batch.add_rule(chain, by_address(external.services));
+
+    let local_port = rule().family(family).local_destination().load_protocol_and_port(KEY);
+    let by_port = |map| local_port.clone().verdict_map(&name_for(family, map), KEY);
+    batch.add_rule(chain, from_inside.and(&by_port(internal.ports)));
+    batch.add_rule(chain, by_port(external.ports));
+}
+
+fn declare_masquerade(batch: &mut Batch<'_>, pods: IpRange) {
+    let to_itself = addresses_in(pods.family(), &[Source, Destination], SET_HAIRPIN);
+    batch.add_rule("hairpins", to_itself.masquerade());
+
+    let to_remote = addresses_in(pods.family(), &[Destination], SET_REMOTE);
+    for packets in [
+        rule().range(Source, Is, pods).range(Destination, IsNot, pods),
+        rule().translated(Is).range(Source, IsNot, pods).and(&to_remote),
+    ] {
+        batch.add_rule("postrouting", packets.loopback(Side::Out, IsNot).masquerade());
+    }
+}
+
+fn loopback() -> IpRange {
     "127.0.0.0/8".parse().expect("a range")
 }
 
@@ -300,13 +371,17 @@ fn reject(batch: &mut Batch<'_>, chain: &str, packets: Rule) {
 
 /// Drops clients outside a load balancer's source ranges. A lookup for each prefix length lets a plain
 /// hash set hold ranges that overlap.
-fn declare_sources(batch: &mut Batch<'_>) {
-    batch.add_chain("sources");
-    for prefix_length in (0..=32).rev() {
-        let key = load_frontend().load_source_range(prefix_length, NUMBER);
-        batch.add_rule("sources", key.lookup(SET_ADMITTED, KEY).verdict(Verdict::Return));
+fn declare_sources(batch: &mut Batch<'_>, family: IpFamily) {
+    let chain = name_for(family, CHAIN_SOURCES);
+    let admitted = name_for(family, SET_ADMITTED);
+    let range = KEY + frontend_registers(family);
+
+    batch.add_chain(&chain);
+    for prefix_length in (0..=family.bits()).rev() {
+        let key = load_frontend(family, KEY).load_source_range(family, prefix_length, range);
+        batch.add_rule(&chain, key.lookup(&admitted, KEY).verdict(Verdict::Return));
     }
-    batch.add_rule("sources", rule().verdict(Verdict::Drop));
+    batch.add_rule(&chain, rule().verdict(Verdict::Drop));
 }
 
 /// The dispatch chains in the table.
@@ -349,79 +424,96 @@ impl Chains {
 
 /// Removes the table, if it is there.
 pub(super) fn remove(table: &str) -> Request {
-    let mut batch = Batch::new(FAMILY_IPV4, table);
+    let mut batch = Batch::new(FAMILY_INET, table);
     batch.delete_table();
     batch.finish()
 }
 
 /// A request for a node port's element, which fails if there is none.
-pub(super) fn query_node_port(table: &str, protocol: Protocol, port: u16) -> Request {
-    let frontend = Frontend::new(Ipv4Addr::UNSPECIFIED, protocol, port);
-    Request::get_element(table, Dispatch::of(false).ports, &dispatch_key(frontend))
+pub(super) fn query_node_port(table: &nftables::dump::Table, node_port: Frontend) -> Request {
+    let set = name_for(node_port.family(), Dispatch::of(false).ports);
+    Request::get_element(table.family, &table.name, &set, &port_key(node_port))
 }
 
-fn declare_sets(batch: &mut Batch<'_>) {
-    use linux::nftables::DataType::{Ipv4, Mark, Port, Protocol};
-    let endpoint = &[Ipv4, Port];
+fn declare_sets(batch: &mut Batch<'_>, family: IpFamily) {
+    use DataType::{Mark, Port, Protocol};
+    let mut add = |name, key: &[DataType], kind| batch.add_set(&name_for(family, name), key, kind);
+    let address = DataType::address(family);
+    let frontend = &frontend_fields(family);
+    let endpoint = &[address, Port];
+
     for sets in [Dispatch::of(false), Dispatch::of(true)] {
-        batch.add_set(sets.services, FRONTEND, SetKind::VerdictMap);
-        batch.add_set(sets.ports, &[Protocol, Port], SetKind::VerdictMap);
-        batch.add_set(sets.endpoints, &[Ipv4, Protocol, Port, Mark], SetKind::Map(endpoint));
-        batch.add_set(sets.sticky, &[Ipv4, Protocol, Port, Ipv4, Port], SetKind::Plain);
+        add(sets.services, frontend, SetKind::VerdictMap);
+        add(sets.ports, &[Protocol, Port], SetKind::VerdictMap);
+        add(sets.endpoints, &[address, Protocol, Port, Mark], SetKind::Map(endpoint));
+        add(sets.sticky, &[address, Protocol, Port, address, Port], SetKind::Plain);
     }
 
-    batch.add_set(SET_REMOTE, &[Ipv4], SetKind::Plain);
-    batch.add_set(SET_HAIRPIN, &[Ipv4, Ipv4], SetKind::Plain);
-    batch.add_set(SET_CLOSED, FRONTEND, SetKind::Plain);
-    batch.add_set(SET_RESTRICTED, FRONTEND, SetKind::Plain);
-    batch.add_set(SET_ADMITTED, &[Ipv4, Protocol, Port, Ipv4, Ipv4], SetKind::Plain);
+    add(SET_REMOTE, &[address], SetKind::Plain);
+    add(SET_HAIRPIN, &[address, address], SetKind::Plain);
+    add(SET_CLOSED, frontend, SetKind::Plain);
+    add(SET_RESTRICTED, frontend, SetKind::Plain);
+    add(SET_ADMITTED, &[address, Protocol, Port, address, address], SetKind::Plain);
     let clients = SetKind::DynamicMap { value: endpoint, size: CLIENTS_MAX };
-    batch.add_set(MAP_CLIENTS, &[Ipv4, Ipv4, Protocol, Port], clients);
+    add(MAP_CLIENTS, &[address, address, Protocol, Port], clients);
 }
 
 /// Adds a chain that picks a random endpoint, or with session affinity the client's previous one.
 fn declare_dispatch_chain(batch: &mut Batch<'_>, dispatch: DispatchChain) {
     let name = dispatch.name();
+    let family = dispatch.family;
     let sets = Dispatch::of(dispatch.internal);
+    let [endpoints, sticky, clients] =
+        [sets.endpoints, sets.sticky, MAP_CLIENTS].map(|set| name_for(family, set));
+
+    // The keys overlap in the registers: the client, the frontend, then an index or an endpoint.
+    // With the endpoint that an index leads to, IPv6 fills all 16.
+    let client = KEY;
+    let key = client + address_registers(family);
+    let number = key + frontend_registers(family);
+    let data = number + 1;
+
     let frontend = match dispatch.node_port {
-        true => rule().load_constant(&[0; 4], KEY).load_protocol_and_port(KEY + 1),
-        false => load_frontend(),
+        true => rule()
+            .load_constant(&octets(family.unspecified()), key)
+            .load_protocol_and_port(key + address_registers(family)),
+        false => load_frontend(family, key),
     };
-    let pick = rule().load_random(dispatch.count, NUMBER).load_mapped(sets.endpoints, KEY, DATA);
+    let pick = rule().load_random(dispatch.count, number).load_mapped(&endpoints, key, data);
     batch.add_chain(&name);
 
     if let Some(seconds) = dispatch.affinity {
-        let client = || rule().load_address(Source, CLIENT).and(&frontend);
-        let known = client()
-            .load_mapped(MAP_CLIENTS, CLIENT, NUMBER)
-            .lookup(sets.sticky, KEY)
-            .update_element(MAP_CLIENTS, CLIENT, NUMBER, seconds);
-        batch.add_rule(&name, known.dnat(NUMBER));
+        let load_client = || rule().load_address(family, Source, client).and(&frontend);
+        let known = load_client()
+            .load_mapped(&clients, client, number)
+            .lookup(&sticky, key)
+            .update_element(&clients, client, number, seconds);
+        batch.add_rule(&name, known.dnat(family, number));
 
         // Delete first: an update alone would keep the client's old endpoint.
-        let new = client()
+        let new = load_client()
             .and(&pick)
-            .delete_element(MAP_CLIENTS, CLIENT, DATA, seconds)
-            .update_element(MAP_CLIENTS, CLIENT, DATA, seconds);
-        batch.add_rule(&name, new.dnat(DATA));
+            .delete_element(&clients, client, data, seconds)
+            .update_element(&clients, client, data, seconds);
+        batch.add_rule(&name, new.dnat(family, data));
     }
 
     // With affinity, this rule is for the clients that do not fit into the map.
-    batch.add_rule(&name, frontend.and(&pick).dnat(DATA));
+    batch.add_rule(&name, frontend.and(&pick).dnat(family, data));
 }
 
 fn add_elements(batch: &mut Batch<'_>, elements: &[Element]) {
     for (set, elements) in by_set(elements) {
-        batch.add_elements(set, elements.into_iter().map(encode));
+        batch.add_elements(&set, elements.into_iter().map(encode));
     }
 }
 
-fn by_set(elements: &[Element]) -> BTreeMap<&str, Vec<&Element>> {
+fn by_set(elements: &[Element]) -> impl Iterator<Item = (String, Vec<&Element>)> {
     let mut sets: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for element in elements {
-        sets.entry(set_of(element)).or_default().push(element);
+        sets.entry((element.family(), set_of(element))).or_default().push(element);
     }
-    sets
+    sets.into_iter().map(|((family, set), elements)| (name_for(family, set), elements))
 }
 
 fn set_of(element: &Element) -> &'static str {
@@ -449,29 +541,26 @@ fn encode(element: &Element) -> nftables::Element {
         }
         Element::Dropped(frontend) => (dispatch_key(frontend), Some(Data::Verdict(Verdict::Drop))),
         Element::Endpoint { frontend, index, backend } => {
-            (key(frontend, &index.to_ne_bytes()), Some(Data::Value(backend_bytes(backend).into())))
+            (key(frontend, &index.to_ne_bytes()), Some(Data::Value(backend_bytes(backend))))
         }
         Element::Sticky { frontend, backend } => (key(frontend, &backend_bytes(backend)), None),
         Element::Admitted { frontend, sources } => {
-            let ends = [sources.network().octets(), sources.last().octets()];
-            (key(frontend, ends.as_flattened()), None)
+            let ends = [sources.network(), sources.last()].map(octets);
+            (key(frontend, &ends.concat()), None)
         }
         Element::Closed(frontend) | Element::Restricted(frontend) => (key(frontend, &[]), None),
-        Element::Remote(address) => (address.octets().into(), None),
-        Element::Hairpin(address) => (address.octets().repeat(2), None),
+        Element::Remote(address) => (octets(address), None),
+        Element::Hairpin(address) => (octets(address).repeat(2), None),
     };
     nftables::Element { key, data }
 }
 
 /// The key in `svc`, or without the address in `ports`.
 fn dispatch_key(frontend: Frontend) -> Vec<u8> {
-    let start = if frontend.is_node_port() { 4 } else { 0 };
-    frontend_key(frontend)[start..].to_vec()
+    if frontend.is_node_port() { port_key(frontend).into() } else { frontend_key(frontend) }
 }
 
 /// A backend's address and port. nf_tables pads each field of a concatenation to four bytes.
-fn backend_bytes(backend: Backend) -> [u8; 8] {
-    let [a, b, c, d] = backend.address.octets();
-    let [high, low] = backend.port.to_be_bytes();
-    [a, b, c, d, high, low, 0, 0]
+fn backend_bytes(backend: Backend) -> Vec<u8> {
+    [&octets(backend.address)[..], &backend.port.to_be_bytes(), &[0, 0]].concat()
 }

@@ -2,12 +2,12 @@
 //! slice must not take down the other slices of its Service.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
 
 use super::plan::{Endpoint, Protocol, Service, ServicePort, Slice};
-use api::{Cidr, Key};
+use api::{HasFamily as _, IpFamily, IpRange, Key};
 use controller_runtime::view as stored_view;
 use controller_runtime::view::discovery::{self, EndpointConditions, EndpointSlice, Names};
 
@@ -28,8 +28,9 @@ pub(super) fn service(stored: &stored_view::Service) -> Service {
     let spec = &stored.spec;
     // A headless Service has no cluster IP (`None`), and an ExternalName Service none to translate.
     let is_external_name = spec.kind == "ExternalName";
-    let address = if is_external_name { None } else { spec.cluster_ip.parse::<Ipv4Addr>().ok() };
-    let external_ips = if address.is_some() { &spec.external_ips[..] } else { &[] };
+    let addresses =
+        if is_external_name { Vec::new() } else { stored_view::cluster_ips(stored).collect() };
+    let families = Vec::from_iter(addresses.iter().map(|address| address.family()));
 
     let timeout = &spec.session_affinity_config["clientIP"]["timeoutSeconds"];
     let timeout = timeout.as_u64().and_then(|seconds| u32::try_from(seconds).ok());
@@ -40,25 +41,29 @@ pub(super) fn service(stored: &stored_view::Service) -> Service {
             protocol: Protocol::parse(protocol)?,
             port: u16::try_from(port.port).ok()?,
             node_port: u16::try_from(port.node_port).ok().filter(|number| *number != 0),
-            node_address: None,
+            node_addresses: families.iter().map(|family| family.unspecified()).collect(),
             balanced: balanced(stored, port),
         })
     });
-    Service {
-        addresses: address.into_iter().collect(),
-        external: external_ips.iter().filter_map(|text| text.parse().ok()).collect(),
+    let mut service = Service {
+        addresses,
+        external: spec.external_ips.iter().filter_map(|text| text.parse().ok()).collect(),
         withheld: BTreeSet::new(),
         sources: sources(stored),
         ports: ports.collect(),
         local_only: spec.internal_traffic_policy == "Local",
         external_local_only: spec.external_traffic_policy == "Local",
         affinity: (spec.session_affinity == "ClientIP").then(|| timeout.unwrap_or(AFFINITY)),
-    }
+    };
+
+    // As in kube-proxy, a Service exists only in the families of its cluster IPs.
+    service.retain_families(|family| families.contains(&family));
+    service
 }
 
 /// The load balancer IPs to translate for a port. Skips `ipMode: Proxy`, which sends to node ports,
 /// and entries whose port list lacks this port.
-fn balanced(service: &stored_view::Service, port: &stored_view::ServicePort) -> Vec<Ipv4Addr> {
+fn balanced(service: &stored_view::Service, port: &stored_view::ServicePort) -> Vec<IpAddr> {
     let is_this =
         |status: &Value| status["port"] == port.port && status["protocol"] == port.protocol;
     let points = service.status.load_balancer["ingress"].as_array().into_iter().flatten();
@@ -69,10 +74,10 @@ fn balanced(service: &stored_view::Service, port: &stored_view::ServicePort) -> 
         .collect()
 }
 
-fn sources(service: &stored_view::Service) -> Option<BTreeSet<Cidr>> {
+fn sources(service: &stored_view::Service) -> Option<BTreeSet<IpRange>> {
     let field = service.spec.load_balancer_source_ranges.join(",");
     let list = if field.is_empty() { service.meta.annotation(SOURCE_RANGES)? } else { &field };
-    (!list.trim().is_empty()).then(|| list.split(',').filter_map(Cidr::lenient).collect())
+    (!list.trim().is_empty()).then(|| list.split(',').filter_map(IpRange::lenient).collect())
 }
 
 /// Where this node is.
@@ -83,7 +88,7 @@ pub(super) struct Place<'a> {
 }
 
 /// The endpoints of `kube-dns` on a node that has its own DNS server.
-pub(super) fn dns_server(socket: SocketAddrV4) -> Slice {
+pub(super) fn dns_server(socket: SocketAddr) -> Slice {
     let port = |(name, protocol): (&str, _)| ServicePort {
         name: name.to_owned(),
         protocol,
@@ -92,19 +97,20 @@ pub(super) fn dns_server(socket: SocketAddrV4) -> Slice {
     };
     Slice {
         ports: [("dns", Protocol::Udp), ("dns-tcp", Protocol::Tcp)].map(port).into(),
-        endpoints: vec![Endpoint::local(*socket.ip())],
+        endpoints: vec![Endpoint::local(socket.ip())],
     }
 }
 
-/// `None` for slices of other address families, and for headless ones.
+/// `None` for slices of host names, and for headless ones.
 pub(super) fn slice(stored: &EndpointSlice, here: Place<'_>) -> Option<Slice> {
-    if stored.address_type != "IPv4" || stored.meta.labels.contains_key(HEADLESS) {
+    let family = IpFamily::from_name(&stored.address_type)?;
+    if stored.meta.labels.contains_key(HEADLESS) {
         return None;
     }
     let endpoints = stored.endpoints.iter().filter_map(|endpoint| one(&endpoint, here));
     Some(Slice {
         ports: stored.ports.iter().filter_map(port).collect(),
-        endpoints: endpoints.collect(),
+        endpoints: endpoints.filter(|endpoint| endpoint.address.family() == family).collect(),
     })
 }
 

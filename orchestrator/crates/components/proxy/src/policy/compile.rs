@@ -1,6 +1,7 @@
 //! From policies to rules over sets of pods. Pure, and independent of which pods there are.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use crate::plan::Protocol;
 use api::cluster_dns;
-use api::{Cidr, Key, LabelSelector};
+use api::ip::to_number;
+use api::{HasFamily as _, IpRange, Key, LabelSelector};
 use controller_runtime::view::{NetworkPolicy, PolicyRule};
 
 /// The most policies in one [`Group`].
@@ -161,7 +163,7 @@ pub(super) struct Allow {
 pub(super) enum Peer {
     Any,
     Set(usize),
-    Addresses(RangeInclusive<u32>),
+    Addresses(RangeInclusive<IpAddr>),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -311,23 +313,27 @@ impl Rules {
     }
 }
 
-/// The address ranges of an `ipBlock` minus its exceptions; none for IPv6.
-fn ranges(block: &IPBlock) -> Vec<RangeInclusive<u32>> {
+/// The address ranges of an `ipBlock` minus its exceptions.
+fn ranges(block: &IPBlock) -> Vec<RangeInclusive<IpAddr>> {
     let holes: Option<Vec<_>> =
-        block.except.iter().flatten().map(|hole| Cidr::lenient(hole)).collect();
-    let Some((whole, mut holes)) = Cidr::lenient(&block.cidr).zip(holes) else { return Vec::new() };
+        block.except.iter().flatten().map(|hole| IpRange::lenient(hole)).collect();
+    let Some((whole, mut holes)) = IpRange::lenient(&block.cidr).zip(holes) else {
+        return Vec::new();
+    };
     holes.retain(|hole| hole.overlaps(whole));
     holes.sort();
+
+    let address = |number| whole.family().address(number);
     let mut left = Vec::new();
-    let mut next = u32::from(whole.network());
+    let mut next = to_number(whole.network());
     for hole in holes {
-        let first = u32::from(hole.network());
-        left.extend((first > next).then(|| next..=first - 1));
+        let first = to_number(hole.network());
+        left.extend((first > next).then(|| address(next)..=address(first - 1)));
         if hole.last() >= whole.last() {
             return left;
         }
-        next = next.max(u32::from(hole.last()) + 1);
+        next = next.max(to_number(hole.last()) + 1);
     }
-    left.push(next..=whole.last().into());
+    left.push(address(next)..=whole.last());
     left
 }

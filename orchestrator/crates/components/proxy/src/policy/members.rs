@@ -1,24 +1,24 @@
 //! Which elements each pod puts into the sets. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use super::compile::{ChangedPolicies, Diff, Labels, Rules, Set};
 use crate::plan::{Frontend, Protocol, Slice};
-use api::Cidr;
+use api::{IpRanges, Ips};
 use controller_runtime::selectors::SelectorIndex;
-use controller_runtime::view::{Meta, Node, Pod};
+use controller_runtime::view::{Meta, Node, Pod, pod_cidrs};
 use controller_runtime::{exposure, visits};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Element {
     /// The policies of the pod at this address are in force.
-    Pod(Ipv4Addr),
+    Pod(IpAddr),
     /// That pod is on another node.
-    Remote(Ipv4Addr),
+    Remote(IpAddr),
     /// An address of a node itself.
-    Node(Ipv4Addr),
-    Address(usize, Ipv4Addr),
+    Node(IpAddr),
+    Address(usize, IpAddr),
     Port(usize, Frontend),
     DnsServer(Frontend),
 }
@@ -72,10 +72,10 @@ impl Members {
 /// The fields of a pod that policies depend on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct PodSummary {
-    address: Ipv4Addr,
+    addresses: Ips,
     is_remote: bool,
     pub(super) labels: Box<[(String, String)]>,
-    pub(super) named_ports: Box<[(String, Frontend)]>,
+    pub(super) named_ports: Box<[(String, (Protocol, u16))]>,
 }
 
 impl PodSummary {
@@ -86,16 +86,17 @@ impl PodSummary {
             return None;
         }
 
-        let address = pod.addresses.iter().find_map(|address| address.parse().ok())?;
+        let addresses =
+            Ips::first_of_each(pod.addresses.iter().filter_map(|text| text.parse().ok()))?;
         let named_ports = pod.ports().filter(|port| !port.name.is_empty()).filter_map(|port| {
             let protocol = Protocol::parse(Some(&port.protocol))?;
             let number = u16::try_from(port.container_port).ok()?;
-            Some((port.name.clone(), Frontend::new(address, protocol, number)))
+            Some((port.name.clone(), (protocol, number)))
         });
         let named_ports = named_ports.collect();
         let is_remote = pod.node != own_node;
         Some(Self {
-            address,
+            addresses,
             is_remote,
             labels: pod.meta.labels.into_iter().collect(),
             named_ports,
@@ -163,11 +164,16 @@ impl IndexedRules {
         });
         sets.extend(self.by_pod_labels.matching(&namespace.name, &labels));
         sets.extend(self.by_pod_labels.matching("", &labels));
-        let mut elements = vec![Element::Pod(pod.address)];
-        elements.extend(pod.is_remote.then_some(Element::Remote(pod.address)));
-        elements.extend(sets.into_iter().map(|set| Element::Address(set, pod.address)));
-        for (name, socket) in &pod.named_ports {
-            elements.extend(self.by_port.get(name).map(|set| Element::Port(*set, *socket)));
+
+        let mut elements = Vec::new();
+        for address in pod.addresses.iter() {
+            elements.push(Element::Pod(address));
+            elements.extend(pod.is_remote.then_some(Element::Remote(address)));
+            elements.extend(sets.iter().map(|set| Element::Address(*set, address)));
+            for (name, (protocol, number)) in &pod.named_ports {
+                let socket = Frontend::new(address, *protocol, *number);
+                elements.extend(self.by_port.get(name).map(|set| Element::Port(*set, socket)));
+            }
         }
         elements
     }
@@ -181,12 +187,13 @@ fn namespace_labels(number: usize, set: &Set) -> impl Iterator<Item = (String, u
     requirements.iter().map(move |requirement| (requirement.key.clone(), number))
 }
 
-/// The addresses that a node's own packets may come from: its address, and the two at the start of
-/// its pod range, which are those of its tunnel and its bridge.
+/// The addresses that a node's own packets may come from. In each family they are its address, and
+/// the two at the start of its pod range, which are those of its tunnel and its bridge.
 pub(super) fn of_node(node: &Node) -> Vec<Element> {
-    let range = node.spec.pod_cidr.parse::<Cidr>().ok();
-    let own = range.into_iter().flat_map(|range| [Some(range.network()), range.nth(1)]);
-    own.chain([exposure::address_of(node)]).flatten().map(Element::Node).collect()
+    let ranges = pod_cidrs(node).into_iter().flat_map(IpRanges::iter);
+    let in_ranges = ranges.flat_map(|range| [range.nth(0), range.nth(1)]).flatten();
+    let internal = exposure::addresses_of(node).into_iter().flat_map(Ips::iter);
+    in_ranges.chain(internal).map(Element::Node).collect()
 }
 
 pub(super) fn of_dns_server(slice: &Slice) -> Vec<Element> {

@@ -23,10 +23,10 @@ mod verdict_tests;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
-use linux::nftables::{Batch, FAMILY_IPV4, Notified, Request, Socket};
+use linux::nftables::{Batch, FAMILY_INET, FAMILY_IPV4, Notified, Request, Socket};
 
 use api::kinds::POD;
-use api::{Cidr, cluster_dns};
+use api::{IpRanges, cluster_dns};
 use compile::Diff;
 use controller_runtime::backend::Scope;
 use controller_runtime::view::NetworkPolicy;
@@ -70,7 +70,10 @@ pub(super) async fn enforce(context: &Context, config: Config) -> Result<Infalli
     let Enforcer { policies, objects, dirty, .. } = &enforcer;
     let mut kernel = Kernel { table: table_name(&config.table), socket: None };
     loop {
-        while policies.is_empty() && kernel.table_exists().await {
+        // Release 0.2.0 may have left its `ip` table.
+        while policies.is_empty()
+            && (kernel.has_table(FAMILY_INET).await || kernel.has_table(FAMILY_IPV4).await)
+        {
             if !kernel.write(|batch| batch.delete_table()).await {
                 tokio::time::sleep(RETRY).await;
             }
@@ -93,7 +96,7 @@ struct Enforcer {
     policies: Cache<NetworkPolicy>,
     objects: Objects,
     dirty: DirtySet,
-    range: Cidr,
+    range: IpRanges,
     is_master: bool,
 }
 
@@ -119,7 +122,7 @@ impl Enforcer {
             if stale || !diff.is_empty() || !changes.is_empty() {
                 let fill = |batch: &mut Batch<'_>| {
                     if stale {
-                        table::reset(batch);
+                        table::reset(batch, range.families());
                     }
                     table::update(batch, &state.indexed.rules, &diff, &changes, *range, *is_master);
                 };
@@ -129,7 +132,7 @@ impl Enforcer {
                 () = dirty.wait(), if !stale => {}
                 () = tokio::time::sleep(RETRY), if stale => {}
                 removed = monitor.removed(kernel.socket.as_ref()) => {
-                    stale |= removed? == Notified::Seen || !kernel.table_exists().await;
+                    stale |= removed? == Notified::Seen || !kernel.has_table(FAMILY_INET).await;
                     if stale {
                         monitor.settle().await;
                     }
@@ -187,7 +190,7 @@ struct Kernel {
 impl Kernel {
     /// Commits one transaction; false if it failed.
     async fn write(&mut self, fill: impl FnOnce(&mut Batch<'_>)) -> bool {
-        let mut batch = Batch::new(FAMILY_IPV4, &self.table);
+        let mut batch = Batch::new(FAMILY_INET, &self.table);
         fill(&mut batch);
         let sent = commit(&mut self.socket, batch.finish()).await;
         match &sent {
@@ -197,7 +200,7 @@ impl Kernel {
         sent.is_ok()
     }
 
-    async fn table_exists(&mut self) -> bool {
-        commit(&mut self.socket, Request::get_table(&self.table)).await.is_ok()
+    async fn has_table(&mut self, family: u8) -> bool {
+        commit(&mut self.socket, Request::get_table(family, &self.table)).await.is_ok()
     }
 }

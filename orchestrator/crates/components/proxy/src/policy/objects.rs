@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use parking_lot::Mutex;
 
@@ -36,7 +36,7 @@ pub(super) struct Objects {
     slices: Cache<EndpointSlice>,
     nodes: Cache<Node>,
     own_node: String,
-    own_dns_server: Option<SocketAddrV4>,
+    own_dns_server: Option<SocketAddr>,
 }
 
 impl Objects {
@@ -44,7 +44,7 @@ impl Objects {
     pub(super) async fn follow(
         context: &Context,
         own_node: String,
-        own_dns_server: Option<SocketAddrV4>,
+        own_dns_server: Option<SocketAddr>,
         dirty: &DirtySet,
     ) -> Self {
         let caches = &context.caches;

@@ -1,7 +1,7 @@
 //! Rules and elements as nf_tables messages. As `nft` would print them:
 //!
 //! ```text
-//! table ip policy-orchestrator-… {
+//! table inet policy-orchestrator-… {
 //!   set pods { type ipv4_addr . ipv4_addr }                    each pod's address, twice
 //!   set remote { type ipv4_addr }                              the pods of other nodes
 //!   set nodes { type ipv4_addr }
@@ -30,6 +30,9 @@
 //! }
 //! ```
 //!
+//! Each of the cluster's families has its own sets (for IPv6 `pods6`, `s0-v6` and so on), and its own
+//! rules in the same chains.
+//!
 //! A packet must pass both directions, after a Service's address has been translated. Every
 //! node knows the rules of all pods, and checks a connection where it enters the cluster, before the
 //! client is masqueraded. So the pod's node can trust what another node sends straight to the pod.
@@ -40,33 +43,39 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use linux::nftables::Address::{self, Destination, Source};
-use linux::nftables::DataType::{self, Ipv4};
 use linux::nftables::Operator::{Is, IsNot};
 use linux::nftables::Verdict::{Accept, Drop, Goto, Jump};
-use linux::nftables::{self, Batch, ChainType, Hook, Rule, SetKind, Side};
+use linux::nftables::{self, Batch, ChainType, DataType, Hook, Rule, SetKind, Side, name_for};
 
-use api::Cidr;
+use api::ip::octets;
+use api::{HasFamily as _, IpFamily, IpRanges};
 
 use super::compile::{Diff, Direction, DirectionDiff, Group, Peer, Port, Rules, Set};
 use super::members::{Changes, Element};
-use crate::rules::{FRONTEND, KEY, frontend_in, frontend_key, rule};
+use crate::Families;
+use crate::rules::{KEY, addresses_in, frontend_fields, frontend_in, frontend_key, rule};
 
 const SET_PODS: &str = "pods";
 const SET_REMOTE: &str = "remote";
 const SET_NODES: &str = "nodes";
 const SET_DNS_SERVER: &str = "dns";
+/// Begins the names of the pod network's links.
+const LINK_PREFIX: &str = "orch";
 /// After the rejects of Services without endpoints.
 const PRIORITY: i32 = 10;
 /// The chains of a group, in the order in which a packet passes them.
 const STAGES: [&str; 2] = ["allow", "isolate"];
 
 /// Replaces the table with one that has no policy.
-pub(super) fn reset(batch: &mut Batch<'_>) {
+pub(super) fn reset(batch: &mut Batch<'_>, families: Families) {
     batch.reset_table();
-    batch.add_set(SET_PODS, &[Ipv4, Ipv4], SetKind::Plain);
-    batch.add_set(SET_REMOTE, &[Ipv4], SetKind::Plain);
-    batch.add_set(SET_NODES, &[Ipv4], SetKind::Plain);
-    batch.add_set(SET_DNS_SERVER, FRONTEND, SetKind::Plain);
+    for family in families.iter() {
+        let address = DataType::address(family);
+        batch.add_set(&name_for(family, SET_PODS), &[address, address], SetKind::Plain);
+        batch.add_set(&name_for(family, SET_REMOTE), &[address], SetKind::Plain);
+        batch.add_set(&name_for(family, SET_NODES), &[address], SetKind::Plain);
+        batch.add_set(&name_for(family, SET_DNS_SERVER), &frontend_fields(family), SetKind::Plain);
+    }
 }
 
 /// Writes the changes of rules and elements. A hook stays in place while its direction is used.
@@ -75,29 +84,38 @@ pub(super) fn update(
     rules: &Rules,
     diff: &Diff,
     elements: &Changes,
-    pods: Cidr,
+    pods: IpRanges,
     is_master: bool,
 ) {
-    for number in diff.added_sets.clone() {
-        let key: &[DataType] =
-            if matches!(rules.sets[&number], Set::Port(_)) { FRONTEND } else { &[Ipv4] };
-        batch.add_set(&set_name(number), key, SetKind::Plain);
+    let families = pods.families();
+    for family in families.iter() {
+        for number in diff.added_sets.clone() {
+            let key: &[DataType] = match rules.sets[&number] {
+                Set::Port(_) => &frontend_fields(family),
+                _ => &[DataType::address(family)],
+            };
+            batch.add_set(&name_for(family, &set_name(number)), key, SetKind::Plain);
+        }
     }
-    change(batch, elements);
+    change(batch, families, elements);
+
     update_direction(batch, "ingress", &rules.ingress, &diff.ingress, [Destination, Source], pods);
     match (diff.ingress.was_used, rules.ingress.is_used()) {
-        (false, true) => ingress_hooks(batch, is_master),
+        (false, true) => ingress_hooks(batch, families, is_master),
         (true, false) => delete_direction(batch, "ingress", (!is_master).then_some("output")),
         _ => {}
     }
     update_direction(batch, "egress", &rules.egress, &diff.egress, [Source, Destination], pods);
     match (diff.egress.was_used, rules.egress.is_used()) {
-        (false, true) => egress_hooks(batch),
+        (false, true) => egress_hooks(batch, families, is_master),
         (true, false) => delete_direction(batch, "egress", Some("input")),
         _ => {}
     }
+
     for (number, _) in &diff.removed_sets {
-        batch.delete_set(&set_name(*number));
+        for family in families.iter() {
+            batch.delete_set(&name_for(family, &set_name(*number)));
+        }
     }
 }
 
@@ -108,7 +126,7 @@ fn update_direction(
     rules: &Direction,
     diff: &DirectionDiff,
     addresses: [Address; 2],
-    pods: Cidr,
+    pods: IpRanges,
 ) {
     let has_other_groups =
         diff.groups.iter().any(|(&nth, old)| old.is_none() != rules.groups[nth].is_empty());
@@ -130,7 +148,7 @@ fn update_direction(
         for allow in 0..allows.unwrap_or(0) {
             batch.delete_chain(&format!("{prefix}-{allow}"));
         }
-        fill_group(batch, &prefix, group, addresses);
+        fill_group(batch, pods.families(), &prefix, group, addresses);
     }
     if has_other_groups && rules.is_used() {
         fill_direction(batch, name, rules, addresses, pods);
@@ -144,25 +162,47 @@ fn delete_direction(batch: &mut Batch<'_>, name: &str, second_hook: Option<&str>
     batch.delete_chain(name);
 }
 
-fn egress_hooks(batch: &mut Batch<'_>) {
+/// Accepts what a master relays between two other nodes. Those check it, while the master may see
+/// only one direction of a connection, or only its end.
+fn accept_relayed(family: IpFamily, destinations: &str) -> Rule {
+    let from_remote = addresses_in(family, &[Source], SET_REMOTE).translated(IsNot);
+    addresses_in(family, &[Destination], destinations).and(&from_remote).verdict(Accept)
+}
+
+fn egress_hooks(batch: &mut Batch<'_>, families: Families, is_master: bool) {
     let check = || rule().verdict(Goto("egress".into()));
-    base_chain(batch, "egress-forward", Hook::Forward, vec![check()]);
+    let mut forwarded = Vec::new();
+    if is_master {
+        for family in families.iter() {
+            forwarded.extend([SET_REMOTE, SET_NODES].map(|set| accept_relayed(family, set)));
+        }
+    }
+    forwarded.push(check());
+    base_chain(batch, "egress-forward", Hook::Forward, forwarded);
+
     let from_node = rule().loopback(Side::In, Is).verdict(Accept);
     base_chain(batch, "egress-input", Hook::Input, vec![from_node, check()]);
 }
 
-fn ingress_hooks(batch: &mut Batch<'_>, is_master: bool) {
+fn ingress_hooks(batch: &mut Batch<'_>, families: Families, is_master: bool) {
     let check = || Goto("ingress".into());
-    let forwarded = vec![
+    let mut forwarded = Vec::new();
+    let mut sent = Vec::new();
+    for family in families.iter() {
         // A CNI plugin may give a pod an address that would otherwise be a node's.
-        rule().in_set(&[Source, Source], SET_PODS).verdict(check()),
-        rule().translated(IsNot).in_set(&[Source], SET_NODES).verdict(Accept),
-        rule().verdict(check()),
-    ];
+        forwarded.push(addresses_in(family, &[Source, Source], SET_PODS).verdict(check()));
+        let from_node = addresses_in(family, &[Source], SET_NODES);
+        forwarded.push(rule().translated(IsNot).and(&from_node).verdict(Accept));
+        if is_master {
+            forwarded.push(accept_relayed(family, SET_REMOTE));
+        }
+        sent.push(addresses_in(family, &[Destination], SET_REMOTE).verdict(check()));
+    }
+    forwarded.push(rule().verdict(check()));
+
     base_chain(batch, "ingress-forward", Hook::Forward, forwarded);
     if !is_master {
-        let to_remote = rule().in_set(&[Destination], SET_REMOTE).verdict(check());
-        base_chain(batch, "ingress-output", Hook::Output, vec![to_remote]);
+        base_chain(batch, "ingress-output", Hook::Output, sent);
     }
 }
 
@@ -173,21 +213,25 @@ fn base_chain(batch: &mut Batch<'_>, name: &str, hook: Hook, rules: Vec<Rule>) {
     }
 }
 
-fn change(batch: &mut Batch<'_>, changes: &Changes) {
+fn change(batch: &mut Batch<'_>, families: Families, changes: &Changes) {
     let mut keys: BTreeMap<(bool, String), Vec<Vec<u8>>> = BTreeMap::new();
     for (element, present) in changes {
-        let (set, key) = match *element {
-            Element::Pod(address) => (SET_PODS.to_owned(), address.octets().repeat(2)),
-            Element::Remote(address) => (SET_REMOTE.to_owned(), address.octets().to_vec()),
-            Element::Node(address) => (SET_NODES.to_owned(), address.octets().to_vec()),
-            Element::Address(set, address) => (set_name(set), address.octets().to_vec()),
-            Element::Port(set, socket) => (set_name(set), frontend_key(socket).to_vec()),
+        let (set, address, key) = match *element {
+            Element::Pod(address) => (SET_PODS.to_owned(), address, octets(address).repeat(2)),
+            Element::Remote(address) => (SET_REMOTE.to_owned(), address, octets(address)),
+            Element::Node(address) => (SET_NODES.to_owned(), address, octets(address)),
+            Element::Address(set, address) => (set_name(set), address, octets(address)),
+            Element::Port(set, socket) => (set_name(set), socket.address, frontend_key(socket)),
             Element::DnsServer(socket) => {
-                (SET_DNS_SERVER.to_owned(), frontend_key(socket).to_vec())
+                (SET_DNS_SERVER.to_owned(), socket.address, frontend_key(socket))
             }
         };
-        keys.entry((*present, set)).or_default().push(key);
+        // While dual stack is turned on, other nodes may have a family before this one.
+        if let Some(family) = families.get(address.family()) {
+            keys.entry((*present, name_for(family, &set))).or_default().push(key);
+        }
     }
+
     for ((present, set), keys) in keys {
         let elements = keys.into_iter().map(|key| nftables::Element { key, data: None });
         match present {
@@ -197,7 +241,13 @@ fn change(batch: &mut Batch<'_>, changes: &Changes) {
     }
 }
 
-fn fill_group(batch: &mut Batch<'_>, prefix: &str, group: &Group, [subject, other]: [Address; 2]) {
+fn fill_group(
+    batch: &mut Batch<'_>,
+    families: Families,
+    prefix: &str,
+    group: &Group,
+    [subject, other]: [Address; 2],
+) {
     let [allowing, isolating] = STAGES.map(|stage| format!("{prefix}-{stage}"));
     let allowed = group
         .values()
@@ -205,16 +255,22 @@ fn fill_group(batch: &mut Batch<'_>, prefix: &str, group: &Group, [subject, othe
     for (nth, (subjects, allow)) in allowed.enumerate() {
         let ports = format!("{prefix}-{nth}");
         batch.add_chain(&ports);
-        for port in &allow.ports {
-            batch.add_rule(&ports, match_port(port).verdict(Accept));
-        }
-        for peer in &allow.peers {
-            let pair = rule().in_set(&[subject], &set_name(subjects)).and(&match_peer(other, peer));
-            batch.add_rule(&allowing, pair.verdict(Jump(ports.clone())));
+        for family in families.iter() {
+            for port in &allow.ports {
+                batch.add_rule(&ports, match_port(family, port).family(family).verdict(Accept));
+            }
+            for peer in allow.peers.iter().filter_map(|peer| match_peer(family, other, peer)) {
+                let pair = addresses_in(family, &[subject], &set_name(subjects)).and(&peer);
+                batch.add_rule(&allowing, pair.verdict(Jump(ports.clone())));
+            }
         }
     }
+
     for set in BTreeSet::from_iter(group.values().map(|policy| policy.subjects)) {
-        batch.add_rule(&isolating, rule().in_set(&[subject], &set_name(set)).verdict(Drop));
+        for family in families.iter() {
+            let isolated = addresses_in(family, &[subject], &set_name(set));
+            batch.add_rule(&isolating, isolated.verdict(Drop));
+        }
     }
 }
 
@@ -223,36 +279,60 @@ fn fill_direction(
     name: &str,
     rules: &Direction,
     [subject, other]: [Address; 2],
-    pods: Cidr,
+    pods: IpRanges,
 ) {
     batch.add_rule(name, rule().established().verdict(Accept));
-    batch.add_rule(name, rule().in_set(&[subject, other], SET_PODS).verdict(Accept));
+    if pods.get(IpFamily::V6).is_some() {
+        add_link_local_rules(batch, name);
+    }
+    for family in pods.families().iter() {
+        batch.add_rule(name, addresses_in(family, &[subject, other], SET_PODS).verdict(Accept));
+    }
+
     for stage in STAGES {
         for (nth, _) in rules.groups.iter().enumerate().filter(|(_, group)| !group.is_empty()) {
             batch.add_rule(name, rule().verdict(Jump(format!("{name}-{nth}-{stage}"))));
         }
     }
-    batch.add_rule(name, rule().in_set(&[subject, subject], SET_PODS).verdict(Accept));
-    batch.add_rule(name, rule().in_set(&[subject], SET_NODES).verdict(Accept));
-    // A new pod runs a moment before its address is reported. TCP tries again after a second; a lost
-    // DNS query would cost five.
-    batch.add_rule(name, frontend_in(SET_DNS_SERVER).verdict(Accept));
-    batch.add_rule(name, rule().range(subject, Is, pods).verdict(Drop));
-}
 
-fn match_peer(address: Address, peer: &Peer) -> Rule {
-    match peer {
-        Peer::Any => rule(),
-        Peer::Set(set) => rule().in_set(&[address], &set_name(*set)),
-        Peer::Addresses(range) => {
-            let first = range.start().to_be_bytes();
-            let last = range.end().to_be_bytes();
-            rule().load_address(address, KEY).between(KEY, &first, &last)
-        }
+    for range in pods.iter() {
+        let family = range.family();
+        batch.add_rule(name, addresses_in(family, &[subject, subject], SET_PODS).verdict(Accept));
+        batch.add_rule(name, addresses_in(family, &[subject], SET_NODES).verdict(Accept));
+        // A new pod runs a moment before its address is reported. TCP tries again after a second; a
+        // lost DNS query would cost five.
+        batch.add_rule(name, frontend_in(family, SET_DNS_SERVER).verdict(Accept));
+        batch.add_rule(name, rule().range(subject, Is, range).verdict(Drop));
     }
 }
 
-fn match_port(port: &Port) -> Rule {
+/// Lets IPv6's neighbour discovery pass, which unlike ARP meets these chains. Pods may use their
+/// link-local addresses for nothing else: no set has those, so they would evade every policy.
+fn add_link_local_rules(batch: &mut Batch<'_>, chain: &str) {
+    batch.add_rule(chain, rule().neighbour_discovery().verdict(Accept));
+
+    let link_local = "fe80::/10".parse().expect("a range");
+    for address in [Source, Destination] {
+        let packets = rule().range(address, Is, link_local).input_link_prefix(LINK_PREFIX);
+        batch.add_rule(chain, packets.verdict(Drop));
+    }
+}
+
+/// `None` for an `ipBlock` of the other family.
+fn match_peer(family: IpFamily, address: Address, peer: &Peer) -> Option<Rule> {
+    match peer {
+        Peer::Any => Some(rule()),
+        Peer::Set(set) => Some(addresses_in(family, &[address], &set_name(*set))),
+        Peer::Addresses(range) if range.start().family() == family => {
+            let first = octets(*range.start());
+            let last = octets(*range.end());
+            Some(rule().load_address(family, address, KEY).between(KEY, &first, &last))
+        }
+        Peer::Addresses(_) => None,
+    }
+}
+
+fn match_port(family: IpFamily, port: &Port) -> Rule {
     let (protocol, ports) = match port {
         Port::Any => return rule(),
         Port::Numbers(protocol, range) => {
@@ -260,8 +340,8 @@ fn match_port(port: &Port) -> Rule {
             let last = range.end().to_be_bytes();
             (protocol, rule().between(KEY + 1, &first, &last))
         }
-        Port::Named(protocol, set) => (protocol, frontend_in(&set_name(*set))),
-        Port::DnsServer(protocol) => (protocol, frontend_in(SET_DNS_SERVER)),
+        Port::Named(protocol, set) => (protocol, frontend_in(family, &set_name(*set))),
+        Port::DnsServer(protocol) => (protocol, frontend_in(family, SET_DNS_SERVER)),
     };
     rule().load_protocol_and_port(KEY).compare(KEY, Is, &[protocol.number()]).and(&ports)
 }

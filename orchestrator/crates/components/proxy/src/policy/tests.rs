@@ -1,14 +1,14 @@
 //! Rules and elements.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 
-use linux::nftables::{Batch, FAMILY_IPV4, Request, Socket, netlink};
+use linux::nftables::{Batch, FAMILY_INET, Request, Socket, netlink};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use api::{Cidr, Key};
+use api::{IpFamily, IpRange, IpRanges, Key};
 use controller_runtime::view::{NetworkPolicy, View};
 use controller_runtime::{Cache, visits};
 
@@ -17,7 +17,7 @@ use super::members::{Changes, Element, PodSummary};
 use super::objects::Objects;
 use super::{POLICIES, POLICY, State, table};
 use crate::plan::Protocol;
-use crate::tests::traffic::{in_namespace, ip};
+use crate::tests::traffic::{Node, POD_RANGES, Pod, in_namespace, ip, pod_address};
 
 fn egress(rules: Value) -> Vec<Allow> {
     let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": rules});
@@ -79,10 +79,10 @@ fn encode(
     (diff, changes): &(Diff, Changes),
     is_master: bool,
 ) -> Request {
-    let (mut batch, pods) =
-        (Batch::new(FAMILY_IPV4, name), "10.244.0.0/16".parse().expect("a range"));
+    let mut batch = Batch::new(FAMILY_INET, name);
+    let pods: IpRanges = POD_RANGES.parse().expect("two ranges");
     if diff.added_sets.start == 0 {
-        table::reset(&mut batch);
+        table::reset(&mut batch, pods.families());
     }
     table::update(&mut batch, &state.indexed.rules, diff, changes, pods, is_master);
     batch.finish()
@@ -236,7 +236,7 @@ fn rules_are_replaced_around_the_sets_that_stay() {
         commit(&encode(name, state, update, is_master));
         let mut socket = Socket::open().expect("a socket");
         GET_CHAINS_RULES_AND_SETS.map(|kind| {
-            let request = Request::dump(kind, FAMILY_IPV4, |all| all);
+            let request = Request::dump(kind, FAMILY_INET, |all| all);
             let mut count = 0;
             let each =
                 |_, item: &[u8]| count += usize::from(netlink::text(item, TABLE_NAME) == name);
@@ -275,7 +275,7 @@ fn a_relabelled_pod_changes_one_element_however_many_rules_select_it() {
     let mut cluster = Cluster::default();
     cluster.set_policy("a", "Egress", rules);
     let mut set = |name: &str, app, phase| cluster.set_pod(&format!("a/{name}"), 5, app, phase);
-    let selected = Element::Address(1, Ipv4Addr::new(10, 244, 0, 5));
+    let selected = Element::Address(1, IpAddr::from([10, 244, 0, 5]));
     assert_eq!(set("old", "web", "Running").len(), 3);
     assert_eq!(set("old", "db", "Running"), [(selected, true)].into());
     assert_eq!(set("new", "web", "Running"), Changes::new(), "the address is taken over");
@@ -309,9 +309,50 @@ fn the_dns_server_is_allowed_where_coredns_would_be() {
 }
 
 #[test]
-fn an_ipv6_block_allows_nothing() {
-    let rules = egress(json!([{"to": [{"ipBlock": {"cidr": "::/0"}}]}]));
-    assert_eq!(rules[0].peers, []);
+fn an_ipv6_block_has_its_exceptions() {
+    let rules = egress(json!([{"to": [{"ipBlock": {"cidr": "::/0", "except": ["8000::/1"]}}]}]));
+    let [first, last] = [0, u128::MAX >> 1].map(|number| IpFamily::V6.address(number));
+    assert_eq!(rules[0].peers, [Peer::Addresses(first..=last)]);
+}
+
+/// Goal: isolated pods find their neighbours, and reach in each family just what a policy allows.
+#[test]
+fn policies_hold_for_both_families() {
+    if !::tests::root("policies_hold_for_both_families") {
+        return;
+    }
+    in_namespace(|| {
+        let _node = Node::start();
+        let mut cluster = Cluster::default();
+        cluster.objects.namespaces.put(parse(json!({"metadata": {"name": "a"}})));
+        let [client, _server] = [(5, "web"), (6, "db")].map(|(last, app)| {
+            let addresses = IpFamily::ALL.map(|family| json!({"ip": pod_address(family, last)}));
+            let port = json!({"name": app, "containerPort": 8080, "protocol": "TCP"});
+            let pod = parse(json!({
+                "metadata": {"labels": {"app": app}},
+                "spec": {"containers": [{"name": "c", "ports": [port]}]},
+                "status": {"podIP": addresses[0]["ip"], "podIPs": addresses, "phase": "Running"},
+            }));
+            cluster.objects.pods.lock().set(Key::namespaced("a", app), PodSummary::of(pod, ""));
+            Pod::start(last)
+        });
+
+        for (rules, expected) in [
+            (json!([{"ports": [{"port": "db"}]}]), [true, true]),
+            (json!([{"to": [{"ipBlock": {"cidr": "::/0"}}]}]), [false, true]),
+            (json!([{"to": [{"ipBlock": {"cidr": "0.0.0.0/0"}}]}]), [true, false]),
+            (to_app("db", None), [true, true]),
+        ] {
+            let update = cluster.set_policy("a", "Egress", rules.clone());
+            commit(&encode("t", &cluster.state, &update, false));
+            for (family, is_allowed) in IpFamily::ALL.into_iter().zip(expected) {
+                let to = (pod_address(family, 6), 8080).into();
+                let holds =
+                    if is_allowed { client.fetch(to).is_ok() } else { client.times_out(to) };
+                assert!(holds, "{to} under {rules}");
+            }
+        }
+    });
 }
 
 #[test]
@@ -321,10 +362,11 @@ fn a_block_holds_exactly_what_no_exception_does() {
     proptest!(config, |(holes in holes)| {
         let except: Vec<_> = holes.iter().map(|(top, bits)| format!("{top}.0.0.0/{bits}")).collect();
         let rules = egress(json!([{"to": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": except}}]}]));
-        let holes: Vec<_> = except.iter().filter_map(|hole| Cidr::lenient(hole)).collect();
+        let holes: Vec<_> = except.iter().filter_map(|hole| IpRange::lenient(hole)).collect();
         for address in (0..256_u32).flat_map(|top| [top << 24, (top << 24) | 0xff_ffff]) {
+            let address = IpFamily::V4.address(address.into());
             let holds = |peer: &Peer| matches!(peer, Peer::Addresses(it) if it.contains(&address));
-            let excepted = holes.iter().any(|hole| hole.contains(address.into()));
+            let excepted = holes.iter().any(|hole| hole.contains(address));
             prop_assert_ne!(rules[0].peers.iter().any(holds), excepted);
         }
     });

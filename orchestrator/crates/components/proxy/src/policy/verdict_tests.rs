@@ -3,7 +3,7 @@
 //! Method: random policies are compiled, and their rules and elements are evaluated as the chains
 //! of `table` do. `pod_health::network_policy` must come to the same verdict from the objects.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use proptest::collection::vec;
@@ -20,7 +20,7 @@ use super::members::{Element, IndexedRules, PodSummary};
 use crate::plan::{Frontend, Protocol};
 
 const NAMESPACES: [&str; 2] = ["shop", "kube-system"];
-const DNS_SERVER: Ipv4Addr = Ipv4Addr::new(10, 244, 0, 100);
+const DNS_SERVER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 244, 0, 100));
 
 fn object(json: Value) -> Object {
     Object::from_value(json).expect("an object")
@@ -30,8 +30,8 @@ fn view<T: View>(object: &Object) -> T {
     serde_json::from_value(object.as_value().clone()).expect("a valid object")
 }
 
-fn address(pod: usize) -> Ipv4Addr {
-    Ipv4Addr::new(10, 244, 0, pod.try_into().expect("few pods"))
+fn address(pod: usize) -> IpAddr {
+    IpAddr::V4(Ipv4Addr::new(10, 244, 0, pod.try_into().expect("few pods")))
 }
 
 /// Each pod has its own node, and pod 4 is in its node's network.
@@ -82,13 +82,13 @@ fn specs() -> impl Strategy<Value = Value> {
 fn dropped_by(
     direction: &Direction,
     elements: &[Element],
-    [subject, other]: [Ipv4Addr; 2],
+    [subject, other]: [IpAddr; 2],
     to: Frontend,
 ) -> Vec<Key> {
     let has_peer = |peer: &Peer| match peer {
         Peer::Any => true,
         Peer::Set(set) => elements.contains(&Element::Address(*set, other)),
-        Peer::Addresses(range) => range.contains(&u32::from(other)),
+        Peer::Addresses(range) => range.contains(&other),
     };
     let has_port = |port: &Port| match port {
         Port::Any => true,
@@ -143,8 +143,13 @@ fn compare(policies: &[Object]) {
                 egress: dropped_by(&indexed.rules.egress, &elements, [from, to.address], to),
                 ingress: dropped_by(&indexed.rules.ingress, &elements, [to.address, from], to),
             };
-            let connection =
-                Connection { client, server, protocol: to.protocol.name(), port: to.port };
+            let connection = Connection {
+                client,
+                server,
+                family: to.family(),
+                protocol: to.protocol.name(),
+                port: to.port,
+            };
             assert_eq!(network_policy::check(policies, &connection), enforced, "{from} to {to:?}");
         }
     }

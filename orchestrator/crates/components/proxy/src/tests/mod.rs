@@ -1,4 +1,6 @@
 //! The plan against scripts, and its elements against real packets.
 
+mod ranges;
 mod script;
 pub(crate) mod traffic;
+mod upgrade;

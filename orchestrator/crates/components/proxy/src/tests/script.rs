@@ -7,7 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt::Write as _;
+use std::net::IpAddr;
 
+use api::HasFamily as _;
+use api::ip::octets;
 use goldenscript::{Argument, Command, Context, Runner};
 
 use super::super::plan::{
@@ -77,8 +80,8 @@ impl Script {
             Ok(Backend { address: address.parse()?, port: port.parse()? })
         };
         let flow = Flow { to: backend(to)?, from: backend(rest.first().ok_or("who answers?")?)? };
-        let is_local = |address: std::net::Ipv4Addr| address.octets()[0] == 192;
-        let is_pod = |address: std::net::Ipv4Addr| address.octets()[..2] == [10, 244];
+        let is_local = |address: IpAddr| octets(address)[0] == 192;
+        let is_pod = |address: IpAddr| octets(address)[..2] == [10, 244];
         let stale = self.plan.is_stale(&flow, is_local, is_pod);
         Ok(if stale { "ends\n" } else { "stays\n" }.to_owned())
     }
@@ -137,7 +140,10 @@ fn service(words: &[String]) -> Result<Service, Box<dyn Error>> {
             [name, protocol, port] => service.ports.push(port_of(name, protocol, port)?),
             [name, protocol, port, node] => {
                 let port = port_of(name, protocol, port)?;
-                service.ports.push(ServicePort { node_port: Some(node.parse()?), ..port });
+                let node_addresses =
+                    service.addresses.iter().map(|ip| ip.family().unspecified()).collect();
+                let node_port = Some(node.parse()?);
+                service.ports.push(ServicePort { node_port, node_addresses, ..port });
             }
             _ => return Err(format!("cannot read {word}").into()),
         }

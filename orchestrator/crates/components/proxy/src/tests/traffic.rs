@@ -6,13 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use linux::nftables::{Batch, FAMILY_IPV4, Socket, dump};
+use api::{HasFamily as _, IpFamily, IpRanges};
+use linux::nftables::{Batch, FAMILY_INET, Socket, dump};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 
@@ -22,11 +23,39 @@ use super::super::plan::{
     Changes, Element, Endpoint, Frontend, Plan, Protocol, Service, ServicePort, Slice,
 };
 use super::super::ruleset::{self, Ranges, Writer};
-use super::super::{conntrack, routes, rules};
+use super::super::{conntrack, rules};
 
-const TABLE: &str = "orchestrator-test";
-const VIP: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+pub(super) const TABLE: &str = "orchestrator-test";
+pub(crate) const POD_RANGES: &str = "10.244.0.0/16,fd00:244::/56";
+pub(super) const VIP: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 10));
+const SERVICE_RANGES: &str = "10.96.0.0/12,fd00:96::/108";
 const WAIT: Duration = Duration::from_secs(5);
+
+fn nth(ranges: &str, family: IpFamily, n: u64) -> IpAddr {
+    let ranges: IpRanges = ranges.parse().expect("two ranges");
+    ranges.get(family).and_then(|range| range.nth(n)).expect("an address")
+}
+
+/// The address of a pod, or for 1 that of the bridge.
+pub(crate) fn pod_address(family: IpFamily, last: u8) -> IpAddr {
+    nth(POD_RANGES, family, last.into())
+}
+
+pub(super) fn cluster_ip(family: IpFamily) -> IpAddr {
+    nth(SERVICE_RANGES, family, 10)
+}
+
+pub(super) fn outside_address(family: IpFamily, last: u8) -> IpAddr {
+    nth("192.0.2.0/24,2001:db8::/64", family, last.into())
+}
+
+/// Gives a link an address of each family, and brings it up without duplicate detection.
+fn configure(link: &str, address: impl Fn(IpFamily) -> IpAddr) {
+    sysctl(&format!("net.ipv6.conf.{link}.accept_dad=0"));
+    ip(&format!("addr add {}/24 dev {link}", address(IpFamily::V4)));
+    ip(&format!("addr add {}/64 dev {link} nodad", address(IpFamily::V6)));
+    ip(&format!("link set {link} up"));
+}
 
 /// Runs the body in a network namespace of its own.
 pub(crate) fn in_namespace(body: impl FnOnce() + Send + 'static) {
@@ -36,6 +65,13 @@ pub(crate) fn in_namespace(body: impl FnOnce() + Send + 'static) {
     });
     if let Err(panic) = node.join() {
         std::panic::resume_unwind(panic);
+    }
+}
+
+/// Runs the body once for each family, each time in a new namespace.
+pub(super) fn in_each_family(body: fn(IpFamily)) {
+    for family in IpFamily::ALL {
+        in_namespace(move || body(family));
     }
 }
 
@@ -49,33 +85,32 @@ fn sysctl(assignment: &str) {
     assert!(output.is_ok_and(|output| output.status.success()), "sysctl sets {assignment}");
 }
 
-/// A pod: a thread in its own namespace that answers on TCP and UDP 8080 with its address, and on
-/// request connects somewhere.
-struct Pod {
-    address: Ipv4Addr,
-    calls: mpsc::Sender<(SocketAddr, mpsc::Sender<Result<String, ErrorKind>>)>,
+/// A pod: a thread in its own namespace that answers on TCP and UDP 8080 with its IPv4 address,
+/// and on request connects somewhere.
+pub(crate) struct Pod {
+    address: IpAddr,
+    last: u8,
+    calls: mpsc::Sender<Box<dyn FnOnce() + Send>>,
 }
 
 impl Pod {
-    fn start(last: u8) -> Self {
-        let address = Ipv4Addr::new(10, 244, 0, last);
+    pub(crate) fn start(last: u8) -> Self {
+        let address = pod_address(IpFamily::V4, last);
         let (ready, started) = mpsc::channel();
         let (attached, attach) = mpsc::channel();
-        let (calls, requests) = mpsc::channel();
+        let (calls, requests) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).expect("root may unshare");
             ready.send(nix::unistd::gettid()).expect("the node waits");
             let () = attach.recv().expect("the node attaches the veth");
             ip("link set lo up");
-            ip(&format!("addr add {address}/24 dev eth{last}"));
-            ip(&format!("link set eth{last} up"));
-            ip("route add default via 10.244.0.1");
+            configure(&format!("eth{last}"), |family| pod_address(family, last));
+            for family in IpFamily::ALL {
+                ip(&format!("route add default via {}", pod_address(family, 1)));
+            }
             serve(address);
             ready.send(nix::unistd::gettid()).expect("the node waits");
-            for (to, answer) in requests {
-                let answer: mpsc::Sender<_> = answer;
-                let _ = answer.send(fetch(to));
-            }
+            requests.into_iter().for_each(|call| call());
         });
         let thread_id = started.recv_timeout(WAIT).expect("the pod starts");
         ip(&format!("link add veth{last} type veth peer name eth{last} netns {thread_id}"));
@@ -83,19 +118,30 @@ impl Pod {
         ip(&format!("link set veth{last} type bridge_slave hairpin on"));
         attached.send(()).expect("the pod waits");
         started.recv_timeout(WAIT).expect("the pod is up");
-        Self { address, calls }
+        Self { address, last, calls }
     }
 
-    fn fetch(&self, to: SocketAddr) -> Result<String, ErrorKind> {
+    pub(crate) fn fetch(&self, to: SocketAddr) -> Result<String, ErrorKind> {
+        self.run(move || fetch(to))
+    }
+
+    pub(crate) fn times_out(&self, to: SocketAddr) -> bool {
+        let connected =
+            self.run(move || TcpStream::connect_timeout(&to, Duration::from_millis(50)));
+        connected.is_err_and(|error| error.kind() == ErrorKind::TimedOut)
+    }
+
+    /// Runs the body in the pod's namespace.
+    pub(super) fn run<T: Send + 'static>(&self, body: impl FnOnce() -> T + Send + 'static) -> T {
         let (answer, answered) = mpsc::channel();
-        self.calls.send((to, answer)).expect("the pod lives");
+        self.calls.send(Box::new(move || _ = answer.send(body()))).expect("the pod lives");
         answered.recv_timeout(WAIT).expect("the pod answers")
     }
 }
 
-fn serve(address: Ipv4Addr) {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).expect("a port of its own");
-    let datagrams = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 8080)).expect("a port of its own");
+fn serve(address: IpAddr) {
+    let listener = TcpListener::bind("[::]:8080").expect("a port of its own");
+    let datagrams = UdpSocket::bind("[::]:8080").expect("a port of its own");
     thread::spawn(move || {
         for stream in listener.incoming() {
             let _ = stream.and_then(|mut stream| stream.write_all(address.to_string().as_bytes()));
@@ -109,7 +155,7 @@ fn serve(address: Ipv4Addr) {
     });
 }
 
-fn fetch(to: SocketAddr) -> Result<String, ErrorKind> {
+pub(super) fn fetch(to: SocketAddr) -> Result<String, ErrorKind> {
     let mut stream = TcpStream::connect_timeout(&to, WAIT).map_err(|error| error.kind())?;
     let mut text = String::new();
     stream.read_to_string(&mut text).map_err(|error| error.kind())?;
@@ -117,7 +163,7 @@ fn fetch(to: SocketAddr) -> Result<String, ErrorKind> {
 }
 
 fn fetch_udp(to: SocketAddr) -> Result<String, ErrorKind> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port");
+    let socket = UdpSocket::bind((to.ip().family().unspecified(), 0)).expect("a port");
     socket.set_read_timeout(Some(WAIT)).expect("a time-out");
     socket.connect(to).map_err(|error| error.kind())?;
     socket.send(b"?").map_err(|error| error.kind())?;
@@ -127,28 +173,28 @@ fn fetch_udp(to: SocketAddr) -> Result<String, ErrorKind> {
 }
 
 /// A node with a bridge, a table and nothing else.
-struct Node {
-    socket: Socket,
-    writer: Writer,
-    plan: Plan,
+pub(crate) struct Node {
+    pub(super) socket: Socket,
+    pub(super) writer: Writer,
+    pub(super) plan: Plan,
 }
 
 impl Node {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         ip("link set lo up");
-        ip("link add orch0 type bridge");
-        ip("addr add 10.244.0.1/24 dev orch0");
-        ip("link set orch0 up");
+        ip("link add orch0 address 02:00:00:00:00:01 type bridge");
+        configure("orch0", |family| pod_address(family, 1));
+        sysctl("net.ipv6.conf.all.forwarding=1");
         sysctl("net.ipv4.ip_forward=1");
         sysctl("net.ipv4.conf.orch0.route_localnet=1");
         let ranges = Ranges {
-            cluster: "10.244.0.0/16".parse().expect("a range"),
-            service: "10.96.0.0/12".parse().expect("a range"),
+            cluster: POD_RANGES.parse().expect("a range"),
+            service: SERVICE_RANGES.parse().expect("a range"),
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime
             .expect("a runtime")
-            .block_on(routes::install(ranges.service, 1 << 31))
+            .block_on(crate::install_service_route(ranges.service, 1 << 31))
             .expect("routes");
         let mut node = Self {
             socket: Socket::open().expect("a socket"),
@@ -160,11 +206,12 @@ impl Node {
         node
     }
 
-    fn set(&mut self, port: u16, pods: &[&Pod]) {
-        self.set_service(port, pods, Service { addresses: vec![VIP], ..Service::default() });
+    pub(super) fn set(&mut self, port: u16, pods: &[&Pod]) {
+        let addresses = IpFamily::ALL.map(cluster_ip).into();
+        self.set_service(port, pods, Service { addresses, ..Service::default() });
     }
 
-    fn set_service(&mut self, port: u16, pods: &[&Pod], service: Service) {
+    pub(super) fn set_service(&mut self, port: u16, pods: &[&Pod], service: Service) {
         let ports = |port, node_port| {
             [("t", Protocol::Tcp), ("u", Protocol::Udp)]
                 .map(|(name, protocol)| ServicePort {
@@ -172,12 +219,15 @@ impl Node {
                     protocol,
                     port,
                     node_port,
-                    ..ServicePort::default()
+                    node_addresses: IpFamily::ALL.map(IpFamily::unspecified).into(),
+                    balanced: IpFamily::ALL.map(|family| outside_address(family, 9)).into(),
                 })
                 .to_vec()
         };
         let service = Service { ports: ports(port, Some(30_000 + port)), ..service };
-        let endpoints = pods.iter().map(|pod| Endpoint::local(pod.address));
+        let endpoints = pods.iter().flat_map(|pod| {
+            IpFamily::ALL.map(|family| Endpoint::local(pod_address(family, pod.last)))
+        });
         let slice = Slice { ports: ports(8080, None), endpoints: endpoints.collect() };
         let changes = self.plan.set(&port.to_string(), Some(&service), &[slice]);
         self.commit(&changes);
@@ -199,11 +249,12 @@ fn packets_follow_the_elements() {
     if !::tests::root("packets_follow_the_elements") {
         return;
     }
-    in_namespace(|| {
+    in_each_family(|family| {
+        let vip = cluster_ip(family);
         let mut node = Node::start();
         let pods = [Pod::start(5), Pod::start(6), Pod::start(7)];
         let names: BTreeSet<String> = pods.iter().map(|pod| pod.address.to_string()).collect();
-        let web = SocketAddr::from((VIP, 80));
+        let web = SocketAddr::from((vip, 80));
 
         assert_eq!(
             fetch(web),
@@ -223,17 +274,17 @@ fn packets_follow_the_elements() {
             "from a pod to all three, itself included"
         );
 
-        let node_port = SocketAddr::from(([10, 244, 0, 1], 30_080));
+        let node_port = SocketAddr::from((pod_address(family, 1), 30_080));
         assert_eq!(responders(|| fetch(node_port)), names, "through the node's own address");
         assert_eq!(responders(|| fetch_udp(node_port)), names, "over UDP too");
         assert_eq!(responders(|| pods[0].fetch(node_port)), names, "from a pod, itself included");
-        let loopback = SocketAddr::from(([127, 0, 0, 1], 30_080));
-        assert_eq!(
-            responders(|| fetch(loopback)),
-            names,
-            "on loopback, for the node's own programs"
-        );
-        assert_eq!(responders(|| fetch_udp(loopback)), names, "over UDP too");
+        let loopback = SocketAddr::from((family.loopback(), 30_080));
+        if family == IpFamily::V4 {
+            assert_eq!(responders(|| fetch(loopback)), names, "for the node's own programs");
+            assert_eq!(responders(|| fetch_udp(loopback)), names, "over UDP too");
+        } else {
+            assert_eq!(fetch(loopback), Err(ErrorKind::ConnectionRefused), "no pod could answer");
+        }
 
         node.set(80, &[&pods[1]]);
         assert_eq!(
@@ -246,15 +297,15 @@ fn packets_follow_the_elements() {
         node.set(81, &[&pods[0]]);
         assert_eq!(fetch(web).as_deref(), Ok("10.244.0.7"));
         assert_eq!(
-            pods[0].fetch(SocketAddr::from((VIP, 81))).as_deref(),
+            pods[0].fetch(SocketAddr::from((vip, 81))).as_deref(),
             Ok("10.244.0.5"),
             "hairpin"
         );
 
         node.set(80, &[]);
         assert_eq!(fetch(web), Err(ErrorKind::ConnectionRefused), "the last endpoint left");
-        let dropped = [VIP, Ipv4Addr::UNSPECIFIED].map(|address| {
-            let port = if address == VIP { 80 } else { 30_080 };
+        let dropped = [vip, family.unspecified()].map(|address| {
+            let port = if address == vip { 80 } else { 30_080 };
             Element::Dropped(Frontend::new(address, Protocol::Tcp, port))
         });
         node.commit(&Changes { add: dropped.to_vec(), ..Changes::default() });
@@ -265,7 +316,7 @@ fn packets_follow_the_elements() {
         }
         node.commit(&Changes { remove: dropped.to_vec(), ..Changes::default() });
         assert_eq!(fetch(web), Err(ErrorKind::ConnectionRefused), "refused again");
-        let nobody = SocketAddr::from(([10, 100, 3, 4], 80));
+        let nobody = SocketAddr::from((nth(SERVICE_RANGES, family, 70_000), 80));
         assert_eq!(pods[0].fetch(nobody), Err(ErrorKind::ConnectionRefused), "no such Service");
     });
 }
@@ -277,19 +328,20 @@ fn clients_keep_their_pod_and_come_by_external_addresses() {
     if !::tests::root("clients_keep_their_pod_and_come_by_external_addresses") {
         return;
     }
-    in_namespace(|| {
+    in_each_family(|family| {
+        let vip = cluster_ip(family);
         let mut node = Node::start();
         let pods = [Pod::start(5), Pod::start(6), Pod::start(7)];
-        let outside = Ipv4Addr::new(192, 0, 2, 7);
-        ip("route add 192.0.2.0/24 dev lo");
+        let outside = outside_address(family, 7);
+        ip(&format!("route add {outside} dev lo"));
         let service = Service {
-            addresses: vec![VIP],
+            addresses: vec![vip],
             external: vec![outside],
             affinity: Some(60),
             ..Service::default()
         };
         node.set_service(80, &pods.each_ref(), service.clone());
-        for at in [VIP, outside] {
+        for at in [vip, outside] {
             let at = SocketAddr::from((at, 80));
             let had = responders(|| fetch(at));
             assert_eq!(had.len(), 1, "always the same one: {had:?}");
@@ -313,20 +365,23 @@ fn udp_flows_leave_a_pod_that_is_gone() {
     if !::tests::root("udp_flows_leave_a_pod_that_is_gone") {
         return;
     }
-    in_namespace(|| {
+    in_each_family(|family| {
+        let vip = cluster_ip(family);
         let mut node = Node::start();
         let pods = [Pod::start(5), Pod::start(6)];
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).expect("a port");
+        let socket = UdpSocket::bind((family.unspecified(), 0)).expect("a port");
         socket.set_read_timeout(Some(WAIT)).expect("a time-out");
-        socket.connect((VIP, 80)).expect("a route");
+        socket.connect((vip, 80)).expect("a route");
         let mut buffer = [0; 64];
         for pod in &pods {
             node.set(80, &[pod]);
             let plan = &node.plan;
-            let is_pod = |address: Ipv4Addr| address.octets()[..2] == [10, 244];
+            let is_pod = |address| pods.iter().any(|pod| pod_address(family, pod.last) == address);
             let local = conntrack::local_addresses().expect("links are listed");
-            conntrack::clean(|flow| plan.is_stale(flow, |ip| local.contains(&ip), is_pod))
-                .expect("the kernel lists its flows");
+            conntrack::clean(family.into(), |flow| {
+                plan.is_stale(flow, |ip| local.contains(&ip), is_pod)
+            })
+            .expect("the kernel lists its flows");
             socket.send(b"?").expect("sent");
             let length = socket.recv(&mut buffer).expect("an answer");
             assert_eq!(String::from_utf8_lossy(&buffer[..length]), pod.address.to_string());
@@ -355,7 +410,7 @@ fn a_table_is_replaced_and_removed_as_a_whole() {
         assert_eq!(fetch(SocketAddr::from((VIP, 80))).as_deref(), Ok("10.244.0.5"));
 
         again.socket.commit(&ruleset::remove(TABLE)).expect("the kernel removes the table");
-        let mut gone = Batch::new(FAMILY_IPV4, TABLE);
+        let mut gone = Batch::new(FAMILY_INET, TABLE);
         gone.delete_chain("input");
         gone.delete_chain("output");
         let error = again.socket.commit(&gone.finish()).expect_err("there is no table");
@@ -398,7 +453,6 @@ fn pods_leave_by_the_address_of_the_node() {
     in_namespace(|| {
         let _node = Node::start();
         let pod = Pod::start(5);
-        let outside = Ipv4Addr::new(192, 0, 2, 2);
         let (ready, started) = mpsc::channel();
         let (attached, attach) = mpsc::channel();
         thread::spawn(move || {
@@ -406,19 +460,20 @@ fn pods_leave_by_the_address_of_the_node() {
             ready.send(nix::unistd::gettid()).expect("the node waits");
             let () = attach.recv().expect("the node attaches the veth");
             // No route back to the pods: an answer only finds the node itself.
-            ip("addr add 192.0.2.2/24 dev eth0");
-            ip("link set eth0 up");
-            serve(outside);
+            configure("eth0", |family| outside_address(family, 2));
+            serve(outside_address(IpFamily::V4, 2));
             ready.send(nix::unistd::gettid()).expect("the node waits");
             let _ = attach.recv();
         });
         let thread_id = started.recv_timeout(WAIT).expect("it starts");
         ip(&format!("link add uplink type veth peer name eth0 netns {thread_id}"));
-        ip("addr add 192.0.2.1/24 dev uplink");
-        ip("link set uplink up");
+        configure("uplink", |family| outside_address(family, 1));
         attached.send(()).expect("it waits");
         started.recv_timeout(WAIT).expect("it is up");
-        assert_eq!(pod.fetch(SocketAddr::from((outside, 8080))).as_deref(), Ok("192.0.2.2"));
+        for family in IpFamily::ALL {
+            let outside = SocketAddr::from((outside_address(family, 2), 8080));
+            assert_eq!(pod.fetch(outside).as_deref(), Ok("192.0.2.2"), "{family}");
+        }
     });
 }
 
@@ -469,7 +524,7 @@ fn a_dry_run_shows_what_the_kernel_lacks() {
         let mut socket = Socket::open().expect("a socket");
         assert!(dump::tables().expect("a list").is_empty());
 
-        let mut batch = Batch::new(FAMILY_IPV4, TABLE);
+        let mut batch = Batch::new(FAMILY_INET, TABLE);
         batch.reset_table();
         batch.add_chain("c");
         batch.add_rule("c", rules::rule().expression("absent", |none| none));
@@ -488,12 +543,12 @@ fn ten_thousand_services_are_one_transaction() {
     in_namespace(|| {
         let mut node = Node::start();
         let mut all = Changes::default();
-        for nth in 0..10_000u32 {
-            let address = Ipv4Addr::from(u32::from(VIP) + 256 + nth);
+        for nth in 0..10_000u128 {
+            let address = IpFamily::V4.address(api::ip::to_number(VIP) + 256 + nth);
             let ports = |port| vec![ServicePort { port, ..ServicePort::default() }];
             let service =
                 Service { addresses: vec![address], ports: ports(80), ..Service::default() };
-            let endpoint = |last| Endpoint::local(Ipv4Addr::new(10, 244, 0, last));
+            let endpoint = |last| Endpoint::local(pod_address(IpFamily::V4, last));
             let slice = Slice { ports: ports(8080), endpoints: vec![endpoint(5), endpoint(6)] };
             all.append(node.plan.set(&nth.to_string(), Some(&service), &[slice]));
         }
