@@ -117,7 +117,7 @@ impl Node {
         let config = kubelet::Config {
             rotated: self.rotated.clone(),
             node_name: "node".into(),
-            node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST),
+            node_ip: IpAddr::V4(Ipv4Addr::LOCALHOST).into(),
             data_dir: self.dir.path().to_owned(),
             log_dir: self.dir.path().join("logs"),
             cgroup_root: self.cgroup_root.clone(),
@@ -125,7 +125,7 @@ impl Node {
             images: Sources::default(),
             network: network(),
             dns: Dns::default(),
-            api_service: (Ipv4Addr::new(10, 96, 0, 1), 443),
+            api_service: (Ipv4Addr::new(10, 96, 0, 1).into(), 443),
             pod_manifest_path: None,
             shutdown: kubelet::ShutdownGracePeriods::default(),
             node: kubelet::NodeOptions::default(),

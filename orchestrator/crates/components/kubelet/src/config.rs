@@ -1,6 +1,6 @@
 //! The kubelet's configuration, and the part of it that each library gets.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use base::disk::Disk;
 use container_runtime::ImageService;
 use controller_runtime::view::{Service, ServicePort};
 use images::Sources;
+use object_model::Ips;
 use pod_network::NetworkConfig;
 use pod_spec::limits::{NO_PIDS_LIMIT, PodLimits};
 use pod_spec::sysctls::SysctlPattern;
@@ -21,8 +22,8 @@ use pod_volumes::copies::{self, FreeSpace};
 pub struct Config {
     /// This node's name.
     pub node_name: String,
-    /// This node's address, as others reach it.
-    pub node_ip: IpAddr,
+    /// This node's addresses, as others reach it.
+    pub node_ip: Ips,
     /// The directory that holds `pods`, `images` and `kubelet`.
     pub data_dir: PathBuf,
     /// The directory of the containers' logs, usually `/var/log/pods`.
@@ -38,7 +39,7 @@ pub struct Config {
     /// Name service inside pods.
     pub dns: Dns,
     /// Where pods find the API: address and port of the `kubernetes` Service.
-    pub api_service: (Ipv4Addr, u16),
+    pub api_service: (IpAddr, u16),
     /// The server's certificates and admitted clients.
     pub tls: ServerTls,
     /// The keys that sign projected service account tokens; none on a node that has joined.
@@ -138,7 +139,7 @@ impl Config {
 
     pub(crate) fn for_stats(&self, images: Arc<dyn ImageService>) -> pod_stats::Config {
         pod_stats::Config {
-            node_ip: self.node_ip,
+            node_ip: self.node_ip.primary(),
             node_name: self.node_name.clone(),
             data_dir: self.data_dir.clone(),
             log_dir: self.log_dir.clone(),

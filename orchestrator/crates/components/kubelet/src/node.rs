@@ -160,8 +160,8 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
         condition.is_some_and(|condition| condition.is_true()) == pressures.contains(pressure)
     };
     let ready = if not_ready(shared).is_some() { "False" } else { "True" };
-    let address = shared.config.node_ip.to_string();
-    let internal = node.status.addresses.iter().find(|entry| entry["type"] == "InternalIP");
+    let own = Vec::from_iter(internal_ips(shared));
+    let internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
     let devices = shared.devices.counts();
     let mut usable = node.status.capacity.clone();
     usable.extend(devices.healthy);
@@ -169,9 +169,14 @@ fn is_current(shared: &Shared, node: &Node) -> bool {
     node.status.allocatable == allocatable(&shared.config.node, usable)
         && devices.all.iter().all(|(name, count)| node.status.capacity.get(name) == Some(count))
         && node.condition("Ready").is_some_and(|condition| condition.status == ready)
-        && internal.is_some_and(|entry| entry["address"] == address)
+        && internal.take(own.len()).eq(&own)
         && Pressure::ALL.iter().all(shows)
         && super::peers::is_labelled(node, &shared.config.network)
+}
+
+/// The node's own addresses as entries of `status.addresses`, the primary one first.
+fn internal_ips(shared: &Shared) -> impl Iterator<Item = Value> {
+    shared.config.node_ip.iter().map(|address| json!({"type": "InternalIP", "address": address}))
 }
 
 /// Why the node is not ready, if so.
@@ -228,9 +233,9 @@ async fn create_or_update(shared: &Shared, marks: &[Mark]) -> Result<(), Status>
         super::local_volumes::announce(node, &shared.config.data_dir);
         // The masters give the ranges; only a kubelet that was started by hand brings its own.
         if node.text("/spec/podCIDR").is_none() {
-            let range = shared.config.network.pod_cidr.to_string();
-            node.set("/spec/podCIDR", range.as_str());
-            node.set("/spec/podCIDRs", vec![range]);
+            let ranges = shared.config.network.pod_cidr;
+            node.set("/spec/podCIDR", ranges.primary().to_string());
+            node.set("/spec/podCIDRs", Vec::from_iter(ranges.iter().map(String::from)));
         }
         Ok(())
     };
@@ -263,10 +268,8 @@ async fn try_register(shared: &Shared, port: u16, images: &Value) -> Result<(), 
             &shared.config.data_dir,
             shared.devices.counts(),
         );
-        let addresses = json!([
-            {"type": "InternalIP", "address": shared.config.node_ip.to_string()},
-            {"type": "Hostname", "address": name},
-        ]);
+        let mut addresses = Vec::from_iter(internal_ips(shared));
+        addresses.push(json!({"type": "Hostname", "address": name}));
         node.set("/status/addresses", addresses);
         node.set("/status/daemonEndpoints", json!({"kubeletEndpoint": {"Port": port}}));
         node.set("/status/nodeInfo", node_info(&shared.runtime.version()));

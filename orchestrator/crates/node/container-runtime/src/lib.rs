@@ -27,7 +27,6 @@ pub mod streaming;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,6 +44,7 @@ use images::{Image, Login, Reference};
 use node_host::cgroup::Driver;
 use node_host::disk_usage::DiskUsage;
 use node_host::{machine, paths};
+use object_model::Ips;
 use pod_devices::{Devices, Grant};
 use pod_network::Network;
 use pod_spec::env::ConfigError;
@@ -144,7 +144,7 @@ pub trait PodLauncher: Send + Sync {
         &self,
         pod: &PodConfig<'_>,
         handler: HandlerLookup<'_>,
-    ) -> Result<Option<Ipv4Addr>, String>;
+    ) -> Result<Option<Ips>, String>;
 
     /// Takes over a sandbox that an earlier kubelet has made.
     async fn adopt(&self, pod: &PodConfig<'_>, state: &State) -> Adopted;
@@ -241,7 +241,7 @@ pub trait PodRuntime: Debug + Send + Sync {
     fn network_namespace(&self, state: &State) -> Option<OwnedFd>;
 
     /// The pod's address by the records on disk, for when no kubelet runs.
-    fn recorded_address(&self) -> Option<Ipv4Addr>;
+    fn recorded_address(&self) -> Option<Ips>;
 }
 
 /// The changes of a pod's containers.
@@ -309,7 +309,7 @@ pub type RecordOperation<'a> = &'a (dyn Fn(&'static str, Instant, bool) + Sync);
 /// A sandbox that was taken over from an earlier kubelet.
 pub struct Adopted {
     /// The pod's address; `None` in the node's network.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<Ips>,
     /// The names of the containers that run on without a device filter, each with the cause.
     pub unfiltered: Vec<(String, String)>,
 }

@@ -2,24 +2,31 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv6Addr};
 
 use futures_util::TryStreamExt as _;
-use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{
     InfoBridge, InfoData, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::route::{
     RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope,
 };
-use rtnetlink::{Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
+use rtnetlink::{Handle, LinkBridge, LinkUnspec};
 
 use crate::link::{self, failed, hardware_address, host_link, is, name_of, with_netlink};
 use crate::mesh::{self, MeshOptions};
-use crate::{NetworkConfig, NetworkError, Pool, Route, SHARED_BRIDGE, alias, kernel, routes};
+use crate::{
+    NetworkConfig, NetworkError, Pool, Route, SHARED_BRIDGE, alias, ipam, kernel, routes, sysctl,
+};
+use object_model::{HasFamily, IpFamily};
 
 /// The MTU of pods on a machine without a default route.
 pub(crate) const DEFAULT_MTU: u32 = 1500;
+/// The kernel takes IPv6 away from a link with a smaller MTU.
+pub(crate) const IPV6_MTU_MIN: u32 = 1280;
+/// The source of the bridge's neighbour solicitations for forwarded packets. The kernel's own
+/// link-local address would come up to a second after the first pod, and on some hosts never.
+const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
 /// What the pod network takes from the host.
 pub(crate) struct Host {
@@ -37,9 +44,11 @@ pub(crate) async fn ensure(
 ) -> Result<Host, NetworkError> {
     with_netlink(async |handle| {
         let name = config.bridge.as_str();
-        let gateway = pool.gateway();
+        let families = config.families();
+        let has_ipv6 = families.get(IpFamily::V6).is_some();
         if link::index_of(&handle, name).await?.is_none() {
-            let bridge = LinkBridge::new(name).address(hardware_address(gateway)).up().build();
+            let mac = hardware_address(pool.gateway().primary());
+            let bridge = LinkBridge::new(name).address(mac).up().build();
             match handle.link().add(bridge).execute().await {
                 Err(error) if !is(&error, nix::Error::EEXIST) => return Err(failed(name)(error)),
                 _ => {}
@@ -52,10 +61,17 @@ pub(crate) async fn ensure(
         let bridge = bridge.ok_or_else(|| kernel(name)(io::ErrorKind::NotFound.into()))?;
         let index = bridge.header.index;
 
+        sysctl::configure_bridge(name, families).map_err(kernel(name))?;
         configure(&handle, bridge, config).await?;
-        ensure_address(&handle, index, name, gateway, config.pod_cidr.prefix_length()).await?;
+        for range in config.pod_cidr.iter() {
+            ensure_address(&handle, index, name, ipam::gateway(range), range.prefix_length())
+                .await?;
+        }
+        if has_ipv6 {
+            ensure_address(&handle, index, name, LINK_LOCAL.into(), 64).await?;
+        }
         let routes = routes::list(&handle, &links).await?;
-        ensure_routes(&handle, index, config, gateway, &routes).await?;
+        ensure_routes(&handle, index, config, &routes).await?;
 
         // Plug pods back in whose bridge was deleted.
         for port in links.iter().filter(|link| controller(link).is_none()) {
@@ -73,8 +89,10 @@ pub(crate) async fn ensure(
             (None, Some(mesh)) => mesh::pod_mtu(&handle, mesh, name, &routes, &links).await?,
             (running, _) => running,
         };
-        let mtu = mtu.or_else(|| uplink_mtu(&routes, &links));
-        Ok(Host { links: host_links(&links), mtu: mtu.unwrap_or(DEFAULT_MTU) })
+        let uplinks = families.iter().filter_map(|family| uplink_mtu(family, &routes, &links));
+        let mtu = mtu.or_else(|| uplinks.min()).unwrap_or(DEFAULT_MTU);
+        let mtu = if has_ipv6 { mtu.max(IPV6_MTU_MIN) } else { mtu };
+        Ok(Host { links: host_links(&links), mtu })
     })
     .await
 }
@@ -89,7 +107,7 @@ pub(crate) fn host_links(links: &[LinkMessage]) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// Whether a link is the bridge of any cluster, or one of a bridge's vxlan devices.
+/// Whether a link is the bridge of any cluster, or one of its devices to other nodes.
 pub(crate) fn is_cluster_bridge(name: &str) -> bool {
     name.starts_with("orch-") || name.split('-').next() == Some(SHARED_BRIDGE)
 }
@@ -110,80 +128,87 @@ async fn configure(
     }
 
     // For this bridge alone; `bridge-nf-call-iptables` would filter all bridges of the host.
-    if skips_netfilter(bridge) {
-        let filtered = LinkBridge::new(name).nf_call_iptables(true).build();
-        handle.link().change(filtered).execute().await.map_err(failed(name))?;
+    for family in config.families().iter() {
+        if has_setting(bridge, &calls_netfilter(family, false)) {
+            let filtered = LinkBridge::new(name).append_info_data(calls_netfilter(family, true));
+            handle.link().change(filtered.build()).execute().await.map_err(failed(name))?;
+        }
     }
     Ok(())
 }
 
-/// Whether the bridge has `nf_call_iptables` off. False in a kernel that lacks the setting.
-fn skips_netfilter(bridge: &LinkMessage) -> bool {
-    let is_off = |info: &LinkInfo| {
+fn calls_netfilter(family: IpFamily, is_on: bool) -> InfoBridge {
+    match family {
+        IpFamily::V4 => InfoBridge::NfCallIpTables(is_on),
+        IpFamily::V6 => InfoBridge::NfCallIp6Tables(is_on),
+    }
+}
+
+/// Whether the bridge has a setting with this value. False in a kernel that lacks the setting.
+fn has_setting(bridge: &LinkMessage, setting: &InfoBridge) -> bool {
+    let has_it = |info: &LinkInfo| {
         matches!(info, LinkInfo::Data(InfoData::Bridge(settings))
-            if settings.contains(&InfoBridge::NfCallIpTables(false)))
+            if settings.contains(setting))
     };
     bridge.attributes.iter().any(
-        |attribute| matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(is_off)),
+        |attribute| matches!(attribute, LinkAttribute::LinkInfo(infos) if infos.iter().any(has_it)),
     )
 }
 
-/// Gives the link `name` the node's address in its pod range.
+/// Gives the link `name` an address of the node, unless it has it.
 pub(crate) async fn ensure_address(
     handle: &Handle,
     index: u32,
     name: &str,
-    gateway: Ipv4Addr,
+    address: IpAddr,
     prefix_length: u8,
 ) -> Result<(), NetworkError> {
-    let context = || format!("{name}: address {gateway}");
     let present = handle.address().get().set_link_index_filter(index).execute();
-    let present: Vec<_> = present.try_collect().await.map_err(failed(context()))?;
-    let wanted = AddressAttribute::Local(gateway.into());
-    let mut of_length = present.iter().filter(|address| address.header.prefix_len == prefix_length);
-    if of_length.any(|address| address.attributes.contains(&wanted)) {
+    let present: Vec<_> = present.try_collect().await.map_err(failed(name))?;
+    let mut of_length = present.iter().filter(|message| message.header.prefix_len == prefix_length);
+    if of_length.any(|message| link::has_address(message, address)) {
         return Ok(());
     }
-
-    let added = handle.address().add(index, gateway.into(), prefix_length).replace();
-    added.execute().await.map_err(failed(context()))
+    link::add_address(handle, index, name, address, prefix_length).await
 }
 
-/// Adds the route to this node's pods and the cluster range's `unreachable` route, if missing.
+/// Adds the routes to this node's pods and the cluster ranges' `unreachable` routes, if missing.
 async fn ensure_routes(
     handle: &Handle,
     index: u32,
     config: &NetworkConfig,
-    gateway: Ipv4Addr,
     routes: &[(RouteMessage, Route)],
 ) -> Result<(), NetworkError> {
-    let pods = config.pod_cidr;
-    let cluster = config.cluster_cidr;
     let has = |wanted: &dyn Fn(&Route) -> bool| routes.iter().any(|(_, route)| wanted(route));
-    let has_pods = has(&|route| route.range == pods && route.link.as_ref() == Some(&config.bridge));
-    let has_cluster = has(&|route| route.range == cluster && route.metric == config.metric);
 
-    if !has_pods {
+    for pods in config.pod_cidr.iter() {
+        if has(&|route| route.range == pods && route.link.as_ref() == Some(&config.bridge)) {
+            continue;
+        }
         // The route that the kernel made with the address.
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(pods.network(), pods.prefix_length())
-            .output_interface(index)
-            .pref_source(gateway)
-            .scope(RouteScope::Link)
-            .protocol(RouteProtocol::Kernel)
-            .build();
+        let route = routes::to(pods).output_interface(index).scope(RouteScope::Link);
+        let mut route = route.protocol(RouteProtocol::Kernel).build();
+        route.attributes.push(routes::source(ipam::gateway(pods)));
         handle.route().add(route).execute().await.map_err(failed(format!("route {pods}")))?;
     }
-    if !has_cluster {
-        routes::refuse(cluster, config.metric).await?;
+
+    for cluster in config.cluster_cidr.iter() {
+        if !has(&|route| route.range == cluster && route.metric == config.metric) {
+            routes::refuse(cluster, config.metric).await?;
+        }
     }
     Ok(())
 }
 
-/// The MTU of the preferred default route: its own, or that of its link.
-pub(crate) fn uplink_mtu(routes: &[(RouteMessage, Route)], links: &[LinkMessage]) -> Option<u32> {
+/// The MTU of a family's preferred default route: its own, or that of its link.
+pub(crate) fn uplink_mtu(
+    family: IpFamily,
+    routes: &[(RouteMessage, Route)],
+    links: &[LinkMessage],
+) -> Option<u32> {
     let defaults = routes.iter().filter(|(_, route)| route.range.prefix_length() == 0);
-    let defaults = defaults.filter(|(_, route)| route.link.is_some());
+    let defaults =
+        defaults.filter(|(_, route)| route.range.family() == family && route.link.is_some());
     let (message, route) = defaults.min_by_key(|(_, route)| route.metric)?;
 
     let metrics = message.attributes.iter().flat_map(|attribute| match attribute {

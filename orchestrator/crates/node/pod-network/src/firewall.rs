@@ -3,22 +3,23 @@
 //! | firewall | how |
 //! |---|---|
 //! | nftables, iptables-nft (Docker, ufw) | rules over netlink, where [`ruleset`](crate::ruleset) finds them missing |
-//! | iptables-legacy | the same rules, by its own program |
+//! | iptables-legacy, ip6tables-legacy | the same rules, by their own programs |
 //! | [`firewalld`], which locks its table | by its zone `trusted` |
 //!
 //! Nothing is written to a firewall's configuration. The rules accept in the firewall's own tables,
-//! so packets still pass those of Services and NetworkPolicies. All calls block.
+//! so packets still pass those of Services and NetworkPolicies. Tables of an IP family that the
+//! cluster lacks are left alone. All calls block.
 
 use std::io;
 
-use linux::nftables::{FAMILY_INET, Side, dump};
+use linux::nftables::{FAMILY_INET, FAMILY_IPV6, Side, dump, family_number};
+use object_model::IpFamily;
 
 use crate::firewalld::{self, PROGRAM as FIREWALL_CMD};
 use crate::ruleset::{COMMENT, Condition, Hook, MARK, MARK_AND_MASK, Table, Traffic};
-use crate::{mesh, programs, tables};
+use crate::{Families, mesh, programs, tables};
 
 const FIREWALLD: &str = "inet firewalld";
-const LEGACY: &str = "iptables-legacy";
 /// Prefixes of the tables that are left alone: those of clusters, and the one with which firewalld
 /// drops everything while it reloads.
 const SKIPPED: [&str; 5] =
@@ -61,12 +62,9 @@ impl Blocked {
                 Condition::Link(Side::Out, link) => format!("oifname {link}"),
                 Condition::Mark => format!("meta mark and {MARK:#x} == {MARK:#x}"),
             };
-            match table {
-                LEGACY => format!("{LEGACY} -I {chain} {options} -j ACCEPT"),
-                _ if is_of_iptables(table, chain) => {
-                    format!("iptables -I {chain} {options} -j ACCEPT")
-                }
-                _ => format!("nft insert rule {table} {chain} {expression} accept"),
+            match iptables_program(table, chain) {
+                Some(program) => format!("{program} -I {chain} {options} -j ACCEPT"),
+                None => format!("nft insert rule {table} {chain} {expression} accept"),
             }
         };
         Vec::from_iter(traffic.conditions(self.hook).into_iter().map(command)).join("; ")
@@ -74,25 +72,32 @@ impl Blocked {
 }
 
 /// The chains that refuse pods' packets and that [`open`] cannot change. Changes nothing.
+///
+/// Tables for IPv6 alone are left to the log of a running node, which knows whether they matter.
 pub(crate) fn locked(bridge: &str) -> Vec<Blocked> {
     // No nf_tables in the kernel: nothing of it can refuse.
     let mut tables = foreign_tables().unwrap_or_default();
-    tables.retain(|table| table.owned && !is_firewalld(table));
+    tables.retain(|table| table.owned && table.family != FAMILY_IPV6 && !is_firewalld(table));
     tables.iter().flat_map(|table| blocked(table, &label(table), Traffic::Bridge(bridge))).collect()
 }
 
 /// Opens the firewalls for `traffic`, if that is `allowed`. Returns a line for each chain that
 /// still refuses.
-pub(crate) fn open(traffic: Traffic<'_>, allowed: bool) -> Vec<String> {
+pub(crate) fn open(traffic: Traffic<'_>, families: Families, allowed: bool) -> Vec<String> {
+    let matters = |table: &&Table| {
+        table.family == FAMILY_INET || families.iter().any(|own| family_number(own) == table.family)
+    };
     let one = |table: &Table| {
         let blocked = blocked(table, &label(table), traffic);
         mend(&blocked, traffic, allowed, || open_table(table, traffic))
     };
-    let problems = match foreign_tables() {
-        Ok(tables) => tables.iter().flat_map(one).collect(),
+
+    let mut problems = match foreign_tables() {
+        Ok(tables) => tables.iter().filter(matters).flat_map(one).collect(),
         Err(error) => vec![format!("cannot read the firewall's rules: {error}")],
     };
-    [problems, open_legacy(traffic, allowed)].concat()
+    problems.extend(families.iter().flat_map(|family| open_legacy(family, traffic, allowed)));
+    problems
 }
 
 fn open_table(table: &Table, traffic: Traffic<'_>) -> io::Result<()> {
@@ -106,7 +111,7 @@ fn open_table(table: &Table, traffic: Traffic<'_>) -> io::Result<()> {
     let add = |has_xtables: bool| {
         let mut batch = tables::batch(table.family, &table.name);
         for missing in table.missing(traffic) {
-            let for_iptables = has_xtables && is_of_iptables(&label, missing.chain);
+            let for_iptables = has_xtables && iptables_program(&label, missing.chain).is_some();
             let rule = tables::accept(missing.condition, for_iptables);
             batch.insert_rule(missing.chain, missing.before, rule);
         }
@@ -117,24 +122,28 @@ fn open_table(table: &Table, traffic: Traffic<'_>) -> io::Result<()> {
 }
 
 /// Whether iptables-legacy is in use. Running its program where it is not would load its table.
-pub(crate) fn has_legacy() -> bool {
-    let names = std::fs::read_to_string("/proc/thread-self/net/ip_tables_names");
+pub(crate) fn has_legacy(family: IpFamily) -> bool {
+    let names = std::fs::read_to_string(match family {
+        IpFamily::V4 => "/proc/thread-self/net/ip_tables_names",
+        IpFamily::V6 => "/proc/thread-self/net/ip6_tables_names",
+    });
     names.is_ok_and(|names| names.lines().any(|name| name == "filter"))
 }
 
-fn open_legacy(traffic: Traffic<'_>, allowed: bool) -> Vec<String> {
-    let table = match legacy_table() {
+fn open_legacy(family: IpFamily, traffic: Traffic<'_>, allowed: bool) -> Vec<String> {
+    let program = legacy_program(family);
+    let table = match legacy_table(family) {
         Ok(table) => table,
-        Err(error) => return vec![format!("cannot read the rules of {LEGACY}: {error}")],
+        Err(error) => return vec![format!("cannot read the rules of {program}: {error}")],
     };
-    mend(&blocked(&table, LEGACY, traffic), traffic, allowed, || {
+    mend(&blocked(&table, program, traffic), traffic, allowed, || {
         table.missing(traffic).iter().try_for_each(|missing| {
             let number = missing.before.map(|number| number.to_string());
             let place = match &number {
                 Some(number) => vec!["-I", missing.chain, number],
                 None => vec!["-A", missing.chain],
             };
-            legacy(&[place, legacy_rule(missing.condition)].concat()).map(drop)
+            legacy(family, &[place, legacy_rule(missing.condition)].concat()).map(drop)
         })
     })
 }
@@ -158,8 +167,11 @@ pub(crate) fn close(traffic: Traffic<'_>) -> io::Result<()> {
         }
     }
     // Rules that cannot be read were not added either.
-    for (chain, condition, _) in legacy_table().unwrap_or_default().added(traffic) {
-        outcomes.push(legacy(&[vec!["-D", chain], legacy_rule(condition)].concat()).map(drop));
+    for family in IpFamily::ALL {
+        for (chain, condition, _) in legacy_table(family).unwrap_or_default().added(traffic) {
+            let arguments = [vec!["-D", chain], legacy_rule(condition)].concat();
+            outcomes.push(legacy(family, &arguments).map(drop));
+        }
     }
     outcomes.into_iter().collect()
 }
@@ -207,7 +219,12 @@ fn foreign_tables() -> io::Result<Vec<Table>> {
 
 /// The table as `nft` names it.
 fn label(table: &Table) -> String {
-    format!("{} {}", if table.family == FAMILY_INET { "inet" } else { "ip" }, table.name)
+    let family = match table.family {
+        FAMILY_INET => "inet",
+        FAMILY_IPV6 => "ip6",
+        _ => "ip",
+    };
+    format!("{family} {}", table.name)
 }
 
 /// Whether it is firewalld's table, and firewalld can be asked to change it.
@@ -215,9 +232,21 @@ fn is_firewalld(table: &Table) -> bool {
     label(table) == FIREWALLD && programs::find(FIREWALL_CMD).is_some()
 }
 
-/// Whether iptables-nft manages this chain of the table with this [`label`].
-fn is_of_iptables(table: &str, chain: &str) -> bool {
-    table == "ip filter" && chain == chain.to_ascii_uppercase()
+/// The variant of `iptables` that manages this chain of the table with this [`label`], if any.
+fn iptables_program(table: &str, chain: &str) -> Option<&'static str> {
+    let is_built_in = chain == chain.to_ascii_uppercase();
+    match table {
+        "ip filter" if is_built_in => Some("iptables"),
+        "ip6 filter" if is_built_in => Some("ip6tables"),
+        _ => IpFamily::ALL.map(legacy_program).into_iter().find(|program| *program == table),
+    }
+}
+
+fn legacy_program(family: IpFamily) -> &'static str {
+    match family {
+        IpFamily::V4 => "iptables-legacy",
+        IpFamily::V6 => "ip6tables-legacy",
+    }
 }
 
 /// The condition as options of `iptables`.
@@ -233,16 +262,18 @@ fn legacy_rule(condition: Condition<'_>) -> Vec<&str> {
     [options(condition), vec!["-m", "comment", "--comment", COMMENT, "-j", "ACCEPT"]].concat()
 }
 
-fn legacy_table() -> io::Result<Table> {
-    if !has_legacy() {
+fn legacy_table(family: IpFamily) -> io::Result<Table> {
+    if !has_legacy(family) {
         return Ok(Table::default());
     }
-    legacy(&["-S"]).map(|rules| Table::from_iptables(&rules))
+    legacy(family, &["-S"]).map(|rules| Table::from_iptables(&rules))
 }
 
 /// Where there is only one iptables, it has no suffix.
-fn legacy(arguments: &[&str]) -> io::Result<String> {
-    let program = if programs::find(LEGACY).is_some() { LEGACY } else { "iptables" };
+fn legacy(family: IpFamily, arguments: &[&str]) -> io::Result<String> {
+    let name = legacy_program(family);
+    let program =
+        if programs::find(name).is_some() { name } else { name.trim_end_matches("-legacy") };
     programs::run(program, &[&["--wait", "5"], arguments].concat())
 }
 
@@ -255,6 +286,8 @@ mod tests {
         for (chain, hook, expected) in [
             ("ip filter INPUT", Hook::Input, "iptables -I INPUT -i br -j ACCEPT"),
             ("iptables-legacy OUTPUT", Hook::Output, "iptables-legacy -I OUTPUT -o br -j ACCEPT"),
+            ("ip6 filter INPUT", Hook::Input, "ip6tables -I INPUT -i br -j ACCEPT"),
+            ("ip6tables-legacy INPUT", Hook::Input, "ip6tables-legacy -I INPUT -i br -j ACCEPT"),
             ("ip filter input", Hook::Input, "nft insert rule ip filter input iifname br accept"),
             (
                 "inet host fw",

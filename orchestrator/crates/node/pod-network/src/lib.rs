@@ -12,12 +12,14 @@
 //! default route. Ports of the bridge are in hairpin mode, so a pod reaches itself through a
 //! Service; bridged packets pass netfilter, so pods of one node reach each other through one.
 //!
+//! With dual stack, the bridge and each pod have an address and routes of each IP family.
+//!
 //! The `mesh` leads to the pods of other nodes. With `cni`, plugins take the place of both. A CRI
 //! runtime reaches the bridge through our own [`plugin`].
 //!
 //! The host may change under it. `sync` keeps the `bridge`, `forwarding` and the accept rules in the
 //! host's `firewall` in place, whenever `monitor` sees a change. All this speaks netlink; programs
-//! are run only for iptables-legacy and firewalld.
+//! are run only for iptables-legacy, firewalld and wireguard-go.
 
 mod bridge;
 mod cni;
@@ -25,6 +27,7 @@ mod firewall;
 mod firewalld;
 mod forwarding;
 mod ipam;
+mod ipv6_forwarding;
 mod link;
 mod mesh;
 mod monitor;
@@ -44,7 +47,7 @@ use base::resolv_conf;
 pub use link::in_namespace;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,12 +58,16 @@ use tokio::sync::watch;
 pub use cni::{CniOptions, plugin_address};
 pub use ipam::Pool;
 pub use mesh::cluster_set::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
-pub use mesh::{MeshOptions, Peer, Peers, Prober, Report, TRANSPORT_LABEL, Vxlan};
+pub use mesh::{
+    MeshOptions, Peer, Peers, Prober, PublicKey, Report, TRANSPORT_LABEL, Vxlan,
+    WIREGUARD_SUFFIX,
+};
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, remove_route_via, route_via};
 
 use cni::Cni;
-use object_model::{Cidr, Object};
+use object_model::ip::PerFamily;
+use object_model::{Cidr, HasFamily, IpFamily, IpRange, IpRanges, Ips, Object};
 use ruleset::Traffic;
 
 /// The bridge of every cluster that an earlier version set up: it may carry pods of several.
@@ -69,6 +76,9 @@ pub const SHARED_BRIDGE: &str = "orch0";
 pub const VXLAN_SUFFIX: &str = "-v";
 /// The kernel's limit for a link's alias.
 const ALIAS_BYTES: usize = 255;
+
+/// The IP families of a cluster, the primary one first.
+pub(crate) type Families = PerFamily<IpFamily>;
 
 /// Why the pod network is not as it should be.
 #[derive(Debug, thiserror::Error)]
@@ -104,9 +114,9 @@ pub(crate) async fn blocking<T: Send + 'static>(
 #[derive(Debug, Clone)]
 pub struct NetworkConfig {
     /// All pod addresses of the cluster.
-    pub cluster_cidr: Cidr,
-    /// This node's subnet of `cluster_cidr`.
-    pub pod_cidr: Cidr,
+    pub cluster_cidr: IpRanges,
+    /// This node's subnets of `cluster_cidr`.
+    pub pod_cidr: IpRanges,
     /// The bridge's name, at most 15 bytes.
     pub bridge: String,
     /// The bridge's owner, shown as its alias.
@@ -123,6 +133,13 @@ pub struct NetworkConfig {
     pub mesh: Option<MeshOptions>,
     /// Leaves pods' links and addresses to CNI plugins.
     pub cni: Option<CniOptions>,
+}
+
+impl NetworkConfig {
+    /// The cluster's IP families, the primary one first.
+    pub fn families(&self) -> PerFamily<IpFamily> {
+        self.cluster_cidr.families()
+    }
 }
 
 /// The node's pod network.
@@ -143,6 +160,8 @@ impl Network {
     /// firewall for it. [`Self::maintain`] keeps them so.
     #[tasks::boxed]
     pub async fn open(config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
+        sysctl::check_families(config.families())
+            .map_err(kernel(config.cluster_cidr.to_string()))?;
         let pool = Arc::new(recovery::open_pool(&config, record).await?);
         // Where br_netfilter cannot be loaded, preflight says what will not work.
         preflight::bridge_netfilter();
@@ -191,22 +210,29 @@ impl Network {
         self.config.resolv_conf.as_deref().map_or_else(resolv_conf::of_node, resolv_conf::read)
     }
 
-    /// The node's address on the bridge.
-    pub fn gateway(&self) -> Ipv4Addr {
+    /// The node's addresses on the bridge.
+    pub fn gateway(&self) -> Ips {
         self.pool.gateway()
     }
 
-    /// The address that a pod holds or shall hold, synced to disk before anybody uses it.
-    pub fn address(&self, uid: &str) -> Result<Ipv4Addr, NetworkError> {
+    /// The addresses for a pod's next sandbox, synced to disk before anybody uses them.
+    pub fn address(&self, uid: &str) -> Result<Ips, NetworkError> {
         self.pool
             .assign(uid)
             .map_err(kernel("recording an address"))?
-            .ok_or(NetworkError::Exhausted(self.config.pod_cidr))
+            .ok_or_else(|| exhausted(self.config.pod_cidr))
+    }
+
+    /// Picks a pod's addresses among those that a runtime reports: one of each of the node's
+    /// families. The error names the primary family if that is missing.
+    pub fn pick_addresses(&self, reported: &[IpAddr]) -> Result<Ips, IpFamily> {
+        let families = self.config.pod_cidr.families();
+        ipam::pick(families, reported).ok_or_else(|| families.primary())
     }
 
     /// Connects the network namespace `netns` of pod `uid` and gives it its address.
     #[tasks::boxed]
-    pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
+    pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ips, NetworkError> {
         let port = self.port(uid)?;
         port.connect(uid, netns).await?;
         Ok(port.address)
@@ -222,15 +248,18 @@ impl Network {
         })
     }
 
-    /// The address of a pod that was connected earlier.
-    pub fn known_address(&self, uid: &str) -> Option<Ipv4Addr> {
-        if self.has_plugin() { plugin_address(&self.folder, uid) } else { self.address(uid).ok() }
+    /// The addresses of a pod that was connected earlier, perhaps before dual stack was turned on.
+    pub fn known_address(&self, uid: &str) -> Option<Ips> {
+        if self.has_plugin() {
+            return plugin_address(&self.folder, uid);
+        }
+        self.pool.address_of(uid).or_else(|| self.address(uid).ok())
     }
 
     /// Connects a pod's network namespace, to the bridge or by the plugins, and returns its
     /// address.
     #[tasks::boxed]
-    pub async fn connect(&self, pod: &Object, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
+    pub async fn connect(&self, pod: &Object, netns: OwnedFd) -> Result<Ips, NetworkError> {
         match &self.cni {
             Some(cni) => cni.add(pod, netns).await,
             None => self.attach(pod.uid(), netns).await,
@@ -265,13 +294,21 @@ impl Network {
     }
 }
 
+/// The error for a full pool. With dual stack, it is the IPv4 range that runs out.
+fn exhausted(ranges: IpRanges) -> NetworkError {
+    match ranges.iter().find_map(IpRange::to_ipv4) {
+        Some(range) => NetworkError::Exhausted(range),
+        None => kernel(ranges.to_string())(std::io::Error::other("no address is left")),
+    }
+}
+
 /// A pod's place on the bridge.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Port {
     bridge: String,
-    address: Ipv4Addr,
-    range: Cidr,
-    gateway: Ipv4Addr,
+    address: Ips,
+    range: IpRanges,
+    gateway: Ips,
     mtu: u32,
 }
 
@@ -293,22 +330,24 @@ pub fn alias(owner: &str) -> &str {
 pub async fn admit_masters(
     bridge: String,
     port: u16,
-    masters: BTreeSet<Ipv4Addr>,
+    masters: BTreeSet<IpAddr>,
     no_firewall_rules: bool,
 ) -> Result<Vec<String>, NetworkError> {
     blocking(move || {
         mesh::mark_masters(&bridge, port, &masters)?;
-        let open = || firewall::open(Traffic::Marked, !no_firewall_rules);
-        Ok(if masters.is_empty() { Vec::new() } else { open() })
+        let families = Families::first_of_each(masters.iter().map(|master| master.family()));
+        let open = |families| firewall::open(Traffic::Marked, families, !no_firewall_rules);
+        Ok(families.map(open).unwrap_or_default())
     })
     .await
 }
 
-/// Undoes the changes that only the node's state in `folder` records: the work of CNI plugins, and
-/// the addresses that firewalld trusts. Returns the failures.
+/// Undoes the changes that only the node's state in `folder` records: the work of CNI plugins,
+/// IPv6 forwarding, and the addresses that firewalld trusts. Returns the failures.
 #[tasks::boxed]
 pub async fn release(folder: &Path) -> Vec<NetworkError> {
     let mut failures = cni::release_all(folder).await;
+    failures.extend(ipv6_forwarding::disable(folder).err().map(kernel("turning off forwarding")));
 
     let folder = folder.to_owned();
     let distrust = move || {
@@ -319,13 +358,13 @@ pub async fn release(folder: &Path) -> Vec<NetworkError> {
     failures
 }
 
-/// Removes the bridge, the interfaces of its pods, its vxlan devices, and what the host's firewall
-/// and forwarding have for them. Not an error if there are none. Where the bridge is shared, `uids`
-/// tell which pods are ours.
+/// Removes the bridge, the interfaces of its pods, its devices to other nodes, and what the host's
+/// firewall and forwarding have for them. Not an error if there are none. Where the bridge is
+/// shared, `uids` tell which pods are ours.
 #[tasks::boxed]
 pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     link::remove_bridge(bridge, uids).await?;
-    mesh::remove_device(&mesh::device_name(bridge)).await?;
+    mesh::remove_devices(bridge).await?;
     mesh::cluster_set::remove(bridge).await?;
 
     let links = link::with_netlink(async |handle| link::all(&handle).await).await?;
@@ -350,7 +389,7 @@ pub async fn remove(bridge: &str, uids: &[String]) -> Result<(), NetworkError> {
     .await
 }
 
-/// For a bridge whose host runs no proxy: makes a table that masquerades what the host routes from
+/// For a bridge whose host runs no proxy: makes a table that masquerades the IPv4 that is routed from
 /// the bridge to other links, and keeps the bridge from the host's loopback addresses. A table that
 /// is there stays as it is.
 pub fn masquerade(table: &str, bridge: &str) -> Result<(), NetworkError> {
@@ -360,7 +399,7 @@ pub fn masquerade(table: &str, bridge: &str) -> Result<(), NetworkError> {
     forwarding::masquerade(table, bridge).map_err(kernel("masquerading"))
 }
 
-/// The IPv4 routes of the main table, but for those to other members of a federation: they claim
+/// The routes of the main table, but for those to other members of a federation: they claim
 /// no range on this machine.
 #[tasks::boxed]
 pub async fn list_routes() -> Result<Vec<Route>, NetworkError> {
@@ -370,7 +409,7 @@ pub async fn list_routes() -> Result<Vec<Route>, NetworkError> {
 /// Adds an `unreachable` route for the range, so that packets to unassigned addresses are refused
 /// on this node.
 #[tasks::boxed]
-pub async fn claim(range: Cidr, metric: u32) -> Result<(), NetworkError> {
+pub async fn claim(range: IpRange, metric: u32) -> Result<(), NetworkError> {
     routes::refuse(range, metric).await
 }
 

@@ -7,19 +7,17 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use futures_util::TryStreamExt;
 use nix::sched::{CloneFlags, setns};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
-use rtnetlink::{
-    Handle, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
-    new_connection,
-};
+use rtnetlink::{Handle, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, new_connection};
 
-use super::{NetworkError, SHARED_BRIDGE, kernel, recovery, sysctl};
-use object_model::Cidr;
+use super::{NetworkError, SHARED_BRIDGE, kernel, recovery, routes, sysctl};
+use object_model::{HasFamily, IpRanges, Ips};
 
 /// Runs `operation` with a netlink connection of its own.
 pub(super) async fn with_netlink<T, F: Future<Output = Result<T, NetworkError>>>(
@@ -75,15 +73,48 @@ pub(super) fn is_host_link(name: &str) -> bool {
 }
 
 /// A MAC address derived from the IP address, so that stale neighbour entries are never wrong.
-pub(super) fn hardware_address(address: Ipv4Addr) -> Vec<u8> {
-    [&[0x0a, 0x58][..], &address.octets()].concat()
+pub(super) fn hardware_address(address: IpAddr) -> Vec<u8> {
+    match address {
+        IpAddr::V4(address) => [&[0x0a, 0x58][..], &address.octets()].concat(),
+        IpAddr::V6(address) => {
+            // The end of the /64 prefix tells nodes apart, and the end of the address their pods.
+            let octets = address.octets();
+            [&[0x0e][..], &octets[5..8], &octets[14..]].concat()
+        }
+    }
+}
+
+/// Whether the message is about this address of the host.
+pub(super) fn has_address(message: &AddressMessage, address: IpAddr) -> bool {
+    // IPv6 has the attribute `Local` only where `Address` is that of a point-to-point peer.
+    let local = message.attributes.iter().find_map(|attribute| match attribute {
+        AddressAttribute::Local(local) => Some(*local),
+        _ => None,
+    });
+    match local {
+        Some(local) => local == address,
+        None => message.attributes.contains(&AddressAttribute::Address(address)),
+    }
+}
+
+/// Gives the link `name` an address that is usable at once, without duplicate address detection.
+pub(super) async fn add_address(
+    handle: &Handle,
+    index: u32,
+    name: &str,
+    address: IpAddr,
+    prefix_length: u8,
+) -> Result<(), NetworkError> {
+    let mut request = handle.address().add(index, address, prefix_length).replace();
+    request.message_mut().header.flags.set(AddressHeaderFlags::Nodad, address.is_ipv6());
+    request.execute().await.map_err(failed(format!("{name}: address {address}")))
 }
 
 /// Makes a pod's veth pair with one end in `netns`, and plugs the other into the bridge.
 pub(super) async fn connect(
     bridge: &str,
     uid: &str,
-    address: Ipv4Addr,
+    address: Ips,
     netns: &OwnedFd,
     mtu: u32,
 ) -> Result<(), NetworkError> {
@@ -131,16 +162,17 @@ pub(super) async fn set_hairpin(
     handle.link().set_port(port).execute().await.map_err(failed(format!("{name}: hairpin")))
 }
 
-/// Sets up the inside of a pod's namespace: loopback, the address of `eth0`, the default route.
+/// Sets up the inside of a pod's namespace: loopback, the addresses of `eth0`, the default routes.
 pub(super) async fn configure(
     netns: OwnedFd,
-    address: Ipv4Addr,
-    range: Cidr,
-    gateway: Ipv4Addr,
+    addresses: Ips,
+    ranges: IpRanges,
+    gateways: Ips,
 ) -> Result<(), NetworkError> {
     in_namespace(netns, move || async move {
         // Pods inherit this from a Kubernetes node, and VPN servers in pods rely on it.
         sysctl::set("ipv4/ip_forward", "1").map_err(kernel("the pod's network"))?;
+        sysctl::configure_ipv6("eth0", addresses.families()).map_err(kernel("eth0"))?;
 
         with_netlink(async |handle| {
             set_loopback_up(&handle).await?;
@@ -148,25 +180,20 @@ pub(super) async fn configure(
             let index = index_of(&handle, "eth0")
                 .await?
                 .ok_or_else(|| kernel("eth0")(io::ErrorKind::NotFound.into()))?;
-            let link =
-                LinkUnspec::new_with_index(index).address(hardware_address(address)).up().build();
+            let mac = hardware_address(addresses.primary());
+            let link = LinkUnspec::new_with_index(index).address(mac).up().build();
             handle.link().set(link).execute().await.map_err(failed("eth0"))?;
-            handle
-                .address()
-                .add(index, address.into(), range.prefix_length())
-                .replace()
-                .execute()
-                .await
-                .map_err(failed(format!("eth0: address {address}")))?;
 
-            let route = RouteMessageBuilder::<Ipv4Addr>::new().gateway(gateway).build();
-            handle
-                .route()
-                .add(route)
-                .replace()
-                .execute()
-                .await
-                .map_err(failed(format!("default route by {gateway}")))
+            for (address, range) in addresses.iter().zip(ranges.iter()) {
+                add_address(&handle, index, "eth0", address, range.prefix_length()).await?;
+            }
+            for gateway in gateways.iter() {
+                let mut route = routes::of_family(gateway.family()).output_interface(index).build();
+                route.attributes.push(routes::gateway(gateway));
+                let added = handle.route().add(route).replace().execute().await;
+                added.map_err(failed(format!("default route by {gateway}")))?;
+            }
+            Ok(())
         })
         .await
     })
@@ -276,5 +303,12 @@ mod tests {
         let two = host_link("6f1c2a34-5b6c-4d7e-8f90-a1b2c3d4e5f7");
         assert!(one.len() <= 15 && one != two, "{one} {two}");
         assert!(is_host_link(&one) && !is_host_link("veth1a2b3c4"));
+    }
+
+    #[test]
+    fn mac_addresses_differ_between_pods_and_between_nodes() {
+        let mac = |address: &str| hardware_address(address.parse().expect("an address"));
+        assert_eq!(mac("10.244.1.2"), [0x0a, 0x58, 10, 244, 1, 2]);
+        assert_eq!(mac("fd00:0:1:203::405"), [0x0e, 1, 2, 3, 4, 5]);
     }
 }

@@ -7,15 +7,19 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::IpAddr;
 
 use linux::nftables::netlink::{Message, find, text};
 use linux::nftables::{Change, Listener, Notified};
 use parking_lot::Mutex;
 
-use crate::{link, mesh};
+use crate::{Families, link, mesh};
+use object_model::{IpFamily, ip};
 
 /// The multicast groups of links (1), IPv4 addresses (5), routes (7) and settings (24), as bits.
 const ROUTE_GROUPS: u32 = 1 | (1 << 4) | (1 << 6) | (1 << 23);
+/// The groups of IPv6 addresses (9), routes (11) and settings (25).
+const IPV6_GROUPS: u32 = (1 << 8) | (1 << 10) | (1 << 24);
 const NEIGHBOUR_GROUP: u32 = 1 << 2;
 
 const NEW_LINK: u16 = 16;
@@ -25,6 +29,8 @@ const LINK_NAME: u16 = 3;
 const NEW_ADDRESS: u16 = 20;
 const DEL_ADDRESS: u16 = 21;
 const ADDRESS_HEADER_BYTES: usize = 8;
+/// The only attribute with the address for IPv6, unless the address has a peer.
+const ADDRESS: u16 = 1;
 const ADDRESS_LOCAL: u16 = 2;
 const NEW_SETTING: u16 = 80;
 const DEL_SETTING: u16 = 81;
@@ -32,6 +38,7 @@ const SETTING_HEADER_BYTES: usize = 4;
 const SETTING_LINK: u16 = 1;
 const SETTING_FORWARDING: u16 = 2;
 const SETTING_RP_FILTER: u16 = 3;
+const SETTING_PROXY_NEIGHBOURS: u16 = 5;
 const RP_FILTER_LOOSE: u32 = 2;
 /// The index in a notification about `conf.all`.
 pub(crate) const ALL_LINKS: u32 = u32::MAX;
@@ -47,17 +54,18 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    pub(crate) fn open() -> io::Result<Self> {
-        Self::of(ROUTE_GROUPS)
+    pub(crate) fn open(families: Families) -> io::Result<Self> {
+        Self::of(families, ROUTE_GROUPS)
     }
 
     /// Also hears of neighbours and forwarding entries.
-    pub(crate) fn with_neighbours() -> io::Result<Self> {
-        Self::of(ROUTE_GROUPS | NEIGHBOUR_GROUP)
+    pub(crate) fn with_neighbours(families: Families) -> io::Result<Self> {
+        Self::of(families, ROUTE_GROUPS | NEIGHBOUR_GROUP)
     }
 
-    fn of(route_groups: u32) -> io::Result<Self> {
-        let routes = Listener::routes(route_groups)?;
+    fn of(families: Families, route_groups: u32) -> io::Result<Self> {
+        let ipv6_groups = if families.get(IpFamily::V6).is_some() { IPV6_GROUPS } else { 0 };
+        let routes = Listener::routes(route_groups | ipv6_groups)?;
         let filters = Listener::tables().ok();
         Ok(Self { routes, filters, addresses: Mutex::default() })
     }
@@ -99,14 +107,15 @@ impl Monitor {
 
 /// The addresses that were announced and not deleted since: link, prefix length and address.
 #[derive(Default)]
-struct Addresses(BTreeSet<(u32, u8, u32)>);
+struct Addresses(BTreeSet<(u32, u8, IpAddr)>);
 
 impl Addresses {
     /// Takes in a notification, and says whether it announces an address again.
     fn is_renewal(&mut self, kind: u16, body: &[u8]) -> bool {
         let address = || {
-            let local = find(body.get(ADDRESS_HEADER_BYTES..)?, ADDRESS_LOCAL)?;
-            Some((number(&body[4..8])?, body[1], number(local)?))
+            let attributes = body.get(ADDRESS_HEADER_BYTES..)?;
+            let local = find(attributes, ADDRESS_LOCAL).or_else(|| find(attributes, ADDRESS))?;
+            Some((number(&body[4..8])?, body[1], ip::from_octets(local)?))
         };
         match kind {
             NEW_ADDRESS => address().is_some_and(|address| !self.0.insert(address)),
@@ -148,8 +157,12 @@ fn concerns_host(kind: u16, body: &[u8]) -> bool {
         NEW_LINK | DEL_LINK => !link::is_host_link(&text(after(LINK_HEADER_BYTES), LINK_NAME)),
         // A new link announces all its settings; a change announces only one.
         NEW_SETTING => {
-            find(after(SETTING_HEADER_BYTES), SETTING_RP_FILTER).is_none()
-                || rp_filter_reset(kind, body).is_some()
+            let has = |setting| find(after(SETTING_HEADER_BYTES), setting).is_some();
+            if has(SETTING_RP_FILTER) {
+                rp_filter_reset(kind, body).is_some()
+            } else {
+                !has(SETTING_PROXY_NEIGHBOURS)
+            }
         }
         DEL_SETTING => false,
         _ => !mesh::is_peer_route(kind, body),
@@ -196,5 +209,6 @@ mod tests {
         assert!(concerns(&[(SETTING_FORWARDING, 0)]));
         assert!(!concerns(&[(SETTING_RP_FILTER, RP_FILTER_LOOSE)]));
         assert!(!concerns(&[(SETTING_FORWARDING, 0), (SETTING_RP_FILTER, 1)]));
+        assert!(!concerns(&[(SETTING_FORWARDING, 0), (SETTING_PROXY_NEIGHBOURS, 0)]), "IPv6");
     }
 }

@@ -5,7 +5,6 @@
 
 use std::fs::File;
 use std::io::{self, Write as _};
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{Network, NetworkError, Port, kernel};
+use object_model::{HasFamily, Ips};
 
 /// The plugin's type, and the name of its file.
 pub const NAME: &str = "orchestrator-cni";
@@ -88,8 +88,8 @@ impl Installation {
     }
 }
 
-/// Lets the plugin connect a pod, and returns the address that it will give.
-pub fn prepare(network: &Network, uid: &str, pod_dir: &Path) -> Result<Ipv4Addr, NetworkError> {
+/// Lets the plugin connect a pod, and returns the addresses that it will give.
+pub fn prepare(network: &Network, uid: &str, pod_dir: &Path) -> Result<Ips, NetworkError> {
     let port = network.port(uid)?;
     let file = pod_dir.join(PORT_FILE);
     std::fs::write(&file, json!(port).to_string()).map_err(kernel(file.display().to_string()))?;
@@ -130,11 +130,17 @@ fn add(config: &str) -> io::Result<Value> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(port.connect(uid, File::open(&netns)?.into())).map_err(io::Error::other)?;
 
-    let address = format!("{}/{}", port.address, port.range.prefix_length());
+    let ips = port.address.iter().zip(port.range.iter()).map(|(address, range)| {
+        let address = format!("{address}/{}", range.prefix_length());
+        json!({"interface": 0, "address": address, "gateway": port.gateway.get(range.family())})
+    });
+    let routes = port.gateway.iter().map(
+        |gateway| json!({"dst": format!("{}/0", gateway.family().unspecified()), "gw": gateway}),
+    );
     Ok(json!({
         "interfaces": [{"name": interface, "sandbox": netns}],
-        "ips": [{"interface": 0, "address": address, "gateway": port.gateway}],
-        "routes": [{"dst": "0.0.0.0/0", "gw": port.gateway}],
+        "ips": Vec::from_iter(ips),
+        "routes": Vec::from_iter(routes),
     }))
 }
 

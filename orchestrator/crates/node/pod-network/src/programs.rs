@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -23,8 +24,18 @@ pub fn find(name: &str) -> Option<PathBuf> {
 
 /// Runs a program to its end, and returns what it printed. The error holds its complaint.
 pub(crate) fn run(name: &str, arguments: &[&str]) -> io::Result<String> {
+    run_with(name, |command| command.args(arguments))
+}
+
+/// Runs a program that forks a daemon, which gets neither our variables nor our terminal's signals.
+pub(crate) fn start_daemon(name: &str, arguments: &[&str]) -> io::Result<()> {
+    run_with(name, |command| command.args(arguments).env_clear().current_dir("/").process_group(0))
+        .map(drop)
+}
+
+fn run_with(name: &str, prepare: impl FnOnce(&mut Command) -> &mut Command) -> io::Result<String> {
     let program = find(name).ok_or_else(|| io::Error::other(format!("{name} is not installed")))?;
-    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output()?;
+    let output = prepare(&mut Command::new(program)).stdin(Stdio::null()).output()?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -1,11 +1,10 @@
 //! Opens the pool of addresses so that no running pod's address is given to another, whatever has
 //! become of the pool's file.
 //!
-//! The node's end of each pod's veth pair has the alias `ADDRESS UID`. That second record lasts
+//! The node's end of each pod's veth pair has the alias `ADDRESSES UID`. That second record lasts
 //! exactly as long as the pod is connected, and no pod can change it.
 
 use std::io::{self, ErrorKind};
-use std::net::Ipv4Addr;
 use std::path::Path;
 
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
@@ -13,6 +12,7 @@ use rtnetlink::{Handle, LinkUnspec};
 
 use crate::link::{self, host_link, is_host_link, name_of};
 use crate::{NetworkConfig, NetworkError, Pool, kernel};
+use object_model::Ips;
 
 /// The pool at `path`, corrected by the links of the pods that run.
 pub(crate) async fn open_pool(config: &NetworkConfig, path: &Path) -> Result<Pool, NetworkError> {
@@ -64,7 +64,7 @@ pub(crate) async fn set_holder(
     handle: &Handle,
     index: u32,
     uid: &str,
-    address: Ipv4Addr,
+    address: Ips,
 ) -> Result<(), NetworkError> {
     let alias = LinkAttribute::IfAlias(format!("{address} {uid}"));
     let change = LinkUnspec::new_with_index(index).append_extra_attribute(alias).build();
@@ -74,7 +74,7 @@ pub(crate) async fn set_holder(
     }
 }
 
-fn holder(link: &LinkMessage) -> Option<(String, Ipv4Addr)> {
+fn holder(link: &LinkMessage) -> Option<(String, Ips)> {
     link.attributes.iter().find_map(|attribute| {
         let LinkAttribute::IfAlias(alias) = attribute else { return None };
         let (address, uid) = alias.split_once(' ')?;

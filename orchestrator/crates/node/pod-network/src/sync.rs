@@ -12,7 +12,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::monitor::Monitor;
 use crate::ruleset::Traffic;
-use crate::{Network, NetworkError, blocking, bridge, firewall, forwarding, kernel, sysctl};
+use crate::{Network, NetworkError, blocking, bridge, firewall, forwarding};
 
 /// Changes come in bursts, as when a firewall is reloaded; a sync waits this long for the rest.
 const SETTLE: Duration = Duration::from_millis(250);
@@ -40,7 +40,8 @@ impl Network {
     }
 
     async fn follow_host(&self, logged: &mut Vec<String>) -> io::Result<Infallible> {
-        let mut monitor = Monitor::open()?;
+        let families = self.config.families();
+        let mut monitor = Monitor::open(families)?;
         let mut recheck = interval(RECHECK);
         recheck.set_missed_tick_behavior(MissedTickBehavior::Delay);
         recheck.reset();
@@ -57,7 +58,7 @@ impl Network {
                 tokio::select! {
                     changed = monitor.changed() => break changed?,
                     _ = recheck.tick() => {
-                        if !logged.is_empty() || firewall::has_legacy() {
+                        if !logged.is_empty() || families.iter().any(firewall::has_legacy) {
                             break;
                         }
                     }
@@ -70,13 +71,15 @@ impl Network {
     /// One sync. Returns what is wrong with the firewall, which does not keep the node from starting.
     pub(crate) async fn sync(&self) -> Result<Vec<String>, NetworkError> {
         let allowed = !self.config.no_firewall_rules;
+        let families = self.config.families();
         let mut problems = match self.cni {
-            Some(_) => forwarding_problem(forwarding::enable_all()),
+            Some(_) => forwarding_problem(families.iter().try_for_each(forwarding::enable_all)),
             None => self.sync_bridge(allowed).await?,
         };
         if self.config.mesh.is_some() {
-            let open =
-                move || firewall::has_marks().then(|| firewall::open(Traffic::Marked, allowed));
+            let open = move || {
+                firewall::has_marks().then(|| firewall::open(Traffic::Marked, families, allowed))
+            };
             problems.extend(blocking(move || Ok(open().unwrap_or_default())).await?);
         }
         Ok(problems)
@@ -86,10 +89,12 @@ impl Network {
         let host = bridge::ensure(&self.config, &self.pool, self.config.mesh.as_ref()).await?;
         self.mtu.store(self.config.mtu.unwrap_or(host.mtu), Ordering::Relaxed);
         let bridge = self.config.bridge.clone();
+        let families = self.config.families();
+        let folder = self.folder.clone();
         blocking(move || {
-            sysctl::configure_bridge(&bridge).map_err(kernel(bridge.as_str()))?;
-            let problems = firewall::open(Traffic::Bridge(&bridge), allowed);
-            Ok([problems, forwarding_problem(forwarding::enable(&bridge, &host.links))].concat())
+            let problems = firewall::open(Traffic::Bridge(&bridge), families, allowed);
+            let enabled = forwarding::enable(&bridge, families, &host.links, &folder);
+            Ok([problems, forwarding_problem(enabled)].concat())
         })
         .await
     }

@@ -2,6 +2,10 @@
 
 use std::io;
 
+use object_model::IpFamily;
+
+use crate::Families;
+
 /// A setting's value; `None` if the kernel has no such setting.
 pub(crate) fn get(name: &str) -> Option<String> {
     let value = std::fs::read_to_string(format!("/proc/sys/net/{name}")).ok()?;
@@ -18,8 +22,42 @@ pub(crate) fn set(name: &str, value: &str) -> io::Result<()> {
     written.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))
 }
 
-/// The settings of the bridge, and of the vxlan device.
-pub(crate) fn configure_bridge(bridge: &str) -> io::Result<()> {
+/// Fails if the cluster has IPv6 and the kernel does not.
+pub(crate) fn check_families(families: Families) -> io::Result<()> {
+    // Loopback carries the routes of Services, so it is the one link that must have IPv6 already.
+    let has_ipv6 = || get("ipv6/conf/lo/disable_ipv6").as_deref() == Some("0");
+    if families.get(IpFamily::V6).is_none() || has_ipv6() {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "IPv6 is disabled on this machine; set the sysctl net.ipv6.conf.lo.disable_ipv6 to 0, and \
+         boot without ipv6.disable=1",
+    ))
+}
+
+/// The IPv6 settings of a link that pods can send to, on the node or in a pod.
+pub(crate) fn configure_ipv6(link: &str, families: Families) -> io::Result<()> {
+    let turn_off = |setting| set(&format!("ipv6/conf/{link}/{setting}"), "0");
+
+    // No pod may make itself the router of others, even in an IPv4 cluster, whose kernel may lack
+    // these settings: https://github.com/kubernetes/kubernetes/issues/91507
+    let guarded = ["accept_ra", "accept_redirects"].into_iter().try_for_each(turn_off);
+    if families.get(IpFamily::V6).is_none() {
+        return Ok(());
+    }
+    guarded?;
+
+    // Duplicate address detection would hold back the link-local address for a second or two.
+    ["accept_dad", "disable_ipv6"].into_iter().try_for_each(turn_off)
+}
+
+/// The settings of the bridge, and of the devices that lead to other nodes.
+pub(crate) fn configure_bridge(bridge: &str, families: Families) -> io::Result<()> {
+    configure_ipv6(bridge, families)?;
+    if families.get(IpFamily::V4).is_none() {
+        return Ok(());
+    }
+
     // Replies from a Service return by another path than the request took, so `rp_filter` must be
     // loose. The kernel uses the higher of the link's own setting and that for all links.
     let filter = |link: &str| format!("ipv4/conf/{link}/rp_filter");

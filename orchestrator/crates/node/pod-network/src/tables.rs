@@ -9,7 +9,7 @@ use std::io;
 use linux::nftables::Operator::Is;
 use linux::nftables::dump::{self, Expression};
 use linux::nftables::netlink::c_string;
-use linux::nftables::{Batch, FAMILY_INET, FAMILY_IPV4};
+use linux::nftables::{Batch, FAMILY_INET, FAMILY_IPV4, FAMILY_IPV6};
 
 use crate::ruleset::{COMMENT, Chain, Condition, Hook, MARK, Rule, Scope, Table, Verdict};
 
@@ -33,11 +33,12 @@ pub(crate) fn accept(condition: Condition<'_>, for_iptables: bool) -> linux::nft
     packets.counted(linux::nftables::Verdict::Accept)
 }
 
-/// The active tables that filter IPv4 at a [`Hook`], of those whose name is `wanted`.
+/// The active tables that filter IPv4 or IPv6 at a [`Hook`], of those whose name is `wanted`.
 pub(crate) fn read(wanted: impl Fn(&str) -> bool) -> io::Result<Vec<Table>> {
     let mut tables = Vec::new();
     for dump::Table { family, name, is_dormant, is_owned } in dump::tables()? {
-        if [FAMILY_INET, FAMILY_IPV4].contains(&family) && !is_dormant && wanted(&name) {
+        if [FAMILY_INET, FAMILY_IPV4, FAMILY_IPV6].contains(&family) && !is_dormant && wanted(&name)
+        {
             tables.push(Table { family, name, owned: is_owned, chains: Vec::new() });
         }
     }
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     fn written(fill: impl FnOnce(&mut Batch<'_>)) -> Vec<Rule> {
-        let mut batch = batch(FAMILY_IPV4, "t");
+        let mut batch = batch(FAMILY_INET, "t");
         fill(&mut batch);
         let request = batch.finish();
         let rules = request.messages().map(|message| dump::Rule(Change(message).attributes()));
@@ -150,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_rule_reads_back_as_it_was_written() {
-        let read = written(|batch| crate::forwarding::write_table(batch, &["eth0"], &["eth1"]));
+        let sources = [(object_model::IpFamily::V6, vec!["eth0"])].into();
+        let read = written(|batch| crate::forwarding::write_table(batch, &sources, &["eth1"]));
         let read: Vec<_> =
             read.into_iter().map(|rule| (rule.links, rule.scope, rule.verdict)).collect();
         let expected = [

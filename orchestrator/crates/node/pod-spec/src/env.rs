@@ -18,9 +18,9 @@ const VARIABLE_BYTES: usize = 32;
 /// The data from outside a pod's spec that its environment variables and volumes need.
 #[derive(Debug, Clone, Default)]
 pub struct PodContext {
-    /// The pod's address.
+    /// The pod's addresses, separated by a comma, the primary one first.
     pub pod_ip: String,
-    /// The node's address.
+    /// The node's addresses, in the same form.
     pub host_ip: String,
     /// The node's name.
     pub node_name: String,
@@ -270,7 +270,7 @@ mod tests {
         let binary = json!({"apiVersion": "v1", "kind": "Secret", "data": {"k": "/w=="}});
         let read = |secret| Arc::new(serde_json::from_value(secret).expect("a Secret"));
         let context = PodContext {
-            pod_ip: "10.0.0.2".into(),
+            pod_ip: "10.0.0.2,fd00::2".into(),
             host_ip: "192.0.2.1".into(),
             node_name: "node".into(),
             config_maps: [(

@@ -39,10 +39,17 @@ pub fn field_value(
         "metadata.annotations" => listing(meta.annotations.as_ref()),
         "spec.nodeName" | "spec.host" => context.node_name.clone(),
         "spec.serviceAccountName" => owned(spec.and_then(|s| s.service_account_name.as_ref())),
-        "status.hostIP" | "status.hostIPs" => context.host_ip.clone(),
-        "status.podIP" | "status.podIPs" => context.pod_ip.clone(),
+        "status.hostIP" => primary_ip(&context.host_ip).to_owned(),
+        "status.hostIPs" => context.host_ip.clone(),
+        "status.podIP" => primary_ip(&context.pod_ip).to_owned(),
+        "status.podIPs" => context.pod_ip.clone(),
         _ => return Err(ConfigError(format!("unsupported fieldPath: {path}"))),
     })
+}
+
+/// The first of the addresses that a comma separates.
+pub fn primary_ip(addresses: &str) -> &str {
+    addresses.split_once(',').map_or(addresses, |(primary, _)| primary)
 }
 
 /// Splits `a['b']` into `a` and `b`.

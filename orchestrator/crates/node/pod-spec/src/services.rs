@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::ip::join_host_port;
 use controller_runtime::view::{Service, ServicePort};
 
 /// The variables of `services`. Of two with the same name, the last wins.
@@ -49,8 +50,7 @@ fn protocol(port: &ServicePort) -> String {
 }
 
 fn url(address: &str, port: &ServicePort) -> String {
-    let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
-    format!("{}://{host}:{}", protocol(port), port.port)
+    format!("{}://{}", protocol(port), join_host_port(address, port.port))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use api::Ips;
 use base::resolv_conf::ResolvConf;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -31,7 +32,7 @@ pub fn write_etc(
     pod: &Pod,
     pod_dir: &Path,
     hostname: &str,
-    address: &str,
+    addresses: Ips,
     dns: &Dns,
     of_node: ResolvConf,
 ) -> Result<Vec<Warning>, VolumeError> {
@@ -47,7 +48,7 @@ pub fn write_etc(
     let hosts = if spec.host_network == Some(true) {
         hosts::of_node(spec, &std::fs::read_to_string("/etc/hosts").unwrap_or_default())
     } else {
-        hosts::own(spec, namespace, &text(&meta.name), address, &dns.domain)
+        hosts::own(spec, namespace, &text(&meta.name), addresses, &dns.domain)
     };
 
     let files =

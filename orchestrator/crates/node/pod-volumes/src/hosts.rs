@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::core::v1::{HostAlias, PodSpec};
 
+use api::Ips;
 use pod_spec::hostname::Hostname;
 
 const HEADER: &str = "# Kubernetes-managed hosts file.\n\
@@ -18,12 +19,13 @@ pub(crate) fn own(
     spec: &PodSpec,
     namespace: &str,
     pod: &str,
-    address: &str,
+    addresses: Ips,
     domain: &str,
 ) -> String {
     let Hostname { short, full } = Hostname::of(spec, namespace, pod, domain);
     let full = full.map(|full| full + "\t").unwrap_or_default();
-    format!("{HEADER}{address}\t{full}{short}\n{}", aliases(spec.host_aliases.as_deref()))
+    let lines = addresses.iter().map(|address| format!("{address}\t{full}{short}\n"));
+    format!("{HEADER}{}{}", lines.collect::<String>(), aliases(spec.host_aliases.as_deref()))
 }
 
 /// The hosts file of a `hostNetwork` pod: the node's file, and the pod's aliases.
@@ -54,7 +56,8 @@ mod tests {
             "hostAliases": [{"ip": "192.0.2.7", "hostnames": ["a", "b"]}],
         }))
         .expect("a spec");
-        let text = own(&spec, "n", "db-0", "10.0.0.2", "cluster.local");
+        let ips = "10.0.0.2".parse().expect("an address");
+        let text = own(&spec, "n", "db-0", ips, "cluster.local");
         let last = "10.0.0.2\tdb-0.db.n.svc.cluster.local\tdb-0\n\n\
                     # Entries added by HostAliases.\n192.0.2.7\ta\tb\n";
         assert!(text.ends_with(last), "{text}");
@@ -64,8 +67,16 @@ mod tests {
             "# Kubernetes-managed hosts file (host network).\n192.0.2.1\tnode\n\n\
              # Entries added by HostAliases.\n192.0.2.7\ta\tb\n"
         );
-        assert!(!own(&PodSpec::default(), "n", "p", "10.0.0.2", "c").contains("HostAliases"));
+        assert!(!own(&PodSpec::default(), "n", "p", ips, "c").contains("HostAliases"));
         let renamed = PodSpec { hostname_override: Some("a.b".into()), ..spec };
-        assert!(own(&renamed, "n", "a.b", "10.0.0.2", "c").contains("10.0.0.2\ta.b\n"));
+        assert!(own(&renamed, "n", "a.b", ips, "c").contains("10.0.0.2\ta.b\n"));
+    }
+
+    #[test]
+    fn a_dual_stack_pod_has_a_line_for_each_address() {
+        let ips = "fd00::2,10.0.0.2".parse().expect("addresses");
+        assert!(
+            own(&PodSpec::default(), "n", "p", ips, "c").ends_with("fd00::2\tp\n10.0.0.2\tp\n")
+        );
     }
 }

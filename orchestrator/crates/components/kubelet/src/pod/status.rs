@@ -48,9 +48,9 @@ pub struct StatusInput<'a> {
     pub starting: &'a dyn Fn(&str) -> bool,
     /// Termination messages, by container id.
     pub messages: &'a BTreeMap<String, String>,
-    /// The pod's address, once it has one.
+    /// The pod's addresses, once it has any: separated by a comma, the primary one first.
     pub pod_ip: Option<&'a str>,
-    /// The node's address.
+    /// The node's addresses, in the same form.
     pub host_ip: &'a str,
     /// The generation of the spec, reported as `observedGeneration`.
     pub generation: i64,
@@ -113,11 +113,11 @@ pub(crate) fn status_with_ids(input: &StatusInput<'_>, ids: Ids<'_>, last: &Valu
         }
     }
 
-    status.insert("hostIP".into(), input.host_ip.into());
-    status.insert("hostIPs".into(), json!([{"ip": input.host_ip}]));
-    if let Some(ip) = input.pod_ip {
-        status.insert("podIP".into(), ip.into());
-        status.insert("podIPs".into(), json!([{"ip": ip}]));
+    for (field, addresses) in [("hostIP", Some(input.host_ip)), ("podIP", input.pod_ip)] {
+        let Some(addresses) = addresses else { continue };
+        let all = addresses.split(',').map(|ip| json!({"ip": ip}));
+        status.insert(field.into(), pod_spec::fields::primary_ip(addresses).into());
+        status.insert(format!("{field}s"), all.collect());
     }
     let start = last.get("startTime").and_then(Value::as_str).unwrap_or(&now);
     status.insert("startTime".into(), start.into());
@@ -282,7 +282,7 @@ mod tests {
                 started: &|_| true,
                 starting: &|_| false,
                 messages: &BTreeMap::from([("a-0".to_owned(), "bye".to_owned())]),
-                pod_ip: Some("10.0.0.2"),
+                pod_ip: Some("10.0.0.2,fd00::2"),
                 host_ip: "192.0.2.1",
                 generation: 3,
                 now_ms,
@@ -324,6 +324,7 @@ mod tests {
         let first = run(&case, 5_000, &Value::Null);
         assert_eq!(first["phase"], "Running");
         assert_eq!(first["podIP"], "10.0.0.2");
+        assert_eq!(first["podIPs"], json!([{"ip": "10.0.0.2"}, {"ip": "fd00::2"}]));
         assert_eq!(condition_of(&first, "Ready")["status"], "True");
         assert_eq!(first["containerStatuses"][0]["ready"], true);
         assert_eq!(first["containerStatuses"][0]["containerID"], container_id("u", "a-0"));

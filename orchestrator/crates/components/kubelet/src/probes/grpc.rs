@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use object_model::ip::join_host_port;
 use tonic::Code;
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
@@ -18,8 +19,7 @@ pub(super) async fn check(
     service: &str,
     limit: Duration,
 ) -> Result<(), String> {
-    let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
-    let server = format!("{host}:{port}");
+    let server = join_host_port(address, port);
     let endpoint = Endpoint::from_shared(format!("http://{server}"))
         .and_then(|endpoint| endpoint.user_agent("kube-probe/1.37"))
         .map_err(|error| error.to_string())?;

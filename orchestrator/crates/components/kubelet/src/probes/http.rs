@@ -71,10 +71,9 @@ impl Get {
         purpose: &str,
     ) -> Result<Self, String> {
         let host = action.host.as_deref().filter(|host| !host.is_empty()).unwrap_or(address);
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        let port = port(&action.port, container)?;
+        let server = object_model::ip::join_host_port(host, port(&action.port, container)?);
         let scheme = if action.scheme.as_deref() == Some("HTTPS") { "https" } else { "http" };
-        let base = Url::parse(&format!("{scheme}://{host}:{port}/"))
+        let base = Url::parse(&format!("{scheme}://{server}/"))
             .map_err(|error| format!("{host}: {error}"))?;
 
         // The path may bring a query along, and often lacks its first slash.

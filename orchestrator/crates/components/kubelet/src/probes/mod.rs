@@ -21,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use container_runtime::{PodRuntime, RuntimeError};
+use object_model::ip::join_host_port;
 use pod_spec::budget::Budget;
 pub use schedule::{Schedule, ScheduleUpdate};
 pub use shim_target::{Target, run_probe};
@@ -143,7 +144,9 @@ pub(crate) async fn probe_once(probe: &Probe, target: &ProbeTarget) -> ProbeResu
     match timeout(limit, dial(host, port)).await {
         Ok(Ok(_)) => ProbeResult::Success,
         Ok(Err(message)) => ProbeResult::Failure(message),
-        Err(_) => ProbeResult::Failure(format!("dial tcp {host}:{port}: i/o timeout")),
+        Err(_) => {
+            ProbeResult::Failure(format!("dial tcp {}: i/o timeout", join_host_port(host, port)))
+        }
     }
 }
 
@@ -209,8 +212,7 @@ async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
             || error.to_string(),
             |code| nix::errno::Errno::from_raw(code).desc().to_lowercase(),
         );
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        format!("dial tcp {host}:{port}: connect: {text}")
+        format!("dial tcp {}: connect: {text}", join_host_port(host, port))
     })
 }
 

@@ -56,7 +56,7 @@ impl RunningPod {
         let desired_pod = DesiredPod::of(&record, &pod, true);
 
         let node = || record.text("/status/hostIP")?.parse().ok();
-        let address = runtime.recorded_address().map(IpAddr::V4).or_else(node);
+        let address = runtime.recorded_address().map(|ips| ips.primary()).or_else(node);
         let address = address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         Some(Self { runtime, record, pod, desired_pod, address, watch, state })
     }

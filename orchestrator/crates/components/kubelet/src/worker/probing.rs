@@ -139,7 +139,8 @@ impl Probes {
                 keep
             });
 
-            let Some(address) = context.sandbox.pod_ip(context.pod) else { continue };
+            let Some(addresses) = context.sandbox.pod_ip(context.pod) else { continue };
+            let address = addresses.primary();
             for probe_type in active {
                 if probes.tasks.contains_key(&probe_type) {
                     continue;

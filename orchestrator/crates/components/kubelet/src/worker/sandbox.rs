@@ -4,7 +4,6 @@
 //! outlast it.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
@@ -21,6 +20,7 @@ use container_runtime::{ContainerConfig, RuntimeError, StateWatch};
 use controller_runtime::Severity;
 use node_host::cgroup;
 use node_host::machine::huge_page_sizes;
+use object_model::Ips;
 use pod_spec::container::exit_status;
 use pod_spec::limits::PodLimits;
 use pod_spec::{huge_pages, sysctls};
@@ -44,9 +44,9 @@ pub(super) struct Sandbox {
     watch: Option<Box<dyn StateWatch>>,
     state: State,
     up_since_ms: Option<i64>,
-    address: Option<Ipv4Addr>,
+    address: Option<Ips>,
     /// The address that the pod had last, for its status. Another pod may have it by now.
-    freed_address: Option<Ipv4Addr>,
+    freed_address: Option<Ips>,
     nfs: Mounter,
     /// The ids of the attempts that may have started: the runtime went away before it could tell.
     interrupted_starts: BTreeSet<String>,
@@ -89,7 +89,7 @@ impl Sandbox {
         Some(ProbeTarget {
             id: id.to_owned(),
             container: pod.container(&state.name)?.clone(),
-            address: self.pod_ip(pod)?,
+            address: self.pod_ip(pod)?.primary(),
             runtime: Arc::clone(pod.runtime()),
         })
     }
@@ -103,17 +103,17 @@ impl Sandbox {
         self.up_since_ms.is_some()
     }
 
-    /// The pod's address, which is the node's in the host's network.
-    pub(super) fn pod_ip(&self, pod: &ManagedPod) -> Option<IpAddr> {
+    /// The pod's addresses, which are the node's in the host's network.
+    pub(super) fn pod_ip(&self, pod: &ManagedPod) -> Option<Ips> {
         if pod.host_network() {
             return Some(pod.shared().config.node_ip);
         }
-        self.address.map(Into::into)
+        self.address
     }
 
     /// The address for the status. A short pod has freed it before its first status is written.
-    pub(super) fn reported_ip(&self, pod: &ManagedPod) -> Option<IpAddr> {
-        self.pod_ip(pod).or_else(|| self.freed_address.map(Into::into))
+    pub(super) fn reported_ip(&self, pod: &ManagedPod) -> Option<Ips> {
+        self.pod_ip(pod).or(self.freed_address)
     }
 
     /// Adopts the sandbox that an earlier kubelet started. Returns whether that still runs.
@@ -563,7 +563,7 @@ fn not_ready_event(problem: String) -> (&'static str, String) {
 /// Writes the pod's `/etc` files and creates its cgroup.
 async fn prepare_cgroup_and_etc(
     pod: &ManagedPod,
-    address: Option<Ipv4Addr>,
+    address: Option<Ips>,
 ) -> Result<Vec<pod_volumes::Warning>, String> {
     let shared = Arc::clone(pod.shared());
     let dir = pod.dir().to_owned();
@@ -572,14 +572,14 @@ async fn prepare_cgroup_and_etc(
     let limits = shared.config.pods.pod_limits(PodLimits::of(pod.spec()));
     let pages = huge_pages::of_pod(pod.spec(), huge_page_sizes());
     let pod = pod.allocated().clone();
-    let address = address.map_or(shared.config.node_ip, IpAddr::from).to_string();
+    let address = address.unwrap_or(shared.config.node_ip);
     let resolv_conf = shared.network.resolv_conf();
 
     run_blocking(move || {
         let made = shared.metrics.cgroup_operation("create", || cgroup::create(&group, &limits));
         let made = made.and_then(|()| cgroup::limit_huge_pages(&group, &pages));
         made.map_err(|error| format!("cgroup {group}: {error}"))?;
-        pod_volumes::write_etc(&pod, &dir, &hostname, &address, &shared.config.dns, resolv_conf)
+        pod_volumes::write_etc(&pod, &dir, &hostname, address, &shared.config.dns, resolv_conf)
             .map_err(|error| error.to_string())
     })
     .await

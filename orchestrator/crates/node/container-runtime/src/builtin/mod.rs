@@ -7,7 +7,6 @@ mod session;
 mod unprivileged;
 mod user_namespace;
 
-use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -32,6 +31,7 @@ use linux::cgroupfs::emulated;
 use linux::user_namespace::{MappedIds, is_unprivileged};
 use node_host::machine::huge_page_sizes;
 use node_host::{cgroup, shims};
+use object_model::Ips;
 use pod_devices::nvidia;
 use pod_spec::container::container_id;
 use pod_spec::huge_pages;
@@ -168,7 +168,7 @@ impl PodLauncher for Launcher {
         &self,
         pod: &PodConfig<'_>,
         _handler: HandlerLookup<'_>,
-    ) -> Result<Option<Ipv4Addr>, String> {
+    ) -> Result<Option<Ips>, String> {
         let spec = pod.spec;
         let sandbox = shim::Sandbox {
             hostname: pod.hostname.clone()?,
@@ -340,7 +340,7 @@ impl PodRuntime for Shim {
         network_namespace_of(state.pid).ok()
     }
 
-    fn recorded_address(&self) -> Option<Ipv4Addr> {
+    fn recorded_address(&self) -> Option<Ips> {
         let folder = self.pod_dir().parent()?.with_file_name("kubelet");
         let uid = uid_of(self.pod_dir());
         pod_network::plugin_address(&folder, uid).or_else(|| {

@@ -1,7 +1,6 @@
 //! What the kubelet knows of a pod in the runtime, and how the runtime's answers change it. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +10,7 @@ use super::config;
 use super::messages::{
     CONTAINER_EXITED, CONTAINER_RUNNING, Container, ContainerStatusResponse, Strings,
 };
+use object_model::Ips;
 use pod_spec::container::{exit_status, id};
 use shim::{ContainerPhase, ContainerState, State};
 
@@ -35,7 +35,7 @@ pub(super) struct Sandbox {
     pub(super) id: String,
     /// The process that holds the sandbox's namespaces, or 0.
     pub(super) pid: i32,
-    pub(super) address: Option<Ipv4Addr>,
+    pub(super) address: Option<Ips>,
     pub(super) cgroup: String,
 }
 

@@ -1,6 +1,5 @@
 //! Starts the sandbox and the containers of one pod in a CRI runtime.
 
-use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,6 +23,7 @@ use crate::{
     RecordOperation, RuntimeError, failed, id_ranges, recorded_state, seccomp,
 };
 use node_host::cgroup::{self, Driver};
+use object_model::Ips;
 use pod_devices::nvidia;
 use pod_spec::limits::PodLimits;
 use pod_spec::oci::seccomp_profile;
@@ -84,17 +84,23 @@ impl Launcher {
         let request = InspectRequest { id: id.clone(), verbose: true };
         let made: PodSandboxStatusResponse =
             self.pod.client().call("PodSandboxStatus", request).await?;
-        let given = &made.status.network.ip;
-        let address = if pod.host_network() { None } else { given.parse::<Ipv4Addr>().ok() };
-        if is_on_bridge && address != assigned {
+        let status = &made.status.network;
+        let given = &status.ip;
+        let texts = [given].into_iter().chain(status.additional_ips.iter().map(|more| &more.ip));
+        let reported = Vec::from_iter(texts.filter_map(|text| text.parse().ok()));
+        // Runtimes put IPv4 first, whichever family is the cluster's primary one.
+        let picked = network.pick_addresses(&reported);
+        if is_on_bridge && picked.ok() != assigned {
             return Err(format!(
                 "another CNI configuration of the runtime gave the pod the address {given:?}; \
                  remove it, or use --no-network"
             ));
         }
-        if address.is_none() && !pod.host_network() {
-            return Err(format!("the pod's address {given:?} is not IPv4"));
-        }
+        let address = match picked {
+            _ if pod.host_network() => None,
+            Ok(addresses) => Some(addresses),
+            Err(family) => return Err(format!("the pod's address {given:?} is not {family}")),
+        };
 
         let pid = known::pid(&made.info);
         check_cgroup(pod.cgroup, pid)?;
@@ -162,7 +168,7 @@ impl PodLauncher for Launcher {
         &self,
         pod: &PodConfig<'_>,
         handler: HandlerLookup<'_>,
-    ) -> Result<Option<Ipv4Addr>, String> {
+    ) -> Result<Option<Ips>, String> {
         // Keep the history of an earlier sandbox's containers, and remove the rest of it.
         self.pod.tracker.known.lock().state = recorded_state(pod.dir);
         self.pod.clean_up().await.map_err(|error| error.to_string())?;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +28,7 @@ use crate::{
     PodRuntime, ReportedLayer, RuntimeError, StateWatch, failed, network_namespace_of, uid_of,
 };
 use node_host::cgroup::{self, Driver};
+use object_model::Ips;
 use pod_spec::container::container_digest;
 use pod_volumes::MountNamespace;
 
@@ -271,7 +271,7 @@ impl PodRuntime for Pod {
         if pod_processes.contains(&state.pid) { Some(namespace) } else { None }
     }
 
-    fn recorded_address(&self) -> Option<Ipv4Addr> {
+    fn recorded_address(&self) -> Option<Ips> {
         self.tracker.sandbox()?.address
     }
 }

@@ -5,7 +5,6 @@
 //! in `/run/netns`, where plugins expect it, and so lasts until DEL even if the shim does not.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -15,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::config::{self, INTERFACE, NetworkList, type_of};
-use crate::{NetworkError, kernel, programs};
+use crate::{Families, NetworkError, ipam, kernel, programs};
+use object_model::{IpFamily, IpRanges, Ips};
 
 const NAMESPACES: &str = "/run/netns";
 
@@ -30,6 +30,8 @@ pub(super) struct Attachment {
     pub(super) network: NetworkList,
     pub(super) offers: Map<String, Value>,
     pub(super) bin_dirs: Vec<PathBuf>,
+    /// The node's ranges at the time of ADD. Releases that had only IPv4 did not record them.
+    pub(super) pod_cidr: Option<IpRanges>,
     /// The result of the last plugin, once ADD has succeeded.
     pub(super) result: Option<Value>,
 }
@@ -48,12 +50,16 @@ impl Attachment {
         crate::blocking(|| write().map_err(failed)).await
     }
 
-    pub(super) fn address(&self) -> Option<Ipv4Addr> {
-        config::address(self.result.as_ref()?)
+    pub(super) fn address(&self) -> Option<Ips> {
+        ipam::pick(self.families(), &config::addresses(self.result.as_ref()?))
+    }
+
+    fn families(&self) -> Families {
+        self.pod_cidr.map_or_else(|| IpFamily::V4.into(), IpRanges::families)
     }
 
     /// Calls ADD of each plugin in turn, with the result of the one before.
-    pub(super) async fn add(&mut self, netns: &OwnedFd) -> Result<Ipv4Addr, NetworkError> {
+    pub(super) async fn add(&mut self, netns: &OwnedFd) -> Result<Ips, NetworkError> {
         let path = self.netns();
         pin(netns, &path).map_err(kernel(path.display().to_string()))?;
         let mut result = None;
@@ -63,7 +69,8 @@ impl Attachment {
             result = Some(parsed.map_err(kernel(format!("result of plugin {}", type_of(plugin))))?);
         }
         self.result = result;
-        let missing = || io::Error::other("its plugins gave the pod no IPv4 address");
+        let family = self.families().primary();
+        let missing = || io::Error::other(format!("its plugins gave the pod no {family} address"));
         self.address().ok_or_else(|| kernel(format!("network {}", self.network.name))(missing()))
     }
 

@@ -1,11 +1,11 @@
 //! The formats of CNI: network configurations, what each plugin is given, and results. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use object_model::{Cidr, Object, Quantity};
+use object_model::{IpRanges, Object, Quantity};
 
 /// The interface that plugins make in the pod.
 pub(super) const INTERFACE: &str = "eth0";
@@ -93,9 +93,10 @@ pub(super) fn type_of(plugin: &Map<String, Value>) -> &str {
 }
 
 /// What the node offers to plugins about a pod, by the names of the capabilities.
-pub(super) fn offers(pod: &Object, pod_cidr: Cidr) -> Result<Map<String, Value>, String> {
+pub(super) fn offers(pod: &Object, pod_cidr: IpRanges) -> Result<Map<String, Value>, String> {
     let mut offers = Map::new();
-    offers.insert("ipRanges".to_owned(), json!([[{"subnet": pod_cidr}]]));
+    let range_sets = pod_cidr.iter().map(|range| json!([{"subnet": range}]));
+    offers.insert("ipRanges".to_owned(), range_sets.collect());
     if let Some(annotations) = pod.as_value().pointer("/metadata/annotations") {
         offers.insert("io.kubernetes.cri.pod-annotations".to_owned(), annotations.clone());
     }
@@ -131,15 +132,15 @@ pub(super) fn offers(pod: &Object, pod_cidr: Cidr) -> Result<Map<String, Value>,
     Ok(offers)
 }
 
-/// The pod's IPv4 address in a result of any version.
-pub(super) fn address(result: &Value) -> Option<Ipv4Addr> {
+/// The pod's addresses in a result of any version.
+pub(super) fn addresses(result: &Value) -> Vec<IpAddr> {
     let is_the_pods = |ip: &&Value| {
         let interface = ip["interface"].as_u64().and_then(|index| usize::try_from(index).ok());
         interface.is_none_or(|index| result["interfaces"][index]["name"] == INTERFACE)
     };
     let ips = result["ips"].as_array().into_iter().flatten().filter(is_the_pods);
-    let mut texts = ips.map(|ip| &ip["address"]).chain([&result["ip4"]["ip"]]);
-    texts.find_map(|text| text.as_str()?.split('/').next()?.parse().ok())
+    let texts = ips.map(|ip| &ip["address"]).chain([&result["ip4"]["ip"], &result["ip6"]["ip"]]);
+    texts.filter_map(|text| text.as_str()?.split('/').next()?.parse().ok()).collect()
 }
 
 #[cfg(test)]
@@ -189,12 +190,20 @@ mod tests {
     }
 
     #[test]
-    fn the_address_is_the_first_of_ipv4_on_the_pods_interface() {
+    fn the_addresses_are_those_of_the_nodes_families_on_the_pods_interface() {
+        let picked = |result: &Value, ranges: &str| {
+            let families = ranges.parse::<IpRanges>().expect("valid").families();
+            let picked = crate::ipam::pick(families, &addresses(result));
+            picked.map(|ips| ips.to_string()).unwrap_or_default()
+        };
         let result = json!({"interfaces": [{"name": "cni0"}, {"name": "eth0"}], "ips": [
             {"interface": 0, "address": "10.0.0.1/24"}, {"interface": 1, "address": "fd00::2/64"},
             {"interface": 1, "address": "10.0.0.2/24"}]});
-        assert_eq!(address(&result), Some([10, 0, 0, 2].into()));
-        assert_eq!(address(&json!({"ip4": {"ip": "10.0.0.3/24"}})), Some([10, 0, 0, 3].into()));
-        assert_eq!(address(&json!({"ips": []})), None);
+        assert_eq!(picked(&result, "10.0.0.0/24"), "10.0.0.2");
+        assert_eq!(picked(&result, "10.0.0.0/24,fd00::/64"), "10.0.0.2,fd00::2");
+
+        let old = json!({"ip4": {"ip": "10.0.0.3/24"}});
+        assert_eq!(picked(&old, "10.0.0.0/24,fd00::/64"), "10.0.0.3");
+        assert_eq!(picked(&old, "fd00::/64,10.0.0.0/24"), "");
     }
 }

@@ -9,7 +9,6 @@ mod config;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use self::attachment::Attachment;
 use self::config::NetworkList;
 use crate::{NetworkError, kernel, link};
-use object_model::{Cidr, Object};
+use object_model::{IpRanges, Ips, Object};
 
 const FOLDER: &str = "cni";
 const ATTACHED: &str = "json";
@@ -50,7 +49,7 @@ impl Default for CniOptions {
 #[derive(Debug)]
 pub(crate) struct Cni {
     options: CniOptions,
-    pod_cidr: Cidr,
+    pod_cidr: IpRanges,
     /// The node's folder, which holds that of the records.
     folder: PathBuf,
 }
@@ -58,7 +57,7 @@ pub(crate) struct Cni {
 impl Cni {
     pub(crate) fn open(
         options: CniOptions,
-        pod_cidr: Cidr,
+        pod_cidr: IpRanges,
         folder: &Path,
     ) -> Result<Self, NetworkError> {
         let records = folder.join(FOLDER);
@@ -102,8 +101,8 @@ impl Cni {
         }
     }
 
-    /// Connects a pod's new network namespace, and returns its address.
-    pub(crate) async fn add(&self, pod: &Object, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
+    /// Connects a pod's new network namespace, and returns its addresses.
+    pub(crate) async fn add(&self, pod: &Object, netns: OwnedFd) -> Result<Ips, NetworkError> {
         let refused = |why: String| kernel("CNI")(io::Error::other(why));
         let key = pod.key();
         let record = record(&self.folder, pod.uid());
@@ -114,6 +113,7 @@ impl Cni {
             network: self.network().map_err(refused)?,
             offers: config::offers(pod, self.pod_cidr).map_err(refused)?,
             bin_dirs: self.options.bin_dirs.clone(),
+            pod_cidr: Some(self.pod_cidr),
             result: None,
         };
 
@@ -154,8 +154,8 @@ impl Cni {
     }
 }
 
-/// The address that plugins have given to a pod of the node whose state is in `folder`.
-pub fn plugin_address(folder: &Path, uid: &str) -> Option<Ipv4Addr> {
+/// The addresses that plugins have given to a pod of the node whose state is in `folder`.
+pub fn plugin_address(folder: &Path, uid: &str) -> Option<Ips> {
     Attachment::read(&record(folder, uid))?.address()
 }
 

@@ -276,6 +276,15 @@ pub(super) struct PodSandboxStatus {
 pub(super) struct PodSandboxNetworkStatus {
     #[prost(string, tag = "1")]
     pub(super) ip: String,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) additional_ips: Vec<PodIp>,
+}
+
+/// `PodIP`.
+#[derive(Message)]
+pub(super) struct PodIp {
+    #[prost(string, tag = "1")]
+    pub(super) ip: String,
 }
 
 /// `ListPodSandboxRequest` and `ListContainerStatsRequest`.
