@@ -56,14 +56,27 @@ class Cluster:
     def up(self, *flags: str, command: str = "up") -> None:
         words = [*command.split(), self.kubeconfig, *flags, self.data]
         self.process = self.start(self.log, *self.launcher, self.orchestrator, *words)
+        self.wait_until_ready(self.process, self.log)
+
+    def wait_until_ready(self, process: subprocess.Popen[bytes], log: Path) -> None:
         deadline = time.monotonic() + 120
         # The second text says that a container runtime is down.
-        while not any(text in self.log.read_text() for text in ("is ready", "has started after")):
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"the cluster does not start: see {self.log}")
+        while not any(text in log.read_text() for text in ("is ready", "has started after")):
+            if process.poll() is not None or time.monotonic() > deadline:
+                raise RuntimeError(f"the cluster does not start: see {log}")
             if self.meanwhile:
                 self.meanwhile(self)
             time.sleep(0.2)
+
+    def up_many(self, masters: int, nodes: int, *flags: str) -> None:
+        self.up(f"--masters={masters}", f"--nodes={nodes}", *flags)
+        for folder in self.machines():
+            # The route leads nowhere. Without it a query to the outside fails at once, not after a timeout.
+            self.run(*self.on_machine(folder.name), "ip", "route", "del", "default")
+
+    def on_machine(self, name: str) -> list[str]:
+        """The words before a command that is to run on one of the `machines`."""
+        return [str(self.orchestrator), "machine", "exec", name, self.data, "--"]
 
     def down(self, *flags: str) -> None:
         if self.process:
@@ -84,6 +97,10 @@ class Cluster:
         self.run(*self.launcher, self.orchestrator, "image", "import", self.data, archive)
 
 
+# The constructor of `Cluster`, or of a class that starts its machines in another way.
+MakeCluster = Callable[[str, str, Path, Path], Cluster]
+
+
 def end(process: subprocess.Popen[bytes]) -> None:
     process.send_signal(signal.SIGINT)
     try:
@@ -94,12 +111,12 @@ def end(process: subprocess.Popen[bytes]) -> None:
 
 
 @contextlib.contextmanager
-def machine(orchestrator: Path, log: Path) -> Iterator[Cluster]:
+def machine(orchestrator: Path, log: Path, make: MakeCluster = Cluster) -> Iterator[Cluster]:
     """A network namespace and a folder."""
     namespace = f"cluster-{os.getpid()}-{log.stem}"
     with contextlib.ExitStack() as undo:
         home = undo.enter_context(tempfile.TemporaryDirectory(prefix="cluster."))
-        cluster = Cluster(namespace, home, orchestrator, log)
+        cluster = make(namespace, home, orchestrator, log)
         subprocess.run(["ip", "netns", "add", namespace], check=True)
         undo.callback(subprocess.run, ["ip", "netns", "delete", namespace])
         cluster.run(*"ip link set lo up".split())
@@ -151,6 +168,7 @@ def started_many(
     nodes: int,
     *flags: str,
     meanwhile: Callable[[Cluster], None] | None = None,
+    make: MakeCluster = Cluster,
 ) -> Iterator[Cluster]:
     """Machines that have joined by token. Their logs are kept beside `log`."""
 
@@ -159,13 +177,10 @@ def started_many(
             with contextlib.suppress(FileNotFoundError):
                 shutil.copy(folder / "data/orchestrator.log", log.with_stem(f"{log.stem}-{folder.name}"))
 
-    with machine(orchestrator, log) as cluster, contextlib.ExitStack() as undo:
+    with machine(orchestrator, log, make) as cluster, contextlib.ExitStack() as undo:
         undo.callback(keep_logs)
         cluster.meanwhile = meanwhile
-        cluster.up(f"--masters={masters}", f"--nodes={nodes}", *flags)
-        for folder in cluster.machines():
-            # The route leads nowhere. Without it a query to the outside fails at once, not after a timeout.
-            cluster.run(orchestrator, "machine", "exec", folder.name, cluster.data, *"-- ip route del default".split())
+        cluster.up_many(masters, nodes, *flags)
         yield cluster
 
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from cluster import Cluster, end, started_many
+from cluster import Cluster, MakeCluster, end, started_many
 
 PAUSE = "sandbox.test/pause:1"
 PAUSE_SOURCE = """
@@ -179,6 +179,7 @@ def on_machines(
     masters: int,
     nodes: int,
     *flags: str,
+    make: MakeCluster = Cluster,
 ) -> Iterator[tuple[Cluster, dict[str, Containerd]]]:
     """As `started_many`, with each machine's containerd by the machine's name."""
     runtimes: dict[str, Containerd] = {}
@@ -191,13 +192,15 @@ def on_machines(
                 name = folder.name
                 # The machine's `up` has begun, and waits for its runtime.
                 if name not in runtimes and (folder / "output").exists():
-                    enter = [str(orchestrator), "machine", "exec", name, cluster.data, "--"]
+                    enter = cluster.on_machine(name)
                     own_log = log.with_stem(f"{log.stem}-{name}-containerd")
                     runtimes[name] = Containerd(top / name, own_log, enter, pause)
                     undo.callback(runtimes[name].stop)
                     runtimes[name].start()
 
         flags += (f"--container-runtime-endpoint=unix://{top}/{{machine}}/containerd.sock",)
-        fresh = started_many(orchestrator, log, masters, nodes, *flags, meanwhile=start_missing)
+        fresh = started_many(
+            orchestrator, log, masters, nodes, *flags, meanwhile=start_missing, make=make
+        )
         with fresh as cluster:
             yield cluster, runtimes

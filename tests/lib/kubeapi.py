@@ -34,7 +34,7 @@ class Api:
 
     def __init__(self, kubeconfig: Path) -> None:
         self.kubeconfig, self.context = kubeconfig, tls_context(kubeconfig)
-        self.server: str = re.findall(r"https://([\w.:-]+)", kubeconfig.read_text())[0]
+        self.server: str = re.findall(r"https://([\w.:\[\]-]+)", kubeconfig.read_text())[0]
         self.idle: list[http.client.HTTPSConnection] = []
 
     def connection(self) -> http.client.HTTPSConnection:

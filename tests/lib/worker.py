@@ -68,12 +68,12 @@ GROUP_BY_ROLE = {
 
 
 class Worker:
-    """A master, and an empty machine for the node."""
+    """A master that has started with `flags`, and an empty machine for the node."""
 
-    def __init__(self, master: Path, undo: contextlib.ExitStack) -> None:
+    def __init__(self, master: Path, undo: contextlib.ExitStack, *flags: str) -> None:
         LOGS.mkdir(parents=True, exist_ok=True)
         self.undo = undo
-        self.cluster = undo.enter_context(started_many(master, LOGS / "up.log", 1, 0))
+        self.cluster = undo.enter_context(started_many(master, LOGS / "up.log", 1, 0, *flags))
         self.api = undo.enter_context(entered(self.cluster))
         self.home = Path(self.cluster.home)
         self.image = pack_program(Path("/bin/busybox"), IMAGE, self.home / "busybox.tar")
@@ -106,8 +106,8 @@ class Worker:
 
 
 class Ours(Worker):
-    def __init__(self, master: Path, undo: contextlib.ExitStack, binary: Path) -> None:
-        super().__init__(master, undo)
+    def __init__(self, master: Path, undo: contextlib.ExitStack, binary: Path, *flags: str) -> None:
+        super().__init__(master, undo, *flags)
         self.cluster.import_images(self.image)
         token = self.home / "token"
         printed = subprocess.check_output([master, "token", "create", self.cluster.data])

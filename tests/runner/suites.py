@@ -211,6 +211,22 @@ ALL = (
         guards_data=True,
     ),
     Suite(
+        "ipv6",
+        "guards of both families; IPv6 alone; turning dual stack on; radvd; further ServiceCIDRs",
+        packages="radvd",
+        paths=(
+            *crates("base/object-model/src/ip.rs", "node/pod-network/", "components/proxy/"),
+            "tests/cluster/machines/ipv6.rs",
+        ),
+        minutes=2.5,
+    ),
+    Suite(
+        "wireguard",
+        "nodes behind NAT: a new address, restarts, a removed node, a closed port",
+        paths=(*crates("node/pod-network/src/mesh/"), "tests/cluster/machines/wireguard.rs"),
+        minutes=3,
+    ),
+    Suite(
         "volumes",
         "PostgreSQL under pgbench opens its backups, snapshots and moved volumes",
         tools="weed",
@@ -459,6 +475,13 @@ EMULATED = (
         packages="qemu-system-x86 cpio",
     ),
     Suite(
+        "kernel-wireguard",
+        "the kernel's WireGuard across NAT, and IPv6 on a kernel without `force_forwarding`",
+        commands=('tests/suites/kernel-wireguard/run "$BINARIES/orchestrator"',),
+        needs=QEMU,
+        packages="qemu-system-x86 cpio radvd",
+    ),
+    Suite(
         "debian",
         "the packages on a real Debian",
         commands=('python3 -B tests/suites/debian --binaries "$BINARIES" run',),
@@ -489,5 +512,5 @@ DEFAULT = Suite(
     "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "
     "e2fsprogs faketime fonts-inter gcc git iproute2 iptables jq jsonnet make nftables openssl "
-    "restic skopeo systemd uidmap util-linux",
+    "restic skopeo systemd tcpdump uidmap util-linux wireguard-go wireguard-tools",
 )

@@ -42,6 +42,7 @@ EVIDENCE = {
     "postgresql": "/usr/lib/postgresql",
     "protobuf-compiler": "protoc",
     "qemu-system-x86": "qemu-system-x86_64",
+    "radvd": "radvd",
     "restic": "restic",
     "rpm": "rpmbuild",
     "runc": "runc",
@@ -49,8 +50,11 @@ EVIDENCE = {
     "skopeo": "skopeo",
     "strace": "strace",
     "systemd": "systemd-analyze",
+    "tcpdump": "tcpdump",
     "uidmap": "newuidmap",
     "util-linux": "nsenter",
+    "wireguard-go": "wireguard-go",
+    "wireguard-tools": "wg",
 }
 # Without root, the tests that need any other package are skipped.
 INDISPENSABLE = frozenset({"curl", "gcc", "git", "make", "openssl"})

@@ -15,11 +15,13 @@ pub mod load;
 pub mod machines;
 pub mod measure;
 pub mod http;
+pub mod pod;
 mod ports;
 pub mod process;
 pub mod restarts;
 pub mod s3;
 pub mod server;
+pub mod sockets;
 pub mod tools;
 pub mod world;
 

@@ -25,6 +25,7 @@ use tempfile::TempDir;
 
 pub use crate::kubectl::Kubectl;
 use crate::process::{Process, eventually};
+use crate::sockets::Namespace;
 use crate::world::{World, run, text};
 use crate::{restarts, tools};
 
@@ -294,6 +295,11 @@ impl Machine {
     /// Its `orchestrator.log`.
     pub fn log(&self) -> String {
         read(&self.file("data/orchestrator.log"))
+    }
+
+    /// Its network namespace, which outlives its `up`.
+    pub fn network(&self) -> Namespace {
+        Namespace::of_process(read(&self.file("holder")).parse().expect("the machine is on"))
     }
 
     fn file(&self, name: &str) -> PathBuf {

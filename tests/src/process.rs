@@ -121,13 +121,22 @@ pub fn poll_interval(start: Instant) -> Duration {
 ///
 /// # Panics
 /// With `what` when patience ends first.
-pub fn eventually<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+pub fn eventually<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    eventually_within(PATIENCE, what, condition)
+}
+
+/// [`eventually`] for a condition that waits for a timer longer than [`PATIENCE`].
+pub fn eventually_within<T>(
+    patience: Duration,
+    what: &str,
+    mut condition: impl FnMut() -> Option<T>,
+) -> T {
     let start = Instant::now();
     loop {
         if let Some(value) = condition() {
             return value;
         }
-        assert!(start.elapsed() < PATIENCE, "never happened: {what}");
+        assert!(start.elapsed() < patience, "never happened: {what}");
         std::thread::sleep(poll_interval(start));
     }
 }

@@ -8,10 +8,11 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
-use nix::sched::{CloneFlags, setns};
 use serde_json::{Value, json};
 use tests::machines::{Kubectl, Machine, Machines};
+use tests::pod::Pod;
 use tests::process::eventually;
+use tests::sockets::Namespace;
 use tests::world::{run, text};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,12 +57,7 @@ impl End {
 
     /// Runs `open` in the namespace. A socket stays in the namespace that it was opened in.
     pub(crate) fn within<T: Send>(self, open: impl FnOnce() -> T + Send) -> T {
-        let enter = || {
-            let namespace = std::fs::File::open(format!("/proc/{}/ns/net", self.pid));
-            setns(namespace.expect("the process runs"), CloneFlags::CLONE_NEWNET).expect("as root");
-            open()
-        };
-        std::thread::scope(|scope| scope.spawn(enter).join().expect("the thread ends well"))
+        Namespace::of_process(self.pid).within(open)
     }
 
     fn mtu(self) -> Value {
@@ -94,14 +90,6 @@ impl End {
             self.echo(to, LARGE).inspect_err(|_| std::thread::sleep(TIMEOUT / 10)).ok()
         });
     }
-}
-
-fn pod(name: &str, node: &Machine) -> Value {
-    json!({
-        "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
-        "spec": {"nodeName": node.name(), "terminationGracePeriodSeconds": 0,
-            "containers": [{"name": "main", "image": "testbox:v1"}]},
-    })
 }
 
 fn start_pod(cluster: &Machines, pod: &Value) -> End {
@@ -144,10 +132,11 @@ fn pods_reach_each_other_across_nodes_whatever_befalls_the_hosts() {
     let cluster = &Machines::up("pod-network", 1, 0, &[]);
     let master = &cluster.masters[0];
     master.sh(FIREWALL);
-    let old = start_pod(cluster, &pod("old", master));
+    let old = start_pod(cluster, &Pod::manifest("old", master));
     has_nothing_for_peers(master);
     let node = &cluster.join("node-1", &[], &[]);
-    let two = Two { cluster, master, node, old, new: start_pod(cluster, &pod("new", node)) };
+    let two =
+        Two { cluster, master, node, old, new: start_pod(cluster, &Pod::manifest("new", node)) };
     pods_and_hosts_reach_pods_services_and_names(&two);
     a_pod_with_the_full_mtu_exchanges_large_datagrams(&two);
     vxlan_is_accepted_only_from_nodes(&two);
@@ -240,7 +229,7 @@ pub(crate) fn vxlan_frame(
 fn what_is_flapped_deleted_or_flushed_comes_back(two: &Two<'_>) {
     let device = two.node.sh("ip -brief link show type vxlan | cut -d' ' -f1");
     let (device, master) = (device.trim(), two.master.address());
-    let table = format!("ip peers-{}", device.trim_end_matches("-v"));
+    let table = format!("inet peers-{}", device.trim_end_matches("-v"));
     let [a, b, c, _] = two.old.address.octets();
     for fault in [
         flap(two),
@@ -314,7 +303,7 @@ fn the_mtu_flag_mends_a_path_that_loses_large_packets(two: &Two<'_>) {
     assert!(message.contains("1450 bytes") && message.contains("--mtu"), "{message}");
     restart(two, &["--mtu=1350"], &["--mtu=1350"]);
     old.reaches(new, "with --mtu");
-    assert_eq!(start_pod(cluster, &pod("small", node)).mtu(), 1350);
+    assert_eq!(start_pod(cluster, &Pod::manifest("small", node)).mtu(), 1350);
     condition(cluster, master, [CONDITION, "False", "PeersReachable"]);
     drop_at(node, None);
 }
@@ -391,11 +380,11 @@ fn only_pods_of_the_hosts_network_start_without_a_configuration(
     assert!(
         message.contains("NetworkPluginNotReady") && message.contains("cni plugin not initialized")
     );
-    let mut web = pod("web", node);
+    let mut web = Pod::manifest("web", node);
     web["metadata"]["annotations"] = json!({"kubernetes.io/ingress-bandwidth": "800M"});
     web["spec"]["containers"][0]["ports"] = json!([{"containerPort": 8080, "hostPort": 8081}]);
     cluster.apply(&web.to_string());
-    let mut agent = pod("agent", node);
+    let mut agent = Pod::manifest("agent", node);
     agent["spec"]["hostNetwork"] = true.into();
     assert_eq!(start_pod(cluster, &agent).address, node.address());
     cluster.eventually_items("events", "the pod says why it waits", |events| {
@@ -425,7 +414,7 @@ fn a_configuration_makes_the_node_ready(cluster: &Machines, node: &Machine, fold
 }
 
 fn pods_of_a_plugin_reach_names_services_and_the_api(cluster: &Machines, node: &Machine, web: End) {
-    let client = start_pod(cluster, &pod("client", node));
+    let client = start_pod(cluster, &Pod::manifest("client", node));
     client.reaches(web, "through the plugin's bridge");
     cluster.kubectl("expose pod web --port=80 --target-port=8080");
     eventually("a pod calls a Service by its name", || {

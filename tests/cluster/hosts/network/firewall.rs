@@ -121,7 +121,10 @@ fn pods_pass_the_hosts_firewalls_whatever_is_reloaded_or_deleted() {
 
     sh(&node, &format!("iptables-legacy -w -D FORWARD -o {bridge} {ACCEPT}; {NFTABLES}"));
     reaches(&client, &all);
-    sh(&node, "nft flush table $(nft list tables | sed -n 's/^table \\(ip orchestrator\\)/\\1/p')");
+    sh(
+        &node,
+        "nft flush table $(nft list tables | sed -n 's/^table \\(inet orchestrator\\)/\\1/p')",
+    );
     reaches(&client, &all);
     let routes = sh(&node, "ip route | sort");
     sh(

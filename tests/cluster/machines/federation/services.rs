@@ -227,7 +227,7 @@ fn a_cluster_sends_only_as_its_own_pods(federation: &Federation, far: &Machine, 
 fn what_is_deleted_comes_back(federation: &Federation, pods: &Pods) {
     let (eu, us) = (federation.member("eu"), federation.member("us"));
     let device = eu.machine.sh("ip -brief link show type vxlan | cut -d' ' -f1");
-    let table = format!("peers-{}", device.trim());
+    let table = format!("inet peers-{}", device.trim());
     for fault in [format!("ip link delete {device}"), format!("nft delete table {table}")] {
         eu.machine.sh(&fault);
         // Without the table a connection is made too, but masqueraded.

@@ -26,4 +26,5 @@ pub mod run;
 pub mod check;
 pub mod figures;
 pub mod upgrade;
+mod connections;
 pub mod soak;

@@ -1,4 +1,5 @@
-//! A rolling upgrade from an earlier binary, under load: no request fails, and no pod restarts.
+//! A rolling upgrade from an earlier binary, under load: no request fails, no connection to a
+//! Service breaks, and no pod restarts.
 //!
 //! The earlier binary starts three masters, a node and a hub, whose Deployment runs in the cluster.
 //! After each machine's upgrade the hub adds a replica, which takes every component of both.
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use nix::sched::{CloneFlags, setns};
 use serde_json::json;
 
+use super::connections::Connections;
 use super::run::Report;
 use super::{api, work};
 use crate::machines::{Kubectl, Machine, Machines};
@@ -35,14 +37,18 @@ pub fn run(old: &Path, hub_first: bool, dwell: Duration, stop: &AtomicBool) -> R
     let at_hub = federate(&cluster, &hub, old);
     let mut order = Vec::from_iter(cluster.all());
     order.insert(if hub_first { 0 } else { order.len() }, &hub);
+    let connections = Connections::open(&cluster);
     let (clients, start) = (clients(&cluster), Instant::now());
     let mut report = Report::default();
     std::thread::scope(|threads| {
         // A client ends when its sender is dropped, also by a panic.
-        let running = Vec::from_iter(clients.iter().map(|client| {
+        let mut running = Vec::from_iter(clients.iter().map(|client| {
             let (sender, ended) = sync_channel(0);
             (sender, threads.spawn(move || client.run(&ended, start)))
         }));
+        let (sender, ended) = sync_channel(0);
+        running.push((sender, threads.spawn(move || connections.run(&ended, start))));
+
         let mut before = pods(&cluster);
         let order = order.into_iter().take_while(|_| !stop.load(Ordering::Relaxed));
         for (replicas, machine) in (REPLICAS + 1..).zip(order) {
@@ -61,6 +67,12 @@ pub fn run(old: &Path, hub_first: bool, dwell: Duration, stop: &AtomicBool) -> R
                 report.problems.push(format!("after the upgrade of {name}, {pod} ({was}): {now}"));
             }
             before = after;
+
+            // An earlier release's table of the family `ip` would go on translating to old endpoints.
+            let tables = machine.sh("nft list tables ip");
+            if tables.contains("orch") {
+                report.problems.push(format!("after its upgrade, {name} still has {tables}"));
+            }
         }
         report.figures.push(format!("{} pods", before.len()));
         for (sender, thread) in running {
