@@ -3,29 +3,40 @@
 //! A node announces by a label how it connects its pods. One without the label, such as a kubelet
 //! that runs alone, gets a direct route and no probes. The nodes of other clusters come from a
 //! ConfigMap, which exists while this cluster is a member of a federation.
+//!
+//! With WireGuard, a node also announces its public key, by an annotation. The addresses that the
+//! key may send from are the Node's `podCIDR`, which a master has assigned.
 
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use api::kinds::{CONFIG_MAP, NODE};
 use api::lifecycle::Subresource;
 use api::object::escape;
-use api::{Cidr, Key, Object};
+use api::{IpRange, IpRanges, Ips, Key, Object, Status, WIREGUARD_KEY};
 use controller_runtime::backend::Scope;
 use controller_runtime::condition::{Condition, set_condition};
-use controller_runtime::exposure::{address_of, is_ready};
+use controller_runtime::exposure::{addresses_of, is_ready};
 use controller_runtime::view::Node;
 use pod_network::{
-    ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, ROUTED_RANGES, Report,
+    ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, PublicKey, ROUTED_RANGES, Report,
     TRANSPORT_LABEL, routed_ranges,
 };
 
 const CONFIRM_RETRY: Duration = Duration::from_secs(2);
+/// How often the Node's annotation is compared with the key, in the cache.
+const KEY_CHECK: Duration = Duration::from_secs(2);
+/// How often the names of the API servers are resolved, since their addresses may change.
+const RESOLVE_PERIOD: Duration = Duration::from_secs(60);
 const VXLAN: &str = "vxlan";
+const WIREGUARD: &str = "wireguard";
+const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The Node's condition while peers are out of reach. No controller taints or evicts for it: the
 /// fault may as well be at the other end.
 const CONDITION: &str = "PeersUnreachable";
@@ -34,8 +45,10 @@ const CLUSTER_SET_CONDITION: &str = "ClusterSetUnreachable";
 
 /// The label that this node must have.
 pub(super) fn label(network: &NetworkConfig) -> Option<(&'static str, &'static str)> {
-    let value = match network.mesh.as_ref()?.vxlan {
+    let mesh = network.mesh.as_ref()?;
+    let value = match mesh.vxlan {
         _ if network.cni.is_some() => "cni",
+        _ if mesh.wireguard_port.is_some() => WIREGUARD,
         Some(_) => VXLAN,
         None => "direct",
     };
@@ -53,11 +66,18 @@ pub(super) async fn run(shared: &Shared) {
     let Some(options) = &shared.config.network.mesh else { return };
     let own = OwnNode {
         name: shared.config.node_name.clone(),
-        address: options.address,
+        address: options.address.primary(),
         pod_cidr: shared.config.network.pod_cidr,
         cluster_cidr: shared.config.network.cluster_cidr,
         has_vxlan: options.vxlan.is_some(),
+        has_wireguard: options.wireguard_port.is_some(),
     };
+    if own.has_wireguard {
+        while let Err(error) = shared.network.stop_clear_text(options).await {
+            tasks::retrying!("cannot switch the pod network to WireGuard", error, CONFIRM_RETRY);
+            sleep(CONFIRM_RETRY).await;
+        }
+    }
 
     let nodes = shared.cluster.context.caches.summaries::<Node>();
     let peers = Peers::default();
@@ -67,6 +87,11 @@ pub(super) async fn run(shared: &Shared) {
         if peer(change.old) != peer(change.new) {
             handle.set(&change.key.name, peer(change.new));
         }
+
+        let master = |node: Option<&Arc<Node>>| relay_readiness(node?);
+        if master(change.old) != master(change.new) {
+            handle.set_master(&change.key.name, master(change.new));
+        }
     });
 
     // While no master answers, the routes of the last run stay.
@@ -74,22 +99,94 @@ pub(super) async fn run(shared: &Shared) {
     tokio::join!(
         shared.network.connect_peers(options, &peers),
         report(shared, CONDITION, options, &peers),
-        connect_clusters(shared, options.address)
+        connect_clusters(shared, options),
+        Box::pin(announce_key(shared, options, &peers)),
+        resolve_api_servers(shared, options, &peers),
     );
 }
 
-/// Connects this node to those of the federation's other clusters. Never returns.
-async fn connect_clusters(shared: &Shared, address: Ipv4Addr) {
+/// Keeps the key of the WireGuard link on the Node, also if a restored backup brings back an older
+/// one. Without WireGuard, removes the key of an earlier run and returns.
+async fn announce_key(shared: &Shared, options: &MeshOptions, peers: &Peers) {
+    let has_wireguard = options.wireguard_port.is_some();
+    let mut public_key = peers.public_key();
+    if has_wireguard {
+        // After a restart the link still has the announced key, and peers must keep it meanwhile.
+        let _ = public_key.wait_for(Option::is_some).await;
+    }
+
+    loop {
+        let text = public_key.borrow_and_update().map(|key| key.to_string()).unwrap_or_default();
+        match annotate(shared, WIREGUARD_KEY, &text).await {
+            Ok(()) if !has_wireguard => return,
+            Err(error) if !error.is_not_found() => {
+                tasks::retrying!("cannot announce the node's WireGuard key", error, KEY_CHECK);
+            }
+            _ => {}
+        }
+        let _ = timeout(KEY_CHECK, public_key.changed()).await;
+    }
+}
+
+/// Tells WireGuard at which addresses this node reaches the masters.
+async fn resolve_api_servers(shared: &Shared, options: &MeshOptions, peers: &Peers) {
+    let (Some(_), Some(masters)) = (options.wireguard_port, &shared.config.masters) else { return };
+    let mut servers = masters.servers();
+    loop {
+        let names = servers.borrow_and_update().clone();
+        let mut addresses = BTreeSet::new();
+        for name in names {
+            // The API's client reports a name that does not resolve.
+            let Ok(found) = tokio::net::lookup_host(name).await else { continue };
+            addresses.extend(found.map(|server| server.ip()).filter(|ip| !ip.is_loopback()));
+        }
+        peers.set_api_addresses(addresses);
+        let _ = timeout(RESOLVE_PERIOD, servers.changed()).await;
+    }
+}
+
+/// Sets an annotation of this Node, or removes it if `value` is empty. Writes nothing if the cached
+/// Node has that value.
+async fn annotate(shared: &Shared, name: &str, value: &str) -> Result<(), Status> {
+    let key = Key::cluster(&shared.config.node_name);
+    let cached = shared.cluster.nodes.get(&key);
+    if cached.as_ref().and_then(|node| node.meta.annotation(name)).unwrap_or_default() == value {
+        return Ok(());
+    }
+
+    let api = shared.cluster.context.separate().api("kubelet");
+    let write = |node: &mut Object| {
+        if value.is_empty() {
+            node.remove(&format!("/metadata/annotations/{}", escape(name)));
+        } else {
+            node.set_annotation(name, value);
+        }
+        Ok(())
+    };
+    api.modify(&NODE, &key, Subresource::Main, write).await.map(drop)
+}
+
+/// Connects this node to those of the federation's other clusters, if its primary family is IPv4.
+async fn connect_clusters(shared: &Shared, mesh: &MeshOptions) {
+    let IpAddr::V4(address) = mesh.address.primary() else { return };
     let (sender, mut current) = watch::channel(None);
     let connect = async |set: Option<ClusterSet>| {
         // Until the ConfigMap has been read, the routes of the last run stay.
-        let Some(set) = set else { return std::future::pending().await };
+        let Some(mut set) = set else { return std::future::pending().await };
+
+        // Tunnels would carry clear text. Without them, the other clusters' ranges are unreachable.
+        let mut ranges = routed_ranges(&set);
+        if mesh.wireguard_port.is_some() {
+            set.vxlan_port = None;
+            ranges.clear();
+        }
+
         let options = shared.network.cluster_set_options(address, &set);
         let peers = Peers::default();
         tokio::join!(
             shared.network.connect_clusters(&options, &set, &peers),
             report(shared, CLUSTER_SET_CONDITION, &options, &peers),
-            confirm_routes(shared, &set, &peers),
+            confirm_routes(shared, &ranges, &peers),
         );
     };
 
@@ -106,32 +203,15 @@ async fn connect_clusters(shared: &Shared, address: Ipv4Addr) {
     tokio::join!(follow, read_cluster_set(shared, &sender));
 }
 
-/// Confirms on the Node that its routes are those of `set`. The federation's agent waits for that
+/// Confirms on the Node that it has routes to these ranges. The federation's agent waits for that
 /// before it imports a cluster's endpoints.
-async fn confirm_routes(shared: &Shared, set: &ClusterSet, peers: &Peers) {
+async fn confirm_routes(shared: &Shared, ranges: &str, peers: &Peers) {
     peers.clusters_routed().await;
 
-    let ranges = routed_ranges(set);
-    let key = Key::cluster(&shared.config.node_name);
-    let cached = shared.cluster.nodes.get(&key);
-    let confirmed = cached.as_ref().and_then(|node| node.meta.annotation(ROUTED_RANGES));
-    if confirmed.unwrap_or_default() == ranges {
-        return;
-    }
-
-    let api = shared.cluster.context.separate().api("kubelet");
-    let confirm = |node: &mut Object| {
-        if ranges.is_empty() {
-            node.remove(&format!("/metadata/annotations/{}", escape(ROUTED_RANGES)));
-        } else {
-            node.set_annotation(ROUTED_RANGES, &ranges);
-        }
-        Ok(())
-    };
-    while let Err(error) = api.modify(&NODE, &key, Subresource::Main, confirm).await {
+    while let Err(error) = annotate(shared, ROUTED_RANGES, ranges).await {
         // The agent names this node, and goes on without it.
         logging::debug!(%error, "cannot confirm the routes to other clusters");
-        tokio::time::sleep(CONFIRM_RETRY).await;
+        sleep(CONFIRM_RETRY).await;
     }
 }
 
@@ -159,35 +239,57 @@ async fn read_cluster_set(shared: &Shared, current: &watch::Sender<Option<Cluste
 /// This node, as far as it decides which others are its peers.
 struct OwnNode {
     name: String,
-    address: Ipv4Addr,
-    pod_cidr: Cidr,
-    cluster_cidr: Cidr,
+    address: IpAddr,
+    pod_cidr: IpRanges,
+    cluster_cidr: IpRanges,
     has_vxlan: bool,
+    has_wireguard: bool,
 }
 
 impl OwnNode {
     /// The peer for a Node; `None` if it has no range or address yet, or if its route would do harm
     /// here.
     fn peer(&self, node: &Node) -> Option<Peer> {
-        let pod_cidr: Cidr = node.spec.pod_cidr.parse().ok()?;
-        let address = address_of(node)?;
-        let is_other = node.meta.name != self.name && address != self.address;
-        let is_routable = !self.cluster_cidr.contains(address) && !address.is_loopback();
+        let pod_cidr: IpRange = node.spec.pod_cidr.parse().ok()?;
+        let address = addresses_of(node)?;
+        let is_other = node.meta.name != self.name && address.primary() != self.address;
+        let is_routable =
+            address.iter().all(|ip| !self.cluster_cidr.contains(ip) && !ip.is_loopback());
         // A range that holds the cluster's also overlaps ours.
-        let fits = self.cluster_cidr.overlaps(pod_cidr) && !self.pod_cidr.overlaps(pod_cidr);
+        let fits =
+            self.cluster_cidr.primary().overlaps(pod_cidr) && !self.pod_cidr.overlaps(pod_cidr);
         if !(is_other && is_routable && fits) {
             return None;
         }
 
-        let transport = node.meta.labels.get(TRANSPORT_LABEL);
+        let transport = transport(node);
         Some(Peer {
-            pod_cidr,
+            pod_cidr: self.cluster_cidr.node_ranges(pod_cidr),
             address,
-            is_encapsulated: self.has_vxlan
-                && transport.is_some_and(|transport| transport == VXLAN),
+            is_encapsulated: self.has_vxlan && transport == Some(VXLAN),
             is_probed: transport.is_some() && is_ready(node),
+            is_encrypted: self.has_wireguard || transport == Some(WIREGUARD),
+            public_key: public_key(node),
         })
     }
+}
+
+fn transport(node: &Node) -> Option<&str> {
+    node.meta.labels.get(TRANSPORT_LABEL).map(String::as_str)
+}
+
+fn public_key(node: &Node) -> Option<PublicKey> {
+    if transport(node) != Some(WIREGUARD) {
+        return None;
+    }
+    PublicKey::parse(node.meta.annotation(WIREGUARD_KEY)?)
+}
+
+/// Whether a master that can relay for WireGuard is Ready; `None` for any other node. A node cannot
+/// give itself the label of a master.
+fn relay_readiness(node: &Node) -> Option<bool> {
+    let can_relay = node.meta.labels.contains_key(CONTROL_PLANE) && public_key(node).is_some();
+    can_relay.then(|| is_ready(node))
 }
 
 /// Probes the peers, and keeps the Node's condition `kind` up to date. A node that has never had a
@@ -246,6 +348,7 @@ mod tests {
             pod_cidr: "10.244.0.0/24".parse().expect("a range"),
             cluster_cidr: "10.244.0.0/16".parse().expect("a range"),
             has_vxlan: true,
+            has_wireguard: false,
         };
         for (name, range, address, label, ready, expected) in [
             ("b", "10.244.1.0/24", "192.0.2.2", Some("vxlan"), "True", Some((true, true))),
@@ -268,6 +371,33 @@ mod tests {
             });
             let peer = own.peer(&serde_json::from_value(node.clone()).expect("a node"));
             assert_eq!(peer.map(|peer| (peer.is_encapsulated, peer.is_probed)), expected, "{node}");
+        }
+    }
+
+    #[test]
+    fn a_peer_has_both_ranges_and_is_encrypted_if_either_end_uses_wireguard() {
+        for (has_wireguard, label, is_encrypted) in
+            [(false, VXLAN, false), (true, VXLAN, true), (false, WIREGUARD, true)]
+        {
+            let own = OwnNode {
+                name: "own".to_owned(),
+                address: [192, 0, 2, 1].into(),
+                pod_cidr: "10.244.0.0/24,fd00::/64".parse().expect("ranges"),
+                cluster_cidr: "10.244.0.0/16,fd00::/56".parse().expect("ranges"),
+                has_vxlan: !has_wireguard,
+                has_wireguard,
+            };
+            let node = json!({
+                "metadata": {"name": "b", "labels": {TRANSPORT_LABEL: label},
+                    "annotations": {WIREGUARD_KEY: "hSDwCYkwp1R0i33ctD73Wg2/Og0mOBr066SpjqqbTmo="}},
+                "spec": {"podCIDR": "10.244.1.0/24"},
+                "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]},
+            });
+
+            let peer = own.peer(&serde_json::from_value(node).expect("a node")).expect("a peer");
+            assert_eq!(peer.pod_cidr.to_string(), "10.244.1.0/24,fd00:0:0:1::/64");
+            assert_eq!(peer.is_encrypted, is_encrypted);
+            assert_eq!(peer.public_key.is_some(), label == WIREGUARD);
         }
     }
 }

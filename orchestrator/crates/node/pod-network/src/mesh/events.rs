@@ -3,12 +3,13 @@
 //! The mesh's own removals are announced too, but they name no peer that it still has.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use linux::nftables::Change;
 use linux::nftables::netlink::find;
 
-use object_model::Cidr;
+use object_model::ip::from_octets;
+use object_model::{IpRange, IpRanges};
 
 use super::Peer;
 use super::filter::Filter;
@@ -32,7 +33,7 @@ const ROUTE_PROTOCOL_OFFSET: usize = 5;
 #[derive(Default)]
 pub(super) struct PeerIndex {
     /// How many peers have each address: as their own, as their gateway, or as their range's first.
-    addresses: BTreeMap<Ipv4Addr, isize>,
+    addresses: BTreeMap<IpAddr, isize>,
     encapsulated: isize,
 }
 
@@ -42,7 +43,8 @@ impl PeerIndex {
         for (peer, sign) in [(old, -1), (new, 1)] {
             let Some(peer) = peer else { continue };
             self.encapsulated += sign * isize::from(peer.is_encapsulated);
-            for address in [peer.address, peer.gateway(), peer.pod_cidr.network()] {
+            let addresses = [peer.address, peer.gateway(), peer.pod_cidr.map(IpRange::network)];
+            for address in addresses.iter().flat_map(|addresses| addresses.iter()) {
                 let count = self.addresses.remove(&address).unwrap_or(0) + sign;
                 self.addresses.extend((count > 0).then_some((address, count)));
             }
@@ -53,7 +55,7 @@ impl PeerIndex {
         self.encapsulated > 0
     }
 
-    fn has(&self, address: Ipv4Addr) -> bool {
+    fn has(&self, address: IpAddr) -> bool {
         self.addresses.contains_key(&address)
     }
 }
@@ -82,13 +84,13 @@ pub(super) fn loses_rule(change: Change<'_>, filter: &Filter, peers: &PeerIndex)
     if change.changes_rules() {
         return table == filter.table || table == firewalld::TABLE;
     }
-    let mut keys = change.keys().filter_map(address);
+    let mut keys = change.keys().filter_map(from_octets);
     change.deletes_elements() && table == filter.table && keys.any(|lost| peers.has(lost))
 }
 
 /// Whether a notification of rtnetlink may change the routes to other clusters, which yield to all
 /// other routes of the host. Those to the peers in the `own` range overlap no other cluster.
-pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>, own: Cidr) -> bool {
+pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>, own: IpRanges) -> bool {
     match kind {
         _ if is_peer_route(kind, body) => !destination(body).is_some_and(|ip| own.contains(ip)),
         NEW_LINK | DEL_LINK => [links.device, links.underlay].contains(&link_index(body)),
@@ -99,7 +101,7 @@ pub(super) fn concerns_clusters(kind: u16, body: &[u8], links: &Links<'_>, own: 
     }
 }
 
-/// Whether the `rp_filter` of the vxlan device may be strict again.
+/// Whether the `rp_filter` of the device may be strict again.
 fn resets_device(kind: u16, body: &[u8], links: &Links<'_>) -> bool {
     let reset = rp_filter_reset(kind, body).zip(links.device);
     reset.is_some_and(|(link, device)| link == device || link == ALL_LINKS)
@@ -110,16 +112,12 @@ pub(super) fn changes_table(change: Change<'_>, filter: &Filter) -> bool {
     (change.changes_rules() || change.deletes_elements()) && change.table() == filter.table
 }
 
-fn destination(body: &[u8]) -> Option<Ipv4Addr> {
-    address(find(body.get(HEADER_BYTES..)?, DESTINATION)?)
+fn destination(body: &[u8]) -> Option<IpAddr> {
+    from_octets(find(body.get(HEADER_BYTES..)?, DESTINATION)?)
 }
 
 fn link_index(body: &[u8]) -> Option<u32> {
     body.get(4..8).and_then(|index| index.try_into().ok()).map(u32::from_ne_bytes)
-}
-
-fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
-    <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
 }
 
 #[cfg(test)]
@@ -128,15 +126,10 @@ mod tests {
 
     #[test]
     fn an_address_is_known_until_its_last_peer_is_gone() {
-        let address = Ipv4Addr::new(192, 0, 2, 1);
+        let address = IpAddr::from([192, 0, 2, 1]);
         let [vxlan, direct] =
             [("10.0.1.0/24", true), ("10.0.2.0/24", false)].map(|(range, is_encapsulated)| {
-                Some(Peer {
-                    pod_cidr: range.parse().ok()?,
-                    address,
-                    is_encapsulated,
-                    is_probed: true,
-                })
+                Some(Peer { is_encapsulated, ..Peer::new(range.parse().ok()?, address.into()) })
             });
         let mut index = PeerIndex::default();
         let mut after = |old, new| {

@@ -1,20 +1,24 @@
 //! The network between nodes: a route to the pods of each peer.
 //!
 //! ```text
-//! vxlan    10.244.1.0/24 via 10.244.1.1 dev orch-…-v onlink src 10.244.0.1     route
-//!          10.244.1.1 lladdr 0a:58:0a:f4:01:01 PERMANENT                       neighbour
-//!          0a:58:0a:f4:01:01 dst 192.168.1.11                                  forwarding entry
-//! direct   10.244.1.0/24 via 192.168.1.11 src 10.244.0.1                       route
+//! vxlan      10.244.1.0/24 via 10.244.1.1 dev orch-…-v onlink src 10.244.0.1     route
+//!            10.244.1.1 lladdr 0a:58:0a:f4:01:01 PERMANENT                       neighbour
+//!            0a:58:0a:f4:01:01 dst 192.168.1.11                                  forwarding entry
+//! direct     10.244.1.0/24 via 192.168.1.11 src 10.244.0.1                       route
+//! WireGuard  10.244.1.0/24 dev orch-…-w src 10.244.0.1                           route
 //! ```
 //!
 //! All of it follows from a peer's range and address, so nothing is learned or flooded. The host
 //! reaches remote pods from its address on the bridge, so that replies take the same way back.
+//! With dual stack, a peer has a route and a neighbour for each family.
 //!
 //! A peer that comes, goes or moves costs its own entries. All are written again only when the
 //! kernel reports that some may be lost (`events`). The vxlan device with its port (`links`), and
 //! the table that guards it (`filter`), exist only while there is a peer. They outlive the process,
 //! as the pods do. `probe` finds the peers that are out of reach all the same. `cluster_set`
 //! leads to the nodes of other clusters.
+//!
+//! With `wireguard`, even a node alone has its link and the table, so that it can announce its key.
 
 pub(crate) mod cluster_set;
 mod events;
@@ -22,32 +26,34 @@ mod filter;
 mod links;
 mod probe;
 mod suspects;
+mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use linux::nftables::Change;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use object_model::Cidr;
+use object_model::{IpRanges, Ips};
 
 use self::events::PeerIndex;
 pub(crate) use self::events::is_peer_route;
 use self::filter::Filter;
 pub(crate) use self::filter::{TABLE_PREFIX, mark_masters, remove as remove_filter};
-use self::links::Links;
-pub(crate) use self::links::{device_name, leads_to_cluster, pod_mtu, remove_device};
+use self::links::{Links, device_name};
+pub(crate) use self::links::{leads_to_cluster, pod_mtu, remove_devices};
 pub use self::probe::{Prober, Report};
+pub use self::wireguard::{PublicKey, WIREGUARD_SUFFIX};
 use crate::link::with_netlink;
 use crate::monitor::Monitor;
-use crate::{Network, NetworkError, blocking, firewalld, kernel};
+use crate::{Network, NetworkError, blocking, firewalld, ipam, kernel};
 
 /// The label by which a Node announces how it connects its pods.
 pub const TRANSPORT_LABEL: &str = "orchestrator.local/pod-network";
@@ -60,10 +66,12 @@ const RETRY: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct MeshOptions {
-    /// The node's address.
-    pub address: Ipv4Addr,
-    /// `None` for direct routes.
+    /// The node's addresses. vxlan runs between the primary ones.
+    pub address: Ips,
+    /// `None` for direct routes and for WireGuard.
     pub vxlan: Option<Vxlan>,
+    /// The UDP port of WireGuard, the same on all nodes; `None` for clear text.
+    pub wireguard_port: Option<u16>,
     /// The node has joined others, so even its first pods leave room for the encapsulation.
     pub has_joined: bool,
     /// The TCP ports that the host's firewall lets other nodes reach.
@@ -80,26 +88,48 @@ pub struct Vxlan {
 
 impl MeshOptions {
     /// Direct routes for the node at `address`.
-    pub fn new(address: Ipv4Addr) -> Self {
-        Self { address, vxlan: None, has_joined: false, tcp_ports: Vec::new() }
+    pub fn new(address: Ips) -> Self {
+        Self {
+            address,
+            vxlan: None,
+            wireguard_port: None,
+            has_joined: false,
+            tcp_ports: Vec::new(),
+        }
     }
 }
 
 /// Another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer {
-    pub pod_cidr: Cidr,
-    pub address: Ipv4Addr,
+    pub pod_cidr: IpRanges,
+    pub address: Ips,
     /// Both nodes use vxlan.
     pub is_encapsulated: bool,
     /// The peer should answer probes.
     pub is_probed: bool,
+    /// One of the two nodes uses WireGuard, so nothing may pass between them in clear text.
+    pub is_encrypted: bool,
+    /// The key of the peer's WireGuard link, once it has announced one.
+    pub public_key: Option<PublicKey>,
 }
 
 impl Peer {
-    /// The peer's address on its bridge.
-    fn gateway(&self) -> Ipv4Addr {
-        self.pod_cidr.nth(1).unwrap_or_else(|| self.pod_cidr.network())
+    /// A peer with a direct route and no probes.
+    pub fn new(pod_cidr: IpRanges, address: Ips) -> Self {
+        Self {
+            pod_cidr,
+            address,
+            is_encapsulated: false,
+            is_probed: false,
+            is_encrypted: false,
+            public_key: None,
+        }
+    }
+
+    /// The peer's addresses on its bridge.
+    fn gateway(&self) -> Ips {
+        self.pod_cidr.map(ipam::gateway)
     }
 }
 
@@ -118,6 +148,10 @@ struct SharedPeers {
     clusters_routed: Notify,
     /// The largest packet that should reach a peer; 0 before the first sync.
     mtu: AtomicU32,
+    /// Wakes the task that writes the peers of the WireGuard link.
+    wireguard_changed: Notify,
+    wireguard: Mutex<wireguard::Status>,
+    public_key: watch::Sender<Option<PublicKey>>,
 }
 
 #[derive(Debug, Default)]
@@ -125,6 +159,10 @@ struct Wanted {
     by_name: BTreeMap<String, Peer>,
     /// The names whose change is not in the kernel yet.
     dirty: BTreeSet<String>,
+    /// The masters that can relay for WireGuard, and whether each is Ready.
+    masters: BTreeMap<String, bool>,
+    /// The addresses at which this node reaches the API.
+    api_addresses: BTreeSet<IpAddr>,
 }
 
 impl Peers {
@@ -143,6 +181,27 @@ impl Peers {
         };
         wanted.dirty.insert(name.to_owned());
         self.0.changed.notify_one();
+        self.0.wireguard_changed.notify_one();
+    }
+
+    /// Adds, changes or removes a master that can relay for WireGuard. It may be this node.
+    pub fn set_master(&self, name: &str, is_ready: Option<bool>) {
+        let mut wanted = self.0.wanted.lock();
+        match is_ready {
+            Some(is_ready) => wanted.masters.insert(name.to_owned(), is_ready),
+            None => wanted.masters.remove(name),
+        };
+        self.0.wireguard_changed.notify_one();
+    }
+
+    /// Sets the addresses at which this node reaches the API. WireGuard tries masters there too.
+    pub fn set_api_addresses(&self, addresses: BTreeSet<IpAddr>) {
+        self.0.wanted.lock().api_addresses = addresses;
+    }
+
+    /// The key of this node's WireGuard link, once [`Network::connect_peers`] has made it.
+    pub fn public_key(&self) -> watch::Receiver<Option<PublicKey>> {
+        self.0.public_key.subscribe()
     }
 
     fn take_changes(&self) -> Vec<(String, Option<Peer>)> {
@@ -158,20 +217,29 @@ impl Network {
     #[tasks::boxed]
     pub async fn connect_peers(&self, options: &MeshOptions, peers: &Peers) -> Infallible {
         let mut mesh = Mesh::new(self, options, peers);
-        loop {
-            let Err(error) = Box::pin(mesh.follow()).await;
-            // A new failure is most likely a race with the change that is being repaired.
-            let problems = vec![error.to_string()];
-            let pause = if mesh.logged == problems { RETRY } else { SETTLE };
-            mesh.log(problems);
-            sleep(pause).await;
+        let Some(port) = options.wireguard_port else { return mesh.run().await };
+        tokio::select! {
+            never = mesh.run() => never,
+            never = wireguard::maintain(&self.config, port, peers) => never,
         }
+    }
+
+    /// For a node with WireGuard: closes the ways in clear text that an earlier run in another mode
+    /// has left. Unlike [`Self::connect_peers`], it need not know the peers.
+    #[tasks::boxed]
+    pub async fn stop_clear_text(&self, options: &MeshOptions) -> Result<(), NetworkError> {
+        links::remove_device(&device_name(&self.config.bridge)).await?;
+        cluster_set::remove(&self.config.bridge).await?;
+
+        let filter = Filter::new(self, options);
+        blocking(move || filter.ensure(&filter::node_set(BTreeSet::new()), false)).await
     }
 }
 
 /// The state of [`Network::connect_peers`].
 struct Mesh<'a> {
     network: &'a Network,
+    options: &'a MeshOptions,
     wanted: &'a Peers,
     /// The peers that the kernel is being given.
     peers: BTreeMap<String, Peer>,
@@ -187,6 +255,7 @@ impl<'a> Mesh<'a> {
     fn new(network: &'a Network, options: &'a MeshOptions, wanted: &'a Peers) -> Self {
         Self {
             network,
+            options,
             wanted,
             peers: BTreeMap::new(),
             index: PeerIndex::default(),
@@ -194,6 +263,17 @@ impl<'a> Mesh<'a> {
             filter: Filter::new(network, options),
             refused: BTreeMap::new(),
             logged: Vec::new(),
+        }
+    }
+
+    async fn run(&mut self) -> Infallible {
+        loop {
+            let Err(error) = Box::pin(self.follow()).await;
+            // A new failure is most likely a race with the change that is being repaired.
+            let problems = vec![error.to_string()];
+            let pause = if self.logged == problems { RETRY } else { SETTLE };
+            self.log(problems);
+            sleep(pause).await;
         }
     }
 
@@ -231,13 +311,14 @@ impl<'a> Mesh<'a> {
 
     /// Whether the node needs the table, and the vxlan device.
     fn needs(&self) -> (bool, bool) {
-        let has_plugin = self.network.has_plugin();
-        (has_plugin || !self.peers.is_empty(), self.index.has_encapsulated())
+        let even_alone = self.network.has_plugin() || self.options.wireguard_port.is_some();
+        (even_alone || !self.peers.is_empty(), self.index.has_encapsulated())
     }
 
     /// A node alone does not listen: every ARP entry of the host would wake it.
     fn monitor(&self, open: Option<Monitor>) -> Result<Option<Monitor>, NetworkError> {
-        let monitor = self.needs().0.then(|| open.map_or_else(Monitor::with_neighbours, Ok));
+        let new = || Monitor::with_neighbours(self.network.config.families());
+        let monitor = self.needs().0.then(|| open.map_or_else(new, Ok));
         monitor.transpose().map_err(kernel("watching the host's network"))
     }
 
@@ -251,7 +332,9 @@ impl<'a> Mesh<'a> {
 
     /// Brings `peers` up to date. Returns each changed name, with what it was before.
     fn take_changes(&mut self) -> Vec<(String, Option<Peer>)> {
-        let entries = |peer: Option<Peer>| peer.map(|peer| Peer { is_probed: false, ..peer });
+        let entries = |peer: Option<Peer>| {
+            peer.map(|peer| Peer { is_probed: false, public_key: None, ..peer })
+        };
         let mut changes = Vec::new();
         for (name, new) in self.wanted.take_changes() {
             let old = match new {
@@ -275,7 +358,6 @@ impl<'a> Mesh<'a> {
         let old = Vec::from_iter(changes.iter().filter_map(|(_, old)| *old));
         let names = Vec::from_iter(changes.into_iter().map(|(name, _)| name));
         let new = Vec::from_iter(names.iter().filter_map(|name| self.peers.get(name)).copied());
-        let addresses = |peers: &[Peer]| BTreeSet::from_iter(peers.iter().map(|peer| peer.address));
         let filter = self.filter.clone();
         let before = addresses(&old);
         let after = addresses(&new);
@@ -296,14 +378,14 @@ impl<'a> Mesh<'a> {
         let bridge = self.network.config.bridge.clone();
         // The port is guarded before it opens, and until it has closed.
         if needs_table {
-            let addresses = self.peers.values().map(|peer| peer.address).collect();
-            let sets = [(filter::NODES.to_owned(), addresses)].into();
+            let sets = filter::node_set(addresses(self.peers.values()));
             blocking(move || filter.ensure(&sets, afresh)).await?;
         }
         if !self.network.has_plugin() {
-            let ranges = self.peers.values().map(|peer| peer.pod_cidr).collect();
-            let mtu = self.links.ensure(needs_device, &ranges).await?;
-            self.wanted.0.mtu.store(mtu, Ordering::Relaxed);
+            let ranges = self.peers.values().flat_map(|peer| peer.pod_cidr.iter()).collect();
+            let mtu = self.links.ensure(needs_device, &ranges).await;
+            self.wanted.0.wireguard.lock().link_error = mtu.as_ref().err().map(ToString::to_string);
+            self.wanted.0.mtu.store(mtu?, Ordering::Relaxed);
         }
         if !needs_table {
             blocking(move || filter::remove(&bridge)).await?;
@@ -340,9 +422,12 @@ impl<'a> Mesh<'a> {
         if !runs {
             return None;
         }
-        let mut sources =
-            BTreeSet::from_iter(self.peers.values().map(|peer| peer.address.to_string()));
-        sources.extend(self.needs().0.then(|| self.network.config.cluster_cidr.to_string()));
+        let nodes = addresses(self.peers.values());
+        let mut sources = BTreeSet::from_iter(nodes.iter().map(IpAddr::to_string));
+        if self.needs().0 {
+            sources.extend(self.network.config.cluster_cidr.iter().map(String::from));
+        }
+
         let folder = self.network.folder.clone();
         let allowed = !self.network.config.no_firewall_rules;
         let trusted = blocking(move || firewalld::trust_sources(&folder, &sources, allowed));
@@ -355,4 +440,8 @@ impl<'a> Mesh<'a> {
         }
         self.logged = problems;
     }
+}
+
+fn addresses<'a>(peers: impl IntoIterator<Item = &'a Peer>) -> BTreeSet<IpAddr> {
+    peers.into_iter().flat_map(|peer| peer.address.iter()).collect()
 }

@@ -2,10 +2,11 @@
 //!
 //! A probe is a UDP datagram to a closed port at the peer's address on its bridge, as `traceroute`
 //! sends. It takes the way of pods' packets, and the peer's kernel answers "port unreachable". So
-//! nothing listens for probes, and a busy or restarting peer passes.
+//! nothing listens for probes, and a busy or restarting peer passes. With dual stack, only the
+//! primary family is probed.
 
 use std::io::ErrorKind;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -13,8 +14,11 @@ use futures_util::future::join_all;
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout};
 
+use object_model::HasFamily as _;
+
+use super::links::udp_header_bytes;
 use super::suspects::{Fault, ROUND_MAX, Suspects};
-use super::{MeshOptions, Peer, Peers, Vxlan};
+use super::{MeshOptions, Peer, Peers, Vxlan, wireguard};
 
 /// The first port of `traceroute`.
 pub(super) const PORT: u16 = 33434;
@@ -22,8 +26,6 @@ const PERIOD: Duration = Duration::from_secs(5);
 /// Between the rounds that confirm a failure. Linux answers one probe a second.
 const RECHECK: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// The headers of IPv4 and UDP.
-const HEADER_BYTES: u32 = 28;
 
 /// Why some peers are unreachable, for a condition of the Node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +40,7 @@ pub struct Report {
 pub struct Prober {
     peers: Peers,
     vxlan: Option<Vxlan>,
+    wireguard_port: Option<u16>,
     /// The TCP ports of this node. A peer whose `up` runs most likely listens on one of them.
     tcp_ports: Vec<u16>,
     suspects: Suspects,
@@ -50,6 +53,7 @@ impl Prober {
         Self {
             peers,
             vxlan: options.vxlan,
+            wireguard_port: options.wireguard_port,
             tcp_ports: options.tcp_ports.clone(),
             suspects: Suspects::new(name),
             started: Instant::now(),
@@ -70,11 +74,21 @@ impl Prober {
         }
         self.suspects.retain(&self.peers.0.wanted.lock().by_name);
         let unreachable = self.suspects.unreachable(self.started.elapsed());
+        if let Some(report) = self.wireguard_report(&unreachable) {
+            return Some(report);
+        }
+
         let may_be_down = self.tcp_ports.is_empty()
             || unreachable
                 .iter()
                 .any(|(.., fault)| matches!(fault, Fault::Stopped | Fault::Silent));
         report(&unreachable, self.vxlan, self.mtu(), may_be_down)
+    }
+
+    fn wireguard_report(&self, unreachable: &[(&str, Peer, Fault)]) -> Option<Report> {
+        let port = self.wireguard_port?;
+        let shared = &self.peers.0;
+        wireguard::report(&shared.wireguard.lock(), &shared.wanted.lock(), unreachable, port)
     }
 
     fn mtu(&self) -> u32 {
@@ -96,18 +110,20 @@ impl Prober {
 
 /// Sends a packet of full size, and to a suspect also those that tell the faults apart.
 async fn probe(peer: &Peer, mtu: u32, tcp_ports: &[u16], is_suspect: bool) -> Option<Fault> {
+    let gateway = peer.gateway().primary();
+    let machine = peer.address.primary();
     let small = async |address| is_suspect && answers(address, 0).await;
-    let full = answers(peer.gateway(), mtu.saturating_sub(HEADER_BYTES));
-    match tokio::join!(full, small(peer.gateway()), small(peer.address)) {
+    let full = answers(gateway, mtu.saturating_sub(udp_header_bytes(gateway.family())));
+    match tokio::join!(full, small(gateway), small(machine)) {
         (true, ..) => None,
         (false, true, _) => Some(Fault::Size),
-        (false, false, true) if refuses_all(peer.address, tcp_ports).await => Some(Fault::Stopped),
+        (false, false, true) if refuses_all(machine, tcp_ports).await => Some(Fault::Stopped),
         (false, false, true) => Some(Fault::Blocked),
         (false, false, false) => Some(Fault::Silent),
     }
 }
 
-async fn refuses_all(address: Ipv4Addr, ports: &[u16]) -> bool {
+async fn refuses_all(address: IpAddr, ports: &[u16]) -> bool {
     for port in ports {
         match timeout(ANSWER_TIMEOUT, TcpStream::connect((address, *port))).await {
             Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {}
@@ -117,9 +133,9 @@ async fn refuses_all(address: Ipv4Addr, ports: &[u16]) -> bool {
     !ports.is_empty()
 }
 
-async fn answers(address: Ipv4Addr, bytes: u32) -> bool {
+async fn answers(address: IpAddr, bytes: u32) -> bool {
     let exchange = async {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
+        let socket = UdpSocket::bind((address.family().unspecified(), 0)).await?;
         socket.connect((address, PORT)).await?;
         socket.send(&vec![0; bytes as usize]).await?;
         socket.recv(&mut [0]).await
@@ -140,10 +156,9 @@ fn report(
     // Peers that nothing reaches come before those that lose only large packets.
     let is_size = unreachable.iter().all(|(.., fault)| *fault == Fault::Size);
     let named = unreachable.iter().filter(|(.., fault)| (*fault == Fault::Size) == is_size);
-    let is_encapsulated = named.clone().next()?.1.is_encapsulated;
-    let names = Vec::from_iter(named.map(|(name, peer, _)| format!("{name} ({})", peer.address)));
+    let Peer { is_encapsulated, is_encrypted, .. } = named.clone().next()?.1;
     let more = if unreachable.len() == ROUND_MAX { " and perhaps more" } else { "" };
-    let pods = format!("the pods of {}{more}", names.join(", "));
+    let pods = format!("the pods of {}{more}", names(named));
     let first = if may_be_down { "start the node; if it runs, " } else { "" };
 
     let vxlan = if is_encapsulated { vxlan } else { None };
@@ -154,6 +169,10 @@ fn report(
                 "small packets reach {pods}, but those of {mtu} bytes do not; start the nodes with \
                  a lower --mtu"
             ),
+        ),
+        _ if is_encrypted => (
+            "NoHandshake",
+            format!("cannot reach {pods}, which take only WireGuard; this node does not use it"),
         ),
         Some(Vxlan { port, .. }) => (
             "VxlanBlocked",
@@ -173,4 +192,10 @@ fn report(
         ),
     };
     Some(Report { reason, message })
+}
+
+/// Lists peers by name and address.
+pub(super) fn names<'a>(peers: impl Iterator<Item = &'a (&'a str, Peer, Fault)>) -> String {
+    let names = peers.map(|(name, peer, _)| format!("{name} ({})", peer.address.primary()));
+    Vec::from_iter(names).join(", ")
 }

@@ -18,6 +18,9 @@ const FAILURES_MIN: u32 = 3;
 /// one that is still Ready after this time is cut off from this node only.
 const SILENCE_MIN: Duration = Duration::from_secs(75);
 
+/// The first handshake of WireGuard may take several tries, at several addresses.
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(20);
+
 /// How a probe failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -97,9 +100,12 @@ impl Suspects {
     /// The suspects that count as unreachable, by name.
     pub(super) fn unreachable(&self, now: Duration) -> Vec<(&str, Peer, Fault)> {
         let is_sure = |suspect: &Suspect| {
-            suspect.failures >= FAILURES_MIN
-                && (matches!(suspect.fault, Fault::Size | Fault::Blocked)
-                    || now >= suspect.since + SILENCE_MIN)
+            let grace = match suspect.fault {
+                Fault::Stopped | Fault::Silent => SILENCE_MIN,
+                Fault::Blocked if suspect.peer.is_encrypted => HANDSHAKE_GRACE,
+                Fault::Blocked | Fault::Size => Duration::ZERO,
+            };
+            suspect.failures >= FAILURES_MIN && now >= suspect.since + grace
         };
         let sure = self.by_name.iter().filter(|(_, suspect)| is_sure(suspect));
         sure.map(|(name, suspect)| (name.as_str(), suspect.peer, suspect.fault)).collect()
@@ -111,11 +117,10 @@ mod tests {
     use super::*;
 
     fn peers(count: u32) -> BTreeMap<String, Peer> {
-        let peer = |n: u32| Peer {
-            pod_cidr: format!("10.{}.{}.0/24", n / 256, n % 256).parse().expect("a range"),
-            address: n.into(),
-            is_encapsulated: true,
-            is_probed: true,
+        let peer = |n: u32| {
+            let range = format!("10.{}.{}.0/24", n / 256, n % 256).parse().expect("a range");
+            let address = std::net::IpAddr::from(n.to_be_bytes());
+            Peer { is_encapsulated: true, is_probed: true, ..Peer::new(range, address.into()) }
         };
         (0..count).map(|n| (format!("n{n:04}"), peer(n))).collect()
     }

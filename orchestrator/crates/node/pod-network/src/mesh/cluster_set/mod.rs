@@ -8,19 +8,23 @@
 //! The entries are those of the cluster's own peers, but on a second vxlan device, whose `table`
 //! trusts its senders less. The device exists only while another cluster has a node on another
 //! machine. Clusters on one machine reach each other by the routes that each has anyway (`plan`).
+//!
+//! It carries only IPv4, so that must be the primary family.
 
 mod plan;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::Ordering;
 
 use linux::nftables::Change;
 use rtnetlink::Handle;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
+
+use object_model::{IpFamily, IpRange};
 
 pub use self::plan::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
 use super::filter::{self, AddressSets, Filter};
@@ -58,10 +62,12 @@ async fn write_table(
 impl Network {
     /// How the node at `address` reaches the clusters of `set`.
     pub fn cluster_set_options(&self, address: Ipv4Addr, set: &ClusterSet) -> MeshOptions {
+        let address = IpAddr::from(address);
         let has_tunnels = set.tunnels(address).next().is_some();
         let port = if has_tunnels { set.vxlan_port } else { None };
-        let vxlan = port.map(|port| plan::vxlan(self.config.cluster_cidr, port));
-        MeshOptions { vxlan, ..MeshOptions::new(address) }
+        let pods = self.config.cluster_cidr.primary().to_ipv4();
+        let vxlan = pods.zip(port).map(|(pods, port)| plan::vxlan(pods, port));
+        MeshOptions { vxlan, ..MeshOptions::new(address.into()) }
     }
 
     /// Keeps the routes to the clusters of `set`, and removes those to others. Puts the nodes that
@@ -112,7 +118,7 @@ impl ClusterMesh<'_> {
             return std::future::pending().await;
         }
         let failed = || kernel("watching the host's network");
-        let mut monitor = Monitor::with_neighbours().map_err(failed())?;
+        let mut monitor = Monitor::with_neighbours(IpFamily::V4.into()).map_err(failed())?;
         let own = self.network.config.cluster_cidr;
         let mut afresh = true;
         loop {
@@ -149,7 +155,7 @@ impl ClusterMesh<'_> {
                 own.insert(route.range);
             }
         }
-        let wanted = self.set.routes(self.options.address, &host);
+        let wanted = self.set.routes(self.options.address.primary(), &host);
         let mut probed = BTreeMap::new();
         for (range, tunnel) in wanted.by_range {
             own.remove(&range);
@@ -162,8 +168,8 @@ impl ClusterMesh<'_> {
             }
         }
         // A forwarding entry is deleted whatever its address, if none is given.
-        let address = Ipv4Addr::UNSPECIFIED;
-        let gone = |pod_cidr| Peer { pod_cidr, address, is_encapsulated: true, is_probed: false };
+        let address = IpFamily::V4.unspecified();
+        let gone = |range: IpRange| Peer::new(range.into(), address.into());
         self.links.remove(&Vec::from_iter(own.into_iter().map(gone))).await?;
         self.probed.0.mtu.store(mtu, Ordering::Relaxed);
         self.probed.0.wanted.lock().by_name = probed;

@@ -1,13 +1,13 @@
 //! The networks of a federation's clusters, and the routes that one node needs to them. Pure.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
 use crate::bridge::is_cluster_bridge;
 use crate::{Peer, Route, Vxlan};
-use object_model::{Cidr, Key};
+use object_model::{Cidr, IpRange, Key};
 
 /// The annotation by which a Node confirms its routes to other clusters: see [`routed_ranges`].
 pub const ROUTED_RANGES: &str = "orchestrator.local/cluster-set-ranges";
@@ -43,7 +43,7 @@ pub struct ClusterNetwork {
 #[derive(Debug, Default)]
 pub(super) struct Routes<'a> {
     /// `None` for an `unreachable` route.
-    pub(super) by_range: BTreeMap<Cidr, Option<Tunnel<'a>>>,
+    pub(super) by_range: BTreeMap<IpRange, Option<Tunnel<'a>>>,
     /// The first route that was left out because it would cut the machine off from a network.
     pub(super) problem: Option<String>,
 }
@@ -74,11 +74,12 @@ impl ClusterSet {
     }
 
     /// The nodes of those clusters on other machines than that at `own`.
-    pub(super) fn tunnels(&self, own: Ipv4Addr) -> impl Iterator<Item = Tunnel<'_>> {
+    pub(super) fn tunnels(&self, own: IpAddr) -> impl Iterator<Item = Tunnel<'_>> {
         self.encapsulated().flat_map(move |(cluster, network, vxlan)| {
             let remote = network.nodes.iter().filter(move |(_, address)| **address != own);
             remote.map(move |(&pod_cidr, &address)| {
-                let peer = Peer { pod_cidr, address, is_encapsulated: true, is_probed: true };
+                let direct = Peer::new(pod_cidr.into(), IpAddr::from(address).into());
+                let peer = Peer { is_encapsulated: true, is_probed: true, ..direct };
                 Tunnel { cluster, peer, vxlan }
             })
         })
@@ -86,15 +87,18 @@ impl ClusterSet {
 
     /// The routes for the node at `own`. None takes traffic from one of the `host`'s own routes,
     /// other than the default route and the two halves that a VPN puts in its place.
-    pub(super) fn routes(&self, own: Ipv4Addr, host: &[Route]) -> Routes<'_> {
+    pub(super) fn routes(&self, own: IpAddr, host: &[Route]) -> Routes<'_> {
         let is_in_use = |route: &&Route| {
             route.link.is_some()
                 && route.range.prefix_length() > 1
-                && self.clusters.values().any(|cluster| cluster.cluster_cidr.overlaps(route.range))
+                && self
+                    .clusters
+                    .values()
+                    .any(|cluster| route.range.overlaps(cluster.cluster_cidr.into()))
         };
         let host = Vec::from_iter(host.iter().filter(is_in_use));
         let mut routes = Routes::default();
-        for range in self.clusters.values().map(|cluster| cluster.cluster_cidr) {
+        for range in self.clusters.values().map(|cluster| IpRange::from(cluster.cluster_cidr)) {
             if !host
                 .iter()
                 .any(|route| route.range.overlaps(range) && route.range.size() > range.size())
@@ -104,7 +108,7 @@ impl ClusterSet {
         }
         for tunnel in self.tunnels(own) {
             let cluster = tunnel.cluster;
-            let pods = tunnel.peer.pod_cidr;
+            let pods = tunnel.peer.pod_cidr.primary();
             match host.iter().find(|route| route.range.overlaps(pods)) {
                 None => _ = routes.by_range.insert(pods, Some(tunnel)),
                 Some(Route { range, link: Some(link), .. }) if !is_cluster_bridge(link) => {

@@ -4,7 +4,7 @@
 //! the pods 10.244.0.0/24, and for one other cluster with the pods 10.245.0.0/16:
 //!
 //! ```text
-//! table ip peers-orch-…-c {
+//! table inet peers-orch-…-c {
 //!   set nodes { the nodes of all other clusters }
 //!   set nodes-0 { those of one }
 //!   chain received { hook prerouting priority raw
@@ -35,15 +35,16 @@
 //! range does the same to the proxy of another cluster on this machine, which would take our pods
 //! for outside clients of the endpoints that it has imported from us.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use linux::nftables::Address::{self, Destination, Source};
 use linux::nftables::Operator::Is;
 use linux::nftables::Verdict::{Accept, Drop, Goto};
-use linux::nftables::priority::{MANGLE, RAW, SOURCE_NAT};
+use linux::nftables::priority::{MANGLE, RAW};
 use linux::nftables::{Hook, Rule, Side, UDP};
 
-use object_model::Cidr;
+use object_model::IpFamily::V4;
+use object_model::IpRange;
 
 use super::device_name;
 use super::plan::ClusterSet;
@@ -70,41 +71,46 @@ pub(super) fn table(
         let [mut senders, mut forged, mut wrapped] = [const { Vec::<Rule>::new() }; 3];
         for (nth, (_, cluster, theirs)) in set.encapsulated().enumerate() {
             let name = format!("{NODES}-{nth}");
-            let from_node = rule().in_set(&[Source], &name);
-            let from_pod = carries(Source, cluster.cluster_cidr);
+            let from_node = rule().in_set(V4, &[Source], &name);
+            let from_pod = carries(Source, cluster.cluster_cidr.into());
             senders.push(from_node.and(&from_pod).set_mark(MARK).counted(Accept));
             forged.push(is_vxlan(theirs).counted(Drop));
             wrapped.push(is_vxlan(theirs).notrack().set_mark(MARK).counted(Accept));
-            sets.entry(NODES.to_owned()).or_default().extend(cluster.nodes.values());
-            sets.entry(name).or_default().extend(cluster.nodes.values());
+            let nodes = cluster.nodes.values().copied().map(IpAddr::from);
+            sets.entry(NODES.to_owned()).or_default().extend(nodes.clone());
+            sets.entry(name).or_default().extend(nodes);
         }
         senders.push(rule().counted(Drop));
         chains.push(Chain::regular("senders", senders));
         chains.push(Chain::regular("forged", forged));
         chains.push(Chain::regular("wrapped", wrapped));
-        chains.extend(inbound(&network.config, options.address, vxlan));
+        chains.extend(inbound(&network.config, options.address.primary(), vxlan));
         chains.extend(outbound(bridge));
     }
     // A plugin may have reasons to masquerade between its own pods.
-    let own = (!network.has_plugin()).then_some(*cluster_cidr);
-    let ranges = own.into_iter().chain(set.clusters.values().map(|cluster| cluster.cluster_cidr));
-    let keep =
-        |to| rule().range(Source, Is, *cluster_cidr).range(Destination, Is, to).keep_source();
-    let leaving = ranges.map(keep).collect();
-    let before_proxy = SOURCE_NAT - 1;
-    chains.push(Chain::base("leaving", Hook::Postrouting, before_proxy, leaving));
-    (Filter { table: format!("{TABLE_PREFIX}{}", device_name(bridge)), chains }, sets)
+    let own = (!network.has_plugin()).then_some(cluster_cidr.primary());
+    let ranges =
+        own.into_iter().chain(set.clusters.values().map(|cluster| cluster.cluster_cidr.into()));
+    let keep = |to| {
+        rule().range(Source, Is, cluster_cidr.primary()).range(Destination, Is, to).keep_source(V4)
+    };
+    chains.push(Chain::source_nat("leaving", ranges.map(keep).collect()));
+
+    let table = format!("{TABLE_PREFIX}{}", device_name(bridge));
+    (Filter { table, families: [V4].into(), chains }, sets)
 }
 
-fn inbound(config: &NetworkConfig, own: Ipv4Addr, vxlan: Vxlan) -> [Chain; 2] {
+fn inbound(config: &NetworkConfig, own: IpAddr, vxlan: Vxlan) -> [Chain; 2] {
     let to_own = || is_vxlan(vxlan).address(Destination, own);
     let from_bridge = is_vxlan(vxlan).link(Side::In, Is, &config.bridge);
     let received = vec![from_bridge.counted(Drop), to_own().notrack()];
     let delivered = vec![
-        to_own().and(&carries(Destination, config.pod_cidr)).counted(Goto("senders".into())),
+        to_own()
+            .and(&carries(Destination, config.pod_cidr.primary()))
+            .counted(Goto("senders".into())),
         is_vxlan(vxlan).counted(Drop),
         is_probe().link(Side::In, Is, &device_name(&config.bridge)).set_mark(MARK),
-        is_probe().in_set(&[Source], NODES).set_mark(MARK),
+        is_probe().in_set(V4, &[Source], NODES).set_mark(MARK),
     ];
     [
         Chain::base("received", Hook::Prerouting, RAW, received),
@@ -113,7 +119,7 @@ fn inbound(config: &NetworkConfig, own: Ipv4Addr, vxlan: Vxlan) -> [Chain; 2] {
 }
 
 fn outbound(bridge: &str) -> [Chain; 2] {
-    let to_node = || rule().in_set(&[Destination], NODES);
+    let to_node = || rule().in_set(V4, &[Destination], NODES);
     let routed = vec![to_node().link(Side::In, Is, bridge).counted(Goto("forged".into()))];
     let sent = vec![
         rule().link(Side::Out, Is, &device_name(bridge)).set_mark(MARK),
@@ -131,8 +137,12 @@ fn is_probe() -> Rule {
 }
 
 /// Whether a vxlan packet carries an IPv4 packet with an address in the range.
-fn carries(which: Address, range: Cidr) -> Rule {
+fn carries(which: Address, range: IpRange) -> Rule {
+    let offset = match which {
+        Source => 12,
+        Destination => 16,
+    };
     rule()
         .transport_bytes(INNER_PACKET_OFFSET - 2, &ETHER_TYPE_IPV4)
-        .transport_range(INNER_PACKET_OFFSET + which as u32, range)
+        .transport_range(INNER_PACKET_OFFSET + offset, range)
 }
