@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use api::Cidr;
+use api::IpRange;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use join::{BootstrapToken, IsDeclared, Registrar, Role, Settings};
@@ -30,15 +30,15 @@ impl store_client::Transformer for CountReads {
     }
 }
 
-fn range(text: &str) -> Cidr {
+fn range(text: &str) -> IpRange {
     text.parse().expect("a range")
 }
 
 /// Binds the first master, and returns a token and the registrars of two masters.
 async fn found(world: &World) -> (BootstrapToken, [Registrar; 2]) {
     let settings = Settings {
-        cluster_cidr: range("10.244.0.0/16"),
-        service_cidr: range("10.96.0.0/12"),
+        cluster_cidr: range("10.244.0.0/16").into(),
+        service_cidr: range("10.96.0.0/12").into(),
         domain: "cluster.local".to_owned(),
         tls_sans: Vec::new(),
         api_vip: None,
@@ -97,7 +97,8 @@ async fn no_range_is_given_twice_and_a_join_reads_as_much_among_ten_times_the_ma
     assert!((1..=among_few).contains(&admit(50).await));
 
     let bound = join::bindings(registry.store()).await.expect("read");
-    let given = BTreeSet::from_iter(bound.values().map(|it| it.pod_cidr.network().octets()[2]));
+    let given =
+        BTreeSet::from_iter(bound.values().map(|it| api::ip::octets(it.pod_cidr.network())[2]));
     assert_eq!(given, (0..2).chain(4..54).collect());
     let (name, _) = bound.iter().find(|(_, it)| it.pod_cidr == preferred).expect("it is given");
     world.delete(&kinds::NODE, &Key::cluster(name), &DeleteOptions::default()).await;

@@ -8,6 +8,7 @@ mod apply;
 mod cache;
 mod definitions;
 mod deletion;
+mod dual_stack;
 mod embedded;
 mod endpoints;
 mod history;

@@ -8,7 +8,8 @@ use std::net::Ipv4Addr;
 /// A cluster IP or node port that is allocated to one object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Claim {
-    /// A cluster IP.
+    /// An IPv4 cluster IP. This enum is released and cannot grow, so the registry reads the
+    /// addresses of both families from the Service itself.
     ServiceAddress(Ipv4Addr),
     /// A node port with its protocol. TCP and UDP are allocated separately.
     NodePort(String, u16),
@@ -17,7 +18,7 @@ pub enum Claim {
 /// The range that a claim is allocated from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Pool {
-    /// The Service CIDR.
+    /// The Service ranges.
     ServiceAddresses,
     /// The node port range, for a protocol.
     NodePorts(String),

@@ -10,15 +10,19 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// An IP family. As text it is `IPv4` or `IPv6`, as in `ipFamilies` and `addressType`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum IpFamily {
+    /// IPv4.
     #[serde(rename = "IPv4")]
     V4,
+    /// IPv6.
     #[serde(rename = "IPv6")]
     V6,
 }
 
 impl IpFamily {
+    /// Both families.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
+    /// `IPv4` or `IPv6`.
     pub fn name(self) -> &'static str {
         match self {
             Self::V4 => "IPv4",
@@ -26,8 +30,17 @@ impl IpFamily {
         }
     }
 
+    /// The inverse of [`Self::name`].
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|family| family.name() == name)
+    }
+
+    /// The family that is not this one.
+    pub fn other(self) -> Self {
+        match self {
+            Self::V4 => Self::V6,
+            Self::V6 => Self::V4,
+        }
     }
 
     /// The length of an address, in bits.
@@ -69,6 +82,7 @@ impl fmt::Display for IpFamily {
 
 /// A value that belongs to one IP family.
 pub trait HasFamily: Copy {
+    /// The family of the value. An IPv4-mapped address counts as IPv6.
     fn family(self) -> IpFamily;
 }
 
@@ -120,6 +134,11 @@ pub fn join_host_port(host: impl fmt::Display, port: impl fmt::Display) -> Strin
     } else {
         format!("{host}:{port}")
     }
+}
+
+/// The host of a URL as TLS and the resolver need it, without brackets around an IPv6 address.
+pub fn bare_host(host: &str) -> &str {
+    host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host)
 }
 
 /// A range such as `10.96.0.0/12` or `fd00::/108`, without host bits. Ordered by family, address
@@ -281,10 +300,12 @@ impl<T: HasFamily> PerFamily<T> {
         Some(Self { primary, secondary })
     }
 
+    /// The first value.
     pub fn primary(self) -> T {
         self.primary
     }
 
+    /// The second value, which only dual stack has.
     pub fn secondary(self) -> Option<T> {
         self.secondary
     }
@@ -304,6 +325,7 @@ impl<T: HasFamily> PerFamily<T> {
         PerFamily { primary: convert(self.primary), secondary: self.secondary.map(convert) }
     }
 
+    /// The families of the values, in their order.
     pub fn families(self) -> PerFamily<IpFamily> {
         self.map(T::family)
     }
@@ -420,5 +442,6 @@ mod tests {
         assert_eq!(join_host_port("fd00::1", 80), "[fd00::1]:80");
         assert_eq!(join_host_port("[fd00::1]", 80), "[fd00::1]:80");
         assert_eq!(join_host_port("example.com", "http"), "example.com:http");
+        assert_eq!(["[fd00::1]", "example.com"].map(bare_host), ["fd00::1", "example.com"]);
     }
 }

@@ -369,14 +369,14 @@ fn skip_ordinary_words(bytes: &[u8], mut at: usize) -> usize {
 
 /// The fields that a partial parse keeps, by name. Without any, a value is kept whole.
 #[derive(Default)]
-pub struct Projection(Vec<(&'static str, Self)>);
+pub struct Projection(Vec<(Cow<'static, str>, Self)>);
 
 impl Projection {
     /// Keeps the values at these JSON pointers, none of which lies within another.
     pub fn new(pointers: impl IntoIterator<Item = &'static str>) -> Self {
         let mut root = Self::default();
         for pointer in pointers {
-            pointer.split('/').skip(1).fold(&mut root, |Self(fields), step| {
+            crate::object::steps(pointer).fold(&mut root, |Self(fields), step| {
                 let nth = fields.iter().position(|(name, _)| *name == step).unwrap_or_else(|| {
                     fields.push((step, Self::default()));
                     fields.len() - 1
@@ -399,10 +399,10 @@ impl Projection {
         let mut kept = Map::new();
         from.object(|from, key| {
             let key = key.plain();
-            let Some((name, inner)) = self.0.iter().find(|(name, _)| key == Some(name)) else {
+            let Some((name, inner)) = self.0.iter().find(|(name, _)| key == Some(&**name)) else {
                 return from.skip();
             };
-            kept.insert((*name).to_owned(), inner.read(from)?);
+            kept.insert(name.to_string(), inner.read(from)?);
             Some(())
         })?;
         Some(kept.into())

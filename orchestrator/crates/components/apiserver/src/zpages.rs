@@ -35,7 +35,7 @@ pub(crate) struct ZPages {
 
 impl ZPages {
     pub(crate) fn new(config: &Config) -> Self {
-        let registry::Config { service_cidr, node_ports: (first, last), event_ttl } =
+        let registry::Config { node_ports: (first, last), event_ttl, .. } =
             config.registry.config();
         let issuers = config.token_keys.issuers();
         let authorizers = match config.compatibility {
@@ -58,7 +58,7 @@ impl ZPages {
             ("etcd-compaction-interval", format!("{}s", config.compact_every.as_secs())),
             ("event-ttl", format!("{}s", event_ttl.as_secs())),
             ("service-account-issuer", format!("[{}]", issuers.names.join(","))),
-            ("service-cluster-ip-range", service_cidr.to_string()),
+            ("service-cluster-ip-range", config.registry.service_cidr().to_string()),
             ("service-node-port-range", format!("{first}-{last}")),
         ]);
         if let Some(bound) =

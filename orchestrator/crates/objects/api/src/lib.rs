@@ -32,11 +32,14 @@ mod released;
 
 pub use self::kinds::Kinds;
 pub use object_model::{
-    Cidr, FieldSelector, Key, Kind, LabelSelector, Object, OwnerReference, Quantity, Selector,
-    Status, bytes, cidr, claim, cluster_dns, decode, failure, hosts, impl_defaults, jsonpath,
-    limits, object, observed, quantity, resources, scan, schedule, selector, status, time, token,
-    user, warnings, x509, yaml_scalar,
+    Cidr, FieldSelector, HasFamily, IpFamily, IpRange, IpRanges, Ips, Key, Kind, LabelSelector,
+    Object, OwnerReference, Quantity, Selector, Status, bytes, cidr, claim, cluster_dns, decode,
+    failure, hosts, impl_defaults, ip, jsonpath, limits, object, observed, quantity, resources,
+    scan, schedule, selector, status, time, token, user, warnings, x509, yaml_scalar,
 };
 
 /// Holds the nodes' Leases.
 pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
+
+/// The annotation of a Node that has its WireGuard public key, in base64.
+pub const WIREGUARD_KEY: &str = "orchestrator.local/wireguard-public-key";

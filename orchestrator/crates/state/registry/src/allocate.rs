@@ -6,9 +6,14 @@
 //! loop is needed.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
 
 use super::{Registry, codec, key};
 use api::claim::{AllocationRequest, Claim, Pool};
+use api::kinds::{SERVICE, service};
 use api::{Kind, Object, Status};
 use store_client::{Range, Txn};
 
@@ -21,34 +26,44 @@ const RANDOM_TRIES: [usize; 6] = [1, 7, 32, 100, 100, 100];
 pub(super) struct Plan {
     /// The fields whose values the server chooses.
     choices: Vec<AllocationRequest>,
-    /// The object's claims before and after the write.
-    before: BTreeSet<Claim>,
-    after: BTreeSet<Claim>,
+    /// The new cluster IPs that the client has named.
+    named_addresses: Vec<IpAddr>,
+    /// The keys of the object's claims before and after the write.
+    before: BTreeSet<String>,
+    after: BTreeSet<String>,
 }
 
 /// The keys of an object's claims.
-pub(super) fn held(kind: &Kind, object: &Object) -> Vec<String> {
-    kind.allocation().allocated(object).iter().map(key::claim).collect()
+pub(super) fn held(kind: &Kind, object: &Object) -> BTreeSet<String> {
+    let mut keys = BTreeSet::from_iter(kind.allocation().allocated(object).iter().map(key::claim));
+    if kind == &*SERVICE {
+        // A `Claim` cannot hold an IPv6 address.
+        keys.extend(service::cluster_ips(object).map(key::service_ip));
+    }
+    keys
 }
 
 impl Plan {
     pub(super) fn new(kind: &Kind, before: Option<&Object>, after: &Object) -> Self {
-        let held = before.map(|before| kind.allocation().allocated(before));
-        Self {
-            choices: kind.allocation().to_allocate(after),
-            before: held.into_iter().flatten().collect(),
-            after: BTreeSet::new(),
+        let before = before.map(|before| held(kind, before)).unwrap_or_default();
+        let mut named_addresses = Vec::new();
+        if kind == &*SERVICE {
+            named_addresses.extend(service::cluster_ips(after));
+            named_addresses.retain(|address| !before.contains(&key::service_ip(*address)));
         }
+
+        let choices = kind.allocation().to_allocate(after);
+        Self { choices, named_addresses, before, after: BTreeSet::new() }
     }
 
     /// Keys that must be free.
     pub(super) fn acquired(&self) -> impl Iterator<Item = String> {
-        self.after.difference(&self.before).map(key::claim)
+        self.after.difference(&self.before).cloned()
     }
 
     /// Keys that become free.
     pub(super) fn released(&self) -> impl Iterator<Item = String> {
-        self.before.difference(&self.after).map(key::claim)
+        self.before.difference(&self.after).cloned()
     }
 }
 
@@ -61,14 +76,20 @@ impl Registry {
         plan: &mut Plan,
         object: &mut Object,
     ) -> Result<(), Status> {
+        for address in &plan.named_addresses {
+            self.check_named_address(object, *address).await?;
+        }
+
         for choice in &plan.choices {
             object.remove(&choice.field);
         }
         for choice in &plan.choices {
             match &choice.pool {
                 Pool::ServiceAddresses => {
-                    let address = self.free_address().await?;
-                    object.set(&choice.field, address.to_string());
+                    let primary = self.service_cidr().families().primary();
+                    let family = service::family_to_allocate(object, choice).unwrap_or(primary);
+                    let address = self.free_address(family).await?;
+                    service::set_cluster_ip(object, choice, address);
                 }
                 Pool::NodePorts(protocol) => {
                     let port =
@@ -78,32 +99,26 @@ impl Registry {
             }
         }
         kind.allocation().finish_allocation(object);
-        plan.after = kind.allocation().allocated(object).into_iter().collect();
-        for claim in plan.after.difference(&plan.before) {
-            let owner = self.store().get(key::claim(claim)).await;
-            if owner.map_err(|error| codec::store_error(&error))?.is_some() {
-                let cause = kind.allocation().already_allocated(object, claim);
+        plan.after = held(kind, object);
+        if plan.after.is_subset(&plan.before) {
+            return Ok(());
+        }
+
+        for claim in kind.allocation().allocated(object) {
+            let path = key::claim(&claim);
+            let is_checked = kind == &*SERVICE && matches!(claim, Claim::ServiceAddress(_));
+            if !is_checked && !plan.before.contains(&path) && self.is_taken(path).await? {
+                let cause = kind.allocation().already_allocated(object, &claim);
                 return Err(Status::invalid(kind, object.name(), vec![cause]));
             }
         }
         Ok(())
     }
 
-    async fn free_address(&self) -> Result<std::net::Ipv4Addr, Status> {
-        let range = self.config().service_cidr;
-        // Neither the address of the network nor its broadcast address.
-        let first = 1;
-        let last = range.size().saturating_sub(2);
-        let path = |n: u64| Some(key::claim(&Claim::ServiceAddress(range.nth(n)?)));
-        // The first addresses go last: they are for Services that name theirs, such as cluster DNS.
-        let named = if range.size() > 16 { (range.size() / 16).clamp(16, 256) } else { 0 };
-        let mut chosen = self.free(first + named, last, key::service_ips(), path).await?;
-        if chosen.is_none() {
-            chosen = self.free(first, named, key::service_ips(), path).await?;
-        }
-        chosen
-            .and_then(|n| range.nth(n))
-            .ok_or_else(|| Status::internal("failed to allocate a serviceIP: range is full"))
+    /// Whether an object holds the claim that has this key.
+    pub(super) async fn is_taken(&self, path: String) -> Result<bool, Status> {
+        let owner = self.store().get(path).await.map_err(|error| codec::store_error(&error))?;
+        Ok(owner.is_some())
     }
 
     /// A free node port. One number may serve TCP and UDP, but only if the user names it for both,
@@ -117,25 +132,29 @@ impl Registry {
             let port = u16::try_from(n).ok().filter(|port| !is_held(*port))?;
             Some(key::claim(&Claim::NodePort(protocol.to_owned(), port)))
         };
-        let chosen = self.free(first.into(), last.into(), key::node_ports(), path).await?;
+
+        let mut ports = u64::from(first)..=u64::from(last);
+        let mut chosen = self.free_at_random(ports.clone(), path).await?;
+        if chosen.is_none() {
+            let taken = self.taken_keys(key::node_ports()).await?;
+            chosen = ports.find(|n| path(*n).is_some_and(|path| !taken.contains(path.as_bytes())));
+        }
         chosen
             .and_then(|n| u16::try_from(n).ok())
             .ok_or_else(|| Status::internal("failed to allocate a nodePort: range is full"))
     }
 
-    /// A number whose key is free: random tries first, then a scan.
-    async fn free(
+    /// A number whose key is free, if [`RANDOM_TRIES`] find one.
+    pub(super) async fn free_at_random(
         &self,
-        first: u64,
-        last: u64,
-        prefix: &str,
+        numbers: RangeInclusive<u64>,
         path: impl Fn(u64) -> Option<String>,
     ) -> Result<Option<u64>, Status> {
-        if first > last {
+        if numbers.is_empty() {
             return Ok(None);
         }
         for count in RANDOM_TRIES {
-            let tries = (0..count).map(|_| rand::random_range(first..=last));
+            let tries = (0..count).map(|_| rand::random_range(numbers.clone()));
             let (tries, paths): (Vec<_>, Vec<_>) =
                 tries.filter_map(|n| Some((n, path(n)?))).unzip();
             let txn = paths.into_iter().fold(Txn::new(), |txn, path| txn.read(&Range::key(path)));
@@ -144,9 +163,13 @@ impl Registry {
                 return Ok(Some(tries[nth]));
             }
         }
+        Ok(None)
+    }
+
+    /// The keys of all claims below a prefix.
+    pub(super) async fn taken_keys(&self, prefix: &str) -> Result<BTreeSet<Bytes>, Status> {
         let range = Range { keys_only: true, ..Range::prefix(prefix.to_owned()) };
         let all = self.store().range(&range).await.map_err(|error| codec::store_error(&error))?;
-        let taken: BTreeSet<&[u8]> = all.entries.iter().map(|entry| &entry.key[..]).collect();
-        Ok((first..=last).find(|n| path(*n).is_some_and(|path| !taken.contains(path.as_bytes()))))
+        Ok(all.entries.into_iter().map(|entry| entry.key).collect())
     }
 }

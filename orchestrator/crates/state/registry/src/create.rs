@@ -127,8 +127,11 @@ impl Write<'_> {
         }
         // Some defaults follow from the name and from what the server has just decided.
         normalize(kind, &mut object);
+        if kind == &*api::kinds::SERVICE {
+            registry.assign_families(None, &mut object)?;
+        }
 
-        let mut causes = validate::create(kind, &object, registry.limits());
+        let mut causes = validate::create_in_any_range(kind, &object, registry.limits());
         causes.extend(validate::version(self.kind, None, &object));
         if !causes.is_empty() {
             return Err(Status::invalid(kind, object.name(), causes));

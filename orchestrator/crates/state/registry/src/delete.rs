@@ -80,7 +80,7 @@ impl Registry {
             match after {
                 // An Event keeps its lease when it is marked for deletion.
                 Some(_) => change.lease = entry.lease,
-                None => change.release = allocate::held(kind, &current),
+                None => change.release.extend(allocate::held(kind, &current)),
             }
             let done = if options.dry_run {
                 Outcome::Done(entry.mod_revision)

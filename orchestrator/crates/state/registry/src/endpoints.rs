@@ -12,7 +12,7 @@ use super::dial::Endpoint;
 use super::{ListOptions, Registry, key};
 use api::kinds::{ENDPOINT_SLICE, SERVICE};
 use api::validate::error::text;
-use api::{Key, LabelSelector, Object, Selector, Status};
+use api::{HasFamily as _, Key, LabelSelector, Object, Selector, Status};
 
 /// The label by which an EndpointSlice names its Service.
 pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
@@ -62,11 +62,18 @@ impl Registry {
         let port = service.items("/spec/ports").iter().find(is_meant).ok_or_else(|| {
             Status::unavailable(format!("no service port {port} found for service {name:?}"))
         })?;
-        let endpoints = usable(&self.slices_of(namespace, name).await?, text(port, "name"));
+        let mut endpoints = usable(&self.slices_of(namespace, name).await?, text(port, "name"));
         if endpoints.is_empty() {
             return Err(Status::unavailable(format!(
                 "no endpoints available for service {name:?}"
             )));
+        }
+
+        // A dual-stack Service lists each pod twice. Upstream dials its primary family.
+        let primary = api::kinds::service::ip_families(&service).next();
+        let is_primary = |endpoint: &Endpoint| Some(endpoint.address.ip().family()) == primary;
+        if endpoints.iter().any(is_primary) {
+            endpoints.retain(is_primary);
         }
         Ok(Destination::Endpoints(endpoints))
     }

@@ -22,6 +22,8 @@
 //! | `/orchestrator/history/stamp` | the time and the user of the last write; see `history/` |
 //! | `/orchestrator/history/deleted/<bucket>` | the hash of the key that was deleted last |
 
+use std::net::IpAddr;
+
 use api::claim::Claim;
 use api::{Key, Kind};
 
@@ -166,8 +168,13 @@ pub fn master_binding(name: &str) -> String {
 }
 
 /// Key of the name that a pod range was last given to. That name's binding may have ended since.
-pub fn pod_range(range: api::Cidr) -> String {
+pub fn pod_range_owner(range: api::IpRange) -> String {
     format!("/orchestrator/allocated/pod-ranges/{range}")
+}
+
+/// [`pod_range_owner`] as it was released, for IPv4.
+pub fn pod_range(range: api::Cidr) -> String {
+    pod_range_owner(range.into())
 }
 
 /// The name in the key of either binding.
@@ -193,9 +200,14 @@ pub fn api_server(name: &str) -> String {
 /// Key that marks a claim as taken.
 pub fn claim(claim: &Claim) -> String {
     match claim {
-        Claim::ServiceAddress(address) => format!("{SERVICE_IPS}{address}"),
+        Claim::ServiceAddress(address) => service_ip((*address).into()),
         Claim::NodePort(protocol, port) => format!("{NODE_PORTS}{protocol}/{port}"),
     }
+}
+
+/// Key that marks a cluster IP as taken.
+pub(crate) fn service_ip(address: IpAddr) -> String {
+    format!("{SERVICE_IPS}{address}")
 }
 
 /// Prefix of all taken service addresses.

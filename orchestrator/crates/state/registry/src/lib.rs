@@ -19,6 +19,7 @@ mod catalog;
 mod claim;
 mod class;
 pub mod client_request;
+mod cluster_ips;
 pub mod codec;
 mod commit;
 mod components;
@@ -77,7 +78,7 @@ pub use self::write::{detect_rewrite, fill_type};
 pub use api::lifecycle::{DeleteOptions, Preconditions, Propagation, Subresource};
 use api::lifecycle::{SUFFIX_ALPHABET, SUFFIX_LENGTH, generated_name, scale};
 use api::validate::Limits;
-use api::{Key, Kind, Object, Status};
+use api::{IpRanges, Key, Kind, Object, Status};
 use store_client::{Range, Store, StoreError};
 
 /// A handle on all objects.
@@ -92,6 +93,7 @@ pub struct Registry {
 struct Shared {
     store: Store,
     config: Config,
+    service_cidr: IpRanges,
     admission: Mutex<Arc<AdmissionConfig>>,
     catalog: Catalog,
     hooks: dynamic::HookCache,
@@ -113,6 +115,17 @@ struct Shared {
 impl Registry {
     /// A registry over a store.
     pub fn new(store: Store, config: Config) -> Self {
+        let service_cidr = config.service_cidr.into();
+        Self::with_service_cidr(store, config, service_cidr)
+    }
+
+    /// Like [`Self::new`], with Service ranges of any family in place of [`Config::service_cidr`].
+    #[doc(hidden)]
+    pub fn with_service_cidr(store: Store, mut config: Config, service_cidr: IpRanges) -> Self {
+        if let Some(ipv4) = service_cidr.iter().find_map(api::IpRange::to_ipv4) {
+            config.service_cidr = ipv4;
+        }
+
         let catalog = Catalog::default();
         let caches = cache::Caches::default();
         let namespaces = Mutex::default();
@@ -132,6 +145,7 @@ impl Registry {
                 recent_lookups: lookup::RecentLookups::default(),
                 store,
                 config,
+                service_cidr,
                 catalog,
                 caches,
                 namespaces,

@@ -119,7 +119,7 @@ pub struct WatchOptions {
 /// How the registry serves this cluster.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Addresses of services.
+    /// The IPv4 range of Services. Components read `Registry::service_cidr`, which has both families.
     pub service_cidr: api::Cidr,
     /// Ports of services on nodes, first and last.
     pub node_ports: (u16, u16),

@@ -95,7 +95,7 @@ impl Registry {
     }
 
     async fn client(&self, config: &Value, url: &Url) -> anyhow::Result<Client> {
-        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let host = api::ip::bare_host(url.host_str().unwrap_or_default()).to_owned();
         let port = url.port().unwrap_or(443);
 
         // A server that a Service redirects to needs a certificate for that Service, as upstream.

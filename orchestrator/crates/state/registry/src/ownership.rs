@@ -44,6 +44,7 @@ const OF_CONTROLLER_MANAGER: &[&str] = &[
     "replicaset-controller",
     "replication-controller",
     "resourcequota-controller",
+    "service-cidr-controller",
     "statefulset-controller",
 ];
 

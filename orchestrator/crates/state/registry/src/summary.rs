@@ -1,9 +1,9 @@
 //! Summaries: what every node may know about all pods and nodes. *Pure.*
 //!
 //! Network policies need the labels, addresses and named ports of all pods, and the pod network the
-//! ranges and addresses of all nodes. Whole objects would disclose the passwords in environments
-//! and annotations, and every status report would be sent to every node. A summary is the same
-//! object with only the fields listed here, so it seldom changes.
+//! ranges, addresses and public keys of all nodes. Whole objects would disclose the passwords in
+//! environments and annotations, and every status report would be sent to every node. A summary is
+//! the same object with only the fields listed here, so it seldom changes.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,12 @@ const OF_ALL: &[&str] = &[
 const OF_POD: &[&str] =
     &["/spec/nodeName", "/spec/hostNetwork", "/status/podIP", "/status/podIPs", "/status/phase"];
 const CONTAINERS: &[&str] = &["/spec/containers", "/spec/initContainers"];
-const OF_NODE: &[&str] = &["/spec/podCIDR", "/spec/podCIDRs", "/status/addresses"];
+const OF_NODE: &[&str] = &[
+    "/metadata/annotations/orchestrator.local~1wireguard-public-key",
+    "/spec/podCIDR",
+    "/spec/podCIDRs",
+    "/status/addresses",
+];
 
 /// The fields that [`of`] reads.
 pub(crate) fn sources() -> Vec<&'static str> {
@@ -99,6 +104,16 @@ mod tests {
             "status": {"podIP": "10.244.1.2", "phase": "Running"},
         });
         assert_eq!(of(&pod).into_value(), expected);
+    }
+
+    #[test]
+    fn of_its_annotations_a_node_keeps_only_its_public_key() {
+        let annotations = json!({"a": "secret", api::WIREGUARD_KEY: "key"});
+        let node = json!({"kind": "Node", "metadata": {"annotations": annotations}});
+        let projected = api::scan::Projection::new(sources()).parse(&node.to_string());
+        for node in [object(node), projected.expect("canonical")] {
+            assert_eq!(Vec::from_iter(of(&node).annotations()), [(api::WIREGUARD_KEY, "key")]);
+        }
     }
 
     #[test]

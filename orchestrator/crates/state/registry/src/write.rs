@@ -261,6 +261,9 @@ impl Write<'_> {
 
             Box::pin(self.mutate(key, current, &mut next)).await?;
             registry.pin_changed_images((hub, subresource), current, &mut next).await?;
+            if hub == &*api::kinds::SERVICE && subresource == Subresource::Main {
+                registry.assign_families(Some(current), &mut next)?;
+            }
             Managers::ignore_times(current, &mut next);
 
             self.validate(current, &next)?;

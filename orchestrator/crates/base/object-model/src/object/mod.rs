@@ -462,7 +462,7 @@ fn find_mut<'a>(root: &'a mut Value, pointer: &str) -> Option<&'a mut Value> {
 }
 
 /// The steps of a JSON pointer. They are so short that a plain loop is faster than `str::split`.
-fn steps(mut pointer: &str) -> impl Iterator<Item = Cow<'_, str>> {
+pub(crate) fn steps(mut pointer: &str) -> impl Iterator<Item = Cow<'_, str>> {
     std::iter::from_fn(move || {
         let rest = pointer.strip_prefix('/')?;
         let mut is_escaped = false;

@@ -4,7 +4,7 @@
 use futures_util::future::BoxFuture;
 
 use super::{Authorizer, node_restriction};
-use api::kinds::{CLUSTER_ROLE, POD, POD_CERTIFICATE_REQUEST, RESOURCE_CLAIM, ROLE};
+use api::kinds::{CLUSTER_ROLE, POD, POD_CERTIFICATE_REQUEST, RESOURCE_CLAIM, ROLE, SERVICE_CIDR};
 use api::rbac::{self, Attributes, Rule};
 use api::status::quoted;
 use api::user::MASTERS;
@@ -47,6 +47,9 @@ impl Authorizer {
                 Box::pin(self.restrict_mirror(node, attempt)).await?;
             }
             Box::pin(self.restrict_traffic(node, attempt)).await?;
+        }
+        if kind == &*SERVICE_CIDR {
+            Box::pin(self.check_service_ranges(attempt)).await?;
         }
 
         if actor.is_in(MASTERS) {

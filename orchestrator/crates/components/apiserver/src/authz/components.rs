@@ -68,7 +68,15 @@ const CONTROLLER_MANAGER: &[Rule] = &[
 ];
 
 const PROXY: &[Rule] = &[
-    Rule { verbs: READ, resources: &["/services", "discovery.k8s.io/endpointslices", "/nodes"] },
+    Rule {
+        verbs: READ,
+        resources: &[
+            "/services",
+            "discovery.k8s.io/endpointslices",
+            "/nodes",
+            "networking.k8s.io/servicecidrs",
+        ],
+    },
     Rule { verbs: &["create", "patch"], resources: &["/events"] },
 ];
 

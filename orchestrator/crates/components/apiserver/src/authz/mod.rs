@@ -16,6 +16,7 @@ mod node_addresses;
 mod node_restriction;
 mod node_traffic;
 mod owner_references;
+mod service_ranges;
 mod signers;
 
 use std::sync::Arc;

@@ -87,7 +87,7 @@ fn rule(node: &str, attributes: &Attributes<'_>) -> Rule {
         ),
         ("", "services" | "namespaces", verb)
         | ("discovery.k8s.io", "endpointslices", verb)
-        | ("networking.k8s.io", "networkpolicies", verb)
+        | ("networking.k8s.io", "networkpolicies" | "servicecidrs", verb)
         | ("storage.k8s.io", "csidrivers", verb)
         | ("node.k8s.io", "runtimeclasses", verb)
         | ("certificates.k8s.io", "certificatesigningrequests" | "clustertrustbundles", verb) => {

@@ -1,19 +1,19 @@
-//! An index of the Nodes by their addresses and pod ranges, so that neither the check of one node's
-//! write nor the join of a machine reads all others.
+//! An index of the Nodes by their addresses, pod ranges and WireGuard keys, so that neither the check
+//! of one node's write nor the join of a machine reads all others.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
 use super::CATCH_UP;
-use super::node_traffic::{as_v4, parse_ip};
+use super::node_traffic::{parse_ip, parse_public_key};
 use api::kinds::NODE;
 use api::validate::error::text;
-use api::{Cidr, Key, Status};
+use api::{HasFamily as _, IpRange, IpRanges, Key, Status, WIREGUARD_KEY};
 use controller_runtime::Cache;
-use controller_runtime::view::Node;
+use controller_runtime::view::{Node, pod_cidrs};
 use master_runtime::Context;
 
 /// Follows the Nodes from the first time that a machine joins or declares an address.
@@ -28,11 +28,27 @@ impl NodeAddresses {
         Self { context: context.separate(), nodes: OnceLock::new(), index: Arc::default() }
     }
 
-    /// Whether the cache shows `ip` in the node's pod range. A Node's range never changes.
+    /// Whether the cache shows `ip` in a pod range of the node. A Node never loses a range.
     pub(super) fn is_in_pod_range(&self, node: &str, ip: IpAddr) -> bool {
         let node = self.nodes().get(&Key::cluster(node));
-        let range = node.and_then(|node| Cidr::lenient(&node.spec.pod_cidr));
-        range.zip(as_v4(ip)).is_some_and(|(range, ip)| range.contains(ip))
+        node.and_then(|node| pod_cidrs(&node)).is_some_and(|ranges| ranges.contains(ip))
+    }
+
+    /// A node other than `except` that now has this WireGuard key.
+    pub(super) async fn node_with_key(
+        &self,
+        key: [u8; 32],
+        except: &str,
+    ) -> Result<Option<String>, Status> {
+        self.catch_up().await?;
+        Ok(self.index.lock().with(Claim::PublicKey(key)).find(|name| *name != except).cloned())
+    }
+
+    /// A node that now has an address in `range`.
+    pub(super) async fn node_within(&self, range: IpRange) -> Result<Option<String>, Status> {
+        self.catch_up().await?;
+        let [first, last] = [range.network(), range.last()].map(Claim::Address);
+        Ok(self.index.lock().between(first, last).next().cloned())
     }
 
     /// At least the nodes that now have one of `ips`, as an address or in a pod range.
@@ -80,25 +96,33 @@ enum Claim {
     Address(IpAddr),
     Range {
         length: u8,
-        prefix: u64,
+        network: IpAddr,
     },
-    /// The view of the Node may lack something, such as an IPv4 range after an IPv6 one.
+    PublicKey([u8; 32]),
+    /// The view of the Node may lack something, because a field could not be read.
     Unknown,
 }
 
 impl Claim {
-    fn range(ip: Ipv4Addr, length: u8) -> Self {
-        Self::Range { length, prefix: u64::from(ip.to_bits()) >> (32 - length) }
+    fn range(ip: IpAddr, length: u8) -> Self {
+        Self::Range { length, network: IpRange::around(ip, length).map_or(ip, IpRange::network) }
     }
 
     fn all_of(node: &Node) -> impl Iterator<Item = (Self, String)> {
-        let range = match Cidr::lenient(&node.spec.pod_cidr) {
-            _ if node.meta.malformed.is_some() => Some(Self::Unknown),
-            Some(range) => Some(Self::range(range.network(), range.prefix_length())),
-            None => (!node.spec.pod_cidr.is_empty()).then_some(Self::Unknown),
-        };
         let ips = node.status.addresses.iter().filter_map(|entry| parse_ip(text(entry, "address")));
-        ips.map(Self::Address).chain(range).map(|claim| (claim, node.meta.name.clone()))
+        let mut claims = Vec::from_iter(ips.map(Self::Address));
+
+        let ranges = pod_cidrs(node);
+        for range in ranges.into_iter().flat_map(IpRanges::iter) {
+            claims.push(Self::range(range.network(), range.prefix_length()));
+        }
+        if node.meta.malformed.is_some() || (ranges.is_none() && !node.spec.pod_cidr.is_empty()) {
+            claims.push(Self::Unknown);
+        }
+
+        let key = node.meta.annotations.get(WIREGUARD_KEY);
+        claims.extend(key.and_then(|text| parse_public_key(text)).map(Self::PublicKey));
+        claims.into_iter().map(|claim| (claim, node.meta.name.clone()))
     }
 }
 
@@ -115,20 +139,24 @@ impl Index {
     }
 
     fn candidates(&self, ip: IpAddr) -> impl Iterator<Item = &String> {
-        let ranges = (0..=32).filter_map(move |length| Some(Claim::range(as_v4(ip)?, length)));
+        let ranges = (0..=ip.family().bits()).map(move |length| Claim::range(ip, length));
         ranges.chain([Claim::Address(ip), Claim::Unknown]).flat_map(|claim| self.with(claim))
     }
 
     fn with(&self, claim: Claim) -> impl Iterator<Item = &String> {
-        let entries = self.0.range((claim, String::new())..);
-        entries.take_while(move |(other, _)| *other == claim).map(|(_, name)| name)
+        self.between(claim, claim)
+    }
+
+    fn between(&self, first: Claim, last: Claim) -> impl Iterator<Item = &String> {
+        let entries = self.0.range((first, String::new())..);
+        entries.take_while(move |(claim, _)| *claim <= last).map(|(_, name)| name)
     }
 
     /// Whether a node's pod range has an address of `range`: one lookup for each prefix length.
-    fn overlaps(&self, range: Cidr) -> bool {
-        (0..=32).any(|length| {
+    fn overlaps(&self, range: IpRange) -> bool {
+        (0..=range.family().bits()).any(|length| {
             let [first, last] = [range.network(), range.last()].map(|ip| Claim::range(ip, length));
-            self.0.range((first, String::new())..).next().is_some_and(|(found, _)| *found <= last)
+            self.between(first, last).next().is_some()
         })
     }
 }
@@ -148,28 +176,37 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let (mut index, mut nodes) = (Index::default(), BTreeMap::<String, Node>::new());
         for _ in 0..500 {
-            let [own, pods, asked] =
-                [(); 3].map(|()| Ipv4Addr::new(10, 0, 0, rng.random_range(0..64)));
+            let family = api::IpFamily::ALL[rng.random_range(0..2)];
+            let [own, pods, asked] = [(); 3].map(|()| family.address(rng.random_range(64..128)));
+            let spelled = |ip| match ip {
+                IpAddr::V4(ip) => ip.to_ipv6_mapped().to_string(),
+                IpAddr::V6(ip) => ip.to_string(),
+            };
+            let around = |ip, host_bits: u8| {
+                IpRange::around(ip, family.bits() - host_bits).expect("a range")
+            };
             let mut node = Node::default();
             node.meta.name = rng.random_range(0..20).to_string();
-            node.status.addresses = vec![json!({"address": own.to_ipv6_mapped()})];
-            node.spec.pod_cidr = match rng.random_range(26..=32) {
-                26 => String::new(),
-                27 => "fd00::/64".to_owned(),
-                length => format!("{pods}/{length}"),
+            node.status.addresses = vec![json!({"address": spelled(own)})];
+            node.spec.pod_cidr = match rng.random_range(0..=6) {
+                6 => String::new(),
+                5 => "unreadable".to_owned(),
+                host_bits => around(pods, host_bits).to_string(),
             };
             let (old, new) = (nodes.remove(&node.meta.name), rng.random_bool(0.8).then_some(node));
             index.replace(old.as_ref(), new.as_ref());
             nodes.extend(new.map(|node| (node.meta.name.clone(), node)));
             let scanned = nodes.values().filter(|node| {
-                node.status.addresses[0]["address"] == asked.to_ipv6_mapped().to_string()
-                    || node.spec.pod_cidr.contains(':')
-                    || Cidr::lenient(&node.spec.pod_cidr).is_some_and(|range| range.contains(asked))
+                node.status.addresses[0]["address"] == spelled(asked)
+                    || node.spec.pod_cidr == "unreadable"
+                    || IpRange::lenient(&node.spec.pod_cidr)
+                        .is_some_and(|range| range.contains(asked))
             });
             let scanned = BTreeSet::from_iter(scanned.map(|node| &node.meta.name));
-            assert_eq!(BTreeSet::from_iter(index.candidates(asked.into())), scanned);
-            let asked = Cidr::lenient(&format!("{asked}/30")).expect("a range");
-            let mut ranges = nodes.values().filter_map(|node| Cidr::lenient(&node.spec.pod_cidr));
+            assert_eq!(BTreeSet::from_iter(index.candidates(asked)), scanned);
+            let asked = around(asked, 2);
+            let mut ranges =
+                nodes.values().filter_map(|node| IpRange::lenient(&node.spec.pod_cidr));
             assert_eq!(index.overlaps(asked), ranges.any(|range| range.overlaps(asked)));
         }
     }

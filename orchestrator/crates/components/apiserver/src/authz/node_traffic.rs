@@ -1,16 +1,16 @@
 //! The part of `NodeRestriction` that keeps a node from attracting the traffic of others.
 //!
-//! Routes follow the ranges and addresses of Nodes; endpoints and network policies follow the
-//! addresses and labels of pods. A node writes them all. Only what a write adds is checked, so a
-//! heartbeat reads nothing.
+//! Routes follow the ranges, addresses and WireGuard keys of Nodes; endpoints and network policies
+//! follow the addresses and labels of pods. A node writes them all. Only what a write adds is
+//! checked, so a heartbeat reads nothing.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use super::Authorizer;
 use crate::machines::has_joined;
 use api::kinds::{NAMESPACE, NODE, POD};
 use api::validate::error::text;
-use api::{Cidr, Key, Object, Status};
+use api::{HasFamily as _, IpRange, Key, Object, Status, WIREGUARD_KEY};
 use join::{Settings, Transport};
 use registry::{Attempt, codec};
 
@@ -27,7 +27,10 @@ impl Authorizer {
         let (before, Some(after)) = (attempt.before, attempt.after) else { return Ok(()) };
         let joined = has_joined(attempt.actor);
         let refusal = match before {
-            _ if attempt.kind == &*NODE => self.of_addresses(before, after, joined).await?,
+            _ if attempt.kind == &*NODE => match self.of_public_key(before, after).await? {
+                None => self.of_addresses(before, after, joined).await?,
+                refusal => refusal,
+            },
             Some(before) if attempt.kind == &*POD => self.of_pod_ips(node, before, after).await?,
             None if attempt.kind == &*POD && joined => self.of_mirror(node, after).await?,
             _ => None,
@@ -35,6 +38,24 @@ impl Authorizer {
         refusal.map_or(Ok(()), |what| {
             Err(attempt.forbidden(&format!("node {node:?} is not allowed to {what}")))
         })
+    }
+
+    /// WireGuard tells peers apart by their keys, so a copy of a key would cut its owner off.
+    async fn of_public_key(
+        &self,
+        before: Option<&Object>,
+        node: &Object,
+    ) -> Result<Option<String>, Status> {
+        let Some(text) = node.annotation(WIREGUARD_KEY) else { return Ok(None) };
+        if before.and_then(|before| before.annotation(WIREGUARD_KEY)) == Some(text) {
+            return Ok(None);
+        }
+        let Some(key) = parse_public_key(text) else {
+            return Ok(Some(format!("set {WIREGUARD_KEY} to anything but 32 bytes in base64")));
+        };
+
+        let owner = self.addresses.node_with_key(key, node.name()).await?;
+        Ok(owner.map(|owner| format!("declare the WireGuard key of node {owner:?}")))
     }
 
     async fn of_addresses(
@@ -60,9 +81,7 @@ impl Authorizer {
         let refusal = |ip: &IpAddr, why: &str| Some(format!("declare the address {ip}: {why}"));
         let mut reserved = self.cluster_ranges().await?;
         if let Some(settings) = &reserved.settings {
-            let servers = join::api_servers(&self.registry, settings.cluster_cidr).await?;
-            reserved.masters.extend(servers.iter().map(|server| server.ip()));
-            reserved.masters.extend(settings.api_vip.map(IpAddr::from));
+            reserved.masters = self.master_addresses(settings).await?;
         }
         if let Some((ip, why)) = added.iter().find_map(|ip| Some((ip, reserved.why(*ip)?))) {
             return Ok(refusal(ip, why));
@@ -115,13 +134,24 @@ impl Authorizer {
             return Ok(reserved.why(ip).map(str::to_owned));
         }
         let range = own.as_ref().and_then(|own| own.text("/spec/podCIDR"));
+        let range = range.and_then(IpRange::lenient);
         match (&reserved.settings, range) {
             (Some(Settings { transport: Transport::Cni, cluster_cidr, .. }), _) => {
-                if as_v4(ip).is_some_and(|ip| !cluster_cidr.contains(ip)) {
+                // A plugin may add a family that the cluster has no range for.
+                if cluster_cidr.get(ip.family()).is_some_and(|range| !range.contains(ip)) {
                     return Ok(Some(format!("it is outside the cluster's range {cluster_cidr}")));
                 }
             }
-            (_, Some(range)) => return Ok(Some(format!("it is outside its range {range}"))),
+            (settings, Some(primary)) => {
+                // A kubelet may use its second range before the Node lists it.
+                let ranges = match settings {
+                    Some(settings) => settings.cluster_cidr.node_ranges(primary),
+                    None => primary.into(),
+                };
+                if !ranges.contains(ip) {
+                    return Ok(Some(format!("it is outside its range {ranges}")));
+                }
+            }
             (_, None) => {}
         }
         let taken = |other: &Object| {
@@ -156,9 +186,18 @@ impl Authorizer {
         let settings = settings.map_err(|error| codec::store_error(&error))?;
         Ok(Reserved {
             settings,
-            services: self.registry.config().service_cidr,
+            services: self.registry.service_ranges().await?,
             masters: Vec::new(),
         })
+    }
+
+    /// The addresses of the API servers, and the one that they share.
+    pub(super) async fn master_addresses(
+        &self,
+        settings: &Settings,
+    ) -> Result<Vec<IpAddr>, Status> {
+        let servers = join::api_servers(&self.registry, settings.cluster_cidr).await?;
+        Ok(servers.iter().map(|server| server.ip()).chain(settings.api_vip).collect())
     }
 
     /// Looks at the other nodes that may have one of `ips`, as an address or in a pod range.
@@ -182,18 +221,18 @@ impl Authorizer {
 struct Reserved {
     /// An API server that runs alone may find none.
     settings: Option<Settings>,
-    services: Cidr,
+    services: Vec<IpRange>,
     masters: Vec<IpAddr>,
 }
 
 impl Reserved {
     fn why(&self, ip: IpAddr) -> Option<&'static str> {
-        let within = |range: Cidr| as_v4(ip).is_some_and(|ip| range.contains(ip));
         if api::kinds::endpoints::validate_endpoint_ip(ip).is_some() {
             Some("no other machine can reach it there")
-        } else if self.settings.as_ref().is_some_and(|settings| within(settings.cluster_cidr)) {
+        } else if self.settings.as_ref().is_some_and(|settings| settings.cluster_cidr.contains(ip))
+        {
             Some("it is in the pod range")
-        } else if within(self.services) {
+        } else if self.services.iter().any(|range| range.contains(ip)) {
             Some("it is in the Service range")
         } else {
             self.masters.contains(&ip).then_some("a master has it")
@@ -213,7 +252,7 @@ fn pod_ips(pod: &Object) -> impl Iterator<Item = &str> {
 }
 
 fn is_in_range_of(node: &Object, ip: IpAddr) -> bool {
-    as_v4(ip).is_some_and(|ip| join::declared_ranges(node).any(|range| range.contains(ip)))
+    join::declared_ranges(node).any(|range| range.contains(ip))
 }
 
 /// An IPv4 address stays one when it is written as IPv6.
@@ -221,9 +260,8 @@ pub(super) fn parse_ip(text: &str) -> Option<IpAddr> {
     text.parse().ok().map(|ip: IpAddr| ip.to_canonical())
 }
 
-pub(super) fn as_v4(ip: IpAddr) -> Option<Ipv4Addr> {
-    match ip {
-        IpAddr::V4(ip) => Some(ip),
-        IpAddr::V6(_) => None,
-    }
+/// A WireGuard key in the one spelling that `wg` prints.
+pub(super) fn parse_public_key(text: &str) -> Option<[u8; 32]> {
+    let key: [u8; 32] = api::bytes::decode(text).ok()?.try_into().ok()?;
+    (api::bytes::encode(&key) == text).then_some(key)
 }

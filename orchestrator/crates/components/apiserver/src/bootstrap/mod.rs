@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::endpoints::Endpoint;
-use api::kinds::priority_class;
+use api::kinds::{priority_class, service_cidr};
 use api::{FieldSelector, Key, Kind, Object, Selector, Status, kinds};
-use registry::{Actor, Event, Registry, WatchOptions, WriteOptions};
+use registry::{Actor, Event, Registry, Subresource, WatchOptions, WriteOptions};
 
 /// The namespaces that components count on.
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
@@ -96,15 +96,37 @@ async fn ensure(registry: &Registry, actor: &Actor, endpoint: &Endpoint) -> Resu
             .await?;
     }
     let key = Key::namespaced(NAMESPACE, SERVICE);
-    let address = registry.config().service_cidr.nth(1);
-    let service = service(address.map(IpAddr::from), endpoint.local.port());
+    let address = registry.service_cidr().primary().nth(1);
+    let service = service(address, endpoint.local.port());
     let desired = |object: &mut Object| object.set("/spec", service.clone());
     create_if_missing(registry, actor, &kinds::SERVICE, &key, desired).await?;
     endpoint.publish(actor).await?;
-    let range = |object: &mut Object| {
-        object.set("/spec/cidrs", [registry.config().service_cidr.to_string()])
+    Box::pin(ensure_service_cidr(registry, actor)).await
+}
+
+/// Creates the default ServiceCIDR, or appends its second range once dual stack is turned on.
+async fn ensure_service_cidr(registry: &Registry, actor: &Actor) -> Result<(), Status> {
+    let kind = &*kinds::SERVICE_CIDR;
+    let key = Key::cluster(service_cidr::DEFAULT_NAME);
+    let ranges = registry.service_cidr();
+    let set_ranges =
+        |object: &mut Object| object.set("/spec/cidrs", json!(Vec::from_iter(ranges.iter())));
+    create_if_missing(registry, actor, kind, &key, set_ranges).await?;
+    if ranges.secondary().is_none() {
+        return Ok(());
+    }
+
+    let append = |object: &mut Object| {
+        if service_cidr::ranges(object).eq([ranges.primary()]) {
+            set_ranges(object);
+        }
+        Ok(())
     };
-    create_if_missing(registry, actor, &kinds::SERVICE_CIDR, &Key::cluster(SERVICE), range).await
+    // Allocation does not need the object, so a policy that forbids this does not stop the start.
+    if let Err(status) = registry.modify(actor, kind, &key, Subresource::Main, append).await {
+        logging::warn!("cannot add the second range to the ServiceCIDR {key}: {status}");
+    }
+    Ok(())
 }
 
 /// Manifests for k3s name this class. Nothing else needs it, so a refusal does not hold up the start.
@@ -167,11 +189,13 @@ async fn changed(registry: &Registry, revision: i64) -> Result<(), Status> {
     let mut services = watch(&kinds::SERVICE, Some(NAMESPACE), Some(SERVICE)).await?;
     let mut legacy = watch(&kinds::ENDPOINTS, Some(NAMESPACE), Some(SERVICE)).await?;
     let mut slices = watch(&kinds::ENDPOINT_SLICE, Some(NAMESPACE), Some(SERVICE)).await?;
+    let mut ranges = watch(&kinds::SERVICE_CIDR, None, Some(service_cidr::DEFAULT_NAME)).await?;
     loop {
         let event = tokio::select! {
             event = namespaces.recv() => event,
             event = services.recv() => event,
             event = slices.recv() => event,
+            event = ranges.recv() => event,
             event = legacy.recv() => event,
         };
         match event.transpose()? {

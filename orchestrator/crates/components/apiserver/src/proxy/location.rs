@@ -36,7 +36,10 @@ pub(super) async fn find(server: &Server, target: &Target) -> Result<Backend, St
             let mut containers = pod.items("/spec/containers").iter();
             let first =
                 containers.find_map(|container| container["ports"][0]["containerPort"].as_i64());
-            (Host::of(&pod)?, number(first.unwrap_or(if https { 443 } else { 80 }))?)
+            (
+                Host::of(&pod, pod.text("/status/podIP"))?,
+                number(first.unwrap_or(if https { 443 } else { 80 }))?,
+            )
         }
         ("services", Some(namespace)) => endpoint(registry, namespace, name, port).await?,
         ("nodes", None) => {
@@ -81,8 +84,8 @@ struct Host {
 }
 
 impl Host {
-    fn of(pod: &Object) -> Result<Self, Status> {
-        let ip = allowed(pod.text("/status/podIP").and_then(|ip| ip.parse().ok()))?;
+    fn of(pod: &Object, address: Option<&str>) -> Result<Self, Status> {
+        let ip = allowed(address.and_then(|ip| ip.parse().ok()))?;
         Ok(Self { ip, node: pod.text("/spec/nodeName").map(str::to_owned) })
     }
 }
@@ -132,12 +135,20 @@ async fn endpoint(
         candidates.extend(ready.map(|endpoint| (endpoint, number)));
     }
     candidates.shuffle(&mut rand::rng());
+
+    // The Service's primary family goes first: its pods may listen on that one alone.
+    let is_ipv6 = service.text("/spec/ipFamilies/0") == Some("IPv6");
+    candidates.sort_by_key(|(candidate, _)| {
+        candidate["addresses"][0].as_str().is_none_or(|address| address.contains(':') != is_ipv6)
+    });
+
     for (candidate, number) in candidates {
+        let address = &candidate["addresses"][0];
         if let Some(pod) = candidate["targetRef"]["name"].as_str()
             && let Ok(pod) = registry.get(&POD, &Key::namespaced(namespace, pod)).await
-            && pod.get("/status/podIP") == Some(&candidate["addresses"][0])
+            && pod.items("/status/podIPs").iter().any(|entry| entry["ip"] == *address)
         {
-            return Ok((Host::of(&pod)?, number));
+            return Ok((Host::of(&pod, address.as_str())?, number));
         }
     }
     Err(unavailable(format!("no endpoints available for service {name:?}")))

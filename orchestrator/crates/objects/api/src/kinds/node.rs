@@ -73,7 +73,8 @@ impl Validation for Nodes {
         let new = &after["spec"];
         let path = Path::root("spec");
         let changed = |field: &str| !old[field].is_null() && old[field] != new[field];
-        if changed("podCIDRs") {
+        // Unlike upstream, a second range may be appended: a cluster can turn dual stack on.
+        if !list(&new["podCIDRs"]).starts_with(list(&old["podCIDRs"])) {
             let why = "node updates may not change podCIDR except from \"\" to valid";
             causes.forbidden(&path.child("podCIDRs"), why);
         }

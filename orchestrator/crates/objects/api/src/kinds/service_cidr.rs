@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use crate::ip::IpRange;
 use crate::object::Object;
 use crate::table::{Layout, age, column, name, texts};
 use crate::validate::error::{Causes, Path, text};
@@ -12,6 +13,27 @@ use object_model::kind::strategy::{
 use object_model::kind::{Resource, qualified};
 
 const GROUP: &str = "networking.k8s.io";
+
+/// The ServiceCIDR that has the ranges of `--service-cidr`.
+pub const DEFAULT_NAME: &str = "kubernetes";
+/// Keeps a ServiceCIDR while a cluster IP depends on it.
+pub const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
+/// The label of an IPAddress that names its manager.
+pub const MANAGED_BY_LABEL: &str = "ipaddress.kubernetes.io/managed-by";
+/// The manager of the IPAddresses that mirror cluster IPs.
+pub const MANAGED_BY: &str = "ipallocator.k8s.io";
+/// The label of an IPAddress that names its family.
+pub const FAMILY_LABEL: &str = "ipaddress.kubernetes.io/ip-family";
+
+/// The ranges of a ServiceCIDR.
+pub fn ranges(object: &Object) -> impl Iterator<Item = IpRange> {
+    object.items("/spec/cidrs").iter().filter_map(|range| range.as_str()?.parse().ok())
+}
+
+/// Whether a ServiceCIDR gives out addresses. As upstream, a new one does so before it is `Ready`.
+pub fn is_allocatable(object: &Object) -> bool {
+    !object.is_deleting() && object.condition("Ready").is_none_or(|ready| ready["status"] == "True")
+}
 
 pub(super) struct ServiceCidrs;
 
@@ -28,16 +50,16 @@ impl UpdateStrategy for ServiceCidrs {
 }
 
 impl Validation for ServiceCidrs {
-    fn inactive_reason(&self) -> Option<&'static str> {
-        Some("Services take their addresses from the range of --service-cidr alone")
-    }
-
-    fn validate(&self, object: &Object, _: Option<&Object>, _: Limits, causes: &mut Causes) {
+    fn validate(&self, object: &Object, before: Option<&Object>, _: Limits, causes: &mut Causes) {
         let field = Path::root("spec.cidrs");
         let ranges = texts(object.items("/spec/cidrs"));
+        let stored_count = before.map_or(0, |before| before.items("/spec/cidrs").len());
         for (nth, range) in ranges.iter().enumerate() {
             if let Some(why) = ip::cidr_error(range) {
                 causes.invalid(&field.item(nth), range.as_str(), why);
+            } else if nth >= stored_count {
+                // Of this rule, a valid range can break only the canonical form.
+                causes.invalid_all(&field.item(nth), range, ip::of_interface(range));
             }
         }
         match ranges.as_slice() {
@@ -84,10 +106,6 @@ impl KindStrategy for IpAddresses {
 }
 
 impl Validation for IpAddresses {
-    fn inactive_reason(&self) -> Option<&'static str> {
-        Some("creating one does not reserve the address, so a Service can still get it")
-    }
-
     fn validate_name(&self, name: &str) -> Vec<String> {
         let canonical = name.parse::<IpAddr>().ok().map(|address| address.to_string());
         let other = canonical

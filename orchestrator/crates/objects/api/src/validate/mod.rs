@@ -12,6 +12,7 @@ pub(crate) mod testing;
 
 use self::error::Causes;
 pub use self::error::{invalid_value, required};
+use super::kinds::{SERVICE, service};
 use super::lifecycle::Subresource;
 use super::object::Object;
 use super::status::Cause;
@@ -21,6 +22,16 @@ pub use object_model::validate::*;
 
 /// Validates a new object.
 pub fn create(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
+    let mut causes = create_in_any_range(kind, object, limits);
+    if kind == &*SERVICE {
+        causes.extend(service::check_in_range(None, object, limits.service_cidr.into()));
+    }
+    causes
+}
+
+/// Like [`create`], but ignores [`Limits::service_cidr`]. The registry checks the families and
+/// addresses of Services itself, because it knows all ranges.
+pub fn create_in_any_range(kind: &Kind, object: &Object, limits: Limits) -> Vec<Cause> {
     let mut causes = Causes::default();
     meta::check(kind, object, &mut causes);
     meta::name_prefix(kind, object, &mut causes);
@@ -38,10 +49,16 @@ pub fn update(
     after: &Object,
     limits: Limits,
 ) -> Vec<Cause> {
-    update_and_warn(kind, subresource, before, after, limits, &Warnings::default())
+    let mut causes =
+        update_and_warn(kind, subresource, before, after, limits, &Warnings::default());
+    if kind == &*SERVICE && subresource == Subresource::Main {
+        causes.extend(service::check_in_range(Some(before), after, limits.service_cidr.into()));
+    }
+    causes
 }
 
 /// Like [`update`], and warns of the rules that unchanged values of a custom object break.
+/// Ignores [`Limits::service_cidr`], as [`create_in_any_range`] does.
 pub fn update_and_warn(
     kind: &Kind,
     subresource: Subresource,

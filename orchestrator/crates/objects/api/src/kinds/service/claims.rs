@@ -1,24 +1,28 @@
-//! The cluster IP and node ports of a Service: those allocated, and those still to allocate.
+//! The cluster IPs and node ports of a Service: those allocated, and those still to allocate.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
+use super::families::{FAMILIES, POLICY, SINGLE_STACK, assign_families, ip_families};
+use super::validate::cluster_ip_texts;
 use crate::claim::{AllocationRequest, Claim, Pool};
-use crate::defaults::{each, ensure, fill, fill_zero};
+use crate::defaults::{each, ensure, fill_zero};
+use crate::ip::IpFamily;
 use crate::object::Object;
 use crate::status::Cause;
 use crate::validate::error::text;
 use crate::validate::invalid_value;
 
+const SECOND_CLUSTER_IP: &str = "/spec/clusterIPs/1";
 const HEALTH_PORT: &str = "/spec/healthCheckNodePort";
 
 fn kind_of(service: &Object) -> &str {
     service.text("/spec/type").filter(|kind| !kind.is_empty()).unwrap_or("ClusterIP")
 }
 
-fn needs_cluster_ip(service: &Object) -> bool {
+pub(super) fn needs_cluster_ip(service: &Object) -> bool {
     kind_of(service) != "ExternalName"
 }
 
@@ -33,8 +37,12 @@ fn has_node_ports(service: &Object) -> bool {
     }
 }
 
-fn address(service: &Object) -> Option<Ipv4Addr> {
-    service.text("/spec/clusterIP")?.parse().ok().filter(|_| needs_cluster_ip(service))
+/// The cluster IPs of a Service, the primary one first. A headless Service has none, nor has one
+/// of type `ExternalName`.
+pub fn cluster_ips(service: &Object) -> impl Iterator<Item = IpAddr> {
+    let fields: &[&str] =
+        if needs_cluster_ip(service) { &["/spec/clusterIP", SECOND_CLUSTER_IP] } else { &[] };
+    fields.iter().filter_map(|field| service.text(field)?.parse().ok())
 }
 
 /// Whether the Service is headless and has no selector: its endpoints may be of any family.
@@ -74,13 +82,16 @@ fn node_port(port: &Value) -> Option<u16> {
     u16::try_from(number).ok().filter(|number| *number > 0)
 }
 
-/// The cluster IP and node ports that a Service holds.
+/// The IPv4 cluster IP and the node ports that a Service holds.
 pub(super) fn allocated(service: &Object) -> Vec<Claim> {
     let ports = service.items("/spec/ports").iter();
     let port = |port| Some(Claim::NodePort(protocol(port).to_owned(), node_port(port)?));
-    address(service)
-        .map(Claim::ServiceAddress)
-        .into_iter()
+    let address = |address| match address {
+        IpAddr::V4(address) => Some(Claim::ServiceAddress(address)),
+        IpAddr::V6(_) => None,
+    };
+    cluster_ips(service)
+        .filter_map(address)
         .chain(ports.filter_map(port))
         .chain(health_port(service))
         .collect()
@@ -89,11 +100,14 @@ pub(super) fn allocated(service: &Object) -> Vec<Claim> {
 /// The fields for which the server must allocate a value.
 pub(super) fn to_allocate(service: &Object) -> Vec<AllocationRequest> {
     let mut to_allocate = Vec::new();
-    if needs_cluster_ip(service) && service.text("/spec/clusterIP").is_none_or(str::is_empty) {
-        to_allocate.push(AllocationRequest {
-            pool: Pool::ServiceAddresses,
-            field: "/spec/clusterIP".into(),
-        });
+    if needs_cluster_ip(service) && service.text("/spec/clusterIP") != Some("None") {
+        let count = service.items(FAMILIES).len().max(1);
+        for field in ["/spec/clusterIP", SECOND_CLUSTER_IP].into_iter().take(count) {
+            if service.text(field).is_none_or(str::is_empty) {
+                let pool = Pool::ServiceAddresses;
+                to_allocate.push(AllocationRequest { pool, field: field.into() });
+            }
+        }
     }
     if has_node_ports(service) {
         for (nth, port) in service.items("/spec/ports").iter().enumerate() {
@@ -113,35 +127,54 @@ pub(super) fn to_allocate(service: &Object) -> Vec<AllocationRequest> {
     to_allocate
 }
 
-/// Derives `clusterIPs` and the IP families from `clusterIP`.
-pub(super) fn complete(service: &mut Object) {
-    if needs_cluster_ip(service)
-        && let Some(value) = service.get("/spec/clusterIP").cloned()
-    {
-        service.set("/spec/clusterIPs", json!([value]));
-        let is_headless_selectorless = is_headless_selectorless(service);
-        let spec = ensure(service.content_mut(), "spec");
-        fill(
-            spec,
-            "ipFamilyPolicy",
-            if is_headless_selectorless { "RequireDualStack" } else { "SingleStack" },
-        );
-        fill(spec, "ipFamilies", json!(["IPv4"]));
-        if is_headless_selectorless && spec["ipFamilyPolicy"] != "SingleStack" {
-            let both =
-                if spec["ipFamilies"][0] == "IPv4" { ["IPv4", "IPv6"] } else { ["IPv6", "IPv4"] };
-            spec.insert("ipFamilies".into(), json!(both));
-        }
+/// The family of the cluster IP that a request is for.
+pub fn family_to_allocate(service: &Object, request: &AllocationRequest) -> Option<IpFamily> {
+    ip_families(service).nth(usize::from(request.field == SECOND_CLUSTER_IP))
+}
+
+/// Gives a Service the address that was allocated for a request. The primary one must come first.
+pub fn set_cluster_ip(service: &mut Object, request: &AllocationRequest, address: IpAddr) {
+    if request.field == SECOND_CLUSTER_IP {
+        let both = json!([service.text("/spec/clusterIP"), address]);
+        service.set("/spec/clusterIPs", both);
+    } else {
+        service.set(&request.field, address.to_string());
     }
+}
+
+/// Derives `clusterIPs` from `clusterIP`.
+pub(super) fn complete(service: &mut Object) {
+    let Some(primary) = service.get("/spec/clusterIP") else { return };
+    if needs_cluster_ip(service) && service.items("/spec/clusterIPs").first() != Some(primary) {
+        let only = json!([primary]);
+        service.set("/spec/clusterIPs", only);
+    }
+
+    // A Service that was stored without families is from an IPv4 cluster.
+    if service.get(FAMILIES).is_none() {
+        assign_families(None, service, IpFamily::V4.into());
+    }
+}
+
+/// The error for a cluster IP that is not free.
+pub fn address_taken(service: &Object, address: IpAddr) -> Cause {
+    allocation_error(service, address, "provided IP is already allocated")
+}
+
+/// The error for a cluster IP that is in no Service range.
+pub fn address_out_of_range(service: &Object, address: IpAddr) -> Cause {
+    allocation_error(service, address, "the provided network does not match the current range")
+}
+
+fn allocation_error(service: &Object, address: IpAddr, why: &str) -> Cause {
+    let all = json!(cluster_ip_texts(&service["spec"]));
+    invalid_value("spec.clusterIPs", &all, &format!("failed to allocate IP {address}: {why}"))
 }
 
 /// The error for a cluster IP or node port that another Service holds.
 pub(super) fn already_allocated(service: &Object, claim: &Claim) -> Cause {
     match claim {
-        Claim::ServiceAddress(address) => {
-            let why = format!("failed to allocate IP {address}: provided IP is already allocated");
-            invalid_value("spec.clusterIPs", &json!([address.to_string()]), &why)
-        }
+        Claim::ServiceAddress(address) => address_taken(service, (*address).into()),
         Claim::NodePort(_, number) => {
             let mut ports = service.items("/spec/ports").iter();
             let nth = ports.position(|port| node_port(port) == Some(*number));
@@ -182,20 +215,25 @@ pub(super) fn keep_allocated(current: &Object, desired: &mut Object) {
             desired.copy(current, field);
         }
     }
+
     // The lists follow the single values where only those were changed.
     if let Some(address) = desired.get("/spec/clusterIP").cloned()
+        && current.get("/spec/clusterIP") != Some(&address)
         && desired
             .get("/spec/clusterIPs")
             .is_some_and(|all| Some(all) == current.get("/spec/clusterIPs"))
     {
         desired.set("/spec/clusterIPs", json!([address]));
     }
-    if let both @ [first, _] = current.items("/spec/ipFamilies")
-        && both == desired.items("/spec/ipFamilies")
-        && desired.text("/spec/ipFamilyPolicy") == Some("SingleStack")
-    {
-        desired.set("/spec/ipFamilies", json!([first]));
+    for field in ["/spec/clusterIPs", FAMILIES] {
+        if let both @ [first, _] = current.items(field)
+            && both == desired.items(field)
+            && desired.text(POLICY) == Some(SINGLE_STACK)
+        {
+            desired.set(field, json!([first]));
+        }
     }
+
     if uses_node_ports(current) {
         keep_node_ports(current, desired);
     }
@@ -256,7 +294,7 @@ mod tests {
             "type": "NodePort", "clusterIP": "10.96.0.9",
             "ports": [{"port": 80, "nodePort": 30080}],
         }));
-        let address = Claim::ServiceAddress(Ipv4Addr::new(10, 96, 0, 9));
+        let address = Claim::ServiceAddress([10, 96, 0, 9].into());
         assert_eq!(allocated(&current), [address.clone(), Claim::NodePort("TCP".into(), 30080)]);
         let mut desired = current.clone();
         desired.set("/spec/type", "ClusterIP");

@@ -3,11 +3,17 @@
 mod claims;
 mod columns;
 mod defaults;
+mod families;
 mod validate;
 mod warnings;
 
 use serde_json::{Value, json};
 
+pub use self::claims::{
+    address_out_of_range, address_taken, cluster_ips, family_to_allocate, set_cluster_ip,
+};
+pub use self::families::{assign_families, ip_families};
+pub(crate) use self::validate::check_in_range;
 use crate::claim::{AllocationRequest, Claim};
 use crate::object::Object;
 use crate::status::Cause;

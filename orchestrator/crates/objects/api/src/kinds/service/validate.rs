@@ -1,15 +1,17 @@
 //! Validation of Services.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};
 
 use super::claims::{
-    is_external, is_headless_selectorless, is_load_balancer, needs_health_check_port,
+    address_out_of_range, cluster_ips, is_external, is_load_balancer, needs_health_check_port,
 };
+use super::families::{assign_families, ip_families, is_malformed};
+use crate::ip::IpRanges;
 use crate::kinds::{endpoints, pod};
 use crate::object::Object;
+use crate::status::Cause;
 use crate::validate::error::{Causes, PROTOCOLS, Path, items, list, strings, text};
 use crate::validate::{Limits, ip, meta, names};
 
@@ -18,7 +20,7 @@ pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hi
 pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
-/// Validates a Service.
+/// Validates a Service, whatever the families and the Service ranges of its cluster.
 pub(super) fn check(object: &Object, limits: Limits, causes: &mut Causes) {
     let path = Path::root("spec");
     let empty = json!({});
@@ -29,13 +31,7 @@ pub(super) fn check(object: &Object, limits: Limits, causes: &mut Causes) {
     let headless = text(spec, "clusterIP") == "None";
     match kind {
         "ExternalName" => external_name(spec, &path, causes),
-        _ => {
-            let count = causes.count();
-            addresses(spec, &path, causes);
-            if causes.count() == count {
-                families(object, &path, limits, causes);
-            }
-        }
+        _ => addresses(spec, &path, causes),
     }
     if headless && matches!(kind, "NodePort" | "LoadBalancer") {
         let why = format!("may not be set to 'None' for {kind} services");
@@ -146,21 +142,21 @@ fn external_name(spec: &Value, path: &Path, causes: &mut Causes) {
         causes.invalid_all(&field, name, names::dns_subdomain(bare));
     }
     let why = "may not be set for ExternalName services";
-    if !cluster_ips(spec).is_empty() {
+    if !cluster_ip_texts(spec).is_empty() {
         causes.forbidden(&path.child("clusterIPs"), why);
     }
     causes.forbid_fields(spec, &["ipFamilies", "ipFamilyPolicy"], path, why);
 }
 
 /// `clusterIPs`, for which `clusterIP` alone may stand.
-fn cluster_ips(spec: &Value) -> Vec<&str> {
+pub(super) fn cluster_ip_texts(spec: &Value) -> Vec<&str> {
     let all = spec.get("clusterIPs").map_or_else(|| std::slice::from_ref(&spec["clusterIP"]), list);
     all.iter().filter_map(Value::as_str).collect()
 }
 
 /// Addresses and families are well formed, and agree.
-fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
-    let all = cluster_ips(spec);
+pub(super) fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
+    let all = cluster_ip_texts(spec);
     let field = path.child("clusterIPs");
     items(spec, "ipFamilies", path)
         .for_each(|(path, family)| causes.supported(&path, Some(family), &["IPv4", "IPv6"]));
@@ -200,46 +196,22 @@ fn addresses(spec: &Value, path: &Path, causes: &mut Causes) {
     }
 }
 
-/// Rejects what a single-stack IPv4 cluster cannot allocate.
-fn families(service: &Object, path: &Path, limits: Limits, causes: &mut Causes) {
-    let spec = &service["spec"];
-    let all = cluster_ips(spec);
-    let field = path.child("clusterIPs");
-    let is_single = spec
-        .get("ipFamilyPolicy")
-        .map_or_else(|| !is_headless_selectorless(service), |own| own == "SingleStack");
-    for (count, what) in
-        [(all.len(), "cluster IPs"), (list(&spec["ipFamilies"]).len(), "IP families")]
-    {
-        if is_single && count == 2 {
-            let why = format!(
-                "must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
-            );
-            return causes.invalid(&path.child("ipFamilyPolicy"), "SingleStack", &why);
-        }
+/// Rejects the families and new addresses that a cluster with just these ranges cannot allocate.
+pub(crate) fn check_in_range(
+    before: Option<&Object>,
+    service: &Object,
+    ranges: IpRanges,
+) -> Vec<Cause> {
+    let causes = assign_families(before, &mut service.clone(), ranges.families());
+    if causes.count() > 0 {
+        return causes.into_vec();
     }
-    if is_headless_selectorless(service) {
-        return;
-    }
-    if spec["ipFamilyPolicy"] == "RequireDualStack" {
-        let why = "this cluster is not configured for dual-stack services";
-        causes.invalid_field(spec, "ipFamilyPolicy", path, why);
-    }
-    for (path, family) in strings(spec, "ipFamilies", path).filter(|(_, family)| *family != "IPv4")
-    {
-        causes.invalid(&path, family, "not configured on this cluster");
-    }
-    for (nth, address) in all.iter().enumerate() {
-        if address.contains(':') && spec["ipFamilies"][nth].is_null() {
-            causes.invalid(&field.item(nth), json!(all), "IPv6 is not configured on this cluster");
-        } else if address
-            .parse::<Ipv4Addr>()
-            .is_ok_and(|address| !limits.service_cidr.contains(address))
-        {
-            let why = "the provided network does not match the current range";
-            causes.invalid(&field, json!(all), &format!("failed to allocate IP {address}: {why}"));
-        }
-    }
+
+    let held = Vec::from_iter(before.into_iter().flat_map(cluster_ips));
+    cluster_ips(service)
+        .filter(|address| !held.contains(address) && !ranges.contains(*address))
+        .map(|address| address_out_of_range(service, address))
+        .collect()
 }
 
 fn ports(spec: &Value, kind: &str, path: &Path, limits: Limits, causes: &mut Causes) {
@@ -319,15 +291,33 @@ pub(super) fn check_change(before: &Object, after: &Object, causes: &mut Causes)
         causes.forbidden(&path.child("healthCheckNodePort"), "field is immutable");
     }
     let external = |service: &Object| service.text("/spec/type") == Some("ExternalName");
-    if external(before) || external(after) {
+    if !external(before) && !external(after) {
+        check_address_change(before, after, causes);
+    }
+}
+
+/// A second cluster IP may be added or released, but none may be replaced.
+fn check_address_change(before: &Object, after: &Object, causes: &mut Causes) {
+    const WHY: &str = "may not change once set";
+    let old = cluster_ip_texts(&before["spec"]);
+    let new = cluster_ip_texts(&after["spec"]);
+    let path = Path::root("spec.clusterIPs");
+    if new.is_empty() && !old.is_empty() {
+        return causes.invalid(&path.item(0), json!(new), "primary clusterIP can not be unset");
+    }
+
+    // If `clusterIPs` is malformed or contradicts other fields, that is the only error.
+    if old == new || is_malformed(after) {
         return;
     }
-    let address = |service: &Object| service.text("/spec/clusterIP").unwrap_or("").to_owned();
-    let old = address(before);
-    let new = address(after);
-    if !old.is_empty() && old != new {
-        let path = Path::root("spec.clusterIPs").item(0);
-        causes.invalid(&path, json!([new]), "may not change once set");
+
+    for nth in (0..old.len().min(new.len())).filter(|nth| old[*nth] != new[*nth]) {
+        causes.invalid(&path.item(nth), json!(new), WHY);
+    }
+    let is_headless = old.contains(&"None") || new.contains(&"None");
+    if !is_headless && ip_families(before).zip(ip_families(after)).any(|(old, new)| old != new) {
+        let families = after["spec"]["ipFamilies"].clone();
+        causes.invalid(&Path::root("spec.ipFamilies").item(0), families, WHY);
     }
 }
 
@@ -369,8 +359,12 @@ mod tests {
         let mut causes = Causes::default();
         let object = Object::from_value(json!({"spec": spec})).expect("an object");
         check(&object, limits(), &mut causes);
-        let causes = causes.into_vec();
-        causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
+        let of_range = check_in_range(None, &object, limits().service_cidr.into());
+        of_range
+            .into_iter()
+            .chain(causes.into_vec())
+            .map(|cause| format!("{}: {}", cause.field, cause.message))
+            .collect()
     }
 
     #[test]

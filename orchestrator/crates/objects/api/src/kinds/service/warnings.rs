@@ -40,7 +40,8 @@ pub(super) fn of(service: &Object) -> Vec<String> {
     let mut all: Vec<String> =
         rules.iter().filter(|(holds, _)| *holds).map(|(_, why)| (*why).into()).collect();
     all.extend(
-        strings(spec, "externalIPs", &path)
+        strings(spec, "clusterIPs", &path)
+            .chain(strings(spec, "externalIPs", &path))
             .filter_map(|(path, one)| ip::warning(path.as_str(), one)),
     );
     all.extend(ip::warning("spec.loadBalancerIP", text(spec, "loadBalancerIP")));
