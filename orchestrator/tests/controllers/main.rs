@@ -10,6 +10,7 @@ mod nodes;
 mod pod_gc;
 mod quota;
 mod scale;
+mod service_cidr;
 mod sessions;
 mod workloads;
 

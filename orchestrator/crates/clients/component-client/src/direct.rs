@@ -76,7 +76,7 @@ impl Direct {
     pub async fn connect(server: &str, tls: Arc<TlsConfig>) -> Result<Self, ConnectError> {
         let found = within(tokio::net::lookup_host(server)).await;
         let mut addresses = Vec::from_iter(found.map_err(ConnectError::of_lookup)?);
-        // The cluster's network is IPv4, and a node takes its address from this connection.
+        // A node takes its address from this connection, and IPv4 is the default family.
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let direct = Self::connect_any(&addresses, tls).await?;
         Ok(Self { host: server.to_owned(), ..direct })

@@ -12,7 +12,7 @@
 //! A node's address is published only after the node has reserved the ports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 
 use super::Cache;
 use super::view::discovery::EndpointSlice;
-use super::view::{Index, Node, SERVICE_NAME_LABEL, Service};
-use api::{Key, Object};
+use super::view::{Index, Node, SERVICE_NAME_LABEL, Service, pod_cidrs};
+use api::{HasFamily as _, Ips, Key, Object};
 
 /// Marks the Services that a cloud controller manages.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
@@ -56,15 +56,28 @@ pub fn is_included(node: &Node) -> bool {
     !node.meta.is_deleting() && node.meta.labels.get(EXCLUDED).is_none_or(|value| value == "false")
 }
 
-/// The address at which a node is exposed: its first IPv4 `InternalIP`.
-pub fn address_of(node: &Node) -> Option<Ipv4Addr> {
-    let mut internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
-    internal.find_map(|entry| entry["address"].as_str()?.parse().ok())
+/// The addresses at which a node is exposed: its first `InternalIP` of each family.
+pub fn addresses_of(node: &Node) -> Option<Ips> {
+    let internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
+    Ips::first_of_each(internal.filter_map(|entry| entry["address"].as_str()?.parse().ok()))
 }
 
-/// The node's own address on the built-in pod network, at which it relays to or from others.
-pub fn relay_address(node: &Node) -> Option<Ipv4Addr> {
-    api::Cidr::lenient(&node.spec.pod_cidr)?.nth(1)
+/// The node's address in the family of its `podCIDR`, which is the cluster's primary one, or else
+/// its first address. Another kubelet than ours may list the families in any order.
+pub fn address_of(node: &Node) -> Option<IpAddr> {
+    let addresses = addresses_of(node)?;
+    let preferred = pod_cidrs(node).and_then(|ranges| addresses.get(ranges.primary().family()));
+    preferred.or_else(|| Some(addresses.primary()))
+}
+
+/// The node's own addresses on the built-in pod network, at which it relays to or from others.
+pub fn relay_addresses(node: &Node) -> Option<Ips> {
+    Ips::first_of_each(pod_cidrs(node)?.iter().filter_map(|range| range.nth(1)))
+}
+
+/// The primary one of the [`relay_addresses`].
+pub fn relay_address(node: &Node) -> Option<IpAddr> {
+    relay_addresses(node).map(Ips::primary)
 }
 
 /// Whether a node's `Ready` condition is true.
@@ -108,7 +121,8 @@ impl ReservedPorts {
 
     /// Whether two versions of a node differ in what decides whether and where it is exposed.
     pub fn differ(old: &Node, new: &Node) -> bool {
-        let state = |node| (address_of(node), is_ready(node), is_included(node), provider_of(node));
+        let state =
+            |node| (addresses_of(node), is_ready(node), is_included(node), provider_of(node));
         old.meta.annotation(RESERVED_PORTS) != new.meta.annotation(RESERVED_PORTS)
             || state(old) != state(new)
     }
@@ -144,9 +158,11 @@ pub struct IngressServer {
 impl IngressServer {
     /// A running proxy without ports.
     pub fn new(node: &str, address: IpAddr, listens_everywhere: bool) -> Self {
-        let is_routable =
-            matches!(address, IpAddr::V4(v4) if !v4.is_loopback() && !v4.is_link_local());
-        let is_shared = listens_everywhere && is_routable;
+        let is_link_local = match address {
+            IpAddr::V4(address) => address.is_link_local(),
+            IpAddr::V6(address) => address.is_unicast_link_local(),
+        };
+        let is_shared = listens_everywhere && !address.is_loopback() && !is_link_local;
         let node = node.to_owned();
         let ports = BTreeMap::new();
         Self { node, address, ports, is_shared, is_ready: true, accepts_relays: false }
@@ -208,7 +224,10 @@ impl IngressServer {
         slice.set_annotation(SERVER_NODE, &self.node);
         slice.set_annotation(SERVER_ADDRESS, &self.address.to_string());
         slice.set_annotation(SERVER_RELAYS, &self.accepts_relays.to_string());
-        slice.set("/addressType", "IPv4");
+        // The type is immutable, and does not matter to a slice without endpoints.
+        if self.is_shared || slice.text("/addressType").is_none() {
+            slice.set("/addressType", self.address.family().name());
+        }
         let endpoint = json!({"addresses": [self.address], "conditions": {"ready": self.is_ready}});
         slice.set("/endpoints", Vec::from_iter(self.is_shared.then_some(endpoint)));
         let port = |(name, port)| json!({"name": name, "port": port, "protocol": "TCP"});
@@ -229,6 +248,19 @@ mod tests {
         cache
             .replace(objects.map(|object: T| (object.meta().key(), Arc::new(object))).collect(), 1);
         cache
+    }
+
+    #[test]
+    fn a_nodes_address_has_the_family_of_its_pod_range() {
+        let addresses = ["fd00::7", "fd00::8", "192.0.2.7"]
+            .map(|address| json!({"type": "InternalIP", "address": address}));
+        let spec = json!({"podCIDRs": ["10.244.1.0/24", "fd00:1::/64"]});
+        let node = json!({"metadata": {}, "spec": spec, "status": {"addresses": addresses}});
+        let node: Node = serde_json::from_value(node).expect("valid");
+
+        assert_eq!(address_of(&node), "192.0.2.7".parse().ok());
+        assert_eq!(addresses_of(&node), "fd00::7,192.0.2.7".parse().ok());
+        assert_eq!(relay_addresses(&node), "10.244.1.1,fd00:1::1".parse().ok());
     }
 
     #[test]

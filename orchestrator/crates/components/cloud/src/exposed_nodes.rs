@@ -3,11 +3,12 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use api::IpFamily;
 use controller_runtime::exposure::{self, ADDRESSES_MAX, PROVIDER, ReservedPorts};
-use controller_runtime::view::{Node, Service, ServicePort};
+use controller_runtime::view::{Node, Service, ServicePort, ip_families};
 use controller_runtime::visits;
 
 type Names = BTreeSet<Arc<str>>;
@@ -25,9 +26,9 @@ struct ExposedNode {
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
-    Address(Ipv4Addr),
-    /// Ready, with an address.
-    Ready,
+    Address(IpAddr),
+    /// Ready, with an address of this family.
+    Ready(IpFamily),
     /// Ready, and has reserved this port.
     Holds(String),
     /// Ready, and cannot have this port.
@@ -36,10 +37,10 @@ enum Group {
 
 impl ExposedNode {
     fn groups(&self) -> BTreeSet<Group> {
-        let Some(address) = exposure::address_of(&self.node) else { return BTreeSet::new() };
-        let mut groups = BTreeSet::from([Group::Address(address)]);
+        let Some(addresses) = exposure::addresses_of(&self.node) else { return BTreeSet::new() };
+        let mut groups = BTreeSet::from_iter(addresses.iter().map(Group::Address));
         if exposure::is_ready(&self.node) {
-            groups.insert(Group::Ready);
+            groups.extend(addresses.families().iter().map(Group::Ready));
             groups.extend(self.ports.load_balancers.iter().cloned().map(Group::Holds));
             groups.extend(self.ports.refused.keys().cloned().map(Group::Refuses));
         }
@@ -74,7 +75,7 @@ impl ExposedNodes {
         }
         let port = |group| match group {
             Group::Holds(port) | Group::Refuses(port) => Some(port),
-            Group::Address(_) | Group::Ready => None,
+            Group::Address(_) | Group::Ready(_) => None,
         };
         changed.into_iter().filter_map(port).collect()
     }
@@ -98,9 +99,13 @@ impl ExposedNodes {
         names.extend(self.by_name.keys().next());
         if requested.is_empty() {
             let ports = service.spec.ports.iter().map(port_name);
-            let holders = self.holders(ports.clone());
+            let families = ip_families(service).iter();
+            let holders = Vec::from_iter(
+                families.clone().flat_map(|family| self.holders(family, ports.clone())),
+            );
             if holders.is_empty() {
-                names.extend(self.members(&Group::Ready).iter().take(ADDRESSES_MAX));
+                let ready = families.flat_map(|family| self.members(&Group::Ready(family)));
+                names.extend(ready.take(ADDRESSES_MAX));
                 names.extend(ports.filter_map(|port| self.members(&Group::Refuses(port)).first()));
             }
             names.extend(holders);
@@ -109,9 +114,10 @@ impl ExposedNodes {
         names.into_iter().map(|name| Arc::clone(&self.by_name[name].node)).collect()
     }
 
-    /// The first nodes that hold all these ports.
-    fn holders(&self, ports: impl Iterator<Item = String>) -> Vec<&Arc<str>> {
-        let groups = Vec::from_iter(ports.map(|port| self.members(&Group::Holds(port))));
+    /// The first nodes with an address of the family that hold all these ports.
+    fn holders(&self, family: IpFamily, ports: impl Iterator<Item = String>) -> Vec<&Arc<str>> {
+        let groups = ports.map(Group::Holds).chain([Group::Ready(family)]);
+        let groups = Vec::from_iter(groups.map(|group| self.members(&group)));
         let smallest = groups.iter().copied().min_by_key(|names| names.len());
         let names = smallest.into_iter().flatten().inspect(|_| visits::add(1));
         let names = names.filter(|name| groups.iter().all(|group| group.contains(*name)));

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use api::{Cidr, Key};
+use api::{Cidr, IpRange, IpRanges, Key};
 use controller_runtime::view::{Node, Service};
 use controller_runtime::{Controller, Describe, Error, WorkQueue, controller};
 pub use local::Local;
@@ -67,7 +67,7 @@ pub trait Provider: Send + Sync {
     /// Deletes the load balancer of a Service, if there is one.
     fn delete_load_balancer<'a>(&'a self, service: &'a Key) -> Call<'a, ()>;
 
-    /// Whether it routes the nodes' pod ranges. If not, the three methods below are never called.
+    /// Whether it routes the nodes' pod ranges. If not, the methods below are never called.
     fn has_routes(&self) -> bool {
         true
     }
@@ -80,6 +80,30 @@ pub trait Provider: Send + Sync {
 
     /// Deletes the route to a pod range, if it is one of [`Provider::routes`].
     fn delete_route(&self, pods: Cidr) -> Call<'_, ()>;
+
+    /// [`Provider::routes`] for both families. The released methods above know only IPv4.
+    #[doc(hidden)]
+    fn ip_routes(&self) -> Call<'_, Vec<IpRange>> {
+        Box::pin(async { Ok(self.routes().await?.into_iter().map(IpRange::from).collect()) })
+    }
+
+    /// [`Provider::ensure_route`] for both families.
+    #[doc(hidden)]
+    fn ensure_ip_route<'a>(&'a self, node: &'a str, pods: IpRange, via: IpAddr) -> Call<'a, bool> {
+        match (pods.to_ipv4(), via) {
+            (Some(pods), IpAddr::V4(via)) => self.ensure_route(node, pods, via),
+            _ => Box::pin(async { Err(io::Error::other("IPv6 routes are not supported")) }),
+        }
+    }
+
+    /// [`Provider::delete_route`] for both families.
+    #[doc(hidden)]
+    fn delete_ip_route(&self, pods: IpRange) -> Call<'_, ()> {
+        match pods.to_ipv4() {
+            Some(pods) => self.delete_route(pods),
+            None => Box::pin(async { Ok(()) }),
+        }
+    }
 }
 
 /// The metadata of a machine.
@@ -94,8 +118,8 @@ pub struct Instance {
 pub struct Config {
     /// The infrastructure that the controllers call.
     pub provider: Arc<dyn Provider>,
-    /// The range of all pod addresses, of which each node has a part.
-    pub cluster_cidr: Cidr,
+    /// The ranges of all pod addresses, of which each node has a part.
+    pub cluster_cidr: IpRanges,
 }
 
 /// Runs the three controllers until the context stops. Those that write for the whole cluster run

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 
 use super::exposed_nodes::{ExposedNodes, is_ours, port_name};
 use super::{Call, Instance, Provider};
-use api::{Cidr, Key};
+use api::{Cidr, IpRange, Key};
 use controller_runtime::exposure::{self, ADDRESSES_MAX, PROVIDER};
-use controller_runtime::view::{Node, Service};
+use controller_runtime::view::{Node, Service, ip_families};
 use pod_network::Route;
 
 /// The load balancers, and the nodes that they can lead to.
@@ -95,7 +95,8 @@ impl Local {
     }
 }
 
-/// The names and addresses of the ready nodes that have reserved all ports of the Service.
+/// The names and addresses of the ready nodes that have reserved all ports of the Service. A node
+/// is listed once for each family that it shares with the Service.
 fn addresses<'a>(
     service: &Service,
     nodes: &'a [Arc<Node>],
@@ -106,13 +107,22 @@ fn addresses<'a>(
     if nodes.clone().next().is_none() {
         return unavailable("there are no available nodes for LoadBalancer");
     }
+
+    let families = ip_families(service);
+    let mut addressed = nodes.filter_map(|node| Some((node, exposure::addresses_of(node)?)));
+    let mut nodes = Vec::from_iter(addressed.clone().flat_map(|(node, addresses)| {
+        families.iter().filter_map(move |family| Some((node, addresses.get(family)?)))
+    }));
+    if nodes.is_empty() && addressed.next().is_some() {
+        return unavailable(&format!("no available node has an {families} address"));
+    }
+
     let requested = &service.spec.load_balancer_ip;
-    let mut nodes =
-        Vec::from_iter(nodes.filter_map(|node| Some((node, exposure::address_of(node)?))));
     nodes.retain(|(_, address)| requested.is_empty() || requested.parse() == Ok(*address));
     if nodes.is_empty() && !requested.is_empty() {
         return unavailable("loadBalancerIP can only be the address of a node");
     }
+
     let published = service.status.load_balancer["ingress"].as_array();
     let mut addresses = Vec::new();
     let mut refusal = None;
@@ -122,7 +132,7 @@ fn addresses<'a>(
         let mut ports = service.spec.ports.iter();
         let refused = |port| Some((port, reserved.refused.get(&port_name(port))?));
         if ports.clone().all(|port| reserved.load_balancers.contains(&port_name(port))) {
-            addresses.push((node.meta.name.as_str(), IpAddr::from(address)));
+            addresses.push((node.meta.name.as_str(), address));
         } else if let Some((port, why)) = ports.find_map(refused) {
             refusal = Some(format!("{} port {} of {address}: {why}", port.protocol, port.port));
         } else if published.into_iter().flatten().any(|point| point["ip"] == address.to_string()) {
@@ -195,6 +205,20 @@ impl Provider for Local {
 
     fn routes(&self) -> Call<'_, Vec<Cidr>> {
         Box::pin(async {
+            Ok(self.ip_routes().await?.into_iter().filter_map(IpRange::to_ipv4).collect())
+        })
+    }
+
+    fn ensure_route<'a>(&'a self, node: &'a str, pods: Cidr, via: Ipv4Addr) -> Call<'a, bool> {
+        self.ensure_ip_route(node, pods.into(), via.into())
+    }
+
+    fn delete_route(&self, pods: Cidr) -> Call<'_, ()> {
+        self.delete_ip_route(pods.into())
+    }
+
+    fn ip_routes(&self) -> Call<'_, Vec<IpRange>> {
+        Box::pin(async {
             let all = pod_network::list_routes().await.map_err(io::Error::other)?;
             Ok(all
                 .iter()
@@ -204,7 +228,7 @@ impl Provider for Local {
         })
     }
 
-    fn ensure_route<'a>(&'a self, node: &'a str, pods: Cidr, via: Ipv4Addr) -> Call<'a, bool> {
+    fn ensure_ip_route<'a>(&'a self, node: &'a str, pods: IpRange, via: IpAddr) -> Call<'a, bool> {
         Box::pin(async move {
             if node == self.node || via == self.address {
                 return Ok(false);
@@ -214,7 +238,7 @@ impl Provider for Local {
         })
     }
 
-    fn delete_route(&self, pods: Cidr) -> Call<'_, ()> {
+    fn delete_ip_route(&self, pods: IpRange) -> Call<'_, ()> {
         Box::pin(async move {
             pod_network::remove_route_via(pods, self.metric).await.map_err(io::Error::other)
         })
@@ -234,6 +258,26 @@ mod tests {
             "conditions": [{"type": "Ready", "status": ready}],
         }});
         Arc::new(serde_json::from_value(node).expect("a node"))
+    }
+
+    #[test]
+    fn a_service_gets_the_addresses_of_its_families() {
+        let holds = json!({"loadBalancers": ["TCP/80"]});
+        let mut dual = Node::clone(&node(1, "True", &holds));
+        dual.status.addresses.push(json!({"type": "InternalIP", "address": "fd00::1"}));
+        let nodes = [Arc::new(dual), node(2, "True", &holds)];
+        let outcome = |families: &[&str], nodes: &[_]| {
+            let spec = json!({"ipFamilies": families, "ports": [{"protocol": "TCP", "port": 80}]});
+            let service = serde_json::from_value(json!({"metadata": {}, "spec": spec}));
+            match State::default().ensure(&service.expect("a Service"), nodes) {
+                Ok(addresses) => format!("{addresses:?}"),
+                Err(error) => error.to_string(),
+            }
+        };
+
+        assert_eq!(outcome(&["IPv4"], &nodes), "[192.0.2.1, 192.0.2.2]");
+        assert_eq!(outcome(&["IPv6", "IPv4"], &nodes), "[fd00::1, 192.0.2.1, 192.0.2.2]");
+        assert_eq!(outcome(&["IPv6"], &nodes[1..]), "no available node has an IPv6 address");
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! Keeps a route to the pod range of each node, unless the pod network has its own.
+//! Keeps a route to each pod range of each node, unless the pod network has its own.
 
-use std::net::Ipv4Addr;
+use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::RwLock;
@@ -8,28 +9,29 @@ use tokio::sync::RwLock;
 use super::{Provider, failed};
 use api::kinds::NODE;
 use api::lifecycle::Subresource;
-use api::{Cidr, Key, Object};
+use api::{HasFamily as _, IpRange, IpRanges, Key, Object};
 use controller_runtime::condition::{Condition, set_condition};
+use controller_runtime::exposure::addresses_of;
 use controller_runtime::key_index::KeyIndex;
-use controller_runtime::view::{Node, ObjectRef};
+use controller_runtime::view::{Node, ObjectRef, pod_cidrs};
 use controller_runtime::{Cache, Controller, Describe, Error, Next, Severity, WorkQueue};
 use master_runtime::Api;
 
 pub(super) struct RouteController {
     provider: Arc<dyn Provider>,
     nodes: Cache<Node>,
-    by_range: KeyIndex<Cidr>,
-    cluster: Cidr,
+    by_range: KeyIndex<IpRange>,
+    cluster: IpRanges,
     /// Keeps the deletion of a range's route apart from its creation for another node.
     writing: RwLock<()>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
-    /// The route of this node.
+    /// The routes of this node.
     Node(Key),
     /// The route to a range that a node had.
-    Range(Cidr),
+    Range(IpRange),
     /// All routes that no node has, at the start and at each resync.
     Stale,
 }
@@ -48,7 +50,7 @@ impl RouteController {
     pub(super) fn new(
         nodes: Cache<Node>,
         provider: Arc<dyn Provider>,
-        cluster: Cidr,
+        cluster: IpRanges,
     ) -> (Self, WorkQueue<Item>) {
         let by_range = KeyIndex::default();
         let work = WorkQueue::default();
@@ -56,10 +58,12 @@ impl RouteController {
         let index = by_range.clone();
         let has_routes = provider.has_routes();
         nodes.subscribe(move |change| {
-            let [old, new] = [change.old, change.new].map(|node| route(node?, cluster));
+            let [old, new] = [change.old, change.new]
+                .map(|node| node.map(|node| routes(node, cluster)).unwrap_or_default());
             if has_routes && old != new {
-                let [old, new] = [old, new].map(|route| Some(route?.0));
-                index.replace(change.key, old, new);
+                let [old, new] = [old, new]
+                    .map(|routes| Vec::from_iter(routes.into_iter().map(|(pods, _)| pods)));
+                index.replace(change.key, old.clone(), new);
                 queue.add(Item::Node(change.key.clone()));
                 old.into_iter().for_each(|pods| queue.add(Item::Range(pods)));
             }
@@ -70,8 +74,7 @@ impl RouteController {
     async fn ensure(&self, key: &Key, api: &Api) -> Result<(), Error> {
         let _shared = self.writing.read().await;
         let Some(node) = self.nodes.get(key) else { return Ok(()) };
-        let Some((pods, via)) = route(&node, self.cluster) else { return Ok(()) };
-        let ensured = self.provider.ensure_route(&key.name, pods, via).await;
+        let ensured = self.ensure_routes(&node).await;
         let (status, reason, message) = match &ensured {
             Ok(false) => return Ok(()),
             Ok(true) => ("False", "RouteCreated", "RouteController created a route"),
@@ -93,21 +96,35 @@ impl RouteController {
         ensured.map(drop).map_err(failed)
     }
 
-    async fn delete_if_stale(&self, pods: Cidr) -> Result<(), Error> {
+    /// Returns false if the node needs no routes.
+    async fn ensure_routes(&self, node: &Node) -> io::Result<bool> {
+        let routes = routes(node, self.cluster);
+        for &(pods, via) in &routes {
+            if !self.provider.ensure_ip_route(&node.meta.name, pods, via).await? {
+                return Ok(false);
+            }
+        }
+        Ok(!routes.is_empty())
+    }
+
+    async fn delete_if_stale(&self, pods: IpRange) -> Result<(), Error> {
         let _alone = self.writing.write().await;
         if self.by_range.first(&pods, 1).is_empty() {
-            self.provider.delete_route(pods).await.map_err(failed)?;
+            self.provider.delete_ip_route(pods).await.map_err(failed)?;
         }
         Ok(())
     }
 }
 
-/// A node's range and address. Only subnets of the cluster's range are routed.
-fn route(node: &Node, cluster: Cidr) -> Option<(Cidr, Ipv4Addr)> {
-    let pods: Cidr = node.spec.pod_cidr.parse().ok()?;
-    let mut internal = node.status.addresses.iter().filter(|entry| entry["type"] == "InternalIP");
-    let via = internal.find_map(|entry| entry["address"].as_str()?.parse().ok())?;
-    (cluster.overlaps(pods) && pods.size() < cluster.size()).then_some((pods, via))
+/// A node's ranges, each with its address of that family. Only subnets of the cluster's ranges are
+/// routed.
+fn routes(node: &Node, cluster: IpRanges) -> Vec<(IpRange, IpAddr)> {
+    let route = |pods: IpRange| {
+        let whole = cluster.get(pods.family())?;
+        let via = addresses_of(node)?.get(pods.family())?;
+        (whole.covers(pods) && pods != whole).then_some((pods, via))
+    };
+    pod_cidrs(node).into_iter().flat_map(IpRanges::iter).filter_map(route).collect()
 }
 
 impl Controller<Api> for RouteController {
@@ -126,7 +143,7 @@ impl Controller<Api> for RouteController {
             Item::Node(key) => self.ensure(key, api).await?,
             Item::Range(pods) => self.delete_if_stale(*pods).await?,
             Item::Stale => {
-                for pods in self.provider.routes().await.map_err(failed)? {
+                for pods in self.provider.ip_routes().await.map_err(failed)? {
                     self.delete_if_stale(pods).await?;
                 }
             }

@@ -3,7 +3,7 @@
 //! It authenticates as the `kube-system` service account that upstream's controller uses. A 503
 //! is most likely an aggregated server's, so it is no reason to fail over.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use url::{Position, Url};
 use crate::Config;
 use api::kinds::{ENDPOINT_SLICE, SERVICE, SERVICE_ACCOUNT};
 use api::validate::error::text;
-use api::{Key, Object, Status};
+use api::{IpFamily, Key, Object, Status};
 use base::tls::bundle;
 use component_client::{Direct, TlsConfig};
 use master_runtime::Api;
@@ -134,6 +134,6 @@ async fn server_addresses(api: &Api) -> anyhow::Result<Vec<SocketAddr>> {
     let port = port.context("the API server has no endpoint")?.try_into()?;
     let endpoints = slice.iter().flat_map(|slice| slice.items("/endpoints"));
     let ips = endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str()?.parse().ok());
-    let ips = ips.chain([Ipv4Addr::LOCALHOST.into()]);
+    let ips = ips.chain(IpFamily::ALL.map(IpFamily::loopback));
     Ok(ips.map(|ip| SocketAddr::new(ip, port)).collect())
 }

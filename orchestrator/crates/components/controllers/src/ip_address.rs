@@ -1,29 +1,21 @@
-//! Shows the allocator's state in the API: an IPAddress for each Service's address, and the default
-//! ServiceCIDR as ready. The allocation itself is a claim in the Service's own transaction.
-
-use std::sync::Arc;
+//! Shows the allocator's state in the API: an IPAddress for each cluster IP. The allocation itself
+//! is a claim in the Service's own transaction.
 
 use serde_json::json;
 
 use crate::enqueue::enqueue_changes;
 use crate::write;
-use api::kinds::{IP_ADDRESS, SERVICE_CIDR};
+use api::kinds::IP_ADDRESS;
+use api::kinds::service_cidr::{FAMILY_LABEL, MANAGED_BY, MANAGED_BY_LABEL};
 use api::{Key, Object};
-use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::view::{Index, IpAddress, Service, View as _};
-use controller_runtime::{AnyCache, Cache, Controller, Error, Next, WorkQueue};
+use controller_runtime::{Cache, Controller, Error, Next, WorkQueue};
 use master_runtime::{Api, Context};
-use registry::Subresource;
 
-const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
-const MANAGER: &str = "ipallocator.k8s.io";
-const DEFAULT_RANGE: &str = "kubernetes";
-
-/// Reconciles IPAddresses. The queue keys are addresses, and the name of the default ServiceCIDR.
+/// Reconciles IPAddresses. The queue keys are addresses.
 pub(super) struct IpAddressController {
     services: Cache<Service>,
     addresses: Cache<IpAddress>,
-    ranges: Arc<dyn AnyCache>,
 }
 
 impl IpAddressController {
@@ -31,9 +23,7 @@ impl IpAddressController {
         let caches = &context.caches;
         let work = WorkQueue::default();
         let addresses = caches.get::<IpAddress>();
-        let ranges = caches.any(&SERVICE_CIDR);
         enqueue_changes(&addresses, &work);
-        enqueue_changes(&*ranges, &work);
         let services = caches.get::<Service>();
         let queue = work.clone();
         services.subscribe(move |change| {
@@ -41,7 +31,7 @@ impl IpAddressController {
                 service.index(&mut |_, address| queue.add(Key::cluster(address)));
             }
         });
-        (Self { services, addresses, ranges }, work)
+        (Self { services, addresses }, work)
     }
 }
 
@@ -54,35 +44,22 @@ impl Controller<Api> for IpAddressController {
     }
 
     async fn reconcile(&self, key: &Key, api: &Api) -> Result<Next, Error> {
-        if key.name == DEFAULT_RANGE && self.ranges.meta(key).is_some() {
-            let message = "Kubernetes default Service CIDR is ready";
-            let ready = Condition { kind: "Ready", status: "True", reason: "", message };
-            let set = |range: &mut Object| {
-                if range.condition(ready.kind).is_none() {
-                    set_condition(range, ready, api.now());
-                }
-                Ok(())
-            };
-            return api
-                .modify(&SERVICE_CIDR, key, Subresource::Status, set)
-                .await
-                .map(|_| Next::Await);
-        }
         let service = self.services.by(Index::Address, &key.name).pop();
         match (self.addresses.get(key), service) {
             (None, Some(service)) => {
                 let mut address = Object::new(&IP_ADDRESS, key);
                 let meta = &service.meta;
                 let family = if key.name.contains(':') { "IPv6" } else { "IPv4" };
-                address.set_label("ipaddress.kubernetes.io/ip-family", family);
-                address.set_label(MANAGED_BY, MANAGER);
+                address.set_label(FAMILY_LABEL, family);
+                address.set_label(MANAGED_BY_LABEL, MANAGED_BY);
                 let parent =
                     json!({"resource": "services", "namespace": meta.namespace, "name": meta.name});
                 address.set("/spec/parentRef", parent);
                 api.create(&IP_ADDRESS, address.into_value()).await?;
             }
             (Some(address), service) => {
-                let is_ours = address.meta.labels.get(MANAGED_BY).is_some_and(|by| by == MANAGER);
+                let is_ours =
+                    address.meta.labels.get(MANAGED_BY_LABEL).is_some_and(|by| by == MANAGED_BY);
                 if is_ours && service.is_none_or(|service| service.meta.key() != address.parent()) {
                     write::delete(&*address, api).await?;
                 }

@@ -20,7 +20,8 @@
 //! | [`cronjob`] | Jobs of a CronJob, at their times |
 //! | [`autoscaler`] | the replicas of a workload, by its metrics |
 //! | [`endpointslice`] | the addresses behind each Service |
-//! | [`ip_address`] | an IPAddress for each Service |
+//! | [`ip_address`] | an IPAddress for each cluster IP |
+//! | [`service_cidr`] | the `Ready` condition and the finalizer of each ServiceCIDR |
 //! | [`namespace`] | terminating namespaces: deletes their content |
 //! | [`tokens`] | service account token Secrets; deletes expired bootstrap tokens |
 //! | [`aggregation`] | the rules of aggregated ClusterRoles |
@@ -29,7 +30,7 @@
 //! | [`quota`] | the usage of each ResourceQuota |
 //! | [`garbage`] | owner references: deletes objects whose owners are gone |
 //! | [`node`] | taints and conditions of nodes, by their heartbeat |
-//! | [`node_ipam`] | a pod range for each node of another kubelet than ours |
+//! | [`node_ipam`] | the pod ranges that nodes do not get by joining |
 //! | [`eviction`] | `NoExecute` taints: evicts pods that do not tolerate them |
 //! | [`pod_gc`] | pods that no kubelet will delete |
 //! | [`pod_certificates`] | PodCertificateRequests: deletes old ones |
@@ -72,6 +73,7 @@ mod pods;
 mod policy_status;
 mod quota;
 mod replicaset;
+mod service_cidr;
 mod statefulset;
 mod summaries;
 mod template;
@@ -205,6 +207,7 @@ fn of_workloads(context: &Context, config: &Config) -> Vec<Runner> {
         runner(context, job::orphans::OrphanPodController::new),
         runner(context, endpointslice::EndpointSliceController::new),
         runner(context, ip_address::IpAddressController::new),
+        runner(context, service_cidr::ServiceCidrController::new),
         runner(context, disruption::DisruptionController::new),
         runner(context, disruption::StaleDisruptionController::new),
         runner(context, endpointslice::legacy::EndpointsController::new),

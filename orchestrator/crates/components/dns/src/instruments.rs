@@ -1,5 +1,6 @@
 //! The DNS server's metrics, under the names that CoreDNS has in a cluster of kubeadm.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use metrics::{Collect, CounterVec, HistogramVec, Page, exponential_buckets};
 const SERVER: &str = "dns://:53";
 const ZONE: &str = ".";
 const IPV4: &str = "1";
+const IPV6: &str = "2";
 const SUCCESS: &str = "success";
 const DENIAL: &str = "denial";
 const SIZES: [f64; 14] = [
@@ -28,13 +30,15 @@ const TYPES: [&str; 18] = [
 pub(super) struct Received {
     /// `udp` or `tcp`.
     protocol: &'static str,
+    family: &'static str,
     bytes: usize,
     at: Instant,
 }
 
 impl Received {
-    pub(super) fn now(protocol: &'static str, bytes: usize) -> Self {
-        Self { protocol, bytes, at: Instant::now() }
+    pub(super) fn now(protocol: &'static str, client: IpAddr, bytes: usize) -> Self {
+        let family = if client.is_ipv4() { IPV4 } else { IPV6 };
+        Self { protocol, family, bytes, at: Instant::now() }
     }
 }
 
@@ -80,7 +84,7 @@ impl Instruments {
     /// A query is answered by `response`, which repeats its question, in so many bytes.
     pub(super) fn answered(&self, query: Received, response: &Message, bytes: usize) {
         let kind = response.queries.first().map_or("other", |query| type_name(query.query_type()));
-        self.requests.with([SERVER, ZONE, IPV4, query.protocol, kind]).inc();
+        self.requests.with([SERVER, ZONE, query.family, query.protocol, kind]).inc();
         if response.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok) {
             self.dnssec_requests.with([SERVER, ZONE]).inc();
         }

@@ -8,13 +8,15 @@
 //! `zone` resolves cluster names from the cached `objects`, `reply` turns a query into a response,
 //! `server` owns the sockets, `forward` queries the node's resolvers through a `cache`, and `publish` maintains the
 //! `kube-dns` Service. Queries for cluster names are never forwarded. `custom` holds the
-//! administrator's own names and forwarders, from flags and from a `config_map`.
+//! administrator's own names and forwarders, from flags and from a `config_map`. `clients` says
+//! who may ask.
 //!
 //! Each node [`run`]s a server for its own pods, beside the kubelet and not in a pod: it is there
 //! before the first pod is, and the same address leads to the next process after a restart. A server
 //! writes nothing; the masters [`publish()`].
 
 mod cache;
+mod clients;
 mod config_map;
 mod custom;
 mod forward;
@@ -29,7 +31,7 @@ mod tests;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -39,9 +41,10 @@ use tokio_util::sync::CancellationToken;
 
 pub use custom::Custom;
 
-use api::Cidr;
+use api::IpRanges;
 use api::cluster_dns::PORT;
 use base::resolv_conf;
+use clients::Clients;
 use controller_runtime::Context;
 use forward::Forwarder;
 use objects::Caches;
@@ -56,12 +59,12 @@ const COMPONENT: &str = "cluster-dns";
 pub struct Config {
     /// The cluster's domain, such as `cluster.local`.
     pub domain: String,
-    pub cluster_cidr: Cidr,
-    pub service_cidr: Cidr,
+    pub cluster_cidr: IpRanges,
+    pub service_cidr: IpRanges,
     /// The cluster IP of the `kube-dns` Service.
-    pub service: Ipv4Addr,
-    /// The address of this node that pods reach.
-    pub listen: Ipv4Addr,
+    pub service: IpAddr,
+    /// The address of this node that pods reach, in the family of `service`.
+    pub listen: IpAddr,
     /// The file that names the upstream servers, instead of `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
     /// The names and forwarders from flags, to which those of the ConfigMap are added.
@@ -74,7 +77,7 @@ pub enum Error {
     #[error("{0:?} cannot be a cluster's domain")]
     Domain(String),
     #[error("cannot listen for DNS queries at {0}")]
-    Listen(Ipv4Addr, #[source] io::Error),
+    Listen(IpAddr, #[source] io::Error),
 }
 
 /// Maintains the Service `kube-dns` and reports mistakes in the ConfigMap, while this process is
@@ -83,7 +86,7 @@ pub enum Error {
 pub async fn publish(
     context: Context,
     config: Config,
-    server: Option<SocketAddrV4>,
+    server: Option<SocketAddr>,
 ) -> Result<(), Infallible> {
     let api = context.api(COMPONENT);
     let work = async || {
@@ -113,7 +116,7 @@ pub async fn publish(
 pub struct Listener {
     domain: Name,
     sockets: Sockets,
-    address: SocketAddrV4,
+    address: SocketAddr,
 }
 
 impl Listener {
@@ -124,12 +127,12 @@ impl Listener {
 
         let failed = |error| Error::Listen(config.listen, error);
         let sockets = Sockets::open(config.listen, PORT).map_err(failed)?;
-        let address = SocketAddrV4::new(config.listen, sockets.port().map_err(failed)?);
+        let address = SocketAddr::new(config.listen, sockets.port().map_err(failed)?);
         Ok(Self { domain, sockets, address })
     }
 
     /// The address of the sockets. The port is 53 unless another program has that.
-    pub fn address(&self) -> SocketAddrV4 {
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
@@ -144,7 +147,7 @@ pub async fn run(
 ) -> Result<(), Infallible> {
     let Listener { domain, sockets, .. } = listener;
     let objects = Caches::of(&context);
-    let own = [IpAddr::from(config.service), config.listen.into()];
+    let own = [config.service, config.listen];
     let (current, mut custom) = watch::channel(Arc::default());
     let resolvers = move || upstream_servers(config.resolv_conf.as_deref(), &own);
     let responder = Arc::new(Responder {
@@ -158,7 +161,7 @@ pub async fn run(
     let serving = async {
         // Answer nothing before all is known: a client would keep a wrong NXDOMAIN.
         let _ = tokio::join!(objects.synced(), custom.changed());
-        sockets.serve(responder).await;
+        sockets.serve(responder, Clients::new(config.listen, config.cluster_cidr)).await;
     };
     tokio::select! {
         () = stop.cancelled() => {}

@@ -7,7 +7,7 @@
 //! A `kube-dns` Service with a selector belongs to a user's own DNS server, such as CoreDNS: its
 //! pods answer instead of this process.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use super::objects::on_change;
 use api::cluster_dns::{NAME, NAMESPACE};
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::lifecycle::{DeleteOptions, Subresource};
-use api::{Key, Kind, kinds};
-use controller_runtime::api::{Api, Error};
+use api::{HasFamily as _, Key, Kind, kinds};
+use controller_runtime::api::{Api, Error, uid_precondition};
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{SERVICE_NAME_LABEL, Service, View as _};
 
@@ -27,7 +27,7 @@ use controller_runtime::view::{SERVICE_NAME_LABEL, Service, View as _};
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Makes the three objects, and makes them again when somebody removes or changes them. Never returns.
-pub(super) async fn run(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV4>) {
+pub(super) async fn run(api: &Api, address: IpAddr, server: Option<SocketAddr>) {
     let caches = &api.context().caches;
     let changed = Arc::new(Notify::new());
     let service = Arc::clone(&changed);
@@ -59,7 +59,7 @@ pub(super) async fn run(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV
     tokio::join!(endpoints, publishing);
 }
 
-async fn publish(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV4>) -> Result<(), Error> {
+async fn publish(api: &Api, address: IpAddr, server: Option<SocketAddr>) -> Result<(), Error> {
     let key = Key::namespaced(NAMESPACE, NAME);
     let service = match api.get(&kinds::SERVICE, &key).await? {
         Some(service) => service,
@@ -71,6 +71,12 @@ async fn publish(api: &Api, address: Ipv4Addr, server: Option<SocketAddrV4>) -> 
         return api.delete(&kinds::ENDPOINT_SLICE, &key, &DeleteOptions::default()).await;
     }
     let Some(server) = server else { return Ok(()) };
+
+    // The address type of a slice is immutable.
+    let cached = api.context().caches.get::<EndpointSlice>().get(&key);
+    if let Some(stale) = cached.filter(|slice| slice.address_type != server.ip().family().name()) {
+        api.delete(&kinds::ENDPOINT_SLICE, &key, &uid_precondition(&stale.meta.uid)).await?;
+    }
     ensure(api, &kinds::ENDPOINT_SLICE, slice(server), &["addressType", "endpoints", "ports"])
         .await?;
     ensure(api, &kinds::ENDPOINTS, endpoints(server), &["subsets"]).await
@@ -101,7 +107,7 @@ async fn ensure(api: &Api, kind: &Kind, desired: Value, fields: &[&str]) -> Resu
     api.modify(kind, &key, Subresource::Main, change).await.map(drop)
 }
 
-fn service(address: Ipv4Addr) -> Value {
+fn service(address: IpAddr) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "Service",
@@ -120,7 +126,7 @@ fn service(address: Ipv4Addr) -> Value {
     })
 }
 
-fn slice(server: SocketAddrV4) -> Value {
+fn slice(server: SocketAddr) -> Value {
     json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
@@ -129,14 +135,14 @@ fn slice(server: SocketAddrV4) -> Value {
             "name": NAME,
             "labels": {SERVICE_NAME_LABEL: NAME},
         },
-        "addressType": "IPv4",
+        "addressType": server.ip().family(),
         "endpoints": [{"addresses": [server.ip().to_string()], "conditions": {"ready": true}}],
         "ports": ports(server),
     })
 }
 
 /// For clients that read no slices. It is not mirrored, since the slice is there already.
-fn endpoints(server: SocketAddrV4) -> Value {
+fn endpoints(server: SocketAddr) -> Value {
     json!({
         "apiVersion": "v1",
         "kind": "Endpoints",
@@ -149,7 +155,7 @@ fn endpoints(server: SocketAddrV4) -> Value {
     })
 }
 
-fn ports(server: SocketAddrV4) -> Value {
+fn ports(server: SocketAddr) -> Value {
     json!([
         {"name": "dns", "protocol": "UDP", "port": server.port()},
         {"name": "dns-tcp", "protocol": "TCP", "port": server.port()},

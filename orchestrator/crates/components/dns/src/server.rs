@@ -4,18 +4,19 @@
 //! bounded by the forwarder's permits.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{
-    AddressFamily, SockFlag, SockType, SockaddrIn, bind, listen, setsockopt, socket, sockopt,
+    AddressFamily, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt,
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 
+use super::clients::Clients;
 use super::instruments::Received;
 use super::objects::Caches;
 use super::reply::{Reply, Responder, Response};
@@ -39,17 +40,17 @@ pub(super) struct Sockets {
 impl Sockets {
     /// Listens at the address, even if no interface has it yet. If another process holds the port,
     /// any free port is used, since clients come through the Service.
-    pub(super) fn open(address: Ipv4Addr, port: u16) -> io::Result<Self> {
-        Self::at(SocketAddrV4::new(address, port)).or_else(|error| match error.kind() {
-            io::ErrorKind::AddrInUse => Self::at(SocketAddrV4::new(address, 0)),
+    pub(super) fn open(address: IpAddr, port: u16) -> io::Result<Self> {
+        Self::at(SocketAddr::new(address, port)).or_else(|error| match error.kind() {
+            io::ErrorKind::AddrInUse => Self::at(SocketAddr::new(address, 0)),
             _ => Err(error),
         })
     }
 
-    fn at(address: SocketAddrV4) -> io::Result<Self> {
+    fn at(address: SocketAddr) -> io::Result<Self> {
         let streams = Arc::new(TcpListener::from_std(listener(address)?.into())?);
         let port = streams.local_addr()?.port();
-        let datagrams = bound(SockType::Datagram, SocketAddrV4::new(*address.ip(), port))?;
+        let datagrams = bound(SockType::Datagram, SocketAddr::new(address.ip(), port))?;
         Ok(Self { datagrams: Arc::new(UdpSocket::from_std(datagrams.into())?), streams })
     }
 
@@ -59,9 +60,9 @@ impl Sockets {
     }
 
     /// Serves queries. Never returns.
-    pub(super) async fn serve(self, responder: Arc<Names>) {
-        let datagrams = serve_datagrams(self.datagrams, &responder);
-        let serve = |stream, _| serve_stream(stream, Arc::clone(&responder));
+    pub(super) async fn serve(self, responder: Arc<Names>, clients: Clients) {
+        let datagrams = serve_datagrams(self.datagrams, &responder, clients);
+        let serve = |stream, _| serve_stream(stream, Arc::clone(&responder), clients);
         tokio::select! {
             () = datagrams => {}
             _ = base::accept::serve(&self.streams, STREAMS_MAX, serve) => {}
@@ -69,26 +70,29 @@ impl Sockets {
     }
 }
 
-fn listener(address: SocketAddrV4) -> io::Result<OwnedFd> {
+fn listener(address: SocketAddr) -> io::Result<OwnedFd> {
     let fd = bound(SockType::Stream, address)?;
     listen(&fd, nix::sys::socket::Backlog::new(BACKLOG)?)?;
     Ok(fd)
 }
 
 /// A socket at an address that the node may get only later, with its bridge.
-fn bound(kind: SockType, address: SocketAddrV4) -> io::Result<OwnedFd> {
+fn bound(kind: SockType, address: SocketAddr) -> io::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let fd = socket(AddressFamily::Inet, kind, flags, None)?;
+    let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let fd = socket(family, kind, flags, None)?;
+
+    // Linux applies this option to IPv6 sockets too.
     setsockopt(&fd, sockopt::IpFreebind, &true)?;
     if kind == SockType::Stream {
         setsockopt(&fd, sockopt::ReuseAddr, &true)?;
     }
-    bind(fd.as_raw_fd(), &SockaddrIn::from(address))?;
+    bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
     Ok(fd)
 }
 
 /// Answers UDP queries: those for cluster names at once, and each forwarded one in a task.
-async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
+async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>, clients: Clients) {
     let mut waiting = JoinSet::new();
     let mut buffer = vec![0; DATAGRAM_BYTES];
     loop {
@@ -98,8 +102,11 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, responder: &Arc<Names>) {
         };
         // A receive error refers to an earlier response, whose client is gone.
         let Ok((length, client)) = received else { continue };
+        if !clients.allows(client.ip()) {
+            continue;
+        }
 
-        let query = Received::now("udp", length);
+        let query = Received::now("udp", client.ip(), length);
         match responder.read(&buffer[..length]) {
             None => {}
             Some(Reply::Ready(response)) => {
@@ -132,7 +139,16 @@ async fn send(
 }
 
 /// Serves one TCP connection until the client closes it or idles.
-async fn serve_stream(mut stream: TcpStream, responder: Arc<Names>) -> io::Result<()> {
+async fn serve_stream(
+    mut stream: TcpStream,
+    responder: Arc<Names>,
+    clients: Clients,
+) -> io::Result<()> {
+    let client = stream.peer_addr()?.ip();
+    if !clients.allows(client) {
+        return Ok(());
+    }
+
     loop {
         // Over TCP each message follows its length in two bytes (RFC 1035, section 4.2.2).
         let request = tokio::time::timeout(IDLE, async {
@@ -142,7 +158,7 @@ async fn serve_stream(mut stream: TcpStream, responder: Arc<Names>) -> io::Resul
         });
         let request = request.await??;
 
-        let query = Received::now("tcp", request.len());
+        let query = Received::now("tcp", client, request.len());
         let response = match responder.read(&request) {
             None => return Ok(()),
             Some(Reply::Ready(response)) => response,

@@ -110,6 +110,9 @@ fn cluster() -> Caches {
         json!({"type": "ExternalName", "externalName": "loop.default.svc.cluster.local"}),
     );
     fake.add_service("address", json!({"type": "ExternalName", "externalName": "192.0.2.1"}));
+    let both = ["10.96.6.6", "fd00:2::6"];
+    fake.add_service("dual", json!({"clusterIP": both[0], "clusterIPs": both, "ports": [http]}));
+    fake.add_slice("dual", json!([http]), json!([{"addresses": ["fd00:1::9"]}]));
     fake.add_import("web", "10.96.8.8");
     fake.add_import("db", "None");
     fake
@@ -117,7 +120,7 @@ fn cluster() -> Caches {
 
 fn zone() -> Zone {
     let range = |text: &str| text.parse().expect("a range");
-    let ranges = [range("10.244.0.0/16"), range("10.96.0.0/12")];
+    let ranges = [range("10.244.0.0/16,fd00:1::/48"), range("10.96.0.0/12,fd00:2::/108")];
     Zone::new(
         Name::from_ascii("cluster.local.").expect("a name"),
         ranges,
@@ -167,6 +170,30 @@ fn a_host_is_added_and_found_at_the_same_cost_among_ten_times_the_endpoints() {
         visits::total() - before
     };
     assert_eq!(cost(200), cost(20));
+}
+
+#[test]
+fn names_and_reverse_names_have_both_families() {
+    let reverse = |address: &str| {
+        format!("{} PTR", Name::from(address.parse::<std::net::Ipv6Addr>().expect("an address")))
+    };
+    for (question, answer) in [
+        ("dual.default.svc.cluster.local. A", "A 10.96.6.6"),
+        ("dual.default.svc.cluster.local. AAAA", "AAAA fd00:2::6"),
+        (
+            "_http._tcp.dual.default.svc.cluster.local. SRV",
+            "SRV 0 100 80 dual.default.svc.cluster.local. + A 10.96.6.6, AAAA fd00:2::6",
+        ),
+        ("fd00-1--9.dual.default.svc.cluster.local. AAAA", "AAAA fd00:1::9"),
+        ("fd00-1--9.default.pod.cluster.local. AAAA", "AAAA fd00:1::9"),
+        ("fd00-1--9.default.pod.cluster.local. A", "NoData"),
+        (&reverse("fd00:2::6"), "PTR dual.default.svc.cluster.local."),
+        (&reverse("fd00:1::9"), "PTR fd00-1--9.dual.default.svc.cluster.local."),
+        (&reverse("fd00:2::7"), "NoName"),
+        (&reverse("2001:db8::1"), "Elsewhere"),
+    ] {
+        assert_eq!(resolve(question), answer, "{question}");
+    }
 }
 
 #[test]

@@ -2,10 +2,10 @@
 //!
 //! | name, below the cluster's domain | stands for |
 //! |---|---|
-//! | `service.namespace.svc` | the Service's address; every ready endpoint of a headless one |
+//! | `service.namespace.svc` | the Service's addresses; every ready endpoint of a headless one |
 //! | `host.service.namespace.svc` | one endpoint, by its host name or its address with dashes |
 //! | `_port._protocol.service.namespace.svc` | the same addresses, and their port as SRV |
-//! | `10-244-0-7.namespace.pod` | the address that the name says |
+//! | `10-244-0-7.namespace.pod`, `fd00--7.namespace.pod` | the address that the name says |
 //!
 //! Below `clusterset.local`, the same names of Services stand for ServiceImports (KEP-1645). There
 //! only a headless one has names for its endpoints: `host.cluster.service.namespace.svc`.
@@ -24,9 +24,9 @@ use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use serde_json::Value;
 
 use super::custom::{self, Custom};
-use api::Cidr;
-use controller_runtime::view::Service;
+use api::{IpRanges, Ips};
 use controller_runtime::view::discovery::EndpointSlice;
+use controller_runtime::view::{Service, cluster_ips};
 
 /// How long a client may keep an answer, in seconds: endpoints come and go.
 const TTL: u32 = 5;
@@ -85,9 +85,9 @@ pub(super) struct Zone {
     domain: Name,
     cluster_set: Name,
     /// The pod and Service ranges, whose reverse lookups are never forwarded.
-    ranges: [Cidr; 2],
+    ranges: [IpRanges; 2],
     /// The DNS server's own address.
-    server: Ipv4Addr,
+    server: IpAddr,
 }
 
 /// The data at a name, for all record types.
@@ -137,7 +137,7 @@ impl<'a> TargetFilter<'a> {
 
 impl Zone {
     /// The zone `domain`, served at `server`.
-    pub(super) fn new(domain: Name, ranges: [Cidr; 2], server: Ipv4Addr) -> Self {
+    pub(super) fn new(domain: Name, ranges: [IpRanges; 2], server: IpAddr) -> Self {
         let cluster_set = Name::from_ascii(CLUSTER_SET_DOMAIN).expect("a valid name");
         Self { domain, cluster_set, ranges, server }
     }
@@ -233,7 +233,7 @@ impl Zone {
             ["dns-version"] => Some(Entry::Version(VERSION)),
             ["ns", "dns"] => {
                 let host = vec!["ns".to_owned(), "dns".to_owned()];
-                Some(Entry::Targets(vec![Target { host, address: self.server.into(), port: None }]))
+                Some(Entry::Targets(vec![Target { host, address: self.server, port: None }]))
             }
             [namespace, "svc" | "pod"] if objects.has_namespace(namespace) => Some(Entry::Parent),
             [address, namespace, "pod"] => pod(address, namespace, objects),
@@ -278,7 +278,7 @@ impl Zone {
             }
             (Entry::Parent, RecordType::NS) if self.domain_of(name) == Some(name) => {
                 let server = self.name_in_zone(&["ns", "dns"]);
-                extra.push(record(&server, TTL, address(self.server.into())));
+                extra.push(record(&server, TTL, address(self.server)));
                 answers.push(record(name, TTL, RData::NS(NS(server))));
             }
             _ => {}
@@ -293,20 +293,21 @@ impl Zone {
 
     /// SRV records of equal weight, and the addresses of the names in them.
     fn srv_records(&self, name: &Name, targets: &[Target]) -> (Vec<Record>, Vec<Record>) {
-        let with_port: BTreeSet<(&Target, u16)> =
-            targets.iter().filter_map(|target| Some((target, target.port?))).collect();
-        let weight = 100 / u16::try_from(with_port.len().clamp(1, 100)).unwrap_or(100);
-
-        let mut records = Vec::new();
-        let mut addresses = BTreeSet::new();
         let domain = self.domain_of(name).unwrap_or(&self.domain);
-        for (target, port) in with_port {
-            let host = name_in(domain, &target.host.iter().map(String::as_str).collect::<Vec<_>>());
-            let data = RData::SRV(SRV::new(0, weight, port, host.clone()));
-            records.push(record(name, TTL, data));
-            addresses.insert((host, target.address));
-        }
+        let host_name =
+            |labels: &[String]| name_in(domain, &Vec::from_iter(labels.iter().map(String::as_str)));
+        let with_port = targets.iter().filter_map(|target| Some((target, target.port?)));
 
+        // A host with an address of each family has one record for each port.
+        let hosts =
+            BTreeSet::from_iter(with_port.clone().map(|(target, port)| (&target.host, port)));
+        let weight = 100 / u16::try_from(hosts.len().clamp(1, 100)).unwrap_or(100);
+        let data = hosts.into_iter().map(|(host, port)| SRV::new(0, weight, port, host_name(host)));
+        let records = data.map(|data| record(name, TTL, RData::SRV(data))).collect();
+
+        let addresses = BTreeSet::from_iter(
+            with_port.map(|(target, _)| (host_name(&target.host), target.address)),
+        );
         let extra = addresses.into_iter().map(|(host, ip)| record(&host, TTL, address(ip)));
         (records, extra.collect())
     }
@@ -326,9 +327,10 @@ impl Zone {
         };
         let names = if names.is_empty() { custom.names_at(address) } else { names };
 
-        let own = |range: &Cidr| matches!(address, IpAddr::V4(address) if range.contains(address));
         match (names.is_empty(), kind) {
-            (true, _) if self.ranges.iter().any(own) => Lookup::NoName,
+            (true, _) if self.ranges.iter().any(|ranges| ranges.contains(address)) => {
+                Lookup::NoName
+            }
             (true, _) => Lookup::Elsewhere,
             (false, RecordType::PTR) => {
                 let data = names.into_iter().map(|host| RData::PTR(PTR(host)));
@@ -443,14 +445,14 @@ fn targets(
     let name = &*service.meta.name;
     let host = [import.unwrap_or(name), namespace, "svc"].map(str::to_owned).to_vec();
 
-    let targets: Vec<Target> = match spec.cluster_ip.parse::<IpAddr>() {
-        Ok(address) if !matches!(target_filter, TargetFilter::Host(..)) => {
+    let targets: Vec<Target> = match Ips::first_of_each(cluster_ips(service)) {
+        Some(addresses) if !matches!(target_filter, TargetFilter::Host(..)) => {
             let picked = spec.ports.iter().filter(|port| {
                 let protocol = Some(port.protocol.as_str()).filter(|text| !text.is_empty());
                 target_filter.has_port(Some(&port.name), protocol)
             });
-            let target = |port: i64| Target { host: host.clone(), address, port: number(port) };
-            picked.map(|port| target(port.port)).collect()
+            let target = |address, port| Target { host: host.clone(), address, port: number(port) };
+            picked.flat_map(|port| addresses.iter().map(move |ip| target(ip, port.port))).collect()
         }
         _ => {
             // The Service is headless, or the query names one endpoint.

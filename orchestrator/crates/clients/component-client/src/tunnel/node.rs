@@ -29,7 +29,7 @@ use object_model::Status;
 use object_model::limits::{LINGER, TUNNEL_STREAMS_MAX};
 use object_model::validate::error::list;
 
-use super::targets::{Targets, has_port};
+use super::targets::{Targets, has_address, has_port};
 use super::{CONNECTION_WINDOW, Executor, PATH, PING_TIMEOUT, PROTOCOL, RETRY_MAX, STREAM_WINDOW};
 
 /// A silent master is pinged after this time, which also keeps the entries of NAT alive.
@@ -209,7 +209,8 @@ impl Node {
         let pods = pods.map_err(|why| {
             (StatusCode::SERVICE_UNAVAILABLE, format!("cannot list the node's pods: {why}"))
         })?;
-        Ok(list(&pods["items"]).iter().any(|pod| has_port(pod, target.port())))
+        let mut owners = list(&pods["items"]).iter().filter(|pod| has_address(pod, target.ip()));
+        Ok(owners.any(|pod| has_port(pod, target.port())))
     }
 }
 

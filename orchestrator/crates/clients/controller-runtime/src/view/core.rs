@@ -1,12 +1,14 @@
 //! Namespaces, Services, leases, and any object by its metadata alone.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::{Index, Meta, View, or_default, time};
+use api::ip::{HasFamily, IpFamily, PerFamily};
 
 /// Any object, by its metadata alone.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -65,6 +67,21 @@ impl Service {
     }
 }
 
+/// The cluster IPs of a Service, the primary one first. A headless Service has none.
+pub fn cluster_ips(service: &Service) -> impl Iterator<Item = IpAddr> + Clone {
+    let spec = &service.spec;
+    std::iter::once(&spec.cluster_ip)
+        .chain(spec.cluster_ips.get(1))
+        .filter_map(|ip| ip.parse().ok())
+}
+
+/// The IP families of a Service. Without `ipFamilies` they are those of its addresses, or IPv4.
+pub fn ip_families(service: &Service) -> PerFamily<IpFamily> {
+    let named = service.spec.ip_families.iter().filter_map(|name| IpFamily::from_name(name));
+    PerFamily::first_of_each(named.chain(cluster_ips(service).map(HasFamily::family)))
+        .unwrap_or_else(|| IpFamily::V4.into())
+}
+
 impl ServiceStatus {
     /// The first address or host name.
     pub fn address(&self) -> Option<&str> {
@@ -89,6 +106,8 @@ pub struct ServiceSpec {
     /// The Service's address; `None` for a headless Service.
     #[serde(rename = "clusterIP", deserialize_with = "or_default")]
     pub cluster_ip: String,
+    #[serde(rename = "clusterIPs", deserialize_with = "or_default")]
+    cluster_ips: Vec<String>,
     /// `IPv4` or `IPv6`, or both.
     #[serde(deserialize_with = "or_default")]
     pub ip_families: Vec<String>,
@@ -164,8 +183,8 @@ impl View for Service {
     meta_field!();
 
     fn index(&self, add: &mut dyn FnMut(Index, &str)) {
-        if !matches!(self.spec.cluster_ip.as_str(), "" | "None") {
-            add(Index::Address, &self.spec.cluster_ip);
+        for address in cluster_ips(self) {
+            add(Index::Address, &address.to_string());
         }
     }
 }

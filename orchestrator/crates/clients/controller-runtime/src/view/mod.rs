@@ -44,6 +44,7 @@ mod node;
 mod pod;
 mod pod_sharing;
 pub mod rbac;
+mod service_cidr;
 mod sets;
 mod storage;
 mod topology;
@@ -54,7 +55,7 @@ pub use self::attachment::{CsiNode, CsiVolume, VolumeAttachment};
 pub use self::budget::PodDisruptionBudget;
 pub use self::core::{
     Lease, Namespace, Object, SERVICE_NAME_LABEL, Service, ServicePort, TRIGGER_TIME_ANNOTATION,
-    TargetPort,
+    TargetPort, cluster_ips, ip_families,
 };
 pub use self::cron_job::{CronJob, CronJobStatus, Reference};
 pub use self::host_port::HostPort;
@@ -64,11 +65,12 @@ pub use self::job::{
 };
 pub use self::meta::{Meta, ObjectRef, OwnerReference};
 pub use self::networking::{Ingress, IngressClass, NetworkPolicy, PolicyRule};
-pub use self::node::{Effect, Node, Taint};
+pub use self::node::{Effect, Node, Taint, pod_cidrs};
 pub use self::pod::{
     Affinity, Container, ContainerPort, Exit, NAME_FIELD, NodeAffinity, NodeSelectorTerm, Pod,
     PreferredSchedulingTerm, SharedSpec, Toleration,
 };
+pub use self::service_cidr::ServiceCidr;
 pub use self::sets::{
     ControllerRevision, DaemonSet, DaemonSetStatus, StatefulSet, StatefulSetStatus,
 };
@@ -105,7 +107,7 @@ pub enum Index {
     Node,
     /// Endpoint slices by the Service they belong to.
     Service,
-    /// Services by their own address.
+    /// Services by each of their cluster IPs.
     Address,
     /// Pods and volumes by `namespace/name` of their claims.
     Claim,
@@ -210,6 +212,7 @@ typed! {
     IngressClass => INGRESS_CLASS,
     NetworkPolicy => NETWORK_POLICY,
     IpAddress => IP_ADDRESS,
+    ServiceCidr => SERVICE_CIDR,
     Lease => LEASE,
     ReplicaSet => REPLICA_SET,
     Deployment => DEPLOYMENT,

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use super::workload::Condition;
 use super::{Meta, Toleration, View, or_default, time};
 use api::resources::ResourceList;
+use api::{IpRange, IpRanges};
 
 /// A node.
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -33,9 +34,17 @@ pub struct NodeSpec {
     /// The address range of the node's pods.
     #[serde(rename = "podCIDR", default, deserialize_with = "or_default")]
     pub pod_cidr: String,
+    #[serde(rename = "podCIDRs", default, deserialize_with = "or_default")]
+    pod_cidrs: Vec<String>,
     /// The cloud provider's name for its machine.
     #[serde(rename = "providerID", default, deserialize_with = "or_default")]
     pub provider_id: String,
+}
+
+/// The pod ranges that a Node declares, the primary one first.
+pub fn pod_cidrs(node: &Node) -> Option<IpRanges> {
+    let declared = std::iter::once(&node.spec.pod_cidr).chain(&node.spec.pod_cidrs);
+    IpRanges::first_of_each(declared.filter_map(|range| IpRange::lenient(range)))
 }
 
 /// The status that a node's kubelet reports.

@@ -277,6 +277,10 @@ impl Surroundings<'_> {
         }
         if kind == "Service" && has_cluster_ip(past) && has_cluster_ip(live) {
             kept.extend(["/spec/clusterIP", "/spec/clusterIPs"]);
+            // The Service was created anew in the other family, which goes with its address.
+            if !past.same_at(live, "/spec/ipFamilies/0") {
+                kept.extend(["/spec/ipFamilies", "/spec/ipFamilyPolicy"]);
+            }
         }
         if kind == "Pod" {
             kept.extend(["/spec/nodeName", "/spec/ephemeralContainers", "/spec/schedulingGates"]);

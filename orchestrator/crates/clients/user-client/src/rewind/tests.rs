@@ -69,6 +69,7 @@ fn each_kind_has_its_step() {
     let shrinks = || json!({"whenScaled": "Delete"});
     let deleting = || json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
     let service = |ip: &str| json!({"spec": {"clusterIP": ip}});
+    let of_family = |ip, family| json!({"spec": {"clusterIP": ip, "ipFamilies": [family]}});
     let noise = json!({"status": {"a": 1}, "metadata": {"finalizers": ["f"], "generation": 2,
         "annotations": {"deployment.kubernetes.io/revision": "2"}}});
     for (kind, past, live, expected) in [
@@ -80,6 +81,7 @@ fn each_kind_has_its_step() {
         ("apps/Deployment", some(), noise, ""),
         ("apps/ReplicaSet", owned_by("Deployment", "d", true), none(), ""),
         ("Service", service("10.0.0.1"), service("10.0.0.2"), ""),
+        ("Service", of_family("10.0.0.1", "IPv4"), of_family("fd00::1", "IPv6"), ""),
         ("Service", service("None"), service("10.0.0.2"), "Update x"),
         ("Pod", pod("Always"), none(), "Create x"),
         ("Pod", pod("Never"), none(), "Leave x"),

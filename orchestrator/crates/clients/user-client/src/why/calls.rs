@@ -14,10 +14,15 @@ pub(super) async fn resolve(
     evidence: Evidence,
 ) -> Call {
     let mut destination = Destination::Unknown;
-    if address.ip().is_some() && !address.is_loopback() {
+    if let Some(ip) = address.ip()
+        && !address.is_loopback()
+    {
         let services = reader.list_widest("services", home).await;
-        let host = Some(address.host.as_str());
-        let found = services.iter().find(|it| it.text("/spec/clusterIP") == host).cloned();
+        let ip = ip.to_string();
+        let has_ip = |service: &&Object| {
+            ["/spec/clusterIP", "/spec/clusterIPs/1"].iter().any(|at| service.text(at) == Some(&ip))
+        };
+        let found = services.iter().find(has_ip).cloned();
         if let Some(service) = found {
             destination = to_service(reader, service, None).await;
         }

@@ -68,6 +68,7 @@ impl Target {
         let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let is_web = scheme.is_empty() || default.is_some();
         let looks_like_site = is_web && host.contains('.') && uri.port_u16().is_none();
+        let host = object_model::ip::bare_host(&host).to_owned();
         Some(Self { url, query, address: Address { host, port }, looks_like_site })
     }
 }

@@ -222,7 +222,7 @@ fn report(service: &Service, reason: &str, what: &str, error: &Error, api: &Api)
 /// Records an event when automatic hints begin, or with the reason why there are none.
 fn report_hints(input: &Input, api: &Api) {
     let service = &*input.service;
-    let family = if service.spec.ip_families == ["IPv6"] { "IPv6" } else { "IPv4" };
+    let family = service.spec.ip_families.first().map_or("IPv4", String::as_str);
     let ready =
         input.endpoints(family).into_iter().filter(|(endpoint, _)| endpoint.conditions.ready);
     let zones = Vec::from_iter(ready.map(|(endpoint, _)| endpoint.zone));

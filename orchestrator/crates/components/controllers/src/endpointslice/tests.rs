@@ -139,6 +139,23 @@ impl World {
 }
 
 #[test]
+fn a_service_has_slices_of_each_of_its_families() {
+    let mut world = World::new(1);
+    let addresses = json!([{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]);
+    world.put(pod(1, 80, json!({"status": {"podIPs": addresses}})));
+
+    let dual = service(json!({"spec": {"ipFamilies": ["IPv4", "IPv6"]}}));
+    world.controller.tracker.services.put(dual);
+    assert_eq!(world.settle(), ["create"]);
+    let ipv6 = world.stored.values().find(|slice| slice["addressType"] == "IPv6").expect("a slice");
+    assert_eq!(ipv6.items("/endpoints").len(), 1);
+    assert_eq!(ipv6.text("/endpoints/0/addresses/0"), Some("fd00::1"));
+
+    world.controller.tracker.services.put(service(json!({})));
+    assert_eq!(world.settle(), ["delete"]);
+}
+
+#[test]
 fn endpoints_say_what_pods_are() {
     let mut world = World::new(1);
     world.put(pod(1, 80, deleted()));
