@@ -71,7 +71,9 @@ impl Args {
                 if Instant::now() >= deadline {
                     print(
                         "It shares no Services until the hub knows its pod range. \
-                         `orchestrator federation agent` reports that only with --cluster-cidr.",
+                         `orchestrator federation agent` reports that only with --cluster-cidr. \
+                         A cluster with --pod-network wireguard, or whose primary family is IPv6, \
+                         never does.",
                     );
                     break;
                 }

@@ -38,7 +38,7 @@ pub(super) fn examine(pod: &Object, facts: &Facts, explanation: &mut Explanation
         explanation.extend(isolated(pod, facts, port, number));
 
         let subject = format!("host port {} of {}", port["hostPort"], workload_or_pod(pod));
-        let host_ip = text(&port["hostIP"]).parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified());
+        let host_ip = text(&port["hostIP"]).parse().ok();
         let family = host_ip.map_or_else(|| pod_family(pod), IpAddr::family);
         let listening = match &facts.sockets {
             Some(sockets) if protocol != "SCTP" => Listening { pod, sockets, family },
