@@ -19,7 +19,7 @@ use super::Shared;
 use api::kinds::{CONFIG_MAP, NODE};
 use api::lifecycle::Subresource;
 use api::object::escape;
-use api::{IpRange, IpRanges, Ips, Key, Object, Status, WIREGUARD_KEY};
+use api::{IpRange, IpRanges, Key, Object, Status, WIREGUARD_KEY};
 use controller_runtime::backend::Scope;
 use controller_runtime::condition::{Condition, set_condition};
 use controller_runtime::exposure::{addresses_of, is_ready};
@@ -154,7 +154,6 @@ async fn annotate(shared: &Shared, name: &str, value: &str) -> Result<(), Status
         return Ok(());
     }
 
-    let api = shared.cluster.context.separate().api("kubelet");
     let write = |node: &mut Object| {
         if value.is_empty() {
             node.remove(&format!("/metadata/annotations/{}", escape(name)));
@@ -163,7 +162,8 @@ async fn annotate(shared: &Shared, name: &str, value: &str) -> Result<(), Status
         }
         Ok(())
     };
-    api.modify(&NODE, &key, Subresource::Main, write).await.map(drop)
+    let actor = &shared.cluster.actor;
+    shared.backend().modify(actor, &NODE, &key, Subresource::Main, write).await.map(drop)
 }
 
 /// Connects this node to those of the federation's other clusters, if its primary family is IPv4.

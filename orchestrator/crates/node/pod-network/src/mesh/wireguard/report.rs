@@ -47,7 +47,7 @@ pub(in crate::mesh) fn report(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::PublicKey;
+    use crate::mesh::wireguard::PublicKey;
 
     #[test]
     fn a_peer_without_a_handshake_is_named_with_the_port() {
