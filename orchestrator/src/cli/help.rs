@@ -43,8 +43,8 @@ const SECTIONS: [(&str, &str); 21] = [
     ),
     (
         "Network and DNS",
-        "cluster-cidr service-cidr pod-network vxlan-port mtu no-firewall-rules no-network cni-* publish-address \
-         cluster-domain resolv-conf dns-*",
+        "cluster-cidr service-cidr pod-network vxlan-port wireguard-port mtu no-firewall-rules \
+         no-network cni-* publish-address cluster-domain resolv-conf dns-*",
     ),
     (
         "Ingress and load balancers",

@@ -78,7 +78,11 @@ const FLAGS: &Table = &[
         "it cannot be left out, but each component also runs alone, as `orchestrator apiserver` does",
     ),
     ("disable-network-policy", "NetworkPolicies are always enforced"),
-    ("flannel-* no-flannel", "see --pod-network vxlan|direct, or --no-network for a CNI plugin"),
+    ("flannel-ipv6-masq", "leave it out: the IPv6 addresses of pods are always masqueraded"),
+    (
+        "flannel-* no-flannel",
+        "see --pod-network vxlan|direct|wireguard, or --no-network for a CNI plugin",
+    ),
     (
         "egress-selector-mode",
         "leave it out: masters reach pods directly, or else through their node",

@@ -53,8 +53,13 @@ pub mod every {
 pub mod exposure {
     pub use ::controller_runtime::exposure::{
         ADDRESSES_MAX, FINALIZER, INGRESS_SERVICE, IngressServer, PROVIDER, ReservedPorts,
-        address_of, batch_period, is_included, is_managed, is_ready, provider_of,
+        batch_period, is_included, is_managed, is_ready, provider_of,
     };
+
+    /// The node's InternalIP of the family IPv4.
+    pub fn address_of(node: &super::view::Node) -> Option<std::net::Ipv4Addr> {
+        crate::released::ipv4::find_address(::controller_runtime::exposure::addresses_of(node)?)
+    }
 }
 
 pub mod key_index {

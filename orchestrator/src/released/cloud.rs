@@ -15,7 +15,8 @@ pub async fn run(
     provider: Arc<dyn Provider>,
     cluster_cidr: Cidr,
 ) -> Result<(), Error> {
-    ::cloud::run(context.for_master(), ::cloud::Config { provider, cluster_cidr }).await
+    let config = ::cloud::Config { provider, cluster_cidr: cluster_cidr.into() };
+    ::cloud::run(context.for_master(), config).await
 }
 
 /// See [`::cloud::withdraw`].

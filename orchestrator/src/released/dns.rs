@@ -4,9 +4,10 @@ use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::path::PathBuf;
 
+use super::ipv4;
 use crate::client::Context;
 use ::api::Cidr;
-pub use ::dns::{Custom, Error};
+pub use ::dns::Custom;
 use tokio_util::sync::CancellationToken;
 
 #[derive(Debug, Clone)]
@@ -25,14 +26,31 @@ pub struct Options {
     pub custom: Custom,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0:?} cannot be a cluster's domain")]
+    Domain(String),
+    #[error("cannot listen for DNS queries at {0}")]
+    Listen(Ipv4Addr, #[source] std::io::Error),
+}
+
+impl Error {
+    fn of(error: ::dns::Error) -> Self {
+        match error {
+            ::dns::Error::Domain(domain) => Self::Domain(domain),
+            ::dns::Error::Listen(address, cause) => Self::Listen(ipv4::address(address), cause),
+        }
+    }
+}
+
 impl Config {
     fn with(self, options: Options) -> ::dns::Config {
         ::dns::Config {
             domain: self.domain,
-            cluster_cidr: self.cluster_cidr,
-            service_cidr: self.service_cidr,
-            service: self.service,
-            listen: self.listen,
+            cluster_cidr: self.cluster_cidr.into(),
+            service_cidr: self.service_cidr.into(),
+            service: self.service.into(),
+            listen: self.listen.into(),
             resolv_conf: options.resolv_conf,
             custom: options.custom,
         }
@@ -64,7 +82,8 @@ pub async fn publish(
     config: Config,
     server: Option<SocketAddrV4>,
 ) -> Result<(), Infallible> {
-    ::dns::publish(context.for_node(), config.with(Options::default()), server).await
+    ::dns::publish(context.for_node(), config.with(Options::default()), server.map(Into::into))
+        .await
 }
 
 pub struct Server {
@@ -74,12 +93,14 @@ pub struct Server {
 
 impl Server {
     pub fn bind(config: Config) -> Result<Self, Error> {
-        let listener = ::dns::Listener::bind(&config.clone().with(Options::default()))?;
+        let listener =
+            ::dns::Listener::bind(&config.clone().with(Options::default())).map_err(Error::of)?;
         Ok(Self { config, listener })
     }
 
     pub fn address(&self) -> SocketAddrV4 {
-        self.listener.address()
+        let address = self.listener.address();
+        SocketAddrV4::new(ipv4::address(address.ip()), address.port())
     }
 
     #[tasks::boxed]

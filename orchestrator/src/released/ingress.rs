@@ -24,7 +24,7 @@ impl Config {
     fn with(self, options: Options) -> ::ingress::Config {
         ::ingress::Config {
             listen: self.listen,
-            advertise: self.advertise,
+            advertise: self.advertise.into(),
             http_port: self.http_port,
             https_port: self.https_port,
             node_name: options.node_name,

@@ -15,6 +15,7 @@ pub mod controllers;
 pub mod dns;
 pub mod etcd;
 pub mod ingress;
+mod ipv4;
 pub mod kubeconfig;
 pub mod kubelet;
 pub mod pki;

@@ -3,7 +3,7 @@
 use std::net::SocketAddrV4;
 
 use ::api::Cidr;
-pub use ::proxy::{Error, KernelError, SHARED_TABLE, install_service_route, preflight, teardown};
+pub use ::proxy::{Error, KernelError, SHARED_TABLE, preflight, teardown};
 use tokio_util::sync::CancellationToken;
 
 use super::client::Context;
@@ -46,16 +46,22 @@ pub async fn run_with(
 ) -> Result<(), Error> {
     let config = ::proxy::Config {
         node_name: config.node_name,
-        cluster_cidr: config.cluster_cidr,
-        service_cidr: config.service_cidr,
+        cluster_cidr: config.cluster_cidr.into(),
+        service_cidr: config.service_cidr.into(),
         table: config.table,
         metric: config.metric,
-        dns_server: options.name_server,
+        dns_server: options.name_server.map(Into::into),
         is_master: options.is_master,
         cluster_ports: ::proxy::ClusterPorts::default(),
     };
     ::proxy::prepare(&config).await?;
     ::proxy::run(context.for_node(), config, stop).await
+}
+
+/// Routes the Service range, so that the host reaches Services without a default route.
+#[tasks::boxed]
+pub async fn install_service_route(service: Cidr, metric: u32) -> std::io::Result<()> {
+    ::proxy::install_service_route(service.into(), metric).await
 }
 
 #[deprecated(note = "renamed to `install_service_route`")]

@@ -2,7 +2,10 @@
 
 pub mod args;
 pub mod config;
+pub mod footprint;
 mod later_flags;
+pub mod ranges;
+pub mod record;
 pub mod standalone;
 
 pub use host::runtime;
@@ -52,11 +55,6 @@ pub mod down {
     pub fn run_with(args: &args::Down, options: &DownOptions) -> anyhow::Result<()> {
         up::down::run(&options.with(args))
     }
-}
-
-/// The names that a node has on its machine.
-pub mod footprint {
-    pub use host::footprint::{Footprint, bridge_behind};
 }
 
 /// `up --join`.
@@ -113,19 +111,6 @@ pub mod options {
         FlowControlFlags as FlowControlOptions, HistoryFlags as HistoryOptions,
         HubFlags as HubOptions, ManifestFlags as ManifestOptions,
     };
-}
-
-/// The address ranges of a cluster.
-pub mod ranges {
-    pub use host::ranges::{Ranges, RequestedRanges};
-
-    #[deprecated(note = "renamed to `RequestedRanges`")]
-    pub type Wanted = RequestedRanges;
-}
-
-/// What `up` records for `env` and `down`.
-pub mod record {
-    pub use host::record::{KubeconfigEntry, NodeTrace, Record, StoreAccess};
 }
 
 /// The check for root.

@@ -61,7 +61,7 @@ pub async fn run_with(
 ) -> Result<(), KubeletError> {
     let merged = ::kubelet::Config {
         node_name: config.node_name,
-        node_ip: config.node_ip,
+        node_ip: config.node_ip.into(),
         data_dir: config.data_dir,
         log_dir: config.log_dir,
         cgroup_root: config.cgroup_root,
@@ -69,7 +69,7 @@ pub async fn run_with(
         images: config.images,
         network: config.network.with(options.network),
         dns: config.dns,
-        api_service: config.api_service,
+        api_service: (config.api_service.0.into(), config.api_service.1),
         tls: config.tls,
         token_keys: config.token_keys,
         pod_manifest_path: options.pod_manifest_path,

@@ -1,18 +1,24 @@
 //! The pod network with its settings in two structs, as it was released.
 
+mod mesh;
+mod routes;
+
 use std::convert::Infallible;
+use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use ::api::{Cidr, Object};
+use ::api::{Cidr, Ips, Object};
 use tokio::sync::watch;
 
+use crate::released::ipv4;
+
+pub use self::mesh::{MeshOptions, Peer, Peers, Prober, admit_masters};
+pub use self::routes::{Route, claim, list_routes, remove_route_via, remove_routes, route_via};
 pub use ::pod_network::{
-    ClusterNetwork, ClusterSet, CniOptions, Finding, MeshOptions, NetworkError, Peer, Peers, Pool,
-    Prober, Report, Route, SHARED_BRIDGE, VXLAN_SUFFIX, Vxlan, admit_masters, alias, claim,
-    in_namespace, list_routes, masquerade, plugin_address, preflight, release, remove,
-    remove_route_via, remove_routes, route_via,
+    ClusterNetwork, ClusterSet, CniOptions, Finding, NetworkError, Report, SHARED_BRIDGE,
+    VXLAN_SUFFIX, Vxlan, alias, in_namespace, masquerade, preflight, release, remove,
 };
 
 #[deprecated(note = "renamed to `Route`")]
@@ -53,15 +59,15 @@ pub struct Options {
 impl NetworkConfig {
     pub(super) fn with(self, options: Options) -> pod_network::NetworkConfig {
         pod_network::NetworkConfig {
-            cluster_cidr: self.cluster_cidr,
-            pod_cidr: self.pod_cidr,
+            cluster_cidr: self.cluster_cidr.into(),
+            pod_cidr: self.pod_cidr.into(),
             bridge: self.bridge,
             owner: self.owner,
             metric: self.metric,
             mtu: options.mtu,
             no_firewall_rules: options.no_firewall_rules,
             resolv_conf: options.resolv_conf,
-            mesh: options.mesh,
+            mesh: options.mesh.as_ref().map(MeshOptions::current),
             cni: options.cni,
         }
     }
@@ -99,25 +105,25 @@ impl Network {
     }
 
     pub fn gateway(&self) -> Ipv4Addr {
-        self.0.gateway()
+        ipv4::address(self.0.gateway())
     }
 
     pub fn address(&self, uid: &str) -> Result<Ipv4Addr, NetworkError> {
-        self.0.address(uid)
+        self.0.address(uid).and_then(pod_address)
     }
 
     pub fn known_address(&self, uid: &str) -> Option<Ipv4Addr> {
-        self.0.known_address(uid)
+        self.0.known_address(uid).and_then(ipv4::find_address)
     }
 
     #[tasks::boxed]
     pub async fn attach(&self, uid: &str, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
-        self.0.attach(uid, netns).await
+        self.0.attach(uid, netns).await.and_then(pod_address)
     }
 
     #[tasks::boxed]
     pub async fn connect(&self, pod: &Object, netns: OwnedFd) -> Result<Ipv4Addr, NetworkError> {
-        self.0.connect(pod, netns).await
+        self.0.connect(pod, netns).await.and_then(pod_address)
     }
 
     #[tasks::boxed]
@@ -141,11 +147,11 @@ impl Network {
 
     #[tasks::boxed]
     pub async fn connect_peers(&self, options: &MeshOptions, peers: &Peers) -> Infallible {
-        self.0.connect_peers(options, peers).await
+        self.0.connect_peers(&options.current(), &peers.0).await
     }
 
     pub fn cluster_set_options(&self, address: Ipv4Addr, set: &ClusterSet) -> MeshOptions {
-        self.0.cluster_set_options(address, set)
+        MeshOptions::of(self.0.cluster_set_options(address, set))
     }
 
     #[tasks::boxed]
@@ -155,6 +161,40 @@ impl Network {
         set: &ClusterSet,
         probed: &Peers,
     ) -> Infallible {
-        self.0.connect_clusters(options, set, probed).await
+        self.0.connect_clusters(&options.current(), set, &probed.0).await
+    }
+}
+
+/// A CNI plugin chooses the addresses itself.
+fn pod_address(addresses: Ips) -> Result<Ipv4Addr, NetworkError> {
+    ipv4::find_address(addresses).ok_or_else(|| NetworkError::Kernel {
+        context: addresses.to_string(),
+        source: io::Error::other("the pod has no IPv4 address"),
+    })
+}
+
+pub fn plugin_address(record: &Path, uid: &str) -> Option<Ipv4Addr> {
+    ipv4::find_address(pod_network::plugin_address(record, uid)?)
+}
+
+/// See [`pod_network::Pool`].
+#[derive(Debug)]
+pub struct Pool(pod_network::Pool);
+
+impl Pool {
+    pub fn open(range: Cidr, record: &Path) -> io::Result<Self> {
+        pod_network::Pool::open(range.into(), record).map(Self)
+    }
+
+    pub fn gateway(&self) -> Ipv4Addr {
+        ipv4::address(self.0.gateway())
+    }
+
+    pub fn assign(&self, uid: &str) -> io::Result<Option<Ipv4Addr>> {
+        Ok(self.0.assign(uid)?.and_then(ipv4::find_address))
+    }
+
+    pub fn release(&self, uid: &str) -> io::Result<()> {
+        self.0.release(uid)
     }
 }

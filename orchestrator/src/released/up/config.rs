@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::args;
 use super::options::UpOptions;
+use super::ranges::RequestedRanges;
 pub use flags::config::{StoreConfig, StoreListen, check_endpoints, image_sources};
 pub use host::absolute;
 pub use host::node_name::choose as node_name;
-use host::ranges::RequestedRanges;
 use images::Sources;
 
 /// Everything `up` needs to know.
@@ -42,7 +42,7 @@ pub struct NodeConfig {
 impl Config {
     /// Validates the flags and builds the configuration.
     pub fn new(args: args::Up, host_name: &str) -> anyhow::Result<Self> {
-        let flags::config::Config { flags, data_dir, store, images, node_name, api, ranges } =
+        let flags::config::Config { flags, data_dir, store, images, node_name, api, .. } =
             flags::config::Config::new(UpOptions::default().with(args), host_name)?;
         let node = NodeConfig { kubelet_port: flags.node.kubelet_port, images };
         Ok(Self {
@@ -53,7 +53,7 @@ impl Config {
             node_name,
             api,
             exposure: flags.exposure,
-            ranges,
+            ranges: RequestedRanges::parse(&flags.cidrs)?,
             compact_every: Duration::from_secs(flags.api.compaction_interval),
             access: *flags.api.access,
             log_level: flags.log.log_level,

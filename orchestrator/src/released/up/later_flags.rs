@@ -1,6 +1,6 @@
 //! The flags that were released after those of `args`, and how both become those of [`flags`].
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -135,7 +135,7 @@ impl KubeletOptions {
         let Self { node_ip, network, pods, resources, logs } = self;
         flags::NodeFlags {
             node_name,
-            node_ip,
+            node_ip: node_ip.map(|address| IpAddr::V4(address).into()),
             kubelet_port,
             registries,
             network,

@@ -123,7 +123,7 @@ pub fn dns_with_metrics(
     let args::Dns { component, dns_address, cidrs } = args.clone();
     standalone::dns(&flags::Dns {
         component,
-        dns_address,
+        dns_address: dns_address.map(Into::into),
         cidrs,
         resolver: resolver.clone(),
         dns: options.clone(),

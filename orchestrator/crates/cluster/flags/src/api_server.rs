@@ -4,7 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use crate::{Access, SecurityFlags, duration};
-use host::addresses::own_addresses;
+use api::ip::PerFamily;
+use api::{HasFamily as _, IpFamily};
+use host::addresses::{is_specific, needs_scope, own_addresses};
 
 /// The default of `--api-port`.
 pub const DEFAULT_API_PORT: u16 = 6443;
@@ -15,7 +17,7 @@ const RETENTION_DEFAULT: Duration = Duration::from_secs(3600);
 /// Flags of the API server.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ApiFlags {
-    /// Address the API server listens on
+    /// Address the API server listens on; in a cluster with IPv6, 0.0.0.0 stands for both families
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub api_address: IpAddr,
     /// Port of the API server; with 0, `up` takes a free one
@@ -43,6 +45,20 @@ pub struct ApiFlags {
 }
 
 impl ApiFlags {
+    /// Refuses an address to which the Service `kubernetes` of a cluster with IPv6 could not lead.
+    pub fn check_families(&self, families: PerFamily<IpFamily>) -> anyhow::Result<()> {
+        let address = self.api_address;
+        let primary = families.primary();
+        if families.get(IpFamily::V6).is_some() && is_specific(address) {
+            anyhow::ensure!(
+                address.family() == primary,
+                "--api-address {address}: pods and nodes reach the API by {primary}, the family of \
+                 the first range of --service-cidr; give such an address, or leave the flag out"
+            );
+        }
+        Ok(())
+    }
+
     /// Where the server listens.
     pub fn address(&self) -> SocketAddr {
         SocketAddr::new(self.api_address, self.api_port)
@@ -111,7 +127,7 @@ pub struct VipFlags {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Requested(Option<Ipv4Addr>);
+struct Requested(Option<IpAddr>);
 
 impl VipFlags {
     /// The flag's value, if it is given.
@@ -121,7 +137,7 @@ impl VipFlags {
     }
 
     /// The address that the flag asks for, or else the `known` one.
-    pub fn requested(&self, known: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
+    pub fn requested(&self, known: Option<IpAddr>) -> Option<IpAddr> {
         self.api_vip.map_or(known, |Requested(address)| address)
     }
 
@@ -129,7 +145,7 @@ impl VipFlags {
     pub fn check(&self) -> anyhow::Result<()> {
         let Some(vip) = self.requested(None) else { return Ok(()) };
         anyhow::ensure!(
-            !own_addresses().any(|(_, address, _)| address == vip),
+            !own_addresses().any(|own| own.ip == vip),
             "--api-vip {vip} is an address of this machine; choose one that no machine has"
         );
         Ok(())
@@ -137,11 +153,11 @@ impl VipFlags {
 }
 
 fn parse_vip(text: &str) -> Result<Requested, &'static str> {
-    let is_unicast = |ip: &Ipv4Addr| {
-        !(ip.is_unspecified() || ip.is_loopback() || ip.is_multicast() || ip.is_broadcast())
+    let is_unicast = |ip: &IpAddr| {
+        is_specific(*ip) && !ip.is_multicast() && *ip != Ipv4Addr::BROADCAST && !needs_scope(*ip)
     };
-    match text.parse().ok().filter(is_unicast) {
-        None if text != "none" => Err("give a free IPv4 address of the masters' network, or none"),
+    match text.parse::<IpAddr>().ok().map(|ip| ip.to_canonical()).filter(is_unicast) {
+        None if text != "none" => Err("give a free IP address of the masters' network, or none"),
         address => Ok(Requested(address)),
     }
 }

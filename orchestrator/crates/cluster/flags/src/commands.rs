@@ -1,7 +1,7 @@
 //! The flags of each sub-command, composed from the groups. Each flag says what it is for, so that
 //! `--help` teaches.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -229,7 +229,7 @@ pub struct Dns {
     pub component: Component,
     /// Address to listen on, which pods must reach [default: the node's on the bridge of its pods]
     #[arg(long, value_name = "IP")]
-    pub dns_address: Option<Ipv4Addr>,
+    pub dns_address: Option<IpAddr>,
     #[command(flatten)]
     pub cidrs: Cidrs,
     #[command(flatten)]

@@ -6,10 +6,13 @@ use std::path::PathBuf;
 use anyhow::{Context as _, bail, ensure};
 
 use crate::{Store, StoreFlags, Up};
-use host::ranges::RequestedRanges;
+use api::IpFamily;
+use api::ip::PerFamily;
+use host::ranges::{Ranges, RequestedRanges};
 use host::{absolute, node_name};
 use images::Sources;
 use images::registry::Registries;
+use join::Membership;
 
 /// The flags of `up`, all valid, and what follows from them.
 #[derive(Debug, Clone)]
@@ -70,6 +73,28 @@ impl Config {
         flags.dns.custom(flags.node.network.resolver.cluster_domain())?;
         flags.snapshots.check(&config.data_dir, !config.has_embedded_store())?;
         Ok(config)
+    }
+
+    /// The ranges that a master asks for. If another master has turned dual stack on, flags that
+    /// still name one family must not keep this one from starting.
+    pub fn requested_ranges(&self, membership: Option<&Membership>) -> RequestedRanges {
+        match membership.map(|membership| &membership.settings) {
+            Some(settings) if settings.flags.has_master_besides(&self.node_name) => {
+                self.ranges.with_secondary_of(Ranges::of(settings))
+            }
+            _ => self.ranges,
+        }
+    }
+
+    /// Refuses flags, and a machine, that do not fit a cluster with these IP families.
+    pub fn check_families(&self, families: PerFamily<IpFamily>) -> anyhow::Result<()> {
+        ensure!(
+            families.get(IpFamily::V6).is_none() || host::ipv6::is_enabled(),
+            "the cluster has IPv6 ranges, but IPv6 is off on this machine; set the sysctl \
+             net.ipv6.conf.all.disable_ipv6 to 0, and boot without ipv6.disable=1"
+        );
+        self.flags.node.check_families(families)?;
+        self.flags.api.check_families(families)
     }
 
     /// Whether this machine runs pods.
@@ -166,7 +191,16 @@ mod tests {
     fn mistakes_are_named() {
         for (flags, says) in [
             ("--cluster-cidr 10.96.0.0/16 --service-cidr 10.96.0.0/12", "overlap"),
-            ("--cluster-cidr banana", "--cluster-cidr: \"banana\" is not an IPv4 range"),
+            ("--cluster-cidr banana", "--cluster-cidr: \"banana\" is not a range"),
+            ("--cluster-cidr fd00::/56 --service-cidr 10.96.0.0/12", "the same IP families"),
+            ("--cluster-cidr 10.1.0.0/16,10.2.0.0/16", "at most one IPv4"),
+            ("--cluster-cidr 10.1.0.0/16,fd00::/64", "room for fewer nodes"),
+            ("--cluster-cidr fd00::/80", "may be /64 at most"),
+            ("--cluster-cidr fe80::/56", "reserved"),
+            ("--service-cidr fd00::/56", "too large"),
+            ("--api-vip fe80::1", "a free IP address"),
+            ("--pod-network wireguard --vxlan-port 1", "--vxlan-port has no use"),
+            ("--pod-network vxlan --wireguard-port 1", "--wireguard-port has no use"),
             ("--service-cidr 10.0.0.0/30", "--service-cidr: 10.0.0.0/30 is too small"),
             ("--cluster-cidr 10.244.0.0/25", "may be /24 at most"),
             ("--node-name Web_1", "--node-name \"Web_1\""),

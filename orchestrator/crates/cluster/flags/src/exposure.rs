@@ -19,7 +19,8 @@ pub struct Exposure {
 /// Where Ingresses are served.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct IngressPorts {
-    /// Address the ingress controller listens on, once there is an Ingress
+    /// Address the ingress controller listens on, once there is an Ingress; in a cluster with IPv6,
+    /// 0.0.0.0 stands for both families
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub ingress_address: IpAddr,
     /// Port at which Ingresses are served by HTTP
@@ -44,7 +45,7 @@ pub struct IngressClients {
     /// Ranges of the proxies in front of the ingress controller, whose X-Forwarded-For, -Proto and
     /// -Port headers are trusted
     #[arg(long, value_name = "CIDR,...", value_delimiter = ',')]
-    pub ingress_trusted_proxies: Vec<api::Cidr>,
+    pub ingress_trusted_proxies: Vec<api::IpRange>,
     /// Connections from the trusted proxies begin with a header of the PROXY protocol
     #[arg(long, requires = "ingress_trusted_proxies")]
     pub ingress_proxy_protocol: bool,

@@ -7,20 +7,27 @@ use pod_network::CniOptions;
 
 /// Linux's own default, which flannel and k3s use.
 pub const DEFAULT_VXLAN_PORT: u16 = 8472;
+const DEFAULT_WIREGUARD_PORT: u16 = 51820;
 
-/// Flags of the network between nodes. The first three are settings of the cluster.
+/// Flags of the network between nodes. The first four are settings of the cluster.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[non_exhaustive]
 pub struct TransportFlags {
     /// How packets of pods travel between nodes: vxlan wraps them in UDP and works on any network;
-    /// direct routes them as they are, and needs all nodes on one link [default: vxlan]
-    #[arg(long, value_name = "vxlan|direct", hide_possible_values = true)]
+    /// direct routes them as they are, and needs all nodes on one link; wireguard encrypts them,
+    /// and also reaches nodes behind NAT [default: vxlan]
+    #[arg(long, value_name = "vxlan|direct|wireguard", hide_possible_values = true)]
     pod_network: Option<Mode>,
     /// UDP port that must be open between the nodes for vxlan [default: 8472]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     vxlan_port: Option<u16>,
+    /// UDP port for WireGuard; open it on the masters, and on other nodes with a public address
+    /// [default: 51820]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(conflicts_with = "vxlan_port")]
+    wireguard_port: Option<u16>,
     /// Leave the pod network to a CNI plugin; a node is NotReady until one is installed
-    #[arg(long, conflicts_with_all = ["pod_network", "vxlan_port"])]
+    #[arg(long, conflicts_with_all = ["pod_network", "vxlan_port", "wireguard_port"])]
     no_network: bool,
     /// With --no-network: folder of this machine's CNI configuration, of which the first file
     /// counts [default: /etc/cni/net.d]
@@ -36,23 +43,44 @@ pub struct TransportFlags {
 enum Mode {
     Vxlan,
     Direct,
+    Wireguard,
+}
+
+impl Mode {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Vxlan => "vxlan",
+            Self::Direct => "direct",
+            Self::Wireguard => "wireguard",
+        }
+    }
 }
 
 #[doc(hidden)]
 impl TransportFlags {
     /// Validates the flags.
     pub fn check(&self) -> anyhow::Result<()> {
-        anyhow::ensure!(
-            self.pod_network != Some(Mode::Direct) || self.vxlan_port.is_none(),
-            "--vxlan-port has no use with --pod-network direct; leave one out"
-        );
+        let Some(chosen) = self.pod_network else { return Ok(()) };
+        for (mode, port) in [(Mode::Vxlan, self.vxlan_port), (Mode::Wireguard, self.wireguard_port)]
+        {
+            anyhow::ensure!(
+                mode == chosen || port.is_none(),
+                "--{}-port has no use with --pod-network {}; leave one out",
+                mode.name(),
+                chosen.name()
+            );
+        }
         Ok(())
     }
 
-    /// `--pod-network` and `--vxlan-port`, if they are given.
-    pub fn given(&self) -> (Option<&'static str>, Option<u16>) {
-        let name = |mode| if mode == Mode::Direct { "direct" } else { "vxlan" };
-        (self.pod_network.map(name), self.vxlan_port)
+    /// `--pod-network`, `--vxlan-port` and `--wireguard-port`, if they are given.
+    pub fn given(&self) -> (Option<&'static str>, Option<u16>, Option<u16>) {
+        (self.pod_network.map(Mode::name), self.vxlan_port, self.wireguard_port)
+    }
+
+    /// Whether the flags ask for WireGuard.
+    pub fn is_wireguard(&self) -> bool {
+        self.pod_network == Some(Mode::Wireguard) || self.wireguard_port.is_some()
     }
 
     /// The transport that the flags ask for. What they leave open is as in `known`, the cluster's
@@ -64,9 +92,19 @@ impl TransportFlags {
             _ => (DEFAULT_VXLAN_PORT, rand::random_range(1..1 << 24)),
         };
         let vxlan = Transport::Vxlan { port: self.vxlan_port.unwrap_or(port), vni };
+        let wireguard_port = match known {
+            Some(Transport::Wireguard { port }) => self.wireguard_port.or(Some(port)),
+            _ => self.wireguard_port,
+        };
+        let wireguard =
+            Transport::Wireguard { port: wireguard_port.unwrap_or(DEFAULT_WIREGUARD_PORT) };
+
         match self.pod_network {
             _ if self.no_network => Transport::Cni,
             Some(Mode::Direct) => Transport::Direct,
+            Some(Mode::Wireguard) => wireguard,
+            // A forgotten `--vxlan-port` must not end the encryption.
+            None if wireguard_port.is_some() => wireguard,
             None if self.vxlan_port.is_none() => known.unwrap_or(vxlan),
             Some(Mode::Vxlan) | None => vxlan,
         }
@@ -109,6 +147,7 @@ mod tests {
     #[test]
     fn flags_change_only_what_they_name() {
         let vxlan = |port, vni| Transport::Vxlan { port, vni };
+        let wireguard = |port| Transport::Wireguard { port };
         let requested = |line: &str, known| {
             Line::parse_from(["up"].into_iter().chain(line.split_whitespace()))
                 .flags
@@ -119,6 +158,10 @@ mod tests {
             ("--pod-network vxlan", Some(vxlan(4789, 7)), vxlan(4789, 7)),
             ("--vxlan-port 1", Some(vxlan(4789, 7)), vxlan(1, 7)),
             ("--pod-network direct", Some(vxlan(4789, 7)), Transport::Direct),
+            ("--pod-network wireguard", Some(vxlan(4789, 7)), wireguard(51820)),
+            ("--pod-network wireguard", Some(wireguard(2)), wireguard(2)),
+            ("--wireguard-port 1", Some(wireguard(2)), wireguard(1)),
+            ("--vxlan-port 1", Some(wireguard(2)), wireguard(2)),
             ("--no-network", None, Transport::Cni),
         ] {
             assert_eq!(requested(line, known), expected, "{line}");

@@ -1,6 +1,6 @@
 //! Claims this cluster's address ranges, without overlapping the machine's other networks.
 //!
-//! A claimed range has a route of ours, which the next cluster sees. Nothing is changed unless both
+//! A claimed range has a route of ours, which the next cluster sees. Nothing is changed unless all
 //! ranges can be used. A wider route, such as a VPN's 10.0.0.0/8, is no obstacle: ours are more
 //! specific, and only the hosts within our ranges are out of reach.
 
@@ -15,7 +15,7 @@ use crate::footprint::{self, Footprint};
 use crate::ranges::{Ranges, RequestedRanges};
 use crate::record::{NodeTrace, Record};
 use join::{Membership, Transport};
-use object_model::Cidr;
+use object_model::IpRanges;
 use pod_network::Route;
 
 /// Another cluster's choice takes a few milliseconds.
@@ -45,8 +45,8 @@ async fn routes(footprint: &Footprint) -> anyhow::Result<Vec<Route>> {
     Ok(routes)
 }
 
-fn is_of_plugin(route: &Route, cluster: Cidr) -> bool {
-    let is_within = cluster.overlaps(route.range) && route.range.size() <= cluster.size();
+fn is_of_plugin(route: &Route, cluster: IpRanges) -> bool {
+    let is_within = cluster.iter().any(|range| range.covers(route.range));
     is_within && footprint::bridge_behind(route).is_none()
 }
 
@@ -68,7 +68,9 @@ pub async fn claim(
     // Remove the routes of ranges that this cluster no longer uses.
     let stale = Vec::from_iter(routes.iter().filter(|route| is_stale(route, ranges, footprint)));
     pod_network::remove_routes(|route| stale.contains(&route)).await?;
-    pod_network::claim(ranges.cluster, footprint.metric).await?;
+    for range in ranges.cluster.iter() {
+        pod_network::claim(range, footprint.metric).await?;
+    }
     let service = proxy::install_service_route(ranges.service, footprint.metric).await;
     service.context("cannot set the route of the Service range")?;
     Ok(ranges)
@@ -97,7 +99,7 @@ fn choose(
     };
     let ranges = requested.or(before)?;
     anyhow::ensure!(
-        ranges == before || !routes.iter().any(|route| footprint.is_on_bridge(route)),
+        ranges.keeps(before) || !routes.iter().any(|route| footprint.is_on_bridge(route)),
         "the pods use the ranges {} and {}; to change one, run `{}` first",
         before.cluster,
         before.service,
@@ -122,9 +124,9 @@ pub struct Overlap {
 
 fn find_overlaps(ranges: Ranges, routes: &[Route], footprint: &Footprint) -> Vec<Overlap> {
     let mut overlaps = Vec::new();
-    for (purpose, flag, range) in
-        [("pod", "--cluster-cidr", ranges.cluster), ("Service", "--service-cidr", ranges.service)]
-    {
+    let pods = ranges.cluster.iter().map(|range| ("pod", "--cluster-cidr", range));
+    let services = ranges.service.iter().map(|range| ("Service", "--service-cidr", range));
+    for (purpose, flag, range) in pods.chain(services) {
         let taken = routes.iter().filter(|route| is_taken(route, footprint));
         // Another cluster's routes to its peers lie within the range that it has claimed.
         let is_to_peer = |route: &Route| {
@@ -179,7 +181,7 @@ fn is_taken(route: &Route, footprint: &Footprint) -> bool {
 fn is_stale(route: &Route, ranges: Ranges, footprint: &Footprint) -> bool {
     let leads_to_peer = ranges.cluster.overlaps(route.range)
         && route.link.as_ref().is_some_and(|link| link != "lo");
-    let is_claim = [ranges.cluster, ranges.service].contains(&route.range);
+    let is_claim = ranges.all().any(|range| range == route.range);
     route.metric == footprint.metric && !is_claim && !leads_to_peer
 }
 

@@ -10,7 +10,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::ranges::Ranges;
 use crate::record::NodeTrace;
-use pod_network::{Route, SHARED_BRIDGE, VXLAN_SUFFIX, alias};
+use pod_network::{Route, SHARED_BRIDGE, VXLAN_SUFFIX, WIREGUARD_SUFFIX, alias};
 use proxy::SHARED_TABLE;
 
 /// Every metric of ours is above those of real routes to the same range, which therefore win.
@@ -59,10 +59,12 @@ impl Footprint {
     /// Whether this node made the route.
     pub fn owns(&self, route: &Route) -> bool {
         let before = self.shared.is_some_and(|ranges| {
-            let ours = [ranges.cluster, ranges.service].contains(&route.range);
+            let ours = ranges.all().any(|range| range == route.range);
             ours && matches!(route.link.as_deref(), None | Some("lo"))
         });
-        before || route.metric == self.metric || self.is_on_bridge(route)
+        // The kernel adds a route, with a metric of its own, for each IPv6 address of a link.
+        let is_on_tunnel = route.link.as_deref().and_then(bridge_of_tunnel) == Some(&self.bridge);
+        before || route.metric == self.metric || self.is_on_bridge(route) || is_on_tunnel
     }
 
     /// Whether the route leads to the bridge.
@@ -85,18 +87,22 @@ impl Footprint {
     }
 }
 
-/// Whether the link is the bridge or the vxlan device of a cluster, of this data directory or another.
+/// Whether the link is the bridge or a tunnel device of a cluster, of this data directory or another.
 pub(crate) fn is_bridge(link: &str) -> bool {
-    link.starts_with(BRIDGE_PREFIX)
-        || link.strip_suffix(VXLAN_SUFFIX).unwrap_or(link) == SHARED_BRIDGE
+    link.starts_with(BRIDGE_PREFIX) || bridge_of_tunnel(link).unwrap_or(link) == SHARED_BRIDGE
 }
 
 /// The bridge of the cluster that made a route, if one of ours did.
 pub fn bridge_behind(route: &Route) -> Option<String> {
     let is_bridge =
-        |link: &String| link.starts_with(BRIDGE_PREFIX) && !link.ends_with(VXLAN_SUFFIX);
+        |link: &String| link.starts_with(BRIDGE_PREFIX) && bridge_of_tunnel(link).is_none();
     let by_name = route.link.clone().filter(is_bridge);
     by_name.or_else(|| (route.metric >= METRIC_BASE).then(|| bridge(route.metric)))
+}
+
+/// The bridge that a vxlan or WireGuard device is named after.
+fn bridge_of_tunnel(link: &str) -> Option<&str> {
+    link.strip_suffix(VXLAN_SUFFIX).or_else(|| link.strip_suffix(WIREGUARD_SUFFIX))
 }
 
 fn bridge(metric: u32) -> String {
@@ -122,7 +128,7 @@ mod tests {
         let here = Path::new("/data/here");
         let there = Path::new("/data/there");
         let route = Route {
-            range: ranges.pods(),
+            range: ranges.pods().primary(),
             link: Some(SHARED_BRIDGE.to_owned()),
             alias: Some(there.display().to_string()),
             metric: 0,
@@ -136,5 +142,16 @@ mod tests {
         let own = Footprint::of(here, None);
         assert!(!own.is_taken(here, std::slice::from_ref(&route)) && !own.owns(&route));
         assert_ne!(own, Footprint::of(there, None));
+    }
+
+    #[test]
+    fn routes_of_the_tunnels_are_the_nodes_own() {
+        let own = Footprint::of(Path::new("/data"), None);
+        for suffix in [VXLAN_SUFFIX, WIREGUARD_SUFFIX] {
+            let range = "fd00::1/128".parse().expect("a range");
+            let route =
+                Route { range, link: Some(own.bridge.clone() + suffix), alias: None, metric: 256 };
+            assert!(own.owns(&route) && !Footprint::of(Path::new("/other"), None).owns(&route));
+        }
     }
 }

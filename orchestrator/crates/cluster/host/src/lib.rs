@@ -3,7 +3,7 @@
 //! | subject | modules |
 //! |---|---|
 //! | the data directory | `data_dir` locks it; `named` finds it by a name; `record` and `node_name` are files in it; `swap` replaces entries |
-//! | the network | `addresses`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes; `discovery` of masters that have moved; a `relay` between namespaces |
+//! | the network | `addresses`, and the state of `ipv6`; the cluster's `ranges`, their `claim` and its `footprint`; `watch` notices changes; `discovery` of masters that have moved; a `relay` between namespaces |
 //! | this process | `progress` on the terminal, `notify` for systemd, `report` for a local cluster, `signals`, the check for `root`, its `user` |
 
 pub mod data_dir;
@@ -12,6 +12,7 @@ pub mod record;
 pub mod node_name;
 pub mod swap;
 pub mod addresses;
+pub mod ipv6;
 pub mod discovery;
 pub mod ranges;
 pub mod claim;
@@ -25,14 +26,17 @@ pub mod signals;
 pub mod root;
 pub mod user;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt};
 use tokio::net::{TcpListener, TcpSocket};
 
 /// The kubelet's own value: below that of any container.
 const OOM_SCORE_ADJ: &str = "-999";
+const BACKLOG: u32 = 1024;
 
 /// The machine's name.
 pub fn name() -> anyhow::Result<String> {
@@ -46,9 +50,36 @@ pub fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Binds one socket; the error names the flag that would choose another.
-pub async fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    let bound = TcpListener::bind(address).await;
-    bound.with_context(|| format!("cannot listen on {address} (choose another with {flag})"))
+pub fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    listen(address)
+        .with_context(|| format!("cannot listen on {address} (choose another with {flag})"))
+}
+
+/// Binds one socket. `::` takes both families, whatever `net.ipv6.bindv6only` says.
+pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    if address.ip() == Ipv6Addr::UNSPECIFIED {
+        setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+/// Replaces a listener at `0.0.0.0` by one for both families, if the cluster has IPv6.
+pub fn rebind(
+    flag: &str,
+    listener: &mut std::net::TcpListener,
+    ranges: ranges::Ranges,
+) -> anyhow::Result<()> {
+    let bound = listener.local_addr()?;
+    let wanted = ranges.listen_address(bound.ip());
+    if wanted != bound.ip() {
+        // This frees the port even if a thread of the last run still has a handle.
+        shutdown(listener.as_raw_fd(), Shutdown::Both)?;
+        *listener = bind(flag, SocketAddr::new(wanted, bound.port()))?.into_std()?;
+    }
+    Ok(())
 }
 
 /// Holds a free TCP port, `preferred` if possible. The kernel gives it to nobody who asks for any

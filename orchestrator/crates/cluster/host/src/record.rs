@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use advice::Selection;
 use base::file::damaged;
-use object_model::Cidr;
+use object_model::IpRanges;
 use user_client::Options;
 use user_client::kubeconfig::{self, Caller, Target};
 
@@ -73,8 +73,8 @@ impl KubeconfigEntry {
 /// The ranges and the name of the node that was set up on this machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeTrace {
-    pub cluster_cidr: Cidr,
-    pub service_cidr: Cidr,
+    pub cluster_cidr: IpRanges,
+    pub service_cidr: IpRanges,
     /// What its bridge, table and routes are known by; absent for a node that an earlier version set
     /// up under names that every cluster shared.
     pub name: Option<String>,

@@ -3,7 +3,7 @@
 //!
 //! It polls, because no event tells that a certificate has grown old.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use time::OffsetDateTime;
 use crate::footprint::Footprint;
 use crate::progress::Progress;
 use crate::ranges::Ranges;
-use crate::{addresses, claim};
+use crate::{addresses, claim, ipv6};
+use object_model::Ips;
 
 const POLL: Duration = Duration::from_secs(2);
 
@@ -20,9 +21,9 @@ const POLL: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct HostWatch {
     pub host_name: String,
-    pub node_ip: IpAddr,
-    /// The address that a flag gave the node.
-    pub fixed_ip: Option<IpAddr>,
+    pub node_ip: Ips,
+    /// The addresses that a flag gave the node.
+    pub fixed_ip: Option<Ips>,
     /// The address towards these is the node's.
     pub masters: Vec<SocketAddr>,
     pub certificates_good_for: Range<OffsetDateTime>,
@@ -37,7 +38,7 @@ impl HostWatch {
     #[tasks::boxed]
     pub async fn changed(&self, reported: &mut Vec<String>) -> String {
         let mut pending = None;
-        let mut routes = String::new();
+        let mut routes = (String::new(), None);
         loop {
             tokio::time::sleep(POLL).await;
             // DHCP removes an address before it adds one: only a change that lasts counts.
@@ -45,7 +46,7 @@ impl HostWatch {
                 Some(change) if pending.as_ref() == Some(&change) => return change,
                 change => change,
             };
-            let now = addresses::routing_table();
+            let now = (addresses::routing_table(), self.ranges.has_ipv6().then(ipv6::routes));
             if now != routes {
                 routes = now;
                 let known = std::mem::replace(reported, self.overlaps().await);
@@ -72,7 +73,7 @@ impl HostWatch {
         if let Some(name) = crate::name().ok().filter(|name| *name != self.host_name) {
             return Some(format!("the host name is now {name}"));
         }
-        let address = addresses::address_towards(
+        let address = addresses::node_addresses(
             &self.masters,
             self.ranges,
             self.fixed_ip,

@@ -15,9 +15,10 @@ use tokio::time::timeout;
 use crate::reach::MasterAddresses;
 use flags::config::Config;
 use host::data_dir::STORE;
-use host::node_name;
 use host::progress::Progress;
-use join::{Credentials, Membership, Role, Token};
+use host::ranges::Ranges;
+use host::{addresses, node_name};
+use join::{Credentials, Membership, Role, Token, Transport};
 
 /// How long a machine that has joined waits for a master to judge its flags; it starts without one.
 const ASK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -128,7 +129,20 @@ async fn join_as(
     let membership = join::join(dir, name, server, token).await.context("cannot join")?;
     node_name::record(dir, name).with_context(|| format!("cannot write to {}", dir.display()))?;
     progress.done("joined", &format!("{server}, as the {} {name}", token.role));
-    MasterAddresses::new(&membership.masters, &membership).await.warn_of_other_link(progress);
+
+    let ranges = Ranges::of(&membership.settings);
+    let family = ranges.primary_family();
+    if config.has_node()
+        && addresses::of_family(family, ranges, None, None).is_ok_and(|own| own.is_none())
+    {
+        progress.warn(&format!(
+            "this machine has no {family} address, and the cluster's nodes reach each other by \
+             {family}; until it has one, its pods reach no others"
+        ));
+    }
+    if !matches!(membership.settings.transport, Transport::Wireguard { .. }) {
+        MasterAddresses::new(&membership.masters, &membership).await.warn_of_other_link(progress);
+    }
     Ok(membership)
 }
 

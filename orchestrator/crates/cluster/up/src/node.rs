@@ -1,12 +1,12 @@
 //! Makes a machine a node. That is the same on a master, where the components use the store, and on a
 //! node that has joined, where they use the API.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use api::Key;
+use api::{Ips, Key};
 use component_client::tunnel;
 use controller_runtime::view::{Condition, Lease, Node};
 use controller_runtime::{Cache, Context};
@@ -33,7 +33,7 @@ pub(crate) struct NodeSetup<'a> {
     pub(crate) config: &'a Config,
     pub(crate) membership: &'a Membership,
     pub(crate) footprint: &'a Footprint,
-    pub(crate) node_ip: IpAddr,
+    pub(crate) node_ip: Ips,
     pub(crate) keys: NodeKeys,
     /// For images. Its connection carries nothing else, so that no heartbeat waits behind a layer.
     pub(crate) masters: Option<component_client::Client>,
@@ -50,7 +50,7 @@ impl NodeSetup<'_> {
     ) -> anyhow::Result<String> {
         // A joined node may start without a master, and checks its disk when it claims its Lease.
         if self.is_master() {
-            let disk = DiskGuard::new(self.config, self.node_ip);
+            let disk = DiskGuard::new(self.config, self.node_ip.primary());
             disk.ensure_newest(context.backend()).await?;
             disk.start(stages, context.backend(), Box::new(|_| true));
         }
@@ -78,31 +78,28 @@ impl NodeSetup<'_> {
     pub(crate) fn start_tunnel(&self, stage: &Stage, client: &component_client::Client, port: u16) {
         let targets = tunnel::Targets {
             node: self.config.node_name.clone(),
-            kubelet: SocketAddr::new(self.node_ip, port),
-            pods: self.membership.pod_cidr,
+            kubelet: SocketAddr::new(self.node_ip.primary(), port),
+            pods: self.membership.pod_cidrs(),
         };
         let client = client.clone();
         stage.supervise("tunnel", move |stop| tunnel::run(client.clone(), targets.clone(), stop));
     }
 
     pub(crate) fn dns_server(&self) -> DnsServer<'_> {
-        let Membership { pod_cidr, settings, .. } = self.membership;
+        let settings = &self.membership.settings;
         DnsServer {
             flags: &self.config.flags.dns,
             resolver: &self.config.flags.node.network.resolver,
             domain: &settings.domain,
             ranges: self.ranges(),
-            pod_cidr: *pod_cidr,
+            pod_cidr: self.membership.pod_cidrs(),
             // With a CNI plugin there is no bridge of ours to listen on.
-            listen: match (settings.transport, self.node_ip) {
-                (Transport::Cni, IpAddr::V4(address)) => Some(address),
-                _ => None,
-            },
+            listen: (settings.transport == Transport::Cni).then(|| self.node_ip.primary()),
         }
     }
 
     fn kubelet(&self) -> anyhow::Result<Kubelet<'_>> {
-        let Membership { pod_cidr, settings, .. } = self.membership;
+        let settings = &self.membership.settings;
         Ok(Kubelet {
             flags: &self.config.flags.node,
             name: &self.config.node_name,
@@ -110,37 +107,37 @@ impl NodeSetup<'_> {
             is_master: self.is_master(),
             is_hardened: settings.security().is_hardened,
             ranges: self.ranges(),
-            pod_cidr: *pod_cidr,
+            pod_cidr: self.membership.pod_cidrs(),
             footprint: self.footprint,
             keys: &self.keys,
             dns: kubelet::Dns {
-                server: Some(dns_service(self.ranges())?.into()),
+                server: Some(dns_service(self.ranges())?),
                 domain: settings.domain.clone(),
             },
             images: self.config.images.clone(),
             masters: self.masters.clone(),
             routes: self.routes.clone(),
-            mesh: self.mesh(),
+            mesh: Some(self.mesh()),
             cni: self.config.flags.transport.cni(settings.transport)?,
         })
     }
 
-    /// The way to the other nodes, and the ports that they must reach. The pod network has only IPv4.
-    fn mesh(&self) -> Option<MeshOptions> {
-        let IpAddr::V4(address) = self.node_ip else { return None };
+    /// The way to the other nodes, and the ports that they must reach.
+    fn mesh(&self) -> MeshOptions {
         let flags = &self.config.flags;
-        let mut mesh = MeshOptions::new(address);
-        mesh.vxlan = match self.membership.settings.transport {
-            Transport::Vxlan { port, vni } => Some(Vxlan { port, vni }),
-            Transport::Direct | Transport::Cni => None,
-        };
+        let mut mesh = MeshOptions::new(self.node_ip);
+        match self.membership.settings.transport {
+            Transport::Vxlan { port, vni } => mesh.vxlan = Some(Vxlan { port, vni }),
+            Transport::Wireguard { port } => mesh.wireguard_port = Some(port),
+            Transport::Direct | Transport::Cni => {}
+        }
         mesh.has_joined = self.membership.joined_at.is_some();
         mesh.tcp_ports = vec![flags.node.kubelet_port];
         if self.is_master() {
             mesh.tcp_ports.extend([flags.api.api_port, flags.store.member.store_peer_port]);
         }
         mesh.tcp_ports.extend(flags.metrics.ports(self.is_master()));
-        Some(mesh)
+        mesh
     }
 
     /// The ports that no Service or pod gets.
@@ -150,10 +147,7 @@ impl NodeSetup<'_> {
         let has_store = self.is_master() && flags.store.remote.store_endpoints.is_empty();
         proxy::ClusterPorts {
             kubelet: Some(flags.node.kubelet_port),
-            vxlan: match settings.transport {
-                Transport::Vxlan { port, .. } => Some(port),
-                Transport::Direct | Transport::Cni => None,
-            },
+            vxlan: settings.transport.udp_port(),
             store_peers: has_store.then_some(flags.store.member.store_peer_port),
             store_clients: match &self.config.store {
                 StoreConfig::Embedded(listen) if has_store => Some(listen.address),

@@ -33,8 +33,9 @@ pub(crate) struct MasterAddresses {
 
 impl MasterAddresses {
     pub(crate) async fn new(masters: &[SocketAddr], membership: &Membership) -> Self {
+        let family = membership.settings.cluster_cidr.families().primary();
         let entrance = match membership.joined_at.clone() {
-            Some(server) => discovery::resolve(server).await,
+            Some(server) => discovery::resolve(server, family).await,
             None => Vec::new(),
         };
         Self { masters: masters.to_vec(), entrance }
@@ -66,6 +67,7 @@ impl MasterAddresses {
         };
         if let Some((master, used)) = first(&self.masters)
             && let Some((entrance, joined)) = first(&self.entrance)
+            && used.is_ipv4() == joined.is_ipv4()
             && used != joined
         {
             progress.warn(&format!(

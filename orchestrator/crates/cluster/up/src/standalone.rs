@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use admin::datastore::backend;
+use api::{HasFamily as _, Ips};
 use flags::{MetricsFlags, config};
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
@@ -59,9 +60,11 @@ impl Process {
 /// Runs the API server alone.
 pub fn apiserver(args: &flags::Apiserver) -> anyhow::Result<()> {
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
-    let address = args.api.address();
+    args.api.check_families(ranges.service.families())?;
+    let mut address = args.api.address();
+    address.set_ip(ranges.listen_address(address.ip()));
     run(&args.component, Some(ranges), MetricsFlags::default(), async |process| {
-        let listener = host::bind("--api-port", address).await?;
+        let listener = host::bind("--api-port", address)?;
         security::publish(process.registry.store(), &args.api.security.given()).await?;
         let is_hardened = security::follow(&process.stage, &process.registry).await?.is_hardened;
         if is_hardened {
@@ -121,6 +124,7 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
     let flags = &args.node;
     flags.check()?;
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
+    flags.check_families(ranges.cluster.families())?;
     root::require("the node agent")?;
     host::protect_from_oom_killer();
     let name = name_of_node(flags.node_name.as_deref(), &args.component)?;
@@ -133,14 +137,15 @@ pub fn kubelet(args: &flags::Kubelet) -> anyhow::Result<()> {
         .and_then(|()| node_name::record(data.path(), &name))
         .with_context(|| format!("cannot write to data directory {}", data.path().display()))?;
     run(&args.component, Some(ranges), MetricsFlags::default(), async |process| {
-        let address = flags.kubelet_address();
-        let listener = host::bind("--kubelet-port", address).await?;
+        let mut address = flags.kubelet_address();
+        address.set_ip(ranges.listen_address(address.ip()));
+        let listener = host::bind("--kubelet-port", address)?;
         let pki = open_pki(&args.component, ranges, Some(&name), address.ip(), &[])?;
         let is_hardened = security::follow(&process.stage, &process.registry).await?.is_hardened;
         let kubelet = Kubelet {
             flags,
             name: &name,
-            node_ip: node_address(ranges, flags.node_ip.map(IpAddr::from))?,
+            node_ip: node_addresses(ranges, flags.node_ip)?,
             is_master: false,
             is_hardened,
             ranges,
@@ -212,6 +217,13 @@ pub fn dns(args: &flags::Dns) -> anyhow::Result<()> {
     args.resolver.checked_resolv_conf()?;
     args.dns.custom(domain)?;
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
+    if let Some(address) = args.dns_address {
+        let family = ranges.primary_family();
+        anyhow::ensure!(
+            address.family() == family,
+            "--dns-address {address} must be an {family} address, as the first Service range is"
+        );
+    }
     root::require("the cluster's DNS server (its port is below 1024)")?;
     let server = DnsServer {
         flags: &args.dns,
@@ -232,7 +244,7 @@ pub fn dns(args: &flags::Dns) -> anyhow::Result<()> {
 pub fn ingress(args: &flags::Ingress) -> anyhow::Result<()> {
     let (ranges, _) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     let domain = flags::ResolverFlags::default().cluster_domain;
-    let config = ingress_config(args.ports, node_address(ranges, None)?, domain);
+    let config = ingress_config(args.ports, ranges, node_addresses(ranges, None)?, domain);
     run(&args.component, Some(ranges), MetricsFlags::default(), async |process| {
         drop(start_ingress(&process.stage, process.leader_elected()?, config));
         Ok(())
@@ -244,7 +256,7 @@ pub fn cloud_controller(args: &flags::CloudController) -> anyhow::Result<()> {
     let (ranges, footprint) = ranges_and_footprint(&args.cidrs, &args.component.data)?;
     root::require("the cloud controller")?;
     let node_name = name_of_node(args.node_name.as_deref(), &args.component)?;
-    let node_ip = node_address(ranges, None)?;
+    let node_ip = node_addresses(ranges, None)?.primary();
     let membership = join::Membership::read(&absolute(&args.component.data.data_dir)?)?;
     let has_routes = membership.is_none();
     let provider =
@@ -269,12 +281,19 @@ fn run(
         let store = connect(args).await?;
         registry::claim(&store).await?;
         let tasks = Tasks::new();
-        let config = ranges.map(components::registry_config).unwrap_or_default();
-        let registry = Registry::new(store, config);
         let data_dir = absolute(&args.data.data_dir)?;
+        let recorded = || Some(Record::read(&data_dir).ok()??.ranges());
+        let ranges = ranges.or_else(recorded).unwrap_or_default();
+        let registry = components::new_registry(store, ranges);
         let supervisor = Supervisor::new(&tasks);
-        let stage =
-            Stage { tasks: tasks.clone(), root: tasks.clone(), supervisor, data_dir, metrics };
+        let stage = Stage {
+            tasks: tasks.clone(),
+            root: tasks.clone(),
+            supervisor,
+            data_dir,
+            metrics,
+            ranges,
+        };
         let context = stage.context(&registry);
         let process = Process { stage, registry, context, shutdown: ShutdownHandle::default() };
         start(&process).await?;
@@ -319,8 +338,8 @@ fn record_node(data_dir: &Path, ranges: Ranges, footprint: &Footprint) -> std::i
     record.write(data_dir)
 }
 
-fn node_address(ranges: Ranges, fixed: Option<IpAddr>) -> anyhow::Result<IpAddr> {
-    addresses::node_address(ranges, fixed, None).context("cannot list addresses")
+fn node_addresses(ranges: Ranges, fixed: Option<Ips>) -> anyhow::Result<Ips> {
+    addresses::node_addresses(&[], ranges, fixed, None).context("cannot list addresses")
 }
 
 /// The store of the flags; without them the one that `up` runs on this machine.

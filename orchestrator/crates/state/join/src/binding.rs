@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Role, Settings, credentials, pod_ranges};
 use api::kinds::NODE;
-use api::{Cidr, Key, Object, Status};
+use api::{HasFamily as _, IpRange, Key, Object, Status};
 use pki::Pki;
 use pki::machine::Fingerprint;
 use registry::{ListOptions, Registry, codec, key};
@@ -21,12 +21,12 @@ use store_client::{Entry, Range, Store, StoreError, Txn};
 const ATTEMPTS_MAX: usize = 100;
 
 /// Tells whether any Node declares a pod range that overlaps this one.
-pub type IsDeclared<'a> = Box<dyn Fn(Cidr) -> bool + Send + Sync + 'a>;
+pub type IsDeclared<'a> = Box<dyn Fn(IpRange) -> bool + Send + Sync + 'a>;
 
-/// The IPv4 pod ranges that a Node declares.
-pub fn declared_ranges(node: &Object) -> impl Iterator<Item = Cidr> {
+/// The pod ranges that a Node declares.
+pub fn declared_ranges(node: &Object) -> impl Iterator<Item = IpRange> {
     let declared = node.items("/spec/podCIDRs").iter().filter_map(|range| range.as_str());
-    declared.chain(node.text("/spec/podCIDR")).filter_map(Cidr::lenient)
+    declared.chain(node.text("/spec/podCIDR")).filter_map(IpRange::lenient)
 }
 
 /// What a machine's name is bound to.
@@ -39,8 +39,8 @@ pub struct Binding {
     pub key: Fingerprint,
     /// The only key that authenticates as this node. A master issues its own, with another key.
     pub client_key: Fingerprint,
-    /// Its subnet of the pod range.
-    pub pod_cidr: Cidr,
+    /// Its subnet of the primary pod range. That of the secondary range follows from it.
+    pub pod_cidr: IpRange,
 }
 
 impl Binding {
@@ -123,13 +123,13 @@ pub async fn register_master(
     name: &str,
     data_dir: &Path,
     pki: &Pki,
-    preferred: Cidr,
-) -> Result<Cidr, Status> {
+    preferred: IpRange,
+) -> Result<IpRange, Status> {
     let key = credentials::open_key(data_dir).map_err(Status::internal)?.fingerprint();
     let certificate = pki.identity(pki::Role::Kubelet).map_err(Status::internal)?.cert_pem;
     let client_key = Fingerprint::of_pem(&certificate).unwrap_or_else(|| key.clone());
     let settings = Settings::read(registry.store()).await.map_err(store_error)?;
-    let cluster = settings.map_or(preferred, |settings| settings.cluster_cidr);
+    let cluster = settings.map_or(preferred, |settings| settings.cluster_cidr.primary());
     if let Some((bound, _)) = Binding::read(registry.store(), name).await?
         && (bound.role, &bound.key, &bound.client_key) == (Role::Master, &key, &client_key)
         && pod_ranges::is_subnet_of(bound.pod_cidr, cluster)
@@ -161,8 +161,8 @@ pub async fn register_master(
 pub async fn reserve_range(
     store: &Store,
     name: &str,
-    declared: &[Cidr],
-) -> Result<Option<Cidr>, Status> {
+    declared: &[IpRange],
+) -> Result<Option<IpRange>, Status> {
     let Some(settings) = Settings::read(store).await.map_err(store_error)? else { return Ok(None) };
     let state = State::read(store, name).await?;
     if state.bindings.contains_key(name) {
@@ -170,11 +170,12 @@ pub async fn reserve_range(
     }
     let is_declared: IsDeclared<'_> =
         Box::new(|range| declared.iter().any(|other| other.overlaps(range)));
-    let range = free_range(store, &state, settings.cluster_cidr, None, &is_declared).await?;
+    let range =
+        free_range(store, &state, settings.cluster_cidr.primary(), None, &is_declared).await?;
     let txn = Txn::new()
         .when_none_after(&key::master_binding(""), state.revision)
         .when_none_after(key::LAST_POD_RANGE, state.revision)
-        .put(key::pod_range(range), name.to_owned())
+        .put(key::pod_range_owner(range), name.to_owned())
         .put(key::LAST_POD_RANGE, range.to_string());
     if store.txn(txn).await.map_err(store_error)?.succeeded {
         Ok(Some(range))
@@ -189,8 +190,8 @@ pub(crate) struct Machine<'a> {
     pub(crate) role: Role,
     pub(crate) key: Fingerprint,
     pub(crate) client_key: Fingerprint,
-    pub(crate) cluster: Cidr,
-    pub(crate) preferred: Option<Cidr>,
+    pub(crate) cluster: IpRange,
+    pub(crate) preferred: Option<IpRange>,
     pub(crate) is_declared: IsDeclared<'a>,
 }
 
@@ -199,7 +200,7 @@ pub(crate) struct Machine<'a> {
 pub(crate) enum Decision {
     /// Nothing is written.
     AlreadyBound(Binding),
-    Range(Cidr),
+    Range(IpRange),
     FreeRange,
 }
 
@@ -238,25 +239,26 @@ impl Machine<'_> {
 async fn free_range(
     store: &Store,
     state: &State,
-    cluster: Cidr,
-    preferred: Option<Cidr>,
+    cluster: IpRange,
+    preferred: Option<IpRange>,
     is_declared: &IsDeclared<'_>,
-) -> Result<Cidr, Status> {
+) -> Result<IpRange, Status> {
     for range in pod_ranges::candidates(cluster, preferred, state.last_range) {
         if !(state.has_range(range) || is_declared(range) || is_bound(store, range).await?) {
             return Ok(range);
         }
     }
     Err(Status::forbidden_path(format!(
-        "every /24 of the pod range {cluster} is given to a machine; retire one with `{}` on a \
+        "every /{} of the pod range {cluster} is given to a machine; retire one with `{}` on a \
          master",
+        api::ip::node_prefix_length(cluster.family()),
         advice::for_client!("node remove {}", "NAME")
     )))
 }
 
 /// Whether the name that was last given the range still has it. Its Node may not be made yet.
-async fn is_bound(store: &Store, range: Cidr) -> Result<bool, Status> {
-    let owner = store.get(key::pod_range(range)).await.map_err(store_error)?;
+async fn is_bound(store: &Store, range: IpRange) -> Result<bool, Status> {
+    let owner = store.get(key::pod_range_owner(range)).await.map_err(store_error)?;
     let Some(owner) = owner else { return Ok(false) };
     let name = String::from_utf8_lossy(&owner.value).into_owned();
     if let Some((bound, _)) = Binding::read(store, &name).await? {
@@ -265,7 +267,8 @@ async fn is_bound(store: &Store, range: Cidr) -> Result<bool, Status> {
     // It may be reserved for a Node that is about to declare it.
     let node = store.get(key::object(&NODE, &Key::cluster(&name))).await.map_err(store_error)?;
     let node = node.and_then(|entry| codec::decode(&entry).ok());
-    Ok(node.is_some_and(|node| declared_ranges(&node).all(|declared| declared == range)))
+    let agrees = |declared: IpRange| declared == range || declared.family() != range.family();
+    Ok(node.is_some_and(|node| declared_ranges(&node).all(agrees)))
 }
 
 /// What the binding of one name depends on, at one revision.
@@ -277,7 +280,7 @@ pub(crate) struct State {
     pub(crate) has_node: bool,
     /// Whether no machine at all is bound.
     pub(crate) is_first: bool,
-    last_range: Option<Cidr>,
+    last_range: Option<IpRange>,
     revision: i64,
 }
 
@@ -310,7 +313,7 @@ impl State {
             .when_none_after(&key::master_binding(""), self.revision)
             .when_none_after(key::LAST_POD_RANGE, self.revision)
             .put(store_key(binding.role, name), value)
-            .put(key::pod_range(binding.pod_cidr), name.to_owned());
+            .put(key::pod_range_owner(binding.pod_cidr), name.to_owned());
         if !self.has_range(binding.pod_cidr) {
             txn = txn.put(key::LAST_POD_RANGE, binding.pod_cidr.to_string());
         }
@@ -322,7 +325,7 @@ impl State {
         Ok(txn)
     }
 
-    fn has_range(&self, range: Cidr) -> bool {
+    fn has_range(&self, range: IpRange) -> bool {
         self.bindings.values().any(|bound| bound.pod_cidr.overlaps(range))
     }
 
@@ -352,8 +355,8 @@ impl State {
         &self,
         name: &str,
         key: &Fingerprint,
-        cluster: Cidr,
-        preferred: Cidr,
+        cluster: IpRange,
+        preferred: IpRange,
     ) -> Result<Decision, Status> {
         match self.master_binding(name, key)? {
             Some(own) if pod_ranges::is_subnet_of(own.pod_cidr, cluster) => {
@@ -383,7 +386,7 @@ fn store_error(error: StoreError) -> Status {
 mod tests {
     use super::*;
 
-    fn range(text: &str) -> Cidr {
+    fn range(text: &str) -> IpRange {
         text.parse().expect("a range")
     }
 

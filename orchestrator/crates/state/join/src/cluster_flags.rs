@@ -14,10 +14,11 @@ use crate::{Settings, Transport};
 
 pub const POD_NETWORK: &str = "pod-network";
 pub const VXLAN_PORT: &str = "vxlan-port";
+pub const WIREGUARD_PORT: &str = "wireguard-port";
 pub const API_VIP: &str = "api-vip";
 pub const API_PORT: &str = "api-port";
 /// Their values are fields of [`Settings`], or, for the port, that of most masters.
-const KEPT_ELSEWHERE: [&str; 4] = [POD_NETWORK, VXLAN_PORT, API_VIP, API_PORT];
+const KEPT_ELSEWHERE: [&str; 5] = [POD_NETWORK, VXLAN_PORT, WIREGUARD_PORT, API_VIP, API_PORT];
 
 /// Values by the flag's name. A switch is a boolean, and a group of flags an object.
 pub type Values = BTreeMap<String, Value>;
@@ -35,6 +36,11 @@ pub struct ClusterFlags {
 }
 
 impl ClusterFlags {
+    /// Whether another master than this one has started in the cluster.
+    pub fn has_master_besides(&self, master: &str) -> bool {
+        self.given.keys().any(|name| name != master)
+    }
+
     /// Records the start of `master` with `own`. At its first it only sets what nobody has set.
     pub fn record(&mut self, master: &str, own: &Values) {
         let last = self.given.insert(master.to_owned(), own.clone());
@@ -62,10 +68,16 @@ impl Settings {
         let mut values = self.flags.values.clone();
         let mut set = |flag: &str, value: String| values.insert(flag.to_owned(), value.into());
         set(API_VIP, self.api_vip.map_or_else(|| "none".to_owned(), |vip| vip.to_string()));
+        set("cluster-cidr", self.cluster_cidr.to_string());
+        set("service-cidr", self.service_cidr.to_string());
         match self.transport {
             Transport::Vxlan { port, .. } => {
                 set(POD_NETWORK, "vxlan".to_owned());
                 set(VXLAN_PORT, port.to_string());
+            }
+            Transport::Wireguard { port } => {
+                set(POD_NETWORK, "wireguard".to_owned());
+                set(WIREGUARD_PORT, port.to_string());
             }
             Transport::Direct => drop(set(POD_NETWORK, "direct".to_owned())),
             Transport::Cni => {}

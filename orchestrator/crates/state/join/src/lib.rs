@@ -19,6 +19,7 @@ mod duplicate;
 pub mod disk;
 mod machine;
 mod membership;
+pub mod network_features;
 mod pod_ranges;
 pub mod protocol;
 mod registrar;

@@ -7,7 +7,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::Settings;
-use api::Cidr;
+use api::{IpRange, IpRanges};
 use base::file::damaged;
 
 const FILE: &str = "membership.json";
@@ -45,13 +45,18 @@ pub struct Membership {
     pub joined_at: Option<String>,
     /// The API servers of the masters.
     pub masters: Vec<SocketAddr>,
-    /// Its subnet of the pod range.
-    pub pod_cidr: Cidr,
+    /// Its subnet of the primary pod range.
+    pub pod_cidr: IpRange,
     /// The cluster's settings.
     pub settings: Settings,
 }
 
 impl Membership {
+    /// The machine's subnets of the pod ranges of all families.
+    pub fn pod_cidrs(&self) -> IpRanges {
+        self.settings.cluster_cidr.node_ranges(self.pod_cidr)
+    }
+
     /// Reads it from a data directory; `None` if the machine belongs to no cluster yet.
     pub fn read(data_dir: &Path) -> io::Result<Option<Self>> {
         let path = data_dir.join(FILE);

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::version::Version;
 use crate::{Role, Settings};
-use api::Cidr;
+use api::IpRange;
 pub use component_client::SERVER_NAME;
 use pki::machine::NodeCertificates;
 
@@ -35,14 +35,14 @@ pub struct Request {
     /// For the kubelet's serving certificate.
     pub addresses: Vec<IpAddr>,
     /// The range that it had before its Node was deleted.
-    pub preferred_pod_cidr: Option<Cidr>,
+    pub preferred_pod_cidr: Option<IpRange>,
 }
 
 /// The response. It holds secrets, and so has no `Debug`.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Grant {
-    pub(crate) pod_cidr: Cidr,
+    pub(crate) pod_cidr: IpRange,
     pub(crate) settings: Settings,
     pub(crate) masters: Vec<SocketAddr>,
     /// For a node.

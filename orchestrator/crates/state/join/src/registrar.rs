@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use crate::binding::{Binding, Decision, IsDeclared, Machine, State};
 use crate::protocol::{ENCRYPTION_KEYS, Grant, Request};
 use crate::token::secret_key;
-use crate::{BootstrapToken, Role, Settings, rotation, version};
+use crate::{BootstrapToken, Role, Settings, network_features, rotation, version};
 use api::kinds::{ENDPOINT_SLICE, NODE, SECRET};
-use api::{Cidr, Key, Object, Status};
+use api::{IpRanges, Key, Object, Status};
 use pki::Pki;
 use pki::machine::{NodeIssuer, PublicKey};
 use registry::{Actor, Registry, WriteOptions, codec};
@@ -78,13 +78,14 @@ impl Registrar {
         checked.map_err(|why| Status { message: why, ..Status::unauthorized() })?;
         check(registry, request).await?;
         let settings = settings(registry).await?;
+        network_features::check_machine(&settings, &request.version)?;
         let name = &request.name;
         let machine = Machine {
             name,
             role: request.role,
             key: key.fingerprint(),
             client_key: key.fingerprint(),
-            cluster: settings.cluster_cidr,
+            cluster: settings.cluster_cidr.primary(),
             preferred: request.preferred_pod_cidr,
             is_declared: declared.await?,
         };
@@ -92,10 +93,10 @@ impl Registrar {
         // A join that stopped before it made the Node is finished first, whoever asks: deleting
         // that Node is the only way to free the name.
         if let Some((bound, _)) = Binding::read(registry.store(), name).await? {
-            create_node(registry, name, &bound).await?;
+            create_node(registry, name, &bound, settings.cluster_cidr).await?;
         }
         let bound = machine.bind(registry.store(), &|state| decide(state, &machine)).await?;
-        create_node(registry, name, &bound).await?;
+        create_node(registry, name, &bound, settings.cluster_cidr).await?;
         logging::info!(name, role = %bound.role, token = token.id(), "a machine joins");
         self.grant(registry, request, key, &bound, settings).await
     }
@@ -131,7 +132,9 @@ impl Registrar {
             ))
         })?;
         check(registry, request).await?;
-        self.grant(registry, request, key, &bound, settings(registry).await?).await
+        let settings = settings(registry).await?;
+        network_features::check_machine(&settings, &request.version)?;
+        self.grant(registry, request, key, &bound, settings).await
     }
 
     async fn grant(
@@ -144,6 +147,7 @@ impl Registrar {
     ) -> Result<Grant, Status> {
         let (certificates, pki) = match bound.role {
             Role::Node => {
+                network_features::record_node(registry.store(), bound, &request.version).await;
                 let validity = (time::OffsetDateTime::now_utc(), self.life);
                 let issued =
                     self.issuer.borrow().issue(&request.name, key, &request.addresses, validity);
@@ -215,13 +219,19 @@ fn decide(state: &State, machine: &Machine<'_>) -> Result<Decision, Status> {
 }
 
 /// Makes the Node of a joined node, unless it is there. A master's kubelet makes its own.
-async fn create_node(registry: &Registry, name: &str, bound: &Binding) -> Result<(), Status> {
+async fn create_node(
+    registry: &Registry,
+    name: &str,
+    bound: &Binding,
+    cluster: IpRanges,
+) -> Result<(), Status> {
     if bound.role == Role::Master {
         return Ok(());
     }
     let mut node = Object::new(&NODE, &Key::cluster(name));
     node.set("/spec/podCIDR", bound.pod_cidr.to_string());
-    node.set("/spec/podCIDRs", [bound.pod_cidr.to_string()]);
+    let ranges = cluster.node_ranges(bound.pod_cidr).iter();
+    node.set("/spec/podCIDRs", Vec::from_iter(ranges.map(String::from)));
     let actor = Actor::system("system:apiserver");
     match registry.create(&actor, &NODE, node, &WriteOptions::strict()).await {
         Err(status) if !status.is_already_exists() => Err(status),
@@ -241,12 +251,15 @@ fn starting() -> Status {
 /// The API servers behind the Service `kubernetes`. A lone master names its bridge there, in the
 /// pod range, which other machines cannot reach.
 #[tasks::boxed]
-pub async fn api_servers(registry: &Registry, cluster: Cidr) -> Result<Vec<SocketAddr>, Status> {
+pub async fn api_servers(
+    registry: &Registry,
+    cluster: IpRanges,
+) -> Result<Vec<SocketAddr>, Status> {
     let slice = registry.find(&ENDPOINT_SLICE, &Key::namespaced("default", "kubernetes")).await?;
     let Some(slice) = slice else { return Ok(Vec::new()) };
     let port = slice.int("/ports/0/port").and_then(|port| u16::try_from(port).ok());
     let servers = slice.items("/endpoints").iter().filter_map(|endpoint| {
-        let ip: Ipv4Addr = endpoint["addresses"][0].as_str()?.parse().ok()?;
+        let ip: IpAddr = endpoint["addresses"][0].as_str()?.parse().ok()?;
         (!cluster.contains(ip)).then_some(SocketAddr::from((ip, port?)))
     });
     Ok(servers.collect())

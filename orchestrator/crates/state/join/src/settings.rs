@@ -1,35 +1,33 @@
 //! What all machines of a cluster must agree on. It is kept in the store.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_flags::ClusterFlags;
-use api::Cidr;
+use api::{IpRange, IpRanges};
 use registry::key;
 use store_client::{Entry, Store, StoreError, Txn, WatchFrom};
 
 /// The settings of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(from = "StoredSettings", into = "StoredSettings")]
 pub struct Settings {
-    /// The range of all pods.
-    pub cluster_cidr: Cidr,
-    /// The range of Services.
-    pub service_cidr: Cidr,
+    /// The ranges of all pods.
+    pub cluster_cidr: IpRanges,
+    /// The ranges of Services.
+    pub service_cidr: IpRanges,
     /// The domain of the names of Services and pods.
     pub domain: String,
     /// Further names and addresses in the certificate of every API server.
     pub tls_sans: Vec<String>,
     /// The address that one of the masters holds for all.
-    pub api_vip: Option<Ipv4Addr>,
+    pub api_vip: Option<IpAddr>,
     /// How packets of pods travel between nodes.
     pub transport: Transport,
     /// The cluster id of the store, by which a node asks for its masters. A restore changes it.
-    #[serde(default)]
     pub store_id: Option<u64>,
     /// Further flags that hold for all masters.
-    #[serde(default)]
     pub flags: ClusterFlags,
 }
 
@@ -106,6 +104,58 @@ impl Settings {
     }
 }
 
+/// [`Settings`] as JSON. Secondary ranges have fields of their own, which earlier releases ignore.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredSettings {
+    cluster_cidr: IpRange,
+    secondary_cluster_cidr: Option<IpRange>,
+    service_cidr: IpRange,
+    secondary_service_cidr: Option<IpRange>,
+    domain: String,
+    tls_sans: Vec<String>,
+    api_vip: Option<IpAddr>,
+    transport: Transport,
+    store_id: Option<u64>,
+    #[serde(default)]
+    flags: ClusterFlags,
+}
+
+impl From<Settings> for StoredSettings {
+    fn from(settings: Settings) -> Self {
+        Self {
+            cluster_cidr: settings.cluster_cidr.primary(),
+            secondary_cluster_cidr: settings.cluster_cidr.secondary(),
+            service_cidr: settings.service_cidr.primary(),
+            secondary_service_cidr: settings.service_cidr.secondary(),
+            domain: settings.domain,
+            tls_sans: settings.tls_sans,
+            api_vip: settings.api_vip,
+            transport: settings.transport,
+            store_id: settings.store_id,
+            flags: settings.flags,
+        }
+    }
+}
+
+impl From<StoredSettings> for Settings {
+    fn from(stored: StoredSettings) -> Self {
+        let both = |primary: IpRange, secondary: Option<IpRange>| {
+            IpRanges::first_of_each([primary].into_iter().chain(secondary)).expect("there is one")
+        };
+        Self {
+            cluster_cidr: both(stored.cluster_cidr, stored.secondary_cluster_cidr),
+            service_cidr: both(stored.service_cidr, stored.secondary_service_cidr),
+            domain: stored.domain,
+            tls_sans: stored.tls_sans,
+            api_vip: stored.api_vip,
+            transport: stored.transport,
+            store_id: stored.store_id,
+            flags: stored.flags,
+        }
+    }
+}
+
 pub(crate) fn decode(entry: &Entry) -> Result<Settings, StoreError> {
     serde_json::from_slice(&entry.value)
         .map_err(|error| StoreError::Config(format!("{} cannot be read: {error}", key::SETTINGS)))
@@ -122,8 +172,45 @@ pub enum Transport {
         /// The network identifier, which tells this cluster's packets from another's.
         vni: u32,
     },
+    /// Encrypted by WireGuard.
+    Wireguard {
+        /// The UDP port.
+        port: u16,
+    },
     /// By routes to the nodes' addresses, which must be on one link.
     Direct,
     /// A CNI plugin connects the pods.
     Cni,
+}
+
+impl Transport {
+    /// The UDP port at which a node receives the packets of pods.
+    pub fn udp_port(self) -> Option<u16> {
+        match self {
+            Self::Vxlan { port, .. } | Self::Wireguard { port } => Some(port),
+            Self::Direct | Self::Cni => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn dual_stack_leaves_the_fields_of_earlier_releases_as_they_are() {
+        let earlier = json!({"clusterCidr": "10.244.0.0/16", "serviceCidr": "10.96.0.0/12",
+            "domain": "cluster.local", "tlsSans": [], "transport": "direct"});
+        let mut settings: Settings = from_value(earlier.clone()).expect("readable");
+        settings.cluster_cidr = "10.244.0.0/16,fd00:1::/56".parse().expect("ranges");
+        settings.service_cidr = "10.96.0.0/12,fd00:2::/112".parse().expect("ranges");
+
+        let stored = json!(settings);
+        for (field, value) in earlier.as_object().expect("an object") {
+            assert_eq!(stored[field], *value);
+        }
+        assert_eq!(from_value::<Settings>(stored).expect("readable"), settings);
+    }
 }

@@ -18,6 +18,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use crate::network_features::{IPV6, WIREGUARD};
 use registry::key;
 use store_client::{Range, Store, StoreError, Txn};
 
@@ -51,8 +52,9 @@ impl Version {
     /// The version of this program.
     pub fn current() -> Self {
         let release = env!("CARGO_PKG_VERSION").to_owned();
-        let features =
-            [SECURITY_FLAGS, PUSHED_IMAGES, ENCRYPTION_REPORTS].map(str::to_owned).into();
+        let features = [SECURITY_FLAGS, PUSHED_IMAGES, ENCRYPTION_REPORTS, IPV6, WIREGUARD]
+            .map(str::to_owned)
+            .into();
         Self { release, protocol: PROTOCOL, formats: registry::FORMATS, features }
     }
 }

@@ -363,7 +363,7 @@ fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Re
         let here = Record::read(dir).ok().flatten().unwrap_or_default();
         let has_pods = fs::read_dir(dir.join("pods")).is_ok_and(|mut pods| pods.next().is_some());
         ensure!(
-            !has_pods || here.ranges() == ranges,
+            !has_pods || ranges.keeps(here.ranges()),
             "pods of a cluster with other address ranges are here; run `{}` first",
             advice::command!("down")
         );

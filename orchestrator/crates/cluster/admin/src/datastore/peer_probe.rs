@@ -38,7 +38,9 @@ pub(crate) fn peer_address(url: &str) -> Option<SocketAddr> {
 pub(crate) async fn ask(data_dir: &Path, address: SocketAddr) -> Option<PeerView> {
     let files = pki::store_client_files(&data_dir.join(PKI)).ok()?;
     let [ca, certificate, key] = files.map(|path| std::fs::read(path).ok());
+    // The URL has an IPv6 address in brackets, which TLS does not take as a name.
     let tls = ClientTlsConfig::new()
+        .domain_name(address.ip().to_string())
         .ca_certificate(Certificate::from_pem(ca?))
         .identity(Identity::from_pem(certificate?, key?));
     let endpoint =

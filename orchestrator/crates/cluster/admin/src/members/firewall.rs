@@ -1,6 +1,6 @@
 //! Opens the host's firewall for the other masters' members of the store.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use host::footprint::Footprint;
 
@@ -24,10 +24,7 @@ impl StoreFirewall {
     /// Admits the machines of these `IP:PORT`s, and no others. A failure is only logged: most hosts
     /// have no firewall, and a member that cannot be reached says so.
     pub(crate) async fn admit(&self, masters: &[String]) {
-        let address = |master: &String| match master.parse::<SocketAddr>().ok()?.ip() {
-            IpAddr::V4(address) => Some(address),
-            IpAddr::V6(_) => None,
-        };
+        let address = |master: &String| Some(master.parse::<SocketAddr>().ok()?.ip());
         let bridge = self.bridge.clone();
         let masters = masters.iter().filter_map(address).collect();
 

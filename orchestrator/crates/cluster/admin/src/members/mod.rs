@@ -52,8 +52,10 @@ use tokio::net::TcpStream;
 use self::firewall::StoreFirewall;
 use self::peer_port::PeerPort;
 use self::roster::{Member, Roster};
+use api::IpFamily;
 use flags::config::Config;
 use host::footprint::Footprint;
+use host::ranges::Ranges;
 use store_client::{Store, StoreError};
 
 pub use self::commands::{Command, Remove, run};
@@ -77,6 +79,8 @@ pub struct LocalMember {
     /// Where the API server listens.
     api_ip: IpAddr,
     api_port: u16,
+    /// The family of the masters' addresses.
+    family: IpFamily,
     join_timeout: Duration,
     masters: Masters,
     firewall: Option<StoreFirewall>,
@@ -84,9 +88,14 @@ pub struct LocalMember {
 
 impl LocalMember {
     /// `node_ip` is the machine's address; `None` while it has none that others can reach.
-    pub fn new(config: &Config, footprint: &Footprint, node_ip: Option<IpAddr>) -> Self {
+    pub fn new(
+        config: &Config,
+        footprint: &Footprint,
+        ranges: Ranges,
+        node_ip: Option<IpAddr>,
+    ) -> Self {
         let flags = &config.flags.store.member;
-        let listen = SocketAddr::new(config.api.ip(), flags.store_peer_port);
+        let listen = SocketAddr::new(ranges.listen_address(config.api.ip()), flags.store_peer_port);
         let advertise = if listen.ip().is_unspecified() { node_ip } else { Some(listen.ip()) };
         Self {
             name: config.node_name.clone(),
@@ -96,6 +105,7 @@ impl LocalMember {
             data_dir: config.data_dir.clone(),
             api_ip: config.api.ip(),
             api_port: config.api.port(),
+            family: ranges.primary_family(),
             join_timeout: flags.store_join_timeout,
             masters: Masters::of(&config.data_dir).with_hint(config.flags.join.join.clone()),
             firewall: config.has_node().then(|| StoreFirewall::new(footprint, &config.flags)),

@@ -54,10 +54,10 @@ impl PeerPort {
     }
 
     /// The URL for a store that is to listen on the port itself.
-    pub(crate) async fn direct(&self) -> anyhow::Result<String> {
+    pub(crate) fn direct(&self) -> anyhow::Result<String> {
         // The port is bound here only as a check, whose error names the flag.
         let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::AddrNotAvailable;
-        match bind("--store-peer-port", self.listen).await {
+        match bind("--store-peer-port", self.listen) {
             Err(error) if error.downcast_ref().is_some_and(is_gone) => {
                 bail!(Waiting(format!(
                     "this machine no longer has the address {}",
@@ -93,7 +93,7 @@ impl PeerPort {
         let (_, socket) = self.socket.get().with_context(|| {
             format!("{SOCKET} could not be made in the data directory; mend that and restart `up`")
         })?;
-        let listener = bind("--store-peer-port", self.listen).await?;
+        let listener = bind("--store-peer-port", self.listen)?;
         logging::info!(address = %self.listen, "opened the store's peer port");
         self.relay.spawn_transient(Box::pin(relay(listener, socket.clone())));
         let _ = self.opened.set(());

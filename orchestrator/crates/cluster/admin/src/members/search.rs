@@ -37,7 +37,7 @@ impl LocalMember {
 
         let api = SocketAddr::new(self.api_ip, self.api_port);
         tokio::select! {
-            never = discovery::respond(store_id, api) => never,
+            never = discovery::respond(store_id, api, self.family) => never,
             never = self.search(backend, is_starting) => never,
         }
     }
@@ -73,7 +73,7 @@ impl LocalMember {
         let Ok(Some(membership)) = Membership::read(&self.data_dir) else { return Vec::new() };
         let (named, neighbours) = tokio::join!(
             discovery::by_name(&membership, self.masters.hint(), self.api_port),
-            discovery::on_links(roster.cluster_id, self.api_port),
+            discovery::on_links(roster.cluster_id, self.api_port, self.family),
         );
 
         // This master's former address may be another's now. A broadcast opens no firewall.
@@ -84,7 +84,8 @@ impl LocalMember {
         let ports = BTreeSet::from_iter(listed.iter().map(SocketAddr::port));
         let mut urls = Vec::new();
         for server in named.iter().chain(&neighbours) {
-            urls.extend(ports.iter().map(|port| format!("https://{}:{port}", server.ip())));
+            let peers = ports.iter().map(|port| SocketAddr::new(server.ip(), *port));
+            urls.extend(peers.map(|peer| format!("https://{peer}")));
         }
         urls
     }

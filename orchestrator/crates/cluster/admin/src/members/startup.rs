@@ -61,7 +61,7 @@ impl LocalMember {
                 return Err(with_remedy("its store is gone"));
             }
             MemberState::Joining | MemberState::Learner | MemberState::Joined => {
-                Some(self.peer_port.direct().await?)
+                Some(self.peer_port.direct()?)
             }
         };
 

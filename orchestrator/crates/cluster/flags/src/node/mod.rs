@@ -7,11 +7,18 @@ mod logs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use anyhow::ensure;
+
 use crate::NetworkFlags;
+use api::ip::PerFamily;
+use api::{IpFamily, Ips};
 
 pub use self::logs::LogFlags;
 pub use self::pods::PodFlags;
 pub use self::resources::ResourceFlags;
+
+/// The kernel takes IPv6 off a link with a smaller MTU.
+const IPV6_MTU_MIN: u16 = 1280;
 
 /// Flags of a node.
 #[derive(Debug, Clone, clap::Args)]
@@ -19,10 +26,10 @@ pub struct NodeFlags {
     /// Name of this machine's node [default: that of the last start, else the host name]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address of the node, one of this machine's [default: that of the interface with the default
-    /// route]
+    /// Address of the node, one of this machine's; with dual stack also two, e.g.
+    /// 192.0.2.1,2001:db8::1 [default: those of the interface with the default route]
     #[arg(long, value_name = "IP")]
-    pub node_ip: Option<Ipv4Addr>,
+    pub node_ip: Option<Ips>,
     /// Port of the node agent (kubelet), which serves logs, exec and metrics
     #[arg(long, value_name = "PORT", default_value_t = 10250)]
     pub kubelet_port: u16,
@@ -49,7 +56,25 @@ impl NodeFlags {
         self.logs.sinks.check()
     }
 
-    /// Where the kubelet listens.
+    /// Refuses flags that do not fit a cluster with these IP families.
+    pub fn check_families(&self, families: PerFamily<IpFamily>) -> anyhow::Result<()> {
+        // A second address is allowed early, so that a node can be prepared for dual stack.
+        if let Some(node_ip) = self.node_ip {
+            ensure!(
+                families.iter().any(|family| node_ip.get(family).is_some()),
+                "--node-ip {node_ip}: the cluster has only {families}; give such an address, or \
+                 give the masters a --cluster-cidr and a --service-cidr of this family"
+            );
+        }
+        if let Some(mtu) = self.network.mtu
+            && families.get(IpFamily::V6).is_some()
+        {
+            ensure!(mtu >= IPV6_MTU_MIN, "--mtu {mtu} is too small: IPv6 needs {IPV6_MTU_MIN}");
+        }
+        Ok(())
+    }
+
+    /// Where the kubelet listens in a cluster without IPv6.
     pub fn kubelet_address(&self) -> SocketAddr {
         (Ipv4Addr::UNSPECIFIED, self.kubelet_port).into()
     }

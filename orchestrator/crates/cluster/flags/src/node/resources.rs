@@ -75,7 +75,7 @@ impl ResourceFlags {
         })?;
         options.taints = taints.into_values().collect();
         options.max_pods = self.max_pods.unwrap_or(options.max_pods);
-        let addresses = Ranges::default().pods().size() - ADDRESSES_TAKEN;
+        let addresses = Ranges::default().pods().primary().size() - ADDRESSES_TAKEN;
         ensure!(
             (1..=addresses).contains(&options.max_pods.into()),
             "--max-pods {}: must be from 1 to {addresses}, the addresses of the node's pod range",

@@ -2,7 +2,7 @@
 //! them in its data directory for the next start. When none answers, it searches for them.
 
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::components::changes;
 use crate::reach::{MasterAddresses, answering};
-use api::{Cidr, Key};
+use api::{IpRanges, Key};
 use controller_runtime::Context;
 use controller_runtime::view::discovery::EndpointSlice;
 use flags::config::Config;
@@ -65,10 +65,11 @@ impl Follower<'_> {
     pub(super) async fn run(&self, context: &Context, host: &HostWatch) -> IpAddr {
         let known = watch::Sender::new(self.membership.masters.clone());
         let (serving, seen) = watch::channel(Vec::new());
+        let fixed_ip = host.fixed_ip.and_then(|fixed| fixed.get(host.ranges.primary_family()));
         tokio::select! {
             never = self.follow_service(context, &known, &serving) => match never {},
             never = self.search(&known) => match never {},
-            address = self.better_address(host, seen), if host.fixed_ip.is_none() => address,
+            address = self.better_address(host, seen), if fixed_ip.is_none() => address,
         }
     }
 
@@ -155,7 +156,8 @@ impl Follower<'_> {
         let hint = self.config.flags.join.join.as_deref();
         let mut candidates = discovery::by_name(membership, hint, port).await;
         if let Some(store_id) = membership.settings.store_id {
-            candidates.extend(discovery::on_links(store_id, port).await);
+            let family = membership.settings.cluster_cidr.families().primary();
+            candidates.extend(discovery::on_links(store_id, port, family).await);
         }
         candidates.sort();
         candidates.dedup();
@@ -168,19 +170,20 @@ impl Follower<'_> {
         host: &HostWatch,
         mut serving: watch::Receiver<Vec<SocketAddr>>,
     ) -> IpAddr {
+        let node_ip = host.node_ip.primary();
         let mut pending = None;
         loop {
             let masters = serving.borrow_and_update().clone();
             let ways = MasterAddresses::new(&masters, self.membership).await;
-            if masters.is_empty() || ways.sources().iter().all(|source| *source == host.node_ip) {
+            if masters.is_empty() || ways.sources().iter().all(|source| *source == node_ip) {
                 pending = None;
                 // The sender outlives this future.
                 let _ = serving.changed().await;
                 continue;
             }
             let open = ways.open(&self.config.data_dir).await;
-            let best = addresses::address_towards(&open, host.ranges, None, Some(host.node_ip));
-            let better = best.ok().filter(|best| !open.is_empty() && *best != host.node_ip);
+            let best = addresses::address_towards(&open, host.ranges, None, Some(node_ip));
+            let better = best.ok().filter(|best| !open.is_empty() && *best != node_ip);
             match better {
                 Some(address) if better == pending => return address,
                 Some(_) => sleep(CONFIRM_PAUSE).await,
@@ -192,10 +195,10 @@ impl Follower<'_> {
 }
 
 /// An address on a master's bridge is of no use before the pod network works.
-fn endpoints(slice: &EndpointSlice, pods: Cidr) -> Vec<SocketAddr> {
+fn endpoints(slice: &EndpointSlice, pods: IpRanges) -> Vec<SocketAddr> {
     let port = slice.ports.iter().find_map(|port| u16::try_from(port["port"].as_u64()?).ok());
     let addresses = slice.endpoints.iter().map(|endpoint| endpoint.address());
-    let addresses = addresses.filter_map(|address| address.parse::<Ipv4Addr>().ok());
+    let addresses = addresses.filter_map(|address| address.parse::<IpAddr>().ok());
     addresses.filter(|ip| !pods.contains(*ip)).filter_map(|ip| Some((ip, port?).into())).collect()
 }
 

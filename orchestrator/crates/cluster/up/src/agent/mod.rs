@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use anyhow::Context as _;
 
 use admin::status::check;
+use api::Ips;
 use controller_runtime::Context;
 use flags::config::Config;
 use host::data_dir::{DataDir, LOG_FILE};
@@ -48,8 +49,8 @@ pub(crate) struct Agent<'a> {
     footprint: Footprint,
     /// The routes that overlap the ranges, as far as they have been reported.
     overlaps: Vec<String>,
-    /// The node's address in the last run.
-    node_ip: Option<IpAddr>,
+    /// The node's addresses in the last run.
+    node_ip: Option<Ips>,
     was_ready: bool,
     claim: Option<Claim>,
 }
@@ -71,7 +72,7 @@ impl<'a> Agent<'a> {
         check::print_findings(data.path(), Some(&footprint), progress);
         config.flags.node.node_ip.map(addresses::check_node_ip).transpose()?;
         let address = config.flags.node.kubelet_address();
-        let listener = host::bind("--kubelet-port", address).await?.into_std()?;
+        let listener = host::bind("--kubelet-port", address)?.into_std()?;
         node_name::record(data.path(), &config.node_name).with_context(|| cannot_write(data))?;
         Ok(Self {
             config,
@@ -91,23 +92,23 @@ impl<'a> Agent<'a> {
         let config = self.config;
         let data_dir = self.data.path();
         let watch = Box::pin(self.read_host(&read_membership(self.data)?)).await?;
-        let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip);
+        let mut renewal = Renewal::new(data_dir, &config.node_name, watch.node_ip.primary());
         self.renew_at_start(&mut renewal, progress).await?;
         let membership = read_membership(self.data)?;
+        if Ranges::of(&membership.settings) != watch.ranges {
+            return Ok(Outcome::Restart("the cluster's ranges have changed".to_owned()));
+        }
         let credentials = read_credentials(data_dir)?;
-        self.claim_ranges(&membership).await?;
+        self.claim_ranges(watch.ranges).await?;
 
-        let stages = Stages::new(config, self.was_ready);
+        let stages = Stages::new(config, watch.ranges, self.was_ready);
         let client = connect(&credentials, &membership, &stages)?;
-        let claim = Claim::at(&mut self.claim, config, watch.node_ip);
+        let claim = Claim::at(&mut self.claim, config, watch.node_ip.primary());
         let guarded = claim.guard(&client);
         let context = Context::over_api(guarded.clone(), &stages.edge.tasks, &stages.edge.root);
         claim.start_disk_guard(&stages, &context);
-        task_report::start(
-            &stages.edge,
-            &config.node_name,
-            Destination::Lease(context.backend().clone()),
-        );
+        let destination = Destination::Lease(context.backend().clone());
+        task_report::start(&stages.edge, &config.node_name, destination);
         let setup = NodeSetup {
             config,
             membership: &membership,
@@ -171,7 +172,7 @@ impl<'a> Agent<'a> {
     }
 
     fn move_to(&mut self, address: IpAddr) -> Outcome {
-        self.node_ip = Some(address);
+        self.node_ip = Some(address.into());
         Outcome::Restart(format!("this node now reaches the masters from its address {address}"))
     }
 
@@ -190,8 +191,8 @@ impl<'a> Agent<'a> {
     /// Reads the machine's name, and its address towards the masters.
     async fn read_host(&mut self, membership: &Membership) -> anyhow::Result<HostWatch> {
         let ranges = Ranges::of(&membership.settings);
-        let fixed_ip = self.config.flags.node.node_ip.map(IpAddr::from);
-        let masters = match fixed_ip {
+        let fixed_ip = self.config.flags.node.node_ip;
+        let masters = match fixed_ip.and_then(|fixed| fixed.get(ranges.primary_family())) {
             Some(_) => Vec::new(),
             None => {
                 MasterAddresses::new(&membership.masters, membership)
@@ -200,7 +201,7 @@ impl<'a> Agent<'a> {
                     .await
             }
         };
-        let node_ip = addresses::address_towards(&masters, ranges, fixed_ip, self.node_ip)
+        let node_ip = addresses::node_addresses(&masters, ranges, fixed_ip, self.node_ip)
             .context("cannot list this machine's addresses")?;
         self.node_ip = Some(node_ip);
         Ok(HostWatch {
@@ -216,9 +217,11 @@ impl<'a> Agent<'a> {
         })
     }
 
-    /// Routes the cluster's ranges, and records them for `down`.
-    async fn claim_ranges(&self, membership: &Membership) -> anyhow::Result<()> {
-        let ranges = Ranges::of(&membership.settings);
+    /// Listens in the cluster's families, routes its ranges, and records them for `down`.
+    async fn claim_ranges(&mut self, ranges: Ranges) -> anyhow::Result<()> {
+        self.config.check_families(ranges.cluster.families())?;
+        host::rebind("--kubelet-port", &mut self.listener, ranges)?;
+
         let before = read_record(self.data)?;
         let claimed = claim::claim(RequestedRanges::exactly(ranges), None, &self.footprint).await;
         claimed.context("this machine cannot use the cluster's ranges")?;

@@ -1,16 +1,16 @@
 //! Starts the components that act for the whole cluster. Their context says as whom they stand for
 //! election.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
-use api::Cidr;
+use api::{IpRanges, Ips};
 use controllers::GracePeriods;
 use flags::monitoring::{CONTROLLERS, SCHEDULER};
 use flags::{ControllerFlags, HistoryFlags, IngressPorts, SigningFlags};
+use host::ranges::Ranges;
 use master_runtime::Context;
 use pki::jwt::SigningKeys;
 
@@ -93,13 +93,14 @@ impl kubelet::RouteUsage for RouteUsage {
 /// The configuration of an ingress controller that runs alone. A master adds to it.
 pub(crate) fn ingress_config(
     ports: IngressPorts,
-    node_ip: IpAddr,
+    ranges: Ranges,
+    node_ip: Ips,
     cluster_domain: String,
 ) -> ingress::Config {
-    let listen = ports.ingress_address;
+    let listen = ranges.listen_address(ports.ingress_address);
     ingress::Config {
         listen,
-        advertise: if listen.is_unspecified() { node_ip } else { listen },
+        advertise: if listen.is_unspecified() { node_ip } else { listen.into() },
         http_port: ports.ingress_http_port.get(),
         https_port: ports.ingress_https_port.get(),
         cluster_domain,
@@ -128,7 +129,7 @@ pub(crate) fn start_cloud_controller(
     stage: &Stage,
     context: Context,
     new_provider: impl Fn() -> cloud::Local + Send + 'static,
-    pods: Cidr,
+    pods: IpRanges,
     ready: impl Future<Output = ()> + Send + 'static,
 ) {
     let ready = ready.boxed().shared();

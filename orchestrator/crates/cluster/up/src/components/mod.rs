@@ -35,6 +35,8 @@ pub(crate) struct Stage {
     pub(crate) supervisor: Supervisor,
     pub(crate) data_dir: PathBuf,
     pub(crate) metrics: MetricsFlags,
+    /// Metrics are served in the IP families of these ranges.
+    pub(crate) ranges: Ranges,
 }
 
 impl Stage {
@@ -88,9 +90,9 @@ pub(crate) fn changes<T: View>(cache: &Cache<T>) -> Arc<Notify> {
     changed
 }
 
-/// The registry's configuration.
-pub(crate) fn registry_config(ranges: Ranges) -> registry::Config {
-    registry::Config { service_cidr: ranges.service, ..registry::Config::default() }
+/// The registry of a cluster with these ranges.
+pub(crate) fn new_registry(store: store_client::Store, ranges: Ranges) -> Registry {
+    Registry::with_service_cidr(store, registry::Config::default(), ranges.service)
 }
 
 pub(crate) fn pem(identity: Identity) -> Pem {

@@ -1,12 +1,12 @@
 //! Starts the components of a node: kubelet, proxy and DNS.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 use tokio::net::TcpListener;
 
-use api::Cidr;
+use api::{IpRanges, Ips};
 use controller_runtime::Context;
 use flags::monitoring::{DNS, PROXY};
 use flags::{DnsFlags, NodeFlags, ResolverFlags};
@@ -69,12 +69,12 @@ impl NodeKeys {
 pub(crate) struct Kubelet<'a> {
     pub(crate) flags: &'a NodeFlags,
     pub(crate) name: &'a str,
-    pub(crate) node_ip: IpAddr,
+    pub(crate) node_ip: Ips,
     pub(crate) is_master: bool,
     /// Whether the cluster has the profile `hardened`.
     pub(crate) is_hardened: bool,
     pub(crate) ranges: Ranges,
-    pub(crate) pod_cidr: Cidr,
+    pub(crate) pod_cidr: IpRanges,
     pub(crate) footprint: &'a Footprint,
     pub(crate) keys: &'a NodeKeys,
     pub(crate) dns: Dns,
@@ -102,7 +102,6 @@ impl Kubelet<'_> {
         }
         let seccomp_default = flags.pods.seccomp_default(self.is_hardened);
         node.labels.extend(seccomp_default.then(|| (SECCOMP_LABEL.to_owned(), "true".to_owned())));
-        let api_service = self.ranges.service.nth(1).context("the Service range is too small")?;
         let config = kubelet::Config {
             node_name: self.name.to_owned(),
             node_ip: self.node_ip,
@@ -124,7 +123,7 @@ impl Kubelet<'_> {
                 cni: self.cni,
             },
             dns: self.dns,
-            api_service: (api_service, API_SERVICE_PORT),
+            api_service: (self.ranges.api_service(), API_SERVICE_PORT),
             token_keys: self.keys.token_keys.clone(),
             tls: self.keys.tls(),
             rotated: self.keys.rotated.clone(),
@@ -176,7 +175,7 @@ pub(crate) struct Proxy<'a> {
     pub(crate) ranges: Ranges,
     pub(crate) footprint: &'a Footprint,
     /// The DNS server of this process, if it has one.
-    pub(crate) dns_server: Option<SocketAddrV4>,
+    pub(crate) dns_server: Option<SocketAddr>,
     pub(crate) cluster_ports: proxy::ClusterPorts,
 }
 
@@ -214,9 +213,9 @@ pub(crate) struct DnsServer<'a> {
     pub(crate) resolver: &'a ResolverFlags,
     pub(crate) domain: &'a str,
     pub(crate) ranges: Ranges,
-    pub(crate) pod_cidr: Cidr,
+    pub(crate) pod_cidr: IpRanges,
     /// `None` for the node's address on its bridge.
-    pub(crate) listen: Option<Ipv4Addr>,
+    pub(crate) listen: Option<IpAddr>,
 }
 
 impl DnsServer<'_> {
@@ -227,7 +226,7 @@ impl DnsServer<'_> {
         stage: &Stage,
         context: Context,
         publisher: Option<Context>,
-    ) -> anyhow::Result<SocketAddrV4> {
+    ) -> anyhow::Result<SocketAddr> {
         let mut config = self.config()?;
         let listener = dns::Listener::bind(&config)?;
         let address = listener.address();
@@ -249,7 +248,8 @@ impl DnsServer<'_> {
     }
 
     pub(crate) fn config(&self) -> anyhow::Result<dns::Config> {
-        let on_bridge = self.pod_cidr.nth(1).context("the node's pod range is too small")?;
+        let on_bridge =
+            self.pod_cidr.primary().nth(1).context("the node's pod range is too small")?;
         Ok(dns::Config {
             domain: self.domain.to_owned(),
             cluster_cidr: self.ranges.cluster,
@@ -263,8 +263,8 @@ impl DnsServer<'_> {
 }
 
 /// Where pods find the cluster's DNS server: by custom the tenth address of the Service range.
-pub(crate) fn dns_service(ranges: Ranges) -> anyhow::Result<Ipv4Addr> {
-    ranges.service.nth(10).context("the Service range is too small")
+pub(crate) fn dns_service(ranges: Ranges) -> anyhow::Result<IpAddr> {
+    ranges.service.primary().nth(10).context("the Service range is too small")
 }
 
 /// The configuration for tearing the node down, for `down`.

@@ -17,6 +17,7 @@ use crate::failure::{ComponentFailure, describe_crash};
 use flags::config::Config;
 use host::data_dir::LOG_FILE;
 use host::progress::Progress;
+use host::ranges::Ranges;
 use host::signals::{ShutdownMode, Signals};
 use kubelet::{RunningPods, ShutdownHandle};
 use tasks::{Supervisor, Tasks, health};
@@ -49,7 +50,7 @@ pub(crate) struct Stages {
 
 impl Stages {
     /// Stages in which nothing runs yet. Until this process `was_ready`, any failure ends it.
-    pub(crate) fn new(config: &Config, was_ready: bool) -> Self {
+    pub(crate) fn new(config: &Config, ranges: Ranges, was_ready: bool) -> Self {
         let root = Tasks::new();
         let supervisor = Supervisor::new(&root);
         if was_ready {
@@ -63,6 +64,7 @@ impl Stages {
             supervisor: supervisor.clone(),
             data_dir: config.data_dir.clone(),
             metrics: config.flags.metrics,
+            ranges,
         };
         Self {
             front: stage(),

@@ -10,7 +10,7 @@ use clap::builder::BoolishValueParser;
 use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, Command, CommandFactory as _, FromArgMatches as _};
 
-use api::Cidr;
+use api::{IpRange, IpRanges};
 
 use super::{API_SERVER, features};
 
@@ -87,9 +87,9 @@ pub(super) struct Storage {
     /// How long Events are kept
     #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = event_ttl)]
     event_ttl: Duration,
-    /// One IPv4 range for Services
+    /// The range of Services, or one of each IP family with a comma between them
     #[arg(long, value_name = "CIDR", default_value = "10.0.0.0/24", value_parser = service_range)]
-    service_cluster_ip_range: Cidr,
+    pub(super) service_cluster_ip_range: IpRanges,
     /// Range of node ports
     #[arg(long, value_name = "FIRST-LAST", default_value = "30000-32767", value_parser = ports)]
     service_node_port_range: (u16, u16),
@@ -176,9 +176,9 @@ impl Storage {
 
     pub(super) fn registry(&self) -> registry::Config {
         registry::Config {
-            service_cidr: self.service_cluster_ip_range,
             node_ports: self.service_node_port_range,
             event_ttl: self.event_ttl,
+            ..registry::Config::default()
         }
     }
 }
@@ -245,9 +245,11 @@ fn event_ttl(text: &str) -> Result<Duration, &'static str> {
     Some(duration(text)?).filter(|ttl| ttl.as_secs() > 0).ok_or("expected at least 1s")
 }
 
-fn service_range(text: &str) -> Result<Cidr, &'static str> {
-    let range = Cidr::lenient(text).filter(|range| range.size() >= 8);
-    range.ok_or("expected one IPv4 range of at least 8 addresses; IPv6 is not supported")
+fn service_range(text: &str) -> Result<IpRanges, &'static str> {
+    let valid = text.split(',').filter_map(IpRange::lenient).filter(|range| range.size() >= 8);
+    IpRanges::first_of_each(valid)
+        .filter(|ranges| ranges.iter().count() == text.split(',').count())
+        .ok_or("expected a range of at least 8 addresses, or one of each IP family")
 }
 
 fn ports(text: &str) -> Result<(u16, u16), &'static str> {
@@ -297,7 +299,7 @@ mod tests {
             "--runtime-config=api/all=false",
             "--runtime-config=api/beta=true",
             "--runtime-config=batch/v1=false",
-            "--service-cluster-ip-range=10.0.0.0/24,fd00::/108",
+            "--service-cluster-ip-range=10.0.0.0/24,10.1.0.0/24",
         ] {
             let line = read(word).expect_err(word);
             let flag = word.split('=').next().unwrap_or(word);

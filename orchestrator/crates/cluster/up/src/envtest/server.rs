@@ -1,6 +1,6 @@
 //! Runs the API server as `kube-apiserver`. It writes no file but an audit log that is asked for.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use admin::datastore::backend;
+use api::{HasFamily as _, IpFamily};
 use apiserver::Audit;
 use host::ranges::Ranges;
 use registry::{Plugin, Registry};
@@ -44,9 +45,10 @@ pub(super) async fn run(words: &[String], stop: impl Future<Output = ()>) -> any
         tasks: tasks.clone(),
         root: tasks.clone(),
         supervisor: Supervisor::new(&tasks),
-        // Only `--expose-metrics` would read it.
+        // Only `--expose-metrics` would read these.
         data_dir: PathBuf::new(),
         metrics: flags::MetricsFlags::default(),
+        ranges: Ranges::default(),
     };
     tokio::select! {
         Err(error) = Box::pin(start(&arguments, &stage)) => return Err(error),
@@ -71,13 +73,14 @@ async fn start(arguments: &Arguments, stage: &Stage) -> anyhow::Result<()> {
 
     // Bind early: envtest's probe waits for an answer, but sleeps after a refused connection.
     let address = SocketAddr::new(arguments.bind_address, arguments.secure_port.get());
-    let listener = host::bind("--secure-port", address).await?;
+    let listener = host::bind("--secure-port", address)?;
     let credentials = Credentials::read(&arguments.keys)?;
 
     let (store, _) =
         backend::connect(&storage.store()).await.map_err(|why| with_etcd_flags(&why))?;
     registry::claim(&store).await?;
-    let registry = Registry::new(store, storage.registry());
+    let registry =
+        Registry::with_service_cidr(store, storage.registry(), storage.service_cluster_ip_range);
     registry.set_admission(admission);
     // Before the server answers, so that a suite's first list shows them.
     let nodes = Box::pin(selection.create_nodes(&registry)).await?;
@@ -165,11 +168,20 @@ fn with_etcd_flags(error: &anyhow::Error) -> anyhow::Error {
 
 /// The endpoint of the Service `kubernetes`. A loopback address is never published.
 fn advertised(arguments: &Arguments, bound: SocketAddr) -> anyhow::Result<SocketAddr> {
+    let family = arguments.storage.service_cluster_ip_range.primary().family();
     if arguments.endpoint_reconciler_type == "none" {
-        return Ok((Ipv4Addr::LOCALHOST, bound.port()).into());
+        return Ok((family.loopback(), bound.port()).into());
     }
     match arguments.advertise_address.filter(|address| !address.is_unspecified()) {
+        Some(address) if family == IpFamily::V6 && address.is_ipv4() && !address.is_loopback() => {
+            bail!("--advertise-address must be IPv6, as the first --service-cluster-ip-range is")
+        }
         Some(address) => Ok(SocketAddr::new(address, bound.port())),
+        None if family == IpFamily::V6 => {
+            let fixed = Some(bound.ip()).filter(|ip| ip.is_ipv6() && !ip.is_unspecified());
+            let own = host::addresses::of_family(family, Ranges::default(), fixed, None)?;
+            Ok(SocketAddr::new(own.unwrap_or_else(|| family.loopback()), bound.port()))
+        }
         None => host::addresses::advertised(bound, Ranges::default())
             .context("cannot list this machine's addresses; give --advertise-address"),
     }

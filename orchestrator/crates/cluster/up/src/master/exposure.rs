@@ -1,12 +1,12 @@
 //! The components that open ports of this machine for objects: ingress controller and cloud controller.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
+use api::Ips;
 use controller_runtime::view::Node;
 use master_runtime::Context;
 use registry::Registry;
@@ -74,7 +74,12 @@ fn master_ingress_config(setup: &Setup<'_>, traffic: Arc<ingress::Traffic>) -> i
         access_log_dir: Some(setup.config.data_dir.join(kubelet::ACCESS_LOG_DIR)),
         logs_by_default: flags.ingress_access_log,
         traffic,
-        ..ingress_config(setup.config.flags.exposure.ingress, setup.node_ip, cluster.domain.clone())
+        ..ingress_config(
+            setup.config.flags.exposure.ingress,
+            setup.ranges,
+            setup.node_ip,
+            cluster.domain.clone(),
+        )
     }
 }
 
@@ -131,7 +136,7 @@ fn start_load_balancers(
     let name = setup.config.node_name.clone();
     let node_ip = setup.node_ip;
     let metric = setup.footprint.metric;
-    let provider = move || cloud::Local::new(&name, node_ip, metric).with_routes(false);
+    let provider = move || cloud::Local::new(&name, node_ip.primary(), metric).with_routes(false);
     start_cloud_controller(stage, context.separate(), provider, setup.ranges.cluster, ready);
 }
 
@@ -140,7 +145,7 @@ async fn clean_up(
     context: Context,
     flags: flags::Exposure,
     ingress: ingress::Config,
-    node_ip: IpAddr,
+    node_ip: Ips,
 ) -> Result<(), Infallible> {
     let attempts = async {
         while let Err(error) = Box::pin(withdraw(&context, flags, &ingress, node_ip)).await {
@@ -163,13 +168,15 @@ async fn withdraw(
     context: &Context,
     flags: flags::Exposure,
     ingress: &ingress::Config,
-    node_ip: IpAddr,
+    node_ip: Ips,
 ) -> anyhow::Result<()> {
     if flags.no_ingress {
         ingress::withdraw(context, ingress).await?;
     }
     if flags.no_cloud_controller {
-        cloud::withdraw(context, node_ip).await?;
+        for address in node_ip.iter() {
+            cloud::withdraw(context, address).await?;
+        }
     }
     Ok(())
 }

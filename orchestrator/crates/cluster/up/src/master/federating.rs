@@ -20,7 +20,7 @@ use federation::names::SYSTEM_NAMESPACE;
 use flags::config::Config;
 use host::data_dir::HUB_FILE;
 use host::record::Record;
-use join::Transport;
+use join::{Settings, Transport};
 use master_runtime::Context;
 use store_client::{Range, Store, Txn};
 
@@ -93,28 +93,38 @@ pub(super) fn start_agent(
     context: &Context,
     stage: &Stage,
 ) {
-    let settings = &setup.membership.settings;
-    let network = PodNetwork {
-        cluster_cidr: settings.cluster_cidr,
-        service_cidr: Some(settings.service_cidr),
-        vxlan_port: match settings.transport {
-            Transport::Vxlan { port, .. } => Some(port),
-            Transport::Direct => Some(flags::DEFAULT_VXLAN_PORT),
-            Transport::Cni => None,
-        },
-    };
+    let network = shared_network(&setup.membership.settings);
     let own = OwnApi::new(setup, address);
     let context = context.separate();
     stage.supervise("federation agent", move |_| run_agent(context.clone(), own.clone(), network));
 }
 
-async fn run_agent(context: Context, own: OwnApi, network: PodNetwork) -> Result<(), Infallible> {
+/// The network that other members may reach. They use unencrypted vxlan and IPv4, so a cluster with
+/// WireGuard, or with IPv6 as its primary family, has none.
+fn shared_network(settings: &Settings) -> Option<PodNetwork> {
+    Some(PodNetwork {
+        cluster_cidr: settings.cluster_cidr.primary().to_ipv4()?,
+        service_cidr: settings.service_cidr.primary().to_ipv4(),
+        vxlan_port: match settings.transport {
+            Transport::Vxlan { port, .. } => Some(port),
+            Transport::Direct => Some(flags::DEFAULT_VXLAN_PORT),
+            Transport::Cni => None,
+            Transport::Wireguard { .. } => return None,
+        },
+    })
+}
+
+async fn run_agent(
+    context: Context,
+    own: OwnApi,
+    network: Option<PodNetwork>,
+) -> Result<(), Infallible> {
     let namespaces = context.caches.get::<Namespace>();
     let key = Key::cluster(SYSTEM_NAMESPACE);
     let joined = wait_until(&namespaces, || namespaces.get(&key).is_some());
     if context.token().run_until_cancelled(joined).await.is_some() {
         let metrics = context.metrics().clone();
-        let run = move |api| federation::agent::run(api, Some(network), metrics.clone());
+        let run = move |api| federation::agent::run(api, network, metrics.clone());
         lead(context, "federation-agent", own, run).await?;
     }
     Ok(())

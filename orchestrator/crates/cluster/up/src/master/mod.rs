@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `start` | the order in which the components start |
+//! | `network` | the address ranges, and whether this machine can have them |
 //! | `settings`, `shared_flags`, `range_change` | the flags against what the cluster has stored |
 //! | `exposure`, `tunnels`, `vip` | ingress and load balancers; the way to other masters; their shared address |
 //! | `published` | the host's ports of a cluster without root |
@@ -14,6 +15,7 @@
 //! | `reserve` | runs all of it again after a full disk |
 
 mod start;
+mod network;
 mod settings;
 mod shared_flags;
 mod range_change;
@@ -41,18 +43,18 @@ use admin::datastore::member_file::{MemberFile, MemberState};
 use admin::datastore::{secrets_encrypt, shared_keys};
 use admin::members::{LocalMember, Rejoin};
 use admin::status::check;
-use api::Cidr;
+use api::{IpRange, Ips};
 use flags::config::{Config, StoreConfig};
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
 use host::progress::Progress;
-use host::ranges::Ranges;
+use host::ranges::{Ranges, RequestedRanges};
 use host::record::{KubeconfigEntry, NodeTrace, Record};
 use host::report::Report;
 use host::signals::{ShutdownMode, Signals};
 use host::watch::HostWatch;
 use host::{addresses, claim, node_name, notify};
-use join::Membership;
+use join::{Membership, Transport};
 use kubelet::RunningPods;
 use pki::{Pki, Role};
 use store_client::Store;
@@ -143,16 +145,26 @@ impl<'a> Master<'a> {
         let node = before.as_ref().and_then(|record| record.node.as_ref());
         let footprint = claim::footprint(data.path(), node).await;
         check::print_findings(data.path(), config.has_node().then_some(&footprint), progress);
-        let listeners = match Listeners::bind(config).await {
+        let listeners = match Listeners::bind(config) {
             Ok(listeners) => listeners,
             Err(error) => return Err(claim::with_neighbours(error, &footprint).await),
         };
         if let Some(node_ip) = config.flags.node.node_ip {
             addresses::check_node_ip(node_ip)?;
         }
-        let ranges = choose_ranges(config, before.as_ref(), &footprint).await?;
+
+        let requested = config.requested_ranges(membership.as_ref());
+        let ranges = network::choose_ranges(config, requested, before.as_ref(), &footprint).await?;
+        if requested != config.ranges {
+            progress.warn(&format!(
+                "this master's flags name one IP family, but it follows the cluster, which has \
+                 --cluster-cidr {} and --service-cidr {}",
+                ranges.cluster, ranges.service
+            ));
+        }
         let mut overlaps = Vec::new();
         if config.has_node() {
+            network::warn_of_missing_family(ranges, progress);
             overlaps = claim::overlaps(ranges, &footprint).await;
             overlaps.iter().for_each(|overlap| progress.warn(overlap));
         }
@@ -182,6 +194,8 @@ impl<'a> Master<'a> {
                 progress.warn(&warning);
             }
         }
+        self.listeners.rebind(self.ranges)?;
+
         let mut last_warning = None;
         let run = loop {
             Box::pin(self.choose_way()).await?;
@@ -192,8 +206,8 @@ impl<'a> Master<'a> {
                 0 => progress.done("certificates", ""),
                 count => progress.done("certificates", &format!("{count} made")),
             }
-            let address = Some(watch.node_ip).filter(|ip| *ip != self.ranges.bridge());
-            let member = LocalMember::new(self.config, &self.footprint, address);
+            let address = Some(watch.node_ip.primary()).filter(|ip| *ip != self.ranges.bridge());
+            let member = LocalMember::new(self.config, &self.footprint, self.ranges, address);
             match Box::pin(start_store(self.config, &pki, &member, progress)).await {
                 Err(error) if self.is_transient(&error) => {
                     let line = format!("waiting for the store: {error:#}");
@@ -284,6 +298,15 @@ impl<'a> Master<'a> {
                 return self.stop_without_components(mode, progress).await;
             }
         };
+
+        // Another master has turned dual stack on, which needs further sockets and addresses.
+        let stored = Ranges::of(&membership.settings);
+        if stored != self.ranges {
+            let requested = RequestedRanges::exactly(stored);
+            self.ranges =
+                network::choose_ranges(self.config, requested, None, &self.footprint).await?;
+            return Ok(Outcome::Restart("this master takes the second IP family".to_owned()));
+        }
         Box::pin(self.run_components(run, store, &membership, progress)).await
     }
 
@@ -310,10 +333,11 @@ impl<'a> Master<'a> {
     fn refresh_host_and_certificates(&self) -> anyhow::Result<(Pki, HostWatch)> {
         let host_name = host::name()?;
         let api_ip = Some(self.config.api.ip()).filter(|ip| addresses::is_specific(*ip));
-        let fixed_ip = self.config.flags.node.node_ip.map(IpAddr::from).or(api_ip);
+        let given = self.config.flags.node.node_ip.into_iter().flat_map(Ips::iter);
+        let fixed_ip = Ips::first_of_each(given.chain(api_ip));
         // Before the certificates are made, so that they name this address or a later one.
         let masters = self.membership.as_ref().map(|own| own.masters.clone()).unwrap_or_default();
-        let node_ip = addresses::address_towards(&masters, self.ranges, fixed_ip, None)
+        let node_ip = addresses::node_addresses(&masters, self.ranges, fixed_ip, None)
             .context("cannot list this machine's addresses")?;
         let pki = self.certificates(self.config, &host_name)?.1;
         let watch = HostWatch {
@@ -351,7 +375,7 @@ impl<'a> Master<'a> {
             membership,
             footprint: &self.footprint,
             pki,
-            advertise: advertised(config, membership, watch.node_ip),
+            advertise: advertised(config, membership, watch.node_ip.primary()),
             keys,
             node_ip: watch.node_ip,
             members: Arc::new(admin::members::Service::new(&backend.store, member)),
@@ -359,7 +383,7 @@ impl<'a> Master<'a> {
             backups: &backups,
         };
 
-        let stages = Stages::new(config, self.was_ready);
+        let stages = Stages::new(config, self.ranges, self.was_ready);
         let log = data_dir.join(LOG_FILE);
         let is_ready = Cell::new(false);
         let start = async {
@@ -415,8 +439,11 @@ impl<'a> Master<'a> {
         // The version and the flags are stored under the name, and other masters follow them.
         join::check_master_name(store, &self.config.node_name, self.data.path()).await?;
         let settings = settings::resolve(store, self.config, self.ranges).await?;
-        let registry =
-            registry::Registry::new(store.clone(), crate::components::registry_config(self.ranges));
+        // A restored cluster has it without a flag.
+        if matches!(settings.transport, Transport::Wireguard { .. }) {
+            network::require_host_network("--pod-network wireguard")?;
+        }
+        let registry = crate::components::new_registry(store.clone(), self.ranges);
         let last = self.membership.as_ref().map(|last| &last.settings);
         Box::pin(security::warn_at_start(&registry, last, &settings)).await?;
         let name = &self.config.node_name;
@@ -436,10 +463,10 @@ impl<'a> Master<'a> {
     }
 
     /// The pod range that this master had last, unless the cluster's range has changed since.
-    fn pod_cidr(&self) -> Cidr {
+    fn pod_cidr(&self) -> IpRange {
         let last = self.membership.as_ref().map(|membership| membership.pod_cidr);
-        let last = last.filter(|range| self.ranges.cluster.contains(range.network()));
-        last.unwrap_or_else(|| self.ranges.pods())
+        let last = last.filter(|range| self.ranges.cluster.primary().contains(range.network()));
+        last.unwrap_or_else(|| self.ranges.pods().primary())
     }
 
     /// Obeys a signal that comes while the components start, when the kubelet may not know the pods yet.
@@ -595,20 +622,8 @@ fn advertised(config: &Config, membership: &Membership, node_ip: IpAddr) -> Sock
 }
 
 /// A node's address on its bridge: the first of its pod range.
-fn bridge(pod_cidr: Cidr) -> IpAddr {
-    pod_cidr.nth(1).unwrap_or_else(|| pod_cidr.network()).into()
-}
-
-/// Chooses the cluster's address ranges.
-async fn choose_ranges(
-    config: &Config,
-    before: Option<&Record>,
-    footprint: &Footprint,
-) -> anyhow::Result<Ranges> {
-    if !config.has_node() {
-        return config.ranges.or(before.map(Record::ranges).unwrap_or_default());
-    }
-    claim::claim(config.ranges, before, footprint).await
+fn bridge(pod_cidr: IpRange) -> IpAddr {
+    pod_cidr.nth(1).unwrap_or_else(|| pod_cidr.network())
 }
 
 fn print_ready(ready: Ready, progress: &Progress, kubeconfig: &KubeconfigEntry, setup: &Setup<'_>) {

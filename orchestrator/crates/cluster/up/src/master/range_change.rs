@@ -3,12 +3,14 @@
 //! Their addresses are immutable, so each is deleted, and its component makes it again. The stored
 //! objects say what is to be done, so an interrupted move is finished at the next start.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
+
+use serde_json::Value;
 
 use crate::components::node::CONTROL_PLANE;
 use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
-use api::{Cidr, Key, Kind, Object, Status, cluster_dns};
+use api::{IpRanges, Key, Kind, Object, Status, cluster_dns};
 use host::ranges::Ranges;
 use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
 
@@ -18,17 +20,16 @@ use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
 pub(super) async fn apply(
     registry: &Registry,
     ranges: Ranges,
-    node: Option<(&str, Cidr)>,
+    node: Option<(&str, IpRanges)>,
 ) -> Result<bool, Status> {
     let mover = Mover::new(registry);
     let has_other_ip = |nth| {
         move |service: &Object| {
-            let ip = service.text("/spec/clusterIP").and_then(|ip| ip.parse::<Ipv4Addr>().ok());
-            ip.is_some() && ip != ranges.service.nth(nth)
+            let ip = service.text("/spec/clusterIP").and_then(|ip| ip.parse::<IpAddr>().ok());
+            ip.is_some() && ip != ranges.service.primary().nth(nth)
         }
     };
-    let other_range =
-        |cidr: &Object| cidr.items("/spec/cidrs") != [ranges.service.to_string().as_str()];
+    let other_range = |cidr: &Object| !can_grow_into(cidr.items("/spec/cidrs"), ranges.service);
     let api = Key::namespaced("default", "kubernetes");
     let moved = mover.delete_if(&SERVICE, &api, has_other_ip(1)).await?.is_some();
     mover.delete_if(&SERVICE_CIDR, &Key::cluster("kubernetes"), other_range).await?;
@@ -38,7 +39,7 @@ pub(super) async fn apply(
     let stale =
         |service: &Object| service.get("/spec/selector").is_none() && has_other_ip(10)(service);
     mover.delete_if(&SERVICE, &dns, stale).await?;
-    mover.move_node(node, &pod_cidr.to_string()).await?;
+    mover.move_node(node, pod_cidr).await?;
     Ok(moved)
 }
 
@@ -58,6 +59,16 @@ pub(super) async fn delete_former_node(
         Mover::new(registry).delete_if(&NODE, &Key::cluster(&former), is_own).await?;
     }
     Ok(())
+}
+
+/// Whether the `stored` ranges are the `wanted` ones, or lack only the second, which their component
+/// appends.
+fn can_grow_into(stored: &[Value], wanted: IpRanges) -> bool {
+    as_json(wanted).starts_with(stored)
+}
+
+fn as_json(ranges: IpRanges) -> Vec<Value> {
+    ranges.iter().map(|range| range.to_string().into()).collect()
 }
 
 struct Mover {
@@ -98,17 +109,21 @@ impl Mover {
     }
 
     /// Makes the Node again with its new range, and with the labels, taints and finalizers that it had.
-    async fn move_node(&self, name: &str, pod_cidr: &str) -> Result<(), Status> {
+    async fn move_node(&self, name: &str, pod_cidr: IpRanges) -> Result<(), Status> {
         let key = Key::cluster(name);
-        let stale = |node: &Object| node.text("/spec/podCIDR").is_some_and(|cidr| cidr != pod_cidr);
+        let primary = pod_cidr.primary().to_string();
+        let stale = |node: &Object| {
+            node.text("/spec/podCIDR").is_some_and(|cidr| cidr != primary)
+                || !can_grow_into(node.items("/spec/podCIDRs"), pod_cidr)
+        };
         let Some(old) = self.delete_if(&NODE, &key, stale).await? else { return Ok(()) };
         let mut node = Object::new(&NODE, &key);
         for field in ["/metadata/labels", "/metadata/annotations", "/metadata/finalizers", "/spec"]
         {
             node.copy(&old, field);
         }
-        node.set("/spec/podCIDR", pod_cidr);
-        node.set("/spec/podCIDRs", [pod_cidr]);
+        node.set("/spec/podCIDR", primary);
+        node.set("/spec/podCIDRs", as_json(pod_cidr));
         self.registry.create(&self.actor, &NODE, node, &WriteOptions::default()).await.map(drop)
     }
 }

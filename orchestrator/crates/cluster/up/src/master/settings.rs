@@ -3,8 +3,9 @@
 //! | setting | on a cluster of one | with more machines |
 //! |---|---|---|
 //! | ranges, domain, `--no-network` | follows the flags | a flag that contradicts is refused |
+//! | the ranges of a second IP family | follows the flags | any master may add them |
 //! | `--tls-san` | follows the flags | every master adds to it |
-//! | `--pod-network`, `--vxlan-port`, `--api-vip`, `--profile` | stays until a flag changes it | any master may edit it |
+//! | `--pod-network` and its port, `--api-vip`, `--profile` | stays until a flag changes it | any master may edit it |
 //! | those of `shared_flags` | follows the flags | any master may edit it |
 //!
 //! [`join::cluster_flags`] says what an edit is.
@@ -25,10 +26,10 @@ use flags::config::Config;
 use host::progress::Progress;
 use host::ranges::Ranges;
 use host::record::Record;
-use join::cluster_flags::{API_VIP, ClusterFlags, POD_NETWORK, VXLAN_PORT, Values};
-use join::security;
+use join::cluster_flags::{API_VIP, ClusterFlags, POD_NETWORK, VXLAN_PORT, Values, WIREGUARD_PORT};
 use join::version::{self, Version};
 use join::{Membership, Settings, Transport};
+use join::{network_features, security};
 use registry::key;
 use store_client::{Range, Store};
 
@@ -87,6 +88,11 @@ pub(super) async fn resolve(
         previous: security::Stored::read(store).await?.values,
     };
     let before = Settings::read(store).await?;
+    if let Some(before) = &before
+        && matches!(start.role, MasterRole::First | MasterRole::Joined)
+    {
+        network_features::check_cluster(store, before, &start.merge(Some(before))?).await?;
+    }
     let settings = Settings::update(store, |stored| start.merge(stored)).await?;
     if let Some(before) = before
         && (start.role != MasterRole::Alone || before.flags.given.len() > 1)
@@ -196,6 +202,10 @@ impl Start<'_> {
                 "--api-vip {vip} is in the range of pods or Services; choose a free address of the \
                  masters' own network"
             );
+            ensure!(
+                vip.is_ipv4() || Ranges::of(&new).has_ipv6(),
+                "--api-vip {vip} needs IPv6 ranges in --cluster-cidr and --service-cidr"
+            );
         }
         Ok(new)
     }
@@ -205,6 +215,13 @@ impl Start<'_> {
         // The default cannot be told from a flag that is left out.
         if new.domain == ResolverFlags::default().cluster_domain() {
             new.domain.clone_from(&stored.domain);
+        }
+        // Another master may have turned dual stack on since this one's last start.
+        if stored.flags.has_master_besides(&self.config.node_name)
+            && Ranges::of(stored).keeps(self.ranges)
+        {
+            new.cluster_cidr = stored.cluster_cidr;
+            new.service_cidr = stored.service_cidr;
         }
         new.tls_sans.extend_from_slice(&stored.tls_sans);
         new.flags.clone_from(&stored.flags);
@@ -217,7 +234,9 @@ impl Start<'_> {
         };
         let is_edited =
             |flag: &str| self.given.get(flag).is_some_and(|own| last.get(flag) != Some(own));
-        if !is_edited(POD_NETWORK) && !is_edited(VXLAN_PORT) && new.transport != Transport::Cni {
+        let is_transport_edited =
+            [POD_NETWORK, VXLAN_PORT, WIREGUARD_PORT].into_iter().any(is_edited);
+        if !is_transport_edited && new.transport != Transport::Cni {
             new.transport = stored.transport;
         }
         if !is_edited(API_VIP) {
@@ -249,8 +268,10 @@ impl Start<'_> {
 
 /// Refuses a change of what running pods depend on.
 fn check_fixed(new: &Settings, stored: &Settings) -> anyhow::Result<()> {
-    agree("--cluster-cidr", new.cluster_cidr, stored.cluster_cidr)?;
-    agree("--service-cidr", new.service_cidr, stored.service_cidr)?;
+    if !Ranges::of(new).keeps(Ranges::of(stored)) {
+        agree("--cluster-cidr", new.cluster_cidr, stored.cluster_cidr)?;
+        agree("--service-cidr", new.service_cidr, stored.service_cidr)?;
+    }
     agree("--cluster-domain", &new.domain, &stored.domain)?;
     ensure!(
         (new.transport == Transport::Cni) == (stored.transport == Transport::Cni),
@@ -270,6 +291,12 @@ fn check_first_start(new: &Settings, stored: &Settings, role: MasterRole) -> any
             "this master has --api-vip {new}, and the cluster {stored}; {REMEDY}"
         );
     }
+    ensure!(
+        new.cluster_cidr == stored.cluster_cidr || role != MasterRole::Joined,
+        "this master has --cluster-cidr {}, and the cluster {}; {REMEDY}",
+        new.cluster_cidr,
+        stored.cluster_cidr
+    );
     ensure!(
         new.transport == stored.transport || role != MasterRole::Joined,
         "this master has {}, and the cluster {}; {REMEDY}",
@@ -291,6 +318,7 @@ fn agree<T: PartialEq + Display>(flag: &str, own: T, cluster: T) -> anyhow::Resu
 fn as_flags(transport: Transport) -> String {
     match transport {
         Transport::Vxlan { port, .. } => format!("--pod-network vxlan --vxlan-port {port}"),
+        Transport::Wireguard { port } => format!("--pod-network wireguard --wireguard-port {port}"),
         Transport::Direct => "--pod-network direct".to_owned(),
         Transport::Cni => "--no-network".to_owned(),
     }
@@ -318,7 +346,7 @@ pub(super) mod tests {
         let config = &config(&format!("{role:?}"), flags);
         let given = shared_flags::given(&config.flags).expect("valid flags");
         let known = vec!["first".to_owned(), "joined".to_owned()];
-        let ranges = Ranges::default();
+        let ranges = config.ranges.or(Ranges::default()).expect("valid ranges");
         let previous = Values::new();
         let start = Start { config, given, ranges, role, known, store_id: None, previous };
         start.merge(stored).map_err(|error| error.to_string())
@@ -430,6 +458,21 @@ pub(super) mod tests {
         ] {
             let refusal = start(Some(&stored), flags, MasterRole::First).expect_err("a conflict");
             assert!(values.iter().all(|value| refusal.contains(value)), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn one_master_turns_dual_stack_on_and_the_others_follow() {
+        let flags =
+            "--cluster-cidr 10.244.0.0/16,fd00:1::/56 --service-cidr 10.96.0.0/12,fd00:2::/112";
+        assert!(start(Some(&first()), flags, MasterRole::Joined).is_err(), "not by joining");
+        let dual = start(Some(&first()), flags, MasterRole::First).expect("a family is added");
+        assert!(shared_flags::needs_restart(&first(), &dual));
+
+        let followed = start(Some(&dual), "", MasterRole::Joined).expect("it follows");
+        assert_eq!(Ranges::of(&followed), Ranges::of(&dual));
+        for changed in ["--cluster-cidr 10.244.0.0/16", &flags.replace("fd00:1", "fd00:3")] {
+            assert!(start(Some(&dual), changed, MasterRole::First).is_err(), "{changed}");
         }
     }
 }

@@ -16,7 +16,7 @@ use base::duration;
 use flags::config::Config;
 use flags::{Access, AcmeFlags, HistoryFlags, SigningFlags, Up};
 use join::Settings;
-use join::cluster_flags::{API_PORT, API_VIP, POD_NETWORK, VXLAN_PORT, Values};
+use join::cluster_flags::{API_PORT, API_VIP, POD_NETWORK, VXLAN_PORT, Values, WIREGUARD_PORT};
 use store_client::{Store, StoreError};
 
 const NO_CLOUD_CONTROLLER: &str = "no-cloud-controller";
@@ -45,7 +45,7 @@ pub(super) fn given(flags: &Up) -> anyhow::Result<Values> {
     let life = Some(flags.signing.cluster_signing_duration).filter(|life| {
         *life != SigningFlags::default().cluster_signing_duration || is_named(SIGNING_DURATION)
     });
-    let (pod_network, vxlan_port) = flags.transport.given();
+    let (pod_network, vxlan_port, wireguard_port) = flags.transport.given();
     let texts = [
         (NODE_GRACE_PERIOD, flags.controllers.node_monitor_grace_period.map(duration::format)),
         (MEMBER_GRACE_PERIOD, flags.hub.member_grace_period.map(duration::format)),
@@ -54,6 +54,7 @@ pub(super) fn given(flags: &Up) -> anyhow::Result<Values> {
         (SIGNING_DURATION, life.map(duration::format)),
         (POD_NETWORK, pod_network.map(str::to_owned)),
         (VXLAN_PORT, vxlan_port.map(|port| port.to_string())),
+        (WIREGUARD_PORT, wireguard_port.map(|port| port.to_string())),
         (API_VIP, flags.vip.given()),
         (API_PORT, Some(flags.api.api_port.to_string())),
     ];
@@ -170,7 +171,9 @@ fn apply_oidc(flags: &mut Access, oidc: &Value, data_dir: &Path) -> anyhow::Resu
 
 /// Whether components that run with the one must restart for the other.
 pub(super) fn needs_restart(running: &Settings, now: &Settings) -> bool {
-    running.flags.values != now.flags.values || running.transport != now.transport
+    running.flags.values != now.flags.values
+        || running.transport != now.transport
+        || running.cluster_cidr != now.cluster_cidr
 }
 
 /// Waits until the master `name`, which is `running` with these settings, must restart and has the

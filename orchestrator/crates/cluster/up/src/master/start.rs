@@ -1,9 +1,9 @@
 //! Starts the components of a master, in order.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use api::Key;
+use api::{Ips, Key};
 use controller_runtime::Cache;
 use controller_runtime::view::Namespace;
 use flags::config::{Config, StoreConfig};
@@ -25,7 +25,7 @@ use crate::components::control_plane::{Controllers, start_scheduler};
 use crate::components::node::NodeKeys;
 use crate::components::stages::Stages;
 use crate::components::task_report::{self, Destination};
-use crate::components::{Stage, access, registry_config, wait_until};
+use crate::components::{Stage, access, new_registry, wait_until};
 use crate::monitoring;
 use crate::node::{LACKS_RUNTIME, NodeSetup};
 
@@ -58,7 +58,7 @@ pub(super) struct Setup<'a> {
     pub(super) keys: &'a Arc<LiveKeys>,
     /// Where the `kubernetes` Service leads to.
     pub(super) advertise: SocketAddr,
-    pub(super) node_ip: IpAddr,
+    pub(super) node_ip: Ips,
     /// Answers the other masters about the store's members.
     pub(super) members: Arc<admin::members::Service>,
     /// Whether the cluster is the hub of a federation.
@@ -76,9 +76,9 @@ impl Setup<'_> {
         progress: &mut Progress,
     ) -> anyhow::Result<Ready> {
         let config = self.config;
-        let registry = &Registry::new(store, registry_config(self.ranges));
+        let registry = &new_registry(store, self.ranges);
         self.apply_security(registry, progress);
-        let node = config.has_node().then_some((&*config.node_name, self.membership.pod_cidr));
+        let node = config.has_node().then_some((&*config.node_name, self.membership.pod_cidrs()));
         if Box::pin(range_change::apply(registry, self.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
         }
@@ -117,7 +117,7 @@ impl Setup<'_> {
         let local = self.backups.apply_flags(progress).await?;
         // Not supervised: the service shares its state with the store's continuous backup.
         control.spawn("backups", Arc::clone(self.backups).run(local, of_controllers.separate()));
-        let pods = self.ranges.cluster;
+        let pods = self.ranges.cluster.primary();
         let is_embedded = config.has_embedded_store();
         monitoring::start_discovery(control, context.separate().into(), pods, is_embedded);
         self.start_manifests(control, &context)?;
@@ -238,7 +238,7 @@ impl Setup<'_> {
         let folder = folder.map(host::absolute).transpose()?;
         let mut config = manifests::Config::new(self.config.data_dir.clone(), folder);
         // The first pod range tells the first master, whatever it is named and however it was restored.
-        if self.membership.pod_cidr != self.ranges.pods() {
+        if self.membership.pod_cidr != self.ranges.pods().primary() {
             config = config.of_master(&self.config.node_name);
         }
         let context = context.clone();
@@ -252,7 +252,7 @@ impl Setup<'_> {
         if addresses::is_specific(api.ip()) {
             api
         } else {
-            SocketAddr::new(self.node_ip, api.port())
+            SocketAddr::new(self.node_ip.primary(), api.port())
         }
     }
 
@@ -260,7 +260,9 @@ impl Setup<'_> {
     fn api_for_pods(&self) -> SocketAddr {
         match self.membership.settings.transport {
             Transport::Cni => self.api_for_machines(),
-            Transport::Vxlan { .. } | Transport::Direct => self.advertise,
+            Transport::Vxlan { .. } | Transport::Wireguard { .. } | Transport::Direct => {
+                self.advertise
+            }
         }
     }
 
@@ -280,18 +282,26 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    pub(super) async fn bind(config: &Config) -> anyhow::Result<Self> {
-        let api = bind("--api-port", config.api).await?.into_std()?;
+    pub(super) fn bind(config: &Config) -> anyhow::Result<Self> {
+        let api = bind("--api-port", config.api)?.into_std()?;
         let mut kubelet = None;
         if config.has_node() {
-            kubelet = Some(
-                bind("--kubelet-port", config.flags.node.kubelet_address()).await?.into_std()?,
-            );
+            kubelet =
+                Some(bind("--kubelet-port", config.flags.node.kubelet_address())?.into_std()?);
         }
         if let StoreConfig::Embedded(listen) = &config.store {
             // Only a check: the store binds the address itself, after other steps have run.
-            drop(bind("--store-listen", listen.address).await?);
+            drop(bind("--store-listen", listen.address)?);
         }
         Ok(Self { api, kubelet })
+    }
+
+    /// Makes them take IPv6 too, once the cluster has it.
+    pub(super) fn rebind(&mut self, ranges: Ranges) -> anyhow::Result<()> {
+        host::rebind("--api-port", &mut self.api, ranges)?;
+        if let Some(kubelet) = &mut self.kubelet {
+            host::rebind("--kubelet-port", kubelet, ranges)?;
+        }
+        Ok(())
     }
 }

@@ -1,12 +1,12 @@
 //! The shared address of the API: an elected master holds it, for people and their tools.
 //!
-//! The holder adds the address to its link, and tells the neighbours by gratuitous ARP. Both are
-//! repeated every second, and the address has a lifetime, so the kernel removes it from a master
-//! that is killed or frozen. A master that has no quorum or stands down loses the election, and
-//! with it the address.
+//! The holder adds the address to its link, and tells the neighbours by gratuitous ARP, or with IPv6
+//! by a neighbour advertisement. Both steps are repeated every second, and the address has a
+//! lifetime, so the kernel removes it from a master that is killed or frozen. A master that has no
+//! quorum or stands down loses the election, and with it the address.
 
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::Duration;
 
@@ -14,12 +14,13 @@ use anyhow::Context as _;
 use nix::ifaddrs::getifaddrs;
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockType};
-use rtnetlink::AddressMessageBuilder;
-use rtnetlink::packet_route::address::{AddressAttribute, CacheInfo};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, CacheInfo};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use api::HasFamily as _;
 use host::addresses::{VIP_LABEL, own_addresses};
+use host::discovery::ALL_NODES;
 use join::Settings;
 use master_runtime::election::Election;
 use store_client::Store;
@@ -66,7 +67,7 @@ impl Candidate {
         Ok(())
     }
 
-    async fn stand(&self, vip: Ipv4Addr, over: &CancellationToken) {
+    async fn stand(&self, vip: IpAddr, over: &CancellationToken) {
         let election = Election::new(self.store.clone(), "api-vip", &self.name);
         if link_towards(vip).is_none() {
             logging::warn!(%vip, "this master cannot hold --api-vip, which is outside its networks");
@@ -93,14 +94,15 @@ impl Candidate {
         }
     }
 
-    async fn hold(&self, vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
+    async fn hold(&self, vip: IpAddr, link: &str) -> anyhow::Result<()> {
         let lease = self.store.session().lease().await;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let socket = nix::sys::socket::socket(AddressFamily::Packet, SockType::Raw, flags, None)?;
         // A process that thaws gets here before it learns that its term has ended.
         while lease.is_valid() {
             add(vip, link).await.with_context(|| format!("cannot add it to {link}"))?;
-            announce(&socket, vip, link).with_context(|| format!("cannot send ARP on {link}"))?;
+            announce(&socket, vip, link)
+                .with_context(|| format!("cannot announce it on {link}"))?;
             tokio::time::sleep(REFRESH).await;
         }
         Ok(())
@@ -108,21 +110,32 @@ impl Candidate {
 }
 
 /// The link whose network contains the address.
-fn link_towards(vip: Ipv4Addr) -> Option<String> {
-    let near = own_addresses().filter(|(_, address, mask)| address & mask == vip & mask);
-    near.max_by_key(|(_, _, mask)| *mask).map(|(link, ..)| link)
+fn link_towards(vip: IpAddr) -> Option<String> {
+    let near = own_addresses().filter(|own| own.network.contains(vip));
+    near.max_by_key(|own| own.network.prefix_length()).map(|own| own.link)
 }
 
-/// Adds the address, or renews its lifetime. As a /32 it is never the source of a connection.
-async fn add(vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
-    let mut lifetime = CacheInfo::default();
-    lifetime.ifa_preferred = LIFETIME_S;
-    lifetime.ifa_valid = LIFETIME_S;
-    let label = format!("{}{VIP_LABEL}", &link[..link.floor_char_boundary(LINK_NAME_MAX)]);
+/// Adds the address, or renews its lifetime. It must never be the source of a connection: for IPv4
+/// the /32 ensures that, and an IPv6 address is deprecated from the start.
+async fn add(vip: IpAddr, link: &str) -> anyhow::Result<()> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
-    let mut request = handle.address().add(if_nametoindex(link)?, vip.into(), 32).replace();
-    let attributes = [AddressAttribute::CacheInfo(lifetime), AddressAttribute::Label(label)];
-    request.message_mut().attributes.extend(attributes);
+    let mut request =
+        handle.address().add(if_nametoindex(link)?, vip, vip.family().bits()).replace();
+
+    // `host::addresses` tells it from the machine's own addresses by this label or these flags.
+    let message = request.message_mut();
+    let mut lifetime = CacheInfo::default();
+    lifetime.ifa_valid = LIFETIME_S;
+    if vip.is_ipv4() {
+        lifetime.ifa_preferred = LIFETIME_S;
+        let label = format!("{}{VIP_LABEL}", &link[..link.floor_char_boundary(LINK_NAME_MAX)]);
+        message.attributes.push(AddressAttribute::Label(label));
+    } else {
+        // The last holder may still have it, so duplicate address detection would fail.
+        message.header.flags |= AddressHeaderFlags::Nodad;
+    }
+    message.attributes.push(AddressAttribute::CacheInfo(lifetime));
+
     tokio::select! {
         () = connection => anyhow::bail!("netlink has closed"),
         added = request.execute() => Ok(added?),
@@ -130,21 +143,25 @@ async fn add(vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
 }
 
 /// An address that cannot be removed is not there, or soon expires.
-async fn remove(vip: Ipv4Addr, link: &str) {
+async fn remove(vip: IpAddr, link: &str) {
     let Ok(index) = if_nametoindex(link) else { return };
     let Ok((connection, handle, _)) = rtnetlink::new_connection() else { return };
-    let address = AddressMessageBuilder::<Ipv4Addr>::new().index(index).address(vip, 32).build();
+    let address = handle.address().add(index, vip, vip.family().bits()).message_mut().clone();
     tokio::select! {
         () = connection => {}
         _ = handle.address().del(address).execute() => {}
     }
 }
 
-fn announce(socket: &OwnedFd, vip: Ipv4Addr, link: &str) -> anyhow::Result<()> {
+fn announce(socket: &OwnedFd, vip: IpAddr, link: &str) -> anyhow::Result<()> {
     let mut on_link = getifaddrs()?.filter(|interface| interface.interface_name == link);
     let device = on_link.find_map(|interface| interface.address?.as_link_addr().copied());
     let device = device.context("the link has no hardware address")?;
-    let frame = gratuitous_arp(device.addr().unwrap_or_default(), vip);
+    let mac = device.addr().unwrap_or_default();
+    let frame = match vip {
+        IpAddr::V4(vip) => gratuitous_arp(mac, vip),
+        IpAddr::V6(vip) => neighbour_advertisement(mac, vip),
+    };
     nix::sys::socket::sendto(socket.as_raw_fd(), &frame, &device, MsgFlags::empty())?;
     Ok(())
 }
@@ -158,4 +175,44 @@ fn gratuitous_arp(mac: [u8; 6], ip: Ipv4Addr) -> Vec<u8> {
     let unknown = [0; 6];
     let ip = ip.octets();
     [&broadcast[..], &mac, &ETHERTYPE_ARP, &REQUEST, &mac, &ip, &unknown, &ip].concat()
+}
+
+/// An Ethernet frame with the unsolicited neighbour advertisement of RFC 4861, section 7.2.6.
+fn neighbour_advertisement(mac: [u8; 6], ip: Ipv6Addr) -> Vec<u8> {
+    const ALL_NODES_MAC: [u8; 6] = [0x33, 0x33, 0, 0, 0, 1];
+    const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
+    const ICMPV6: u8 = 58;
+    const LENGTH: u8 = 32;
+    // Receivers drop it unless the hop limit is 255.
+    const IP_HEADER: [u8; 8] = [0x60, 0, 0, 0, 0, LENGTH, ICMPV6, 255];
+    // The type, the code, room for the checksum, and the flag Override.
+    const ADVERTISEMENT: [u8; 8] = [136, 0, 0, 0, 0x20, 0, 0, 0];
+    const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
+
+    let addresses = [ip.octets(), ALL_NODES.octets()].concat();
+    let mut message = [&ADVERTISEMENT[..], &ip.octets(), &TARGET_MAC_OPTION, &mac].concat();
+    let sum = checksum(&[&addresses[..], &[0, LENGTH, 0, ICMPV6], &message].concat());
+    message[2..4].copy_from_slice(&sum.to_be_bytes());
+    [&ALL_NODES_MAC[..], &mac, &ETHERTYPE_IPV6, &IP_HEADER, &addresses, &message].concat()
+}
+
+/// The Internet checksum (RFC 1071) of an even number of bytes.
+fn checksum(bytes: &[u8]) -> u16 {
+    let (words, _) = bytes.as_chunks::<2>();
+    !words.iter().fold(0_u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(u16::from_be_bytes(*word));
+        sum + u16::from(carry)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_advertisement_has_the_checksum_that_the_kernel_accepts() {
+        let frame = neighbour_advertisement([2, 0, 0, 0, 0, 7], "fd00::9".parse().expect("valid"));
+        assert_eq!(frame.len(), 86);
+        assert_eq!(frame[56..58], [0x5a, 0x85]);
+    }
 }

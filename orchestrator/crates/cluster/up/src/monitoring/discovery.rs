@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::components::node::CONTROL_PLANE;
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
-use api::{Cidr, Key, Kind, Object};
+use api::{HasFamily as _, IpFamily, IpRange, Key, Kind, Object};
 use controller_runtime::exposure::address_of;
 use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Node, SERVICE_NAME_LABEL, Service};
@@ -40,12 +40,12 @@ const BATCH: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The addresses of machines, and the names of those that are nodes.
-type Targets = BTreeMap<Ipv4Addr, Option<String>>;
+type Targets = BTreeMap<IpAddr, Option<String>>;
 
-/// Keeps the objects while this process is elected to. `pods` is the range of all pods.
+/// Keeps the objects while this process is elected to. `pods` is the primary range of all pods.
 pub(super) async fn publish(
     context: Context,
-    pods: Cidr,
+    pods: IpRange,
     has_store: bool,
 ) -> Result<(), Infallible> {
     let term = async |term: CancellationToken| {
@@ -80,13 +80,13 @@ struct Publisher {
     nodes: Cache<Node>,
     services: Cache<Service>,
     slices: Cache<EndpointSlice>,
-    pods: Cidr,
+    pods: IpRange,
     /// The store is the embedded one.
     has_store: bool,
 }
 
 impl Publisher {
-    fn new(context: &Context, pods: Cidr, has_store: bool) -> (Self, WorkQueue<usize>) {
+    fn new(context: &Context, pods: IpRange, has_store: bool) -> (Self, WorkQueue<usize>) {
         let caches = &context.caches;
         let work = WorkQueue::default();
         let nodes = caches.get();
@@ -132,6 +132,7 @@ impl Publisher {
         for node in self.nodes.list().iter().filter(|node| !job.is_of_masters || is_master(node)) {
             targets.extend(scraped_at(node).map(|ip| (ip, Some(node.meta.name.clone()))));
         }
+        targets.retain(|ip, _| ip.family() == self.pods.family());
         if targets.len() > TARGETS_MAX {
             logging::warn!("the Service {} names only {TARGETS_MAX} nodes", job.service);
         }
@@ -144,7 +145,7 @@ fn describe(job_index: &usize) -> String {
 }
 
 /// A simulated node serves no metrics.
-fn scraped_at(node: &Node) -> Option<Ipv4Addr> {
+fn scraped_at(node: &Node) -> Option<IpAddr> {
     address_of(node).filter(|_| !node.meta.labels.contains_key(Node::SIMULATED_LABEL))
 }
 
@@ -170,9 +171,18 @@ impl Controller<Api> for Publisher {
             return Ok(Next::Await);
         }
         let targets = self.targets(job);
+        let family = self.pods.family();
+        // The address type is immutable, and a cluster of one can change its family.
+        if self.slices.get(&slice_key(job)).is_some_and(|slice| slice.address_type != family.name())
+        {
+            api.delete(&ENDPOINT_SLICE, &slice_key(job), &DeleteOptions::default()).await?;
+        }
+
         // The slice comes first: it tells `withdraw` that there is something to remove.
-        upsert(api, &ENDPOINT_SLICE, &slice_key(job), &|slice| fill_slice(slice, job, &targets))
-            .await?;
+        upsert(api, &ENDPOINT_SLICE, &slice_key(job), &|slice| {
+            fill_slice(slice, job, family, &targets)
+        })
+        .await?;
         upsert(api, &SERVICE, &key, &|service| fill_service(service, job)).await?;
         upsert(api, &ENDPOINTS, &key, &|endpoints| fill_endpoints(endpoints, job, &targets))
             .await?;
@@ -249,10 +259,10 @@ fn fill_endpoints(endpoints: &mut Object, job: &Job, targets: &Targets) {
     }
 }
 
-fn fill_slice(slice: &mut Object, job: &Job, targets: &Targets) {
+fn fill_slice(slice: &mut Object, job: &Job, family: IpFamily, targets: &Targets) {
     slice.set_label(SERVICE_NAME_LABEL, job.service);
     slice.set_label(SLICE_MANAGED_BY, NAME);
-    slice.set("/addressType", "IPv4");
+    slice.set("/addressType", family.name());
     let endpoints = targets.iter().map(|(ip, node)| {
         on_node(json!({"addresses": [ip], "conditions": {"ready": true}}), node.as_deref())
     });

@@ -7,7 +7,7 @@
 mod discovery;
 mod server;
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use anyhow::Context as _;
@@ -26,7 +26,8 @@ pub(crate) fn expose(stage: &Stage, job: &Job, context: &Context) -> anyhow::Res
     let Job { name, port, port_name, .. } = *job;
     let security = (port_name == HTTPS).then(|| Security::read(&stage.data_dir.join(PKI)));
     let security = security.transpose()?;
-    let listener = listen(port)
+    let address = stage.ranges.listen_address(Ipv4Addr::UNSPECIFIED.into());
+    let listener = host::listen((address, port).into())
         .map(Arc::new)
         .with_context(|| format!("--expose-metrics: cannot listen on port {port} for {name}"))?;
 
@@ -41,7 +42,7 @@ pub(crate) fn expose(stage: &Stage, job: &Job, context: &Context) -> anyhow::Res
 pub(crate) fn start_discovery(
     stage: &Stage,
     context: Context,
-    pods: api::Cidr,
+    pods: api::IpRange,
     has_embedded_store: bool,
 ) {
     if stage.metrics.expose_metrics {
@@ -51,10 +52,4 @@ pub(crate) fn start_discovery(
     } else {
         stage.supervise("discovery of metrics", move |_| discovery::withdraw_all(context.clone()));
     }
-}
-
-fn listen(port: u16) -> std::io::Result<tokio::net::TcpListener> {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
-    listener.set_nonblocking(true)?;
-    tokio::net::TcpListener::from_std(listener)
 }

@@ -14,7 +14,7 @@
 mod only_master;
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -260,8 +260,6 @@ async fn get(data_dir: &Path, server: SocketAddr, path: &str) -> Option<Value> {
 /// Whether the address is one of this machine's.
 fn is_local(address: SocketAddr) -> bool {
     let ip = address.ip();
-    // With `ip_nonlocal_bind`, as keepalived sets it, any IPv4 address can be bound.
-    ip.is_loopback()
-        || host::addresses::own_addresses().any(|(_, own, _)| own == ip)
-        || (ip.is_ipv6() && UdpSocket::bind((ip, 0)).is_ok())
+    // With `ip_nonlocal_bind`, as keepalived sets it, any address can be bound.
+    ip.is_loopback() || host::addresses::own_addresses().any(|own| own.ip == ip)
 }

@@ -59,7 +59,9 @@ impl fmt::Display for Finding {
 
 /// Runs `check` for a cluster with these flags. Fails if a finding is fatal.
 pub fn run(flags: flags::Up) -> anyhow::Result<ExitCode> {
-    let config = Config::of_this_machine(flags)?;
+    let mut config = Config::of_this_machine(flags)?;
+    let membership = join::Membership::read(&config.data_dir).ok().flatten();
+    config.ranges = config.requested_ranges(membership.as_ref());
     let record = Record::read(&config.data_dir).ok().flatten();
     let trace = record.as_ref().and_then(|record| record.node.as_ref());
     let node = config.has_node().then(|| Footprint::of(&config.data_dir, trace));
@@ -70,6 +72,13 @@ pub fn run(flags: flags::Up) -> anyhow::Result<ExitCode> {
         if let Err(error) = check_container_runtime(&config) {
             findings.push(Severity::Fatal.finding(format!("{error:#}")));
         }
+    }
+    let before = record.as_ref().map(Record::ranges).unwrap_or_default();
+    // A machine that is about to join does not know its cluster's families.
+    if (record.is_some() || config.flags.join.join.is_none())
+        && let Err(error) = config.check_families(config.ranges.families(before))
+    {
+        findings.push(Severity::Fatal.finding(error));
     }
     // A cluster that runs holds its own ports.
     if lock_holder(&config.data_dir).is_none() {

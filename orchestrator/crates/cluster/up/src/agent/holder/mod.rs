@@ -182,7 +182,7 @@ fn disk(data_dir: &Path) -> String {
 }
 
 fn mac(address: IpAddr) -> Option<String> {
-    let (link, ..) = host::addresses::own_addresses().find(|(_, own, _)| *own == address)?;
+    let link = host::addresses::own_addresses().find(|own| own.ip == address)?.link;
     let of_link = nix::ifaddrs::getifaddrs().ok()?.filter(|entry| entry.interface_name == link);
     let mut macs = of_link.filter_map(|entry| entry.address?.as_link_addr().copied());
     macs.find(|mac| mac.addr() != Some([0; 6])).map(|mac| mac.to_string())

@@ -1,0 +1,57 @@
+//! Chooses a master's address ranges, and refuses a network that its machine cannot have.
+
+use anyhow::ensure;
+
+use api::IpFamily;
+use flags::config::Config;
+use host::footprint::Footprint;
+use host::progress::Progress;
+use host::ranges::{Ranges, RequestedRanges};
+use host::record::Record;
+use host::{addresses, claim};
+
+/// Chooses the cluster's ranges, and claims them on a machine that is a node.
+pub(super) async fn choose_ranges(
+    config: &Config,
+    requested: RequestedRanges,
+    before: Option<&Record>,
+    footprint: &Footprint,
+) -> anyhow::Result<Ranges> {
+    let last = before.map(Record::ranges).unwrap_or_default();
+    let families = requested.families(last);
+    if families.get(IpFamily::V6).is_some() {
+        require_host_network("an IPv6 range in --cluster-cidr or --service-cidr")?;
+    }
+    if config.flags.transport.is_wireguard() {
+        require_host_network("--pod-network wireguard")?;
+    }
+    config.check_families(families)?;
+
+    if config.has_node() {
+        claim::claim(requested, before, footprint).await
+    } else {
+        requested.or(last)
+    }
+}
+
+/// Only IPv4 leads out of a cluster's own namespaces, and no machine can join it.
+pub(super) fn require_host_network(what: &str) -> anyhow::Result<()> {
+    ensure!(
+        host::user::entered_cluster().is_none(),
+        "{what} is not supported in a cluster that runs without root, or with --name"
+    );
+    Ok(())
+}
+
+/// Warns if this machine has addresses only of the family that the cluster's machines do not use.
+pub(super) fn warn_of_missing_family(ranges: Ranges, progress: &Progress) {
+    let has = |family| matches!(addresses::of_family(family, ranges, None, None), Ok(Some(_)));
+    let primary = ranges.primary_family();
+    let other = primary.other();
+    if !has(primary) && has(other) {
+        progress.warn(&format!(
+            "this machine has no {primary} address, so other machines cannot join it. For a cluster \
+             on {other}, --cluster-cidr and --service-cidr must begin with {other} ranges"
+        ));
+    }
+}
