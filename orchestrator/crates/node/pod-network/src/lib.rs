@@ -59,8 +59,7 @@ pub use cni::{CniOptions, plugin_address};
 pub use ipam::Pool;
 pub use mesh::cluster_set::{ClusterNetwork, ClusterSet, ROUTED_RANGES, routed_ranges};
 pub use mesh::{
-    MeshOptions, Peer, Peers, Prober, PublicKey, Report, TRANSPORT_LABEL, Vxlan,
-    WIREGUARD_SUFFIX,
+    MeshOptions, Peer, Peers, Prober, PublicKey, Report, TRANSPORT_LABEL, Vxlan, WIREGUARD_SUFFIX,
 };
 pub use preflight::{Finding, preflight};
 pub use routes::{Route, remove_route_via, route_via};
