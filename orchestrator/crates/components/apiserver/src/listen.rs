@@ -141,13 +141,8 @@ impl<H: Handler> ConnectionServer<H> {
         let node = node.map_err(|status| status.message)?;
         let revoked = self.machines.revoked(node.clone());
         let mut peer = Peer::new(client_cert, slot);
-        peer.address = stream
-            .get_ref()
-            .0
-            .get_ref()
-            .peer_addr()
-            .ok()
-            .map(|address| address.ip().to_canonical());
+        let socket = stream.get_ref().0.get_ref();
+        peer.address = socket.peer_addr().ok().map(|address| address.ip().to_canonical());
         let peer = Arc::new(peer);
 
         // The connection ends with the trust in its credentials, or its watches would go on.

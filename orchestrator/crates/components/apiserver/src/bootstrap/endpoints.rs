@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::{NAMESPACE, RETRY, SERVICE};
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, endpoints};
 use api::{Key, Kind, Object, Status};
+use controller_runtime::api::uid_precondition;
 use registry::codec::store_error;
 use registry::{Actor, Registry, Subresource, WriteOptions, key};
 use store_client::{Range, StoreError, Txn, WatchFrom, prefix_end};
@@ -101,6 +102,14 @@ impl Endpoint {
         let options = &WriteOptions::strict();
         match stored {
             Some(stored) if stored == object => Ok(()),
+            // The cluster has another primary family now, and a slice's address type is immutable.
+            // While a finalizer holds the old slice, the update below fails and is retried later.
+            Some(stored) if !stored.same_at(&object, "/addressType") && !stored.is_deleting() => {
+                registry.delete(actor, kind, &name, &uid_precondition(stored.uid())).await?;
+                let mut replacement = Object::new(kind, &name);
+                fill(&mut replacement, kind, port, &ips);
+                registry.create(actor, kind, replacement, options).await.map(drop)
+            }
             Some(_) => registry
                 .update(actor, kind, &name, Subresource::Main, object, options)
                 .await

@@ -73,8 +73,12 @@ impl Validation for Nodes {
         let new = &after["spec"];
         let path = Path::root("spec");
         let changed = |field: &str| !old[field].is_null() && old[field] != new[field];
-        // Unlike upstream, a second range may be appended: a cluster can turn dual stack on.
-        if !list(&new["podCIDRs"]).starts_with(list(&old["podCIDRs"])) {
+
+        // Unlike upstream, a second family may be appended: a cluster can turn dual stack on.
+        let ranges = list(&new["podCIDRs"]);
+        let adds_family = ranges.starts_with(list(&old["podCIDRs"]))
+            && ip::one_per_family(&Vec::from_iter(ranges.iter().filter_map(Value::as_str)));
+        if changed("podCIDRs") && !adds_family {
             let why = "node updates may not change podCIDR except from \"\" to valid";
             causes.forbidden(&path.child("podCIDRs"), why);
         }
