@@ -52,6 +52,7 @@ pub async fn run_with(
         metric: config.metric,
         dns_server: options.name_server.map(Into::into),
         is_master: options.is_master,
+        wireguard_link: None,
         cluster_ports: ::proxy::ClusterPorts::default(),
     };
     ::proxy::prepare(&config).await?;

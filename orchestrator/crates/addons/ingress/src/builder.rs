@@ -99,9 +99,12 @@ impl Builder {
         match object {
             Changed::Ingress(key) => _ = self.dirty.insert(key.clone()),
             Changed::Class(name) => self.dirty.extend(self.by_class.get(name)),
-            Changed::Service(_) | Changed::Secret(_) => {
-                self.dirty.extend(self.by_reference.get(object))
+            Changed::Service(service) => {
+                // Its IP families decide which slices count.
+                self.backends.update_endpoints(service);
+                self.dirty.extend(self.by_reference.get(object));
             }
+            Changed::Secret(_) => self.dirty.extend(self.by_reference.get(object)),
             Changed::Host(key) => self.dirty.extend(self.table.borrow().naming(key).cloned()),
             Changed::Slices(service) => self.backends.update_endpoints(service),
             Changed::NodeAddress(_) | Changed::OwnNode | Changed::Ports => {}

@@ -26,17 +26,16 @@ pub mod signals;
 pub mod root;
 pub mod user;
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt};
+use nix::sys::socket::{Shutdown, shutdown};
 use tokio::net::{TcpListener, TcpSocket};
 
 /// The kubelet's own value: below that of any container.
 const OOM_SCORE_ADJ: &str = "-999";
-const BACKLOG: u32 = 1024;
 
 /// The machine's name.
 pub fn name() -> anyhow::Result<String> {
@@ -57,13 +56,7 @@ pub fn bind(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
 
 /// Binds one socket. `::` takes both families, whatever `net.ipv6.bindv6only` says.
 pub fn listen(address: SocketAddr) -> std::io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    if address.ip() == Ipv6Addr::UNSPECIFIED {
-        setsockopt(&socket, sockopt::Ipv6V6Only, &false)?;
-    }
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
+    TcpListener::from_std(linux::tcp::listen(address)?)
 }
 
 /// Replaces a listener at `0.0.0.0` by one for both families, if the cluster has IPv6.

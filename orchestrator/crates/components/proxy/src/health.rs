@@ -101,10 +101,7 @@ async fn serve(
     endpoints: &watch::Receiver<usize>,
     proxy: &ProxyHealth,
 ) -> std::io::Result<()> {
-    let listener = listen_everywhere(port, has_ipv6)?;
-    listener.set_nonblocking(true)?;
-    let listener = TcpListener::from_std(listener)?;
-
+    let listener = TcpListener::from_std(listen_everywhere(port, has_ipv6)?)?;
     let serving = base::accept::serve(&listener, CONNECTIONS_MAX, |stream, _| {
         let count = *endpoints.borrow();
         let is_healthy = proxy.is_healthy(Instant::now());

@@ -97,6 +97,8 @@ pub struct Config {
     /// This machine is a master. It leaves the ports of Ingresses to its own ingress proxy, and
     /// NetworkPolicies let it reach the pods of all nodes.
     pub is_master: bool,
+    /// The name that this node's WireGuard link has, if there is one.
+    pub wireguard_link: Option<String>,
     /// The ports that no Service gets, besides that of the API server.
     pub cluster_ports: ClusterPorts,
 }

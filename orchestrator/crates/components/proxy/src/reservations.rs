@@ -8,10 +8,9 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6, TcpListener, UdpSocket};
-use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
 
-use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn6, sockopt};
 use tokio::sync::watch;
 
 use super::ingress_ports::SHARE_PORTS;
@@ -19,12 +18,10 @@ use super::plan::{Frontend, Protocol};
 use super::{ClusterPorts, RETRY};
 use api::kinds::NODE;
 use api::lifecycle::Subresource;
-use api::{Key, Object};
+use api::{IpFamily, Key, Object};
 use controller_runtime::exposure::ReservedPorts;
 use controller_runtime::view::Node;
 use controller_runtime::{Api, Cache, visits};
-
-const BACKLOG: i32 = 128;
 
 pub(super) type Port = (Protocol, u16);
 
@@ -183,19 +180,8 @@ fn bind(Frontend { address, protocol, port, .. }: Frontend) -> io::Result<Option
 
 /// Listens at all IPv4 addresses of the node, and in a cluster with IPv6 at all others too.
 pub(super) fn listen_everywhere(port: u16, has_ipv6: bool) -> io::Result<TcpListener> {
-    if !has_ipv6 {
-        return TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
-    }
-
-    // With `TcpListener::bind`, the host's `bindv6only` would decide whether IPv4 is served.
-    let fd = socket::socket(AddressFamily::Inet6, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-    socket::setsockopt(&fd, sockopt::Ipv6V6Only, &false)?;
-    socket::setsockopt(&fd, sockopt::ReuseAddr, &true)?;
-
-    let address = SockaddrIn6::from(SocketAddrV6::new(Ipv6Addr::UNSPECIFIED, port, 0, 0));
-    socket::bind(fd.as_raw_fd(), &address)?;
-    socket::listen(&fd, Backlog::new(BACKLOG)?)?;
-    Ok(fd.into())
+    let family = if has_ipv6 { IpFamily::V6 } else { IpFamily::V4 };
+    linux::tcp::listen((family.unspecified(), port).into())
 }
 
 /// Writes each new result into the Node, unless it is there already.
@@ -225,6 +211,8 @@ pub(super) async fn report(
 
 #[cfg(test)]
 mod tests {
+    use std::net::{Ipv4Addr, Ipv6Addr};
+
     use super::*;
 
     const HERE: &[IpAddr] = &[IpAddr::V4(Ipv4Addr::LOCALHOST)];

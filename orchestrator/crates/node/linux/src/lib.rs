@@ -9,6 +9,7 @@
 //! | [`user_namespace`] | tells whether this process is without root, and which ids it has |
 //! | [`nftables`] | writes, reads and watches the packet filter |
 //! | [`sock_diag`] | lists the listening sockets of a network namespace |
+//! | [`tcp`] | listens on one IP family or on both |
 //! | [`generic_netlink`] | sends requests to a family of generic netlink, such as WireGuard |
 
 pub mod cgroupfs;
@@ -18,4 +19,5 @@ pub mod sysctl;
 pub mod user_namespace;
 pub mod nftables;
 pub mod sock_diag;
+pub mod tcp;
 pub mod generic_netlink;

@@ -191,6 +191,7 @@ impl Proxy<'_> {
             metric: self.footprint.metric,
             dns_server: self.dns_server,
             is_master: self.is_master,
+            wireguard_link: Some(self.footprint.bridge.clone() + pod_network::WIREGUARD_SUFFIX),
             cluster_ports: self.cluster_ports,
         };
 

@@ -65,7 +65,7 @@ pub(super) async fn enforce(context: &Context, config: Config) -> Result<Infalli
         objects,
         dirty,
         range: config.cluster_cidr,
-        is_master: config.is_master,
+        role: table::Role { is_master: config.is_master, wireguard_link: config.wireguard_link },
     };
     let Enforcer { policies, objects, dirty, .. } = &enforcer;
     let mut kernel = Kernel { table: table_name(&config.table), socket: None };
@@ -97,13 +97,13 @@ struct Enforcer {
     objects: Objects,
     dirty: DirtySet,
     range: IpRanges,
-    is_master: bool,
+    role: table::Role,
 }
 
 impl Enforcer {
     /// The sync loop. Returns when the last policy is gone.
     async fn write(&self, kernel: &mut Kernel) -> Result<(), KernelError> {
-        let Self { policies, objects, dirty, range, is_master } = self;
+        let Self { policies, objects, dirty, range, role } = self;
         let mut monitor = TableMonitor::open(&kernel.table)?;
         let mut state = State::default();
         let mut stale = true;
@@ -124,7 +124,7 @@ impl Enforcer {
                     if stale {
                         table::reset(batch, range.families());
                     }
-                    table::update(batch, &state.indexed.rules, &diff, &changes, *range, *is_master);
+                    table::update(batch, &state.indexed.rules, &diff, &changes, *range, role);
                 };
                 stale = !kernel.write(fill).await;
             }

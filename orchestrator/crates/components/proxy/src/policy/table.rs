@@ -66,6 +66,22 @@ const PRIORITY: i32 = 10;
 /// The chains of a group, in the order in which a packet passes them.
 const STAGES: [&str; 2] = ["allow", "isolate"];
 
+/// What this node does for others.
+pub(super) struct Role {
+    pub(super) is_master: bool,
+    pub(super) wireguard_link: Option<String>,
+}
+
+impl Role {
+    /// Accepts what a master relays by WireGuard between two other nodes. Those check it, while the
+    /// master may take over in the middle of a connection, and mistake its server for the client.
+    fn accept_relayed(&self) -> Option<Rule> {
+        let link = self.wireguard_link.as_deref()?;
+        let relayed = rule().link(Side::In, Is, link).link(Side::Out, Is, link).translated(IsNot);
+        self.is_master.then(|| relayed.verdict(Accept))
+    }
+}
+
 /// Replaces the table with one that has no policy.
 pub(super) fn reset(batch: &mut Batch<'_>, families: Families) {
     batch.reset_table();
@@ -85,7 +101,7 @@ pub(super) fn update(
     diff: &Diff,
     elements: &Changes,
     pods: IpRanges,
-    is_master: bool,
+    role: &Role,
 ) {
     let families = pods.families();
     for family in families.iter() {
@@ -101,13 +117,13 @@ pub(super) fn update(
 
     update_direction(batch, "ingress", &rules.ingress, &diff.ingress, [Destination, Source], pods);
     match (diff.ingress.was_used, rules.ingress.is_used()) {
-        (false, true) => ingress_hooks(batch, families, is_master),
-        (true, false) => delete_direction(batch, "ingress", (!is_master).then_some("output")),
+        (false, true) => ingress_hooks(batch, families, role),
+        (true, false) => delete_direction(batch, "ingress", (!role.is_master).then_some("output")),
         _ => {}
     }
     update_direction(batch, "egress", &rules.egress, &diff.egress, [Source, Destination], pods);
     match (diff.egress.was_used, rules.egress.is_used()) {
-        (false, true) => egress_hooks(batch, families, is_master),
+        (false, true) => egress_hooks(batch, role),
         (true, false) => delete_direction(batch, "egress", Some("input")),
         _ => {}
     }
@@ -162,46 +178,30 @@ fn delete_direction(batch: &mut Batch<'_>, name: &str, second_hook: Option<&str>
     batch.delete_chain(name);
 }
 
-/// Accepts what a master relays between two other nodes. Those check it, while the master may see
-/// only one direction of a connection, or only its end.
-fn accept_relayed(family: IpFamily, destinations: &str) -> Rule {
-    let from_remote = addresses_in(family, &[Source], SET_REMOTE).translated(IsNot);
-    addresses_in(family, &[Destination], destinations).and(&from_remote).verdict(Accept)
-}
-
-fn egress_hooks(batch: &mut Batch<'_>, families: Families, is_master: bool) {
+fn egress_hooks(batch: &mut Batch<'_>, role: &Role) {
     let check = || rule().verdict(Goto("egress".into()));
-    let mut forwarded = Vec::new();
-    if is_master {
-        for family in families.iter() {
-            forwarded.extend([SET_REMOTE, SET_NODES].map(|set| accept_relayed(family, set)));
-        }
-    }
-    forwarded.push(check());
+    let forwarded = role.accept_relayed().into_iter().chain([check()]).collect();
     base_chain(batch, "egress-forward", Hook::Forward, forwarded);
 
     let from_node = rule().loopback(Side::In, Is).verdict(Accept);
     base_chain(batch, "egress-input", Hook::Input, vec![from_node, check()]);
 }
 
-fn ingress_hooks(batch: &mut Batch<'_>, families: Families, is_master: bool) {
+fn ingress_hooks(batch: &mut Batch<'_>, families: Families, role: &Role) {
     let check = || Goto("ingress".into());
-    let mut forwarded = Vec::new();
+    let mut forwarded = Vec::from_iter(role.accept_relayed());
     let mut sent = Vec::new();
     for family in families.iter() {
         // A CNI plugin may give a pod an address that would otherwise be a node's.
         forwarded.push(addresses_in(family, &[Source, Source], SET_PODS).verdict(check()));
         let from_node = addresses_in(family, &[Source], SET_NODES);
         forwarded.push(rule().translated(IsNot).and(&from_node).verdict(Accept));
-        if is_master {
-            forwarded.push(accept_relayed(family, SET_REMOTE));
-        }
         sent.push(addresses_in(family, &[Destination], SET_REMOTE).verdict(check()));
     }
     forwarded.push(rule().verdict(check()));
 
     base_chain(batch, "ingress-forward", Hook::Forward, forwarded);
-    if !is_master {
+    if !role.is_master {
         base_chain(batch, "ingress-output", Hook::Output, sent);
     }
 }

@@ -84,7 +84,8 @@ fn encode(
     if diff.added_sets.start == 0 {
         table::reset(&mut batch, pods.families());
     }
-    table::update(&mut batch, &state.indexed.rules, diff, changes, pods, is_master);
+    let role = table::Role { is_master, wireguard_link: Some("orch0-w".to_owned()) };
+    table::update(&mut batch, &state.indexed.rules, diff, changes, pods, &role);
     batch.finish()
 }
 
