@@ -290,6 +290,7 @@ fn a_running_cluster_turns_dual_stack_on() {
         Connection::open(&client.network, (before[0], 9000).into(), &listener).ok()
     });
 
+    a_node_with_ipv6_off_prevents_dual_stack(master, node);
     master.terminate();
     master.start(&DUAL_STACK);
     cluster.eventually_items("nodes", "each node has two ranges and an IPv6 address", |nodes| {
@@ -316,9 +317,25 @@ fn a_running_cluster_turns_dual_stack_on() {
 
     master.terminate();
     let refusal = master.refusal(&IPV6_ALONE);
-    assert!(refusal.contains("-cidr"), "{refusal}");
+    assert!(refusal.contains("the pods use the ranges"), "{refusal}");
     master.start(&[]);
     assert_eq!(families(&Pod::start(cluster, "later", master).addresses), [4, 6]);
+}
+
+fn a_node_with_ipv6_off_prevents_dual_stack(master: &Machine, node: &Machine) {
+    let restart_node = |disable_ipv6: u8| {
+        node.terminate();
+        node.sh(&format!("echo {disable_ipv6} >/proc/sys/net/ipv6/conf/lo/disable_ipv6"));
+        node.start(&[]);
+    };
+
+    restart_node(1);
+    master.terminate();
+    let refusal = master.refusal(&DUAL_STACK);
+    assert!(refusal.contains(&format!("machines lack it: {}.", node.name())), "{refusal}");
+
+    master.start(&[]);
+    restart_node(0);
 }
 
 const ROUTE_LIFETIME: Duration = Duration::from_secs(9);

@@ -13,7 +13,7 @@ const DEFAULT_DOMAIN: &str = "cluster.local";
 #[non_exhaustive]
 pub struct NetworkFlags {
     /// MTU of new pods, and of all pod traffic between nodes [default: that of the default route;
-    /// between nodes, vxlan takes 50 bytes of it and WireGuard 60, or 20 more over IPv6]
+    /// between nodes, vxlan takes 50 bytes of it, or 70 over IPv6, and WireGuard 80]
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(576..))]
     pub mtu: Option<u16>,
     /// Add no rules for pods and other nodes to this host's firewall (iptables, ufw, nftables, firewalld); the log

@@ -163,7 +163,10 @@ pub async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> anyhow::E
         footprint::bridge_behind(route).filter(|bridge| route.link.as_ref() == Some(bridge))?;
         route.alias.as_deref()
     });
-    let others: Vec<&str> = others.collect();
+    // With dual stack a bridge has two routes.
+    let mut others: Vec<&str> = others.collect();
+    others.sort_unstable();
+    others.dedup();
     if others.is_empty() {
         return error;
     }

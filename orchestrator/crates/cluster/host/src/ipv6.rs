@@ -30,11 +30,6 @@ pub(crate) struct Route {
     link: String,
 }
 
-/// Whether the kernel has IPv6, and it is not switched off.
-pub fn is_enabled() -> bool {
-    read("/proc/sys/net/ipv6/conf/lo/disable_ipv6").trim() == "0"
-}
-
 pub(crate) fn address_states() -> BTreeMap<IpAddr, AddressState> {
     read("/proc/net/if_inet6").lines().filter_map(parse_state).collect()
 }

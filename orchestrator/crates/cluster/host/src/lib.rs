@@ -12,7 +12,7 @@ pub mod record;
 pub mod node_name;
 pub mod swap;
 pub mod addresses;
-pub mod ipv6;
+mod ipv6;
 pub mod discovery;
 pub mod ranges;
 pub mod claim;

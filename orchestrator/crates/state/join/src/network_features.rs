@@ -3,6 +3,9 @@
 //! Such a machine cannot read the setting of WireGuard, and would go on sending clear text. With
 //! IPv6, a master would misread Services and a node would not serve them. So a mode is turned on
 //! only when all machines know it, and from then on the others are not admitted.
+//!
+//! A machine on which IPv6 is off lacks that mode too. Its `up` would end when dual stack is turned
+//! on, which could cost the store its quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +18,12 @@ use pki::machine::Fingerprint;
 use registry::codec::store_error;
 use store_client::{Range, Store, StoreError, Txn};
 
+/// The remedy for a machine on which IPv6 is off.
+pub const ENABLE_IPV6: &str =
+    "set the sysctl net.ipv6.conf.all.disable_ipv6 to 0, and boot without ipv6.disable=1";
 /// The features in a [`Version`].
 pub(crate) const IPV6: &str = "IPv6";
-pub(crate) const WIREGUARD: &str = "WireGuard";
+const WIREGUARD: &str = "WireGuard";
 /// The prefix of a [`NodeRecord`]. A pod range follows, which later nodes use again, so the records
 /// of deleted nodes do not pile up.
 const NODE_RECORDS: &str = "/orchestrator/node-features/";
@@ -29,6 +35,17 @@ const NAMES_MAX: usize = 10;
 struct NodeRecord {
     key: Fingerprint,
     features: BTreeSet<String>,
+}
+
+/// Whether this machine's kernel has IPv6, and it is not switched off.
+pub fn is_ipv6_enabled() -> bool {
+    let setting = std::fs::read_to_string("/proc/sys/net/ipv6/conf/lo/disable_ipv6");
+    setting.is_ok_and(|text| text.trim() == "0")
+}
+
+/// The features that this machine announces.
+pub(crate) fn of_this_machine() -> &'static [&'static str] {
+    if is_ipv6_enabled() { &[IPV6, WIREGUARD] } else { &[WIREGUARD] }
 }
 
 /// Refuses to turn a mode on while a machine does not know it.
@@ -47,9 +64,10 @@ pub async fn check_cluster(
         names.truncate(NAMES_MAX);
         if !names.is_empty() {
             return Err(Status::forbidden_path(format!(
-                "{feature} cannot be turned on while machines run an earlier release: {}. Start \
-                 this master as before, and first upgrade them, or retire them with `{}`",
+                "{feature} cannot be turned on while machines lack it: {}. Start this master as \
+                 before. On each of them, {}. Then restart its `up`, or else retire it with `{}`",
                 names.join(", "),
+                remedy(feature),
                 advice::for_client!("node remove {}", "NAME")
             )));
         }
@@ -62,8 +80,8 @@ pub(crate) fn check_machine(settings: &Settings, version: &Version) -> Result<()
     match required(settings).into_iter().find(|feature| !version.features.contains(*feature)) {
         None => Ok(()),
         Some(feature) => Err(Status::forbidden_path(format!(
-            "the cluster uses {feature}, which this machine's version {version} lacks: install the \
-             masters' version here"
+            "the cluster uses {feature}, which this machine lacks. It has the version {version}; {}",
+            remedy(feature)
         ))),
     }
 }
@@ -84,6 +102,11 @@ pub(crate) async fn record_node(store: &Store, node: &Binding, version: &Version
     if let Err(error) = write.await {
         logging::warn!(%error, "cannot record the features of a node");
     }
+}
+
+fn remedy(feature: &str) -> String {
+    let upgrade = "install the masters' release if the machine has an earlier one";
+    if feature == IPV6 { format!("{upgrade}, {ENABLE_IPV6}") } else { upgrade.to_owned() }
 }
 
 fn required(settings: &Settings) -> Vec<&'static str> {

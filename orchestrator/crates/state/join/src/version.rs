@@ -18,7 +18,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use crate::network_features::{IPV6, WIREGUARD};
+use crate::network_features;
 use registry::key;
 use store_client::{Range, Store, StoreError, Txn};
 
@@ -49,13 +49,24 @@ pub struct Version {
 }
 
 impl Version {
-    /// The version of this program.
+    /// The version of this program, with the features that it has on this machine.
     pub fn current() -> Self {
         let release = env!("CARGO_PKG_VERSION").to_owned();
-        let features = [SECURITY_FLAGS, PUSHED_IMAGES, ENCRYPTION_REPORTS, IPV6, WIREGUARD]
-            .map(str::to_owned)
-            .into();
+        let features = [SECURITY_FLAGS, PUSHED_IMAGES, ENCRYPTION_REPORTS]
+            .iter()
+            .chain(network_features::of_this_machine())
+            .map(|feature| (*feature).to_owned())
+            .collect();
         Self { release, protocol: PROTOCOL, formats: registry::FORMATS, features }
+    }
+
+    /// Whether both are of one program. IPv6 is not compared, because it depends on the machine.
+    pub fn is_same_program(&self, other: &Self) -> bool {
+        let [own, other] = [self.clone(), other.clone()].map(|mut version| {
+            version.features.remove(network_features::IPV6);
+            version
+        });
+        own == other
     }
 }
 

@@ -180,7 +180,7 @@ impl Masters {
         let versions =
             self.by_name.iter().filter_map(|(name, master)| Some((name, master.version.as_ref()?)));
         let (_, first) = versions.clone().next()?;
-        if versions.clone().all(|(_, version)| version == first) {
+        if versions.clone().all(|(_, version)| version.is_same_program(first)) {
             return None;
         }
 
