@@ -19,10 +19,10 @@ use super::Shared;
 use api::kinds::{CONFIG_MAP, NODE};
 use api::lifecycle::Subresource;
 use api::object::escape;
-use api::{IpRange, IpRanges, Key, Object, Status, WIREGUARD_KEY};
+use api::{IpRange, IpRanges, Ips, Key, Object, Status, WIREGUARD_KEY};
 use controller_runtime::backend::Scope;
 use controller_runtime::condition::{Condition, set_condition};
-use controller_runtime::exposure::{addresses_of, is_ready};
+use controller_runtime::exposure::{address_of, addresses_of, is_ready};
 use controller_runtime::view::Node;
 use pod_network::{
     ClusterSet, MeshOptions, NetworkConfig, Peer, Peers, Prober, PublicKey, ROUTED_RANGES, Report,
@@ -251,7 +251,10 @@ impl OwnNode {
     /// here.
     fn peer(&self, node: &Node) -> Option<Peer> {
         let pod_cidr: IpRange = node.spec.pod_cidr.parse().ok()?;
-        let address = addresses_of(node)?;
+        // The address of the primary family comes first, in whatever order the Node lists them.
+        let listed = addresses_of(node)?;
+        let address = Ips::first_of_each(address_of(node).into_iter().chain(listed.iter()))?;
+
         let is_other = node.meta.name != self.name && address.primary() != self.address;
         let is_routable =
             address.iter().all(|ip| !self.cluster_cidr.contains(ip) && !ip.is_loopback());
@@ -391,11 +394,13 @@ mod tests {
                 "metadata": {"name": "b", "labels": {TRANSPORT_LABEL: label},
                     "annotations": {WIREGUARD_KEY: "hSDwCYkwp1R0i33ctD73Wg2/Og0mOBr066SpjqqbTmo="}},
                 "spec": {"podCIDR": "10.244.1.0/24"},
-                "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]},
+                "status": {"addresses": [{"type": "InternalIP", "address": "2001:db8::2"},
+                    {"type": "InternalIP", "address": "192.0.2.2"}]},
             });
 
             let peer = own.peer(&serde_json::from_value(node).expect("a node")).expect("a peer");
             assert_eq!(peer.pod_cidr.to_string(), "10.244.1.0/24,fd00:0:0:1::/64");
+            assert_eq!(peer.address.to_string(), "192.0.2.2,2001:db8::2");
             assert_eq!(peer.is_encrypted, is_encrypted);
             assert_eq!(peer.public_key.is_some(), label == WIREGUARD);
         }

@@ -41,7 +41,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use object_model::{IpRanges, Ips};
+use object_model::{HasFamily as _, IpRanges, Ips};
 
 use self::events::PeerIndex;
 pub(crate) use self::events::is_peer_route;
@@ -422,7 +422,10 @@ impl<'a> Mesh<'a> {
         if !runs {
             return None;
         }
-        let nodes = addresses(self.peers.values());
+
+        // As in the table, an address of a family that this node does not use opens nothing.
+        let mut nodes = addresses(self.peers.values());
+        nodes.retain(|address| self.filter.families.contains(&address.family()));
         let mut sources = BTreeSet::from_iter(nodes.iter().map(IpAddr::to_string));
         if self.needs().0 {
             sources.extend(self.network.config.cluster_cidr.iter().map(String::from));

@@ -93,7 +93,7 @@ pub(super) async fn maintain(config: &NetworkConfig, port: u16, peers: &Peers) -
         let count = peers.0.wanted.lock().by_name.len();
         sleep(PAUSE_PER_PEER * u32::try_from(count).unwrap_or(u32::MAX)).await;
 
-        // The first handshake is lost if the peer does not know our key yet, so allow for a second.
+        // The first handshake is lost if the peer does not know our key yet, so wait for its retry.
         let period = if changed.elapsed() < 2 * RETRY { POLL_AFTER_CHANGE } else { POLL };
         if timeout(period, peers.0.wireguard_changed.notified()).await.is_ok() {
             changed = Instant::now();
