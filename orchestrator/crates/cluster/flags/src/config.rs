@@ -13,7 +13,6 @@ use host::{absolute, node_name};
 use images::Sources;
 use images::registry::Registries;
 use join::Membership;
-use join::network_features::{ENABLE_IPV6, is_ipv6_enabled};
 
 /// The flags of `up`, all valid, and what follows from them.
 #[derive(Debug, Clone)]
@@ -89,10 +88,6 @@ impl Config {
 
     /// Refuses flags, and a machine, that do not fit a cluster with these IP families.
     pub fn check_families(&self, families: PerFamily<IpFamily>) -> anyhow::Result<()> {
-        ensure!(
-            families.get(IpFamily::V6).is_none() || is_ipv6_enabled(),
-            "the cluster has IPv6 ranges, but IPv6 is off on this machine; {ENABLE_IPV6}"
-        );
         self.flags.node.check_families(families)?;
         self.flags.api.check_families(families)
     }

@@ -58,6 +58,7 @@ pub use config::{Config, PodOptions, RouteUsage};
 pub use kept_logs::ACCESS_LOG_DIR;
 pub use node::NodeOptions;
 pub use own_metrics::CredentialStatus;
+pub use peers::CONTROL_PLANE;
 pub use pod_spec::sysctls::SysctlPattern;
 pub use pod_volumes::Dns;
 pub use rotated::Rotated;

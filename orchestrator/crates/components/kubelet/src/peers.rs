@@ -36,7 +36,8 @@ const KEY_CHECK: Duration = Duration::from_secs(2);
 const RESOLVE_PERIOD: Duration = Duration::from_secs(60);
 const VXLAN: &str = "vxlan";
 const WIREGUARD: &str = "wireguard";
-const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
+/// The label of a master's node.
+pub const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The Node's condition while peers are out of reach. No controller taints or evicts for it: the
 /// fault may as well be at the other end.
 const CONDITION: &str = "PeersUnreachable";

@@ -139,6 +139,17 @@ impl NetworkConfig {
     pub fn families(&self) -> PerFamily<IpFamily> {
         self.cluster_cidr.families()
     }
+
+    /// An MTU that is too small is not refused: that would end a master which follows the change to
+    /// dual stack, and could cost the store its quorum.
+    fn raise_mtu_for_ipv6(&mut self) {
+        let minimum = bridge::IPV6_MTU_MIN;
+        let has_ipv6 = self.families().get(IpFamily::V6).is_some();
+        if has_ipv6 && self.mtu.is_some_and(|mtu| mtu < minimum) {
+            logging::warn!(minimum, "--mtu is too small for IPv6; the minimum is used instead");
+            self.mtu = Some(minimum);
+        }
+    }
 }
 
 /// The node's pod network.
@@ -158,9 +169,8 @@ impl Network {
     /// Reads which pod holds which address, makes the bridge and its routes, and opens the host's
     /// firewall for it. [`Self::maintain`] keeps them so.
     #[tasks::boxed]
-    pub async fn open(config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
-        sysctl::check_families(config.families())
-            .map_err(kernel(config.cluster_cidr.to_string()))?;
+    pub async fn open(mut config: NetworkConfig, record: &Path) -> Result<Self, NetworkError> {
+        config.raise_mtu_for_ipv6();
         let pool = Arc::new(recovery::open_pool(&config, record).await?);
         // Where br_netfilter cannot be loaded, preflight says what will not work.
         preflight::bridge_netfilter();

@@ -22,19 +22,6 @@ pub(crate) fn set(name: &str, value: &str) -> io::Result<()> {
     written.map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))
 }
 
-/// Fails if the cluster has IPv6 and the kernel does not.
-pub(crate) fn check_families(families: Families) -> io::Result<()> {
-    // Loopback carries the routes of Services, so it is the one link that must have IPv6 already.
-    let has_ipv6 = || get("ipv6/conf/lo/disable_ipv6").as_deref() == Some("0");
-    if families.get(IpFamily::V6).is_none() || has_ipv6() {
-        return Ok(());
-    }
-    Err(io::Error::other(
-        "IPv6 is disabled on this machine; set the sysctl net.ipv6.conf.lo.disable_ipv6 to 0, and \
-         boot without ipv6.disable=1",
-    ))
-}
-
 /// The IPv6 settings of a link that pods can send to, on the node or in a pod.
 pub(crate) fn configure_ipv6(link: &str, families: Families) -> io::Result<()> {
     let turn_off = |setting| set(&format!("ipv6/conf/{link}/{setting}"), "0");

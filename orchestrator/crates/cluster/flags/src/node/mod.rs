@@ -12,13 +12,11 @@ use anyhow::ensure;
 use crate::NetworkFlags;
 use api::ip::PerFamily;
 use api::{IpFamily, Ips};
+use join::network_features::{ENABLE_IPV6, is_ipv6_enabled};
 
 pub use self::logs::LogFlags;
 pub use self::pods::PodFlags;
 pub use self::resources::ResourceFlags;
-
-/// The kernel takes IPv6 off a link with a smaller MTU.
-const IPV6_MTU_MIN: u16 = 1280;
 
 /// Flags of a node.
 #[derive(Debug, Clone, clap::Args)]
@@ -56,8 +54,13 @@ impl NodeFlags {
         self.logs.sinks.check()
     }
 
-    /// Refuses flags that do not fit a cluster with these IP families.
+    /// Refuses flags, and a machine, that do not fit a cluster with these IP families.
     pub fn check_families(&self, families: PerFamily<IpFamily>) -> anyhow::Result<()> {
+        ensure!(
+            families.get(IpFamily::V6).is_none() || is_ipv6_enabled(),
+            "the cluster has IPv6 ranges, but IPv6 is off on this machine; {ENABLE_IPV6}"
+        );
+
         // A second address is allowed early, so that a node can be prepared for dual stack.
         if let Some(node_ip) = self.node_ip {
             ensure!(
@@ -65,11 +68,6 @@ impl NodeFlags {
                 "--node-ip {node_ip}: the cluster has only {families}; give such an address, or \
                  give the masters a --cluster-cidr and a --service-cidr of this family"
             );
-        }
-        if let Some(mtu) = self.network.mtu
-            && families.get(IpFamily::V6).is_some()
-        {
-            ensure!(mtu >= IPV6_MTU_MIN, "--mtu {mtu} is too small: IPv6 needs {IPV6_MTU_MIN}");
         }
         Ok(())
     }

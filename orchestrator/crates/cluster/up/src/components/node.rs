@@ -14,7 +14,7 @@ use host::footprint::Footprint;
 use host::ranges::Ranges;
 use images::Sources;
 use join::security::SECCOMP_LABEL;
-use kubelet::{Dns, ServerTls, ShutdownHandle, TeardownConfig};
+use kubelet::{CONTROL_PLANE, Dns, ServerTls, ShutdownHandle, TeardownConfig};
 use pki::Pki;
 use pki::jwt::SigningKeys;
 use pod_network::{CniOptions, MeshOptions, NetworkConfig};
@@ -22,8 +22,6 @@ use pod_network::{CniOptions, MeshOptions, NetworkConfig};
 use super::Stage;
 use crate::monitoring;
 
-/// The label of a master's node.
-pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const LOG_DIR: &str = "/var/log/pods";
 /// The only client a kubelet admits.
 const KUBELET_CLIENT: &str = "kube-apiserver-kubelet-client";

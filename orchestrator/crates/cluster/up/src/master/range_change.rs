@@ -8,10 +8,10 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::components::node::CONTROL_PLANE;
 use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
 use api::{IpRanges, Key, Kind, Object, Status, cluster_dns};
 use host::ranges::Ranges;
+use kubelet::CONTROL_PLANE;
 use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
 
 /// Runs before any component does. `node` is the name and pod range of this machine's node; a control

@@ -17,7 +17,6 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use crate::components::node::CONTROL_PLANE;
 use api::kinds::endpoints::SKIP_MIRROR;
 use api::kinds::{ENDPOINT_SLICE, ENDPOINTS, SERVICE};
 use api::{HasFamily as _, IpFamily, IpRange, Key, Kind, Object};
@@ -26,6 +25,7 @@ use controller_runtime::view::discovery::EndpointSlice;
 use controller_runtime::view::{Node, SERVICE_NAME_LABEL, Service};
 use controller_runtime::{Api, Cache, Context, Controller, Error, Next, WorkQueue, controller};
 use flags::monitoring::{DNS, JOBS, Job, STORE};
+use kubelet::CONTROL_PLANE;
 use registry::{DeleteOptions, Subresource};
 
 const NAME: &str = "metrics-discovery";
