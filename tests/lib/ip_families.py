@@ -77,7 +77,7 @@ class JoinedCluster(Cluster):
         for path in (self.folder(FIRST) / "data").iterdir():
             if path.is_dir() and not path.is_symlink():
                 shutil.rmtree(path)
-            elif path.name != "images":
+            elif path.name not in {"format", "images"}:
                 path.unlink()
 
         for name in others:
