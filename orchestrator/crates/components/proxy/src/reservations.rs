@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, TcpListener, UdpSocket};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
 
+use nix::sys::socket::{Shutdown, setsockopt, shutdown, sockopt};
 use tokio::sync::watch;
 
 use super::ingress_ports::SHARE_PORTS;
@@ -171,11 +172,22 @@ fn name(socket: &Frontend) -> String {
 
 fn bind(Frontend { address, protocol, port, .. }: Frontend) -> io::Result<Option<OwnedFd>> {
     Ok(match protocol {
-        Protocol::Tcp => Some(TcpListener::bind((address, port))?.into()),
+        Protocol::Tcp => Some(hold_tcp_port(address, port)?),
         Protocol::Udp => Some(UdpSocket::bind((address, port))?.into()),
         // An SCTP socket would load that module into the kernel.
         Protocol::Sctp => None,
     })
+}
+
+/// The socket keeps the port, but refuses connections. Clients reach it where no rule translates the
+/// address, as in a family that the Service lacks, and only a refusal makes them try their next one.
+fn hold_tcp_port(address: IpAddr, port: u16) -> io::Result<OwnedFd> {
+    // SO_REUSEADDR gets the port despite connections in TIME_WAIT. Left on, it would let others bind
+    // the port once this socket no longer listens.
+    let socket = TcpListener::bind((address, port))?;
+    setsockopt(&socket, sockopt::ReuseAddr, &false)?;
+    shutdown(socket.as_raw_fd(), Shutdown::Read)?;
+    Ok(socket.into())
 }
 
 /// Listens at all IPv4 addresses of the node, and in a cluster with IPv6 at all others too.
@@ -211,7 +223,7 @@ pub(super) async fn report(
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, Ipv6Addr};
+    use std::net::{Ipv4Addr, Ipv6Addr, TcpStream};
 
     use super::*;
 
@@ -237,6 +249,7 @@ mod tests {
         reservations.sync(HERE, &ingress, &mut report);
         assert_eq!((report.load_balancers.len(), report.refused.len()), (2, 0));
         assert!(TcpListener::bind(("127.0.0.1", free)).is_err(), "no program can take it");
+        assert!(TcpStream::connect(("127.0.0.1", free)).is_err(), "no client waits at it");
 
         let ingress = IngressPorts { taken: [free].into(), ..ingress };
         reservations.sync(HERE, &ingress, &mut report);
