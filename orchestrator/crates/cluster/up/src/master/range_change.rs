@@ -9,10 +9,10 @@ use std::path::Path;
 use serde_json::Value;
 
 use api::kinds::{NODE, SERVICE, SERVICE_CIDR};
-use api::{IpRanges, Key, Kind, Object, Status, cluster_dns};
+use api::{HasFamily as _, IpRanges, Key, Kind, Object, Status, cluster_dns};
 use host::ranges::Ranges;
 use kubelet::CONTROL_PLANE;
-use registry::{Actor, DeleteOptions, Registry, Subresource, WriteOptions};
+use registry::{Actor, DeleteOptions, ListOptions, Registry, Subresource, WriteOptions};
 
 /// Runs before any component does. `node` is the name and pod range of this machine's node; a control
 /// plane alone leaves the objects of the kubelet and of the DNS server as they are. Returns whether
@@ -41,6 +41,35 @@ pub(super) async fn apply(
     mover.delete_if(&SERVICE, &dns, stale).await?;
     mover.move_node(node, pod_cidr).await?;
     Ok(moved)
+}
+
+/// A warning about the Services whose ClusterIP is of a family that the cluster has lost.
+pub(super) async fn stranded_services(
+    registry: &Registry,
+    ranges: Ranges,
+) -> Result<Option<String>, Status> {
+    const NAMED_MAX: usize = 10;
+
+    let mut stranded = Vec::new();
+    let mut services = registry.listing(&SERVICE, None, &ListOptions::default()).await?;
+    while let Some(service) = services.next().await? {
+        let ip = service.text("/spec/clusterIP").and_then(|ip| ip.parse::<IpAddr>().ok());
+        if ip.is_some_and(|ip| ranges.service.get(ip.family()).is_none()) {
+            stranded.push(service.key().to_string());
+        }
+    }
+    if stranded.len() > NAMED_MAX {
+        let more = stranded.split_off(NAMED_MAX).len();
+        stranded.push(format!("and {more} more"));
+    }
+    Ok((!stranded.is_empty()).then(|| {
+        format!(
+            "the cluster has no {} any more, so the ClusterIPs of these Services do not answer: \
+             {}. Delete them and create them again; a Gateway creates its own",
+            ranges.primary_family().other().name(),
+            stranded.join(", ")
+        )
+    }))
 }
 
 /// Deletes the Node of this master's former name, which has its address and its pod range. Call it

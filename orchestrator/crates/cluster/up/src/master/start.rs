@@ -82,6 +82,10 @@ impl Setup<'_> {
         if Box::pin(range_change::apply(registry, self.ranges, node)).await? {
             progress.warn("the Service range has changed; a Service keeps its address until you create it again");
         }
+        let stranded = Box::pin(range_change::stranded_services(registry, self.ranges));
+        if let Some(warning) = stranded.await? {
+            progress.warn(&warning);
+        }
         reserve::start_reporting(&stages.front, config, registry.store());
         let destination = Destination::Store(registry.store().clone());
         task_report::start(&stages.front, &config.node_name, destination);
