@@ -254,10 +254,11 @@ fn check_held(node_ip: IpAddr) -> anyhow::Result<()> {
     let mut held = Vec::from_iter(list()?.into_iter().map(|address| address.ip));
     held.retain(|ip| ip.family() == node_ip.family() && !needs_scope(*ip));
     let list = Vec::from_iter(held.iter().map(IpAddr::to_string)).join(", ");
+    let none = format!("no {} address yet", node_ip.family().name());
     anyhow::ensure!(
         held.contains(&node_ip),
         "--node-ip {node_ip} is not an address of this machine, which has {}",
-        if list.is_empty() { "none yet" } else { &list }
+        if list.is_empty() { &none } else { &list }
     );
     Ok(())
 }
