@@ -66,7 +66,7 @@ async fn a_service_cidr_extends_a_full_range_until_it_terminates() {
     create(&world, "first", json!({})).await.expect("created");
     assert!(refusal(json!({})).await.contains("range is full"));
 
-    // Of three further addresses, one is reserved, one is named and one is left.
+    // The new range has three addresses: one is reserved, one is named and one is left.
     let metadata = json!({"name": "more", "finalizers": [kinds::service_cidr::FINALIZER]});
     let range = json!({"metadata": metadata, "spec": {"cidrs": ["fd01::/126"]}});
     world.create(&kinds::SERVICE_CIDR, range).await;

@@ -158,7 +158,7 @@ impl Reservations {
         match self.sockets.entry(socket) {
             Entry::Occupied(entry) => entry.into_mut().users += 1,
             Entry::Vacant(entry) => {
-                let bound = bind(socket).map_err(|error| error.to_string())?;
+                let bound = bind(socket, self.has_ipv6).map_err(|error| error.to_string())?;
                 entry.insert(Shared { _socket: bound, users: 1 });
             }
         }
@@ -170,9 +170,12 @@ fn name(socket: &Frontend) -> String {
     ReservedPorts::name(socket.protocol.name(), socket.port)
 }
 
-fn bind(Frontend { address, protocol, port, .. }: Frontend) -> io::Result<Option<OwnedFd>> {
+fn bind(socket: Frontend, has_ipv6: bool) -> io::Result<Option<OwnedFd>> {
+    let Frontend { address, protocol, port, .. } = socket;
     Ok(match protocol {
-        Protocol::Tcp => Some(hold_tcp_port(address, port)?),
+        Protocol::Tcp if has_ipv6 => Some(hold_tcp_port(address, port)?),
+        // With IPv4 alone no client reaches the socket. It listens, so that `ss -l` shows its owner.
+        Protocol::Tcp => Some(TcpListener::bind((address, port))?.into()),
         Protocol::Udp => Some(UdpSocket::bind((address, port))?.into()),
         // An SCTP socket would load that module into the kernel.
         Protocol::Sctp => None,
@@ -249,13 +252,20 @@ mod tests {
         reservations.sync(HERE, &ingress, &mut report);
         assert_eq!((report.load_balancers.len(), report.refused.len()), (2, 0));
         assert!(TcpListener::bind(("127.0.0.1", free)).is_err(), "no program can take it");
-        assert!(TcpStream::connect(("127.0.0.1", free)).is_err(), "no client waits at it");
 
         let ingress = IngressPorts { taken: [free].into(), ..ingress };
         reservations.sync(HERE, &ingress, &mut report);
         let why = &report.refused[&format!("TCP/{free}")];
         assert!(why.contains("ingress controller") && why.contains("share-ports-with"), "{why}");
         assert!(report.load_balancers.is_empty() && reservations.sockets.is_empty());
+    }
+
+    #[test]
+    fn with_two_families_a_reserved_port_refuses_clients() {
+        let (_, port) = program();
+        let _held = bind(Frontend::new(HERE[0], Protocol::Tcp, port), true).expect("it is free");
+        assert!(TcpListener::bind((HERE[0], port)).is_err(), "no program can take it");
+        assert!(TcpStream::connect((HERE[0], port)).is_err(), "no client waits at it");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use api::{HasFamily as _, IpFamily, IpRanges};
-use linux::nftables::{Batch, FAMILY_INET, Socket, dump};
+use linux::nftables::{Batch, FAMILY_INET, Notified, Socket, dump};
 use nix::errno::Errno;
 use nix::sched::{CloneFlags, unshare};
 
@@ -489,20 +489,25 @@ fn a_removal_by_somebody_else_is_noticed() {
         runtime.expect("a runtime").block_on(async {
             let mut monitor = TableMonitor::open(TABLE).expect("a socket");
             let noticed = async |monitor: &mut TableMonitor, own: &Socket, wait| {
-                tokio::time::timeout(wait, monitor.removed(Some(own))).await.is_ok()
+                let removed = tokio::time::timeout(wait, monitor.removed(Some(own))).await;
+                removed.ok().map(|notified| notified.expect("the socket is read"))
             };
             let service = Element::Hairpin(VIP);
             node.commit(&Changes { add: vec![service], ..Changes::default() });
             node.socket.commit(&node.writer.replace(&[service]).finish()).expect("it is replaced");
-            assert!(
-                !noticed(&mut monitor, &node.socket, Duration::from_millis(50)).await,
-                "neither an element nor our own replacement is a removal"
-            );
+
+            // A table of two families can overflow the socket. The proxy then asks for the table.
+            let moment = Duration::from_millis(50);
+            let mut notified = noticed(&mut monitor, &node.socket, moment).await;
+            if notified == Some(Notified::Lost) {
+                notified = noticed(&mut monitor, &node.socket, moment).await;
+            }
+            assert_eq!(notified, None, "neither an element nor our own replacement is a removal");
             node.socket.commit(&node.writer.query_table()).expect("the table is there");
 
             let mut other = Socket::open().expect("a socket");
             other.commit(&ruleset::remove(TABLE)).expect("removed");
-            assert!(noticed(&mut monitor, &node.socket, WAIT).await);
+            assert!(noticed(&mut monitor, &node.socket, WAIT).await.is_some());
             let error =
                 node.socket.commit(&node.writer.query_table()).expect_err("the table is gone");
             assert!(matches!(error, KernelError::Refused { errno: Errno::ENOENT, .. }), "{error}");
