@@ -58,7 +58,7 @@ impl Validation for ServiceCidrs {
             if let Some(why) = ip::cidr_error(range) {
                 causes.invalid(&field.item(nth), range.as_str(), why);
             } else if nth >= stored_count {
-                // Of this rule, a valid range can break only the canonical form.
+                // The range is valid, so this only checks that it has its canonical form.
                 causes.invalid_all(&field.item(nth), range, ip::of_interface(range));
             }
         }
