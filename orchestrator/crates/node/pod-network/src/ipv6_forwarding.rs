@@ -50,7 +50,7 @@ fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
 }
 
-/// Those of the host's `links` that forward for pods only, or will after [`enable`].
+/// Returns the `links` that forward only for pods, now or after [`enable`].
 pub(crate) fn own_links<'a>(links: &[&'a str], folder: &Path) -> Vec<&'a str> {
     if is_router() {
         return Vec::new();

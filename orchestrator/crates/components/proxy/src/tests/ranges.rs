@@ -16,14 +16,14 @@ fn source_ranges_admit_only_their_clients() {
     }
     in_each_family(|family| {
         let mut node = Node::start();
-        let [admitted, stranger, server] = [5, 6, 7].map(Pod::start);
+        let [admitted, excluded, server] = [5, 6, 7].map(Pod::start);
         let range = IpRange::around(pod_address(family, 5), family.bits() - 1).expect("a range");
         let service = Service { sources: Some([range].into()), ..Service::default() };
         node.set_service(80, &[&server], service);
 
         let balancer = |family: IpFamily| SocketAddr::from((outside_address(family, 9), 80));
         assert_eq!(admitted.fetch(balancer(family)).as_deref(), Ok("10.244.0.7"));
-        assert!(stranger.times_out(balancer(family)));
+        assert!(excluded.times_out(balancer(family)));
         assert!(admitted.times_out(balancer(family.other())), "no range has that family");
     });
 }
