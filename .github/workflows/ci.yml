@@ -36,10 +36,16 @@ jobs:
           # Root runs git in a checkout that belongs to the runner's user.
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
 
+      - uses: actions/cache@v4
+        with:
+          path: ${{ runner.temp }}/cache
+          key: dependencies-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.toml', 'Cargo.lock') }}
+
       # Root, for containers and network namespaces. sudo resets the environment.
       - name: Run .ci/run
         env:
           CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
         run: >-
           sudo env "CI_BASE=$CI_BASE" "PATH=$PATH" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN"
+          "CI_CACHE=$RUNNER_TEMP/cache"
           "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/run
