@@ -15,7 +15,7 @@ use crate::footprint::{self, Footprint};
 use crate::ranges::{Ranges, RequestedRanges};
 use crate::record::{NodeTrace, Record};
 use join::{Membership, Transport};
-use object_model::IpRanges;
+use object_model::{HasFamily as _, IpRanges};
 use pod_network::Route;
 
 /// Another cluster's choice takes a few milliseconds.
@@ -58,8 +58,11 @@ pub async fn claim(
     footprint: &Footprint,
 ) -> anyhow::Result<Ranges> {
     let _lock = lock_ranges().await;
-    let routes = routes(footprint).await?;
+    let mut routes = routes(footprint).await?;
     let ranges = choose(requested, before, footprint, &routes)?;
+    if before.is_some_and(|before| before.node.is_some() && before.ranges() == ranges) {
+        routes.retain(|route| !is_tolerated(route, ranges, footprint));
+    }
     if let Some(overlap) =
         find_overlaps(ranges, &routes, footprint).iter().find(|overlap| overlap.fatal)
     {
@@ -178,6 +181,13 @@ pub async fn with_neighbours(error: anyhow::Error, own: &Footprint) -> anyhow::E
 fn is_taken(route: &Route, footprint: &Footprint) -> bool {
     let leads = route.link.is_some() || footprint::bridge_behind(route).is_some();
     leads && route.range.prefix_length() > 1 && !footprint.owns(route)
+}
+
+/// Whether a machine that is already in the cluster runs despite an overlap with this route. Another
+/// master may have added the secondary family, and that must not cost the store its quorum.
+fn is_tolerated(route: &Route, ranges: Ranges, footprint: &Footprint) -> bool {
+    let is_secondary = route.range.family() != ranges.primary_family();
+    is_secondary && is_taken(route, footprint) && footprint::bridge_behind(route).is_none()
 }
 
 /// Whether the cluster claimed the route's range earlier, and has another one now.

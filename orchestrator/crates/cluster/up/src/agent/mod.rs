@@ -219,14 +219,15 @@ impl<'a> Agent<'a> {
 
     /// Listens in the cluster's families, routes its ranges, and records them for `down`.
     async fn claim_ranges(&mut self, ranges: Ranges) -> anyhow::Result<()> {
-        self.config.check_families(ranges.cluster.families())?;
+        self.config.flags.node.check_families(ranges.cluster.families())?;
         host::rebind("--kubelet-port", &mut self.listener, ranges)?;
 
         let before = read_record(self.data)?;
-        let claimed = claim::claim(RequestedRanges::exactly(ranges), None, &self.footprint).await;
+        let mut record = Record { ranges: Some(ranges), ..before.clone() };
+        let requested = RequestedRanges::exactly(ranges);
+        let claimed = claim::claim(requested, Some(&record), &self.footprint).await;
         claimed.context("this machine cannot use the cluster's ranges")?;
-        let node = Some(NodeTrace::of(ranges, &self.footprint));
-        let record = Record { ranges: Some(ranges), node, ..before.clone() };
+        record.node = Some(NodeTrace::of(ranges, &self.footprint));
         if record != before {
             record.write(self.data.path()).with_context(|| cannot_write(self.data))?;
         }

@@ -303,8 +303,11 @@ impl<'a> Master<'a> {
         let stored = Ranges::of(&membership.settings);
         if stored != self.ranges {
             let requested = RequestedRanges::exactly(stored);
+            self.record.ranges = Some(stored);
+            self.record.write(data_dir).with_context(|| self.cannot_write())?;
+            let before = Some(&self.record);
             self.ranges =
-                network::choose_ranges(self.config, requested, None, &self.footprint).await?;
+                network::choose_ranges(self.config, requested, before, &self.footprint).await?;
             return Ok(Outcome::Restart("this master takes the second IP family".to_owned()));
         }
         Box::pin(self.run_components(run, store, &membership, progress)).await

@@ -25,7 +25,15 @@ pub(super) async fn choose_ranges(
     if config.flags.transport.is_wireguard() {
         require_host_network("--pod-network wireguard")?;
     }
-    config.check_families(families)?;
+    config.flags.node.check_families(families)?;
+    if let Err(error) = config.flags.api.check_families(families) {
+        // A cluster with IPv4 alone accepts any address, and another master may have added IPv6.
+        let has_run = before.is_some_and(|record| record.kubeconfig.is_some());
+        if !has_run || families != last.cluster.families() || families.primary() == IpFamily::V6 {
+            return Err(error);
+        }
+        logging::warn!("{error}");
+    }
 
     if config.has_node() {
         claim::claim(requested, before, footprint).await
