@@ -25,6 +25,7 @@ use user_client::{Client, Error, JSON, Need, Options, escape};
 
 const LABEL: &str = Node::SIMULATED_LABEL;
 const NODES: &str = "/api/v1/nodes";
+const API_SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
@@ -76,6 +77,18 @@ impl Admin {
 
     pub(crate) async fn has_real_nodes(&self) -> Result<bool, Error> {
         Ok(!self.names(NODES, &format!("!{LABEL}")).await?.is_empty())
+    }
+
+    /// Refuses a cluster whose Services are IPv6 by default, since they would have no endpoints.
+    pub(crate) async fn require_ipv4(&self) -> anyhow::Result<()> {
+        // A user may be allowed to simulate nodes, but not to read this Service.
+        let service = self.client.get(API_SERVICE, JSON).await.unwrap_or_default();
+        ensure!(
+            !text(&service["spec"], "clusterIP").contains(':'),
+            "simulated nodes and pods have only IPv4, but this cluster's primary family is IPv6; \
+             use a cluster whose --cluster-cidr and --service-cidr begin with IPv4 ranges"
+        );
+        Ok(())
     }
 
     /// Takes one of [`NETWORKS`].

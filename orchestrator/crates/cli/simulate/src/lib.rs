@@ -90,6 +90,7 @@ async fn stop_on_signal(tasks: &Tasks) -> anyhow::Result<()> {
 }
 
 async fn simulate(args: Args, count: u16, admin: &Admin, tasks: &Tasks) -> anyhow::Result<()> {
+    admin.require_ipv4().await?;
     let is_tainted = match args.accept {
         Some(accept) => accept == Accept::Tolerating,
         None => admin.has_real_nodes().await?,
