@@ -43,7 +43,7 @@ pub(super) async fn apply(
     Ok(moved)
 }
 
-/// A warning about the Services whose ClusterIP is of a family that the cluster has lost.
+/// A warning about the Services with a ClusterIP of a family that the cluster has lost.
 pub(super) async fn stranded_services(
     registry: &Registry,
     ranges: Ranges,
@@ -53,8 +53,9 @@ pub(super) async fn stranded_services(
     let mut stranded = Vec::new();
     let mut services = registry.listing(&SERVICE, None, &ListOptions::default()).await?;
     while let Some(service) = services.next().await? {
-        let ip = service.text("/spec/clusterIP").and_then(|ip| ip.parse::<IpAddr>().ok());
-        if ip.is_some_and(|ip| ranges.service.get(ip.family()).is_none()) {
+        let ips = ["/spec/clusterIP", "/spec/clusterIPs/1"]
+            .map(|field| service.text(field).and_then(|ip| ip.parse::<IpAddr>().ok()));
+        if ips.into_iter().flatten().any(|ip| ranges.service.get(ip.family()).is_none()) {
             stranded.push(service.key().to_string());
         }
     }
@@ -64,7 +65,7 @@ pub(super) async fn stranded_services(
     }
     Ok((!stranded.is_empty()).then(|| {
         format!(
-            "the cluster has no {} any more, so the ClusterIPs of these Services do not answer: \
+            "the cluster has no {} any more, so a ClusterIP of these Services does not answer: \
              {}. Delete them and create them again; a Gateway creates its own",
             ranges.primary_family().other().name(),
             stranded.join(", ")
