@@ -290,15 +290,19 @@ fn a_running_cluster_turns_dual_stack_on() {
         Connection::open(&client.network, (before[0], 9000).into(), &listener).ok()
     });
 
+    // This node misses the change, and has a route within the new pod range.
+    let late = site.add_dual_stack("n2");
+    join(&late, master, master.address().into(), &[]);
+    let old = Pod::start(cluster, "old", &late);
+    old.reaches(client, "before the change");
+    late.sh("ip -6 route add fd00:10:244:ff::/64 dev eth0");
+    late.terminate();
+
     a_node_with_ipv6_off_prevents_dual_stack(master, node);
     master.terminate();
     master.start(&DUAL_STACK);
-    cluster.eventually_items("nodes", "each node has two ranges and an IPv6 address", |nodes| {
-        nodes.iter().all(|node| {
-            let addresses = node["status"]["addresses"].to_string();
-            node["spec"]["podCIDRs"][1].is_string() && addresses.contains("fd00:240::")
-        })
-    });
+    becomes_dual_stack(cluster, master);
+    becomes_dual_stack(cluster, node);
 
     let here = Pod::start(cluster, "here", master);
     let there = Pod::start(cluster, "there", node);
@@ -315,11 +319,29 @@ fn a_running_cluster_turns_dual_stack_on() {
     assert_eq!(after[0], before[0]);
     connects(&here.network, after[1], 80);
 
+    here.reaches(&old, "whose node has not changed");
+    old.reaches(&here, "from a node that has not changed");
+    late.start(&[]);
+    becomes_dual_stack(cluster, &late);
+    late.wait_for("overlaps fd00:10:244:ff::/64");
+    let new = Pod::start(cluster, "new", &late);
+    assert_eq!(families(&new.addresses), [4, 6]);
+    new.reaches(&there, "from the node that has followed");
+    connects(&new.network, after[1], 80);
+
     master.terminate();
     let refusal = master.refusal(&IPV6_ALONE);
     assert!(refusal.contains("the pods use the ranges"), "{refusal}");
     master.start(&[]);
     assert_eq!(families(&Pod::start(cluster, "later", master).addresses), [4, 6]);
+}
+
+fn becomes_dual_stack(cluster: &Kubectl, machine: &Machine) {
+    let object = format!("node {}", machine.name());
+    cluster.eventually_json(&object, "it has two ranges and an IPv6 address", |node| {
+        let addresses = node["status"]["addresses"].to_string();
+        node["spec"]["podCIDRs"][1].is_string() && addresses.contains("fd00:240::")
+    });
 }
 
 fn a_node_with_ipv6_off_prevents_dual_stack(master: &Machine, node: &Machine) {
