@@ -31,6 +31,7 @@ fn the_tutorial_leads_from_a_containerfile_to_https_on_three_machines() {
 
     for block in page.split("```").skip(1).step_by(2) {
         match block.trim_end().split_once('\n').expect("a block has a language") {
+            // The cluster runs already, and `the_tutorial_needs_no_kubectl` runs the removal.
             ("text", "orchestrator up") | ("sh", "orchestrator down --purge") => {}
             ("text", "orchestrator up --join https://HOST:6443 --token TOKEN") => {
                 let printed =
@@ -52,14 +53,48 @@ fn the_tutorial_leads_from_a_containerfile_to_https_on_three_machines() {
                 let [directory, ca] = pebble.flags();
                 first.start(&["--acme-email", "me@example.org", &directory, &ca]);
             }
+            ("sh", commands) if commands.starts_with("orchestrator delete ") => {
+                run_commands_in_prose(&page, &mut terminal);
+                terminal.run(commands);
+            }
             ("sh", commands) => terminal.run(commands),
             other => panic!("this test does not know the step {other:?}"),
         }
     }
     let count = |words| terminal.printed.matches(words).count();
     let greetings = ["Hello from my own image", "Hello from version 2", "still here"].map(count);
-    assert_eq!(greetings, [4, 1, 1], "{}", terminal.printed);
+    assert_eq!(greetings, [4, 2, 1], "{}", terminal.printed);
     assert_eq!(pebble.count(super::ISSUED), 1);
+}
+
+/// Runs the commands that stand in sentences and tables. They need the whole application.
+fn run_commands_in_prose(page: &str, terminal: &mut Terminal<'_>) {
+    // An older pod may still be terminating.
+    let why_newest_pod = "orchestrator why \
+        $(orchestrator get pods --sort-by=.metadata.creationTimestamp -o name | tail -n 1)";
+    let spans = page.split("```").step_by(2).flat_map(|prose| prose.split('`').skip(1).step_by(2));
+
+    for command in spans.filter(|it| it.starts_with("orchestrator ") || it.starts_with("curl ")) {
+        let (script, expected) = match command {
+            // These spans refer to commands of the blocks.
+            "orchestrator up" | "orchestrator token create" | "orchestrator down" => continue,
+            "orchestrator dashboard" => {
+                ("timeout 10 orchestrator dashboard || [ $? = 124 ]", "/#code=")
+            }
+            "orchestrator image pushed ls" => (command, "v2"),
+            "orchestrator why pod/NAME" => (why_newest_pod, "site-"),
+            "orchestrator why ingress/site" | "orchestrator why http://site.localhost/" => {
+                (command, "default/site")
+            }
+            "orchestrator why ingress/public" => (command, "default/public"),
+            "curl -H 'Host: site.localhost' http://127.0.0.1/" => (command, "Hello from version 2"),
+            other => panic!("this test does not know the command {other:?}"),
+        };
+        let start = terminal.printed.len();
+        terminal.run(script);
+        let (_, printed) = terminal.printed.split_at(start);
+        assert!(printed.contains(expected), "`{command}` has not printed {expected:?}:\n{printed}");
+    }
 }
 
 /// The reader's second terminal, on the first machine.
