@@ -14,7 +14,7 @@ from pathlib import Path
 import system
 import times
 from nextest import Build, Test, filterset, suite_filters, union
-from options import chosen_suites, parse_arguments
+from options import PROGRAMS, chosen_suites, parse_arguments
 from suites import ALL, DEFAULT, EMULATED, SEEDED_BUGS, Suite
 
 TOP = Path(__file__).resolve().parents[2]
@@ -55,6 +55,17 @@ def check_marks(outside_suites: list[Test]) -> None:
     for suite, function in marked_tests():
         if function in functions:
             sys.exit(f"tests/run: the profile {suite} in .config/nextest.toml misses {function}")
+
+
+def built_binaries(build: Build) -> Path:
+    return TARGET / ("debug" if build.profile == "dev" else build.profile)
+
+
+def check_binaries_in_place(given: Path, built: Path) -> None:
+    """Exits unless the paths that the tests have started lead to the binaries of --binaries."""
+    for name in PROGRAMS:
+        if not (built / name).samefile(given / name):
+            sys.exit(f"tests/run: the tests have run {built / name}, which is not {given / name}")
 
 
 @dataclass
@@ -136,13 +147,19 @@ class Run:
         for suite in ALL if self.arguments.all or self.arguments.long else self.suites:
             variables |= suite.environment
         variables = {name: os.environ.get(name, value) for name, value in variables.items()}
+        given, built = self.arguments.binaries, built_binaries(build)
+        if given:
+            variables |= {"TESTS_GIVEN_BINARIES": str(given), "TESTS_BUILT_BINARIES": str(built)}
+
         self.failed += build.run(
             tests, [f"--test-threads={self.threads}", "--", *self.harness], variables
         )
+        if given:
+            check_binaries_in_place(given, built)
 
     def command(self, suite: Suite, command: str, main: Build) -> None:
-        folder = "debug" if main.profile == "dev" else main.profile
-        variables = {"CARGO_OPTIONS": " ".join(main.cargo_options()), "BINARIES": TARGET / folder}
+        binaries = self.arguments.binaries or built_binaries(main)
+        variables = {"CARGO_OPTIONS": " ".join(main.cargo_options()), "BINARIES": binaries}
         self.commands += 1
         refusal = system.refusal_of_root() if suite.needs.startswith("root") else ""
         if refusal or (suite in EMULATED and os.uname().machine != "x86_64"):

@@ -2,8 +2,19 @@
 
 import argparse
 import sys
+from pathlib import Path
 
 from suites import ALL, DEFAULT, EMULATED, Suite
+
+PROGRAMS = ("orchestrator", "store")
+
+
+def folder_of_programs(text: str) -> Path:
+    folder = Path(text).resolve()
+    for name in PROGRAMS:
+        if not (folder / name).is_file():
+            raise argparse.ArgumentTypeError(f"there is no file {folder / name}")
+    return folder
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -35,6 +46,13 @@ def parse_arguments() -> argparse.Namespace:
         default="release",
         help="cargo's profile: `release` (the default), `checked` for assertions and overflow "
         "checks in the binaries too, or `dev` for quick rebuilds",
+    )
+    add(
+        "--binaries",
+        type=folder_of_programs,
+        metavar="DIR",
+        help="test this folder's `orchestrator` and `store` instead of the built ones; it must be "
+        "on the file system of the target folder",
     )
     words = sys.argv[1:]
     end = words.index("--") if "--" in words else len(words)

@@ -49,6 +49,7 @@ MACHINE = ("store/src/machine/", "store/src/watch/", "store/src/rpc/", "store/sr
 RUNTIMEDIFF = 'python3 -B tests/suites/runtimediff/run --binaries "$BINARIES"'
 INSTALLERS = 'python3 -B tests/suites/installers/run --binaries "$BINARIES"'
 NGINX = 'python3 -B tests/suites/nginx/run --binaries "$BINARIES"'
+UNITTEST = "python3 -B -m unittest discover --quiet --start-directory"
 
 SEEDED_BUGS = Suite(
     "seeded-bugs",
@@ -507,7 +508,7 @@ EMULATED = (
 DEFAULT = Suite(
     "default",
     "every component, with real processes, containers, kubectl and etcdctl",
-    commands=("python3 -B -m unittest discover --quiet --start-directory tests/runner",),
+    commands=(f"{UNITTEST} tests/runner", f"{UNITTEST} tests/release"),
     tools="kubectl kubectl-1.29 helm-4 etcd-3.4 etcd-3.7 docker-registry "
     "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "

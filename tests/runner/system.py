@@ -31,6 +31,7 @@ EVIDENCE = {
     "jq": "jq",
     "jsonnet": "jsonnet",
     "libc6-dev-arm64-cross": "/usr/aarch64-linux-gnu/include/stdio.h",
+    "libcap2-bin": "setcap",
     "libprotobuf-dev": "/usr/include/google/protobuf/descriptor.proto",
     "make": "make",
     "maven": "mvn",

@@ -1,13 +1,16 @@
-"""The choice of suites in CI, and the table of suites."""
+"""The choice of suites in CI, the table of suites, and --binaries."""
 
+import os
 import subprocess
+import tempfile
 import unittest
 from pathlib import Path
 
 import system
 from choose import MINUTES_MAX, choose, concerned
-from main import marked_tests
+from main import check_binaries_in_place, marked_tests
 from nextest import CONFIG, suite_filters
+from options import PROGRAMS
 from suites import ALL, DEFAULT, EMULATED, Suite
 
 TOP = Path(__file__).resolve().parents[2]
@@ -42,6 +45,32 @@ class Choice(unittest.TestCase):
         candidates = concerned(SUITES, ["manual/1"])
         self.assertEqual([suite.name for suite in candidates], ["manual"])
         self.assertEqual(choose(candidates), [])
+
+
+class GivenBinaries(unittest.TestCase):
+    def test_a_test_finds_them_at_cargos_paths_and_cargos_own_files_stay(self) -> None:
+        with tempfile.TemporaryDirectory() as scratch:
+            given, built = Path(scratch, "given"), Path(scratch)
+            given.mkdir()
+            for name in PROGRAMS:
+                (given / name).write_text("given\n")
+                (built / f"{name}-hash").write_text("built\n")
+                (built / name).hardlink_to(built / f"{name}-hash")
+            with self.assertRaises(SystemExit):
+                check_binaries_in_place(given, built)
+
+            variables = {
+                "NEXTEST_TEST_NAME": "test",
+                "NEXTEST_BINARY_ID": "executable",
+                "TESTS_TIMES": os.devnull,
+                "TESTS_GIVEN_BINARIES": str(given),
+                "TESTS_BUILT_BINARIES": str(built),
+            }
+            test = [TOP / "tests/runner/timed", "cat", *PROGRAMS, "store-hash"]
+            seen = subprocess.check_output(test, cwd=built, env=os.environ | variables, text=True)
+
+            self.assertEqual(seen.split(), ["given", "given", "built"])
+            check_binaries_in_place(given, built)
 
 
 class Table(unittest.TestCase):

@@ -1,0 +1,159 @@
+"""The runner of the release's check, with fake steps and packages in a repository of its own."""
+
+import contextlib
+import io
+import os
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+from check_candidate import git, prepare
+from check_run import Run
+from check_steps import FURTHER_STEPS, Step
+from check_table import exit_code
+from check_verdicts import tests_run
+
+HERE = Path(__file__).resolve().parent
+PASS = "echo '2 passed, 0 failed, 0 skipped'"
+FAIL = "echo '1 passed, 1 failed, 0 skipped'; exit 1"
+SKIP = "echo '1 passed, 0 failed, 1 skipped'"
+# Every build gives other binaries.
+PACKAGE = """
+echo build >>builds
+mkdir -p "$WORK/packages" top/bin
+for name in orchestrator store; do
+  cp builds top/bin/$name
+  tar -czf "$WORK/packages/$name-1-linux-amd64.tar.gz" top/bin/$name
+done
+cd "$WORK/packages"
+sha256sum *.gz >SHA256SUMS
+"""
+RUNNER = """
+import sys, pathlib, check_process, test_check_run as test
+check_process.GRACE_SECONDS = 2
+check_process.interrupt_on_signals()
+test.check(pathlib.Path(sys.argv[1]), [test.fake("a", test.PASS), test.fake("b", sys.argv[2])])
+"""
+
+
+def fake(name, script, **fields):
+    return Step(name, "", f"echo {name} >>ran; {script}", tests_run, **fields)
+
+
+def check(work, steps, only=(), repeat=(), **options):
+    with contextlib.redirect_stdout(io.StringIO()):
+        run = Run(work, prepare(work, PACKAGE), steps)
+        run.execute(only, repeat, options)
+    return exit_code(run.results)
+
+
+def commit():
+    author = ["-c", "user.name=test", "-c", "user.email=test@example.org"]
+    git(*author, "commit", "--quiet", "--no-gpg-sign", "--allow-empty", "--message=test")
+
+
+def ran():
+    return "".join(Path("ran").read_text().split())
+
+
+class Runner(unittest.TestCase):
+    def setUp(self):
+        scratch = tempfile.TemporaryDirectory()
+        self.addCleanup(scratch.cleanup)
+        self.addCleanup(os.chdir, Path.cwd())
+        os.chdir(scratch.name)
+        git("init", "--quiet")
+        commit()
+        self.work = Path(scratch.name, "work")
+        self.work.mkdir()
+
+    def table(self):
+        return (self.work / "table.md").read_text()
+
+    def test_a_run_goes_on_with_the_steps_that_have_no_result(self):
+        steps = [fake("a", PASS), fake("b", f'cmp builds "$BIN/store"; {PASS}')]
+        self.assertEqual(check(self.work, steps, only=["b"]), 3)
+        self.assertIn("| `a` | **not run** |", self.table())
+
+        self.assertEqual(check(self.work, steps), 0)
+        self.assertEqual(ran(), "ba")
+
+    def test_a_failure_stays_until_it_is_repeated_and_then_stays_visible(self):
+        self.assertEqual(check(self.work, [fake("a", FAIL), fake("b", PASS)]), 1)
+        mended = [fake("a", PASS), fake("b", PASS)]
+        self.assertEqual(check(self.work, mended), 1)
+        self.assertEqual(check(self.work, mended, only=["a"]), 1)
+
+        self.assertEqual(check(self.work, mended, repeat=["a"]), 0)
+        self.assertEqual(ran(), "aba")
+        self.assertIn("attempt 1 **failed**: 1 of 2<br>attempt 2 passed: 2 of 2", self.table())
+        self.assertEqual(len(list(self.work.glob("results/*/a-?.log"))), 2)
+
+    def test_a_skip_is_no_pass(self):
+        self.assertEqual(check(self.work, [fake("a", SKIP)]), 3)
+
+    def test_a_step_waits_for_its_option(self):
+        steps = [fake("a", f'[ "$CHARTS" = here ]; {PASS}', needs_option="charts")]
+        self.assertEqual(check(self.work, steps, charts=""), 3)
+        self.assertEqual(check(self.work, steps, charts="here"), 0)
+
+    def test_another_commit_or_binary_has_no_results(self):
+        steps = [fake("a", PASS)]
+        check(self.work, steps)
+        commit()
+        Path("builds").unlink()  # The new commit gets the same binaries.
+        check(self.work, steps)
+        (self.work / "bin/store").write_text("changed")
+        check(self.work, steps)
+        self.assertEqual(ran(), "aaa")
+
+    def test_a_step_during_which_a_binary_changes_is_not_recorded(self):
+        with self.assertRaisesRegex(SystemExit, "has changed"):
+            check(self.work, [fake("a", f'echo >"$BIN/store"; {PASS}')])
+        self.assertIn("| `a` | **not run** |", self.table())
+
+    def test_uncommitted_changes_are_refused(self):
+        Path("source").touch()
+        git("add", "source")
+        with self.assertRaisesRegex(SystemExit, "source"):
+            check(self.work, [fake("a", PASS)])
+
+    def test_the_log_gets_only_the_report_of_its_own_attempt(self):
+        steps = [fake("a", "echo new >report", report="report"), fake("b", ":", report="report")]
+        check(self.work, steps)
+        logs = [log.read_text() for log in sorted(self.work.glob("results/*/*.log"))]
+        self.assertEqual(logs, ["report: new\n", ""])
+
+    def test_an_interrupted_step_cleans_up_loses_its_children_and_is_not_recorded(self):
+        # The child leaves the process group, and then interrupts the runner.
+        script = """trap 'touch cleaned; exit' INT
+            setsid sh -c 'echo $$ >child; sleep 0.5; kill $0; exec sleep 100' $PPID & wait"""
+        done = subprocess.run(
+            [sys.executable, "-B", "-c", RUNNER, self.work, script],
+            env=os.environ | {"PYTHONPATH": str(HERE)},
+            capture_output=True,
+            timeout=60,
+        )
+
+        self.assertIn(b"KeyboardInterrupt", done.stderr)
+        self.assertTrue(Path("cleaned").exists())
+        self.assertFalse(Path("/proc", Path("child").read_text().strip()).exists())
+        self.assertEqual(check(self.work, [fake("a", PASS), fake("b", PASS)]), 0)
+        self.assertEqual(ran(), "abb")
+        self.assertNotIn("attempt", self.table())
+
+
+class RealSteps(unittest.TestCase):
+    def test_every_step_has_a_name_of_its_own(self):
+        listing = subprocess.check_output([HERE / "check", "--list"], text=True)
+        names = [line.split()[0] for line in listing.splitlines()]
+        self.assertEqual(len(names), len(set(names)))
+        self.assertLessEqual({"default", "envtest", "upgrade"}, set(names))
+
+    def test_every_script_parses_and_none_passes_without_output(self):
+        for step in FURTHER_STEPS:
+            with self.subTest(step.name):
+                self.assertEqual(subprocess.call(["bash", "-nc", step.script]), 0)
+                self.assertEqual(step.judge(0, "").state, "failed")
