@@ -1,0 +1,140 @@
+"""The measurements behind the manual's figures, in the order in which they run.
+
+A command runs at the top of the repository. $BIN has `orchestrator`, `store` and `load`, $PEER the
+programs of Kubernetes, and $TESTS_TOOLS the other peers and the clients.
+"""
+
+from typing import NamedTuple
+
+
+class Measurement(NamedTuple):
+    name: str
+    # An estimate for two cores, without the builds of peers and clients.
+    minutes: int
+    page: str
+    command: str
+    # The arguments for tests/tools/fetch, tests/tools/kubernetes and apt.
+    tools: str = ""
+    peers: str = ""
+    packages: str = ""
+
+    def script(self) -> str:
+        """Builds what is missing, and measures. $OUT.txt gets the results without the progress."""
+        lines = []
+        if self.tools:
+            lines.append(f'tests/tools/fetch "$TESTS_TOOLS" {self.tools}')
+        if self.peers:
+            lines.append(f'tests/tools/kubernetes "$PEER" {self.peers}')
+        # A pipe to `tee` would wait for any server that a failed benchmark leaves behind.
+        return "\n".join([*lines, f'{self.command} >"$OUT.txt"', 'cat "$OUT.txt"'])
+
+
+def load(name: str, minutes: int, heading: str, words: str) -> Measurement:
+    page = f"store/docs/performance.md#{heading}"
+    return Measurement(name, minutes, page, f'"$BIN/load" {words} --rounds 1', "etcd-3.7 go-load")
+
+
+def store(name: str, minutes: int, page: str, words: str) -> Measurement:
+    return Measurement(name, minutes, f"store/docs/{page}", f"tests/bench/{words}", "etcd-3.7")
+
+
+def cluster(name: str, minutes: int, page: str, words: str, **needs: str) -> Measurement:
+    # Fetching a tool that is written in Go also installs Go, which the peers' build needs.
+    needs.setdefault("tools", "kubectl etcd-3.7")
+    peer = ' --peer "$PEER"' if "peers" in needs else ""
+    command = f"tests/bench/{words}{peer}"
+    return Measurement(name, minutes, f"orchestrator/docs/{page}", command, **needs)
+
+
+THREE = "--members 3 --client go --keys 200000"
+OTHER_JOBS = (
+    "--only 'put, 1 client' --only 'put, 64 clients, a' --only 'linearizable, 64 clients, all'"
+)
+ELECTION = "--members 3 --keys 1000"
+SHORT_TIMEOUTS = "--flag=--heartbeat-interval=50 --flag=--election-timeout=300"
+SIZE = 'store-size "$BIN/store" "$BIN/load" --members 1'
+MOVE = 'move "$BIN/store" "$TESTS_TOOLS/etcd-3.7" "$TESTS_TOOLS/etcdutl-3.7"'
+
+STORE = (
+    load("puts", 3, "three-members", f"run put {THREE} --clients 64 --seconds 35"),
+    load("puts-512", 3, "three-members", f"run put {THREE} --clients 512 --seconds 35"),
+    load("puts-short", 2, "three-members", f"run put {THREE} --clients 64 --seconds 10"),
+    load("three-members", 3, "other-jobs", f"all {THREE} {OTHER_JOBS}"),
+    load("failover", 6, "a-change-of-leader", f"run failover {ELECTION}"),
+    load("failover-short", 3, "a-change-of-leader", f"run failover {ELECTION} {SHORT_TIMEOUTS}"),
+    load("transfer", 1, "a-change-of-leader", f"run transfer {ELECTION}"),
+    load("one-member", 15, "one-member", "all --seconds 2"),
+    load("large", 4, "a-large-database", "large --megabytes 1000"),
+    load("sustained", 2, "a-large-database", "run sustained --fresh --keys 400000"),
+    store("backup", 2, "backup.md", 'store-backup "$BIN/store" "$BIN/load" --seconds 4'),
+    store("move", 1, "moving.md", MOVE),
+    store("move-prepared", 1, "moving.md", f"{MOVE} --prepare 3"),
+    store("move-leased", 1, "moving.md", f"{MOVE} --prepare 3 --leased"),
+    store("large-delete", 10, "performance.md#30-gb", f"{SIZE} --gigabytes 4 --value-size 530"),
+    store("30-gb", 25, "performance.md#30-gb", f"{SIZE} --gigabytes 30 --value-size 4000"),
+)
+
+OURS = '"$BIN/orchestrator"'
+FLAG = f"--orchestrator {OURS}"
+API_CLIENTS = "kube-load go-replay"
+API_SERVER = "etcd kube-apiserver"
+CONTROL_PLANE = f"{API_SERVER} kube-scheduler kube-controller-manager"
+FEDERATION = f'federation {FLAG} --kubectl "$TESTS_TOOLS/kubectl"'
+SMALL_CLUSTER = "--nodes 500 --pods 7500 --services 500 --roll 100 --idle 20"
+SCHEDULER = "performance.md#scheduler-and-controllers"
+API = "performance.md#the-api-server"
+ENVTEST = "performance.md#test-clusters"
+SCALE = "performance.md#5000-nodes"
+
+ORCHESTRATOR = (
+    cluster("control-plane", 8, SCHEDULER, f"scale-compare {OURS}", peers=CONTROL_PLANE),
+    cluster("one-by-one", 5, SCHEDULER, f"scale-compare {OURS} --one-by-one"),
+    cluster("one-by-one-250", 1, SCHEDULER, f"scale-compare {OURS} --one-by-one --pods 250"),
+    cluster("api", 4, API, f"api {OURS} --limit --pods 5000", tools=API_CLIENTS, peers=API_SERVER),
+    Measurement(
+        "api-rates",
+        1,
+        f"orchestrator/docs/{API}",
+        '"$BIN/load" api --only-ours --pods 2000 --config-maps 2000',
+    ),
+    cluster(
+        "pod-life", 3, "performance.md#a-pods-life", f"api {OURS} --pod-life", tools=API_CLIENTS
+    ),
+    Measurement(
+        "idle",
+        1,
+        "orchestrator/docs/performance.md#an-idle-cluster",
+        '"$BIN/load" cluster',
+        tools="kubectl",
+    ),
+    cluster(
+        "node",
+        4,
+        "performance.md#a-node",
+        f"node {OURS} --settle 12",
+        peers="kubelet",
+        packages="containerd containernetworking-plugins runc",
+    ),
+    cluster("envtest", 1, ENVTEST, f"envtest {OURS} --rounds 3", peers=API_SERVER),
+    cluster("envtest-suite", 2, ENVTEST, f"envtest {OURS} --suite trust-manager", peers=API_SERVER),
+    cluster("gateway", 2, "gateway.md", f"gateway {OURS}"),
+    cluster(
+        "ingress", 2, "networking.md", f"ingress {OURS}", tools="kubectl nginx", packages="wrk"
+    ),
+    cluster(
+        "pod-network",
+        1,
+        "pod-network.md",
+        f"pod-network {FLAG} --rounds 3 --seconds 3",
+        packages="iperf3",
+    ),
+    cluster("machines", 2, "machines.md", f"machines {FLAG} --rounds 1"),
+    cluster("push", 1, "images.md", f"push {FLAG}"),
+    cluster("federation", 1, "federation-placement.md", f"{FEDERATION} latency"),
+    cluster("federation-scale", 6, "federation-placement.md", f"{FEDERATION} scale"),
+    cluster("500-nodes", 3, SCALE, f"scale {OURS} {SMALL_CLUSTER}"),
+    cluster("watchers", 5, SCALE, f"scale {OURS} --watchers"),
+    cluster("5000-nodes", 25, SCALE, f"scale {OURS}"),
+)
+
+MEASUREMENTS = (*STORE, *ORCHESTRATOR)
