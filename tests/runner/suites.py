@@ -136,9 +136,19 @@ ALL = (
     Suite(
         "packages",
         "the .deb, .rpm, tarball and image of each program",
+        commands=('python3 -B tests/suites/install --binaries "$BINARIES"',),
+        needs="root, apt and etcdctl",
         packages="rpm binutils skopeo systemd",
-        paths=("orchestrator/packaging/", "tests/cluster/hosts/packages"),
-        minutes=0.5,
+        paths=("orchestrator/packaging/", "tests/cluster/hosts/packages", "tests/suites/install"),
+        minutes=2.5,
+    ),
+    Suite(
+        "readme",
+        "the commands of README.md, read from the page",
+        commands=('python3 -B tests/suites/readme/run --binaries "$BINARIES"',),
+        needs="root and etcdctl",
+        paths=("README.md", "orchestrator/examples/hello.yaml", "tests/suites/readme/"),
+        minutes=1,
     ),
     Suite(
         "twenty-clusters",

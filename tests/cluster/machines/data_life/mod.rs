@@ -9,7 +9,7 @@
 //! | `progress:` | any other command succeeds, and a cluster without a fault becomes well |
 //!
 //! A seed fixes the steps, but not their timing against the cluster's background work. The variables
-//! `DATA_LIFE_*` are described in `tests/README.md`.
+//! `DATA_LIFE_*` are described in `tests/docs/recovery.md`.
 
 mod backups;
 mod disasters;
