@@ -1,8 +1,8 @@
 #!/bin/sh
 # Installs or upgrades orchestrator and store from the downloads of a release: see --help.
 #
-# Only the last line calls a function, and it does so within braces. So a copy that was cut short
-# on its way into a pipe does nothing.
+# The whole script stands in braces, so a copy that was cut short on its way into a pipe does nothing.
+{
 
 # `assemble` writes the URL of a release into that release's copy of this script.
 release_url=''
@@ -267,4 +267,5 @@ main() {
   done
 }
 
-{ main "$@" </dev/null; }
+main "$@" </dev/null
+}

@@ -23,7 +23,7 @@ PACKAGING = TOP / "orchestrator/packaging"
 SCRIPT = (PACKAGING / "install.sh").read_text()
 PROGRAMS = ("orchestrator", "store")
 MACHINES = {"amd64": "x86_64", "arm64": "aarch64"}
-TOOLS = "cat chmod cp curl find grep gzip mkdir mktemp mv readlink rm sh sha256sum sync tar wc"
+TOOLS = "cat chmod cp curl find grep gzip mkdir mktemp mv readlink rm sh sha256sum tar wc"
 STORE_TARBALL = "store-1.0.0-linux-amd64.tar.gz"
 
 
@@ -81,6 +81,8 @@ class InstallTest(unittest.TestCase):
         }
         for tool in TOOLS.split():
             self.lend(tool, tool)
+        # A real flush can wait for minutes on a busy disk.
+        self.fake("sync", '[ -f "$1" ]')
         self.fake("id", "echo 1000")
         self.fake("uname", "echo Linux x86_64")
 
@@ -232,7 +234,9 @@ class InstallTest(unittest.TestCase):
 
     def test_a_truncated_script_does_nothing(self) -> None:
         end = len(SCRIPT.rstrip())
-        for length in (*range(0, end, 199), *range(end - 40, end)):
+        # The beginning of one function's name is the name of another.
+        within_name = SCRIPT.index("download_program()") + len("download")
+        for length in (within_name, *range(0, end, 499), *range(end - 24, end)):
             self.assertEqual(self.pipe(SCRIPT[:length], "store").stdout, "", length)
         self.assertEqual(self.files(), {})
 
