@@ -50,11 +50,12 @@ def end_descendants(group: int) -> None:
     # Suites start processes in other groups. From now on these become our children when their
     # parents end.
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
-    with contextlib.suppress(KeyboardInterrupt, OSError):
-        os.killpg(group, signal.SIGINT)
-        print("   waiting for the step to clean up; interrupt again to kill it", flush=True)
     deadline = time.monotonic() + GRACE_SECONDS
     with contextlib.suppress(KeyboardInterrupt):
+        # The group may have ended, and the terminal may be closed.
+        with contextlib.suppress(OSError):
+            os.killpg(group, signal.SIGINT)
+            print("   waiting for the step to clean up; interrupt again to kill it", flush=True)
         while living_children() and time.monotonic() < deadline:
             time.sleep(0.1)
 

@@ -8,6 +8,7 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from check_candidate import git, prepare
 from check_run import Run
@@ -32,9 +33,11 @@ sha256sum *.gz >SHA256SUMS
 """
 RUNNER = """
 import sys, pathlib, check_process, test_check_run as test
-check_process.GRACE_SECONDS = 2
+check_process.HEARTBEAT_SECONDS = 0.1
 check_process.interrupt_on_signals()
-test.check(pathlib.Path(sys.argv[1]), [test.fake("a", test.PASS), test.fake("b", sys.argv[2])])
+work = pathlib.Path(sys.argv[1])
+steps = [test.fake("a", test.PASS), test.fake("b", sys.argv[2])]
+test.Run(work, test.prepare(work, test.PACKAGE), steps).execute([], [], {})
 """
 
 
@@ -51,7 +54,7 @@ def check(work, steps, only=(), repeat=(), **options):
 
 def commit():
     author = ["-c", "user.name=test", "-c", "user.email=test@example.org"]
-    git(*author, "commit", "--quiet", "--no-gpg-sign", "--allow-empty", "--message=test")
+    git(*author, "commit", "--quiet", "--allow-empty", "--message=test")
 
 
 def ran():
@@ -60,6 +63,13 @@ def ran():
 
 class Runner(unittest.TestCase):
     def setUp(self):
+        # Under a hook, Git's variables would lead these commits into the tester's repository.
+        variables = {name: text for name, text in os.environ.items() if not name.startswith("GIT_")}
+        variables |= {"GIT_CONFIG_GLOBAL": os.devnull, "GIT_CONFIG_SYSTEM": os.devnull}
+        environment = mock.patch.dict(os.environ, variables, clear=True)
+        environment.start()
+        self.addCleanup(environment.stop)
+
         scratch = tempfile.TemporaryDirectory()
         self.addCleanup(scratch.cleanup)
         self.addCleanup(os.chdir, Path.cwd())
@@ -127,17 +137,20 @@ class Runner(unittest.TestCase):
         self.assertEqual(logs, ["report: new\n", ""])
 
     def test_an_interrupted_step_cleans_up_loses_its_children_and_is_not_recorded(self):
-        # The child leaves the process group, and then interrupts the runner.
-        script = """trap 'touch cleaned; exit' INT
-            setsid sh -c 'echo $$ >child; sleep 0.5; kill $0; exec sleep 100' $PPID & wait"""
-        done = subprocess.run(
+        # The child leaves the process group. The step's own signal ends the grace period.
+        script = """trap 'touch cleaned; kill $PPID; exit' INT
+            setsid sh -c 'echo $$ >child; echo started; exec sleep 300' & wait"""
+        with subprocess.Popen(
             [sys.executable, "-B", "-c", RUNNER, self.work, script],
             env=os.environ | {"PYTHONPATH": str(HERE)},
-            capture_output=True,
-            timeout=60,
-        )
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+        ) as runner:
+            self.assertTrue(any(b"min: started" in line for line in runner.stdout))
+            runner.terminate()
+            _, errors = runner.communicate(timeout=100)
 
-        self.assertIn(b"KeyboardInterrupt", done.stderr)
+        self.assertIn(b"KeyboardInterrupt", errors)
         self.assertTrue(Path("cleaned").exists())
         self.assertFalse(Path("/proc", Path("child").read_text().strip()).exists())
         self.assertEqual(check(self.work, [fake("a", PASS), fake("b", PASS)]), 0)
