@@ -26,6 +26,7 @@ EVIDENCE = {
     "gcc": "cc",
     "gcc-aarch64-linux-gnu": "aarch64-linux-gnu-gcc",
     "git": "git",
+    "iperf3": "iperf3",
     "iproute2": "ip",
     "iptables": "iptables-legacy",
     "jq": "jq",
@@ -56,6 +57,7 @@ EVIDENCE = {
     "util-linux": "nsenter",
     "wireguard-go": "wireguard-go",
     "wireguard-tools": "wg",
+    "wrk": "wrk",
 }
 # Without root, the tests that need any other package are skipped.
 INDISPENSABLE = frozenset({"curl", "gcc", "git", "make", "openssl"})
