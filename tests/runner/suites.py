@@ -136,10 +136,17 @@ ALL = (
     Suite(
         "packages",
         "the .deb, .rpm, tarball and image of each program",
+        packages="rpm binutils skopeo systemd",
+        paths=("orchestrator/packaging/", "tests/cluster/hosts/packages"),
+        minutes=0.5,
+    ),
+    Suite(
+        "install-script",
+        "install.sh installs the tarballs and .deb packages, and their examples run",
         commands=('python3 -B tests/suites/install --binaries "$BINARIES"',),
         needs="root, apt and etcdctl",
-        packages="rpm binutils skopeo systemd",
-        paths=("orchestrator/packaging/", "tests/cluster/hosts/packages", "tests/suites/install"),
+        packages="binutils",
+        paths=("orchestrator/packaging/", "tests/suites/install"),
         minutes=2.5,
     ),
     Suite(
@@ -518,7 +525,11 @@ EMULATED = (
 DEFAULT = Suite(
     "default",
     "every component, with real processes, containers, kubectl and etcdctl",
-    commands=(f"{UNITTEST} tests/runner", f"{UNITTEST} tests/release"),
+    commands=(
+        f"{UNITTEST} tests/runner",
+        f"{UNITTEST} tests/release",
+        "python3 -B tests/suites/readme/test_plan.py",
+    ),
     tools="kubectl kubectl-1.29 helm-4 etcd-3.4 etcd-3.7 docker-registry "
     "prometheus weed csi-driver dashboard",
     packages="busybox-static ca-certificates chromium containernetworking-plugins curl dpkg "

@@ -141,6 +141,8 @@ def token(terminal: Terminal, command: str) -> None:
 
 
 def status(terminal: Terminal, command: str) -> None:
+    # A script asks sooner than a reader, while the first backup may still be under way.
+    terminal.run(f"for _ in $(seq 30); do {command} && break; sleep 1; done")
     terminal.run(command, "is well", str(terminal.home / "backups"))
 
 

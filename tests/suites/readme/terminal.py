@@ -104,6 +104,9 @@ def opened(binaries: Path, etcdctl: Path, logs: Path, builds: bool) -> Iterator[
         cluster.add_address()
         terminal = Terminal(cluster, builds)
         for folder in ("var/lib", "var/log"):
+            # Some CI servers keep the clone there, which the mount would hide.
+            if any(path.is_relative_to(f"/{folder}") for path in (ROOT, binaries, etcdctl)):
+                continue
             (terminal.home / folder).mkdir(parents=True)
             subprocess.run(["mount", "--bind", terminal.home / folder, f"/{folder}"], check=True)
 
