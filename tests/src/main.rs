@@ -1,7 +1,7 @@
 //! `load`: measurements by command. Each prints figures and ratios; none asserts.
 //!
 //! ```sh
-//! cargo build --release --workspace --bins
+//! cargo build --release --workspace --no-default-features --bins
 //! target/release/load all --rounds 3 --seconds 5      # the table of store/docs/performance.md
 //! target/release/load api                             # that of orchestrator/docs/performance.md
 //! target/release/load run put --endpoint http://127.0.0.1:2379 --clients 64 --connections 8

@@ -336,6 +336,30 @@ fn a_running_cluster_turns_dual_stack_on() {
     assert_eq!(families(&Pod::start(cluster, "later", master).addresses), [4, 6]);
 }
 
+#[test]
+#[ignore = "suite ipv6"]
+fn masters_follow_into_dual_stack_despite_a_route() {
+    let Some(site) = Site::new("ipv6::masters_follow_into_dual_stack", &[]) else { return };
+    let masters = ["m1", "m2", "m3"].map(|name| site.add_dual_stack(name));
+    let [first, second, third] = &masters;
+    let cluster = &site.found(first, first.address().into(), &[]);
+    for master in [second, third] {
+        join(master, first, first.address().into(), &["--master"]);
+        master.sh("ip -6 route add fd00:10:244:ff::/64 dev eth0");
+    }
+
+    first.terminate();
+    first.start(&DUAL_STACK);
+    for master in &masters {
+        becomes_dual_stack(cluster, master);
+    }
+
+    let here = Pod::start(cluster, "here", second);
+    let there = Pod::start(cluster, "there", third);
+    assert_eq!(families(&there.addresses), [4, 6]);
+    here.reaches(&there, "between the masters that have followed");
+}
+
 fn becomes_dual_stack(cluster: &Kubectl, machine: &Machine) {
     let object = format!("node {}", machine.name());
     cluster.eventually_json(&object, "it has two ranges and an IPv6 address", |node| {

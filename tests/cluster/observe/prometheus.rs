@@ -83,7 +83,10 @@ fn every_target_is_up_with_all_series() {
 fn the_charts_alerts_fire_only_on_failures() {
     const NAME: &str = "prometheus::the_charts_alerts_fire_only_on_failures";
     if tools::theirs("kube-prometheus-stack").is_none() {
-        return tests::skip(NAME, "needs a chart, pulled by hand: see tests/docs/writing.md#prometheus");
+        return tests::skip(
+            NAME,
+            "needs a chart, pulled by hand: see tests/docs/writing.md#prometheus",
+        );
     }
     monitor(NAME, |cluster| Some(Chart::render(cluster)));
 }
