@@ -17,7 +17,7 @@ use tests::machines::Machine;
 use tests::pod::{PAYLOAD, Pod};
 use tests::process::{Process, eventually, eventually_within};
 use tests::sockets::Connection;
-use tests::world::{run, text};
+use tests::world::{assert_error, run, text};
 
 use crate::site::{DUAL_STACK, IPV6_ALONE, Site, calls_by_name, ipv6_of, join};
 
@@ -286,4 +286,29 @@ fn status_names_a_peer_without_a_handshake_and_the_port() {
     connect_all(&pods, "once the port is open");
     eventually("`status` misses no handshake", || (!status().contains("handshake")).then_some(()));
     capture.shows_no_payload(node, master);
+}
+
+#[test]
+#[ignore = "suite wireguard"]
+fn a_restore_undoes_dual_stack_but_keeps_the_encryption() {
+    let Some(site) = Site::new("wireguard::a_restore_undoes", &PROGRAMS) else { return };
+    let master = &site.add_dual_stack("m1");
+    let cluster = &site.found(master, master.address().into(), &[]);
+    Pod::start(cluster, "web", master);
+    let saved = run(&mut master.orchestrator_command(&["snapshot", "save"]));
+    let file = saved.split(' ').nth(1).expect("it names the file");
+    let restore = ["snapshot", "restore", "--force", file];
+
+    master.terminate();
+    master.start(&[DUAL_STACK[0], DUAL_STACK[1], WIREGUARD]);
+    master.terminate();
+    assert_error(&master.orchestrator(&restore), "other address ranges");
+
+    run(&mut master.orchestrator_command(&["down", "--grace-period=0"]));
+    let report = run(&mut master.orchestrator_command(&restore));
+    assert!(report.contains("keeps WireGuard"), "{report}");
+
+    master.start(&[]);
+    assert_eq!(Pod::start(cluster, "later", master).addresses.len(), 1);
+    eventually("WireGuard listens", || master.sh("wg show all listen-port").find("51820"));
 }

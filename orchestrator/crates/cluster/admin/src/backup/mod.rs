@@ -28,6 +28,7 @@ mod changes;
 mod stage;
 mod lost;
 mod inherit;
+mod wireguard;
 mod restored_volumes;
 mod settings;
 mod reset;

@@ -20,10 +20,12 @@ use backup_state::restored::Restored;
 use backup_state::settings::Values;
 use flags::snapshots::Settings;
 use host::data_dir::{PKI, STORE};
+use host::footprint::Footprint;
 use host::node_name;
 use host::record::{NodeTrace, Record};
 use host::swap::{self, Staging, ensure_replaceable};
 use join::{Membership, Role};
+use kubelet::RunningPods;
 use pki::machine::Fingerprint;
 use store::backup::Point;
 use store::image::{self, Image};
@@ -36,6 +38,7 @@ use crate::backup::lost;
 use crate::backup::restored_volumes::Volumes;
 use crate::backup::settings::{self, Setting};
 use crate::backup::source::{Folder, Snapshot, Source};
+use crate::backup::wireguard;
 use crate::datastore::maintenance;
 use crate::datastore::member_file::{MemberFile, MemberState};
 use crate::datastore::secrets_encrypt::{self, key_file};
@@ -239,7 +242,7 @@ impl Stage<'_> {
         let mut notes = Vec::new();
         let mut keys_in = dir;
         if let Some(manifest) = &self.snapshot.manifest {
-            stage_data(&self.scratch.join(contents::DATA), new, dir, &manifest.node)?;
+            stage_data(&self.scratch.join(contents::DATA), new, dir, &manifest.node).await?;
             notes = spare_user_folders(new, dir)?;
             if pki::rotation::keep_newer(&dir.join(PKI), &new.join(PKI))? {
                 notes.push(rotated_since_note());
@@ -247,6 +250,12 @@ impl Stage<'_> {
             keys_in = new;
         }
         self.ensure_secrets_readable(store, keys_in).await?;
+
+        // On a new machine, the snapshot may still be newer than the restored moment.
+        let newest_in = if has_same_ca(dir, keys_in) { dir } else { new };
+        if let Ok(Some(newest)) = Membership::read(newest_in) {
+            notes.extend(Box::pin(wireguard::keep(store, &newest)).await?);
+        }
 
         notes.extend(match self.to.machines {
             Machines::MayReturn => Box::pin(machines(store, new, dir)).await?,
@@ -346,7 +355,7 @@ async fn authorities(store: &Store) -> anyhow::Result<Vec<Fingerprint>> {
 }
 
 /// Moves the snapshot's part of a data directory to `new`, with a record for this machine.
-fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Result<()> {
+async fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Result<()> {
     ensure!(unpacked.join(PKI).is_dir(), "it holds no keys");
     for name in contents::OF_DATA_DIR.into_iter().filter(|name| unpacked.join(name).exists()) {
         fs::rename(unpacked.join(name), new.join(name))?;
@@ -361,9 +370,8 @@ fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Re
         let ranges = saved.ranges();
         // `down` finds what an earlier cluster left on this machine by the rest of its record.
         let here = Record::read(dir).ok().flatten().unwrap_or_default();
-        let has_pods = fs::read_dir(dir.join("pods")).is_ok_and(|mut pods| pods.next().is_some());
         ensure!(
-            !has_pods || ranges.keeps(here.ranges()),
+            ranges.keeps(here.ranges()) || !has_pods(dir, &here).await?,
             "pods of a cluster with other address ranges are here; run `{}` first",
             advice::command!("down")
         );
@@ -376,6 +384,20 @@ fn stage_data(unpacked: &Path, new: &Path, dir: &Path, node: &str) -> anyhow::Re
         Record { ranges: Some(ranges), node, ..here }.write(new)?;
     }
     Ok(())
+}
+
+/// Whether pods of this data directory hold addresses. Their folders do not prove it, because `down`
+/// leaves their logs there.
+async fn has_pods(dir: &Path, record: &Record) -> anyhow::Result<bool> {
+    if !fs::read_dir(dir.join("pods")).is_ok_and(|mut pods| pods.next().is_some()) {
+        return Ok(false);
+    }
+
+    let footprint = Footprint::of(dir, record.node.as_ref());
+    let routes = pod_network::list_routes().await?;
+    let has_bridge = routes.iter().any(|route| footprint.is_on_bridge(route));
+    // A CNI plugin's pods are not on the bridge.
+    Ok(has_bridge || RunningPods::find(dir).await.count() > 0)
 }
 
 /// Renames the staged folders whose place is taken by a mount point or a link. Returns a note each.
@@ -398,10 +420,8 @@ async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<S
     let all = join::bindings(store).await?;
     let masters = join::masters(store).await?;
 
-    let read = |path: &Path| fs::read_to_string(path).ok();
-    let ca_key = |dir: &Path| read(&dir.join(PKI).join("ca.key"));
-    let name = read(&dir.join(NODE_NAME)).unwrap_or_default();
-    if ca_key(dir) == ca_key(new) && masters.iter().any(|master| master == name.trim()) {
+    let name = fs::read_to_string(dir.join(NODE_NAME)).unwrap_or_default();
+    if has_same_ca(dir, new) && masters.iter().any(|master| master == name.trim()) {
         for path in
             contents::IDENTITY.map(|name| new.join(name)).iter().filter(|path| path.exists())
         {
@@ -424,6 +444,12 @@ async fn machines(store: &Store, new: &Path, dir: &Path) -> anyhow::Result<Vec<S
         notes.push(OTHER_MACHINES.to_owned());
     }
     Ok(notes)
+}
+
+/// Whether two data directories belong to one cluster.
+fn has_same_ca(one: &Path, other: &Path) -> bool {
+    let ca_key = |dir: &Path| fs::read_to_string(dir.join(PKI).join("ca.key")).ok();
+    ca_key(one) == ca_key(other)
 }
 
 fn revision_of(image: &Path) -> anyhow::Result<i64> {
