@@ -123,3 +123,15 @@ fn check_names_the_program_on_a_port() {
     assert!(code == 0 && said.ends_with("This machine can run the cluster.\n"), "{said}");
     assert!(!data.exists(), "it changes nothing");
 }
+
+#[test]
+fn check_refuses_the_networks_that_a_cluster_with_a_name_cannot_have() {
+    for flags in
+        ["--pod-network=wireguard", "--cluster-cidr=fd00:1::/56 --service-cidr=fd00:2::/108"]
+    {
+        let mut command = Command::new(tools::ours("orchestrator"));
+        command.args(["check", "--name=never-started", "--config=/dev/null"]);
+        let (code, said) = outcome(command.args(flags.split(' ')));
+        assert!(code == 1 && said.contains("without root, or with --name"), "{said}");
+    }
+}

@@ -14,6 +14,10 @@ use images::Sources;
 use images::registry::Registries;
 use join::Membership;
 
+/// The end of an error that begins with a feature.
+pub const NEEDS_HOST_NETWORK: &str =
+    "is not supported in a cluster that runs without root, or with --name";
+
 /// The flags of `up`, all valid, and what follows from them.
 #[derive(Debug, Clone)]
 pub struct Config {
@@ -90,6 +94,20 @@ impl Config {
     pub fn check_families(&self, families: PerFamily<IpFamily>) -> anyhow::Result<()> {
         self.flags.node.check_families(families)?;
         self.flags.api.check_families(families)
+    }
+
+    /// Refuses a network that a cluster in its own namespaces cannot have. Only IPv4 leads out of
+    /// them, and no machine can join.
+    pub fn check_for_namespaces(&self, families: PerFamily<IpFamily>) -> anyhow::Result<()> {
+        ensure!(
+            families.get(IpFamily::V6).is_none(),
+            "an IPv6 range in --cluster-cidr or --service-cidr {NEEDS_HOST_NETWORK}"
+        );
+        ensure!(
+            !self.flags.transport.is_wireguard(),
+            "--pod-network wireguard {NEEDS_HOST_NETWORK}"
+        );
+        Ok(())
     }
 
     /// Whether this machine runs pods.

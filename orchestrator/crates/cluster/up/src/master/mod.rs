@@ -44,7 +44,7 @@ use admin::datastore::{secrets_encrypt, shared_keys};
 use admin::members::{LocalMember, Rejoin};
 use admin::status::check;
 use api::{IpRange, Ips};
-use flags::config::{Config, StoreConfig};
+use flags::config::{Config, NEEDS_HOST_NETWORK, StoreConfig};
 use host::data_dir::{DataDir, LOG_FILE};
 use host::footprint::Footprint;
 use host::progress::Progress;
@@ -154,7 +154,9 @@ impl<'a> Master<'a> {
         }
 
         let requested = config.requested_ranges(membership.as_ref());
-        let ranges = network::choose_ranges(config, requested, before.as_ref(), &footprint).await?;
+        let ranges =
+            network::choose_ranges(config, requested, before.as_ref(), &footprint, progress)
+                .await?;
         if requested != config.ranges {
             progress.warn(&format!(
                 "this master's flags name one IP family, but it follows the cluster, which has \
@@ -307,7 +309,8 @@ impl<'a> Master<'a> {
             self.record.write(data_dir).with_context(|| self.cannot_write())?;
             let before = Some(&self.record);
             self.ranges =
-                network::choose_ranges(self.config, requested, before, &self.footprint).await?;
+                network::choose_ranges(self.config, requested, before, &self.footprint, progress)
+                    .await?;
             return Ok(Outcome::Restart("this master takes the second IP family".to_owned()));
         }
         Box::pin(self.run_components(run, store, &membership, progress)).await
@@ -444,7 +447,8 @@ impl<'a> Master<'a> {
         let settings = settings::resolve(store, self.config, self.ranges).await?;
         // A restored cluster has it without a flag.
         if matches!(settings.transport, Transport::Wireguard { .. }) {
-            network::require_host_network("--pod-network wireguard")?;
+            let is_on_host = host::user::entered_cluster().is_none();
+            anyhow::ensure!(is_on_host, "--pod-network wireguard {NEEDS_HOST_NETWORK}");
         }
         let registry = crate::components::new_registry(store.clone(), self.ranges);
         let last = self.membership.as_ref().map(|last| &last.settings);

@@ -1,7 +1,5 @@
 //! Chooses a master's address ranges, and refuses a network that its machine cannot have.
 
-use anyhow::ensure;
-
 use api::IpFamily;
 use flags::config::Config;
 use host::footprint::Footprint;
@@ -16,14 +14,12 @@ pub(super) async fn choose_ranges(
     requested: RequestedRanges,
     before: Option<&Record>,
     footprint: &Footprint,
+    progress: &Progress,
 ) -> anyhow::Result<Ranges> {
     let last = before.map(Record::ranges).unwrap_or_default();
     let families = requested.families(last);
-    if families.get(IpFamily::V6).is_some() {
-        require_host_network("an IPv6 range in --cluster-cidr or --service-cidr")?;
-    }
-    if config.flags.transport.is_wireguard() {
-        require_host_network("--pod-network wireguard")?;
+    if host::user::entered_cluster().is_some() {
+        config.check_for_namespaces(families)?;
     }
     config.flags.node.check_families(families)?;
     if let Err(error) = config.flags.api.check_families(families) {
@@ -33,6 +29,7 @@ pub(super) async fn choose_ranges(
             return Err(error);
         }
         logging::warn!("{error}");
+        progress.warn(&error.to_string());
     }
 
     if config.has_node() {
@@ -40,15 +37,6 @@ pub(super) async fn choose_ranges(
     } else {
         requested.or(last)
     }
-}
-
-/// Only IPv4 leads out of a cluster's own namespaces, and no machine can join it.
-pub(super) fn require_host_network(what: &str) -> anyhow::Result<()> {
-    ensure!(
-        host::user::entered_cluster().is_none(),
-        "{what} is not supported in a cluster that runs without root, or with --name"
-    );
-    Ok(())
 }
 
 /// Warns if this machine has addresses only of the family that the cluster's machines do not use.

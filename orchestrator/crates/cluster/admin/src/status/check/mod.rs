@@ -74,9 +74,15 @@ pub fn run(flags: flags::Up) -> anyhow::Result<ExitCode> {
         }
     }
     let before = record.as_ref().map(Record::ranges).unwrap_or_default();
+    let families = config.ranges.families(before);
+    if runs_in_namespaces(&config)
+        && let Err(error) = config.check_for_namespaces(families)
+    {
+        findings.push(Severity::Fatal.finding(error));
+    }
     // A machine that is about to join does not know its cluster's families.
     if (record.is_some() || config.flags.join.join.is_none())
-        && let Err(error) = config.check_families(config.ranges.families(before))
+        && let Err(error) = config.check_families(families)
     {
         findings.push(Severity::Fatal.finding(error));
     }
@@ -138,6 +144,12 @@ fn all(data_dir: &Path, node: Option<&Footprint>) -> Vec<Finding> {
         findings.push(Severity::Fatal.finding(rootless::fallback::refusal(&cause)));
     }
     findings
+}
+
+/// Whether `up` would run the cluster in namespaces of its own.
+fn runs_in_namespaces(config: &Config) -> bool {
+    let needs_them = host::user::is_ordinary() || host::named::name_of(&config.data_dir).is_some();
+    host::user::entered_cluster().is_some() || (config.has_node() && needs_them)
 }
 
 /// The routes that overlap the cluster's ranges.
