@@ -250,12 +250,7 @@ impl Stage<'_> {
             keys_in = new;
         }
         self.ensure_secrets_readable(store, keys_in).await?;
-
-        // On a new machine, the snapshot may still be newer than the restored moment.
-        let newest_in = if has_same_ca(dir, keys_in) { dir } else { new };
-        if let Ok(Some(newest)) = Membership::read(newest_in) {
-            notes.extend(Box::pin(wireguard::keep(store, &newest)).await?);
-        }
+        notes.extend(Box::pin(wireguard::keep(store, new, dir)).await?);
 
         notes.extend(match self.to.machines {
             Machines::MayReturn => Box::pin(machines(store, new, dir)).await?,
