@@ -257,7 +257,10 @@ fn machines_with_ipv6_alone_join_and_share_an_address() {
     connects(&web.network, "fd00:10:96::1".parse().expect("an address"), 443);
     assert!(cluster.kubectl("logs web").contains("serves on port 8080"));
     node_ports_and_ingresses_answer(&site, cluster, &[first, node]);
-    assert_error(&first.orchestrator(&["simulate", "--nodes=1"]), "primary family is IPv6");
+
+    let kubeconfig = format!("--kubeconfig={}", cluster.kubeconfig().display());
+    let simulation = first.orchestrator(&["simulate", "--nodes=1", &kubeconfig]);
+    assert_error(&simulation, "primary family is IPv6");
 
     // The kernel would prefer the newest address of a link, but the shared one may move away.
     is_masqueraded(&site, &client, first);
