@@ -130,7 +130,11 @@ impl Model {
             version.stamps = stamps;
         }
         self.volumes.get_mut(&claim).expect("the claim exists").saved = Some(now);
-        self.newest.insert(claim, id.to_owned());
+
+        // The schedule may have made another version before the command ended.
+        let since = self.versions.iter().map(|version| &version.row).skip_while(|row| row.id != id);
+        let later = since.filter(|row| row.claim == claim && row.origin == "schedule").last();
+        self.newest.insert(claim, later.map_or(id, |row| &row.id).to_owned());
     }
 
     /// Records that the version `id` has given `stamp` to a claim.
@@ -142,6 +146,7 @@ impl Model {
             self.newest.remove(&claim);
         } else {
             self.saved(claim, id, now);
+            self.newest.insert(claim, id.to_owned());
         }
     }
 
@@ -219,6 +224,33 @@ mod tests {
         Timestamp::from_second(second).expect("in range")
     }
 
+    fn row((id, origin): (&str, &str)) -> Row {
+        Row {
+            claim: WIKI,
+            id: id.into(),
+            time: at(0),
+            origin: origin.into(),
+            volume: "pvc-1".into(),
+        }
+    }
+
+    #[test]
+    fn only_a_version_that_is_new_can_follow_the_saved_one() {
+        let rows = [("a", "snapshot"), ("b", "schedule")].map(row);
+        for (known, newest) in [(&rows[..0], "b"), (&rows[1..], "a")] {
+            let mut model = Model::default();
+            model.write(WIKI, 1, at(0));
+            model.observe(known, 0);
+
+            model.observe(&rows, 0);
+            model.saved(WIKI, "a", at(1));
+            assert_eq!(model.newest[&WIKI], newest);
+
+            model.restored(WIKI, "a", 1, at(2));
+            assert_eq!(model.newest[&WIKI], "a");
+        }
+    }
+
     #[test]
     fn a_promise_covers_the_writes_before_it_and_no_earlier_claim() {
         let mut model = Model::default();
@@ -235,13 +267,7 @@ mod tests {
     #[test]
     fn only_retained_versions_are_missed() {
         let rows = [("a", "snapshot"), ("b", "request"), ("c", "automatic"), ("d", "request")];
-        let rows = rows.map(|(id, origin)| Row {
-            claim: WIKI,
-            id: id.into(),
-            time: at(0),
-            origin: origin.into(),
-            volume: "pvc-1".into(),
-        });
+        let rows = rows.map(row);
         let mut model = Model::default();
         assert!(model.observe(&rows, 1).is_empty());
 
