@@ -130,9 +130,9 @@ ORCHESTRATOR = (
     ),
     cluster(
         "wireguard",
-        2,
+        3,
         "wireguard.md#throughput",
-        f"pod-network {FLAG} --wireguard --rounds 5 --seconds 3",
+        f"pod-network {FLAG} --wireguard --rounds 12 --seconds 3",
         packages="iperf3 wireguard-go wireguard-tools",
     ),
     cluster(
