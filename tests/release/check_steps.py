@@ -97,7 +97,7 @@ FURTHER_STEPS = (
         "Kubernetes' specs of dual stack, ServiceCIDRs and NetworkPolicies",
         # A spec of NetworkPolicies starts up to nine pods, and probes every pair of them.
         f"{CONFORMANCE} --jobs 6 --ip-families IPv4,IPv6 --network",
-        partial(verdicts.kubernetes, least=1),
+        partial(verdicts.kubernetes, least=71),
     ),
     Step(
         "gateway-api",
