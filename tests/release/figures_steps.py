@@ -46,6 +46,12 @@ def cluster(name: str, minutes: int, page: str, words: str, **needs: str) -> Mea
     return Measurement(name, minutes, f"orchestrator/docs/{page}", command, **needs)
 
 
+def proxy(name: str, minutes: int, heading: str, words: str) -> Measurement:
+    command = f'python3 -B tests/suites/nginx/run --binaries "$BIN" {words}'
+    page = f"orchestrator/docs/nginx.md#{heading}"
+    return Measurement(name, minutes, page, command, "kubectl nginx hpack")
+
+
 THREE = "--members 3 --client go --keys 200000"
 OTHER_JOBS = (
     "--only 'put, 1 client' --only 'put, 64 clients, a' --only 'linearizable, 64 clients, all'"
@@ -54,6 +60,8 @@ ELECTION = "--members 3 --keys 1000"
 SHORT_TIMEOUTS = "--flag=--heartbeat-interval=50 --flag=--election-timeout=300"
 SIZE = 'store-size "$BIN/store" "$BIN/load" --members 1'
 MOVE = 'move "$BIN/store" "$TESTS_TOOLS/etcd-3.7" "$TESTS_TOOLS/etcdutl-3.7"'
+ONE_WAY = f"{MOVE} --prepare 3 --one-way"
+MILLION = f"{ONE_WAY} --keys 1000000 --value-bytes 100"
 
 STORE = (
     load("puts", 3, "three-members", f"run put {THREE} --clients 64 --seconds 35"),
@@ -64,12 +72,19 @@ STORE = (
     load("failover-short", 3, "a-change-of-leader", f"run failover {ELECTION} {SHORT_TIMEOUTS}"),
     load("transfer", 1, "a-change-of-leader", f"run transfer {ELECTION}"),
     load("one-member", 15, "one-member", "all --seconds 2"),
+    load("fill", 1, "memory", "run fill --against ours"),
+    load("fill-small-cache", 1, "memory", "run fill --against ours --flag=--cache-bytes=8388608"),
     load("large", 4, "a-large-database", "large --megabytes 1000"),
     load("sustained", 2, "a-large-database", "run sustained --fresh --keys 400000"),
     store("backup", 2, "backup.md", 'store-backup "$BIN/store" "$BIN/load" --seconds 4'),
     store("move", 1, "moving.md", MOVE),
     store("move-prepared", 1, "moving.md", f"{MOVE} --prepare 3"),
     store("move-leased", 1, "moving.md", f"{MOVE} --prepare 3 --leased"),
+    store("move-100-leases", 1, "moving.md", f"{ONE_WAY} --keys 100000 --leased"),
+    store("move-30000-leases", 2, "moving.md", f"{ONE_WAY} --keys 100000 --leased 30000"),
+    store("move-1m", 4, "moving.md", f"{MILLION} --compact"),
+    store("move-1m-leased", 4, "moving.md", f"{MILLION} --leased"),
+    store("move-2-gb", 8, "moving.md", f"{ONE_WAY} --keys 500000 --value-bytes 4000"),
     store("large-delete", 10, "performance.md#30-gb", f"{SIZE} --gigabytes 4 --value-size 530"),
     store("30-gb", 25, "performance.md#30-gb", f"{SIZE} --gigabytes 30 --value-size 4000"),
 )
@@ -85,6 +100,7 @@ SCHEDULER = "performance.md#scheduler-and-controllers"
 API = "performance.md#the-api-server"
 ENVTEST = "performance.md#test-clusters"
 SCALE = "performance.md#5000-nodes"
+STALLS = "unread download|no window|silent (backend|client)|WebSocket|gRPC unread"
 
 ORCHESTRATOR = (
     cluster("control-plane", 8, SCHEDULER, f"scale-compare {OURS}", peers=CONTROL_PLANE),
@@ -121,6 +137,8 @@ ORCHESTRATOR = (
     cluster(
         "ingress", 2, "networking.md", f"ingress {OURS}", tools="kubectl nginx", packages="wrk"
     ),
+    proxy("stalled-requests", 4, "memory-of-a-stalled-request", f"memory --kinds '{STALLS}'"),
+    proxy("overload", 8, "overload", "overload"),
     cluster(
         "pod-network",
         1,
@@ -145,6 +163,31 @@ ORCHESTRATOR = (
     cluster("push", 1, "images.md", f"push {FLAG}"),
     cluster("federation", 1, "federation-placement.md", f"{FEDERATION} latency"),
     cluster("federation-scale", 6, "federation-placement.md", f"{FEDERATION} scale"),
+    Measurement(
+        "dashboard",
+        2,
+        "orchestrator/docs/dashboard.md#speed",
+        f"{OURS} up --rm -- env ORCHESTRATOR={OURS}"
+        ' NODE_PATH="$TESTS_TOOLS/dashboard/node_modules" node tests/dashboard/benchmark.js',
+        tools="kubectl dashboard",
+        packages="chromium fonts-inter",
+    ),
+    # The next two link our crates, so they measure the sources instead of the programs in $BIN.
+    Measurement(
+        "log-search",
+        3,
+        "orchestrator/docs/logs.md#speed",
+        "cargo build --locked --release --workspace --no-default-features --example search\n"
+        '"$CARGO_TARGET_DIR/release/examples/search"',
+        packages="ripgrep zstd",
+    ),
+    Measurement(
+        "volume-pauses",
+        3,
+        "orchestrator/docs/backup-reference.md",
+        "(cargo test --quiet --locked --release -p volume-files measure_pauses"
+        " -- --ignored --nocapture 2>&1)",
+    ),
     cluster("500-nodes", 3, SCALE, f"scale {OURS} {SMALL_CLUSTER}"),
     cluster("watchers", 5, SCALE, f"scale {OURS} --watchers"),
     cluster("5000-nodes", 25, SCALE, f"scale {OURS}"),
