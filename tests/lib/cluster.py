@@ -38,7 +38,7 @@ class Cluster:
         self.kubeconfig = f"--kubeconfig={home}/kubeconfig"
 
     def start(self, log: Path, *command: str | Path) -> subprocess.Popen[bytes]:
-        env = {"PATH": os.environ["PATH"], "HOME": self.home, "TMPDIR": self.home, "GOGC": "300"}
+        env = {"PATH": os.environ["PATH"], "HOME": self.home, "TMPDIR": self.home}
         with log.open("wb") as out:
             line = [*self.enter, *command]
             return subprocess.Popen(line, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=env, process_group=0)
