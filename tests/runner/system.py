@@ -46,6 +46,7 @@ EVIDENCE = {
     "qemu-system-x86": "qemu-system-x86_64",
     "radvd": "radvd",
     "restic": "restic",
+    "ripgrep": "rg",
     "rpm": "rpmbuild",
     "runc": "runc",
     "runsc": "runsc",
@@ -58,6 +59,7 @@ EVIDENCE = {
     "wireguard-go": "wireguard-go",
     "wireguard-tools": "wg",
     "wrk": "wrk",
+    "zstd": "zstd",
 }
 # Without root, the tests that need any other package are skipped.
 INDISPENSABLE = frozenset({"curl", "gcc", "git", "make", "openssl"})
