@@ -40,11 +40,17 @@ fail() {
 usage_error() { fail "$1; see --help" 2; }
 
 set_option() {
-  case $2 in '' | --*) usage_error "$1 needs a value" ;; esac
+  [ "$(say "$2" | wc -l)" = 1 ] || usage_error "the value of $1 has a newline"
+  case $2 in
+    '' | --*) usage_error "$1 needs a value" ;;
+    # The shell does not expand the tilde of --prefix=~/tools.
+    \~ | \~/*) value=$HOME${2#?} ;;
+    *) value=$2 ;;
+  esac
   case $1 in
-    --url) url=$2 ;;
-    --format) format=$2 ;;
-    --prefix) prefix=$2 ;;
+    --url) url=$value ;;
+    --format) format=$value ;;
+    --prefix) prefix=$value ;;
   esac
 }
 
@@ -63,6 +69,10 @@ parse_arguments() {
 
   [ -n "$programs" ] || usage_error "name the programs to install: orchestrator, store or both"
   [ -n "$url" ] || usage_error "say where the downloads are, by --url or ORCHESTRATOR_DOWNLOAD_URL"
+  case $url in
+    http://* | https://*) ;;
+    *) [ -d "${url#file://}" ] || usage_error "'$url' is neither a folder nor an http(s):// URL" ;;
+  esac
   url=${url%/}
   case $format in
     '' | tarball) ;;
@@ -82,8 +92,6 @@ choose_prefix() {
   case $prefix in
     '') prefix=/usr/local ;;
     /*) ;;
-    # The shell does not expand the tilde of --prefix=~/tools.
-    \~ | \~/*) prefix=$HOME${prefix#?} ;;
     *) prefix=$PWD/$prefix ;;
   esac
   prefix=${prefix%/}
@@ -161,6 +169,13 @@ download_program() {
 # The units of the tarballs name /usr/local, so another prefix gets no service.
 is_system_wide() { [ "$prefix" = /usr/local ] && is_root; }
 
+# Removes the copies of a file that killed runs have left. Each name ends with the id of its process.
+remove_stale_copies() {
+  for copy in "$1".staged-by-*; do
+    if [ -f "$copy" ] && [ ! -d "/proc/${copy##*-}" ]; then rm -f "$copy" || true; fi
+  done
+}
+
 # Copies each file of a program's tarball beside its destination, and tries the program there.
 # A full disk or an old glibc thus leaves the installed version whole.
 stage_tarball() {
@@ -173,24 +188,27 @@ stage_tarball() {
   while read -r file; do
     target=$prefix/${file#./}
     [ ! -d "$target" ] || fail "$target is a folder; nothing was installed"
+    remove_stale_copies "$target"
     say "$target" >>"$scratch/staged"
-    { mkdir -p "${target%/*}" && cp "$scratch/$1/$file" "$target.new$$"; } \
+    { mkdir -p "${target%/*}" && cp "$scratch/$1/$file" "$target.staged-by-$$"; } \
       || fail "cannot write $target; nothing was installed. --prefix chooses another folder"
   done <"$scratch/files"
 
-  "$prefix/bin/$1.new$$" --version >/dev/null \
+  [ -x "$prefix/bin/$1.staged-by-$$" ] \
+    || fail "programs cannot run in $prefix/bin, which may be mounted noexec; nothing was installed"
+  "$prefix/bin/$1.staged-by-$$" --version >/dev/null \
     || fail "$1 does not run here; nothing was installed. A release needs glibc 2.34 or newer"
-  sync "$prefix/bin/$1.new$$"
+  sync "$prefix/bin/$1.staged-by-$$"
 }
 
 # A rename is atomic, and a running process keeps its old file.
 commit_staged_files() {
-  while read -r target; do mv -f "$target.new$$" "$target"; done <"$scratch/staged"
+  while read -r target; do mv -f "$target.staged-by-$$" "$target"; done <"$scratch/staged"
   : >"$scratch/staged"
 }
 
 clean_up() {
-  while read -r target; do rm -f "$target.new$$" || true; done <"$scratch/staged"
+  while read -r target; do rm -f "$target.staged-by-$$" || true; done <"$scratch/staged"
   rm -rf "$scratch"
 }
 
@@ -199,7 +217,8 @@ install_packages() {
   if [ -e "$1" ]; then
     # apt reads the files as the user _apt. Edited settings stay, since nobody could answer dpkg.
     chmod 755 "$scratch"
-    DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-remove \
+    # Without --reinstall, apt would keep a damaged program or another build of the same version.
+    DEBIAN_FRONTEND=noninteractive apt-get install --yes --reinstall --no-remove \
       -o Dpkg::Options::=--force-confold "$@" \
       || fail "apt-get has failed; if it could not fetch a dependency, run: apt-get update"
   fi
@@ -249,7 +268,8 @@ main() {
   scratch=$(mktemp -d)
   : >"$scratch/staged"
   trap clean_up EXIT
-  trap 'exit 1' HUP INT PIPE TERM
+  trap 'exit 1' HUP PIPE
+  trap 'fail "the installation was interrupted; run it again"' INT TERM
 
   download SHA256SUMS
   for program in $programs; do download_program "$program"; done

@@ -152,6 +152,40 @@ class InstallTest(unittest.TestCase):
             self.prefix = self.home / Path(typed).name
             self.assert_installed("store")
 
+    def test_a_folder_below_the_home_and_a_url_without_a_scheme(self) -> None:
+        self.install("--url=~/../release", "store")
+        self.assert_installed("store")
+        url = self.server.removeprefix("http://")
+        self.assert_refuses("is neither a folder nor", "--url", url, "store", code=2)
+
+    def test_a_prefix_with_a_newline_is_refused(self) -> None:
+        self.assert_refuses("has a newline", "--prefix", "tools\n", "store", code=2)
+
+    def test_an_interrupted_run_keeps_the_old_programs(self) -> None:
+        self.install_older_version()
+        self.fake("sync", "kill -TERM $PPID")
+        self.assert_refuses("interrupted", *PROGRAMS)
+
+    def test_the_next_run_removes_the_copies_of_a_killed_one(self) -> None:
+        self.install("store")
+        installed = self.files()
+        self.fake("sync", 'rm -r "${TMPDIR:?}"/*; kill -KILL $PPID')
+        self.pipe(SCRIPT, "store")
+        self.assertNotEqual(self.files(), installed)
+
+        self.fake("sync", "true")
+        self.install("store")
+        self.assertEqual(self.files(), installed)
+
+    def test_a_folder_that_forbids_programs_is_not_blamed_on_glibc(self) -> None:
+        self.fake("cp", 'cat "$1" >"$2"')  # The copy is not executable, as on a noexec mount.
+        self.assert_refuses("noexec", "store")
+
+    def test_apt_replaces_a_package_of_the_same_version(self) -> None:
+        self.fake("id", "echo 0")
+        self.fake("apt-get", 'echo "$@"')
+        self.assertIn("--reinstall", self.install("--format=deb", "store"))
+
     def test_busybox_is_enough(self) -> None:
         for tool in [*TOOLS.split(), "wget"]:
             if tool != "sh":  # BusyBox's shell would prefer its own `id` to the fake one.
