@@ -74,10 +74,11 @@ def export_path(terminal: Terminal, command: str) -> None:
     terminal.run("command -v orchestrator", "clone/target/release/orchestrator")
 
 
-def apply(terminal: Terminal, command: str) -> None:
+def apply(terminal: Terminal, command: str) -> str:
     terminal.run(command, "deployment.apps/hello created", "service/hello created")
     # A script would send its request before the node has a rule for the Service.
     terminal.run("orchestrator rollout status deployment/hello")
+    return "followed by a wait for the pods"
 
 
 def request(terminal: Terminal, command: str) -> None:
@@ -109,10 +110,10 @@ def start_store(terminal: Terminal, command: str) -> None:
     terminal.start(command.removesuffix("&"), "store", "ready to serve client requests")
 
 
-def etcdctl(terminal: Terminal, command: str) -> None:
+def etcdctl(terminal: Terminal, command: str) -> str:
     terminal.run(command, "OK\n", "greeting\nhello\n")
-    # The next cluster needs the store's port.
     terminal.interrupt()
+    return "the store is then stopped, because a later cluster needs its port"
 
 
 def temporary_cluster(terminal: Terminal, command: str) -> None:
