@@ -51,8 +51,7 @@ class Run:
         if report:
             report.unlink(missing_ok=True)
         variables = {name.upper(): value for name, value in options.items()}
-        variables |= {"BIN": str(self.work / "bin"), "COMMIT": self.candidate.commit}
-        variables |= {"WORK": str(self.work), "OUT": str(out)}
+        variables |= {"BIN": str(self.work / "bin"), "WORK": str(self.work), "OUT": str(out)}
 
         print(f"   log: {log}", flush=True)
         start = time.monotonic()

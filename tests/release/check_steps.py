@@ -3,7 +3,6 @@
 A script runs under `bash -euo pipefail` at the top of the repository, with these variables:
 
     BIN      the folder of the packaged binaries
-    COMMIT   the commit under test
     WORK     a folder that all steps share
     OUT      a path that is this attempt's own
     OLD, BITNAMI   the values of --old and --bitnami, or nothing
@@ -54,7 +53,7 @@ CONFORMANCE = f'tests/suites/conformance {ORCHESTRATOR} --out "$OUT" --limit 600
 CONFORMANCE_JUDGE = partial(verdicts.kubernetes, least=461, known=[READ_ONLY_ROOT])
 CHARTS = f'PATH=$TESTS_TOOLS:$PATH tests/suites/charts {ORCHESTRATOR} --out "$OUT" --helm helm-4'
 EXAMPLES = "python3 -B tests/release/check_examples.py"
-CARGO_INSTALL = 'cargo install --locked --git "file://$PWD" --target-dir "$WORK/install-target"'
+CARGO_INSTALL = 'cargo install --locked --git "file://$PWD"'
 # `jepsen` starts the binaries in its own folder. The test target gives it the features of
 # tests/run's build, so nothing is compiled twice.
 BUILD_JEPSEN = """
@@ -65,7 +64,7 @@ install "$CARGO_TARGET_DIR/release/jepsen" "$BIN/"
 BUILD_OLD = f"""
 if [ -z "$OLD" ]; then
   revision=$(git rev-parse --verify {PREVIOUS_RELEASE})
-  {CARGO_INSTALL} --rev "$revision" --root "$WORK/old" orchestrator
+  {CARGO_INSTALL} --rev "$revision" --target-dir "$WORK/old/target" --root "$WORK/old" orchestrator
   OLD=$WORK/old/bin/orchestrator
   echo "old binary: commit {PREVIOUS_RELEASE}"
 fi
@@ -152,8 +151,9 @@ FURTHER_STEPS = (
     ),
     Step(
         "cargo-install",
-        "`cargo install --git` of both programs, and the first example of each",
-        f'{CARGO_INSTALL} --rev "$COMMIT" --root "$WORK/installed" orchestrator store\n'
+        "README with its Cargo commands, and the examples on the programs of `cargo install --git`",
+        "python3 -B tests/suites/readme/run --build\n"
+        f'{CARGO_INSTALL} --root "$WORK/installed" orchestrator store\n'
         f'{EXAMPLES} "$WORK/installed/bin" "$OUT"',
         verdicts.applications,
     ),
