@@ -153,7 +153,9 @@ FURTHER_STEPS = (
         "cargo-install",
         "README with its Cargo commands, and the examples on the programs of `cargo install --git`",
         "python3 -B tests/suites/readme/run --build\n"
-        f'{CARGO_INSTALL} --root "$WORK/installed" orchestrator store\n'
+        # The suite has compiled both programs in this folder.
+        f'{CARGO_INSTALL} --target-dir "$CARGO_TARGET_DIR/cargo-install" '
+        '--root "$WORK/installed" orchestrator store\n'
         f'{EXAMPLES} "$WORK/installed/bin" "$OUT"',
         verdicts.applications,
     ),

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from cluster import NODE_ADDRESS, ROOT
+from cluster import NODE_ADDRESS, ROOT, TARGET
 from terminal import Terminal, require
 
 # A step that has not run its command as written returns what it has done instead.
@@ -59,7 +59,10 @@ def cargo_install(terminal: Terminal, command: str) -> str | None:
     require_program(program)
     if not terminal.builds:
         return NOT_BUILT
-    on_host(command, CARGO_INSTALL_ROOT=str(terminal.home / "installed"))
+
+    # Cargo moves the program out of its target folder, and the cluster needs the one in ours.
+    target, root = TARGET / "cargo-install", terminal.home / "installed"
+    on_host(command, CARGO_TARGET_DIR=str(target), CARGO_INSTALL_ROOT=str(root))
     terminal.run(f"~/installed/bin/{program} --help", "Usage")
     return None
 
@@ -74,11 +77,12 @@ def export_path(terminal: Terminal, command: str) -> None:
     terminal.run("command -v orchestrator", "clone/target/release/orchestrator")
 
 
-def apply(terminal: Terminal, command: str) -> str:
+def apply(terminal: Terminal, command: str) -> None:
     terminal.run(command, "deployment.apps/hello created", "service/hello created")
-    # A script would send its request before the node has a rule for the Service.
-    terminal.run("orchestrator rollout status deployment/hello")
-    return "followed by a wait for the pods"
+
+
+def rollout_status(terminal: Terminal, command: str) -> None:
+    terminal.run(command, "successfully rolled out")
 
 
 def request(terminal: Terminal, command: str) -> None:
@@ -155,6 +159,7 @@ STEPS: dict[str, Step] = {
     r"tests/run": run_tests,
     r"export PATH=\S+": export_path,
     r"orchestrator apply -f \S+": apply,
+    r"orchestrator rollout status \S+": rollout_status,
     r"orchestrator enter -- curl .+": request,
     r"orchestrator dashboard": dashboard,
     r"orchestrator down --purge": purge,
