@@ -48,14 +48,16 @@ set_option() {
     *) value=$2 ;;
   esac
   case $1 in
-    --url) url=$value ;;
+    --url | ORCHESTRATOR_DOWNLOAD_URL) url=$value ;;
     --format) format=$value ;;
     --prefix) prefix=$value ;;
   esac
 }
 
 parse_arguments() {
-  url=${ORCHESTRATOR_DOWNLOAD_URL:-$release_url} format='' prefix='' programs=''
+  url=$release_url format='' prefix='' programs=''
+  [ -z "${ORCHESTRATOR_DOWNLOAD_URL:-}" ] \
+    || set_option ORCHESTRATOR_DOWNLOAD_URL "$ORCHESTRATOR_DOWNLOAD_URL"
   while [ $# -gt 0 ]; do
     case $1 in
       -h | --help) usage; exit ;;

@@ -158,8 +158,10 @@ class InstallTest(unittest.TestCase):
         url = self.server.removeprefix("http://")
         self.assert_refuses("is neither a folder nor", "--url", url, "store", code=2)
 
-    def test_a_prefix_with_a_newline_is_refused(self) -> None:
-        self.assert_refuses("has a newline", "--prefix", "tools\n", "store", code=2)
+    def test_a_value_with_a_newline_is_refused(self) -> None:
+        self.assert_refuses("--prefix has a newline", "--prefix", "tools\n", "store", code=2)
+        self.environment["ORCHESTRATOR_DOWNLOAD_URL"] += "\n"
+        self.assert_refuses("ORCHESTRATOR_DOWNLOAD_URL has a newline", "store", code=2)
 
     def test_an_interrupted_run_keeps_the_old_programs(self) -> None:
         self.install_older_version()
