@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from figures_results import Results, parse_load, parse_round
+from figures_results import Results, parse_load, parse_rounds
 
 
 class Panel(NamedTuple):
@@ -36,7 +36,7 @@ class Chart(NamedTuple):
 
         return {
             "servers": [f"{self.program} {version}", f"{self.peer} {peer_version}"],
-            "method": f"{self.method}\nOne round; servers and clients share {machine}.",
+            "method": f"{self.method}\nServers and clients share {machine}.",
             "panels": panels,
         }
 
@@ -46,7 +46,7 @@ BESIDE_ETCD = Chart(
     "store/docs/beside-etcd.svg",
     "store",
     "etcd",
-    "Three members, 64 of etcd's Go clients, 35 s. CPU, memory and bytes are of all members.",
+    "Three members, 64 of etcd's Go clients, one round of 35 s. CPU, memory and bytes are of all members.",
     ("puts",),
     parse_load,
     (
@@ -62,9 +62,9 @@ BESIDE_KUBERNETES = Chart(
     "orchestrator/docs/beside-kubernetes.svg",
     "orchestrator",
     "Kubernetes",
-    "Above: the control plane with 500 simulated nodes. Below: API server and store alone.",
+    "Above: 500 simulated nodes, one round. Below: API server and store alone, medians of three.",
     ("control-plane", "api"),
-    parse_round,
+    parse_rounds,
     (
         Panel("scheduling and roll-outs, s", "all jobs", "seconds"),
         Panel("CPU for a pod, ms", "all jobs", "each"),

@@ -2,6 +2,9 @@
 
 import json
 import re
+import statistics
+from collections import defaultdict
+from typing import NamedTuple
 
 # A figure by server, job and the name of its measure.
 Results = dict[tuple[str, str, str], float]
@@ -11,6 +14,16 @@ LOAD_HEAD = "| job | server | "
 LOAD_FAILURE = re.compile(r"^\| ([^|\n]+) \| (\w+) (?:\| ){11}(.*?)(?: \|)?$", re.MULTILINE)
 # tests/lib/rounds.py prints this line after each run, with the figures before rounding.
 ROUND = re.compile(r"^(\w+): (\{.*\})$", re.MULTILINE)
+
+
+class FailedJob(NamedTuple):
+    job: str
+    server: str
+    cause: str
+
+    def is_refusal_by_peer(self) -> bool:
+        """Such a refusal is a result: on a slow machine, etcd refuses puts while it defragments."""
+        return self.server == "etcd" and self.cause.startswith("refused: ")
 
 
 def parse_load(output: str) -> Results:
@@ -26,16 +39,15 @@ def parse_load(output: str) -> Results:
     }
 
 
-def parse_round(progress: str) -> Results:
-    """Reads the progress of a script that has run one round."""
-    return {
-        (server, job, measure): value
-        for server, run in ROUND.findall(progress)
-        for job, measures in json.loads(run).items()
-        for measure, value in measures.items()
-    }
+def parse_rounds(progress: str) -> Results:
+    """Reads the progress of a script, and returns the medians of its rounds."""
+    values: defaultdict[tuple[str, str, str], list[float]] = defaultdict(list)
+    for server, run in ROUND.findall(progress):
+        for job, measures in json.loads(run).items():
+            for measure, value in measures.items():
+                values[server, job, measure].append(value)
+    return {key: statistics.median(rounds) for key, rounds in values.items()}
 
 
-def failed_jobs(output: str) -> list[str]:
-    failures = dict.fromkeys(LOAD_FAILURE.findall(output))
-    return [f"{job} on {server}: {cause}" for job, server, cause in failures]
+def failed_jobs(output: str) -> list[FailedJob]:
+    return [FailedJob(*cells) for cells in dict.fromkeys(LOAD_FAILURE.findall(output))]

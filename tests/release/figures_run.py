@@ -48,9 +48,12 @@ def stage(programs: Sequence[Path], folder: Path) -> Candidate:
 def judge(code: int, log: str) -> Verdict:
     if code != 0:
         return broken_off(code, log)
-    if failures := failed_jobs(log):
-        return Verdict(FAILED, "; ".join(failures))
-    return Verdict(PASSED, "measured")
+
+    failures = failed_jobs(log)
+    details = [f"{it.job} on {it.server}: {it.cause}" for it in failures]
+    if all(it.is_refusal_by_peer() for it in failures):
+        return Verdict(PASSED, "; ".join(["measured", *details]))
+    return Verdict(FAILED, "; ".join(details))
 
 
 def as_markdown(output: str) -> str:

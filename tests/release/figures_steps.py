@@ -103,10 +103,17 @@ SCALE = "performance.md#5000-nodes"
 STALLS = "unread download|no window|silent (backend|client)|WebSocket|gRPC unread"
 
 ORCHESTRATOR = (
-    cluster("control-plane", 8, SCHEDULER, f"scale-compare {OURS}", peers=CONTROL_PLANE),
+    cluster("control-plane", 12, SCHEDULER, f"scale-compare {OURS}", peers=CONTROL_PLANE),
     cluster("one-by-one", 5, SCHEDULER, f"scale-compare {OURS} --one-by-one"),
     cluster("one-by-one-250", 1, SCHEDULER, f"scale-compare {OURS} --one-by-one --pods 250"),
-    cluster("api", 4, API, f"api {OURS} --limit --pods 5000", tools=API_CLIENTS, peers=API_SERVER),
+    cluster(
+        "api",
+        12,
+        API,
+        f"api {OURS} --limit --pods 5000 --rounds 3",
+        tools=API_CLIENTS,
+        peers=API_SERVER,
+    ),
     Measurement(
         "api-rates",
         1,

@@ -39,8 +39,9 @@ def rounds_output():
         rows = {job: {"cpu": cpu * factor} for job, cpu in requests.items()}
         return rows | {"all jobs": {"seconds": factor, "each": 2 * factor, "megabytes": 3 * factor}}
 
+    ours, peer = iter([7, 1, 0.5]), iter([2, 10, 30])
     with contextlib.redirect_stderr(io.StringIO()) as progress:
-        Rounds({OURS: lambda _: 1, PEER: lambda _: 10}, 1, run)
+        Rounds({OURS: lambda _: next(ours), PEER: lambda _: next(peer)}, 3, run)
     return progress.getvalue()
 
 
@@ -53,7 +54,7 @@ class Charts(unittest.TestCase):
         expected = [[900, 800], [2.5, 3.5], [30, 20], [40, 70], [50, 90], [6, 5]]
         self.assertEqual(bars(BESIDE_ETCD, load_output()), expected)
 
-    def test_the_control_planes_bars_come_from_its_round(self):
+    def test_the_control_planes_bars_are_the_medians_of_its_rounds(self):
         expected = [[n, 10 * n] for n in range(1, 7)]
         self.assertEqual(bars(BESIDE_KUBERNETES, rounds_output()), expected)
 
@@ -112,3 +113,9 @@ class Report(unittest.TestCase):
         run = self.measure("echo '| put | etcd | | | | | | | | | | | no leader |'")
         self.assertFalse(run.is_measured("a"))
         self.assertIn("put on etcd: no leader", self.report)
+
+    def test_a_refusal_is_a_result_of_the_peer_and_a_failure_of_ours(self):
+        row = "echo '| put | {} | | | | | | | | | | | refused: timed out |'"
+        self.assertTrue(self.measure(row.format("etcd")).is_measured("a"))
+        self.assertIn("measured; put on etcd: refused: timed out", self.report)
+        self.assertFalse(self.measure(row.format("ours"), repeat=["a"]).is_measured("a"))
