@@ -21,9 +21,10 @@ class FailedJob(NamedTuple):
     server: str
     cause: str
 
-    def is_refusal_by_peer(self) -> bool:
-        """Such a refusal is a result: on a slow machine, etcd refuses puts while it defragments."""
-        return self.server == "etcd" and self.cause.startswith("refused: ")
+    def is_expected(self) -> bool:
+        """etcd blocks puts while it defragments, and on a slow machine it then refuses them."""
+        is_refusal = self.cause.startswith("refused: ")
+        return is_refusal and self.server == "etcd" and self.job.endswith("defragment")
 
 
 def parse_load(output: str) -> Results:

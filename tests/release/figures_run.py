@@ -51,7 +51,7 @@ def judge(code: int, log: str) -> Verdict:
 
     failures = failed_jobs(log)
     details = [f"{it.job} on {it.server}: {it.cause}" for it in failures]
-    if all(it.is_refusal_by_peer() for it in failures):
+    if all(it.is_expected() for it in failures):
         return Verdict(PASSED, "; ".join(["measured", *details]))
     return Verdict(FAILED, "; ".join(details))
 

@@ -114,8 +114,12 @@ class Report(unittest.TestCase):
         self.assertFalse(run.is_measured("a"))
         self.assertIn("put on etcd: no leader", self.report)
 
-    def test_a_refusal_is_a_result_of_the_peer_and_a_failure_of_ours(self):
-        row = "echo '| put | {} | | | | | | | | | | | refused: timed out |'"
-        self.assertTrue(self.measure(row.format("etcd")).is_measured("a"))
-        self.assertIn("measured; put on etcd: refused: timed out", self.report)
-        self.assertFalse(self.measure(row.format("ours"), repeat=["a"]).is_measured("a"))
+    def test_only_etcd_may_refuse_puts_and_only_while_it_defragments(self):
+        def is_measured(job, server):
+            row = f"echo '| {job} | {server} | | | | | | | | | | | refused: timed out |'"
+            return self.measure(row, repeat=["a"]).is_measured("a")
+
+        self.assertTrue(is_measured("during: defragment", "etcd"))
+        self.assertIn("measured; during: defragment on etcd: refused: timed out", self.report)
+        self.assertFalse(is_measured("during: defragment", "ours"))
+        self.assertFalse(is_measured("put", "etcd"))
