@@ -46,7 +46,8 @@ BESIDE_ETCD = Chart(
     "store/docs/beside-etcd.svg",
     "store",
     "etcd",
-    "Three members, 64 of etcd's Go clients, one round of 35 s. CPU, memory and bytes are of all members.",
+    "Three members, 64 of etcd's Go clients, one round of 35 s. "
+    "CPU, memory and bytes are of all members.",
     ("puts",),
     parse_load,
     (
