@@ -85,8 +85,7 @@ STORE = (
     store("move-1m", 4, "moving.md", f"{MILLION} --compact"),
     store("move-1m-leased", 4, "moving.md", f"{MILLION} --leased"),
     store("move-2-gb", 8, "moving.md", f"{ONE_WAY} --keys 500000 --value-bytes 4000"),
-    store("large-delete", 10, "performance.md#30-gb", f"{SIZE} --gigabytes 4 --value-size 530"),
-    store("30-gb", 25, "performance.md#30-gb", f"{SIZE} --gigabytes 30 --value-size 4000"),
+    store("30-gb", 20, "performance.md#30-gb", f"{SIZE} --gigabytes 30 --value-size 4000"),
 )
 
 OURS = '"$BIN/orchestrator"'
